@@ -67,7 +67,8 @@ struct Run<'a> {
 impl<'a> Run<'a> {
     fn new(repository: &'a Repository, exclude: &'a [String], observer: &'a dyn Observer) -> Self {
         let run = new_run_id();
-        let (manifest, uploaded) = (Mutex::default(), Mutex::default());
+        let manifest = Mutex::default();
+        let uploaded = Mutex::default();
         Self { copier: Copier { repository, observer, run, manifest, uploaded }, exclude }
     }
 
@@ -119,7 +120,8 @@ impl<'a> Run<'a> {
         loop {
             points += 1;
             let (point, view) = source.begin(observer).await?;
-            let (pause, view) = (point.pause, &*slot.insert(view));
+            let pause = point.pause;
+            let view = &*slot.insert(view);
             let copied = tokio::select! {
                 copied = Box::pin(self.copy(point, view)) => copied,
                 Err(error) = periodically(|| self.save_progress()) => Err(error),

@@ -152,7 +152,8 @@ impl Manifest {
         if manifest.version != VERSION {
             return Err(InvalidManifest::Version(manifest.version));
         }
-        let (mut ids, mut names) = (BTreeSet::new(), BTreeSet::new());
+        let mut ids = BTreeSet::new();
+        let mut names = BTreeSet::new();
         for Topic { id, name, partitions, .. } in &manifest.topics {
             if !(ids.insert(id) && names.insert(name) && partitions.iter().all(Partition::is_valid))
             {

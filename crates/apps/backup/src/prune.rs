@@ -105,7 +105,8 @@ impl<'a> Prune<'a> {
 
     /// What [`Self::run`] would delete.
     pub fn summary(&self) -> Pruned {
-        let (backups, old) = (self.keep.expired(&self.backups, self.now), self.old_objects());
+        let backups = self.keep.expired(&self.backups, self.now);
+        let old = self.old_objects();
         Pruned {
             backups_kept: self.backups.len() - backups.len(),
             backups,
@@ -128,7 +129,8 @@ impl<'a> Prune<'a> {
         let marks = self.unused.marks.keys().map(|name| (Folder::Damaged, name));
         let erasures = self.erasures.iter().map(|name| (Folder::Erasures, name));
         let files: Vec<_> = objects.chain(marks).chain(erasures).collect();
-        let (mut done, total) = (0, files.len() as u64);
+        let mut done = 0;
+        let total = files.len() as u64;
         let mut deletions = stream::iter(files)
             .map(|(folder, name)| repository.delete(folder, name))
             .buffer_unordered(CONCURRENT_DELETES);

@@ -99,7 +99,8 @@ pub(crate) async fn read_object(
 }
 
 fn batches(mut content: Bytes, object: &Object) -> Result<Vec<ValidatedBatch>, String> {
-    let (mut batches, mut next) = (Vec::new(), object.start);
+    let mut batches = Vec::new();
+    let mut next = object.start;
     while !content.is_empty() {
         let batch = ValidatedBatch::split_first(&mut content)
             .map_err(|error| format!("the batch at offset {next} is invalid: {error}"))?;

@@ -73,7 +73,8 @@ impl Repository {
                 time_text(it.choose(None).await?)
             ));
         }
-        let (location, known) = (objects.to_string(), known.join(", "));
+        let location = objects.to_string();
+        let known = known.join(", ");
         match (cluster, all.len()) {
             (_, 0) => Err(Self::no_backup(&objects).await),
             (None, 1) => Ok(all.remove(0)),
@@ -190,7 +191,8 @@ impl Repository {
                  --exclude"
             )),
         };
-        let (path, url) = (self.path(folder, name), self.url(folder, name));
+        let path = self.path(folder, name);
+        let url = self.url(folder, name);
         async move {
             let stored = stored.map_err(|why| Error::Unwritable { url, why })?;
             Ok(self.objects.put(&path, stored).await?)
@@ -201,7 +203,8 @@ impl Repository {
     pub(crate) async fn list(&self, folder: Folder) -> Result<BTreeMap<String, Entry>> {
         let (name, suffix) = folder.name_and_suffix();
         let prefix = format!("{}/{name}/", self.cluster);
-        let (mut listing, mut files) = (self.objects.list(&prefix), BTreeMap::new());
+        let mut listing = self.objects.list(&prefix);
+        let mut files = BTreeMap::new();
         while let Some(mut entry) = listing.try_next().await? {
             let path = std::mem::take(&mut entry.name);
             let name = path.strip_prefix(&prefix).and_then(|name| name.strip_suffix(suffix));

@@ -126,8 +126,10 @@ mod tests {
         const OPEN: u64 = 1_100;
         let key =
             |at: u64| TransactionKey { producer: ProducerId::new(at.cast_signed()), number: 7 };
-        let (mut state, mut content) = (PartitionCheckpoint::default(), Vec::new());
-        let (epoch, coordinator) = (ProducerEpoch::new(0), ShardId::new(1));
+        let mut state = PartitionCheckpoint::default();
+        let mut content = Vec::new();
+        let epoch = ProducerEpoch::new(0);
+        let coordinator = ShardId::new(1);
         for at in 0..OPEN {
             let key = key(at);
             state.follow_participant(ParticipantCommand::Enlist(Enlistment {
@@ -145,8 +147,10 @@ mod tests {
             content.extend(&batch.bytes()[16..]);
         }
         state.skip_offsets(0);
-        let (content, end) = (Bytes::from(content), Offset::new(OPEN));
-        let (bytes, sha256) = (content.len() as u64, sha256(&content).await);
+        let content = Bytes::from(content);
+        let end = Offset::new(OPEN);
+        let bytes = content.len() as u64;
+        let sha256 = sha256(&content).await;
         let objects = vec![Object { end, bytes, sha256, ..Object::default() }];
         let partition = Partition { end, checkpoint: state.encode(), objects, ..<_>::default() };
         let mut manifest = Manifest {

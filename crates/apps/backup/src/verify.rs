@@ -97,7 +97,9 @@ impl Repository {
         let mut reads = stream::iter(manifest.objects())
             .map(|it| async move { (it, read_object(self, it.1, it.2).await.map(drop)) })
             .buffered(CONCURRENT_READS);
-        let (mut found, mut done, total) = (Vec::new(), 0, manifest.bytes());
+        let mut found = Vec::new();
+        let mut done = 0;
+        let total = manifest.bytes();
         while let Some(((topic, id, object), outcome)) = reads.next().await {
             let name = object.name(id);
             let mark = self.path(Folder::Damaged, &name);
@@ -122,7 +124,8 @@ impl Repository {
     /// All backups, oldest first, each checked as by [`Self::verify`]. Progress is in backups.
     pub async fn listed(&self, observer: &dyn Observer) -> Result<Vec<Listed>> {
         let backups = self.backups().await?;
-        let (inventory, mut listed) = (self.inventory().await?, Vec::new());
+        let inventory = self.inventory().await?;
+        let mut listed = Vec::new();
         for (done, &taken_at) in (0..).zip(&backups) {
             observer.progress(done, backups.len() as u64);
             let (summary, problem) = match self.manifest(taken_at).await {

@@ -158,7 +158,8 @@ pub fn token(global: &Global, verb: TokenVerb) -> anyhow::Result<()> {
                 } else {
                     "valid"
                 };
-                let (created, expires) = (time(token.created_ms), expiry(token.expires_ms));
+                let created = time(token.created_ms);
+                let expires = expiry(token.expires_ms);
                 vec![
                     token.id.clone(),
                     token.user.clone(),
@@ -211,7 +212,8 @@ pub fn access(global: &Global, verb: AccessVerb) -> anyhow::Result<()> {
             show_new_token(global, token, secret.expose())
         }
         AccessVerb::Test { permission, user, user_group, tenant } => {
-            let (user, tenant) = (user.as_deref(), tenant.as_deref());
+            let user = user.as_deref();
+            let tenant = tenant.as_deref();
             let verdict = admin.test_access_with(user, &user_group, tenant, &permission).await?;
             let word = if verdict.is_allowed { "allowed" } else { "denied" };
             match global.output {
@@ -242,7 +244,8 @@ pub fn access(global: &Global, verb: AccessVerb) -> anyhow::Result<()> {
                 &denials,
                 &["principal", "permission", "address", "node", "count", "last"],
                 |it| {
-                    let (node, count) = (it.node.to_string(), it.count.to_string());
+                    let node = it.node.to_string();
+                    let count = it.count.to_string();
                     vec![
                         it.principal.clone(),
                         it.permission.clone(),

@@ -81,12 +81,14 @@ async fn create(
 ) -> Result<()> {
     let client = connect::client(global).await?;
     let objects = Objects::open_or_create(location).await?;
-    let (bar, mut stop) = (Bar::bytes("copying"), Box::pin(quipu_client::stop_signal()));
+    let bar = Bar::bytes("copying");
+    let mut stop = Box::pin(quipu_client::stop_signal());
     let clock = Clock::system();
     let created =
         bar.during(quipu_backup::create(&client, objects, exclude, &bar, &mut stop)).await?;
     drop(bar);
-    let (taken_at, pause_ms) = (time(created.taken_at), created.pause.as_secs_f64() * 1e3);
+    let taken_at = time(created.taken_at);
+    let pause_ms = created.pause.as_secs_f64() * 1e3;
     match global.output {
         Format::Json => {}
         Format::Raw => output::line(&taken_at)?,
@@ -126,7 +128,8 @@ async fn list(global: &Global, source: &BackupLocation) -> Result<()> {
         Some(_) => vec![open(&source.location, source.cluster).await?],
         None => Repository::all(&Objects::open(&source.location).await?).await?,
     };
-    let (bar, mut backups) = (Bar::count("reading manifests"), Vec::new());
+    let bar = Bar::count("reading manifests");
+    let mut backups = Vec::new();
     for repository in &repositories {
         let listed = bar.during(repository.listed(&bar)).await?;
         backups.extend(listed.into_iter().map(|it| (repository, it)));
@@ -184,7 +187,8 @@ async fn verify(
         false => bar.during(repository.verify(&manifest)).await?,
     };
     drop(bar);
-    let (taken_at, summary) = (time(manifest.taken_at), Summary::from(&manifest));
+    let taken_at = time(manifest.taken_at);
+    let summary = Summary::from(&manifest);
     match global.output {
         Format::Json => {
             let mut document = document(&repository, manifest.taken_at, summary);

@@ -47,7 +47,8 @@ pub fn run(global: &Global, verb: CatalogVerb) -> anyhow::Result<()> {
         write(&out, "catalog.md", &page::markdown(&title, &blocks))?,
         write(&out, "index.html", &page::html(&title, &blocks))?,
     ];
-    let (types, topics) = (catalog.types.len(), catalog.topics.len());
+    let types = catalog.types.len();
+    let topics = catalog.topics.len();
     if global.output == Format::Json {
         return output::json(&json!({ "types": types, "topics": topics, "files": files }));
     }
@@ -65,7 +66,9 @@ async fn latest_schemas(schemas: &Schemas) -> anyhow::Result<BTreeMap<String, Ve
         let schema = schemas.by_id(subject.latest.id).await?;
         anyhow::Ok(VersionedSchema { version: subject.latest, schema })
     });
-    let (mut read, mut found, mut bytes) = (read.buffered(REQUESTS_MAX), BTreeMap::new(), 0);
+    let mut read = read.buffered(REQUESTS_MAX);
+    let mut found = BTreeMap::new();
+    let mut bytes = 0;
     while let Some(mut latest) = read.next().await.transpose()? {
         bytes += latest.schema.source.text.len();
         if bytes > REGISTRY_BYTES_MAX {

@@ -89,8 +89,8 @@ fn reject_token_as_path(credentials: &Credentials) -> anyhow::Result<()> {
 /// The settings of `upper`, completed with those of `lower`. If `upper` has a certificate or a token,
 /// `lower` contributes neither, so that a command never runs as another user than intended.
 fn overlay(upper: Security, lower: Security) -> Security {
-    let (ca, is_insecure) =
-        (upper.ca.clone().or_else(|| lower.ca.clone()), upper.is_insecure || lower.is_insecure);
+    let ca = upper.ca.clone().or_else(|| lower.ca.clone());
+    let is_insecure = upper.is_insecure || lower.is_insecure;
     let has_login = upper.certificate.is_some() || upper.key.is_some() || upper.token.is_some();
     Security { ca, is_insecure, ..if has_login { upper } else { lower } }
 }

@@ -211,7 +211,9 @@ async fn each_chunk(
 ) -> anyhow::Result<usize> {
     let mut open = dead.open(&chosen.topic).await?;
     let bar = bar(size);
-    let (mut chunk, mut count, mut passed_over) = (Vec::new(), 0, 0);
+    let mut chunk = Vec::new();
+    let mut count = 0;
+    let mut passed_over = 0;
     let mut without_event = Vec::new();
     while count + chunk.len() < chosen.count {
         let letter = match open.next().await {

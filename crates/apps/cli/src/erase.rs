@@ -31,7 +31,8 @@ pub fn run(global: &Global, verb: EraseVerb) -> anyhow::Result<()> {
 }
 
 async fn start(global: &Global, client: &Client, args: EraseArgs) -> anyhow::Result<()> {
-    let (admin, keys) = (client.admin(), keys(&args)?);
+    let admin = client.admin();
+    let keys = keys(&args)?;
     let mut request =
         NewErasure { keys, topics: args.topics, ticket: args.ticket, validate_only: true };
     let ErasureReceipt { keys, topics, .. } = admin.start_erasure(request.clone()).await?;
@@ -64,7 +65,8 @@ async fn encoded_keys(
     topics: &[String],
     keys: &[Bytes],
 ) -> anyhow::Result<Vec<Bytes>> {
-    let (schemas, mut ids) = (client.schemas().include_deleted(true), BTreeSet::new());
+    let schemas = client.schemas().include_deleted(true);
+    let mut ids = BTreeSet::new();
     for subject in topics.iter().map(|topic| format!("{topic}-key")) {
         match schemas.versions(&subject).await {
             Err(error) if error.is_not_found() => {}
@@ -74,7 +76,8 @@ async fn encoded_keys(
             versions => ids.extend(versions?.iter().map(|it| it.id)),
         }
     }
-    let (decoder, mut encoded) = (Decoder::new(client), Vec::new());
+    let decoder = Decoder::new(client);
+    let mut encoded = Vec::new();
     for id in ids {
         encoded.extend(encode_keys(&decoder, id, keys).await?);
     }

@@ -21,7 +21,8 @@ use writer::{Counts, Writer};
 
 /// Runs `quipu export`.
 pub fn run(global: &Global, args: &TopicExportArgs) -> anyhow::Result<()> {
-    let (from, until) = (start_point::start(&args.from)?, start_point::end(&args.until)?);
+    let from = start_point::start(&args.from)?;
+    let until = start_point::end(&args.until)?;
     ensure!(until != End::Never, Failure::usage("--until never: an export needs an end"));
     let write = async |out: &mut dyn Write| match &args.backup {
         None => from_cluster(global, &args.topic, from, until, out).await,
@@ -117,7 +118,8 @@ pub(crate) async fn registered(client: &Client, key: SchemaKey) -> Result<Option
     };
     match found {
         Ok(it) => {
-            let (format, text) = (it.source.format.to_string(), it.source.text);
+            let format = it.source.format.to_string();
+            let text = it.source.text;
             Ok(Some(Schema { id: Some(it.id), guid: it.guid, format, text }))
         }
         Err(error) if error.is_not_found() => Ok(None),

@@ -47,7 +47,8 @@ pub fn run(global: &Global, verb: FlowVerb) -> anyhow::Result<()> {
                 (instance, verb, None)
             }
         };
-        let (flow, id) = (flow_of(global, &instance).await?, instance.id);
+        let flow = flow_of(global, &instance).await?;
+        let id = instance.id;
         let state = flow.send(&id, verb, request_id.as_deref()).await?;
         match global.output {
             Format::Json => output::json(&json!({ "id": id, "state": state })),
@@ -109,7 +110,8 @@ async fn start(global: &Global, args: StartArgs) -> anyhow::Result<()> {
         () = stop_signal() => anyhow::bail!("interrupted; {id} continues"),
     };
     // A closed output must not end the command, whose exit code would then mean "completed".
-    let (shown, state) = (show(global, &instance), instance.state);
+    let shown = show(global, &instance);
+    let state = instance.state;
     if matches!(state, FlowState::Running | FlowState::Compensating) {
         return Err(Failure::with_code(UNAVAILABLE, format!("{id} is still {state}")));
     }
@@ -142,7 +144,8 @@ async fn list(global: &Global, args: InstancesArgs) -> anyhow::Result<()> {
     let header = ["instance", "state", "step", "version", "tenant", "changed"];
     output::list(global, &listing.instances, &header, |it| {
         let [step, tenant] = [&it.step, &it.tenant].map(|it| optional(it.as_ref()));
-        let (state, version) = (it.state.to_string(), it.version.to_string());
+        let state = it.state.to_string();
+        let version = it.version.to_string();
         vec![it.id.clone(), state, step, version, tenant, time(it.updated_at)]
     })?;
     if listing.is_truncated {
@@ -182,7 +185,8 @@ fn show(global: &Global, instance: &Instance) -> anyhow::Result<()> {
         vec![it.id.clone(), it.state.to_string(), attempts, result]
     });
     let history = instance.history.iter().map(|it| {
-        let (step, detail) = (optional(it.event.step()), cut(&it.event.detail(), CELL_CHARS));
+        let step = optional(it.event.step());
+        let detail = cut(&it.event.detail(), CELL_CHARS);
         vec![it.revision.to_string(), time(it.time), it.event.name(), step, detail]
     });
     output::line("")?;

@@ -189,7 +189,8 @@ async fn stuck(global: &Global, admin: &Admin, group: Option<String>) -> anyhow:
             names.filter(|name| name != dead_letters::GROUP).collect()
         }
     };
-    let (mut found, mut groups) = (Vec::new(), Vec::new());
+    let mut found = Vec::new();
+    let mut groups = Vec::new();
     for name in names {
         let group = admin.describe_group(&name).await?;
         found.extend(group.partitions.iter().filter_map(|partition| why(&group, partition)));

@@ -38,7 +38,8 @@ pub fn run(global: &Global, args: &ImportArgs) -> anyhow::Result<()> {
         let checked = check(&client, args, &target, pass(&file, "checking")?).await;
         let records = checked.with_context(rejected)?;
         if !args.dry_run {
-            let (producer, pending) = (client.producer().build()?, VecDeque::new());
+            let producer = client.producer().build()?;
+            let pending = VecDeque::new();
             let import = Import { producer, target, pending, next_line: args.from_line };
             import.run(pass(&file, "importing")?).await?;
         }

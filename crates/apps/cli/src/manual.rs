@@ -44,7 +44,8 @@ fn tasks(program: &Command) -> impl Iterator<Item = (&str, Vec<&Command>)> {
 fn write_pages(program: &Command, dir: &Path) -> anyhow::Result<()> {
     for command in descendants(program) {
         let man = Man::new(command.clone()).date("").source(SOURCE).manual("Quipu");
-        let (mut bytes, mut rest) = (Vec::new(), Roff::new());
+        let mut bytes = Vec::new();
+        let mut rest = Roff::new();
         if std::ptr::eq(command, program) {
             man.render_title(&mut bytes)?;
             man.render_name_section(&mut bytes)?;

@@ -231,7 +231,8 @@ impl Template {
                        or --key-field";
             return Err(Failure::usage(why));
         }
-        let (partition, mut headers) = (self.partition, self.headers.clone());
+        let partition = self.partition;
+        let mut headers = self.headers.clone();
         if let Some(due) = self.delay.as_ref().map(Delay::header) {
             headers.retain(|it| it.key() != due.key());
             headers.push(due);
@@ -375,7 +376,8 @@ async fn many(
 ) -> anyhow::Result<()> {
     let mut lines = Lines::open(file)?;
     let bar = progress(lines.bytes);
-    let (mut shown, mut duplicates) = (Ok(()), 0);
+    let mut shown = Ok(());
+    let mut duplicates = 0;
     let on_stored = &mut |receipt: &Receipt| {
         duplicates += u64::from(receipt.is_duplicate);
         if template.delay.is_some() && shown.is_ok() {

@@ -56,7 +56,8 @@ pub fn run(global: &Global, verb: QueueVerb) -> anyhow::Result<()> {
                 reset(global, &client, &find(&queues, &queue).await?, to, dry_run, yes).await
             }
             QueueVerb::Delete { queue, yes } => {
-                let (topic, name) = (topic_of(&queues, &queue).await?, &queue.name);
+                let topic = topic_of(&queues, &queue).await?;
+                let name = &queue.name;
                 warn_of(queue_warning(&topic, name, None));
                 if !yes {
                     let unsettled = queues::get(&queues, &topic, name).await?.unsettled();
@@ -69,7 +70,9 @@ pub fn run(global: &Global, verb: QueueVerb) -> anyhow::Result<()> {
             QueueVerb::Cancel { ticket } => {
                 let ticket = ticket_of(&client, &ticket).await?;
                 queues.cancel(&ticket).await?;
-                let (topic, partition, offset) = (ticket.topic, ticket.partition, ticket.offset);
+                let topic = ticket.topic;
+                let partition = ticket.partition;
+                let offset = ticket.offset;
                 output::note(&format!("{topic}/{partition}@{offset} is cancelled"));
                 Ok(())
             }
@@ -195,7 +198,8 @@ fn tables(queue: &Status) -> anyhow::Result<()> {
         output::line("")?;
         output::table(header, rows)
     };
-    let (state, unsettled) = (queue.state.word(), queue.unsettled());
+    let state = queue.state.word();
+    let unsettled = queue.unsettled();
     output::line(&format!(
         "queue {}   topic {}   {state}   {unsettled}",
         queue.queue, queue.topic

@@ -50,10 +50,12 @@ async fn copy(
     if let Some(token) = &args.resume {
         extent.start_at(token)?;
     }
-    let (total, mut count) = (extent.len(), 0);
+    let total = extent.len();
+    let mut count = 0;
     let mut replay = Replay::new(&client, Decoder::new(&client), extent, filter, target).await?;
     let bar = ProgressBar::new(total).with_finish(ProgressFinish::AndClear);
-    let (producer, mut stop) = (client.producer().build()?, Box::pin(quipu_client::stop_signal()));
+    let producer = client.producer().build()?;
+    let mut stop = Box::pin(quipu_client::stop_signal());
     while !replay.extent.is_empty() {
         let token = replay.extent.starts();
         let step = match futures::poll!(&mut stop).is_ready() {

@@ -85,7 +85,8 @@ async fn list(global: &Global, prefix: &str, deleted: bool) -> anyhow::Result<()
 
 async fn show_id(global: &Global, id: u32) -> anyhow::Result<()> {
     let schemas = registry(global).await?;
-    let (schema, versions) = (schemas.by_id(id).await?, schemas.versions_of_id(id).await?);
+    let schema = schemas.by_id(id).await?;
+    let versions = schemas.versions_of_id(id).await?;
     if global.output == Format::Json {
         return output::json(&json!({ "schema": schema, "versions": versions }));
     }
@@ -96,8 +97,10 @@ async fn show_id(global: &Global, id: u32) -> anyhow::Result<()> {
 
 async fn show_version(global: &Global, subject: &str, at: VersionAt) -> anyhow::Result<()> {
     let schemas = registry(global).await?;
-    let (found, versions) = (schemas.version(subject, at).await?, schemas.versions(subject).await?);
-    let (version, schema) = (found.version, found.schema);
+    let found = schemas.version(subject, at).await?;
+    let versions = schemas.versions(subject).await?;
+    let version = found.version;
+    let schema = found.schema;
     if global.output == Format::Json {
         return output::json(
             &json!({ "version": version, "schema": schema, "versions": versions }),
@@ -158,9 +161,11 @@ async fn register(global: &Global, new: NewSchema) -> anyhow::Result<()> {
 }
 
 async fn check(global: &Global, check: SchemaCheck) -> anyhow::Result<()> {
-    let (schemas, subject) = (registry(global).await?, check.subject.clone());
+    let schemas = registry(global).await?;
+    let subject = check.subject.clone();
     let checked = schemas.check(check).await?;
-    let (count, level) = (checked.findings.len(), checked.compatibility);
+    let count = checked.findings.len();
+    let level = checked.compatibility;
     if global.output == Format::Json {
         output::json(&json!({ "subject": subject, "is_compatible": count == 0,
             "compatibility": level, "policy": checked.policy, "findings": checked.findings }))?;

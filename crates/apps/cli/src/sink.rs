@@ -24,8 +24,10 @@ pub fn run(global: &Global, SinkVerb::Run { file, metrics }: SinkVerb) -> anyhow
         let listener = listen(metrics).await?;
         let client = context::target(global)?.builder("quipu-sink").connect().await?;
         let sinks = Arc::new(Sinks::new(&client, config)?);
-        let (probed, scraped) = (Arc::clone(&sinks), page.clone());
-        let (state, render) = (move || probed.state(), Arc::new(move || scraped.render()));
+        let probed = Arc::clone(&sinks);
+        let scraped = page.clone();
+        let state = move || probed.state();
+        let render = Arc::new(move || scraped.render());
         tokio::select! {
             result = sinks.run(quipu_client::stop_signal()) => result.map_err(failure),
             never = quipu_events::serve_health(listener, state, Some(render)) => match never {},

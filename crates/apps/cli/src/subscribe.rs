@@ -176,7 +176,8 @@ fn print(
         }
         let printer = Printer::new(global.output, (!args.no_decode).then(|| Decoder::new(&client)));
         let mut left = args.count.unwrap_or(u64::MAX);
-        let (mut damages, mut is_empty) = (0, true);
+        let mut damages = 0;
+        let mut is_empty = true;
         let mut enough = pin!(stop_requested());
         while left > 0 {
             let record = tokio::select! {

@@ -144,7 +144,8 @@ async fn create(
     topic: NewTopic,
     if_not_exists: bool,
 ) -> anyhow::Result<()> {
-    let (name, is_dry) = (topic.name.clone(), topic.validate_only);
+    let name = topic.name.clone();
+    let is_dry = topic.validate_only;
     let is_store = topic.config.get(stream::SETTING).is_some_and(|it| it == "on");
     warn_of_codec(topic.config.get("compression"));
     match admin.create_topic(topic).await.inspect(approval::warn) {

@@ -57,7 +57,9 @@ fn top(values: &[Option<f64>]) -> f64 {
 }
 
 fn line(values: &[Option<f64>], top: f64) -> Markup {
-    let (mut stroke, mut area, mut first) = (String::new(), String::new(), 0);
+    let mut stroke = String::new();
+    let mut area = String::new();
+    let mut first = 0;
     for run in values.split(Option::is_none) {
         let points = run
             .iter()

@@ -86,7 +86,8 @@ async fn without_roles(viewer: &Viewer) -> Markup {
 }
 
 pub(crate) async fn page(viewer: &Viewer, page: &Page) -> Markup {
-    let (identity, may_inspect) = (&viewer.session.identity, viewer.session.may("inspect").await);
+    let identity = &viewer.session.identity;
+    let may_inspect = viewer.session.may("inspect").await;
     let section = viewer.path.split('/').nth(1).unwrap_or_default();
     let body = html! {
         a.skip href="#main" { "Skip to the content" }

@@ -87,7 +87,8 @@ impl Cause {
                 && word.contains(|it: char| it.is_ascii_digit());
             if is_id { "…" } else { word }
         });
-        let (group, topic) = (text(letter.group.as_deref()), text(letter.topic.as_deref()));
+        let group = text(letter.group.as_deref());
+        let topic = text(letter.topic.as_deref());
         Self {
             group,
             topic,

@@ -49,8 +49,8 @@ fn set(
     value: &str,
     response: Response,
 ) -> Response {
-    let (name, seconds) =
-        (name(console, exchange, cookie), if value.is_empty() { 0 } else { cookie.1 });
+    let name = name(console, exchange, cookie);
+    let seconds = if value.is_empty() { 0 } else { cookie.1 };
     let secure = if is_secure(console, exchange) { "; Secure" } else { "" };
     let header =
         format!("{name}={value}; Max-Age={seconds}; Path=/; HttpOnly; SameSite=Lax{secure}");
@@ -128,8 +128,8 @@ pub(crate) async fn with_token(
     body: Body,
 ) -> Result<Response> {
     let fields = Query::parse(&String::from_utf8_lossy(&exchange.read(body).await?));
-    let (next, token) =
-        (return_path(fields.one("next")?)?, fields.one::<String>("token")?.unwrap_or_default());
+    let next = return_path(fields.one("next")?)?;
+    let token = fields.one::<String>("token")?.unwrap_or_default();
     Ok(match browser_token(exchange, token.trim()).await {
         Ok(token) => set(console, exchange, SESSION, token.expose(), console.redirect(&next)),
         Err(problem) => form(console, exchange, &next, Some(&problem)),
@@ -143,10 +143,8 @@ async fn browser_token(exchange: &Exchange, token: &str) -> Result<Secret> {
         exchanged => return exchanged,
     };
     let session = exchange.authenticate(Some(token)).await?;
-    let (id, tokens) = (
-        session.identity.credential.strip_prefix("token "),
-        session.client.admin().list_tokens().await?,
-    );
+    let id = session.identity.credential.strip_prefix("token ");
+    let tokens = session.client.admin().list_tokens().await?;
     let is_for_browser = tokens.iter().any(|it| Some(it.id.as_str()) == id && it.parent.is_some());
     is_for_browser.then(|| Secret::new(token)).ok_or(problem)
 }
@@ -198,7 +196,8 @@ pub(crate) async fn to_provider(console: &Console, exchange: &Exchange) -> Resul
 
 pub(crate) async fn from_provider(console: &Console, exchange: &Exchange) -> Result<Response> {
     let attempt = Attempt::resume(read(console, exchange, ATTEMPT), &exchange.query)?;
-    let (next, turn) = (return_path(Some(attempt.next.clone()))?, exchange.login_turn().await?);
+    let next = return_path(Some(attempt.next.clone()))?;
+    let turn = exchange.login_turn().await?;
     let id_token = provider(console)?
         .redeem(&attempt, &exchange.query, &public(console, "/login/callback"))
         .await?;

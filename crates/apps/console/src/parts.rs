@@ -175,7 +175,8 @@ pub(crate) fn is_wanted(viewer: &Viewer) -> impl Fn(&str) -> bool {
 
 /// Keeps the items of the requested page, and returns the links to its neighbours.
 pub(crate) fn paged<T>(viewer: &Viewer, items: &mut Vec<T>) -> Result<Markup> {
-    let (total, url) = (items.len(), viewer.url(&["q", "sort", "topic", "state", "from"]));
+    let total = items.len();
+    let url = viewer.url(&["q", "sort", "topic", "state", "from"]);
     let pages = total.div_ceil(ROWS).max(1);
     let page = viewer.get::<usize>("page")?.unwrap_or(1).clamp(1, pages);
     items.truncate(page * ROWS);

@@ -117,7 +117,8 @@ async fn page(console: &Arc<Console>, exchange: &Arc<Exchange>, body: Body) -> R
     let session = exchange.authenticate(login::token(console, exchange)).await?;
     let (console, exchange, body) =
         (Arc::clone(console), Arc::clone(exchange), exchange.read(body).await?);
-    let (own, is_post) = (Arc::clone(&session), !exchange.is_safe());
+    let own = Arc::clone(&session);
+    let is_post = !exchange.is_safe();
     let rendering = session.run(move || {
         Box::pin(async move {
             let query = if is_post {

@@ -114,7 +114,8 @@ async fn whole(viewer: &Viewer) -> Result<Extent> {
 
 /// The selected time range of the selected partitions.
 pub(crate) async fn extent(viewer: &Viewer) -> Result<Extent> {
-    let (from, until) = (position(viewer, "from")?, position(viewer, "until")?);
+    let from = position(viewer, "from")?;
+    let until = position(viewer, "until")?;
     let mut extent = whole(viewer).await?;
     extent.narrow(from.unwrap_or(Start::Earliest), until.unwrap_or(End::Latest)).await?;
     Ok(extent)

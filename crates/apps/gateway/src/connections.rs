@@ -47,10 +47,8 @@ pub(crate) fn start(
     tasks: &TaskGroup,
     respond: impl Fn(Peer, Request) -> BoxFuture<'static, Response> + Send + Sync + 'static,
 ) {
-    let (responder, own) = (
-        Arc::new(Responder { encryption, tls_required, respond: Box::new(respond) }),
-        tasks.clone(),
-    );
+    let responder = Arc::new(Responder { encryption, tls_required, respond: Box::new(respond) });
+    let own = tasks.clone();
     tasks.spawn("accept", OnExit::StopNode, async move {
         loop {
             let serving = serve(port.accept().await, Arc::clone(&responder), own.clone());
@@ -61,13 +59,14 @@ pub(crate) fn start(
 
 async fn serve(connection: Connection, responder: Arc<Responder>, tasks: TaskGroup) {
     let address = connection.peer_addr().ip().to_canonical();
-    let (handle, stopping) = (connection.visitor().clone(), tasks.token());
+    let handle = connection.visitor().clone();
+    let stopping = tasks.token();
     let starting = Box::pin(connection.start_http1(&responder.encryption, responder.tls_required));
     let Some(Some(stream)) = stopping.run_until_cancelled(starting).await else { return };
     let peer = Peer { handle, address, is_encrypted: stream.session().is_some() };
     let respond = service_fn(move |request: hyper::Request<hyper::body::Incoming>| {
-        let (responding, handle) =
-            ((responder.respond)(peer.clone(), request.map(Body::new)), peer.handle.clone());
+        let responding = (responder.respond)(peer.clone(), request.map(Body::new));
+        let handle = peer.handle.clone();
         Box::pin(async move {
             Ok::<_, Infallible>(
                 responding.await.map(|body| Body::new(ResponseBody::new(body, Some(handle), None))),

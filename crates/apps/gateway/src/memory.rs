@@ -55,7 +55,8 @@ impl Memory {
     /// Reads a rejected body to its end too. Closing a connection with unread input would reset it,
     /// and the client might never read the response.
     async fn collect(&self, body: Body, remedy: Option<&str>) -> Result<Bytes> {
-        let (mut chunks, mut collected) = (body.into_data_stream(), Ok(Reserved::default()));
+        let mut chunks = body.into_data_stream();
+        let mut collected = Ok(Reserved::default());
         while let Some(chunk) = chunks.next().await {
             let chunk = chunk.map_err(|error| {
                 Problem::new(ErrorCode::Malformed, format!("the body is incomplete: {error}"))

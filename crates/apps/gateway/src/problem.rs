@@ -113,7 +113,8 @@ fn status_of(error: &Error) -> StatusCode {
 
 impl From<Error> for Problem {
     fn from(error: Error) -> Self {
-        let (status, effect) = (status_of(&error), error.effect());
+        let status = status_of(&error);
+        let effect = error.effect();
         let fallback = if status.is_client_error() {
             ErrorCode::Malformed
         } else {

@@ -94,7 +94,8 @@ impl Query {
 
     /// The items that `offset` and `limit` select. A negative number means no bound.
     pub(crate) fn page<T>(&self, items: impl IntoIterator<Item = T>) -> Result<Vec<T>, ApiError> {
-        let (offset, limit) = (self.count("offset")?, self.count("limit")?);
+        let offset = self.count("offset")?;
+        let limit = self.count("limit")?;
         Ok(items.into_iter().skip(offset.unwrap_or(0)).take(limit.unwrap_or(usize::MAX)).collect())
     }
 

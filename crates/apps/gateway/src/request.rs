@@ -53,8 +53,9 @@ impl Service {
         is_insecure: bool,
         hosts: Hosts,
     ) -> Self {
-        let (node, memory, routes) =
-            (Node::new(node), Memory::default().part(MEMORY_BYTES), registry::routes());
+        let node = Node::new(node);
+        let memory = Memory::default().part(MEMORY_BYTES);
+        let routes = registry::routes();
         Self { node, logins, is_insecure, hosts, memory, routes }
     }
 

@@ -40,7 +40,8 @@ pub(crate) fn find<'r, H>(
 }
 
 fn matched<'p>(pattern: &str, path: &'p str) -> Option<[&'p str; 3]> {
-    let (mut names, mut segments) = ([""; 3], path.split('/'));
+    let mut names = [""; 3];
+    let mut segments = path.split('/');
     let mut free = names.iter_mut();
     for expected in pattern.split('/') {
         let segment = segments.next()?;

@@ -304,7 +304,8 @@ struct WithHeaders {
 
 impl Transport for WithHeaders {
     fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<Channel>> {
-        let (connecting, headers) = (self.inner.connect(address), self.headers.clone());
+        let connecting = self.inner.connect(address);
+        let headers = self.headers.clone();
         Box::pin(async move {
             let channel = connecting.await?;
             Ok(Channel::new(move |mut request| {

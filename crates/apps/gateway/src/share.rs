@@ -55,10 +55,12 @@ impl Share {
                 "too many reads are in progress at this node: retry later",
             )
         })?;
-        let (cores, runtime) = (self.cores.clone(), tokio::runtime::Handle::current());
+        let cores = self.cores.clone();
+        let runtime = tokio::runtime::Handle::current();
         let running = tokio::task::spawn_blocking(move || {
             runtime.block_on(async {
-                let (_turn, mut job) = (turn, job());
+                let _turn = turn;
+                let mut job = job();
                 loop {
                     let core = acquire(&cores).await;
                     if let Poll::Ready(result) = futures::poll!(&mut job) {
@@ -99,7 +101,8 @@ mod tests {
     async fn a_principal_that_computes_gets_one_core_and_blocks_no_other() {
         static COMPUTING: AtomicUsize = AtomicUsize::new(0);
         let port = Share::of_port();
-        let (busy, other) = (port.for_principal(), port.for_principal());
+        let busy = port.for_principal();
+        let other = port.for_principal();
         let (releases, waits): (Vec<_>, Vec<_>) =
             (0..2 * PORT.jobs).map(|_| mpsc::channel::<()>()).unzip();
         let compute = |wait: mpsc::Receiver<()>| {

@@ -59,14 +59,17 @@ impl Compiler {
             SchemaKey::Id(id) => self.registry.by_id(id).await?,
             SchemaKey::Guid(guid) => self.registry.by_guid(SchemaGuid::from_bytes(guid)).await?,
         };
-        let (id, format, text) = (found.id, found.source.format, found.source.text);
+        let id = found.id;
+        let format = found.source.format;
+        let text = found.source.text;
         let references = self.texts(found.source.references).await?;
         let language = match format {
             SchemaFormat::Avro => Format::Avro,
             SchemaFormat::Json => Format::Json,
             SchemaFormat::Protobuf => Format::Protobuf,
         };
-        let (turn, cache) = (THREADS.acquire().await, Arc::clone(&self.cache));
+        let turn = THREADS.acquire().await;
+        let cache = Arc::clone(&self.cache);
         let (done, result) = oneshot::channel();
         let compile = move || {
             let _turn = turn;
@@ -89,7 +92,8 @@ impl Compiler {
 
     /// The texts of the direct and indirect references, each after those that it refers to.
     async fn texts(&self, direct: Vec<SchemaReference>) -> Result<Vec<Reference>, Error> {
-        let (mut texts, mut seen) = (Vec::new(), BTreeSet::new());
+        let mut texts = Vec::new();
+        let mut seen = BTreeSet::new();
         let mut path = vec![(None, direct.into_iter())];
         while let Some((_, references)) = path.last_mut() {
             let Some(SchemaReference { name, subject, version }) = references.next() else {

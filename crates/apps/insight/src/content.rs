@@ -58,7 +58,10 @@ impl<'r> Content<'r> {
 pub(crate) fn embedded(json: String) -> Option<Box<RawValue>> {
     const DEPTH_MAX: usize = 120;
     const DIGITS_MAX: usize = 308;
-    let (mut depth, mut digits, mut is_text, mut bytes) = (0_usize, 0, false, json.bytes());
+    let mut depth = 0_usize;
+    let mut digits = 0;
+    let mut is_text = false;
+    let mut bytes = json.bytes();
     while let Some(byte) = bytes.next() {
         digits = if !is_text && byte.is_ascii_digit() { digits + 1 } else { 0 };
         match byte {

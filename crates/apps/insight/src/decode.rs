@@ -70,7 +70,8 @@ impl Decoder {
     /// Fetches and compiles the schemas that the records name, those of values first. Cancel-safe.
     pub async fn resolve(&self, records: &[Record]) -> Resolved {
         let deadline = Instant::now() + RESOLVE_WAIT;
-        let (mut schemas, mut bytes) = (HashMap::new(), 0);
+        let mut schemas = HashMap::new();
+        let mut bytes = 0;
         for key in named_by(records) {
             let known =
                 self.compiler.cached(key).map(Ok).or_else(|| self.misses.get(&key).map(Err));
@@ -115,7 +116,8 @@ pub fn schemas_of(record: &Record) -> impl Iterator<Item = SchemaKey> {
 }
 
 fn named_by(records: &[Record]) -> Vec<SchemaKey> {
-    let (values, mut keys) = (records.iter().filter_map(Named::value_of), Vec::new());
+    let values = records.iter().filter_map(Named::value_of);
+    let mut keys = Vec::new();
     for Named { schema, .. } in values.chain(records.iter().filter_map(Named::key_of)) {
         if keys.len() < SCHEMAS_MAX && !keys.contains(&schema) {
             keys.push(schema);
@@ -185,7 +187,8 @@ mod tests {
 
     fn record(header: (&str, &'static str), value: &[u8]) -> Record {
         let headers = vec![RecordHeader::new(header.0, Some(header.1.into()))];
-        let (value, timestamp) = (Some(value.to_vec().into()), TimestampMs::new(0));
+        let value = Some(value.to_vec().into());
+        let timestamp = TimestampMs::new(0);
         Record {
             topic: "fees".into(),
             partition: 0,
@@ -200,10 +203,12 @@ mod tests {
     #[test]
     fn the_order_is_schema_json_text_hex() {
         let schema = Schema::parse(Format::Protobuf, "message A { optional int32 a = 1; }", &[]);
-        let (id, format) = (7, SchemaFormat::Protobuf);
+        let id = 7;
+        let format = SchemaFormat::Protobuf;
         let compiled = Arc::new(Compiled { id, format, schema: schema.unwrap(), bytes: 0 });
         let schemas = Resolved([(SchemaKey::Id(id), Ok(compiled))].into());
-        let (none, uri) = (("a", ""), ("ce_dataschema", "/schemas/ids/7"));
+        let none = ("a", "");
+        let uri = ("ce_dataschema", "/schemas/ids/7");
         let decoded = (Form::Schema { id, format }, r#"{"a":1}"#, false);
         for (header, value, expected) in [
             (none, "\0\0\0\0\x07\0\x08\x01", decoded),

@@ -40,11 +40,14 @@ pub fn changes(old: &str, new: &str) -> Vec<String> {
 /// All lines of both texts, aligned by their longest common subsequence.
 fn align<'a>(old: &[&'a str], new: &[&'a str]) -> Vec<(char, &'a str)> {
     let start = old.iter().zip(new).take_while(|(a, b)| a == b).count();
-    let (before, old, new) = (&old[..start], &old[start..], &new[start..]);
+    let before = &old[..start];
+    let old = &old[start..];
+    let new = &new[start..];
     let end = old.iter().rev().zip(new.iter().rev()).take_while(|(a, b)| a == b).count();
     let ((old, after), new) = (old.split_at(old.len() - end), &new[..new.len() - end]);
     let mut marked: Vec<_> = before.iter().map(|line| (' ', *line)).collect();
-    let (mut i, mut j) = (0, 0);
+    let mut i = 0;
+    let mut j = 0;
     if (old.len() + 1).saturating_mul(new.len() + 1) <= TABLE_CELLS_MAX {
         let common = common_lengths(old, new);
         while i < old.len() && j < new.len() {

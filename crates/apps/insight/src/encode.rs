@@ -56,7 +56,8 @@ impl Encoder {
             Some(Err(error)) => Some(Err(error)),
             None => None,
         };
-        let (is_validated, is_unconfirmed) = (choice.is_validated, choice.is_unconfirmed);
+        let is_validated = choice.is_validated;
+        let is_unconfirmed = choice.is_unconfirmed;
         Ok(Self { key, value, named, is_validated, is_unconfirmed })
     }
 
@@ -223,8 +224,8 @@ mod tests {
             encoded(&avro, named("2").header("content-type", "application/json")),
             named("\0\0\0\0\x07\x04").header("content-type", "application/avro")
         );
-        let (by_header, tombstone) =
-            (event("2").header(VALUE_HEADER, PREFIX), NewRecord::tombstone("fees", "a"));
+        let by_header = event("2").header(VALUE_HEADER, PREFIX);
+        let tombstone = NewRecord::tombstone("fees", "a");
         for record in [event("\0\0\0\0\x09x"), named("\x04"), by_header, tombstone] {
             assert_eq!(encoded(&avro, record.clone()), record);
         }

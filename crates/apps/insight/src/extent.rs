@@ -115,8 +115,8 @@ impl Extent {
     /// The offsets of a position. They may be outside the extent.
     pub async fn find(&self, at: Start) -> Result<Cursor> {
         if let Some(time) = at.timestamp(framework::wall()) {
-            let (admin, partitions) =
-                (self.client.admin(), Vec::from_iter(self.ranges.keys().copied()));
+            let admin = self.client.admin();
+            let partitions = Vec::from_iter(self.ranges.keys().copied());
             let found =
                 admin.list_offsets(&self.topic, &partitions, OffsetAt::Timestamp(time)).await?;
             let found = |index| Some(found.get(&index)?.as_ref()?.offset);
@@ -140,7 +140,8 @@ impl Extent {
             End::Timestamp(time) => Start::Timestamp(time),
             End::Ago(age) => Start::Ago(age),
         };
-        let (from, until) = (self.find(from).await?, self.find(until).await?);
+        let from = self.find(from).await?;
+        let until = self.find(until).await?;
         self.start_at(&from)?;
         self.end_at(&until)
     }
@@ -226,7 +227,8 @@ impl Extent {
         let reader = reader.buffer_bytes(1).fetch_bytes(wanted.clamp(1, 1 << 10) << 10);
         let mut reader = reader.open().await?;
         framework::check_topic(&self.client, &self.topic, self.id).await?;
-        let (mut records, mut bytes) = (Vec::new(), 0);
+        let mut records = Vec::new();
+        let mut bytes = 0;
         while let Some(record) = reader.next().await {
             let record = match record {
                 // The reader has logged and counted them.

@@ -59,7 +59,8 @@ impl<'r> Content<'r> {
     }
 
     fn is_event(&self, tenant: Option<&str>, types: &[String]) -> bool {
-        let (record, mut has_type) = (self.record, types.is_empty());
+        let record = self.record;
+        let mut has_type = types.is_empty();
         self.at("type", &mut |found, _| has_type |= types.iter().any(|it| it == found));
         let is_tenant = |wanted| {
             record.header_text("ce_tenant") == Some(wanted)
@@ -184,7 +185,8 @@ impl Term {
             ">" => Ordering::Greater,
             _ => return Err(invalid(operator)),
         };
-        let (path, value) = (path.trim().to_owned(), value.trim());
+        let path = path.trim().to_owned();
+        let value = value.trim();
         // Without quotes, these words are more likely meant to join conditions.
         let mut outside = term.split(QUOTES).step_by(2).flat_map(str::split_whitespace);
         if let Some(word) = outside.find(|it| {

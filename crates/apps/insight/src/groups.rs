@@ -111,7 +111,8 @@ pub async fn positions(
     let Start::Offset(offset) = to else { return found(to).await };
     // Clamp the offset, because a position beyond the end would skip all records that are written
     // until the partition reaches that position.
-    let (firsts, mut ends) = (found(Start::Earliest).await?, found(Start::Latest).await?);
+    let firsts = found(Start::Earliest).await?;
+    let mut ends = found(Start::Latest).await?;
     if ends.values().any(|end| offset > *end) {
         for (index, high) in leaders::high_watermarks(&client.admin(), topic).await? {
             ends.entry(index).and_modify(|end| *end = high.max(*end));

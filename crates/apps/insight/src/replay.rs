@@ -53,7 +53,8 @@ impl Replay {
 
     /// Passes over the next records, and returns how many of them would be copied.
     pub async fn count(&mut self) -> Result<u64> {
-        let (begun, mut count) = (Instant::now(), 0);
+        let begun = Instant::now();
+        let mut count = 0;
         while !self.extent.is_empty() && begun.elapsed() < STEP_TIME {
             count += self.matches(usize::MAX, begun).await?.len() as u64;
         }
@@ -62,7 +63,8 @@ impl Replay {
 
     /// Copies the next records, and returns their number once they are stored.
     pub async fn copy(&mut self, producer: &Producer) -> Result<u64> {
-        let (begun, mut deliveries) = (Instant::now(), Vec::new());
+        let begun = Instant::now();
+        let mut deliveries = Vec::new();
         while !self.extent.is_empty()
             && deliveries.len() < STEP_RECORDS
             && begun.elapsed() < STEP_TIME
@@ -79,9 +81,11 @@ impl Replay {
             return self.extent.take(count).await;
         }
         let records = self.extent.take(count.saturating_add(4 * STEP_RECORDS)).await?;
-        let (schemas, mut matches) = (self.decoder.resolve(&records).await, Vec::new());
+        let schemas = self.decoder.resolve(&records).await;
+        let mut matches = Vec::new();
         for record in records {
-            let (partition, next) = (record.partition, record.offset + 1);
+            let partition = record.partition;
+            let next = record.offset + 1;
             if self.filter.selects(&Content::new(&record, &schemas))? {
                 matches.push(record);
             }

@@ -55,7 +55,9 @@ pub async fn newest<R>(
     let tail = |(index, low)| (index, Tail { low, low_time: None, matches: Vec::new() });
     let mut tails: BTreeMap<u32, Tail<R>> = extent.ends().offsets.into_iter().map(tail).collect();
     let window_bytes = (STEP_BYTES / 2 / tails.len().max(1)).min(READ_BYTES_MAX / 4);
-    let (begun, mut bytes, mut window) = (Instant::now(), 0, count as u64);
+    let begun = Instant::now();
+    let mut bytes = 0;
+    let mut window = count as u64;
     let mut step = Step { rows: Vec::new(), reached: None, has_undecoded: false };
     while step.rows.len() < count {
         let open = tails

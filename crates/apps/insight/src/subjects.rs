@@ -144,7 +144,8 @@ impl Subjects {
 
     /// The subject of the event type and that of the topic, as far as the topic's settings allow them.
     async fn allowed(&self, kind: &Kind) -> Result<(Option<String>, Option<String>), EncodeError> {
-        let (topic, event_type) = (&kind.topic, kind.event_type.as_deref());
+        let topic = &kind.topic;
+        let event_type = kind.event_type.as_deref();
         let config = match self.client.admin().describe_topic(topic).await {
             Err(error) if error.is_not_found() => Vec::new(),
             described => described?.config,
@@ -153,7 +154,8 @@ impl Subjects {
             let entry = config.iter().find(|entry| entry.key == key && !entry.value.is_empty());
             entry.map(|entry| entry.value.clone())
         };
-        let (own, listed) = (setting("schema-subject"), setting("event-types"));
+        let own = setting("schema-subject");
+        let listed = setting("event-types");
         let has_types = own.is_none() || listed.is_some();
         if let Some(listed) = &listed
             && event_type

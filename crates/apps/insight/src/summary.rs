@@ -96,7 +96,8 @@ impl Summary {
     /// # Errors
     /// As [`Self::all`], or if a list has more than [`NAMED_MAX`] names.
     pub async fn named(client: &Client, topics: &[String], groups: &[String]) -> Result<Self> {
-        let (topics, groups) = (topics.to_vec(), groups.to_vec());
+        let topics = topics.to_vec();
+        let groups = groups.to_vec();
         Self::query(client, SummaryRequest { all: false, topics, groups }).await
     }
 
@@ -201,7 +202,8 @@ mod tests {
     /// A node that leads one of two partitions and one of two slices.
     fn node(slice: u32, step: i64, newest: [f32; 3]) -> SummaryResponse {
         let series = [&[f32::NAN; POINTS - 3][..], &newest].concat();
-        let (name, rate) = ("fees".to_owned(), Some(Rate { current: Some(2.0), series }));
+        let name = "fees".to_owned();
+        let rate = Some(Rate { current: Some(2.0), series });
         let topic = TopicLoad { name, partitions: 2, led_partitions: 1, rate, ..<_>::default() };
         SummaryResponse {
             topics: vec![topic],

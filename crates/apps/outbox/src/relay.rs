@@ -140,7 +140,8 @@ struct Relay<'a> {
 impl<'a> Relay<'a> {
     fn new(table: Table, producer: &'a Producer) -> Self {
         let (heads, in_flight, outcomes, failing) = Default::default();
-        let (newest, sweep) = (i64::MIN, i64::MIN);
+        let newest = i64::MIN;
+        let sweep = i64::MIN;
         Self { table, producer, heads, newest, sweep, in_flight, outcomes, failing }
     }
 
@@ -192,7 +193,8 @@ impl<'a> Relay<'a> {
     /// Scans a page of the newest rows and a page of the older ones. Returns whether there is a
     /// backlog.
     async fn scan(&mut self) -> Result<bool> {
-        let (border, known) = (self.newest.saturating_sub(OVERLAP), self.heads.len());
+        let border = self.newest.saturating_sub(OVERLAP);
+        let known = self.heads.len();
         let old = self.table.scan(self.sweep, border).await?;
         let new = self.table.scan(border, i64::MAX).await?;
         self.sweep = old.last.filter(|_| old.is_full).unwrap_or(i64::MIN);
@@ -220,7 +222,8 @@ impl<'a> Relay<'a> {
             }
         }
         for (topic, (numbers, bytes)) in batches {
-            let (rows, producer) = (self.table.load(&topic, &numbers).await?, self.producer);
+            let rows = self.table.load(&topic, &numbers).await?;
+            let producer = self.producer;
             self.in_flight.insert(topic.clone(), Batch { numbers, bytes, started: Instant::now() });
             self.outcomes.push(Box::pin(async move {
                 let outcome = row::publish(producer, &topic, rows).await;

@@ -56,9 +56,11 @@ impl Outcome {
 
 /// Publishes rows of different keys, and waits for the result of each.
 pub(crate) async fn publish(producer: &Producer, topic: &str, rows: Vec<Row>) -> Outcome {
-    let (mut outcome, mut deliveries) = (Outcome::default(), Vec::new());
+    let mut outcome = Outcome::default();
+    let mut deliveries = Vec::new();
     // The first row is sent alone, because it may have to look the topic up.
-    let (mut rows, mut count) = (rows.into_iter(), 1);
+    let mut rows = rows.into_iter();
+    let mut count = 1;
     while !rows.as_slice().is_empty() && outcome.failure.is_none() {
         let mut submitted = Vec::new();
         for row in rows.by_ref().take(std::mem::replace(&mut count, APPENDS_MAX)) {
@@ -115,7 +117,8 @@ impl Row {
         if event_type.is_some() {
             headers.entry("ce_time").or_insert_with(|| self.created_at.into());
         }
-        let (key, value) = (self.key.map(Bytes::from), self.payload);
+        let key = self.key.map(Bytes::from);
+        let value = self.payload;
         let mut record = NewRecord { key, value, ..NewRecord::new(topic, Bytes::new()) };
         for (name, value) in headers {
             record = match value {

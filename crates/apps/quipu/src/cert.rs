@@ -246,8 +246,9 @@ impl Bundle {
 
     /// The credentials of a client that uses these files.
     pub(crate) fn credentials(&self) -> Credentials {
-        let (tls_ca, tls_cert, tls_key) =
-            (Some(self.ca()), Some(self.certificate()), Some(self.key()));
+        let tls_ca = Some(self.ca());
+        let tls_cert = Some(self.certificate());
+        let tls_key = Some(self.key());
         Credentials { tls_ca, tls_cert, tls_key, ..Credentials::default() }
     }
 
@@ -329,12 +330,14 @@ fn check(config: &quipu_server::config::Config) -> anyhow::Result<()> {
             output::line(&format!("{name} port: TLS is off"))?;
             continue;
         };
-        let (subject, end) = (port.certificate().subject, port.not_after());
+        let subject = port.certificate().subject;
+        let end = port.not_after();
         let signer = port.intermediates().into_iter().find(|it| it.not_after == end);
         let cause = signer.map(|it| format!(", when {} expires", it.subject)).unwrap_or_default();
         output::line(&format!("{name} port: {subject} is valid until {end}{cause}"))?;
         if let Some(ca) = port.first_ca_to_expire().filter(|ca| ca.not_after < end) {
-            let (subject, end) = (ca.subject, ca.not_after);
+            let subject = ca.subject;
+            let end = ca.not_after;
             output::line(&format!(
                 "{name} port: the trusted CA {subject} expires earlier, at {end}"
             ))?;

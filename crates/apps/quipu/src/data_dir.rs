@@ -20,7 +20,8 @@ const SEGMENT_ADVICE: &str = "if a volume is not mounted, mount it. Otherwise st
 pub(crate) fn examine(dir: &Path, reads_all: bool) -> anyhow::Result<Vec<Finding>> {
     let disk = quipu_disk::real();
     refuse_running(&*disk, dir)?;
-    let (mut found, mut is_rebuilding) = (Vec::new(), false);
+    let mut found = Vec::new();
+    let mut is_rebuilding = false;
     match quipu_server::inspect::identity(&*disk, dir) {
         Ok(identity) => {
             let cluster = identity.cluster;
@@ -101,7 +102,8 @@ fn free_space(dir: &Path, found: &mut Vec<Finding>) {
 
 /// Reports a partition whose files hold fewer offsets than its checkpoint covers.
 fn incomplete(path: &Path, expected: Progress, held: Option<(Offset, Offset)>) -> Finding {
-    let (start, end) = (expected.log_start(), expected.high_watermark());
+    let start = expected.log_start();
+    let end = expected.high_watermark();
     let held = held.map_or_else(
         || "there is no segment file".to_owned(),
         |(start, end)| format!("the files hold only {start} to {end}"),
@@ -210,7 +212,9 @@ fn partitions(
     reads_all: bool,
     found: &mut Vec<Finding>,
 ) {
-    let (mut segments, mut bytes, mut count) = (0, 0, 0);
+    let mut segments = 0;
+    let mut bytes = 0;
+    let mut count = 0;
     let logs = logs(disk, dir, found);
     let bar = ProgressBar::with_draw_target(
         Some(u64::try_from(logs.len()).unwrap_or(u64::MAX)),

@@ -30,7 +30,8 @@ pub(crate) fn start_http(
     // The timestamps and delays of published events must not depend on this machine's clock.
     let clock = port.clock.clone();
     quipu_client::framework::set_wall(move || TimestampMs::new(clock.cluster_ms()));
-    let (http, bound) = (&config.http, port.url());
+    let http = &config.http;
+    let bound = port.url();
     let url = http.url.as_deref().map(PublicUrl::new).unwrap_or_default();
     let provider = http.oidc.clone().map(provider);
     let console = Console {
@@ -101,7 +102,8 @@ fn provider(OidcConfig { issuer, client_id, client_secret, scopes, ca }: OidcCon
 
 /// A gateway without the node's own login.
 fn gateway(config: &Config) -> anyhow::Result<Gateway> {
-    let (mut target, security) = (crate::own_node::target(config)?, &config.security);
+    let mut target = crate::own_node::target(config)?;
+    let security = &config.security;
     target.security.token = None;
     if !security.requires_certificate {
         (target.security.certificate, target.security.key) = (None, None);

@@ -69,7 +69,8 @@ pub(crate) fn run(global: &Global, args: &RecoverArgs) -> anyhow::Result<()> {
 fn save_events(survivors: &Survivors, path: &Path) -> anyhow::Result<(u64, u64)> {
     let file = File::create_new(path).with_context(|| format!("create {}", path.display()))?;
     let mut out = BufWriter::new(file);
-    let (mut count, mut omitted) = (0, 0);
+    let mut count = 0;
+    let mut omitted = 0;
     survivors.readable_events(|topic, partition, batch| {
         if batch.header().is_transactional() {
             omitted += u64::from(batch.record_count());
@@ -107,7 +108,8 @@ fn show(report: &Report) -> anyhow::Result<()> {
     }
     for survivor in &report.survivors {
         let time = survivor.last_running.as_deref().unwrap_or("an unknown time");
-        let (node, dir) = (survivor.node, survivor.dir.display());
+        let node = survivor.node;
+        let dir = survivor.dir.display();
         output::note(&format!("node {node} remains, in {dir}; it last ran at {time}"));
         if let Some(damage) = &survivor.damage {
             output::note(&format!("node {node} does not start: {damage}"));
@@ -153,7 +155,8 @@ fn show_lost_events(report: &Report) -> anyhow::Result<()> {
     lost.sort_by_key(|events| std::cmp::Reverse(events.readable));
     output::line("")?;
     let row = |events: &&LostEvents| {
-        let (first, readable) = (events.first_offset.to_string(), events.readable.to_string());
+        let first = events.first_offset.to_string();
+        let readable = events.readable.to_string();
         vec![events.partition.clone(), first, readable]
     };
     let header = ["partition", "may lack events from", "still readable"];

@@ -85,7 +85,8 @@ impl Elasticsearch {
 
     pub(crate) async fn run(&self, source: &Source, consumer: &mut Consumer) -> Result<()> {
         while !source.stop.is_cancelled() {
-            let (batch, mut actions) = (next_batch(consumer).await?, Vec::new());
+            let batch = next_batch(consumer).await?;
+            let mut actions = Vec::new();
             for event in batch.iter().filter(|it| source.selects(it)) {
                 let schemas = source.decoder.try_resolve(event).await?;
                 actions.push((&**event, self.lines(event, &schemas)));
@@ -118,14 +119,16 @@ impl Elasticsearch {
             envelope: Envelope::of(event),
         };
         let document = serde_json::to_string(&document).expect("a document can be serialized");
-        let (index, id) = (self.index.replace("{topic}", &event.topic), event_id(event));
+        let index = self.index.replace("{topic}", &event.topic);
+        let id = event_id(event);
         let id = &id[..id.floor_char_boundary(ID_BYTES_MAX)];
         format!("{}\n{document}\n", json!({"index": {"_index": index.to_lowercase(), "_id": id}}))
     }
 
     /// Returns when each event is indexed or has a dead letter.
     async fn deliver(&self, source: &Source, actions: Vec<Action<'_>>) -> Result<()> {
-        let (mut requests, mut pause) = (vec![actions], PAUSE_MIN);
+        let mut requests = vec![actions];
+        let mut pause = PAUSE_MIN;
         while let Some(mut actions) = requests.pop().filter(|it| !it.is_empty()) {
             let failure = match self.post(&actions).await {
                 Ok(Some(items)) => settle(source, &mut actions, items).await?,

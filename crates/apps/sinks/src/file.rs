@@ -76,7 +76,8 @@ impl Files {
                 }
             }
             let pending = self.pending(false);
-            let (count, total) = (pending.clone().count(), pending.map(Pending::memory).sum());
+            let count = pending.clone().count();
+            let total = pending.map(Pending::memory).sum();
             let is_large = |it: &Pending| MEMORY_BYTES_MAX < total && it.memory() * count >= total;
             let is_leaving = |it: &Pending| it.handles.first().is_some_and(|it| it.is_leaving());
             let now = Instant::now();
@@ -169,7 +170,8 @@ impl Partition {
         while self.has_due(is_due)
             && let Some(file) = self.pending.pop_front()
         {
-            let (lines, mut pause) = (Bytes::from(file.lines), PAUSE_MIN);
+            let lines = Bytes::from(file.lines);
+            let mut pause = PAUSE_MIN;
             while let Err(error) = self.folder.append(lines.clone()).await {
                 if matches!(error, AppendError::Diverged { .. } | AppendError::Damaged(_)) {
                     source.failed(error);

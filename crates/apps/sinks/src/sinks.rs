@@ -31,7 +31,8 @@ pub struct Sinks {
 impl Sinks {
     pub fn new(client: &Client, config: Config) -> quipu_client::Result<Self> {
         describe_metrics();
-        let (mut sinks, stop) = (Vec::new(), CancellationToken::new());
+        let mut sinks = Vec::new();
+        let stop = CancellationToken::new();
         for (subscription, kind) in config.0 {
             sinks.push((Arc::new(Source::new(client, subscription, stop.clone())?), kind));
         }

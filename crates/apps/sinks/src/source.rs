@@ -155,7 +155,8 @@ impl Source {
 
     /// Stores the dead letter of an event that the target will never accept.
     pub(crate) async fn reject(&self, event: &Record, kind: &str, why: &str) -> Result<()> {
-        let (failure, template) = (Failure::new(kind, why), &self.subscription.dead_letters);
+        let failure = Failure::new(kind, why);
+        let template = &self.subscription.dead_letters;
         let place = origin(&event.topic, event.partition, event.offset);
         tracing::warn!("sink {}: storing a dead letter of {place}: {kind}", self.name());
         self.letters.store(event, Some(&self.group), 1, &failure, template).await
@@ -177,7 +178,9 @@ fn report_gap(sink: &str, event: &ConsumerEvent) {
 
 /// Like [`Consumer::next_batch`], but also limits the size. The batch may be empty.
 pub(crate) async fn next_batch(consumer: &mut Consumer) -> Result<Vec<Message>> {
-    let (deadline, mut batch, mut bytes) = (Instant::now() + BATCH_WAIT, Vec::new(), 0);
+    let deadline = Instant::now() + BATCH_WAIT;
+    let mut batch = Vec::new();
+    let mut bytes = 0;
     while batch.len() < BATCH_EVENTS
         && bytes < BATCH_BYTES
         && let Ok(next) = timeout_at(deadline, consumer.next()).await
@@ -201,7 +204,8 @@ pub(crate) fn event_id(record: &Record) -> String {
     let position = record.header_text(REDRIVE_ORIGIN).unwrap_or(&own);
     match AnyEvent::read(record, Some("untyped")) {
         Ok(event) if event.meta().id.as_str() != position => {
-            let (id, source) = (event.meta().id.as_str(), event.meta().source.as_deref());
+            let id = event.meta().id.as_str();
+            let source = event.meta().source.as_deref();
             let texts = [&*record.topic, source.unwrap_or_default(), id].map(str::as_bytes);
             let mut hash = digest::Context::new(&digest::SHA256);
             for part in texts.into_iter().chain(record.key.as_deref()) {

@@ -66,7 +66,8 @@ impl Copier {
 
     async fn copy_all(&mut self, source: &Source, consumer: &mut Consumer) -> Result<()> {
         while !source.stop.is_cancelled() {
-            let (batch, mut pause) = (next_batch(consumer).await?, PAUSE_MIN);
+            let batch = next_batch(consumer).await?;
+            let mut pause = PAUSE_MIN;
             let (mut rest, others): (VecDeque<_>, _) =
                 batch.into_iter().partition(|it| source.selects(it) && self.selects(it));
             others.iter().for_each(Message::ack_later);

@@ -64,7 +64,8 @@ impl Webhook {
                 webhook.handle(source, &event).await
             }
         };
-        let (stop, stopping) = (source.stop.cancelled(), watch::Sender::new(false));
+        let stop = source.stop.cancelled();
+        let stopping = watch::Sender::new(false);
         worker.run_observed(handler, stop, stopping, |state| source.joined(state)).await
     }
 
@@ -145,7 +146,8 @@ mod tests {
     #[test]
     fn the_signature_equals_the_test_vector_of_standard_webhooks() {
         let keys = keys("whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw").unwrap();
-        let (id, body) = ("msg_p5jXN8AQM9LWM0D4loKWxJek", br#"{"test": 2432232314}"#);
+        let id = "msg_p5jXN8AQM9LWM0D4loKWxJek";
+        let body = br#"{"test": 2432232314}"#;
         let expected = "v1,g0hM9SsE+OTPJTGt/tmIKtSyZlE3uFJELVlNIOLJ1OE=";
         assert_eq!(sign(&keys, id, 1_614_265_330, body), expected);
     }

@@ -75,7 +75,8 @@ impl Output {
         if more > self.room() {
             return Err(Full);
         }
-        let (needed, capacity) = (self.length + more, self.bytes.capacity());
+        let needed = self.length + more;
+        let capacity = self.bytes.capacity();
         if needed > capacity {
             let target = needed.max(capacity.saturating_mul(2)).min(self.limit);
             self.bytes.reserve_exact(target - self.bytes.len());

@@ -235,7 +235,8 @@ mod tests {
 
     #[test]
     fn a_connection_is_read_no_further_before_its_first_valid_request() {
-        let (shared_state, waker) = (ConnectionState::default(), noop_waker());
+        let shared_state = ConnectionState::default();
+        let waker = noop_waker();
         let context = Context::from_waker(&waker);
         assert!(matches!(
             shared_state.poll_capacity(&context),

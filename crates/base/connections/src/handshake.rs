@@ -36,7 +36,8 @@ impl Connection {
     }
 
     async fn encrypt_for(self, protocols: Protocols, tls: &PortTls) -> Option<Stream<Self>> {
-        let (from, handle) = (self.peer_addr(), self.visitor().clone());
+        let from = self.peer_addr();
+        let handle = self.visitor().clone();
         let accepted = match protocols {
             Protocols::Configured => Box::pin(tls.accept(self)).await,
             Protocols::Http1 => Box::pin(tls.accept_http1(self)).await,
@@ -117,7 +118,8 @@ pub async fn refuse_http2(mut connection: impl AsyncRead + AsyncWrite + Unpin, r
 /// not enough: hyper discards the reason if it arrives before hyper has started to send the body.
 async fn skip_to_request(connection: &mut (impl AsyncRead + Unpin)) -> io::Result<()> {
     const DATA: u8 = 0;
-    let (mut unread, mut header) = (PREFACE_BYTES, [0; 9]);
+    let mut unread = PREFACE_BYTES;
+    let mut header = [0; 9];
     loop {
         io::copy(&mut (&mut *connection).take(unread), &mut io::sink()).await?;
         connection.read_exact(&mut header).await?;

@@ -85,7 +85,8 @@ mod tests {
 
     #[test]
     fn a_name_that_a_web_page_can_have_is_rejected_unless_it_is_listed() {
-        let (local, remote) = ([127, 0, 0, 1], [10, 0, 0, 1]);
+        let local = [127, 0, 0, 1];
+        let remote = [10, 0, 0, 1];
         for host in ["localhost:8081", "127.0.0.1", "[::1]:80", "[::ffff:1.2.3.4]", "q.prod.svc"] {
             assert!(accepts("", host, local), "{host}");
         }

@@ -118,7 +118,8 @@ struct Waited {
 
 impl Waited {
     fn is_over(&mut self, context: &mut Context<'_>) -> bool {
-        let (clock, left) = (&self.clock, self.left);
+        let clock = &self.clock;
+        let left = self.left;
         let begin = || (clock.monotonic(), Box::pin(tokio::time::sleep(left)));
         let (_, alarm) = self.timer.get_or_insert_with(begin);
         alarm.as_mut().poll(context).is_ready()

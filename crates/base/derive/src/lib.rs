@@ -100,7 +100,8 @@ fn delegation(pattern: TokenStream, error: &TokenStream) -> Arm {
 
 /// Parses the arguments of one `#[op(…)]`.
 fn case(input: ParseStream<'_>, has_no_effect: bool) -> Result<Arm> {
-    let (span, ahead) = (input.span(), input.fork());
+    let span = input.span();
+    let ahead = input.fork();
     let mut pattern = quote!(_);
     if Pat::parse_multi(&ahead).is_ok() && ahead.peek(Token![=>]) {
         pattern = Pat::parse_multi(input)?.into_token_stream();
@@ -110,7 +111,8 @@ fn case(input: ParseStream<'_>, has_no_effect: bool) -> Result<Arm> {
         return Ok(delegation(pattern, &input.parse::<Expr>()?.into_token_stream()));
     }
     let code = variant_of(&quote!(::quipu_types::ErrorCode), &input.parse::<Expr>()?);
-    let (mut effect, mut retry) = (None, quote!(::quipu_types::Retry::Never));
+    let mut effect = None;
+    let mut retry = quote!(::quipu_types::Retry::Never);
     let mut fields = Vec::new();
     while input.parse::<Option<Token![,]>>()?.is_some() && !input.is_empty() {
         let name = Ident::parse_any(input)?;

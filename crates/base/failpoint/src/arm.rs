@@ -103,7 +103,9 @@ fn read_action<'a>(name: &str, action: &'a str) -> Result<Action<'a>, ArmError> 
 }
 
 fn refused(name: &str, action: &str, reason: &str) -> ArmError {
-    let (name, action, reason) = (name.to_owned(), action.to_owned(), reason.to_owned());
+    let name = name.to_owned();
+    let action = action.to_owned();
+    let reason = reason.to_owned();
     ArmError::Action { name, action, reason }
 }
 

@@ -52,7 +52,8 @@ mod tests {
 
     #[test]
     fn one_seed_gives_one_sequence_within_its_bounds() {
-        let (mut a, mut b) = (Rng::seeded(7), Rng::seeded(7));
+        let mut a = Rng::seeded(7);
+        let mut b = Rng::seeded(7);
         for bound in 1..1000 {
             let drawn = a.below(bound);
             assert_eq!(drawn, b.below(bound));

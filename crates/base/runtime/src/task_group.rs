@@ -96,7 +96,8 @@ impl TaskGroup {
         task: impl Future<Output = ()> + Send + 'static,
     ) {
         let name = format!("{}/{name}", self.name);
-        let (token, fatal) = (self.token.clone(), self.fatal.clone());
+        let token = self.token.clone();
+        let fatal = self.fatal.clone();
         tokio::spawn(self.tracker.track_future(async move {
             let outcome = AssertUnwindSafe(task).catch_unwind().await;
             report_exit(&name, on_exit, outcome, token.is_cancelled(), &fatal);

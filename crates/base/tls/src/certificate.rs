@@ -94,7 +94,8 @@ impl Certificate {
     /// This certificate, followed by those of `others` on which it depends, by their names. One that
     /// is not valid at `now` is omitted if a valid one has the same subject.
     pub(crate) fn chain(self, mut others: Vec<Self>, now: Timestamp) -> Vec<Self> {
-        let (mut chain, mut next) = (vec![self], 0);
+        let mut chain = vec![self];
+        let mut next = 0;
         while let Some(name) = chain.get(next).map(|it| it.issuer.clone()) {
             let mut issuers: Vec<Self>;
             (issuers, others) = others.into_iter().partition(|it| it.subject == name);

@@ -190,7 +190,8 @@ fn own_key(files: &ClientFiles) -> Result<Option<Arc<CertifiedKey>>, FileError> 
 }
 
 fn configs(files: &ClientFiles) -> Result<Configs, FileError> {
-    let (roots, own) = (roots(files)?, own_key(files)?);
+    let roots = roots(files)?;
+    let own = own_key(files)?;
     Ok(Configs {
         remote: Trust::Host(Arc::clone(&roots)).config(ALL_VERSIONS, own.clone()),
         loopback: Trust::AnyHost(roots).config(ALL_VERSIONS, own),

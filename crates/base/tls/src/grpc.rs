@@ -35,7 +35,8 @@ impl Connector {
         let rejection = Rejection::default();
         let shared = rejection.clone();
         let connect = move || -> Dialing {
-            let (dialing, rejection) = (dial(), shared.clone());
+            let dialing = dial();
+            let rejection = shared.clone();
             Box::pin(async move { Ok(TokioIo::new(dialing.await?.reporting_to(rejection))) })
         };
         Self(Box::new(connect), rejection)

@@ -309,7 +309,8 @@ impl std::fmt::Debug for PortTls {
 
 impl Contents {
     fn read(files: &Files) -> Result<Self, FileError> {
-        let (certificate, key) = (Pem::read(&files.certificate)?, Pem::read(&files.key)?);
+        let certificate = Pem::read(&files.certificate)?;
+        let key = Pem::read(&files.key)?;
         key.check_private()?;
         let ca = files.ca.as_deref().map(Pem::read).transpose()?;
         Ok(Self { certificate, key, ca, crl: files.crl.as_deref().map(Pem::read).transpose()? })

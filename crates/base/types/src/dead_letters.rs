@@ -224,7 +224,8 @@ mod tests {
     #[test]
     fn only_a_single_redriven_event_may_exceed_the_limit_of_its_topic() {
         let is_rejected = |header: &str, records: usize, excess: usize| {
-            let (timestamp, value) = (TimestampMs::new(0), Some(vec![0; 4_096].into()));
+            let timestamp = TimestampMs::new(0);
+            let value = Some(vec![0; 4_096].into());
             let headers = vec![RecordHeader::new(header, None)];
             let record = Record { timestamp, key: None, value, headers };
             let mut builder = BatchBuilder::new(timestamp);

@@ -186,7 +186,8 @@ impl Write {
     ) -> Result<Self, StreamError> {
         check_name(&stream)?;
         check_count(events.len())?;
-        let (mut ids, mut seen) = (Vec::new(), BTreeSet::new());
+        let mut ids = Vec::new();
+        let mut seen = BTreeSet::new();
         let mut builder = BatchBuilder::new(TimestampMs::default());
         for (index, event) in events.into_iter().enumerate() {
             if let Some(header) = RESERVED_HEADERS.iter().find(|it| event.header(it).is_some()) {
@@ -256,7 +257,8 @@ impl Write {
             let is_duplicate = true;
             return Ok(Some(Appended { first_revision, last_revision, offset, is_duplicate }));
         }
-        let (stream, expected) = (|| self.stream.clone(), self.expected);
+        let stream = || self.stream.clone();
+        let expected = self.expected;
         if head.is_deleted {
             return Err(StreamError::Deleted { stream: stream() });
         }

@@ -175,7 +175,8 @@ mod tests {
 
     #[test]
     fn only_a_leader_appends_and_only_a_candidate_asks_for_votes() {
-        let (leader, candidate) = (RaftVote::new_committed(3, 1), RaftVote::new(3, 1));
+        let leader = RaftVote::new_committed(3, 1);
+        let candidate = RaftVote::new(3, 1);
         assert_eq!(check_role(&leader, true, 2), Ok(()));
         assert_eq!(check_role(&candidate, false, 2), Ok(()));
         assert!(check_role(&leader, false, 2).is_err());

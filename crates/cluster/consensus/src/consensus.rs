@@ -126,7 +126,8 @@ impl Consensus {
         let log = LogStore::open(journal.clone())
             .map_err(|error| OpenRaftGroupError::Recovery(error.to_string()))?;
         fits(&journal.state(), machine.applied().await).map_err(OpenRaftGroupError::Recovery)?;
-        let (log_size, terms) = (log.log_size(), log.terms());
+        let log_size = log.log_size();
+        let terms = log.terms();
         let network = Network::new(Arc::clone(&self.peers), shard, terms.clone());
         let applier = Applier::new(machine.clone(), journal.clone());
         let raft = Raft::new(replica.get(), raft_config, network, log, applier).await;
@@ -353,7 +354,8 @@ impl Consensus {
         ballot: &proto::Ballot,
     ) -> Result<RaftGroup, String> {
         let group = self.addressed(target)?;
-        let (shard, replica) = (group.shard(), ReplicaId::new(ballot.replica));
+        let shard = group.shard();
+        let replica = ReplicaId::new(ballot.replica);
         let wanted = PeerRequest::Raft { shard, replica };
         let checked = self.peers.policy().check_request(sender, wanted);
         let is_member = |it: Member| it.replica == replica && it.node == sender.node;

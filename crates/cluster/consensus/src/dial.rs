@@ -41,7 +41,8 @@ const MISSING_AGAIN: Duration = Duration::from_secs(60);
 /// not all retry at the same time.
 pub(crate) async fn keep_connected(peers: Arc<Peers>, peer: Arc<Peer>) {
     let mut rng = Rng::from_entropy();
-    let (shortest, longest) = (peers.config().reconnect_min, peers.config().reconnect_max);
+    let shortest = peers.config().reconnect_min;
+    let longest = peers.config().reconnect_max;
     let mut pause = shortest;
     let mut warn_at = None;
     loop {

@@ -153,7 +153,8 @@ impl DiskSpace {
     fn take(&self, needed: Needed, room_max: DiskState, part: u64) -> Result<(), Full> {
         let Needed { now, later } = needed;
         let required = self.required.load(Ordering::Acquire);
-        let (left, room) = (self.left(), self.measured_state());
+        let left = self.left();
+        let room = self.measured_state();
         if room as u8 > room_max as u8 {
             return Err(Full { free: left, required });
         }

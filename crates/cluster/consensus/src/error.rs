@@ -93,7 +93,8 @@ impl StoppedAt {
     /// Recovery instructions for the operator.
     #[must_use]
     pub fn remedy(&self) -> String {
-        let (shard, index) = (self.shard, self.entry.index);
+        let shard = self.shard;
+        let index = self.entry.index;
         if self.is_undecodable {
             format!(
                 "install the release that wrote it, if that is newer; else restart every node \

@@ -191,7 +191,8 @@ fn campaign(
         return;
     }
     let rank = rank(consensus, &group, lost.node);
-    let (consensus, campaigning) = (Arc::clone(consensus), Arc::clone(campaigning));
+    let consensus = Arc::clone(consensus);
+    let campaigning = Arc::clone(campaigning);
     let tasks = consensus.tasks().clone();
     tasks.spawn(&format!("campaign-{shard}"), OnExit::Log, async move {
         run(&consensus, &group, lost, rank).await;

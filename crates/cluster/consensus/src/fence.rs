@@ -71,7 +71,8 @@ mod tests {
     /// The first copy of a forwarded command could otherwise be applied after later changes.
     #[test]
     fn a_delayed_command_is_rejected_once_its_retry_has_arrived() {
-        let (sender, leader) = (Fences::default(), Fences::default());
+        let sender = Fences::default();
+        let leader = Fences::default();
         let delayed = sender.current(5);
         sender.abandon(delayed);
         assert_eq!(admit(&leader, 1, sender.current(5), 5), Ok(()));

@@ -65,7 +65,8 @@ pub fn message(message: &proto::Message) -> Option<proto::Message> {
             Body::Appended(answer)
         }
         Body::Vote(vote) => {
-            let (target, request) = (vote.target.unwrap_or_default(), wire::from_vote(&vote)?);
+            let target = vote.target.unwrap_or_default();
+            let request = wire::from_vote(&vote)?;
             Body::Vote(wire::to_vote(&request, target, vote.request, vote.is_pre_vote))
         }
         Body::Voted(voted) => {
@@ -86,7 +87,8 @@ pub fn message(message: &proto::Message) -> Option<proto::Message> {
 }
 
 fn append_request(append: proto::Append) -> Option<Body> {
-    let (session, number) = (append.session, append.number);
+    let session = append.session;
+    let number = append.number;
     let target = append.target.unwrap_or_default();
     let request = wire::from_append(append).ok()?;
     Some(Body::Append(wire::to_append(&request, target, session, number).0))

@@ -197,7 +197,8 @@ pub(crate) fn check_hello(
     if hello.sender.node == own.node {
         return Err(same_node(own, &hello.sender));
     }
-    let (ours, theirs) = (own.cluster, hello.sender.cluster);
+    let ours = own.cluster;
+    let theirs = hello.sender.cluster;
     if ours != theirs && !is_nil(ours) && !is_nil(theirs) {
         return Err(Rejection::WrongCluster(format!(
             "node {} belongs to cluster {theirs}, node {} to {ours}",

@@ -52,7 +52,8 @@ pub async fn serve_peers_on(
     let accepting = async {
         loop {
             let connection = port.accept().await;
-            let (consensus, calls) = (Arc::clone(&consensus), calls.clone());
+            let consensus = Arc::clone(&consensus);
+            let calls = calls.clone();
             let tasks = consensus.peer_table().tasks().clone();
             tasks.spawn("incoming", OnExit::Log, async move {
                 // The send fails only when the node, and with it the server, is shutting down.
@@ -72,7 +73,8 @@ pub async fn serve_peers_on(
 /// calls. The port closes connections that send nothing.
 async fn route(consensus: Arc<Consensus>, connection: Connection) -> Option<Stream<Connection>> {
     let encryption = &consensus.peer_table().config().encryption;
-    let (from, handle) = (connection.peer_addr(), connection.visitor().clone());
+    let from = connection.peer_addr();
+    let handle = connection.visitor().clone();
     let first = connection.first_byte().await?;
     let stream = match (first == FIRST_BYTE, encryption.port()) {
         (true, Some(tls)) => connection.encrypt(tls).await?,

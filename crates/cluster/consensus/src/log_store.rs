@@ -84,7 +84,8 @@ impl LogStore {
     /// The part of a range that the log holds.
     fn held(&self, range: &impl RangeBounds<u64>) -> Option<(LogIndex, LogIndex)> {
         let state = self.journal.state();
-        let (first, last) = (state.first?, state.last?.index);
+        let first = state.first?;
+        let last = state.last?.index;
         let start = match range.start_bound() {
             Bound::Included(start) => *start,
             Bound::Excluded(before) => before + 1,
@@ -95,7 +96,8 @@ impl LogStore {
             Bound::Excluded(end) => *end,
             Bound::Unbounded => u64::MAX,
         };
-        let (start, end) = (start.max(first.get()), end.min(last.get() + 1));
+        let start = start.max(first.get());
+        let end = end.min(last.get() + 1);
         (start < end).then(|| (LogIndex::new(start), LogIndex::new(end)))
     }
 }

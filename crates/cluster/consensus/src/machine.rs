@@ -175,7 +175,8 @@ impl Machine {
             skipped,
         };
         let hosted = Arc::new(Mutex::new(hosted));
-        let (checkpointing, stopped_at) = (Arc::default(), Arc::default());
+        let checkpointing = Arc::default();
+        let stopped_at = Arc::default();
         Ok(Self { hosted, checkpointing, check, stopped_at, shard, fatal })
     }
 
@@ -201,7 +202,8 @@ impl Machine {
             Cause::Panic => false,
         };
         hosted.is_closed = true;
-        let (shard, why) = (self.shard, error.to_string());
+        let shard = self.shard;
+        let why = error.to_string();
         let stopped = StoppedAt { shard, entry: id, why, is_undecodable };
         tracing::error!(%shard, entry = %id, "{stopped}");
         // Only the first failure is recorded.

@@ -63,7 +63,8 @@ impl Network {
         }
         let target = wire::to_target(self.shard, ReplicaId::new(replica));
         let acked = Arc::clone(self.acked.entry(replica).or_default());
-        let (peers, terms) = (Arc::clone(&self.peers), self.terms.clone());
+        let peers = Arc::clone(&self.peers);
+        let terms = self.terms.clone();
         Client { peers, terms, node, target, acked, is_urgent }
     }
 }
@@ -277,7 +278,9 @@ mod tests {
         let mut answers = absent(input, unreachable("away"));
         assert!(answers.next().now_or_never().is_none(), "openraft still backs off");
         let vote = RaftVote::new_committed(1, 1);
-        let (prev_log_id, leader_commit, entries) = (None, None, Vec::new());
+        let prev_log_id = None;
+        let leader_commit = None;
+        let entries = Vec::new();
         let sent = request.send(AppendEntriesRequest { vote, prev_log_id, entries, leader_commit });
         assert!(sent.is_ok());
         assert!(matches!(answers.next().await, Some(Err(RPCError::Unreachable(_)))));

@@ -62,7 +62,8 @@ pub(crate) async fn read_chunk(
     have: &Bytes,
     cursor: SnapshotCursor,
 ) -> Result<(Option<Bytes>, SnapshotCursor), StateMachineError> {
-    let (source, have) = (Arc::clone(source), have.clone());
+    let source = Arc::clone(source);
+    let have = have.clone();
     let read = run_blocking(move || {
         let mut cursor = cursor;
         source.chunk(&have, &mut cursor).map(|chunk| (chunk, cursor))

@@ -60,7 +60,8 @@ struct Window {
 impl TransferThrottle {
     pub(crate) fn new(bytes_per_second_max: u64) -> Self {
         let rate_max = bytes_per_second_max.max(1);
-        let (next, window) = (Duration::ZERO, Window::default());
+        let next = Duration::ZERO;
+        let window = Window::default();
         let state =
             State { rate_max, rate: rate_max, next, window, baseline: None, last_append_at: None };
         let shown = metrics::catch_up_rate();
@@ -261,7 +262,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_transfer_that_would_wait_too_long_is_rejected_and_reserves_nothing() {
-        let (pace, clock) = (TransferThrottle::new(1_000), Clock::fixed(0));
+        let pace = TransferThrottle::new(1_000);
+        let clock = Clock::fixed(0);
         let most = Duration::from_secs(5);
         assert!(
             pace.admit_within(&clock, 6_000, most).await,

@@ -57,7 +57,8 @@ pub(crate) fn connect(node: NodeId, address: String, config: &Config) -> Result<
         .keep_alive_while_idle(true);
     let config = config.clone();
     Ok(endpoint.connect_with_connector_lazy(Connector::new(move || {
-        let (address, config) = (address.clone(), config.clone());
+        let address = address.clone();
+        let config = config.clone();
         async move { secure::connect(node, &address, HTTP2, &config).await }
     })))
 }

@@ -33,7 +33,8 @@ pub(crate) fn decode(from: &Bytes) -> Result<RaftVote, Undecodable> {
         return Err(Undecodable::new(from.len(), "not a vote of version 1"));
     }
     let mut rest = from.slice(1..);
-    let (term, replica) = (rest.get_u64_le(), rest.get_u64_le());
+    let term = rest.get_u64_le();
+    let replica = rest.get_u64_le();
     Ok(match rest.get_u8() {
         0 => RaftVote::new(term, replica),
         _ => RaftVote::new_committed(term, replica),

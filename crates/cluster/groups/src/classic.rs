@@ -63,7 +63,8 @@ impl Coordinator {
             return Err(GroupError::Reserved { group: dead_letters::GROUP });
         }
         let (group, shard) = self.coordinated_with_quorum(group)?;
-        let (leadership, now) = (Leadership::of(&shard), self.node.clock.monotonic());
+        let leadership = Leadership::of(&shard);
+        let now = self.node.clock.monotonic();
         if let Some(instance) = &join.instance
             && !matches!(join.identity, Identity::Known(_))
         {
@@ -101,7 +102,8 @@ impl Coordinator {
         generation: Generation,
     ) -> Result<(), GroupError> {
         let (group, shard) = self.coordinated_with_quorum(group)?;
-        let (member, now) = (member_id(&ids.member)?, self.node.clock.monotonic());
+        let member = member_id(&ids.member)?;
+        let now = self.node.clock.monotonic();
         self.classic.update((Leadership::of(&shard), &group), |group| {
             Ok(group.heartbeat(now, (&member, ids.instance.as_deref()), generation)?)
         })
@@ -118,7 +120,8 @@ impl Coordinator {
         members: &[MemberIds],
     ) -> Result<Vec<Result<(), GroupError>>, GroupError> {
         let (group, shard) = self.coordinated(group)?;
-        let (leadership, now) = (Leadership::of(&shard), self.node.clock.monotonic());
+        let leadership = Leadership::of(&shard);
+        let now = self.node.clock.monotonic();
         let leave = |MemberIds { member, instance }: &MemberIds| {
             self.classic.update((leadership, &group), |group| match instance.as_deref() {
                 Some(instance) if member.is_empty() => Ok(group.remove_instance(now, instance)?),
@@ -133,7 +136,8 @@ impl Coordinator {
     #[must_use]
     pub fn hosts_of(&self, group: &str, member: &str, instance: Option<&str>) -> Vec<String> {
         let Ok((group, shard)) = self.coordinated(group) else { return Vec::new() };
-        let (key, member) = ((Leadership::of(&shard), &group), MemberId::new(member).ok());
+        let key = (Leadership::of(&shard), &group);
+        let member = MemberId::new(member).ok();
         let native = || {
             shard.groups().read(|groups| {
                 let group = groups.group(&group)?;

@@ -9,7 +9,8 @@ use crate::GroupError;
 
 /// Encodes a command and checks that it fits into one log entry.
 pub(crate) fn encode_command(command: &Command) -> Result<Bytes, GroupError> {
-    let (bytes, limit) = (command.encode(), limits::GROUP_COMMAND_BYTES_MAX);
+    let bytes = command.encode();
+    let limit = limits::GROUP_COMMAND_BYTES_MAX;
     if bytes.len() > limit {
         return Err(GroupError::TooLarge { actual: bytes.len(), limit });
     }

@@ -82,7 +82,8 @@ impl Keeper {
             self.led = Some(LeaderState { term, since, ticked: now, swept: now, image });
         }
         let is_native = |group: &GroupName| has_native_members(&self.shard, group);
-        let (classic, leadership) = (&self.coordinator.classic, Leadership::of(&self.shard));
+        let classic = &self.coordinator.classic;
+        let leadership = Leadership::of(&self.shard);
         if self.coordinator.node.consensus.has_majority(self.shard.group()) {
             classic.expire(leadership, now, is_new, is_native);
         } else {
@@ -174,7 +175,8 @@ impl Keeper {
             let found = self.coordinator.patterns.topics(&patterns, &image).await;
             matches.insert(patterns, found.ok());
         }
-        let (mut changes, mut is_whole) = (Vec::new(), true);
+        let mut changes = Vec::new();
+        let mut is_whole = true;
         for name in self.names() {
             self.shard.groups().read(|groups| {
                 let Some(group) = groups.group(&name) else { return };

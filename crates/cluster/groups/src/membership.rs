@@ -275,7 +275,8 @@ impl Coordinator {
 
     /// Resolves a member's subscription to the topics that it currently matches.
     async fn resolve(&self, wanted: &TopicSelection) -> Result<Vec<TopicId>, GroupError> {
-        let (image, patterns) = (self.node.image(), &self.patterns);
+        let image = self.node.image();
+        let patterns = &self.patterns;
         wanted.check_level(image.level)?;
         let matched = patterns.topics_throttled(&wanted.patterns, &image, &self.node.clock).await?;
         Ok(subscription::resolve(&wanted.topics, &matched, &image))
@@ -328,7 +329,8 @@ impl Membership {
     /// could make a member assume that its session is still alive. A member that waits too long for
     /// the response looks for another coordinator.
     async fn wait_for_quorum(&self) -> Result<(), GroupError> {
-        let (consensus, clock) = (&self.coordinator.node.consensus, &self.coordinator.node.clock);
+        let consensus = &self.coordinator.node.consensus;
+        let clock = &self.coordinator.node.clock;
         let deadline = Deadline::after(clock, MAJORITY_WAIT);
         while !consensus.has_majority(self.shard.group()) {
             if deadline.is_past(clock) {
@@ -394,7 +396,8 @@ impl Membership {
         });
         match has_released {
             Some(true) => {
-                let (member, epoch) = (self.member.clone(), GroupEpoch::new(epoch));
+                let member = self.member.clone();
+                let epoch = GroupEpoch::new(epoch);
                 let confirmation = Confirmation { member, epoch, owned: held.clone() };
                 let change = Change::Confirm(confirmation);
                 self.coordinator.change_group(&self.shard, &self.group, change).await
@@ -405,7 +408,8 @@ impl Membership {
     }
 
     fn unknown(&self) -> GroupError {
-        let (group, member) = (self.group.clone(), self.member.to_string());
+        let group = self.group.clone();
+        let member = self.member.to_string();
         Refusal::UnknownMember { group, member }.into()
     }
 

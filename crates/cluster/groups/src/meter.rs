@@ -102,7 +102,8 @@ impl Coordinator {
 /// Measures a shard's groups while this node is the leader, until cancelled. Slow responses from
 /// other nodes delay only the next measurement.
 pub(crate) async fn run(coordinator: Arc<Coordinator>, shard: Shard) {
-    let (groups, counted_losses) = (BTreeMap::new(), BTreeMap::new());
+    let groups = BTreeMap::new();
+    let counted_losses = BTreeMap::new();
     let mut meter = Meter { coordinator, shard, measured: None, groups, counted_losses };
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -190,7 +191,8 @@ impl Meter {
     }
 
     async fn measure(&mut self) {
-        let (shard, term) = (self.shard.id(), Leadership::of(&self.shard).term);
+        let shard = self.shard.id();
+        let term = Leadership::of(&self.shard).term;
         let before = self.coordinator.measurements.lock().shards.get(&shard).cloned();
         let mut measured = MeasuredGroups::new();
         let step = step_at(self.coordinator.node.cluster_time());
@@ -298,7 +300,8 @@ impl Sample {
 
     /// Number of records of a partition that remain to be read or settled.
     fn open(&self, partition: PartitionId, reader_lag: &ReaderLag) -> u64 {
-        let (start, end) = (reader_lag.progress.log_start(), reader_lag.progress.high_watermark());
+        let start = reader_lag.progress.log_start();
+        let end = reader_lag.progress.high_watermark();
         match self.settled.get(&partition) {
             // Markers and aborted records before the first open dead letter do not count.
             Some(settled) => settled.count_open(start.max(reader_lag.next_record).get(), end.get()),

@@ -81,7 +81,8 @@ impl CommitPosition {
         if i64::try_from(self.offset).is_err() {
             return Err(invalid(format!("offset {} is above {}", self.offset, i64::MAX)));
         }
-        let (bytes, limit) = (self.metadata.len(), limits::OFFSET_METADATA_BYTES_MAX);
+        let bytes = self.metadata.len();
+        let limit = limits::OFFSET_METADATA_BYTES_MAX;
         if bytes > limit {
             return Err(invalid(format!(
                 "metadata has {bytes} bytes; at most {limit} are allowed"

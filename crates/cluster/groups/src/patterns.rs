@@ -115,7 +115,8 @@ impl Patterns {
             return Ok(topics);
         }
         let compiled = self.known().get(patterns).map(|known| known.compiled.clone());
-        let (texts, image) = (patterns.to_vec(), Arc::clone(image));
+        let texts = patterns.to_vec();
+        let image = Arc::clone(image);
         let work = move || -> Result<_, GroupError> {
             let _held = held;
             let compiled = compiled.map_or_else(|| compile(&texts), Ok)?;
@@ -185,7 +186,8 @@ mod tests {
     #[tokio::test]
     async fn patterns_are_compiled_once_for_all_members_and_images() {
         let known = Patterns::default();
-        let (patterns, clock) = (texts(&["a.*", "b"]), Clock::fixed(0));
+        let patterns = texts(&["a.*", "b"]);
+        let clock = Clock::fixed(0);
         let first = Arc::new(Image::default());
         assert!(known.topics_throttled(&patterns, &first, &clock).await.is_ok());
         // Cache the compiled set under a pattern that cannot compile. From now on only a cache hit
@@ -205,7 +207,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn members_bring_patterns_one_after_the_other_with_pauses() {
         let known = Patterns::default();
-        let (image, clock) = (Arc::new(Image::default()), Clock::fixed(0));
+        let image = Arc::new(Image::default());
+        let clock = Clock::fixed(0);
         let next = Arc::clone(&known.next).lock_owned().await;
         let permit = Permit { next, clock: clock.clone(), begun: clock.monotonic() };
         tokio::time::advance(Duration::from_secs(2)).await;
@@ -225,7 +228,8 @@ mod tests {
 
     #[tokio::test]
     async fn few_subscriptions_are_kept() {
-        let (known, image) = (Patterns::default(), Arc::new(Image::default()));
+        let known = Patterns::default();
+        let image = Arc::new(Image::default());
         for number in 0..3 * KEPT_MAX {
             assert!(known.topics(&[number.to_string()], &image).await.is_ok());
             assert!((1..=KEPT_MAX).contains(&known.known().len()));

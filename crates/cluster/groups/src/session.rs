@@ -188,7 +188,8 @@ impl Sessions {
         let fresh = Session { heard: now, ..Session::default() };
         let session = members.entry(member.clone()).or_insert(fresh);
         if session.last_commit.is_some_and(|last| order <= last) {
-            let (epoch, sequence) = (order.epoch.get(), order.sequence);
+            let epoch = order.epoch.get();
+            let sequence = order.sequence;
             return Err(GroupError::StaleCommit { member: member.to_string(), epoch, sequence });
         }
         session.last_commit = Some(order);

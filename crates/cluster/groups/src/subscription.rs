@@ -42,7 +42,8 @@ impl TopicSelection {
                 Err(error) => return invalid(format!("topic {topic:?}: {error}")),
             }
         }
-        let (count, limit) = (patterns.len(), limits::SUBSCRIPTION_PATTERNS_MAX);
+        let count = patterns.len();
+        let limit = limits::SUBSCRIPTION_PATTERNS_MAX;
         if count > limit {
             return invalid(format!(
                 "the subscription has {count} patterns; at most {limit} are allowed"

@@ -133,7 +133,8 @@ impl Coordinator {
         let (id, shard) = self.coordinated_id(&sender.id)?;
         let group = group.map(GroupName::new).transpose()?;
         let add = || {
-            let (partitions, group) = (partitions.iter().copied().collect(), group.clone());
+            let partitions = partitions.iter().copied().collect();
+            let group = group.clone();
             let by = (sender.producer, sender.epoch);
             let command = TransactionCommand::Add { by, partitions, group };
             self.propose_for(sender, (&id, &shard), command, deadline)
@@ -202,7 +203,8 @@ impl Coordinator {
         self.transactional_id(&sender.id)?;
         let (group, shard) = self.coordinated(&command.group)?;
         let member = command.committer()?;
-        let (key, epoch) = (TransactionKey { producer: sender.producer, number }, sender.epoch);
+        let key = TransactionKey { producer: sender.producer, number };
+        let epoch = sender.epoch;
         let offsets = checked(&command.positions)?;
         if member.is_none() {
             self.check_topics(&offsets, deadline).await?;
@@ -217,7 +219,8 @@ impl Coordinator {
         &self,
         unfinished_only: bool,
     ) -> (Vec<(GroupName, TransactionalId)>, Vec<ShardId>) {
-        let (mut led, mut ids) = (self.node.shards.all(), Vec::new());
+        let mut led = self.node.shards.all();
+        let mut ids = Vec::new();
         led.retain(Shard::is_ready_leader);
         for shard in &led {
             shard.groups().read(|groups| {
@@ -250,7 +253,8 @@ impl Coordinator {
 
     /// Checks an id, and that every node can apply the commands of transactions.
     pub(crate) fn transactional_id(&self, id: &str) -> Result<GroupName, GroupError> {
-        let (image, required) = (self.node.image(), FormatLevel::V0_1);
+        let image = self.node.image();
+        let required = FormatLevel::V0_1;
         if image.slices.is_empty() {
             return Err(GroupError::NotFormed);
         }

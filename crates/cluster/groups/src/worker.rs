@@ -177,12 +177,15 @@ async fn command(
 ) -> Result<Command, GroupError> {
     let group = group.clone();
     // Keep a member that sent a heartbeat after its expiry was queued.
-    let (sessions, now) = (&coordinator.sessions, coordinator.node.clock.monotonic());
+    let sessions = &coordinator.sessions;
+    let now = coordinator.node.clock.monotonic();
     let is_back = |leave: &Leave| {
         leave.reason == LeaveReason::SessionExpired && sessions.is_live(&group, &leave.member, now)
     };
-    let (mut joins, mut leaves, mut subscriptions, mut confirmations) =
-        (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+    let mut joins = Vec::new();
+    let mut leaves = Vec::new();
+    let mut subscriptions = Vec::new();
+    let mut confirmations = Vec::new();
     for change in changes {
         match change.clone() {
             Change::Join(join) => joins.push(join),
@@ -203,7 +206,8 @@ async fn command(
     let changed =
         subscriptions.iter_mut().map(|one| (&one.topics, &one.patterns, &mut one.resolved));
     let subscribed: Vec<_> = joined.chain(changed).collect();
-    let (mut bytes, limit) = (0, limits::GROUP_COMMAND_BYTES_MAX);
+    let mut bytes = 0;
+    let limit = limits::GROUP_COMMAND_BYTES_MAX;
     for (topics, patterns, resolved) in subscribed {
         // If the patterns can no longer be matched, keep the topics that were submitted with the
         // change.
@@ -232,7 +236,8 @@ async fn command(
         topics.extend(lists.into_iter().flatten());
     });
     let topics = subscription::counted(&topics, &image);
-    let (remember, image) = (image.level >= FormatLevel::V0_1, image.version);
+    let remember = image.level >= FormatLevel::V0_1;
+    let image = image.version;
     Ok(Command::Update { group, joins, leaves, subscriptions, topics, image, remember })
 }
 

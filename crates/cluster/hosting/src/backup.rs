@@ -76,7 +76,8 @@ impl Hosting {
         deadline: Deadline,
     ) -> Result<Vec<Bytes>, BackupError> {
         let Read { point, shard, partition, from, bytes_max } = read;
-        let (damages, clock) = (&self.damages, &self.local.clock);
+        let damages = &self.damages;
+        let clock = &self.local.clock;
         let renew = || damages.views.renew(point, clock).ok_or_else(|| self.lost(DROPPED));
         let viewed = renew()?.shards.get(&shard).and_then(|it| it.partition(partition));
         let viewed = viewed

@@ -115,7 +115,8 @@ impl Damages {
 /// Starts the tasks that scrub and repair data. An interval of zero disables scrubbing, so that
 /// only readers find corruption.
 pub(crate) fn start(local: &Arc<Node>, damages: &Arc<Damages>, interval: Duration) {
-    let (for_ranges, for_logs) = (Arc::clone(damages), Arc::clone(damages));
+    let for_ranges = Arc::clone(damages);
+    let for_logs = Arc::clone(damages);
     local.on_partition_call(calls::COPY_RANGE, move |local, payload| {
         repair::answer_copy(local, Arc::clone(&for_ranges), payload)
     });

@@ -92,7 +92,8 @@ impl Erasing {
     }
 
     fn replicas(&self, image: &Image, erasure: &Erasure) -> Result<Vec<Searched>> {
-        let (node, mut replicas) = (self.local.id, Vec::new());
+        let node = self.local.id;
+        let mut replicas = Vec::new();
         let is_local = |id| image.shards.get(&id).is_some_and(|it| it.replica_on(node).is_some());
         for topic in erasure.topics.keys().filter_map(|id| image.topic_by_id(id)) {
             for (partition, shard) in topic.placed().filter(|(_, shard)| is_local(*shard)) {
@@ -113,7 +114,8 @@ impl Erasing {
 
     /// Waits until a replica has applied all that its shard had committed.
     async fn catch_up(&self, shard: &Shard) -> Result<()> {
-        let (id, goal) = (shard.id(), catching_up::goal(&self.local, shard).await);
+        let id = shard.id();
+        let goal = catching_up::goal(&self.local, shard).await;
         let deadline = Deadline::after(&self.local.clock, STEP_WAIT);
         let Some(goal) = goal else {
             let confirmed = shard.group().ensure_linearizable(deadline).await;
@@ -141,9 +143,11 @@ impl Erasing {
         let Searched { handle, finding, name, segments, .. } = replica;
         // After `quipu recover`, a log can end before the end that the erasure has stored.
         let end = erasure.end(handle.id()).min(handle.progress().high_watermark());
-        let (mut from, mut segment_end) = (handle.first_offset(), Offset::ZERO);
+        let mut from = handle.first_offset();
+        let mut segment_end = Offset::ZERO;
         while from < end {
-            let (eraser, is_match) = (handle.eraser(), matcher(erasure, handle));
+            let eraser = handle.eraser();
+            let is_match = matcher(erasure, handle);
             let found =
                 blocking(move || eraser.find(from, end, is_match)).await.map_err(|why| {
                     self.damages.note(handle.id(), from);
@@ -192,9 +196,10 @@ impl Erasing {
     async fn rewrite(&self, erasure: &Arc<Erasure>, replica: &Searched, at: Offset) -> Result<()> {
         let Searched { handle, name, .. } = replica;
         *self.status.lock() = format!("rewriting {name} at offset {at}");
-        let (eraser, is_match) = (handle.eraser(), matcher(erasure, handle));
-        let (needed, spare) =
-            (handle.bytes_between(at, at.plus(1)), self.local.consensus.disk().spare());
+        let eraser = handle.eraser();
+        let is_match = matcher(erasure, handle);
+        let needed = handle.bytes_between(at, at.plus(1));
+        let spare = self.local.consensus.disk().spare();
         if needed > spare {
             return Err(format!(
                 "rewriting {name} needs {needed} bytes, but the disk has {spare}: free some space"
@@ -250,7 +255,8 @@ fn matcher(
     erasure: &Arc<Erasure>,
     handle: &PartitionHandle,
 ) -> impl Fn(Offset, &Record) -> bool + use<> {
-    let (erasure, partition) = (Arc::clone(erasure), handle.id());
+    let erasure = Arc::clone(erasure);
+    let partition = handle.id();
     move |at, record| erasure.erases(partition, at, record.key.as_deref())
 }
 

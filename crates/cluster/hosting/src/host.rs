@@ -76,7 +76,8 @@ impl Host {
         duties: Vec<Arc<dyn ShardDuty>>,
         opening: Arc<Opening>,
     ) -> Self {
-        let (connected, opened) = (BTreeSet::new(), BTreeMap::new());
+        let connected = BTreeSet::new();
+        let opened = BTreeMap::new();
         Self { local, opener, duties, opening, connected, opened, is_swept: false }
     }
 

@@ -63,7 +63,8 @@ struct PartitionDuty {
 
 impl ShardDuty for PartitionDuty {
     fn start(self: Arc<Self>, shard: &Shard, tasks: &TaskGroup) {
-        let (local, damages) = (|| Arc::clone(&self.local), Arc::clone(&self.damages));
+        let local = || Arc::clone(&self.local);
+        let damages = Arc::clone(&self.damages);
         for handle in shard.partitions().into_iter().filter_map(|id| shard.partition(id)) {
             handle.damaged_at_open().iter().for_each(|at| damages.note(handle.id(), *at));
         }

@@ -55,7 +55,8 @@ async fn pass(local: &Node, shard: &Shard, now: TimestampMs, idle_since: &mut Id
     let kept = kept(&image, shard);
     let before = std::mem::take(idle_since);
     idle_since.extend(kept.iter().map(|(handle, _)| {
-        let (id, end) = (handle.id(), handle.progress().high_watermark());
+        let id = handle.id();
+        let end = handle.progress().high_watermark();
         let same = before.get(&id).filter(|(then, _)| *then == end);
         (id, same.copied().unwrap_or((end, now)))
     }));

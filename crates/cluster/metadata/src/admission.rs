@@ -47,7 +47,8 @@ impl Admission {
     }
 
     fn check_directory(&self, sender: &PeerIdentity) -> Result<(), Rejection> {
-        let (node, given) = (sender.node, sender.directory);
+        let node = sender.node;
+        let given = sender.directory;
         if self.images.image().is_shut_out(node) {
             return Err(refused(&Refusal::NodeRemoved { node }));
         }
@@ -69,7 +70,8 @@ impl Admission {
     }
 
     fn check_incarnation(&self, sender: &PeerIdentity) -> Result<(), Rejection> {
-        let (node, given) = (sender.node, sender.incarnation);
+        let node = sender.node;
+        let given = sender.incarnation;
         let image = self.images.image();
         let registered = image.nodes.get(&node).map(|record| (record.incarnation, record.start));
         let mut latest_starts = self.latest_starts.lock();

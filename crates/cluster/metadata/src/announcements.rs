@@ -122,7 +122,8 @@ mod tests {
 
     #[test]
     fn a_flood_of_announcements_displaces_only_the_oldest_of_its_own_topic() {
-        let (innocent, first) = (announcement("fees", "billing"), announcement("spam", "first"));
+        let innocent = announcement("fees", "billing");
+        let first = announcement("spam", "first");
         let mut stored = Announcements::default();
         stored.record(vec![innocent.clone()], 1, |_| true);
         stored.record(vec![first.clone()], 2, |_| true);

@@ -169,7 +169,8 @@ impl Node {
     }
 
     fn warn_about_ignored_settings(&self, image: &Image) {
-        let (configured, used) = (self.settings.shards_per_node, image.shards_per_node);
+        let configured = self.settings.shards_per_node;
+        let used = image.shards_per_node;
         if image.is_formed() && configured != used {
             tracing::warn!(
                 configured,
@@ -240,7 +241,8 @@ impl Node {
     /// Waits until the local image lists this node's current replicas. Until then it may list the
     /// replicas that were lost.
     async fn wait_for_own_replicas(&self, images: &Images) {
-        let (node, own) = (self.identity.node(), self.identity.replica());
+        let node = self.identity.node();
+        let own = self.identity.replica();
         let mut images = images.watch();
         let is_known = images.wait_for(|image| image.metadata_replica(node) == Some(own));
         if is_known.await.is_err() {
@@ -362,7 +364,8 @@ mod tests {
 
     #[test]
     fn one_rejection_never_stops_a_serving_node() {
-        let (starting, serving) = (NodeStage::Starting, NodeStage::Serving);
+        let starting = NodeStage::Starting;
+        let serving = NodeStage::Serving;
         assert!(starting.must_stop(1, 1) && !starting.must_stop(1, 2) && starting.must_stop(2, 2));
         assert!(!serving.must_stop(1, 1) && !serving.must_stop(1, 2) && serving.must_stop(2, 2));
         assert!(!serving.must_stop(2, 4) && serving.must_stop(3, 4));

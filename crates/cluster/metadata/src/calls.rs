@@ -46,7 +46,8 @@ async fn transfer(consensus: Weak<Consensus>, payload: Bytes) -> Result<Bytes, S
 
 /// Registers the handler that confirms whether a leader on this node still has a quorum.
 pub(crate) fn serve_confirmations(consensus: &Arc<Consensus>, clock: &Clock) {
-    let (weak, clock) = (Arc::downgrade(consensus), clock.clone());
+    let weak = Arc::downgrade(consensus);
+    let clock = clock.clone();
     let handler =
         move |_from: NodeId, payload: Bytes| confirm(weak.clone(), clock.clone(), payload);
     consensus.on_call(CONFIRM_LEADER, Arc::new(handler));

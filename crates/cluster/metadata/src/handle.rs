@@ -359,7 +359,8 @@ impl Metadata {
         registration: NodeRegistration,
         deadline: Deadline,
     ) -> Result<(), MetadataError> {
-        let (node, incarnation) = (registration.node, registration.incarnation);
+        let node = registration.node;
+        let incarnation = registration.incarnation;
         if self.propose(Command::RegisterNode(registration), deadline).await? != Outcome::Registered
         {
             return Err(replies::unexpected());

@@ -133,7 +133,9 @@ mod tests {
     #[test]
     fn a_node_that_is_not_registered_can_join_and_nothing_else() {
         let propose = |shard, command| PeerRequest::Forward { shard, command };
-        let (own, others, empty) = (registration(4), registration(3), Bytes::new());
+        let own = registration(4);
+        let others = registration(3);
+        let empty = Bytes::new();
         let ask = PeerRequest::Call { kind: calls::BOOTSTRAP_STATUS };
         let call = PeerRequest::Call { kind: calls::TRANSFER_LEADER };
         assert!(may(4, ask) && may(4, raft(ShardId::METADATA, 9)));

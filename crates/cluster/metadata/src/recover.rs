@@ -158,7 +158,9 @@ mod tests {
 
     #[test]
     fn survivors_continue_with_one_replica_of_everything_and_lost_nodes_are_removed() {
-        let (node, shard, replica) = (NodeId::new, ShardId::new, ReplicaId::new);
+        let node = NodeId::new;
+        let shard = ShardId::new;
+        let replica = ReplicaId::new;
         let mut state = State::default();
         let image = &mut state.image;
         for id in 1..=3 {
@@ -173,7 +175,8 @@ mod tests {
         config.set(&Setting::RetentionBytes(Some(7)));
         let own = Some([ConfigKey::MinInsync, ConfigKey::RetentionBytes].into());
         let moved = PartitionMove { id: MoveId::new(9), to: shard(2) };
-        let (first, second) = (PartitionIndex::new(0), PartitionIndex::new(1));
+        let first = PartitionIndex::new(0);
+        let second = PartitionIndex::new(1);
         image.insert_topic(Arc::new(TopicRecord {
             id: TopicId::from_bytes([1; 16]),
             name: TopicName::new("a").unwrap(),

@@ -98,7 +98,8 @@ impl Target {
             return Err(ScaleError::NoMember { members });
         }
         for (node, record) in &image.nodes {
-            let (address, stays) = (&record.address_peer, staying.contains(node));
+            let address = &record.address_peer;
+            let stays = staying.contains(node);
             if stays != record.state.may_host() {
                 let changed = if stays { &mut plan.keep } else { &mut plan.remove };
                 changed.insert(*node, address.clone());

@@ -218,7 +218,8 @@ mod tests {
             steps in prop::collection::vec((any::<bool>(), 0..400_u32, any::<u8>()), 1..1200),
             copied_at in 0..1200_usize,
         ) {
-            let (mut map, mut model) = (SortedMap::new(), BTreeMap::new());
+            let mut map = SortedMap::new();
+            let mut model = BTreeMap::new();
             let mut copy = None;
             for (at, (is_removal, key, value)) in steps.into_iter().enumerate() {
                 if at == copied_at {

@@ -299,14 +299,16 @@ fn register(image: &mut Image, new: NodeRegistration) -> Result<Outcome, Refusal
 /// Checks that a node id maps to one directory and a directory to one node id, and that the
 /// directory is not an old copy. An old copy would lack recent votes and acknowledged entries.
 fn check_directory(image: &Image, new: &NodeRegistration) -> Result<(), Refusal> {
-    let (node, given) = (new.node, new.directory);
+    let node = new.node;
+    let given = new.directory;
     if let Some(known) = image.known_directory(node).filter(|known| *known != given) {
         return Err(Refusal::NodeIdTaken { node, known, given });
     }
     let latest = image.nodes.get(&node);
     let is_ahead = |latest: &&NodeRecord| !new.starts.follows(latest.incarnation, latest.start);
     if let Some(latest) = latest.filter(is_ahead) {
-        let (known, given) = (latest.incarnation, new.incarnation);
+        let known = latest.incarnation;
+        let given = new.incarnation;
         return Err(Refusal::OldDirectory { node, known, given });
     }
     match image.owner_of(given).filter(|owner| *owner != node) {

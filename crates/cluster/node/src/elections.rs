@@ -36,7 +36,8 @@ mod tests {
 
     #[test]
     fn requests_wait_for_a_limited_time_in_each_election() {
-        let (elections, shard) = (Elections::default(), ShardId::new(1));
+        let elections = Elections::default();
+        let shard = ShardId::new(1);
         assert!(elections.observe(shard, true, WAIT_MAX));
         assert!(elections.observe(shard, true, 2 * WAIT_MAX - POLL_INTERVAL));
         assert!(!elections.observe(shard, true, 2 * WAIT_MAX));

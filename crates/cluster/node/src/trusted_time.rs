@@ -99,7 +99,8 @@ struct Other {
 impl TrustedTime {
     /// `noted` is the trusted time of the previous process on this disk when it exited.
     pub(crate) fn new(clock: &Clock, noted: Option<TimestampMs>) -> Self {
-        let (now, began) = (clock.wall_ms(), clock.monotonic());
+        let now = clock.wall_ms();
+        let began = clock.monotonic();
         let noted = noted.map(TimestampMs::get);
         let steady = SteadyClock::starting(began, at_start(noted, now));
         let state = State {
@@ -177,7 +178,8 @@ impl TrustedTime {
     /// Records the readings of other nodes' clocks.
     fn note(&self, clock: &Clock, found: Vec<(NodeId, ClockReading)>) {
         let mut state = self.state();
-        let (seen, wall_ms) = (clock.monotonic(), clock.wall_ms());
+        let seen = clock.monotonic();
+        let wall_ms = clock.wall_ms();
         state.others.retain(|_, other| seen.saturating_sub(other.seen) < READING_TTL);
         state.others.extend(
             found

@@ -30,9 +30,12 @@ pub(crate) async fn run(reader: &Reader, led: &LedPartition, mut share: EntrySha
     while !led.knows_time() {
         tokio::time::sleep(RETRY_SOON).await;
     }
-    let (mut topic, mut progress) = (led.topic.clone(), led.handle.watch());
+    let mut topic = led.topic.clone();
+    let mut progress = led.handle.watch();
     let mut state = led.handle.queues().clone();
-    let (mut in_flight, mut busy, mut reserved) = (FuturesUnordered::new(), BTreeSet::new(), None);
+    let mut in_flight = FuturesUnordered::new();
+    let mut busy = BTreeSet::new();
+    let mut reserved = None;
     loop {
         let entries = state.borrow_and_update().entry_count();
         drop((std::mem::replace(&mut share, led.share(entries)), reserved.take()));
@@ -42,7 +45,8 @@ pub(crate) async fn run(reader: &Reader, led: &LedPartition, mut share: EntrySha
         for (name, queue) in &Arc::clone(&topic.borrow_and_update()).queues {
             if !busy.contains(&queue.id) && led.admission(queue.id, end).is_some() {
                 busy.insert(queue.id);
-                let (name, queue) = (name.clone(), Arc::clone(queue));
+                let name = name.clone();
+                let queue = Arc::clone(queue);
                 in_flight.push(Step { reader, led, name, queue }.run());
             }
         }
@@ -75,7 +79,8 @@ impl Step<'_> {
     async fn run(self) -> (Arc<QueueRecord>, Option<EntryShare>) {
         let admitted = self.admit().await;
         if let Err(error) = &admitted {
-            let (partition, queue) = (self.led.handle.id(), &self.name);
+            let partition = self.led.handle.id();
+            let queue = &self.name;
             tracing::debug!(%partition, queue, %error, "cannot admit records; retrying");
             self.note_scanned(Offset::new(u64::MAX));
             tokio::time::sleep(RETRY_LATER).await;
@@ -85,8 +90,10 @@ impl Step<'_> {
     }
 
     async fn admit(&self) -> Result<Option<EntryShare>, QueueError> {
-        let (led, clock) = (self.led, &self.led.node.clock);
-        let (idle, mut progress) = (Deadline::after(clock, IDLE_INTERVAL), led.handle.watch());
+        let led = self.led;
+        let clock = &self.led.node.clock;
+        let idle = Deadline::after(clock, IDLE_INTERVAL);
+        let mut progress = led.handle.watch();
         let mut skipped_until = Offset::ZERO;
         loop {
             progress.mark_unchanged();
@@ -122,7 +129,8 @@ impl Step<'_> {
     async fn scan(&self, admission: &mut Admission, idle: Deadline) -> Result<(), QueueError> {
         let clock = &self.led.node.clock;
         let found = Deadline::after(clock, SCAN_TIME_MAX);
-        let (mut records, mut bytes) = (0, 0);
+        let mut records = 0;
+        let mut bytes = 0;
         while !admission.is_complete() {
             if records >= STEP_RECORDS || bytes >= STEP_BYTES {
                 if (if admission.entry_count() > 0 { found } else { idle }).is_past(clock) {

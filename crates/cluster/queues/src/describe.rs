@@ -36,7 +36,8 @@ impl Queues {
         queue: &QueueRecord,
         with_oldest: bool,
     ) -> Vec<DescribedPartition> {
-        let (id, activity) = (queue.id, self.activity(queue.id));
+        let id = queue.id;
+        let activity = self.activity(queue.id);
         let idle = if activity.waiters.load(Ordering::SeqCst) > 0 {
             Some(Duration::ZERO)
         } else {

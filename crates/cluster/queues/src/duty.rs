@@ -49,8 +49,8 @@ struct Running {
 
 impl Duty {
     async fn run(mut self) {
-        let (mut images, mut status) =
-            (self.queues.node.metadata.watch(), self.shard.group().status());
+        let mut images = self.queues.node.metadata.watch();
+        let mut status = self.shard.group().status();
         let mut pause = Duration::ZERO;
         loop {
             status.mark_unchanged();
@@ -74,7 +74,9 @@ impl Duty {
         if !self.shard.is_ready_leader() {
             return None;
         }
-        let (shard, mut poll, mut new) = (self.shard.id(), None, Vec::new());
+        let shard = self.shard.id();
+        let mut poll = None;
+        let mut new = Vec::new();
         for (partition, topic) in image.served_by(shard) {
             let arrived_by = topic.arrived.get(&partition.index).copied();
             let route = Route { topic: Arc::clone(topic), partition, shard, arrived_by };
@@ -104,7 +106,8 @@ impl Duty {
     }
 
     fn register(&self, handle: PartitionHandle, topic: &Arc<TopicRecord>) -> Running {
-        let (partition, topic) = (handle.id(), watch::Sender::new(Arc::clone(topic)));
+        let partition = handle.id();
+        let topic = watch::Sender::new(Arc::clone(topic));
         let led = Arc::new(LedPartition {
             node: Arc::clone(&self.queues.node),
             shard: self.shard.clone(),
@@ -123,7 +126,8 @@ impl Duty {
 
 impl Running {
     fn task(&self) -> impl Future<Output = ()> + use<> {
-        let (queues, led) = (Arc::clone(&self.queues), Arc::clone(&self.led));
+        let queues = Arc::clone(&self.queues);
+        let led = Arc::clone(&self.led);
         let share = led.share(led.state().entry_count());
         async move {
             futures::join!(

@@ -119,7 +119,8 @@ impl LedPartition {
         let mut holders = self.holders.lock();
         holders.by_lock.insert((queue, lock), receiver.into());
         if holders.by_lock.len() > holders.prune_at {
-            let (state, now) = (self.state(), self.node.cluster_time());
+            let state = self.state();
+            let now = self.node.cluster_time();
             let queues = state.ids().filter_map(|id| Some((id, state.get(id)?)));
             let locks = queues.flat_map(|(id, it)| it.entries(now).map(move |it| (id, it.lock)));
             let in_use: BTreeSet<_> = locks.collect();

@@ -98,7 +98,8 @@ pub(crate) async fn count_losses(queues: &Queues, led: &LedPartition) {
         state.ids().filter_map(|id| Some((id, state.get(id)?.lost()))).collect()
     };
     let mut progress = led.handle.watch();
-    let (mut start, mut before) = (led.handle.progress().log_start(), totals());
+    let mut start = led.handle.progress().log_start();
+    let mut before = totals();
     while progress.wait_for(|log| log.log_start() > start).await.is_ok() {
         start = led.handle.progress().log_start();
         let (after, topic) = (totals(), led.topic.borrow());

@@ -174,7 +174,8 @@ impl Cache {
 
     fn insert(&mut self, partition: PartitionId, batch: IndexedRecords) -> Arc<IndexedRecords> {
         let key = (partition, batch.offsets().start);
-        let (bytes, batch) = (batch.size_bytes() + CACHE_OVERHEAD_BYTES, Arc::new(batch));
+        let bytes = batch.size_bytes() + CACHE_OVERHEAD_BYTES;
+        let batch = Arc::new(batch);
         if self.batches.insert(key, Arc::clone(&batch)).is_none() {
             self.bytes += bytes;
             while self.bytes > CACHE_BYTES_MAX

@@ -74,7 +74,9 @@ impl Locks {
         let of = |it: &Delivery| Settlement { offset: it.offset, lock: it.lock, verdict, pause_ms };
         let settlements: Vec<_> = records.into_iter().map(of).collect();
         if !settlements.is_empty() {
-            let (queue, rules, now) = (self.queue, self.rules, self.led.node.cluster_time());
+            let queue = self.queue;
+            let rules = self.rules;
+            let now = self.led.node.cluster_time();
             let command = Command::Settle { queue, now, rules, settlements };
             drop(self.led.propose(command, self.led.command_deadline()));
         }
@@ -136,8 +138,9 @@ impl Queues {
         command: &ReceiveCommand,
         rules: Rules,
     ) -> oneshot::Receiver<Result<Locks, QueueError>> {
-        let (queue, now, records_max) =
-            (command.queue.id, self.node.cluster_time(), command.records_max);
+        let queue = command.queue.id;
+        let now = self.node.cluster_time();
+        let records_max = command.records_max;
         let limit = u32::try_from(QUEUE_RECEIVE_BYTES_MAX).expect("it is 8 MiB");
         let bytes_max = if command.bytes_max == 0 { limit } else { command.bytes_max };
         let command = Command::Receive { queue, now, rules, records_max, bytes_max };
@@ -146,7 +149,8 @@ impl Queues {
         self.node.tasks.spawn("queue-receive", OnExit::Log, async move {
             let _ = respond.send(applied.await.and_then(|reply| {
                 let Reply::Received(locked) = reply else { return Err(ControlError::Reply.into()) };
-                let (read, unreadable) = (Vec::with_capacity(locked.len()), Vec::new());
+                let read = Vec::with_capacity(locked.len());
+                let unreadable = Vec::new();
                 Ok(Locks { led, queue, rules, unread: locked.into(), read, unreadable })
             }));
         });
@@ -154,8 +158,10 @@ impl Queues {
     }
 
     async fn read(&self, mut locks: Locks) -> Result<Vec<(Delivery, Record)>, QueueError> {
-        let (clock, partition) = (&self.node.clock, locks.led.handle.id());
-        let (mut until, mut failure) = (None::<Deadline>, None);
+        let clock = &self.node.clock;
+        let partition = locks.led.handle.id();
+        let mut until = None::<Deadline>;
+        let mut failure = None;
         while let Some(offset) = locks.unread.front().map(|it| it.offset) {
             let batch = match self.reader.cached(partition, offset) {
                 Some(batch) => Ok(batch),
@@ -196,7 +202,8 @@ impl Queues {
 
     fn reject_undecodable(&self, locks: &Locks, delivery: Delivery) -> (Delivery, Record) {
         if let Some(suppressed) = self.reader.log.admit(&self.node.clock) {
-            let (partition, offset) = (locks.led.handle.id(), delivery.offset);
+            let partition = locks.led.handle.id();
+            let offset = delivery.offset;
             tracing::error!(%partition, %offset, suppressed, "a record cannot be decoded, and becomes an empty dead letter");
         }
         locks.settle([&delivery], Verdict::Reject, None);
@@ -206,9 +213,11 @@ impl Queues {
 
 /// Whether a record is ready, once those that are in the log now have been admitted.
 async fn becomes_ready(led: &LedPartition, queue: QueueId, deadline: Deadline) -> bool {
-    let (clock, end) = (&led.node.clock, led.end());
+    let clock = &led.node.clock;
+    let end = led.end();
     let deadline = deadline.earlier(Deadline::after(clock, ADMISSION_WAIT));
-    let (mut state, mut scanned) = (led.handle.queues().clone(), [led.scanned.subscribe()]);
+    let mut state = led.handle.queues().clone();
+    let mut scanned = [led.scanned.subscribe()];
     while !led.has_ready(queue) && led.is_admitting(queue, end) && state.has_changed().is_ok() {
         let changed = long_poll::wait(std::iter::once(&mut state), &mut scanned, clock, deadline);
         if changed.await == Woken::Deadline {

@@ -26,7 +26,8 @@ impl Queues {
         check_bounds("the number of settlements", settlements.len(), 1..=QUEUE_CALL_ITEMS_MAX)?;
         checked_pause(settlements.iter().filter_map(|it| it.pause_ms).max().unwrap_or(0))?;
         let (led, queue) = self.route(queue, partition, deadline).await?;
-        let (now, rules) = (self.node.cluster_time(), Rules::from(&queue.settings));
+        let now = self.node.cluster_time();
+        let rules = Rules::from(&queue.settings);
         let command = Command::Settle { queue: queue.id, now, rules, settlements };
         let Reply::Settled(outcomes) = led.propose(command, deadline).await? else {
             return Err(ControlError::Reply.into());

@@ -12,7 +12,8 @@ use crate::error::QueueError;
 use crate::led::LedPartition;
 
 pub(crate) async fn run(led: &LedPartition) {
-    let (mut topic, mut state) = (led.topic.clone(), led.handle.queues().clone());
+    let mut topic = led.topic.clone();
+    let mut state = led.handle.queues().clone();
     loop {
         topic.mark_unchanged();
         let counter = led.state().counter();
@@ -36,7 +37,8 @@ pub(crate) async fn run(led: &LedPartition) {
 
 /// The queues in the image with their start offsets, if the partition has other queues.
 fn wanted(led: &LedPartition) -> Option<Vec<(QueueId, Offset)>> {
-    let (image, partition) = (led.node.image(), led.handle.id());
+    let image = led.node.image();
+    let partition = led.handle.id();
     let queues = image.topic_by_id(&partition.topic)?.queues.values();
     let mut queues: Vec<_> = queues.map(|it| (it.id, it.start(partition.index))).collect();
     queues.sort_unstable();

@@ -52,13 +52,15 @@ impl Queues {
         wait: Duration,
     ) -> Result<Vec<(QueueId, PartitionIndex)>, QueueError> {
         check_bounds("the number of queues", queues.len(), 1..=QUEUE_CALL_ITEMS_MAX)?;
-        let (clock, until) = (&self.node.clock, self.end_of(wait)?);
+        let clock = &self.node.clock;
+        let until = self.end_of(wait)?;
         let catch_up = Deadline::after(clock, CATCH_UP_WAIT);
         let topics: BTreeMap<_, _> = queues.iter().map(|queue| (queue.id, queue.topic)).collect();
         let waiters: Vec<_> =
             topics.keys().map(|id| Waiter::new(self.activity(*id), clock)).collect();
-        let (mut images, mut led_before, mut ends) =
-            (self.node.metadata.watch(), 0, BTreeMap::new());
+        let mut images = self.node.metadata.watch();
+        let mut led_before = 0;
+        let mut ends = BTreeMap::new();
         loop {
             images.mark_unchanged();
             let find = |known: &Known| queues.iter().try_for_each(|it| it.find(known).map(drop));
@@ -129,11 +131,13 @@ impl Queues {
         offset: Offset,
         wait: Duration,
     ) -> Result<Handling, QueueError> {
-        let (clock, until) = (&self.node.clock, self.end_of(wait)?);
+        let clock = &self.node.clock;
+        let until = self.end_of(wait)?;
         loop {
             let (led, _) =
                 self.route(queue, partition, Deadline::after(clock, CATCH_UP_WAIT)).await?;
-            let (mut state, mut topic) = (led.handle.queues().clone(), led.topic.clone());
+            let mut state = led.handle.queues().clone();
+            let mut topic = led.topic.clone();
             let handling =
                 |state: &quipu_delivery::Queues| Some(state.get(queue.id)?.handling(offset));
             let left = async {
@@ -160,11 +164,14 @@ impl Queues {
 
 /// Wakes one waiting receiver for each ready record, when the state changes or a record is due.
 pub(crate) async fn wake_receivers(queues: &Queues, led: &LedPartition) {
-    let (clock, mut changes) = (&led.node.clock, led.handle.queues().clone());
-    let (mut counter, mut activities) = (None, Vec::new());
+    let clock = &led.node.clock;
+    let mut changes = led.handle.queues().clone();
+    let mut counter = None;
+    let mut activities = Vec::new();
     loop {
         let sleep = {
-            let (state, now) = (changes.borrow_and_update(), led.node.cluster_time());
+            let state = changes.borrow_and_update();
+            let now = led.node.cluster_time();
             if counter.replace(state.counter()) != Some(state.counter()) {
                 activities = state.ids().map(|id| (id, queues.activity(id), None)).collect();
             }

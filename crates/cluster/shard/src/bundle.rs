@@ -370,7 +370,8 @@ impl Command {
                 if found < IMPORT_BYTES {
                     return Err(InvalidBundle::Body { tag, found });
                 }
-                let (by, log_start) = (MoveId::new(body.get_u64()), Offset::new(body.get_u64()));
+                let by = MoveId::new(body.get_u64());
+                let log_start = Offset::new(body.get_u64());
                 ValidatedBatch::parse(body)
                     .map(|batch| Self::Import { partition, by, log_start, batch })
                     .map_err(|source| InvalidBundle::Batch { partition, source })
@@ -475,7 +476,8 @@ impl PartitionControl {
             (tag::CUT, 0) => Ok(Self::Cut { partition }),
             (tag::TAKE_OVER, 24) => {
                 let by = MoveId::new(body.get_u64());
-                let (start, end) = (body.get_u64(), body.get_u64());
+                let start = body.get_u64();
+                let end = body.get_u64();
                 if start > end {
                     return Err(InvalidBundle::Bounds { partition });
                 }

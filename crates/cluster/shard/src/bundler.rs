@@ -327,7 +327,8 @@ impl<R: Replication> Bundler<R> {
         let outcomes = reply::decode(reply).unwrap_or_default();
         if outcomes.len() != waiters.len() {
             // Only a bug leads here. The entry is committed, so the outcome is unknown.
-            let (outcomes, commands) = (outcomes.len(), waiters.len());
+            let outcomes = outcomes.len();
+            let commands = waiters.len();
             tracing::error!(outcomes, commands, "reply does not match its bundle");
             refuse_unproposed(waiters, 0, Unproposed::Lost);
             return Vec::new();

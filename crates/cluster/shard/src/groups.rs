@@ -84,7 +84,8 @@ mod tests {
     fn a_change_wakes_only_the_watchers_of_its_group() {
         let table = GroupTable::default();
         let name = |name| GroupName::new(name).unwrap();
-        let (mut billing, mut sms) = (table.changes(&name("billing")), table.changes(&name("sms")));
+        let mut billing = table.changes(&name("billing"));
+        let mut sms = table.changes(&name("sms"));
         let reset = Command::Reset { group: name("sms"), offsets: Vec::new(), fence: false };
         assert!(table.apply(Term::new(1), TimestampMs::new(0), reset).0.is_ok());
         table.publish();

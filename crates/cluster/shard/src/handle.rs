@@ -132,7 +132,8 @@ impl Shard {
         answer: Responder,
         permit: Option<Permit>,
     ) -> Result<(), Full> {
-        let (partition, bytes) = (command.partition(), command.encoded_bytes());
+        let partition = command.partition();
+        let bytes = command.encoded_bytes();
         let waiting = Waiting { command, waiter: Waiter { answer, _permit: permit } };
         self.inner.queue.push(partition, bytes, waiting, QUEUE_BYTES_HARD_MAX)?;
         self.inner.metrics.queue_bytes.set(self.inner.queue.bytes() as f64);

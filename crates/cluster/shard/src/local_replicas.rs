@@ -174,7 +174,8 @@ impl LocalReplicas {
         shard: ShardId,
         dirs: &[(PartitionId, u32)],
     ) -> Result<(), LocalReplicasError> {
-        let (disk, root) = (&self.partitions.disk, &self.partitions.root_dir);
+        let disk = &self.partitions.disk;
+        let root = &self.partitions.root_dir;
         let mut parents = std::collections::BTreeSet::new();
         for (partition, generation) in dirs {
             let parent = generation_root(root, shard, *generation);
@@ -255,7 +256,8 @@ mod tests {
             segment: quipu_segment::Config::default(),
         };
         let kv = Store::open(&dir.path().join("meta")).unwrap();
-        let (journal, snapshots) = (Arc::new(journal), dir.path().join("snapshots"));
+        let journal = Arc::new(journal);
+        let snapshots = dir.path().join("snapshots");
         let residence = LocalReplicas::new(kv, journal, partitions, snapshots, ReplicaId::new(50));
         let shard = ShardId::new(1);
         let refused = residence.claim(shard, ReplicaId::new(49)).unwrap_err();

@@ -181,7 +181,8 @@ mod tests {
     fn a_move_replaces_only_the_leftovers_of_an_earlier_move() {
         let next = MoveId::new(11);
         let claims: Vec<Claim> = all().iter().map(|ownership| ownership.claim(next)).collect();
-        let (open, left) = (Claim::Refused, Claim::Replaces);
+        let open = Claim::Refused;
+        let left = Claim::Replaces;
         assert_eq!(claims, [open, open, left, left, left]);
         let late =
             all().iter().map(|ownership| ownership.claim(MoveId::new(8))).collect::<Vec<_>>();

@@ -195,7 +195,8 @@ fn decode_one(mut bytes: &[u8], answers: &mut &[u8]) -> Result<Outcome, InvalidR
             max_timestamp: TimestampMs::new(d.cast_signed()),
         }),
         (kind::REFUSED, reason::OUT_OF_ORDER) => {
-            let (expected, found) = (Sequence::new(narrow(a)?), Sequence::new(narrow(b)?));
+            let expected = Sequence::new(narrow(a)?);
+            let found = Sequence::new(narrow(b)?);
             Outcome::Refused(AppendRefused::OutOfOrderSequence { expected, found })
         }
         (kind::REFUSED, reason::FENCED) => {

@@ -129,7 +129,8 @@ impl CheckpointDebt {
 
     /// The current totals.
     pub(crate) fn now(&self) -> Applied {
-        let (entries, bytes) = (&self.entries, &self.bytes);
+        let entries = &self.entries;
+        let bytes = &self.bytes;
         Applied { entries: entries.load(Ordering::Relaxed), bytes: bytes.load(Ordering::Relaxed) }
     }
 

@@ -36,7 +36,8 @@ impl Streams {
         write: &Arc<Write>,
         deadline: Deadline,
     ) -> Result<Decision, StreamsError> {
-        let (slot, clock) = (Slot::of(write.stream()), &self.node.clock);
+        let slot = Slot::of(write.stream());
+        let clock = &self.node.clock;
         loop {
             self.node.led_shard(route.shard)?;
             let lock =

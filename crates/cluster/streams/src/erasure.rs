@@ -21,8 +21,10 @@ impl Streams {
         handle: &PartitionHandle,
         (first, last): (Offset, Offset),
     ) -> Result<(), StreamsError> {
-        let (id, log) = (handle.id(), handle.progress());
-        let (mut at, mut erased) = (first.max(log.log_start()), Vec::<Range<Offset>>::new());
+        let id = handle.id();
+        let log = handle.progress();
+        let mut at = first.max(log.log_start());
+        let mut erased = Vec::<Range<Offset>>::new();
         while at <= last && at < log.high_watermark() {
             self.check_running()?;
             for (header, _) in read_batches(handle, at, READ_BYTES)? {

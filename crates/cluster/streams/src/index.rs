@@ -90,7 +90,8 @@ impl Index {
     }
 
     fn extend(&mut self, handle: &PartitionHandle) -> Result<()> {
-        let (from, mut rows) = (self.end(), WriteBatch::new());
+        let from = self.end();
+        let mut rows = WriteBatch::new();
         let mut coverage =
             self.coverage.unwrap_or(Coverage { start: from, end: from, checksum: 0 });
         let batches = read_batches(handle, from, STEP_BYTES)?;
@@ -127,7 +128,8 @@ impl Index {
         if self.pruning.is_none() && trimmed <= (coverage.end.get() - coverage.start.get()) / 4 {
             return Ok(false);
         }
-        let (keys, mut rows) = (row::event_keys(self.id), WriteBatch::new());
+        let keys = row::event_keys(self.id);
+        let mut rows = WriteBatch::new();
         let from = self.pruning.take().unwrap_or_else(|| {
             coverage.start = log_start;
             keys.start
@@ -150,8 +152,8 @@ impl Index {
         is_erased: impl Fn(Offset) -> bool,
     ) -> Result<Option<Vec<u8>>> {
         let found = self.table.range(from, row::event_keys(self.id).end, STEP_ROWS)?;
-        let (next, mut rows) =
-            (found.get(STEP_ROWS - 1).map(|(key, _)| key.to_vec()), WriteBatch::new());
+        let next = found.get(STEP_ROWS - 1).map(|(key, _)| key.to_vec());
+        let mut rows = WriteBatch::new();
         for (key, value) in found {
             if is_erased(decode::<EventRow>(value)?.offset) {
                 rows.push(Change::Delete(key.into()));
@@ -203,7 +205,8 @@ impl Index {
         if let Some(row) = at(revision)? {
             return Ok(row.offset);
         }
-        let (mut missing, mut first) = (revision, self.head(stream)?.revision);
+        let mut missing = revision;
+        let mut first = self.head(stream)?.revision;
         while missing + 1 < first {
             let middle = missing.midpoint(first);
             (missing, first) =

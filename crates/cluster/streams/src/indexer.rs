@@ -60,7 +60,8 @@ impl Streams {
     pub fn problem(&self) -> Option<String> {
         let image = self.node.image();
         self.health.lock().iter().find_map(|(PartitionId { topic, index }, health)| {
-            let (error, topic) = (health.as_ref().err()?, &image.topic_by_id(topic)?.name);
+            let error = health.as_ref().err()?;
+            let topic = &image.topic_by_id(topic)?.name;
             Some(format!("this node cannot serve the streams of {topic}/{index}: {error}"))
         })
     }
@@ -93,7 +94,8 @@ impl Indexer {
     fn pass(&mut self) -> bool {
         let Streams { node, database, health, .. } = &*self.streams;
         let copies = local_copies(node);
-        let (mut has_more, mut total_lag) = (false, 0);
+        let mut has_more = false;
+        let mut total_lag = 0;
         for (&id, (shard, handle)) in copies.iter().take_while(|_| !node.is_stopping()) {
             let stepped = database.with(id, |index| {
                 let is_open = || {
@@ -129,8 +131,8 @@ impl Indexer {
         if self.cleanup_at.is_past(&node.clock) {
             self.cleanup_at = Deadline::after(&node.clock, CLEANUP_INTERVAL);
             // The image also has the partitions of shards that are not open yet.
-            let (image, mut kept) =
-                (node.image(), local_copies(node).into_keys().collect::<BTreeSet<_>>());
+            let image = node.image();
+            let mut kept = local_copies(node).into_keys().collect::<BTreeSet<_>>();
             let shards = image.shards.iter().filter(|(_, it)| it.replica_on(node.id).is_some());
             let assigned = shards.flat_map(|(shard, _)| image.partitions_of(*shard));
             kept.extend(assigned.filter(|(_, topic)| topic.config.is_store).map(|(id, _)| id));
@@ -157,7 +159,8 @@ impl Indexer {
 /// The partitions of stores on this node. Of the two copies of a moving partition, it prefers an
 /// open one, and then the longer one.
 fn local_copies(node: &Node) -> BTreeMap<PartitionId, (Shard, PartitionHandle)> {
-    let (image, mut copies) = (node.image(), BTreeMap::new());
+    let image = node.image();
+    let mut copies = BTreeMap::new();
     for topic in image.topics.values().filter(|topic| topic.config.is_store) {
         for (index, shard) in (0..).map(PartitionIndex::new).zip(&topic.partitions) {
             let id = PartitionId::new(topic.id, index);

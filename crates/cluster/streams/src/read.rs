@@ -71,7 +71,9 @@ impl Streams {
     }
 
     fn read_log(&self, located: &Located, bytes_max: usize) -> Result<(Page, usize), StreamsError> {
-        let (mut events, mut bytes, mut batch) = (Vec::new(), 0, None::<IndexedRecords>);
+        let mut events = Vec::new();
+        let mut bytes = 0;
+        let mut batch = None::<IndexedRecords>;
         for &(revision, offset) in &located.events {
             if batch.as_ref().is_none_or(|it| !it.offsets().contains(&offset)) {
                 let stored = read_batches(&located.handle, offset, 0)?.next();

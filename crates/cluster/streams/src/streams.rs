@@ -55,7 +55,8 @@ struct Confirmations {
 impl Streams {
     pub(crate) fn new(node: Arc<Node>, location: IndexLocation) -> Self {
         let (callers, health, confirmations, repair) = Default::default();
-        let (database, threads) = (Database::new(location), Arc::new(Semaphore::new(THREADS_MAX)));
+        let database = Database::new(location);
+        let threads = Arc::new(Semaphore::new(THREADS_MAX));
         Self { node, database, callers, health, confirmations, threads, repair }
     }
 
@@ -111,7 +112,9 @@ impl Streams {
         deadline: Deadline,
         find: impl Fn(&Index, PartitionHandle) -> Result<T, StreamsError> + Send + Sync + 'static,
     ) -> Result<T, StreamsError> {
-        let (partition, route, clock) = (route.partition, route.clone(), &self.node.clock);
+        let partition = route.partition;
+        let route = route.clone();
+        let clock = &self.node.clock;
         let attempt = Arc::new(move |own: &Self| {
             own.database.with(partition, |index| {
                 let handle = route.find(&own.node.led_shard(route.shard)?)?;
@@ -139,7 +142,8 @@ impl Streams {
         deadline: Deadline,
         job: impl FnOnce(&Self) -> Result<T, StreamsError> + Send + 'static,
     ) -> Result<T, StreamsError> {
-        let (own, threads) = (Arc::clone(self), Arc::clone(&self.callers(partition).threads));
+        let own = Arc::clone(self);
+        let threads = Arc::clone(&self.callers(partition).threads);
         let running = async {
             let permits =
                 (threads.acquire_owned().await, Arc::clone(&own.threads).acquire_owned().await);

@@ -80,7 +80,8 @@ impl Mapping {
             || "write cn:, uri: or dns:, then a regular expression, then -> PREFIX/$1".to_owned();
         let (source, template) = text.rsplit_once("->").ok_or_else(form)?;
         let field = FIELDS.into_iter().find(|field| source.starts_with(field)).ok_or_else(form)?;
-        let (source, template) = (source[field.len()..].trim(), template.trim());
+        let source = source[field.len()..].trim();
+        let template = template.trim();
         let has_prefix = |(prefix, _)| Principal::user(&format!("{prefix}/name")).is_ok();
         if !template.split_once('/').is_some_and(has_prefix) {
             return Err(

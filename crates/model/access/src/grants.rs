@@ -61,7 +61,8 @@ impl Grants {
     /// The caller must then check that `T` exists, and choose the settings of the new topic.
     #[must_use]
     pub fn judge_dead_letter_topic(&self, name: &str) -> Verdict<'_> {
-        let (action, target) = (Action::Create, Target::Name(name));
+        let action = Action::Create;
+        let target = Target::Name(name);
         self.decide_by(action, target, |rule| {
             self.includes(rule, action, target) || self.reads_source(rule, target)
         })

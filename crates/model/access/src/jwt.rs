@@ -100,7 +100,8 @@ impl Jwt {
     /// If it is malformed or too large, or its header asks for something that is not supported.
     pub fn parse(text: &str) -> Result<Self, InvalidJwt> {
         if text.len() > Self::BYTES_MAX {
-            let (bytes, limit) = (text.len(), Self::BYTES_MAX);
+            let bytes = text.len();
+            let limit = Self::BYTES_MAX;
             return Err(rejected(format!("the JWT has {bytes} bytes; the limit is {limit}")));
         }
         let malformed = || rejected("the JWT is malformed, or has a header or a claim twice");
@@ -138,7 +139,8 @@ impl Jwt {
         issuer: &Issuer,
         keys: &KeySet,
     ) -> Result<VerifiedJwt, InvalidJwt> {
-        let (algorithm, key_id) = (self.algorithm, self.key_id.as_deref());
+        let algorithm = self.algorithm;
+        let key_id = self.key_id.as_deref();
         if issuer.is_suspended {
             return Err(rejected("the issuer is suspended: `quipu issuer resume` ends that"));
         }
@@ -299,7 +301,8 @@ impl Jwt {
             let found = self.claim(name).and_then(Value::as_str).filter(|it| !it.is_empty());
             found.ok_or_else(|| rejected(format!("the claim {name} is missing or not a text")))
         };
-        let (subject, name) = (text("sub")?, text(claim)?);
+        let subject = text("sub")?;
+        let name = text(claim)?;
         // Many issuers let a person enter any address or number, and some copy it to other claims.
         for (contact, sign) in [("email", '@'), ("phone_number", '+')] {
             let flag = format!("{contact}_verified");

@@ -65,7 +65,8 @@ impl Limit {
             Self::Connections => (text.parse().ok(), "100"),
         };
         value.filter(|value| *value > 0).ok_or_else(|| {
-            let (name, text) = (self.name(), format!("{text:.64}"));
+            let name = self.name();
+            let text = format!("{text:.64}");
             InvalidAccess::Invalid(format!(
                 "{text:?} is not a limit on {name}: write a whole number above 0, such as {example}"
             ))
@@ -281,7 +282,8 @@ mod tests {
 
     #[test]
     fn neither_an_idle_hour_nor_an_earlier_rate_gives_more_than_one_second() {
-        let (mut bucket, later) = (Bucket::default(), 3_600 * SECOND);
+        let mut bucket = Bucket::default();
+        let later = 3_600 * SECOND;
         bucket.charge(1, u64::MAX, Duration::ZERO);
         bucket.charge(200, 100, later);
         assert_eq!(bucket.pause(100, later), SECOND);

@@ -141,7 +141,9 @@ impl Writer {
         events: &Events,
         spans: BTreeMap<ChainId, RangeInclusive<u64>>,
     ) -> Self {
-        let (heads, output, checksum) = (BTreeMap::new(), Vec::new(), Sha256::new());
+        let heads = BTreeMap::new();
+        let output = Vec::new();
+        let checksum = Sha256::new();
         let mut writer = Self { spans, heads, omitted: None, output, checksum };
         writer.write_entry(&Entry::Export { v: line::VERSION, header });
         events.iter().for_each(|event| writer.write_entry(&Entry::Event(event.clone())));

@@ -116,7 +116,8 @@ impl FileVerifier {
         }
         let summaries: Vec<_> = self.verifier.summaries().copied().collect();
         for summary in summaries {
-            let (chain, head) = (summary.chain, summary.head);
+            let chain = summary.chain;
+            let head = summary.head;
             match self.own_heads.get(&chain) {
                 Some(own) if *own == head || own.seq > head.seq => {}
                 Some(_) => self.verifier.add_at(Problem::HeadMismatch, head, &"the export's head"),

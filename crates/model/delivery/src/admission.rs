@@ -67,7 +67,8 @@ impl Queues {
         if capacity == 0 || queue.ready(now, QUEUE_CALL_ITEMS_MAX) == QUEUE_CALL_ITEMS_MAX {
             return None;
         }
-        let (from, end) = (queue.cursor(), high_watermark);
+        let from = queue.cursor();
+        let end = high_watermark;
         Some(Admission { queue: id, now, from, next: from, end, capacity, entries: Vec::new() })
     }
 

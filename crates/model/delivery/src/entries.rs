@@ -48,7 +48,8 @@ impl Entries {
 
     /// The entries that are ready at `now`, by offset. `now` may be earlier than in the last call.
     pub(crate) fn ready(&mut self, now: TimestampMs) -> impl Iterator<Item = (Offset, Entry)> {
-        let (early, late) = (self.horizon.min(now), self.horizon.max(now));
+        let early = self.horizon.min(now);
+        let late = self.horizon.max(now);
         for (time, offset) in self.by_time.range((Excluded((early, LAST)), Included((late, LAST))))
         {
             if *time <= now {

@@ -48,7 +48,8 @@ enum Health {
 
 impl Entry {
     pub(crate) fn new(&Admitted { visible_at, key_hash, bytes, .. }: &Admitted) -> Self {
-        let (phase, health) = (Phase::Admitted, Health::Normal);
+        let phase = Phase::Admitted;
+        let health = Health::Normal;
         Self { visible_at, lock: 0, key_hash, bytes, deliveries: 0, phase, health }
     }
 

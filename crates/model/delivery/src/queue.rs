@@ -116,7 +116,8 @@ impl Queue {
     ) -> Vec<Delivery> {
         let lock = self.last_lock.checked_add(1).unwrap_or(1);
         let count = QUEUE_CALL_ITEMS_MAX.min(records_max as usize);
-        let (mut chosen, mut bytes) = (Vec::new(), 0);
+        let mut chosen = Vec::new();
+        let mut bytes = 0;
         for (offset, entry) in self.entries.ready(now).take(count) {
             let entry = entry.delivered(lock, now, rules);
             if entry.is_alone(rules) {
@@ -210,7 +211,8 @@ impl Queue {
     }
 
     pub(crate) fn is_consistent(&self, log: Progress) -> bool {
-        let (start, end) = (log.log_start(), log.high_watermark());
+        let start = log.log_start();
+        let end = log.high_watermark();
         (start..=end).contains(&self.cursor)
             && self.entries.all().keys().all(|offset| (start..self.cursor).contains(offset))
             && self.cancelled.iter().all(|offset| (self.cursor..end).contains(offset))

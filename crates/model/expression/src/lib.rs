@@ -93,7 +93,8 @@ impl Condition {
     pub fn check_variables(&self, allowed: &[&str]) -> Result<(), ConditionError> {
         for read in &self.0.outline.reads {
             if !allowed.iter().any(|name| name.split('.').zip(&read.path).all(|(a, b)| a == b)) {
-                let (name, allowed) = (read.path.join("."), allowed.join(", "));
+                let name = read.path.join(".");
+                let allowed = allowed.join(", ");
                 return Err(ConditionError::Invalid(format!("{name} is unknown: use {allowed}")));
             }
         }
@@ -103,7 +104,8 @@ impl Condition {
     /// # Errors
     /// If a field is missing, has an unsuitable type or is too large, or the result is no boolean.
     pub fn evaluate(&self, variables: &[(&str, &Value)]) -> Result<bool, ConditionError> {
-        let (mut bytes, mut loop_bytes) = (0, 0);
+        let mut bytes = 0;
+        let mut loop_bytes = 0;
         let mut context = Context::with_env(Arc::clone(&ENV));
         for &(name, value) in variables {
             let mut paths = Vec::new();

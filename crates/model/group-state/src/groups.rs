@@ -33,8 +33,9 @@ impl Groups {
     /// # Errors
     /// If a row cannot be decoded.
     pub fn open(rows: impl IntoIterator<Item = (RowKey, Bytes)>) -> Result<Self, InvalidRow> {
-        let (mut opened, mut classic, mut ids) =
-            (Self::default(), BTreeMap::new(), BTreeMap::new());
+        let mut opened = Self::default();
+        let mut classic = BTreeMap::new();
+        let mut ids = BTreeMap::new();
         for (key, row) in rows {
             match key {
                 RowKey::Floor => opened.floor = row::decode::<FloorRow>(&row)?.floor,
@@ -285,7 +286,8 @@ impl Groups {
     /// Never: every group has a JSON form.
     #[must_use]
     pub fn export(&self) -> Bytes {
-        let (classic, transactions) = (self.classic().clone(), self.transactions.all().clone());
+        let classic = self.classic().clone();
+        let transactions = self.transactions.all().clone();
         row::document(self.floor, &self.groups, classic, transactions)
     }
 
@@ -298,7 +300,8 @@ impl Groups {
             return Ok(Self::default());
         }
         let Document { floor, group: groups, classic, transactions, .. } = row::decode(document)?;
-        let (classic, transactions) = (SavedGroups::new(classic), Transactions::new(transactions));
+        let classic = SavedGroups::new(classic);
+        let transactions = Transactions::new(transactions);
         Ok(Self { groups, classic, transactions, floor, stale: BTreeSet::new() })
     }
 

@@ -79,7 +79,8 @@ impl GroupName {
     /// # Errors
     /// The rule that the name violates, and where.
     pub fn new(name: &str) -> Result<Self, InvalidGroupName> {
-        let (bytes, limit) = (name.len(), limits::GROUP_NAME_BYTES_MAX);
+        let bytes = name.len();
+        let limit = limits::GROUP_NAME_BYTES_MAX;
         if name.is_empty() {
             return Err(InvalidGroupName::Empty);
         }
@@ -108,7 +109,8 @@ impl MemberId {
     /// # Errors
     /// The rule that the id violates, and where.
     pub fn new(id: &str) -> Result<Self, InvalidMemberId> {
-        let (bytes, limit) = (id.len(), limits::MEMBER_ID_BYTES_MAX);
+        let bytes = id.len();
+        let limit = limits::MEMBER_ID_BYTES_MAX;
         if id.is_empty() {
             return Err(InvalidMemberId::Empty { limit });
         }

@@ -153,8 +153,10 @@ impl Transactions {
             let TransactionCommand::Init { timeout_ms, fresh: producer, .. } = command else {
                 return Err(Refusal::UnknownProducer { id: id.clone() });
             };
-            let (evicted, epoch) = (self.evict(now)?, ProducerEpoch::new(0));
-            let (latest, previous) = (None, None);
+            let evicted = self.evict(now)?;
+            let epoch = ProducerEpoch::new(0);
+            let latest = None;
+            let previous = None;
             let row =
                 TransactionalId { producer, epoch, timeout_ms, latest, previous, used_at: now };
             self.put(id.clone(), row);

@@ -33,7 +33,8 @@ pub fn has_gaps(buffers: &[Bytes]) -> bool {
 /// # Errors
 /// [`GapsError`] if a batch with gaps is damaged.
 pub fn remove_gaps(buffers: &[Bytes], budget: &mut usize) -> Result<Vec<Bytes>, GapsError> {
-    let (mut parts, mut last) = (Vec::new(), None);
+    let mut parts = Vec::new();
+    let mut last = None;
     for (header, bytes) in buffers.iter().flat_map(batches) {
         if !header.has_gaps() {
             parts.push(bytes);
@@ -74,7 +75,8 @@ fn rewrite(bytes: Bytes, budget: &mut usize) -> Result<Bytes, Box<dyn Error + Se
 /// Returns a copy of stored batches with another leader epoch, which their checksums do not cover.
 #[must_use]
 pub fn with_epoch(buffer: &Bytes, epoch: LeaderEpoch) -> Bytes {
-    let (mut copy, epoch) = (BytesMut::with_capacity(buffer.len()), epoch.get().to_be_bytes());
+    let mut copy = BytesMut::with_capacity(buffer.len());
+    let epoch = epoch.get().to_be_bytes();
     for (_, batch) in batches(buffer) {
         let (prefix, rest) = batch.split_at(BatchHeader::LENGTH_PREFIX_BYTES);
         [prefix, &epoch, &rest[epoch.len()..]].iter().for_each(|it| copy.extend_from_slice(it));
@@ -161,8 +163,8 @@ mod tests {
 
     #[test]
     fn the_result_ends_at_the_first_batch_with_gaps_after_the_budget_is_spent() {
-        let (whole, thinned) =
-            (compacted(&[0, 1, 2, 3, 4, 5], Codec::None), compacted(&[1], Codec::None));
+        let whole = compacted(&[0, 1, 2, 3, 4, 5], Codec::None);
+        let thinned = compacted(&[1], Codec::None);
         let stored = [whole.clone(), thinned.clone(), whole.clone(), thinned, whole.clone()];
         assert!(has_gaps(&stored) && !has_gaps(&stored[..1]));
         assert_eq!(sent(&stored, 1 << 20).len(), 5);

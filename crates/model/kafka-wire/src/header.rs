@@ -22,7 +22,8 @@ pub struct RequestHeader {
 impl RequestHeader {
     /// Reads the header, and leaves `reader` ready for the body.
     pub(crate) fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
-        let (key, version) = (i16::read(reader)?, i16::read(reader)?);
+        let key = i16::read(reader)?;
+        let version = i16::read(reader)?;
         let correlation_id = i32::read(reader)?;
         let api = ApiKey::from_key(key).ok_or(DecodeError::UnknownApi { key })?;
         if !api.versions().contains(&version) {

@@ -54,7 +54,8 @@ macro_rules! message {
             }
 
             fn write(&self, writer: &mut $crate::writer::Writer) {
-                let (default, mut tagged) = (Self::default(), Vec::new());
+                let default = Self::default();
+                let mut tagged = Vec::new();
                 $(tagged.extend(
                     $crate::message::Layout::of(stringify!($field))$($(.$option($value))+)?
                         .write(&self.$field, &default.$field, writer)

@@ -134,7 +134,8 @@ impl Reader {
         let count = self.varint()?;
         for _ in 0..self.check_length(count.into(), usize::MAX)? {
             self.field = "a tagged field";
-            let (tag, length) = (self.varint()?, self.varint()?);
+            let tag = self.varint()?;
+            let length = self.varint()?;
             let length = self.check_length(length.into(), usize::MAX)?;
             let rest = self.input.split_off(length);
             read(tag, self)?;

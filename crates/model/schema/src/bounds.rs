@@ -30,7 +30,8 @@ pub(crate) struct Shape {
 impl Shape {
     pub(crate) fn of_json(text: &[u8]) -> Self {
         let mut shape = Self { depth: 0, nodes: 1 };
-        let (mut depth, mut previous) = (0_usize, b' ');
+        let mut depth = 0_usize;
+        let mut previous = b' ';
         let mut bytes = text.iter().copied();
         while let Some(byte) = bytes.next() {
             match byte {

@@ -90,8 +90,8 @@ impl Findings {
         if self.list.len() == FINDINGS_MAX {
             return;
         }
-        let (reader, writer) =
-            (shorten(reader, FRAGMENT_BYTES_MAX), shorten(writer, FRAGMENT_BYTES_MAX));
+        let reader = shorten(reader, FRAGMENT_BYTES_MAX);
+        let writer = shorten(writer, FRAGMENT_BYTES_MAX);
         let (old, new) = match self.direction {
             Direction::Backward => (writer, reader),
             Direction::Forward => (reader, writer),

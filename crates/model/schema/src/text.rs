@@ -145,7 +145,8 @@ pub(crate) fn float<F: FromStr + Into<f64> + Copy>(json: &str) -> Result<F, Mism
 
 /// An integer in two's complement. `bits` does not count the sign.
 pub(crate) fn integer(json: &str, is_signed: bool, bits: u8) -> Result<i64, Mismatch> {
-    let (first, last) = (-i128::from(is_signed) << bits, (1_i128 << bits) - 1);
+    let first = -i128::from(is_signed) << bits;
+    let last = (1_i128 << bits) - 1;
     let number = scaled(json, 0).and_then(|digits| digits.parse().ok());
     let number = number.filter(|it: &i128| (first..=last).contains(it));
     let number = number.and_then(|it| i64::try_from((it << 64) >> 64).ok());
@@ -159,7 +160,8 @@ pub(crate) fn scaled(json: &str, scale: u64) -> Option<String> {
     let (sign, text) = text.strip_prefix('-').map_or(("", text), |rest| ("-", rest));
     let (text, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
     let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
-    let (all, exponent) = ([whole, fraction].concat(), exponent.parse::<i64>().ok()?);
+    let all = [whole, fraction].concat();
+    let exponent = exponent.parse::<i64>().ok()?;
     if whole.is_empty() || !all.bytes().all(|it| it.is_ascii_digit()) {
         return None;
     }

@@ -143,7 +143,8 @@ impl Admin {
     /// topic, or the topic does not wait for approval.
     pub async fn approve_topic(&self, name: &str, ticket: &str) -> Result<TopicDescription> {
         let action = format!("approve topic {name:?}");
-        let (name, ticket) = (name.to_owned(), ticket.to_owned());
+        let name = name.to_owned();
+        let ticket = ticket.to_owned();
         let request = v1::ApproveTopicRequest { name, ticket, ..<_>::default() };
         let response = self.shared.call(action, request).await?;
         Ok(TopicDescription::from_proto(described(response.topic)?))

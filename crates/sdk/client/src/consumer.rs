@@ -317,7 +317,8 @@ impl Consumer {
             }
         }
         let cursor = self.current.as_mut()?;
-        let (id, generation) = (cursor.chunk.id, cursor.chunk.generation);
+        let id = cursor.chunk.id;
+        let generation = cursor.chunk.generation;
         match cursor.next() {
             Some(Ok(record)) => {
                 let Some(handle) = self.handle(id, generation, record.offset) else {

@@ -22,7 +22,8 @@ impl Shared {
         (topic, partition): (&str, u32),
         request: Q,
     ) -> Result<Q::Response> {
-        let (begun, mut is_repeated) = (Instant::now(), false);
+        let begun = Instant::now();
+        let mut is_repeated = false;
         loop {
             let leader = self.view.leader(topic, partition);
             let target = leader.map_or(Target::Any, Target::Node);
@@ -67,7 +68,8 @@ impl Shared {
     /// Resolves when another node than `leader` leads the partition. Until then, it requests
     /// metadata at growing intervals.
     pub(crate) async fn leader_changed(&self, topic: &str, partition: u32, leader: Option<NodeId>) {
-        let (view, mut pause) = (&self.view, OVERDUE);
+        let view = &self.view;
+        let mut pause = OVERDUE;
         let mut changes = view.changes();
         let is_changed =
             |_: &u64| view.leader(topic, partition).is_some_and(|it| Some(it) != leader);

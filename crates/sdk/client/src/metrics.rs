@@ -37,7 +37,8 @@ impl Publishing {
     /// Registers the series of one topic at 0.
     pub(crate) fn new(service: &str, topic: &str) -> Self {
         describe();
-        let (service, topic) = (service.to_owned(), topic.to_owned());
+        let service = service.to_owned();
+        let topic = topic.to_owned();
         let labels = [("service", service.clone()), ("topic", topic.clone())];
         let published = counter!(PUBLISHED, &labels);
         published.increment(0);
@@ -62,7 +63,8 @@ impl Publishing {
 
     fn errors(&self, error: &str) -> Counter {
         let error = error.to_owned();
-        let (service, topic) = (self.service.clone(), self.topic.clone());
+        let service = self.service.clone();
+        let topic = self.topic.clone();
         counter!(PUBLISH_ERRORS, "service" => service, "topic" => topic, "error" => error)
     }
 }

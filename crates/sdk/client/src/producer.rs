@@ -150,7 +150,8 @@ impl Producer {
         if self.handle.inbox.is_closed() {
             return Err(Error::Closed);
         }
-        let (streams, begun) = (Streams { shared: self.handle.client.clone() }, Instant::now());
+        let streams = Streams { shared: self.handle.client.clone() };
+        let begun = Instant::now();
         let stored = Box::pin(streams.publish(record)).await;
         match &stored {
             Ok(_) => topic.metrics().stored(1, begun.elapsed()),

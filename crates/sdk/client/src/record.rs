@@ -205,7 +205,9 @@ mod tests {
 
     #[test]
     fn a_record_is_built_from_borrowed_values_and_a_system_time() {
-        let (topic, text, bytes) = ("fees".to_owned(), "T-1".to_owned(), vec![1_u8, 2]);
+        let topic = "fees".to_owned();
+        let text = "T-1".to_owned();
+        let bytes = [1_u8, 2];
         let record = NewRecord::new(&topic, &bytes[..1]).key(&text).header("id", text.as_str());
         let record = record.timestamp(UNIX_EPOCH + Duration::from_secs(7));
         let owned = NewRecord::new(topic, bytes[..1].to_vec()).key(text.clone()).header("id", text);

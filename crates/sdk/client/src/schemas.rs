@@ -217,7 +217,8 @@ impl Schemas {
     /// # Errors
     /// As [`Self::version`].
     pub async fn referenced_by(&self, subject: &str, at: VersionAt) -> Result<Vec<SchemaVersion>> {
-        let (subject, version) = (subject.to_owned(), number(at)?);
+        let subject = subject.to_owned();
+        let version = number(at)?;
         let target = SchemaReference { name: String::new(), subject, version };
         self.list(Of::ReferringTo(target)).await
     }
@@ -273,7 +274,8 @@ impl Schemas {
         permanent: bool,
     ) -> Result<Vec<u32>> {
         let action = format!("delete versions of {subject:?}");
-        let (subject, version) = (subject.to_owned(), at.map(number).transpose()?);
+        let subject = subject.to_owned();
+        let version = at.map(number).transpose()?;
         let request = v1::DeleteSchemaVersionsRequest { subject, version, permanent };
         Ok(self.shared.call(action, request).await?.versions)
     }

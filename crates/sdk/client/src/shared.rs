@@ -66,7 +66,8 @@ impl Shared {
 
     /// Repeats [`Self::first_contact`] while no node responds, until `wait` has passed.
     pub(crate) async fn wait_for_contact(&self, wait: Duration) -> Result<()> {
-        let (begun, mut stall) = (Instant::now(), StallWarning::default());
+        let begun = Instant::now();
+        let mut stall = StallWarning::default();
         let mut attempts = 0_u32;
         loop {
             let error = match self.first_contact().await {
@@ -144,7 +145,8 @@ impl Shared {
                 Err(error) if error.is_unavailable() => error,
                 found => return found,
             };
-            let (waited, effect) = (begun.elapsed(), Effect::None);
+            let waited = begun.elapsed();
+            let effect = Effect::None;
             if waited >= self.settings.request_timeout {
                 let action = format!("look up topic {name:?}");
                 let last = Some(error);

@@ -106,7 +106,8 @@ impl Streams {
         };
         let (response, partition) = self.call("append to", store, stream, request).await?;
         let v1::AppendStreamResponse { first_revision, last_revision, is_duplicate, .. } = response;
-        let (offset, timestamp) = (Some(response.offset), self.shared.channels.now());
+        let offset = Some(response.offset);
+        let timestamp = self.shared.channels.now();
         let receipt = Receipt { topic: store.into(), partition, offset, timestamp, is_duplicate };
         Ok(Appended { first_revision, last_revision, receipt })
     }
@@ -114,7 +115,8 @@ impl Streams {
     /// Appends a record to the stream of its key, or else of its id.
     pub(crate) async fn publish(&self, mut record: NewRecord) -> Result<Receipt> {
         let id = ensure_id(&mut record);
-        let (store, stream) = (Arc::clone(&record.topic), record.key.clone().unwrap_or(id));
+        let store = Arc::clone(&record.topic);
+        let stream = record.key.clone().unwrap_or(id);
         let stream = str::from_utf8(&stream).map_err(|error| {
             let text = format!("a key in store {store} names a stream, and must be text: {error}");
             Error::local(ErrorCode::InvalidStream, text)
@@ -161,7 +163,8 @@ impl Streams {
     /// # Errors
     /// `STREAM_CONFLICT`.
     pub async fn delete(&self, store: &str, stream: &str, expected: Expected) -> Result<u64> {
-        let (id, expected) = (Uuid::now_v7(), Some(expected.into()));
+        let id = Uuid::now_v7();
+        let expected = Some(expected.into());
         let request = |stream| v1::DeleteStreamRequest {
             stream,
             expected,
@@ -174,7 +177,8 @@ impl Streams {
     async fn page(&self, store: &str, stream: &str, from: Option<u64>, max: u32) -> Result<Page> {
         let request = |stream| v1::ReadStreamRequest { stream, from, max, timeout_ms: 0 };
         let (response, partition) = self.call("read a stream of", store, stream, request).await?;
-        let (topic, key) = (Arc::<str>::from(store), Bytes::from(stream.to_owned()));
+        let topic = Arc::<str>::from(store);
+        let key = Bytes::from(stream.to_owned());
         let events = response.events.into_iter().map(|event| Record {
             topic: Arc::clone(&topic),
             partition,
@@ -198,7 +202,8 @@ impl Streams {
         request: impl Fn(Option<v1::StreamRef>) -> Q,
     ) -> Result<(Q::Response, u32)> {
         check_name(stream).map_err(rejected)?;
-        let (shared, mut may_be_stale) = (&self.shared, true);
+        let shared = &self.shared;
+        let mut may_be_stale = true;
         loop {
             let mut topic = Box::pin(shared.topic(store)).await?;
             if !topic.is_store {
@@ -208,7 +213,8 @@ impl Streams {
                 return Err(rejected(StreamError::NotAStore { topic: store.to_owned() }));
             }
             let partition = partition_for_key(stream.as_bytes(), topic.partitions());
-            let (topic_id, name) = (topic.id.to_bytes().to_vec().into(), stream.to_owned());
+            let topic_id = topic.id.to_bytes().to_vec().into();
+            let name = stream.to_owned();
             let request = request(Some(v1::StreamRef { topic_id, partition, name }));
             match shared.call_leader(verb, (store, partition), request).await {
                 Err(error) if error.code() == Some(ErrorCode::UnknownTopicId) => {

@@ -122,8 +122,11 @@ impl CurrentToken {
     /// The `authorization` header for a call. It has the old token if the source is slow or fails.
     /// Dropping the future does not cancel a read.
     pub(crate) async fn header(self: &Arc<Self>) -> HeaderValue {
-        let (now, mut states) = (Instant::now(), self.state.subscribe());
-        let (mut is_due, mut reading, mut wait) = (false, None, WAIT_WITH_TOKEN);
+        let now = Instant::now();
+        let mut states = self.state.subscribe();
+        let mut is_due = false;
+        let mut reading = None;
+        let mut wait = WAIT_WITH_TOKEN;
         self.update(|state| {
             is_due = now >= state.due;
             if is_due {
@@ -224,7 +227,8 @@ impl CurrentToken {
         };
         let has_expired = error.fields.get(REASON_FIELD).is_some_and(|reason| reason == EXPIRED);
         let is_invalid = error.name == ErrorCode::Unauthenticated.name();
-        let (now, name) = (Instant::now(), self.source.name());
+        let now = Instant::now();
+        let name = self.source.name();
         let mut may_retry = false;
         let mut note = has_expired.then(|| {
             "this client has a fixed token: use a token file or a token command to renew it".into()

@@ -120,14 +120,16 @@ impl Tcp {
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
         let dialer = Arc::clone(&protection);
         let connector = Connector::new(move || {
-            let (dialer, address) = (Arc::clone(&dialer), address.clone());
+            let dialer = Arc::clone(&dialer);
+            let address = address.clone();
             async move { dialer.connect(&address, connect_timeout).await }
         });
         let rejection = connector.rejection();
         let http2 = endpoint.connect_with_connector(connector).await?;
         Ok(Channel::new(move |mut request| {
-            let (mut http2, protection, rejection) =
-                (http2.clone(), Arc::clone(&protection), rejection.clone());
+            let mut http2 = http2.clone();
+            let protection = Arc::clone(&protection);
+            let rejection = rejection.clone();
             Box::pin(async move {
                 let mut used = None;
                 if let Some(token) = &protection.token {

@@ -91,7 +91,8 @@ impl<A: Aggregate> Folding<A> {
 
     fn snapshot(&self) -> Encoded {
         let Loaded { ref state, revision } = self.loaded;
-        let (tag, event_id) = (A::SNAPSHOT.to_owned(), self.event_id.clone());
+        let tag = A::SNAPSHOT.to_owned();
+        let event_id = self.event_id.clone();
         let json = serde_json::to_vec(&Snapshot { tag, revision, event_id, state });
         let expected = options::count(state);
         Box::new(move || {
@@ -115,7 +116,8 @@ impl Bus {
     /// As [`Fold::event`].
     #[must_use]
     pub fn aggregates<A: Aggregate>(&self) -> Aggregates<A> {
-        let (store, fold) = (self.prefixed(A::STORE), Arc::new(A::fold(Fold::new())));
+        let store = self.prefixed(A::STORE);
+        let fold = Arc::new(A::fold(Fold::new()));
         let snapshots = Arc::new(Snapshots::new(self.clone(), &store));
         Aggregates { bus: self.clone(), store, fold, snapshots, tenant: None, user: None }
     }
@@ -241,11 +243,13 @@ impl<A: Aggregate> Aggregates<A> {
             for record in &page.events {
                 let revision = folding.loaded.revision + 1;
                 let failed = |reason| {
-                    let (store, id) = (self.store.to_string(), id.to_owned());
+                    let store = self.store.to_string();
+                    let id = id.to_owned();
                     BusError::Fold { store, id, revision, reason }
                 };
                 let event = AnyEvent::read(record, None).map_err(|it| failed(it.to_string()))?;
-                let (state, meta) = (Some(&mut folding.loaded.state), event.meta());
+                let state = Some(&mut folding.loaded.state);
+                let meta = event.meta();
                 let applied = self.fold.apply(state, &meta.event_type, meta.version, event.data());
                 applied.map_err(failed)?;
                 folding.advance(record.header_text(ID_HEADER).unwrap_or_default(), page.head);

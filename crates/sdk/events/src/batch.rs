@@ -184,7 +184,8 @@ impl Batch {
 
 impl Drop for Batch {
     fn drop(&mut self) {
-        let (unconfirmed, failed) = (self.deliveries.len(), self.failed.len());
+        let unconfirmed = self.deliveries.len();
+        let failed = self.failed.len();
         if unconfirmed + failed > 0 {
             tracing::warn!(
                 unconfirmed,

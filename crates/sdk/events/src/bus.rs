@@ -275,8 +275,8 @@ impl Bus {
         &self,
         mut event: Outgoing,
     ) -> Result<(EventId, NewRecord), BusError> {
-        let (topic, is_store) =
-            (self.prefixed(event.event_type.topic), event.event_type.is_in_store);
+        let topic = self.prefixed(event.event_type.topic);
+        let is_store = event.event_type.is_in_store;
         event.envelope.schema = self.register(&event.event_type).await?;
         let (id, record) = event.into_record(&topic, self.service_name())?;
         self.ensure(&topic, is_store).await?;

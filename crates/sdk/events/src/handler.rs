@@ -138,7 +138,9 @@ impl Route {
         let handler = Arc::new(handler);
         let prepare = move |call: &Arc<Call>, ()| {
             let event = E::of(call.event()).map_err(undecodable)?;
-            let (handler, rest, call) = (Arc::clone(&handler), A::of(call)?, Arc::clone(call));
+            let handler = Arc::clone(&handler);
+            let rest = A::of(call)?;
+            let call = Arc::clone(call);
             Ok(Next(Box::pin(async move {
                 let replies = handler.call(event, rest).await.into_replies()?;
                 replies.publish(&call).await
@@ -173,7 +175,8 @@ impl Layer {
     {
         let function = Arc::new(function);
         let prepare = move |call: &Arc<Call>, next| {
-            let (function, rest) = (Arc::clone(&function), A::of(call)?);
+            let function = Arc::clone(&function);
+            let rest = A::of(call)?;
             Ok(Next(Box::pin(async move { function.call(next, rest).await })))
         };
         let signature = Signature { name: type_name::<H>(), states: A::states() };

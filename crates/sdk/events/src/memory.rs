@@ -61,7 +61,8 @@ impl Bus {
     pub async fn next<E: Event>(&self) -> E {
         let stream = self.streams.of::<E>(self);
         let next = async { stream.lock().await.next().await };
-        let (name, topic) = (E::NAME, self.prefixed(E::TOPIC));
+        let name = E::NAME;
+        let topic = self.prefixed(E::TOPIC);
         if let Ok(Some(read)) = tokio::time::timeout(NEXT_WAIT, next).await {
             return read.unwrap_or_else(|error| panic!("cannot read the next {name}: {error}"));
         }
@@ -74,7 +75,8 @@ impl Bus {
 
 /// Describes what the broker holds, one fact per line.
 async fn report(client: &Client) -> quipu_client::Result<String> {
-    let (admin, dead_letters) = (client.admin(), DeadLetters::new(client));
+    let admin = client.admin();
+    let dead_letters = DeadLetters::new(client);
     let failed = dead_letters.topics().await?;
     let mut lines = Vec::new();
     for topic in admin.list_topics().await? {
@@ -100,8 +102,10 @@ async fn report(client: &Client) -> quipu_client::Result<String> {
     groups.retain(|it| it.group != quipu_types::dead_letters::GROUP);
     let queues = client.queues().describe(None, None).await?;
     for described in &queues {
-        let (name, topic) = (&described.queue.name, &described.queue.topic);
-        let (open, delayed) = (described.unsettled(), described.sum(|it| it.delayed));
+        let name = &described.queue.name;
+        let topic = &described.queue.topic;
+        let open = described.unsettled();
+        let delayed = described.sum(|it| it.delayed);
         lines
             .push(format!("queue {name} of {topic}: {open} unsettled event(s), {delayed} delayed"));
     }
@@ -111,7 +115,8 @@ async fn report(client: &Client) -> quipu_client::Result<String> {
     for group in groups {
         let partitions = admin.describe_group(&group.group).await?.partitions;
         let lag: u64 = partitions.iter().filter_map(|it| it.lag).sum();
-        let (name, members) = (group.group, group.members);
+        let name = group.group;
+        let members = group.members;
         lines.push(format!("group {name}: {members} member(s), {lag} unprocessed event(s)"));
     }
     Ok(lines.join("\n"))

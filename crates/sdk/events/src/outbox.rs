@@ -51,7 +51,8 @@ impl Publish {
     /// # Errors
     /// As [`Bus::outbox_row`].
     pub async fn into_outbox_row(self) -> Result<OutboxRow, BusError> {
-        let (bus, mut event) = (self.bus, self.event?);
+        let bus = self.bus;
+        let mut event = self.event?;
         let topic = bus.prefixed(event.event_type.topic).into_owned();
         event.envelope.schema = bus.register(&event.event_type).await?;
         let (id, record) = event.into_record(&topic, bus.service_name())?;

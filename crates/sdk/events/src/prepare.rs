@@ -63,7 +63,8 @@ impl Bus {
     /// Registers the schema of a type, unless the validation of its topic would reject the type.
     pub(crate) async fn prepare_schema(&self, event_type: &EventType) -> Result<(), BusError> {
         if let Some(reason) = Box::pin(self.rejection_of(event_type)).await {
-            let (name, topic) = (event_type.name, self.prefixed(event_type.topic).into_owned());
+            let name = event_type.name;
+            let topic = self.prefixed(event_type.topic).into_owned();
             return Err(BusError::NotAccepted { name, topic, reason });
         }
         self.register(event_type).await.map(drop)

@@ -34,8 +34,10 @@ impl Publish {
     }
 
     async fn delay(self, due: Due) -> Result<Ticket, BusError> {
-        let (bus, mut event) = (self.bus, self.event?);
-        let (queues, topic) = (bus.client().queues(), bus.prefixed(event.event_type.topic));
+        let bus = self.bus;
+        let mut event = self.event?;
+        let queues = bus.client().queues();
+        let topic = bus.prefixed(event.event_type.topic);
         event.headers.push(queues.due_header(&topic, due).await?);
         Ok(queues.ticket(&bus.send(event).await?.receipt).await?)
     }
@@ -46,8 +48,10 @@ impl Publish {
     /// # Errors
     /// As [`Publish`]. Nothing is published if the queue is missing or does not deliver the type.
     pub async fn handled_by(self, queue: &str, timeout: Duration) -> Result<Handling, BusError> {
-        let (bus, mut event) = (self.bus, self.event?);
-        let (queues, topic) = (bus.client().queues(), bus.prefixed(event.event_type.topic));
+        let bus = self.bus;
+        let mut event = self.event?;
+        let queues = bus.client().queues();
+        let topic = bus.prefixed(event.event_type.topic);
         let found = Box::pin(queues.handler(&topic, queue, Some(event.event_type.name))).await?;
         event.headers.push(RecordHeader::new(HANDLED_BY, Some(queue.to_owned().into())));
         let receipt = bus.send(event).await?.receipt;

@@ -46,7 +46,8 @@ impl Bus {
     /// Creates a stream of the events of type `E`. `start` is resolved when the stream is first
     /// polled. The stream waits for new events, unless [`EventStream::until`] sets an end.
     pub fn stream<E: Event>(&self, start: Start) -> EventStream<E> {
-        let (end, state) = (End::Never, State::New);
+        let end = End::Never;
+        let state = State::New;
         EventStream { bus: self.clone(), start, end, state, event: PhantomData }
     }
 }
@@ -119,7 +120,8 @@ fn decode<E: Event>(record: &Record) -> Result<Option<E>, StreamError> {
     if record.header(REDRIVE_TIMESTAMP).is_some() && is_from_here {
         return Ok(None);
     }
-    let (partition, offset) = (record.partition, record.offset);
+    let partition = record.partition;
+    let offset = record.offset;
     let event = AnyEvent::read(record, Some(E::NAME)).map_err(|error| StreamError::Envelope {
         topic: record.topic.clone(),
         partition,
@@ -130,7 +132,8 @@ fn decode<E: Event>(record: &Record) -> Result<Option<E>, StreamError> {
         return Ok(None);
     }
     event.decode().map(Some).map_err(|error| {
-        let (topic, error) = (record.topic.clone(), Box::new(error));
+        let topic = record.topic.clone();
+        let error = Box::new(error);
         StreamError::Decode { topic, partition, offset, error }
     })
 }

@@ -174,7 +174,8 @@ impl<E: Event, T: Default, F: FnMut(&mut T, E)> Aggregation<E, T, F> {
                     (self.add)(value, event);
                 } else if !std::mem::replace(&mut self.has_logged_late, true) {
                     let Record { topic, partition, offset, timestamp, .. } = record;
-                    let (timestamp_ms, latest_ms) = (timestamp.get(), self.windows.latest());
+                    let timestamp_ms = timestamp.get();
+                    let latest_ms = self.windows.latest();
                     tracing::warn!(%topic, partition, offset, timestamp_ms, latest_ms, "an event is too late for its window: check the clocks of the producers, or increase the grace period");
                 }
             }

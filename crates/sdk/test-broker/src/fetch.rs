@@ -57,7 +57,8 @@ fn read_all(topics: &Topics, request: &v1::FetchRequest) -> Vec<v1::FetchedParti
             v1::FetchedPartition { error: Some(refusal.into()), ..Default::default() }
         });
         bytes += fetched.records.len();
-        let (topic_id, partition) = (position.topic_id.clone(), position.partition);
+        let topic_id = position.topic_id.clone();
+        let partition = position.partition;
         v1::FetchedPartition { topic_id, partition, ..fetched }
     });
     fetched.collect()

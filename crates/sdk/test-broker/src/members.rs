@@ -145,7 +145,8 @@ impl Members {
             name: topic.name.clone(),
             partitions: topic.partition_count(),
         });
-        let (group, topics) = (group.clone(), topics.collect());
+        let group = group.clone();
+        let topics = topics.collect();
         let remember = true;
         self.apply(Command::Update { group, joins, leaves, subscriptions, topics, image, remember })
             .map(drop)
@@ -161,14 +162,15 @@ pub(crate) fn member_id(id: &str) -> Result<MemberId> {
 }
 
 pub(crate) fn unknown_member((group, member): &MemberKey) -> Refusal {
-    let (group, member) = (group.clone(), member.to_string());
+    let group = group.clone();
+    let member = member.to_string();
     quipu_group_state::Refusal::UnknownMember { group, member }.into()
 }
 
 /// Validates a subscription against the limits in `groups.proto`.
 fn parse_join(topics: &Topics, member: &MemberId, given: v1::Subscription) -> Result<Join> {
-    let (count, most) =
-        (given.topics.len() + given.patterns.len(), limits::SUBSCRIPTION_TOPICS_MAX);
+    let count = given.topics.len() + given.patterns.len();
+    let most = limits::SUBSCRIPTION_TOPICS_MAX;
     if !(1..=most).contains(&count) {
         let message =
             format!("the subscription names {count} topics and patterns: name 1 to {most}");
@@ -180,7 +182,8 @@ fn parse_join(topics: &Topics, member: &MemberId, given: v1::Subscription) -> Re
     let names = names.collect::<Result<Vec<_>>>()?;
     let instance = Some(&given.instance_id).filter(|id| !id.is_empty());
     let is_range = given.assignor() == v1::Assignor::Range;
-    let (session, processing) = (given.session_timeout_ms, given.processing_timeout_ms);
+    let session = given.session_timeout_ms;
+    let processing = given.processing_timeout_ms;
     Ok(Join {
         member: member.clone(),
         instance: instance.map(|id| member_id(id).map(String::from)).transpose()?,

@@ -20,7 +20,8 @@ pub(crate) fn commit(
     state: &mut State,
     request: v1::CommitOffsetsRequest,
 ) -> Result<v1::CommitOffsetsResponse> {
-    let (group, offsets) = (group_name(&request.group)?, parse_offsets(&request.offsets)?);
+    let group = group_name(&request.group)?;
+    let offsets = parse_offsets(&request.offsets)?;
     let member = if request.member_id.is_empty() {
         for (id, NewOffset { offset, .. }) in &offsets {
             let end = state.topics.partition(*id)?.high_watermark();
@@ -56,7 +57,8 @@ pub(crate) fn reset(
     state: &mut State,
     request: v1::ResetOffsetsRequest,
 ) -> Result<v1::ResetOffsetsResponse> {
-    let (group, offsets) = (group_name(&request.group)?, parse_offsets(&request.offsets)?);
+    let group = group_name(&request.group)?;
+    let offsets = parse_offsets(&request.offsets)?;
     offsets.iter().try_for_each(|(id, _)| state.topics.partition(*id).map(drop))?;
     state.members.apply(Command::Reset { group, offsets, fence: request.fence })?;
     Ok(v1::ResetOffsetsResponse::default())
@@ -66,7 +68,8 @@ fn parse_offsets(offsets: &[v1::CommitOffset]) -> Result<Vec<(PartitionId, NewOf
     let mut parsed = BTreeMap::new();
     for given in offsets {
         let id = parse_partition(&given.topic_id, given.partition)?;
-        let (bytes, limit) = (given.metadata.len(), limits::OFFSET_METADATA_BYTES_MAX);
+        let bytes = given.metadata.len();
+        let limit = limits::OFFSET_METADATA_BYTES_MAX;
         if bytes > limit {
             let reason = format!("metadata has {bytes} bytes; at most {limit} are allowed");
             return Err(invalid_commit(id, &reason));
@@ -218,7 +221,8 @@ fn describe_member(state: &State, group: &GroupName, member: &Member) -> v1::Gro
 }
 
 fn describe_partition(state: &State, group: &Group, id: PartitionId) -> v1::GroupPartition {
-    let (log, committed) = (state.topics.partition(id).ok(), group.offset(id));
+    let log = state.topics.partition(id).ok();
+    let committed = group.offset(id);
     let position = committed.map_or(0, |it| it.offset.get());
     let age_ms = |(_, written): (u64, TimestampMs)| {
         u64::try_from(wall().get().saturating_sub(written.get())).unwrap_or(0)

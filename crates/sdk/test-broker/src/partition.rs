@@ -75,7 +75,8 @@ impl Partition {
     /// Applies the rules of `quipu-partition`. Returns the header of the stored batch if `new` is a
     /// duplicate.
     fn check_sequence(&self, new: &BatchHeader) -> Result<Option<BatchHeader>> {
-        let (found, first) = (new.base_sequence, Sequence::new(0));
+        let found = new.base_sequence;
+        let first = Sequence::new(0);
         let recent = self.producers.get(&new.producer_id);
         let Some(last) = recent.and_then(VecDeque::back) else {
             if new.is_idempotent() && found != first {
@@ -170,7 +171,8 @@ impl Partition {
     }
 
     fn out_of_range(&self, offset: u64) -> Refusal {
-        let (start, end) = (self.log_start, self.high_watermark);
+        let start = self.log_start;
+        let end = self.high_watermark;
         let message = format!("offset {offset} is outside of {start} to {end}");
         let refusal = Refusal::new(ErrorCode::OffsetOutOfRange, message).field("offset", offset);
         refusal.field("log_start", start).field("high_watermark", end)

@@ -77,7 +77,8 @@ pub(crate) fn check_limits(batch: &ValidatedBatch, config: &Config, acks: v1::Ac
         );
         return Err(Refusal::new(ErrorCode::InvalidAcks, message.to_lowercase()));
     }
-    let (actual, limit) = (batch.bytes().len(), config.batch_bytes_max);
+    let actual = batch.bytes().len();
+    let limit = config.batch_bytes_max;
     if dead_letters::is_above_limit(batch, limit) {
         let message = format!(
             "batch of {actual} bytes is above the limit of {limit}; store the blob elsewhere and \
@@ -91,12 +92,14 @@ pub(crate) fn check_limits(batch: &ValidatedBatch, config: &Config, acks: v1::Ac
 
 /// Validates the records. Returns the batch with the timestamps that the topic stores.
 fn check_records(batch: ValidatedBatch, config: &Config) -> Result<ValidatedBatch> {
-    let (now, has_leader_time) = (wall(), config.timestamps == TimestampType::LogAppend);
+    let now = wall();
+    let has_leader_time = config.timestamps == TimestampType::LogAppend;
     match batch.check_from_producer(now, limits::TIMESTAMP_AHEAD_MS_MAX.unsigned_abs()) {
         Err(InvalidBatch::FutureTimestamp { .. }) if has_leader_time => {}
         checked => checked.map_err(invalid)?,
     }
-    let (codec, section) = (batch.codec(), batch.section());
+    let codec = batch.codec();
+    let section = batch.section();
     let plain = quipu_compression::decompress(codec, &section, limits::BATCH_PLAIN_BYTES_MAX)
         .map_err(|error| Refusal::new(error.code(), error))?;
     let inspected = batch.inspect(&plain, config.timestamps);

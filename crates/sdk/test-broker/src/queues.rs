@@ -79,7 +79,8 @@ fn change(
     validate_only: bool,
 ) -> Result<Option<v1::Queue>> {
     let found = state.topics.named_mut(topic)?;
-    let (partitions, is_compacted) = (found.partition_count(), found.config.requires_keys);
+    let partitions = found.partition_count();
+    let is_compacted = found.config.requires_keys;
     let mut queues = found.queues.clone();
     change.apply(QueueTopic { name: topic, partitions, is_compacted }, &mut queues, name)?;
     let changed = queues.get(name).map(|queue| definition((found, name, queue)));
@@ -118,7 +119,8 @@ pub(crate) fn describe(
     it: v1::DescribeQueuesRequest,
 ) -> Result<v1::DescribeQueuesResponse> {
     let oldest = if it.topic.is_empty() || it.name.is_empty() { 0 } else { OLDEST_MAX };
-    let (now, mut partitions) = (state.clock.now(), Vec::new());
+    let now = state.clock.now();
+    let mut partitions = Vec::new();
     for (topic, _, queue) in select(state, &it.topic, &it.name)? {
         let indexed = (0..).zip(&topic.partitions);
         partitions.extend(indexed.filter_map(|it| describe_partition(it, queue.id, now, oldest)));

@@ -23,7 +23,8 @@ impl Registry {
         &mut self,
         request: v1::RegisterSchemaRequest,
     ) -> Result<v1::RegisterSchemaResponse> {
-        let (subject, source) = (request.subject, request.source.unwrap_or_default());
+        let subject = request.subject;
+        let source = request.source.unwrap_or_default();
         Subject::new(&subject).map_err(|error| Refusal::new(ErrorCode::InvalidSubject, error))?;
         if !self.schemas.contains(&source) {
             self.schemas.push(source.clone());

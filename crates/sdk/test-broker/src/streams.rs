@@ -33,15 +33,18 @@ pub(crate) fn read(
     state: &mut State,
     request: v1::ReadStreamRequest,
 ) -> Result<v1::ReadStreamResponse> {
-    let (stream, now) = (request.stream.unwrap_or_default(), state.clock.now());
+    let stream = request.stream.unwrap_or_default();
+    let now = state.clock.now();
     let events = store(state, &stream)?.partition_mut(stream.partition)?.stream(&stream.name);
-    let (first, head) = (head_at(events.first()).revision, head_at(events.last()));
+    let first = head_at(events.first()).revision;
+    let head = head_at(events.last());
     let wanted = head.to_read(&stream.name, request.from, request.max)?;
     if *wanted.start() < first {
         return Err(StreamError::Truncated { stream: stream.name, first }.into());
     }
     let bytes_max = page_bytes_max(wanted.clone().count());
-    let (mut page, mut bytes) = (Page { events: Vec::new(), head: head.revision, now }, 0);
+    let mut page = Page { events: Vec::new(), head: head.revision, now };
+    let mut bytes = 0;
     for (_, event) in (first..).zip(events).filter(|(revision, _)| wanted.contains(revision)) {
         bytes += event.1.value.as_ref().map_or(0, |value| value.len());
         if bytes > bytes_max && !page.events.is_empty() {

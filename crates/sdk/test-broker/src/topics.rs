@@ -128,7 +128,8 @@ impl Topics {
             given => given.max(1),
         };
         check_partitions(partitions_first, 1)?;
-        let (replication, most) = (request.replication, limits::REPLICATION_MAX);
+        let replication = request.replication;
+        let most = limits::REPLICATION_MAX;
         if replication > most.into() {
             let message = format!("a topic can have 1 to {most} replicas, not {replication}");
             return Err(Refusal::new(ErrorCode::InvalidReplication, message));
@@ -168,7 +169,8 @@ impl Topics {
         request: v1::AddPartitionsRequest,
     ) -> Result<v1::AddPartitionsResponse> {
         let topic = self.named_mut(&request.name)?;
-        let (before, total) = (topic.partition_count(), request.total);
+        let before = topic.partition_count();
+        let total = request.total;
         check_partitions(total, before)?;
         if topic.config.is_store && total > before {
             let message = "the number of partitions of a store is fixed";
@@ -244,7 +246,8 @@ impl Topic {
     }
 
     fn index(&self, index: u32) -> Result<usize> {
-        let (name, count) = (self.name.as_str(), self.partition_count());
+        let name = self.name.as_str();
+        let count = self.partition_count();
         if index < count {
             return Ok(index as usize);
         }

@@ -141,7 +141,8 @@ impl DeadLetters {
                 Err(error) if error.is_not_found() => continue,
                 partitions => partitions?,
             };
-            let (mut open, mut kept) = (0, 0);
+            let mut open = 0;
+            let mut kept = 0;
             for (index, Range { start, end }) in partitions {
                 let settled = settled.get(&index).cloned().unwrap_or_default();
                 open += settled.count_open(start, end);
@@ -495,7 +496,8 @@ impl DeadLetters {
     /// Copies the open dead letters that are between settled ranges to the end of their partition.
     /// Everything up to the last settled dead letter then counts as settled.
     async fn move_open(&self, place: &TopicPartition, settled: Settled) -> Result<Settled> {
-        let (partition, end) = (place.partition, settled.end());
+        let partition = place.partition;
+        let end = settled.end();
         let between = self.client.replay(&place.topic).partitions([partition]);
         let between = between.from(Start::Offset(settled.first_open())).until(End::Offset(end));
         // Retention may have removed the first of these dead letters.
@@ -508,7 +510,8 @@ impl DeadLetters {
                 && let Some(letter) = open.next().await
             {
                 let Record { topic, timestamp, key, value, headers, .. } = letter?.record;
-                let (partition, timestamp) = (Some(partition), Some(timestamp));
+                let partition = Some(partition);
+                let timestamp = Some(timestamp);
                 let letter = NewRecord { topic, partition, key, value, headers, timestamp };
                 moved.push(producer.enqueue(letter).await?);
             }

@@ -22,8 +22,8 @@ impl BreakerMetrics {
     pub(crate) fn new(service: &str, breaker: &str) -> Self {
         describe();
         let labels = [("service", service.to_owned()), ("breaker", breaker.to_owned())];
-        let (failures, successes) =
-            (counter!(BREAKER_FAILURES, &labels), counter!(BREAKER_SUCCESSES, &labels));
+        let failures = counter!(BREAKER_FAILURES, &labels);
+        let successes = counter!(BREAKER_SUCCESSES, &labels);
         failures.increment(0);
         successes.increment(0);
         let state = gauge!(BREAKER_STATE, &labels);

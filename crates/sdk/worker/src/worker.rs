@@ -108,7 +108,8 @@ impl Worker {
     /// Creates a worker, which processes events with retries and dead letters.
     pub fn new(builder: ConsumerBuilder) -> Self {
         let letters = format!("{{topic}}{TOPIC_SUFFIX}").as_str().into();
-        let (retries, handlers_wait) = (Retries::default(), HANDLERS_WAIT);
+        let retries = Retries::default();
+        let handlers_wait = HANDLERS_WAIT;
         Self { builder, retries, letters, handlers_wait, settings: BTreeMap::new() }
     }
 
@@ -227,7 +228,8 @@ impl Worker {
             metrics::dead_letter_retries(client.service(), is_done, 0);
         }
         let named = builder.topics().to_vec();
-        let (handler, writer) = (Arc::new(handler), Arc::new(DeadLetterWriter::new(&client)?));
+        let handler = Arc::new(handler);
+        let writer = Arc::new(DeadLetterWriter::new(&client)?);
         let work = |reader, processing_timeout| Work {
             handler,
             writer,

@@ -65,7 +65,8 @@ pub enum Verb {
 impl Verb {
     /// The verb's name and its event. `step` is the one whose compensation has failed.
     pub(crate) fn event(self, step: &str) -> (&'static str, FlowEvent) {
-        let (step, short) = (step.to_owned(), |it| shortened(it, ERROR_BYTES_MAX));
+        let step = step.to_owned();
+        let short = |it| shortened(it, ERROR_BYTES_MAX);
         match self {
             Self::Signal { name, data } => ("signal", FlowEvent::SignalReceived { name, data }),
             Self::Cancel { reason } => {
@@ -164,8 +165,8 @@ impl Decision {
 
     /// `id` names the instance in errors.
     pub(crate) fn obey(&mut self, id: &str, verb: &Verb) -> Result<()> {
-        let (state, stuck) =
-            (self.progress.state, self.progress.find(StepState::CompensationFailed));
+        let state = self.progress.state;
+        let stuck = self.progress.find(StepState::CompensationFailed);
         let (name, event) =
             verb.clone().event(stuck.map_or("", |it| &self.progress.defined(it).id));
         if !state.verbs().contains(&name) {
@@ -238,7 +239,8 @@ impl Decision {
 
     fn abandon(&mut self, index: usize, purpose: Purpose) {
         let status = &self.progress.steps[index].status;
-        let (step, error) = (status.id.clone(), status.error.clone().unwrap_or_default());
+        let step = status.id.clone();
+        let error = status.error.clone().unwrap_or_default();
         if purpose == Purpose::Undo {
             self.emit(FlowEvent::CompensationFailed { step, error });
             self.set_timer(Purpose::Reminder, None, DAY_MS);
@@ -264,7 +266,8 @@ impl Decision {
     fn expire(&mut self, step: Option<usize>) {
         let Some(index) = step else { return self.fail("the deadline has passed".to_owned()) };
         let defined = self.progress.defined(index);
-        let (step, timeout) = (defined.id.clone(), print_duration(defined.timeout_ms()));
+        let step = defined.id.clone();
+        let timeout = print_duration(defined.timeout_ms());
         let error = format!("the signal did not arrive within {timeout}");
         self.emit(FlowEvent::StepFailed { step, error });
     }
@@ -292,7 +295,8 @@ impl Decision {
     }
 
     fn run_steps(&mut self) {
-        let (definition, mut first) = (Arc::clone(&self.progress.definition), 0);
+        let definition = Arc::clone(&self.progress.definition);
+        let mut first = 0;
         for outer in &definition.steps {
             let range = first..first + outer.branches().len();
             if self
@@ -371,7 +375,8 @@ impl Decision {
     }
 
     fn set_timer(&mut self, purpose: Purpose, step: Option<String>, ms: u64) {
-        let (action, due) = (TIMER.to_owned(), Some(self.after(ms)));
+        let action = TIMER.to_owned();
+        let due = Some(self.after(ms));
         self.emit(FlowEvent::Task(Scheduled { action, purpose, step, attempt: 1, round: 0, due }));
     }
 

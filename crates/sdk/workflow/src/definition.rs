@@ -173,7 +173,8 @@ impl Step {
         if let Some(condition) = &self.condition {
             condition.check_variables(&["input", "outputs"]).map_err(|it| it.to_string())?;
         }
-        let (is_action, is_signal) = (self.action.is_some(), self.signal.is_some());
+        let is_action = self.action.is_some();
+        let is_signal = self.signal.is_some();
         let kinds = [is_action, is_signal, self.sleep.is_some(), self.parallel.is_some()];
         let problem = if kinds.into_iter().filter(|is_given| *is_given).count() != 1 {
             "give exactly one of action, sleep, signal and parallel"

@@ -93,7 +93,8 @@ impl Flow {
     /// # Errors
     /// If the topics cannot be listed.
     pub async fn names(bus: &Bus) -> Result<Vec<String>> {
-        let (topics, prefix) = (bus.client().admin().list_topics().await?, bus.prefixed("flow."));
+        let topics = bus.client().admin().list_topics().await?;
+        let prefix = bus.prefixed("flow.");
         let names = topics
             .iter()
             .filter_map(|it| it.name.strip_prefix(&*prefix)?.strip_suffix(".definition"));
@@ -118,7 +119,8 @@ impl Flow {
     /// # Errors
     /// `INVALID_FLOW`, `DENIED`.
     pub async fn apply(&self, text: &str) -> Result<Applied> {
-        let (definition, flow) = (Definition::parse(text)?, self.name().to_owned());
+        let definition = Definition::parse(text)?;
+        let flow = self.name().to_owned();
         if definition.flow != flow {
             let other = definition.flow;
             return Err(invalid(format!("the definition is that of {other}, not of {flow:.64}")));
@@ -185,7 +187,8 @@ impl Flow {
         versions: &Versions,
         actions: &BTreeSet<&str>,
     ) -> Result<()> {
-        let (known, flow) = (versions.actions(), self.name());
+        let known = versions.actions();
+        let flow = self.name();
         match actions.difference(&known).next() {
             None => Ok(()),
             Some(_) if versions.head == 0 => Err(self.unknown()),
@@ -337,7 +340,9 @@ impl Versions {
     }
 
     fn warnings(&self, next: &Definition) -> Vec<String> {
-        let (flow, version, mut warnings) = (&next.flow, self.head + 1, Vec::new());
+        let flow = &next.flow;
+        let version = self.head + 1;
+        let mut warnings = Vec::new();
         let before = self.all.get(&self.head).map(Definition::actions).unwrap_or_default();
         let removed = Vec::from_iter(&before - &next.actions()).join(", ");
         if !removed.is_empty() {

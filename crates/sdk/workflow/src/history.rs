@@ -52,7 +52,8 @@ impl Flow {
     /// An instance that is terminated, or is about to be, needs no definition.
     pub(crate) async fn load_for(&self, key: &str, is_terminating: bool) -> Result<History> {
         let page = self.call(self.client().streams().read_all(self.store(), key, 1)).await?;
-        let (records, read_at) = (page.events, (page.now, Instant::now()));
+        let records = page.events;
+        let read_at = (page.now, Instant::now());
         let Some(Stored { event: FlowEvent::FlowStarted { definition, .. }, version, .. }) =
             records.first().map(decode).transpose()?
         else {
@@ -67,7 +68,8 @@ impl Flow {
         {
             let Stored { state, .. } = decode(&records[records.len() - 1])?;
             if !is_terminating && state != FlowState::Terminated {
-                let (id, store) = (self.id(key), self.store());
+                let id = self.id(key);
+                let store = self.store();
                 let text = format!(
                     "{id} is {state}, and version {version} of its definition was deleted: see its \
                      events with `quipu stream read {store} KEY`; if it is unfinished, end it with \
@@ -136,7 +138,8 @@ impl Flow {
             let record = record.trace_context(&history.context);
             records.push(self.with_envelope(record, &stored.event.name())?);
         }
-        let (streams, head) = (self.client().streams(), history.progress.revision);
+        let streams = self.client().streams();
+        let head = history.progress.revision;
         self.call(streams.append(self.store(), &history.key, expected(head), records))
             .await
             .map(drop)

@@ -120,7 +120,9 @@ impl Flow {
     /// reports a missing action immediately.
     pub async fn finished(&self, id: &str) -> Result<Instance> {
         let mut failure = self.0.failure.subscribe();
-        let (mut revision, mut changed_at, mut has_left) = (0, Instant::now(), false);
+        let mut revision = 0;
+        let mut changed_at = Instant::now();
+        let mut has_left = false;
         loop {
             let history = match self.load(self.key(id)).await {
                 Err(error) if error.is_unavailable() => {
@@ -161,7 +163,8 @@ impl Flow {
         let Record { topic, partition, offset, timestamp, .. } = history.record(task).clone();
         let receipt =
             Receipt { topic, partition, offset: Some(offset), timestamp, is_duplicate: false };
-        let (queues, action) = (self.client().queues(), &history.progress.tasks[&task].0.action);
+        let queues = self.client().queues();
+        let action = &history.progress.tasks[&task].0.action;
         match self.find_queue(action).await {
             Ok(queue) => queues.wait_settled(&queue, &receipt, pause).await != Handling::Pending,
             Err(_) => true,
@@ -174,7 +177,8 @@ impl Flow {
         for (revision, record) in (1..).zip(&records) {
             let Stored { event, state, .. } = decode(record)?;
             let id = record.header_text(ID_HEADER).unwrap_or_default().to_owned();
-            let (offset, time) = (record.offset, record.timestamp);
+            let offset = record.offset;
+            let time = record.timestamp;
             history.push(Entry { revision, id, offset, time, state, event });
         }
         let failed = progress.find(StepState::CompensationFailed).or(progress.failed_step);

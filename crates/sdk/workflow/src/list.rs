@@ -101,7 +101,8 @@ impl Flow {
             }
             let step = step.or_else(|| earlier?.step).filter(|_| !state.is_finished());
             let tenant = record.header_text(TENANT_HEADER).map(str::to_owned);
-            let (id, updated_at) = (self.id(&key), record.timestamp);
+            let id = self.id(&key);
+            let updated_at = record.timestamp;
             found
                 .insert(key.clone(), Summary { id, key, state, version, tenant, step, updated_at });
             if found.len() == CANDIDATES_MAX {
@@ -118,7 +119,8 @@ impl Flow {
         if Box::pin(self.is_hidden(None)).await? {
             return Ok(BTreeMap::new());
         }
-        let (queues, versions) = (self.client().queues(), self.versions().await?);
+        let queues = self.client().queues();
+        let versions = self.versions().await?;
         // If one of these was deleted, its instances are found only by reading everything.
         let names = Vec::from_iter(versions.actions().into_iter().map(|it| self.queue(it)));
         let describing =

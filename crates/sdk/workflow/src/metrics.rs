@@ -41,7 +41,8 @@ pub(crate) fn count(flow: &str, before: &Progress, decision: &Decision) {
         }
     }
     for (old, new) in before.steps.iter().zip(&decision.progress.steps) {
-        let (old, new) = (&old.status, &new.status);
+        let old = &old.status;
+        let new = &new.status;
         if let (Some(start), None, Some(end)) = (old.started_at, old.ended_at, new.ended_at) {
             histogram!(STEP_SECONDS, "workflow" => flow.to_owned(), "step" => new.id.clone())
                 .record(Duration::from_millis(end.get().abs_diff(start.get())));

@@ -109,7 +109,9 @@ impl Progress {
         let mut steps = Vec::new();
         for outer in &definition.steps {
             for step in outer.branches() {
-                let (id, name, action) = (step.id.clone(), step.name.clone(), step.action.clone());
+                let id = step.id.clone();
+                let name = step.name.clone();
+                let action = step.action.clone();
                 let parent = outer.parallel.is_some().then(|| outer.id.clone());
                 let status = StepStatus { id, name, action, parent, ..StepStatus::default() };
                 steps.push(StepProgress { status, ..StepProgress::default() });
@@ -205,7 +207,8 @@ impl Progress {
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "the other events have no step")]
     fn apply_to_step(&mut self, index: usize, event: &FlowEvent, time: TimestampMs) {
-        let (signal, mut round) = (self.signal_for(index), 0);
+        let signal = self.signal_for(index);
+        let mut round = 0;
         if let Some((task, known)) = event.result()
             && let Some(task) = self.tasks.get_mut(&task)
         {
@@ -250,7 +253,8 @@ impl Progress {
     }
 
     fn note_effect(&mut self, index: usize, known: Known) {
-        let (policy, step) = (self.definition.compensate_failed_step, &mut self.steps[index]);
+        let policy = self.definition.compensate_failed_step;
+        let step = &mut self.steps[index];
         let needs_undo = match known {
             Known::Succeeded => true,
             Known::Failed => policy == Some(UndoFailed::True),

@@ -100,7 +100,8 @@ impl Flow {
         locked: &Locked,
         writer: &DeadLetterWriter,
     ) -> Result<Option<Task>> {
-        let (queues, receipt) = (self.client().queues(), &locked.receipt);
+        let queues = self.client().queues();
+        let receipt = &locked.receipt;
         let settle = |settlement| Box::pin(queues.settle_one(settlement));
         let failure = if locked.is_exhausted {
             Failure::lock_expired()

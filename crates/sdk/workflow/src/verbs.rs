@@ -41,7 +41,9 @@ impl StartFlow {
     }
 
     async fn run(self) -> Result<String> {
-        let (flow, input, tenant) = (self.flow, self.input?, self.tenant);
+        let flow = self.flow;
+        let input = self.input?;
+        let tenant = self.tenant;
         check_data("the input", &input).map_err(invalid)?;
         let started = Uuid::now_v7().to_string();
         let key = self.key.unwrap_or_else(|| started.clone());
@@ -152,7 +154,8 @@ impl Flow {
 /// # Errors
 /// `INVALID_FLOW` if it has such an integer.
 pub fn check_integers(json: &[u8]) -> Result<()> {
-    let (mut is_text, mut is_escaped) = (false, false);
+    let mut is_text = false;
+    let mut is_escaped = false;
     let words = json.split(|&byte| {
         is_text ^= byte == b'"' && !is_escaped;
         is_escaped = byte == b'\\' && !is_escaped;

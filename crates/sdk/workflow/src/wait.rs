@@ -109,7 +109,9 @@ impl Flow {
     }
 
     async fn find_in_queue(&self, action: &str, task: &Record) -> Result<(WaitReason, String)> {
-        let (queues, store, name) = (self.client().queues(), self.store(), self.queue(action));
+        let queues = self.client().queues();
+        let store = self.store();
+        let name = self.queue(action);
         if self.is_hidden(Some(&name)).await? {
             let text =
                 format!("{action} has no result yet; seeing why needs the permission join:{name}");
@@ -167,7 +169,8 @@ fn with_worker(
     let is =
         |state: &str, others: u64| entry.map_or(is_admitted && others == 0, |it| it.state == state);
     let is_polled = queue.partitions.iter().any(|it| it.idle_ms.is_some_and(|ms| ms < IDLE_MS_MAX));
-    let (locked, waiting) = (queue.sum(|it| it.locked), queue.sum(|it| it.ready + it.retrying));
+    let locked = queue.sum(|it| it.locked);
+    let waiting = queue.sum(|it| it.ready + it.retrying);
     Some(if is("locked", part.ready + part.retrying) {
         let holder = entry.and_then(|it| it.holder.as_deref()).unwrap_or("a worker");
         let text = format!(

@@ -137,7 +137,8 @@ impl FlowWorker {
             let states = A::states(states)?;
             let call = Arc::new(move |task| action.call(task, states.clone()));
             Ok(Arc::new(move |attempt| {
-                let (flow, call) = (flow.clone(), Arc::clone(&call));
+                let flow = flow.clone();
+                let call = Arc::clone(&call);
                 Box::pin(async move { flow.handle(&attempt, version, &*call).await })
             }))
         });
@@ -205,7 +206,8 @@ impl FlowWorker {
         metrics::register(flow.name());
         let mut workers = Vec::new();
         for (name, bind) in actions {
-            let (flow, handler) = (&flow, bind(&states, versions.head)?);
+            let flow = &flow;
+            let handler = bind(&states, versions.head)?;
             let queue = flow.client().subscribe([flow.store()]).queue(flow.queue(&name));
             let queue =
                 queue.concurrency(concurrency).processing_timeout(Duration::from_millis(DAY_MS));
@@ -262,7 +264,8 @@ impl Flow {
             (Err(error), _) => (Outcome::Failed { error, is_final: false }, None),
         };
         if let Outcome::Failed { error, .. } | Outcome::Unknown { error } = &outcome {
-            let (instance, task) = (self.id(&history.key), &history.progress.tasks[&revision].0);
+            let instance = self.id(&history.key);
+            let task = &history.progress.tasks[&revision].0;
             tracing::warn!(
                 instance,
                 action = task.action,
@@ -299,7 +302,8 @@ async fn run<I>(
     call: &impl Fn(Task<I>) -> Called,
 ) -> Result<(Outcome, Option<Duration>), Nack> {
     let span = tracing::info_span!("task", instance = task.instance, action = task.action);
-    let (tenant, limit_ms) = (task.tenant.clone(), task.timeout_ms);
+    let tenant = task.tenant.clone();
+    let limit_ms = task.timeout_ms;
     let called = handled::scope(tenant, async { call(task).await }).instrument(span);
     let called = AssertUnwindSafe(called).catch_unwind();
     let error = match timeout(Duration::from_millis(limit_ms), called).await {

@@ -174,8 +174,8 @@ impl Caller {
             Deadline::after(&node.clock, Duration::from_millis(left.try_into().unwrap_or(0)))
         });
         let actor = gate.broker().audit().map(|_| {
-            let (principal, mut credential) =
-                (login.principal.clone(), login.credential.to_string());
+            let principal = login.principal.clone();
+            let mut credential = login.credential.to_string();
             credential.extend(login.serial.iter().flat_map(|serial| [" ", &**serial]));
             Arc::new(Actor { principal, credential, address, claimed_address: None })
         });

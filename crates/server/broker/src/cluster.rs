@@ -210,7 +210,8 @@ impl Broker {
             }
             let known = self.node.image_with_topics(filter.ids.iter().copied(), deadline).await;
             for id in &filter.ids {
-                let (topic, error) = (*id, known.missing(*id));
+                let topic = *id;
+                let error = known.missing(*id);
                 topics.push(match known.image.topic_by_id(id) {
                     Some(record) => {
                         budget.after(record.partitions.len()).await;

@@ -88,7 +88,8 @@ impl Broker {
         target: &DeleteRecordsTarget,
         deadline: Deadline,
     ) -> Result<Offset, DeleteRecordsError> {
-        let (topic, index) = (&target.topic, target.partition);
+        let topic = &target.topic;
+        let index = target.partition;
         check_changeable(topic)?;
         let place = self.partition_named::<DeleteRecordsError>(topic, index, deadline).await?;
         let Route { partition, shard, .. } = place;
@@ -96,7 +97,8 @@ impl Broker {
         // watermark.
         let to = target.before.unwrap_or(Offset::new(u64::MAX));
         let bounds = self.bounds(partition, shard, deadline).await?;
-        let (log_start, high_watermark) = (bounds.log_start(), bounds.high_watermark());
+        let log_start = bounds.log_start();
+        let high_watermark = bounds.high_watermark();
         if let Some(asked) = target.before.filter(|asked| *asked > high_watermark) {
             return Err(DeleteRecordsError::OffsetOutOfRange { asked, log_start, high_watermark });
         }

@@ -122,7 +122,8 @@ pub(crate) fn select(image: &Image, names: &[String]) -> Result<Topics, ErasureE
     )?;
     let mut pending = Vec::new();
     for name in names {
-        let (before, topic) = (pending.len(), format!("{name:.300}"));
+        let before = pending.len();
+        let topic = format!("{name:.300}");
         if TopicName::is_reserved(name) {
             return Err(ErasureError::Protected { topic });
         } else if name.contains('*') {
@@ -206,8 +207,8 @@ impl Broker {
         let Some(name) = str::from_utf8(key).ok().filter(|it| check_name(it).is_ok()) else {
             return Ok(());
         };
-        let (call, own) =
-            ((calls::STREAM_HEAD, (id, key.clone()).encode()), self.live_head(id, name, deadline));
+        let call = (calls::STREAM_HEAD, (id, key.clone()).encode());
+        let own = self.live_head(id, name, deadline);
         match self.query_leader(&store.name, id, call, own, deadline).await? {
             0 => Ok(()),
             _ => Err(ErasureError::LiveStream { topic: store.name.clone(), number }),
@@ -281,10 +282,12 @@ impl Broker {
 
     /// Reports an erasure that is slow or waits for a node that is down. Only the controller does.
     pub(crate) fn erasure_warning(&self) -> Option<NodeWarning> {
-        let (image, node) = (self.image(), &self.node);
+        let image = self.image();
+        let node = &self.node;
         let open = image.erasures.open().filter(|_| node.metadata.controller() == Some(node.id))?;
         let minutes = self.cluster_time().get().saturating_sub(open.started.get()) / 60_000;
-        let (id, mut nodes) = (open.id, rounds::awaited(&image));
+        let id = open.id;
+        let mut nodes = rounds::awaited(&image);
         nodes.retain(|it| minutes >= SLOW_MINUTES || !node.consensus.is_alive(*it));
         (!nodes.is_empty()).then(|| NodeWarning {
             kind: "erasure",

@@ -388,7 +388,8 @@ impl<R: Readable> Fetch<R> {
     /// Continues reading every partition, starting at the index `first`. Blocks.
     fn read(&mut self) {
         let mut total = self.bytes();
-        let (mut misses, mut is_first) = (0, !self.readers().any(|reader| reader.has_records));
+        let mut misses = 0;
+        let mut is_first = !self.readers().any(|reader| reader.has_records);
         let (head, tail) = self.positions.split_at_mut(self.first);
         for position in tail.iter_mut().chain(head) {
             let Ok(reader) = &mut position.state else { continue };

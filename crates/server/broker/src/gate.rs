@@ -134,7 +134,8 @@ impl Gate {
         config: AuthConfig,
         findings: impl Fn() -> Vec<NodeWarning> + Send + Sync + 'static,
     ) -> Self {
-        let (denials, failure_log) = (Denials::default(), LogLimiter::default());
+        let denials = Denials::default();
+        let failure_log = LogLimiter::default();
         Self(Arc::new(GateState {
             broker,
             config,
@@ -286,7 +287,8 @@ impl Gate {
         let identity = login.identity.clone();
         let caller = Caller::new(self.clone(), login, address);
         let Some(reason) = caller.why_ended(&self.broker().image()) else { return Ok(caller) };
-        let (principal, credential) = (caller.principal(), caller.credential());
+        let principal = caller.principal();
+        let credential = caller.credential();
         // A certificate is presented once per connection, so the client may already have a newer one.
         let error = match reason {
             "expired" if credential == Credential::Certificate => AccessError::Ended,

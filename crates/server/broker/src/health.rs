@@ -92,7 +92,8 @@ impl HealthSnapshot {
     /// failure.
     pub(crate) fn at_risk_partitions(&self) -> usize {
         let is_at_risk = |shard: &&ShardHealth| {
-            let (replicas, missing) = (shard.voters.len(), self.missing(shard));
+            let replicas = shard.voters.len();
+            let missing = self.missing(shard);
             missing > 0 && replicas.saturating_sub(missing) <= replicas / 2 + 1
         };
         self.shards.values().filter(is_at_risk).map(|shard| shard.partitions).sum()
@@ -453,7 +454,8 @@ mod tests {
 
     #[test]
     fn a_single_replica_that_only_other_nodes_reach_accepts_records() {
-        let (mut survey, id) = (survey(), ShardId::new(2));
+        let mut survey = survey();
+        let id = ShardId::new(2);
         survey.down.insert(NodeId::new(2), String::new());
         let shard = survey.shards.get_mut(&id).expect("the shard exists");
         (shard.voters, shard.below_min_insync) = (vec![NodeId::new(2)], 2);

@@ -39,7 +39,8 @@ fn warnings(image: &Image, node: NodeId, own: &KafkaAddresses) -> Vec<NodeWarnin
         is_accepted: false,
     };
     if !own.is_empty() && !can_route(image) {
-        let (required, level) = (FormatLevel::KAFKA, image.level);
+        let required = FormatLevel::KAFKA;
+        let level = image.level;
         return vec![warning(
             format!(
                 "the Kafka port is closed: it requires format level {required}, but the cluster \

@@ -59,7 +59,8 @@ impl Broker {
             Some(text) => self.mismatched_topics(text).await?,
             None => Vec::new(),
         };
-        let (metadata, change) = (&self.node.metadata, NameChange::SetRule(rule));
+        let metadata = &self.node.metadata;
+        let change = NameChange::SetRule(rule);
         if is_validate_only {
             metadata.preview_names(change)?;
         } else {

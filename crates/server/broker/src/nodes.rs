@@ -235,7 +235,8 @@ impl Broker {
         if !self.node.confirm_image(deadline).await {
             return Err(MetadataError::ControllerUnavailable.into());
         }
-        let (image, consensus) = (self.image(), &self.node.consensus);
+        let image = self.image();
+        let consensus = &self.node.consensus;
         let voters = self.voters(&image, ShardId::METADATA);
         let mut plan = target.plan(&image, &voters, |node| consensus.is_up(node))?;
         let leaving = plan.remove.keys().flat_map(|node| image.used_shards_on(*node));

@@ -308,7 +308,8 @@ impl Broker {
         batch: &ValidatedBatch,
         now: TimestampMs,
     ) -> bool {
-        let (topic, newest) = (&route.topic, batch.header().max_timestamp);
+        let topic = &route.topic;
+        let newest = batch.header().max_timestamp;
         if now.get().saturating_sub(newest.get()) < OLD_MS
             || !check::is_expired(batch, &image.effective(topic), now)
         {

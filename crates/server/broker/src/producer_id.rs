@@ -44,7 +44,8 @@ mod tests {
 
     #[test]
     fn an_id_belongs_to_the_principal_that_received_it() {
-        let (owner, other) = (principal(1), principal(2));
+        let owner = principal(1);
+        let other = principal(2);
         assert!(!is_foreign(issue(Some(&owner)), &owner));
         let id = ProducerId::new(tagged(0x1234_5678_9abc_def0, &owner));
         assert!(is_foreign(id, &other) && !is_foreign(id, &owner));

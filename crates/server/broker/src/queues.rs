@@ -48,7 +48,8 @@ impl Broker {
     ) -> Result<Option<NamedQueue>, AdminError> {
         let ChangeQueue { topic, name, change, is_validate_only } = request;
         check_changeable(topic)?;
-        let (topic, metadata) = (self.topic_named(topic, deadline).await?, &self.node.metadata);
+        let topic = self.topic_named(topic, deadline).await?;
+        let metadata = &self.node.metadata;
         let named = |record| NamedQueue { topic: Arc::clone(&topic), name: name.clone(), record };
         let mut record = metadata.preview_queue(topic.id, name, change.clone())?;
         if let QueueChange::Declare { id, starts, .. } | QueueChange::Reset { id, starts } = change
@@ -78,7 +79,8 @@ impl Broker {
         let known = Known { image: self.image(), is_confirmed: true };
         let found = self.groups().first_beyond_end(starts, &known, deadline).await;
         let Some((partition, offset, end)) = found else { return Ok(()) };
-        let (topic, partition) = (topic.name.to_string(), partition.index.get());
+        let topic = topic.name.to_string();
+        let partition = partition.index.get();
         Err(QueueError::StartBeyondEnd { topic, partition, offset: offset.get(), end: end.get() })
     }
 }

@@ -103,7 +103,8 @@ impl Broker {
     /// Checks that this node belongs to the majority of the metadata group. Call it before acting
     /// on which nodes are alive: to an isolated node, all other nodes appear to be down.
     pub(crate) fn check_isolation(&self, image: &Image) -> Result<(), Isolation> {
-        let (node, consensus) = (self.node.id, &self.node.consensus);
+        let node = self.node.id;
+        let consensus = &self.node.consensus;
         if image.is_shut_out(node) {
             return Err(Isolation::Removed { node });
         }
@@ -188,7 +189,8 @@ impl Broker {
     ) -> Result<(), LostMajority> {
         let is_down =
             |node: &NodeId| without == Some(*node) || !self.node.consensus.is_alive(*node);
-        let (mut lost, mut down) = (BTreeSet::new(), BTreeSet::new());
+        let mut lost = BTreeSet::new();
+        let mut down = BTreeSet::new();
         for shard in shards {
             let voters = self.voters(image, shard);
             let missing: Vec<NodeId> = voters.iter().copied().filter(is_down).collect();

@@ -83,7 +83,8 @@ impl Broker {
     ) -> Result<ReplicaView, ReplicaError> {
         let place = self.partition_named::<ReplicaError>(topic, index, deadline).await?;
         let Route { partition, shard: id, .. } = place;
-        let (shard, group) = (self.node.shards.get(id), self.node.consensus.group(id));
+        let shard = self.node.shards.get(id);
+        let group = self.node.consensus.group(id);
         let (Some(shard), Some(group)) = (shard, group) else {
             return Err(ReplicaError::NoReplica { nodes: self.node.nodes_to_ask(id)? });
         };

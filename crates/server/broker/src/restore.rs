@@ -101,9 +101,12 @@ pub enum RestoreError {
 
 impl RestoringTopic {
     fn of(image: &Image, topic: &TopicRecord) -> Option<Self> {
-        let (mark, config) = (Restoring::clone(topic.restoring.as_ref()?), image.effective(topic));
+        let mark = Restoring::clone(topic.restoring.as_ref()?);
+        let config = image.effective(topic);
         let retention_ms = config.retention_ms.filter(|_| config.cleanup.is_deleted());
-        let (name, id, replication) = (topic.name.clone(), topic.id, topic.replication);
+        let name = topic.name.clone();
+        let id = topic.id;
+        let replication = topic.replication;
         Some(Self { name, id, mark, replication, retention_ms })
     }
 }
@@ -147,7 +150,8 @@ impl Target {
         let mut batches = Vec::new();
         while !bytes.is_empty() {
             let batch = ValidatedBatch::split_first(&mut bytes).map_err(|it| self.invalid(it))?;
-            let (end, size) = (batch.header().end_offset(), batch.bytes().len());
+            let end = batch.header().end_offset();
+            let size = batch.bytes().len();
             if size > IMPORT_BYTES_MAX || i64::try_from(end.get()).is_err() {
                 return Err(self.invalid(format!("a batch of {size} bytes ends at offset {end}")));
             }
@@ -187,7 +191,8 @@ fn empty_batch(
     builder.push(&Record { timestamp: now, ..Record::default() }).ok()?;
     let one = builder.finish_plain();
     let empty = *one.with_gaps(&one.section(), |_, _| false).ok()??.header();
-    let (last_offset_delta, mut bytes) = (record_count - 1, vec![0; HEADER_BYTES]);
+    let last_offset_delta = record_count - 1;
+    let mut bytes = vec![0; HEADER_BYTES];
     let header =
         BatchHeader { base_offset: from, leader_epoch, record_count, last_offset_delta, ..empty };
     _ = header.seal(&mut bytes);
@@ -235,7 +240,8 @@ impl Broker {
     ) -> Result<Option<RestoringTopic>, RestoreError> {
         let RestoreTopic { name, is_whole_cluster, ends, .. } = request;
         let mut record: Box<TopicRecord> = restore::decode(&request.record)?;
-        let (partitions, given) = (record.partitions.len(), ends.len());
+        let partitions = record.partitions.len();
+        let given = ends.len();
         if partitions != given {
             let why = format!("topic {} has {partitions} partitions, not {given}", record.name);
             return Err(RestoreRefusal::Invalid(why).into());
@@ -283,10 +289,12 @@ impl Broker {
         request: RestorePartition,
         deadline: Deadline,
     ) -> Result<Restored, RestoreError> {
-        let (partition, bytes) = (request.partition, request.batches.len());
+        let partition = request.partition;
+        let bytes = request.batches.len();
         let known = self.node.image_with_partitions(std::iter::once(partition), deadline).await;
         let target = Target::find(&known, backup, partition)?;
-        let (shard, by) = (self.node.led_shard(target.route.shard)?, target.by);
+        let shard = self.node.led_shard(target.route.shard)?;
+        let by = target.by;
         let batches = target.batches(request.batches)?;
         let state = request.checkpoint.map(|saved| target.checkpoint(&saved)).transpose()?;
         let mut end = match target.progress(&shard) {
@@ -330,9 +338,11 @@ impl Broker {
             // If batches are missing, this has no effect, and the adoption fails.
             shard.import(partition, by, request.log_start, gap, deadline).await?;
         }
-        let (adopt, whole) = (target.adopt(request.leader_epoch, state.encode()), state.progress());
+        let adopt = target.adopt(request.leader_epoch, state.encode());
+        let whole = state.progress();
         let Outcome::Opened { .. } = shard.control_as_leader(adopt, deadline).await? else {
-            let (start, expected) = (whole.log_start(), whole.high_watermark());
+            let start = whole.log_start();
+            let expected = whole.high_watermark();
             return Err(target
                 .invalid(format!(
                     "its batches end at offset {end}, but it had the offsets {start} to {expected}"
@@ -373,7 +383,8 @@ impl Broker {
         topics: BTreeSet<TopicId>,
         deadline: Deadline,
     ) -> Result<(), RestoreError> {
-        let (known, mut targets) = (self.confirmed_for_restore(deadline).await?, Vec::new());
+        let known = self.confirmed_for_restore(deadline).await?;
+        let mut targets = Vec::new();
         for id in &topics {
             let topic = known.image.topic_by_id(id).ok_or_else(|| known.missing(*id))?;
             for (partition, _) in topic.placed().filter(|_| topic.restoring.is_some()) {

@@ -149,7 +149,8 @@ impl Broker {
             return Ok(((version, stored(&registry, version.id)?), false));
         }
         let basis = registry.basis(subject, &record.references);
-        let (compatibility, policy) = (request.initial_compatibility, request.initial_policy);
+        let compatibility = request.initial_compatibility;
+        let policy = request.initial_policy;
         let registration = Registration {
             subject: subject.clone(),
             schema: Arc::clone(&record),
@@ -163,7 +164,8 @@ impl Broker {
             return Ok(((preview.version, stored(&registry, preview.version.id)?), false));
         }
         self.within(deadline, self.check_names(&registry, subject, &candidate.schema)).await?;
-        let (compatibility, policy) = (basis.compatibility, basis.policy);
+        let compatibility = basis.compatibility;
+        let policy = basis.policy;
         let comparing =
             self.compare(&registry, &candidate.schema, &basis.versions, compatibility, policy);
         let findings = self.within(deadline, comparing).await?;
@@ -281,7 +283,8 @@ impl Broker {
         source: &Source,
         deadline: Deadline,
     ) -> Result<Candidate, SchemaError> {
-        let (registry, source) = (Arc::clone(registry), source.clone());
+        let registry = Arc::clone(registry);
+        let source = source.clone();
         let job = move || source.compile(&registry);
         self.within(deadline, self.inner.compiler.run(Purpose::Registry, job)).await?
     }
@@ -295,7 +298,8 @@ impl Broker {
         candidate: &Candidate,
         include_deleted: bool,
     ) -> Result<Arc<SchemaRecord>, SchemaError> {
-        let (new, subject) = (&candidate.record, subject.as_str());
+        let new = &candidate.record;
+        let subject = subject.as_str();
         if new.format == SchemaFormat::Json
             || registry.find(subject, new.guid, include_deleted).is_some()
         {
@@ -361,7 +365,8 @@ impl Broker {
                 let new = Arc::clone(new);
                 let job = move || quipu_schema::compare(&new, &old, direction, policy);
                 let found = compiler.run(Purpose::Registry, job).await?;
-                let (version, is_backward) = (version.number, direction == Direction::Backward);
+                let version = version.number;
+                let is_backward = direction == Direction::Backward;
                 let of_version = |finding| VersionFinding { version, is_backward, finding };
                 findings.extend(found.into_iter().map(of_version));
             }

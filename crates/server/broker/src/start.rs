@@ -66,7 +66,8 @@ impl Broker {
             isolated: Notify::new(),
             counting_since_ms: node.clock.wall_ms(),
         });
-        let (weak, local) = (Arc::downgrade(&inner), Arc::clone(&node));
+        let weak = Arc::downgrade(&inner);
+        let local = Arc::clone(&node);
         let repair = move |partition, at| {
             if let Some(inner) = weak.upgrade() {
                 inner.hosting.note_damage(&local.image(), partition, at);

@@ -74,7 +74,8 @@ impl Verdict {
             Absence::Behind => format!("node {node} is not ready or has not caught up"),
             Absence::Disconnected => format!("node {node} lacks a connection to another replica"),
         });
-        let (shards, reasons) = (named("shard", &self.needing), Vec::from_iter(reasons).join(", "));
+        let shards = named("shard", &self.needing);
+        let reasons = Vec::from_iter(reasons).join(", ");
         (!self.needing.is_empty())
             .then(|| format!("{shards} would have too few replicas to accept writes: {reasons}"))
     }
@@ -172,7 +173,8 @@ pub(crate) fn serve_peers(broker: &Broker) {
 
 impl Broker {
     fn stop_report(&self) -> Report {
-        let (image, consensus) = (self.image(), &self.node.consensus);
+        let image = self.image();
+        let consensus = &self.node.consensus;
         let mut report = Report {
             has_expired_certificate: !self.expired_certificates().is_empty(),
             is_ready: self.ready_problems().is_empty(),
@@ -193,8 +195,8 @@ impl Broker {
     }
 
     async fn stop_reports(&self, image: &Image) -> Reports {
-        let (consensus, deadline) =
-            (&self.node.consensus, Deadline::after(self.clock(), REPORT_WAIT));
+        let consensus = &self.node.consensus;
+        let deadline = Deadline::after(self.clock(), REPORT_WAIT);
         let ask = |node: &NodeId| consensus.call(*node, calls::STOP_REPORT, Bytes::new(), deadline);
         let responses = join_all(image.nodes.keys().map(ask)).await;
         let mut reports = Reports::default();
@@ -259,7 +261,8 @@ mod tests {
     /// The verdict on node 1. Each letter describes one voter: well, down, silent, drained (`r`),
     /// lagging, not ready, or cut off from the others.
     fn verdict(letters: &str, required: usize) -> Verdict {
-        let (shard, nodes) = (ShardId::new(7), (1..).map(NodeId::new).zip(letters.chars()));
+        let shard = ShardId::new(7);
+        let nodes = (1..).map(NodeId::new).zip(letters.chars());
         let mut reports = Reports::default();
         for (node, letter) in nodes.clone() {
             let reached = nodes.clone().filter(|it| it.0 == node || ![it.1, letter].contains(&'c'));

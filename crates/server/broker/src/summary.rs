@@ -88,10 +88,13 @@ impl Broker {
         sees_topic: impl Fn(&str) -> bool,
         sees_group: impl Fn(&str) -> bool,
     ) -> Summary {
-        let (sampler, mut budget) = (Sampler::new(self), YieldBudget::default());
+        let sampler = Sampler::new(self);
+        let mut budget = YieldBudget::default();
         let image = &sampler.image;
         let measured = self.groups().measured(sampler.led.values());
-        let (mut groups, mut settled, mut readers) = (Vec::new(), None, 0);
+        let mut groups = Vec::new();
+        let mut settled = None;
+        let mut readers = 0;
         let named = selection.topics.iter().filter(|name| sees_topic(name));
         let named: Vec<_> = named.filter_map(|name| image.topics.get(name.as_str())).collect();
         for of_shard in measured.values() {
@@ -146,7 +149,8 @@ impl<'a> Sampler<'a> {
         // A leader without a majority may have been replaced.
         let leads = |it: &Shard| it.is_ready_leader() && node.consensus.has_majority(it.group());
         let led = node.shards.all().into_iter().filter(leads).map(|it| (it.id(), it)).collect();
-        let (now, step) = (node.clock.monotonic(), step_at(node.cluster_time()));
+        let now = node.clock.monotonic();
+        let step = step_at(node.cluster_time());
         Self { broker, image: node.image(), led, now, step }
     }
 
@@ -161,7 +165,10 @@ impl<'a> Sampler<'a> {
     }
 
     fn topic(&self, topic: &Arc<TopicRecord>, has_series: bool) -> TopicLoad {
-        let (mut led, mut written, mut records, mut bytes) = (Vec::new(), 0, 0, 0);
+        let mut led = Vec::new();
+        let mut written = 0;
+        let mut records = 0;
+        let mut bytes = 0;
         for handle in topic.placed().filter_map(|(id, shard)| self.led.get(&shard)?.partition(id)) {
             let progress = handle.progress();
             led.push(handle.id().index);

@@ -181,7 +181,8 @@ mod tests {
 
     #[test]
     fn a_span_names_what_the_parts_of_a_request_have_in_common() {
-        let (one, other) = (TopicId::from_bytes([1; 16]), TopicId::from_bytes([2; 16]));
+        let one = TopicId::from_bytes([1; 16]);
+        let other = TopicId::from_bytes([2; 16]);
         let common = |partitions: &[(TopicId, u32)]| in_common(partitions.iter().copied());
         assert_eq!(common(&[]), (None, None));
         assert_eq!(common(&[(one, 3)]), (Some(one), Some(3)));

@@ -151,8 +151,9 @@ impl Jwts {
         let _first_of_address = self.queues[queue].acquire().await;
         let thread = Arc::clone(&self.thread).acquire_owned().await;
         let set = keys.current(clock).ok_or(InvalidJwt::UnknownKey)?;
-        let (jwt, name, issuer) =
-            (Arc::clone(jwt), Arc::clone(&keys.name), Arc::clone(&keys.issuer));
+        let jwt = Arc::clone(jwt);
+        let name = Arc::clone(&keys.name);
+        let issuer = Arc::clone(&keys.issuer);
         metrics::jwt_checked();
         let checking = run_blocking(move || {
             // The job holds the permit, because it continues if the client cancels its call.

@@ -255,7 +255,8 @@ impl<F: Fn(&QuotaTarget) -> Option<u64>> Meter<'_, F> {
     }
 
     fn reject(&self, account: &Account, value: u64, pause: Duration) -> Throttled {
-        let (account, limit) = (account.target.clone(), self.limit);
+        let account = account.target.clone();
+        let limit = self.limit;
         metrics::quota_rejected(self.accounts.label(&account), limit);
         if let Some(suppressed) = self.accounts.log.admit(self.clock) {
             tracing::warn!(%account, quota = limit.name(), value, suppressed, "a client was throttled");

@@ -60,7 +60,8 @@ impl DiskGauge {
     pub(crate) async fn run(self) {
         loop {
             self.consensus.disk().begin_measuring();
-            let (dir, keeps_reserve) = (self.dir.clone(), self.min_free > 0);
+            let dir = self.dir.clone();
+            let keeps_reserve = self.min_free > 0;
             let journal_dir = self.journal_dir.clone();
             let look = move || {
                 if let Ok(space) = measure(&journal_dir) {

@@ -53,7 +53,8 @@ pub(crate) async fn serve(
     let listener = TcpListener::bind(address)
         .await
         .with_context(|| format!("cannot listen on listeners.metrics {address}"))?;
-    let (upkeep, hosts) = (routes.metrics.clone(), routes.hosts.clone());
+    let upkeep = routes.metrics.clone();
+    let hosts = routes.hosts.clone();
     let mut app = Router::new();
     if cfg!(feature = "failpoints") {
         // Lets tests arm failpoints on the current leader without restarting it.

@@ -44,7 +44,8 @@ async fn send(mut request: Request<String>, ca: String) -> anyhow::Result<(Statu
     let (Some("https"), Some(authority)) = (uri.scheme_str(), uri.authority()) else {
         bail!("the URL must begin with https://");
     };
-    let (host, port) = (authority.host(), authority.port_u16().unwrap_or(443));
+    let host = authority.host();
+    let port = authority.port_u16().unwrap_or(443);
     *request.uri_mut() = uri.path_and_query().map_or("/", |it| it.as_str()).parse()?;
     request.headers_mut().insert(HOST, authority.as_str().parse()?);
     request.headers_mut().insert(USER_AGENT, HeaderValue::from_static("quipu"));

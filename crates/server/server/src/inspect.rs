@@ -30,7 +30,8 @@ pub fn identity(disk: &dyn Disk, dir: &Path) -> Result<IdentityReport, IdentityE
 /// # Errors
 /// If the tables are missing, damaged or unreadable.
 pub fn tables(disk: &dyn Disk, dir: &Path) -> anyhow::Result<Vec<(PathBuf, Progress)>> {
-    let (meta, partitions) = (dir.join("meta"), dir.join("partitions"));
+    let meta = dir.join("meta");
+    let partitions = dir.join("partitions");
     ensure!(!holds_nothing(disk, &meta), "the tables are missing");
     let kv = Store::open_read_only(&meta)?;
     kv.verify()?;

@@ -33,11 +33,15 @@ impl OpenShard for Opener {
         replica: ReplicaId,
     ) -> BoxFuture<'static, Result<Shard, OpenError>> {
         let residence = self.residence();
-        let (consensus, journal, kv) = (&self.consensus, Arc::clone(&self.journal), &self.kv);
-        let (consensus, kv, partitions) =
-            (Arc::clone(consensus), kv.clone(), self.partitions.clone());
-        let (snapshot_dir, clock, tasks) =
-            (self.snapshot_dir.clone(), self.clock.clone(), self.tasks.clone());
+        let consensus = &self.consensus;
+        let journal = Arc::clone(&self.journal);
+        let kv = &self.kv;
+        let consensus = Arc::clone(consensus);
+        let kv = kv.clone();
+        let partitions = self.partitions.clone();
+        let snapshot_dir = self.snapshot_dir.clone();
+        let clock = self.clock.clone();
+        let tasks = self.tasks.clone();
         Box::pin(async move {
             let claimed = run_residence_blocking(move || residence.claim(shard, replica)).await;
             claimed.map_err(|source| OpenError::LocalReplicas { shard, source })?;
@@ -68,8 +72,10 @@ impl OpenShard for Opener {
 
 impl Opener {
     fn residence(&self) -> LocalReplicas {
-        let (kv, journal) = (self.kv.clone(), Arc::clone(&self.journal));
-        let (partitions, snapshot_dir) = (self.partitions.clone(), self.snapshot_dir.clone());
+        let kv = self.kv.clone();
+        let journal = Arc::clone(&self.journal);
+        let partitions = self.partitions.clone();
+        let snapshot_dir = self.snapshot_dir.clone();
         LocalReplicas::new(kv, journal, partitions, snapshot_dir, self.first_replica)
     }
 }

@@ -66,7 +66,9 @@ impl Survivors {
         disks.sort_by_key(|disk| disk.node);
         let twice = disks.windows(2).find(|pair| pair[0].node == pair[1].node);
         if let Some([first, second]) = twice {
-            let (node, first, second) = (first.node, first.dir.display(), second.dir.display());
+            let node = first.node;
+            let first = first.dir.display();
+            let second = second.dir.display();
             bail!(
                 "{first} and {second} both belong to node {node}: one is a copy; name only the \
                  original"
@@ -265,7 +267,8 @@ fn clusters(disks: &[Disk]) -> anyhow::Result<(ClusterId, Option<ClusterId>)> {
     let target = disks.iter().find_map(|disk| disk.local.identity.recovering());
     let mut old = None;
     for disk in disks {
-        let (cluster, dir) = (disk.local.identity.cluster(), disk.dir.display());
+        let cluster = disk.local.identity.cluster();
+        let dir = disk.dir.display();
         if Some(cluster) == target {
             continue;
         }

@@ -83,7 +83,8 @@ impl Security {
     /// # Errors
     /// Names the file, what is wrong with it, and the remedy.
     pub fn load(config: &Config, clock: &Clock) -> anyhow::Result<Self> {
-        let (settings, mut ports) = (&config.security, Vec::new());
+        let settings = &config.security;
+        let mut ports = Vec::new();
         let mut load = |name, port: &Option<PortConfig>, usage| {
             let Some(PortConfig { is_required, files }) = port else {
                 return anyhow::Ok(Encryption::Off);
@@ -121,12 +122,14 @@ impl Security {
             return;
         }
         self.ports.iter().for_each(|port| port.show());
-        let (ports, clock, interval) =
-            (self.ports.clone(), clock.clone(), config.security.reload_interval);
+        let ports = self.ports.clone();
+        let clock = clock.clone();
+        let interval = config.security.reload_interval;
         tasks.spawn("tls-reload", OnExit::StopNode, async move {
             loop {
                 tokio::time::sleep(interval).await;
-                let (ports, now) = (ports.clone(), now(&clock));
+                let ports = ports.clone();
+                let now = now(&clock);
                 let _ = run_blocking(move || {
                     let tls: Vec<&PortTls> = ports.iter().map(|port| &*port.tls).collect();
                     for (port, result) in ports.iter().zip(PortTls::reload(&tls, now)) {
@@ -146,7 +149,9 @@ impl Security {
         kafka: KafkaAddresses,
         journal: Weak<Journal>,
     ) -> Gate {
-        let (of_settings, ports, broker) = (findings(config), self.ports.clone(), broker.clone());
+        let of_settings = findings(config);
+        let ports = self.ports.clone();
+        let broker = broker.clone();
         broker.set_tls_ports(ports.iter().map(|port| (port.name, Arc::clone(&port.tls))).collect());
         Gate::new(broker.clone(), self.auth.clone(), move || {
             let of_files = ports.iter().flat_map(|port| port.findings(now(broker.clock())));
@@ -186,7 +191,8 @@ impl Watched {
     }
 
     fn show(&self) {
-        let (name, seconds) = (self.name, |time: Timestamp| time.as_duration().as_secs_f64());
+        let name = self.name;
+        let seconds = |time: Timestamp| time.as_duration().as_secs_f64();
         gauge!(NOT_AFTER, "listener" => name).set(seconds(self.tls.not_after()));
         if let Some(ca) = self.tls.first_ca_to_expire() {
             gauge!(NOT_AFTER, "listener" => format!("{name}-ca")).set(seconds(ca.not_after));
@@ -265,7 +271,8 @@ fn warning(problem: String, advice: &str) -> NodeWarning {
 
 /// The listeners that other machines can use without TLS or without logging in.
 fn unprotected(config: &Config) -> Option<String> {
-    let (listeners, security) = (&config.listeners, &config.security);
+    let listeners = &config.listeners;
+    let security = &config.security;
     let protects_clients = security.requires_tls() && security.requires_login();
     let ports = [
         ("client", listeners.client, protects_clients),
@@ -320,7 +327,8 @@ fn exposure(config: &Config) -> Option<String> {
 
 /// Records in the data directory that the node has passed [`check_exposure`]. Blocks.
 pub(crate) fn note_checked(config: &Config) -> anyhow::Result<()> {
-    let (dir, marker) = (&config.node.data_dir, config.node.data_dir.join(CHECKED));
+    let dir = &config.node.data_dir;
+    let marker = config.node.data_dir.join(CHECKED);
     if exposure(config).is_some() || marker.exists() {
         return Ok(());
     }

@@ -107,7 +107,9 @@ pub(crate) async fn start(
     progress.enter("opening the data directory");
     let both = (&mut peer_port, &mut client_port);
     let (mut local, config) = open(config, &security, clock, tasks, progress, both).await?;
-    let (config, id, own) = (&config, local.identity.node(), local.identity.peer_identity());
+    let config = &config;
+    let id = local.identity.node();
+    let own = local.identity.peer_identity();
     progress.enter("joining the peers");
     let consensus = consensus(config, &security, clock, tasks, own, &local.images);
     serve_peers(&consensus, peer_port, tasks);
@@ -184,7 +186,9 @@ pub(crate) async fn start(
     let gate = security.gate(config, &broker, addresses, Arc::downgrade(&local.journal));
     crate::issuer_keys::keep(gate.clone(), &listeners);
     for (port, config) in kafka_ports {
-        let (gate, memory, spans) = (gate.clone(), memory.clone(), requests.clone());
+        let gate = gate.clone();
+        let memory = memory.clone();
+        let spans = requests.clone();
         let env = KafkaEnv { gate, encryption: security.client.clone(), memory, spans, config };
         quipu_listener::kafka::serve(port, env, &listeners);
     }
@@ -230,7 +234,8 @@ async fn open(
 ) -> anyhow::Result<(Local, Config)> {
     let identity = local::identify(config).await?;
     security::note_checked(config)?;
-    let (mut config, mut adopted) = (config.clone(), None);
+    let mut config = config.clone();
+    let mut adopted = None;
     if config.node.id.is_none() {
         let own = PeerIdentity { node: NodeId::UNASSIGNED, ..identity.peer_identity() };
         let consensus = consensus(&config, security, clock, tasks, own, &Images::default());

@@ -151,7 +151,8 @@ pub(crate) mod process {
             let count = u32::try_from(fds.count()).unwrap_or(u32::MAX);
             gauge!("process_open_fds").set(f64::from(count));
         }
-        let (user, system) = (number(11).unwrap_or_default(), number(12).unwrap_or_default());
+        let user = number(11).unwrap_or_default();
+        let system = number(12).unwrap_or_default();
         cpu_text((user + system) / TICKS)
     }
 

@@ -54,7 +54,8 @@ mod tests {
 
     #[test]
     fn a_power_cut_leaves_the_old_file_or_the_new_one() {
-        let (mut old, mut new) = (0, 0);
+        let mut old = 0;
+        let mut new = 0;
         for seed in seeds(0..400) {
             let disk = FaultyDisk::new(seed, Faults::default());
             disk.create_dir_all(Path::new("/d")).expect("create the directory");

@@ -116,7 +116,8 @@ impl FaultyDisk {
     pub fn restart(&self) -> Self {
         let mut state = self.state();
         let rng = Rng::seeded(state.rng.next_u64());
-        let (names, inodes) = (state.names.clone(), state.inodes.clone());
+        let names = state.names.clone();
+        let inodes = state.inodes.clone();
         Self::with(state.successor(rng, names, inodes))
     }
 

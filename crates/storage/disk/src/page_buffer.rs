@@ -72,7 +72,8 @@ impl PageBuffer {
             self.extend_from_slice(tail);
         }
         in_place.push((self.length, &[]));
-        let (buffer, mut from) = (self.as_slice(), 0);
+        let buffer = self.as_slice();
+        let mut from = 0;
         let slices = in_place
             .into_iter()
             .flat_map(|(to, pages)| [&buffer[std::mem::replace(&mut from, to)..to], pages]);

@@ -77,7 +77,8 @@ mod tests {
 
     #[test]
     fn whole_pages_are_begun_once_in_pieces() {
-        let (file, page) = (Begun::default(), PAGE_BYTES as u64);
+        let file = Begun::default();
+        let page = PAGE_BYTES as u64;
         let mut writeback = Writeback::starting_at(10);
         for end in (0..=3 * PIECE_BYTES).step_by(100_000) {
             writeback.grown(&file, end);

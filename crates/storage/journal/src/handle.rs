@@ -290,7 +290,8 @@ impl RaftGroupJournal {
         position: JournalPosition,
         payload_bytes: usize,
     ) -> Result<JournalEntry, ReadError> {
-        let (shard, index) = (self.group.shard, id.index);
+        let shard = self.group.shard;
+        let index = id.index;
         let corruption = |damage| ReadError::Corruption { shard, index, position, damage };
         let file =
             self.shared.files.get(position.file).ok_or_else(|| corruption(Damage::NoFrame))?;

@@ -62,7 +62,8 @@ impl KvError {
         dir: &std::path::Path,
         error: &rocksdb::Error,
     ) -> Self {
-        let (dir, reason) = (dir.to_owned(), error.to_string());
+        let dir = dir.to_owned();
+        let reason = error.to_string();
         if operation == "open" && reason.contains("/LOCK") {
             return Self::InUse { dir };
         }

@@ -113,7 +113,8 @@ impl AbortedBatches {
         if !batch.is_transactional() || batch.is_control() {
             return Ok(false);
         }
-        let (producer, at) = (batch.producer_id, batch.base_offset);
+        let producer = batch.producer_id;
+        let at = batch.base_offset;
         if !self.window.contains(&at) {
             self.load(at, read_page)?;
         }
@@ -135,7 +136,8 @@ impl AbortedBatches {
             let page = Page::decode(&read_page(offset)?, offset.plus(1));
             Ok(page.filter(|it| it.previous < Some(offset)).ok_or(InvalidPage(offset))?)
         };
-        let (mut chain, mut next) = (Vec::new(), self.state.aborted().previous);
+        let mut chain = Vec::new();
+        let mut next = self.state.aborted().previous;
         while let Some(offset) = next.filter(|offset| *offset > at) {
             let known = self.links.lock().get(&offset).copied();
             let link = match known {

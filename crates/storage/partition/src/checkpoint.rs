@@ -136,7 +136,8 @@ impl PartitionCheckpoint {
 
     /// Like [`Self::follow`], for [`crate::Partition::apply_to_transactions`].
     pub fn follow_participant(&mut self, command: ParticipantCommand) {
-        let (end, now) = (self.progress.high_watermark(), TimestampMs::default());
+        let end = self.progress.high_watermark();
+        let now = TimestampMs::default();
         if let (_, Some(_marker)) = Arc::make_mut(&mut self.transactions).apply(command, end, now) {
             self.progress.advance_high_watermark_to(end.plus(1));
         }
@@ -224,7 +225,8 @@ impl PartitionCheckpoint {
         let count = u32::try_from(self.producer_count()).expect("PARTITION_PRODUCERS_MAX fits");
         let mut bytes = BytesMut::with_capacity(HEADER_BYTES + CRC_BYTES);
         let has_queues = *self.queues != Queues::default();
-        let (slots, transactions) = (self.slots.encode(), self.transactions.encode());
+        let slots = self.slots.encode();
+        let transactions = self.transactions.encode();
         let has_sections = has_queues || slots.is_some() || transactions.is_some();
         bytes.put_u8(if has_sections { VERSION_WITH_SECTIONS } else { VERSION });
         bytes.put_bytes(0, 3);
@@ -259,7 +261,8 @@ impl PartitionCheckpoint {
         let has_sections = fields.get_u8() == VERSION_WITH_SECTIONS;
         fields.advance(3);
         let count = fields.get_u32();
-        let (log_start, high_watermark) = (fields.get_u64(), fields.get_u64());
+        let log_start = fields.get_u64();
+        let high_watermark = fields.get_u64();
         let end = LogEnd {
             segment: Offset::new(fields.get_u64()),
             bytes: fields.get_u64(),
@@ -298,7 +301,8 @@ impl PartitionCheckpoint {
         if fields.has_remaining() {
             return Err(inconsistent("length"));
         }
-        let (producers, queues) = (Arc::new(producers), Arc::new(queues));
+        let producers = Arc::new(producers);
+        let queues = Arc::new(queues);
         Ok(Self { progress, end, producers, queues, slots, transactions })
     }
 }
@@ -314,7 +318,8 @@ fn unseal(bytes: &[u8]) -> Result<&[u8], InvalidCheckpoint> {
         return Err(InvalidCheckpoint::Short { found: bytes.len(), needed });
     }
     let (fields, mut crc) = bytes.split_at(bytes.len() - CRC_BYTES);
-    let (expected, found) = (crc32c::crc32c(fields), crc.get_u32());
+    let expected = crc32c::crc32c(fields);
+    let found = crc.get_u32();
     if expected != found {
         return Err(InvalidCheckpoint::Checksum { expected, found });
     }

@@ -85,7 +85,8 @@ impl Partition {
         id: PartitionId,
         checkpoint: PartitionCheckpoint,
     ) -> Result<Self, OpenError> {
-        let (log_start, end) = (checkpoint.progress.log_start(), checkpoint.end);
+        let log_start = checkpoint.progress.log_start();
+        let end = checkpoint.end;
         let dir = env.root_dir.join(id.to_string());
         let log =
             SegmentLog::open(Arc::clone(&env.disk), dir, env.segment.clone(), log_start, end)?;
@@ -103,7 +104,8 @@ impl Partition {
         id: PartitionId,
         progress: Progress,
     ) -> Result<Self, OpenError> {
-        let (log_start, until) = (progress.log_start(), progress.high_watermark());
+        let log_start = progress.log_start();
+        let until = progress.high_watermark();
         let dir = env.root_dir.join(id.to_string());
         let disk = Arc::clone(&env.disk);
         let log = SegmentLog::take_over(disk, dir, env.segment.clone(), log_start, until)?;
@@ -367,7 +369,8 @@ impl Partition {
     pub fn handover(&self) -> PartitionCheckpoint {
         let producers = Arc::clone(&self.producers);
         let queues = Arc::clone(&self.queues.borrow());
-        let (slots, transactions) = (self.slots.clone(), Arc::clone(&self.transactions));
+        let slots = self.slots.clone();
+        let transactions = Arc::clone(&self.transactions);
         let bare = PartitionCheckpoint::bare(self.progress);
         PartitionCheckpoint { producers, queues, slots, transactions, ..bare }
     }
@@ -502,7 +505,8 @@ impl Partition {
     }
 
     fn install_batch(&mut self, batch: &ValidatedBatch) -> Result<(), StorageError> {
-        let (base, expected) = (batch.header().base_offset, self.progress.high_watermark());
+        let base = batch.header().base_offset;
+        let expected = self.progress.high_watermark();
         if base != expected {
             return Err(snapshot_mismatch(format!("batch at {base}, expected {expected}")));
         }

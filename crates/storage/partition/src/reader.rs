@@ -147,7 +147,8 @@ impl PartitionHandle {
         at: TimestampMs,
     ) -> Result<Option<(Offset, TimestampMs)>, ReadError> {
         let progress = self.progress();
-        let (from, until) = (progress.log_start(), progress.high_watermark());
+        let from = progress.log_start();
+        let until = progress.high_watermark();
         let found = self.log.offset_for_timestamp(at, from, until);
         found.map_err(|error| self.map_read_error(error, from))
     }
@@ -173,7 +174,8 @@ impl PartitionHandle {
     /// As [`Self::read`].
     pub fn checksum(&self) -> Result<(Progress, u32), ReadError> {
         let progress = self.progress();
-        let (from, until) = (progress.log_start(), progress.high_watermark());
+        let from = progress.log_start();
+        let until = progress.high_watermark();
         let crc =
             self.log.checksum(from, until).map_err(|error| self.map_read_error(error, from))?;
         Ok((progress, crc))

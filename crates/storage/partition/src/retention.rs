@@ -278,7 +278,8 @@ mod tests {
     /// An import of old events must not make retention delete events that were just stored.
     #[test]
     fn a_future_timestamp_that_the_topic_allows_counts_like_any_other() {
-        let (ahead_ms, due) = (48 * HOUR_MS, 86_400);
+        let ahead_ms = 48 * HOUR_MS;
+        let due = 86_400;
         let mut log = segments(1);
         log[0].max_timestamp = Some(seconds(due));
         correct_future_timestamps(&mut log, seconds(1_000), ahead_ms, None, |_| Some(seconds(0)));

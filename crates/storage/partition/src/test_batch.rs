@@ -22,7 +22,8 @@ pub(crate) fn from_producer(
     epoch: i16,
     sequence: i32,
 ) -> ValidatedBatch {
-    let (id, epoch) = (ProducerId::new(id), ProducerEpoch::new(epoch));
+    let id = ProducerId::new(id);
+    let epoch = ProducerEpoch::new(epoch);
     batch.set_producer(id, epoch, Sequence::new(sequence)).unwrap();
     batch
 }

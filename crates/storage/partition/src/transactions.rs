@@ -107,7 +107,8 @@ impl Transactions {
         at: Offset,
         now: TimestampMs,
     ) -> Option<ValidatedBatch> {
-        let (first, mut full) = (first?, Vec::new());
+        let first = first?;
+        let mut full = Vec::new();
         debug_assert!(first < at, "a marker follows the batches of its transaction");
         if result == TransactionResult::Abort {
             let page = Arc::make_mut(&mut self.aborted);

@@ -25,7 +25,8 @@ pub(crate) struct Batches {
 impl Batches {
     pub(crate) fn new(from: Offset, until: Offset, bytes_max: usize) -> Self {
         let batches = Vec::new();
-        let (next, is_first_exempt) = (from, true);
+        let next = from;
+        let is_first_exempt = true;
         Self { batches, bytes: 0, bytes_max, is_first_exempt, next, until, too_large: None }
     }
 

@@ -152,7 +152,8 @@ impl SegmentReader {
 
     /// The segments that may be compacted now, oldest first.
     fn candidates(&self, rule: &CompactionRule) -> Result<Vec<Candidate>, ReadError> {
-        let (view, settled) = (self.view(), self.settled());
+        let view = self.view();
+        let settled = self.settled();
         let mut candidates = Vec::new();
         let end = settled.min(rule.until);
         for sealed in view.sealed.iter().take_while(|sealed| sealed.next <= end) {
@@ -196,7 +197,8 @@ impl SegmentReader {
     ) -> Result<(), ReadError> {
         let hasher = KeyHasher::default();
         let mut last = LastOffsets::new(&hasher, 0, 1, rule.keys_max);
-        let (mut end, mut bytes) = (dirty, 0);
+        let mut end = dirty;
+        let mut bytes = 0;
         while let Some(next) = candidates.get(end).filter(|_| bytes < ROUND_BYTES_MAX) {
             // If a segment's keys do not all fit, the round ends before that segment. The keys
             // already recorded from it are still valid for compacting the earlier segments.
@@ -302,7 +304,8 @@ pub(crate) fn each_batch(
     let (open, index) = sealed.open()?;
     let path = sealed.file.path();
     let mut window = Window::new(&*open.file, path, sealed.bytes, READ_AHEAD_BYTES);
-    let (mut position, mut offset) = (0, sealed.base);
+    let mut position = 0;
+    let mut offset = sealed.base;
     while position < sealed.bytes {
         let found = scan::find(&mut window, position, offset)?;
         let bytes = scan::verified(&mut window, &found, &index)?;

@@ -97,7 +97,8 @@ impl Eraser {
         is_match: impl Fn(Offset, &Record) -> bool,
     ) -> Result<(), ReadError> {
         finish_pending_replacement(&self.0)?;
-        let (view, settled) = (self.0.view(), self.0.settled());
+        let view = self.0.view();
+        let settled = self.0.settled();
         let found = view.sealed.iter().find(|it| (it.base..it.next).contains(&at));
         let Some(old) = found.filter(|it| it.next <= settled) else { return Ok(()) };
         let mut rewrite = Rewrite::begin(Arc::clone(old))?;
@@ -118,7 +119,8 @@ impl Eraser {
     /// Fails if a file cannot be removed.
     pub fn remove_copies(&self) -> Result<bool, ReadError> {
         finish_pending_replacement(&self.0)?;
-        let (view, dir) = (self.0.view(), &self.0.shared().dir);
+        let view = self.0.view();
+        let dir = &self.0.shared().dir;
         let disk = view.active.file.disk();
         if !disk.exists(dir) {
             return Ok(true);

@@ -73,7 +73,8 @@ impl SegmentReader {
         let unchanged = self.shared().lock();
         let view = self.view();
         let disk = view.active.file.disk();
-        let (whole, half) = (folder(dir, until), dir.join(format!("{FOLDER}{HALF}")));
+        let whole = folder(dir, until);
+        let half = dir.join(format!("{FOLDER}{HALF}"));
         let flush_names = || {
             let flushed = disk.sync_dir(dir);
             flushed.map_err(|error| FileFailure::new("flush", dir, error))
@@ -138,7 +139,8 @@ pub(crate) fn put_in_place(
         Err(error) => return Err(FileFailure::new("list", &folder, error)),
     };
     for file in files {
-        let (source, name) = (folder.join(&file.name), dir.join(&file.name));
+        let source = folder.join(&file.name);
+        let name = dir.join(&file.name);
         disk.link(&source, &name).map_err(|error| FileFailure::new("link", &source, error))?;
     }
     Ok(())

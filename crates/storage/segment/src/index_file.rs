@@ -112,7 +112,8 @@ pub(crate) fn decode(summary: &Summary, index: &[u8], times: &[u8]) -> Option<Sp
     let (header, mut body) = index.split_at_checked(INDEX_HEADER_BYTES)?;
     check_body(header, body)?;
     let mut counts = &header[48..];
-    let (epochs, entries) = (size(counts.get_u32()), size(counts.get_u32()));
+    let epochs = size(counts.get_u32());
+    let entries = size(counts.get_u32());
     if body.len() != epochs.checked_mul(EPOCH_BYTES)? + entries.checked_mul(ENTRY_BYTES)? {
         return None;
     }
@@ -135,7 +136,8 @@ pub(crate) fn decode(summary: &Summary, index: &[u8], times: &[u8]) -> Option<Sp
 /// The checksum is not enough, because a buggy release may have written the file, and reads start
 /// at the positions that the entries give.
 fn entries_are_valid(summary: &Summary, places: &[(Offset, u64)]) -> bool {
-    let (first, last) = (places.first(), places.last());
+    let first = places.first();
+    let last = places.last();
     let is_ascending = places.windows(2).all(|pair| pair[0].0 < pair[1].0 && pair[0].1 < pair[1].1);
     is_ascending
         && first.is_none_or(|first| *first == (summary.base, 0))
@@ -150,7 +152,8 @@ fn join_times(
     let (header, mut body) = times.split_at_checked(TIME_HEADER_BYTES)?;
     let mut fields = unseal(header, TIME_MAGIC)?;
     check_body(header, body)?;
-    let (base, next) = (Offset::new(fields.get_u64()), Offset::new(fields.get_u64()));
+    let base = Offset::new(fields.get_u64());
+    let next = Offset::new(fields.get_u64());
     let is_same = base == summary.base
         && next == summary.next
         && size(fields.get_u32()) == places.len()

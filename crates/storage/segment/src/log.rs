@@ -293,7 +293,8 @@ impl SegmentLog {
         if is_new {
             self.folder = Folder::Flushed;
         }
-        let (disk, dir) = (Arc::clone(&self.disk), self.shared.dir.clone());
+        let disk = Arc::clone(&self.disk);
+        let dir = self.shared.dir.clone();
         Flush { disk, dir, files, is_dir_dirty, is_new }
     }
 

@@ -367,7 +367,8 @@ impl WriteFile {
             return Ok(at + widen(length));
         }
         self.file.write_all_vectored_at(&slices(bytes, 0..head), at)?;
-        let (from, end) = (at + widen(head), at + widen(head + pages));
+        let from = at + widen(head);
+        let end = at + widen(head + pages);
         self.files.with_buffer(|buffer| {
             self.file.write_pages(&buffer.gather(&slices(bytes, head..head + pages)), from)
         })?;
@@ -402,7 +403,8 @@ mod tests {
     /// A slice that is not aligned would silently fall back to the page cache.
     #[test]
     fn large_batches_are_written_in_place_and_every_slice_is_aligned() {
-        let (mut batches, mut expected) = (Vec::new(), Vec::new());
+        let mut batches = Vec::new();
+        let mut expected = Vec::new();
         for length in [100, 40_000, 70_001, 5, 9_000, 32_768, 44_734] {
             let mut batch = buffer_for(widen(expected.len()), length);
             batch.extend((0..251).cycle().skip(expected.len()).take(length));
@@ -410,7 +412,8 @@ mod tests {
             batches.push(batch.freeze());
         }
         for part in [0..expected.len(), PAGE_BYTES..20 * PAGE_BYTES] {
-            let (pieces, mut buffer) = (slices(&batches, part.clone()), PageBuffer::default());
+            let pieces = slices(&batches, part.clone());
+            let mut buffer = PageBuffer::default();
             let mut written = Vec::new();
             for slice in buffer.gather(&pieces) {
                 assert_eq!((slice.as_ptr().addr() % PAGE_BYTES, slice.len() % PAGE_BYTES), (0, 0));

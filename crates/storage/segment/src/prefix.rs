@@ -68,7 +68,8 @@ impl SegmentReader {
     /// Fails if a file cannot be read or created.
     pub fn copy_prefix(&self, at: Offset) -> Result<Prefix, RepairError> {
         finish_pending_replacement(self)?;
-        let (view, settled) = (self.view(), self.settled());
+        let view = self.view();
+        let settled = self.settled();
         let count = view.sealed.partition_point(|sealed| sealed.next <= settled);
         let holds = |it: &Arc<Sealed>| it.base <= at && at < it.next;
         let Some(damaged) = view.sealed[..count].iter().position(holds) else {
@@ -82,8 +83,10 @@ impl SegmentReader {
             end -= 1;
         }
         let old = view.sealed[..end].to_vec();
-        let (next, epoch) = (old[0].base, LeaderEpoch::new(-1));
-        let (reader, staged) = (self.clone(), Vec::new());
+        let next = old[0].base;
+        let epoch = LeaderEpoch::new(-1);
+        let reader = self.clone();
+        let staged = Vec::new();
         let copy = PrefixCopy { reader, old, staged, current: None, next, epoch };
         Ok(Prefix::Copy(Box::new(copy)))
     }
@@ -168,7 +171,8 @@ impl PrefixCopy {
     fn put_whole(&mut self, batch: &ValidatedBatch) -> Result<(), RepairError> {
         let Some((expected, _)) = self.missing() else { return Ok(()) };
         let place = self.staged.len();
-        let (found, epoch) = (batch.header().base_offset, batch.header().leader_epoch);
+        let found = batch.header().base_offset;
+        let epoch = batch.header().leader_epoch;
         let next = found.plus(batch.record_count().into());
         let end = self.old[place].next;
         if found != expected || next > end {

@@ -194,7 +194,8 @@ impl SegmentReader {
     ) -> Result<Option<(Offset, TimestampMs)>, ReadError> {
         let mut best: Option<(Offset, TimestampMs)> = None;
         for extent in self.extents().into_iter().rev() {
-            let (mut from, until) = (from.max(extent.base), until.min(extent.next));
+            let mut from = from.max(extent.base);
+            let until = until.min(extent.next);
             // The segment's maximum may be that of a marker, or of a record that is removed or out
             // of range. A binary search handles that, after the two bounds, which usually suffice.
             let mut low = best.map_or(0, |(_, time)| time.get());
@@ -220,7 +221,8 @@ impl SegmentReader {
     /// # Errors
     /// As [`Self::read`].
     pub fn checksum(&self, from: Offset, until: Offset) -> Result<u32, ReadError> {
-        let (mut crc, mut at) = (0, from);
+        let mut crc = 0;
+        let mut at = from;
         while at < until {
             let batches = self.read(at, until, CHECKSUM_BYTES)?;
             at = batches.last().map_or(until, |last| end_of(last));
@@ -298,7 +300,8 @@ fn read_run(file: &dyn DiskFile, run: &Run<'_>, out: &mut Batches) -> Result<(),
     let mut is_probing = out.may_return_nothing();
     let mut window =
         Window::new(file, run.path, run.end, if is_probing { probe_bytes } else { ahead });
-    let (mut position, mut offset) = (run.position, run.offset);
+    let mut position = run.position;
+    let mut offset = run.offset;
     while position < run.end && offset < out.until {
         let found = scan::find(&mut window, position, offset)?;
         if found.next > out.next {

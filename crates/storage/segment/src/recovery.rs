@@ -202,7 +202,9 @@ impl Opener<'_> {
     /// Creates a placeholder for each lost segment of a gap. The remaining index files show where
     /// the segments began. Placeholders need no flush, because the next open finds the gap again.
     fn cover(&self, listing: &Listing, gap: Range<Offset>) -> Result<(), FileFailure> {
-        let (dir, start, end) = (self.dir.display(), gap.start, gap.end);
+        let dir = self.dir.display();
+        let start = gap.start;
+        let end = gap.end;
         tracing::error!(%dir, %start, %end, "no file contains these offsets; treating them as damaged");
         let known = listing.names.iter().map(|(base, _)| *base).filter(|base| gap.contains(base));
         let bases: BTreeSet<Offset> = known.chain([gap.start]).collect();

@@ -80,7 +80,8 @@ impl SegmentReader {
     /// # Errors
     /// Fails if the replacement file cannot be created.
     pub fn repair(&self, at: Offset) -> Result<Option<Repair>, RepairError> {
-        let (view, settled) = (self.view(), self.settled());
+        let view = self.view();
+        let settled = self.settled();
         let holds = |base: Offset, next: Offset| base <= at && at < next && next <= settled;
         let Some(damaged) = view.sealed.iter().find(|it| holds(it.base, it.next)) else {
             return Ok(None);
@@ -89,7 +90,8 @@ impl SegmentReader {
         let is_at_log_start = damaged.base == view.start();
         let may_shorten = is_at_log_start && self.trimmed() < damaged.next && !self.is_held();
         let next = if may_shorten { damaged.base.max(self.trimmed()) } else { damaged.base };
-        let (reader, damaged) = (self.clone(), Arc::clone(damaged));
+        let reader = self.clone();
+        let damaged = Arc::clone(damaged);
         Ok(Some(Repair { reader, damaged, is_at_log_start, has_gaps: false, rewrite, next }))
     }
 }
@@ -138,7 +140,8 @@ impl Repair {
         if let Some((expected, found)) = self.missing() {
             return Err(RepairError::Gap { expected, found });
         }
-        let (old, found) = (self.rewrite.old(), self.rewrite.bytes());
+        let old = self.rewrite.old();
+        let found = self.rewrite.bytes();
         // A segment too damaged to have a known largest timestamp may also be truncated, so skip
         // the size check.
         if old.max_timestamp.is_some() && !self.has_gaps && found != old.bytes {

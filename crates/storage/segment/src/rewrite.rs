@@ -51,8 +51,11 @@ impl Rewrite {
         let fail = |doing, error| FileFailure::new(doing, &path, error);
         index_file::remove_if_there(disk, &path).map_err(|error| fail("remove", error))?;
         let file = disk.open(&path, OpenMode::CreateNew).map_err(|error| fail("create", error))?;
-        let (waiting, index) = (BytesMut::new(), SparseIndex::default());
-        let (written, writeback, max_timestamp) = (0, Writeback::default(), None);
+        let waiting = BytesMut::new();
+        let index = SparseIndex::default();
+        let written = 0;
+        let writeback = Writeback::default();
+        let max_timestamp = None;
         Ok(Self { old, path, file, written, writeback, waiting, index, max_timestamp })
     }
 
@@ -120,7 +123,8 @@ impl Rewrite {
         replaced: &Arc<Sealed>,
     ) -> Result<bool, FileFailure> {
         let is_done = self.put_for(reader, replaced)?;
-        let (disk, log) = (replaced.file.disk(), replaced.file.path());
+        let disk = replaced.file.disk();
+        let log = replaced.file.path();
         for kind in Kind::ALL.into_iter().filter(|_| is_done) {
             let path = sibling(log, kind);
             index_file::remove_if_there(disk, &path)
@@ -136,7 +140,8 @@ impl Rewrite {
     ) -> Result<bool, FileFailure> {
         self.write()?;
         let Self { old, path, file, written, index, max_timestamp, .. } = self;
-        let (disk, log) = (old.file.disk(), old.file.path());
+        let disk = old.file.disk();
+        let log = old.file.path();
         let fail = |doing, error| FileFailure::new(doing, &path, error);
         file.sync_all().map_err(|error| fail("flush", error))?;
         for kind in [Kind::Index, Kind::TimeIndex] {

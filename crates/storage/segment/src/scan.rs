@@ -83,7 +83,8 @@ pub(crate) fn verified(
     found: &Found,
     index: &SparseIndex,
 ) -> Result<Bytes, ReadError> {
-    let (path, header) = (window.path(), &found.header);
+    let path = window.path();
+    let header = &found.header;
     let damage = |field, values| Corruption::new(path, found.position, field, values);
     let bytes = window.get(found.position, found.length)?;
     let computed = crc32c::crc32c(&bytes[CHECKED_FROM..]);
@@ -109,7 +110,8 @@ pub(crate) fn verify_all(
     index: &SparseIndex,
     is_active: bool,
 ) -> Result<(), ReadError> {
-    let (mut position, mut next) = (0, base);
+    let mut position = 0;
+    let mut next = base;
     while position < window.end() {
         let found = find(window, position, next)?;
         if !is_active || found.end() < window.end() {
@@ -128,7 +130,8 @@ pub(crate) fn index_all(
     interval: u64,
 ) -> Result<(SparseIndex, Offset), ReadError> {
     let mut index = SparseIndex::default();
-    let (mut position, mut next) = (0, base);
+    let mut position = 0;
+    let mut next = base;
     while position < window.end() {
         let found = find(window, position, next)?;
         index.push(found.place(), interval);

@@ -73,7 +73,8 @@ impl SegmentReader {
     /// [`ReadError`]. No retained data is lost by a crash or a failure.
     pub fn shorten(&self, gain_min: u64) -> Result<u64, ReadError> {
         finish_pending_replacement(self)?;
-        let (view, start) = (self.view(), self.trimmed());
+        let view = self.view();
+        let start = self.trimmed();
         let Some(first) = view.sealed.first() else { return Ok(0) };
         let is_cut_through = first.base < start && start < first.next;
         let disk = first.file.disk();

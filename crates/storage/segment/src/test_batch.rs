@@ -59,7 +59,8 @@ impl Model {
 
     /// Adds a batch under `epoch`.
     pub(crate) fn push(&mut self, batch: ValidatedBatch, epoch: i32) -> &ModelBatch {
-        let (base, epoch) = (self.next(), LeaderEpoch::new(epoch));
+        let base = self.next();
+        let epoch = LeaderEpoch::new(epoch);
         let stored = [&batch.stamped_prefix(base, epoch)[..], &batch.bytes()[16..]].concat();
         let next = base.plus(batch.record_count().into());
         self.batches.push(ModelBatch { base, next, epoch, batch, stored: stored.into() });

@@ -89,7 +89,8 @@ fn in_file(
     epochs: &SparseIndex,
     wanted: Wanted,
 ) -> Result<Hit, ReadError> {
-    let (mut position, mut offset) = (start.position, start.offset);
+    let mut position = start.position;
+    let mut offset = start.offset;
     while position < window.end() && offset < wanted.until {
         let found = scan::find(window, position, offset)?;
         if found.header.max_timestamp >= wanted.at && found.next > wanted.from {

@@ -40,7 +40,8 @@ pub(super) struct Uploaded {
 impl Copier<'_> {
     /// Fills all holes of the manifest.
     pub(super) async fn fill(&self, view: &impl View) -> Result<()> {
-        let (mut partitions, mut missing) = (Vec::new(), 0);
+        let mut partitions = Vec::new();
+        let mut missing = 0;
         for (index, topic) in self.manifest.lock().topics.iter().enumerate() {
             for (id, partition) in topic.ids().zip(&topic.partitions) {
                 missing += missing_bytes(partition, view.bytes(id));
@@ -146,7 +147,8 @@ struct Hole {
 impl Hole {
     /// The next object, without its run and hash.
     async fn next_object(&mut self, view: &impl View) -> Result<Option<(Object, Bytes)>> {
-        let (mut object, mut content) = (None, Vec::new());
+        let mut object = None;
+        let mut content = Vec::new();
         while !self.range.is_empty() {
             if self.read.is_empty() {
                 self.read = view.read(self.id, self.range.start, READ_BYTES).await?.into();
@@ -161,7 +163,8 @@ impl Hole {
             }
             let batch = self.next_batch()?;
             content.extend_from_slice(batch.bytes());
-            let (header, time) = (batch.header(), batch.header().max_timestamp);
+            let header = batch.header();
+            let time = batch.header().max_timestamp;
             let start = header.base_offset;
             let first = || Object { start, oldest: time, newest: time, ..Object::default() };
             let object = object.get_or_insert_with(first);
@@ -183,7 +186,8 @@ impl Hole {
         // of those can reach into the neighbouring objects.
         let lowest = if start == self.log_start { Offset::ZERO } else { start };
         let batch = batch.cut_to(lowest, end).unwrap_or(batch);
-        let (base, next) = (batch.header().base_offset, batch.header().end_offset());
+        let base = batch.header().base_offset;
+        let next = batch.header().end_offset();
         if !(lowest..=start).contains(&base) || next <= start || next > end {
             return Err(invalid(format!("it has the offsets {base}..{next}")));
         }

@@ -92,7 +92,8 @@ fn may_miss_a_tombstone(partition: &Partition, tombstone_ms: u64, now: Timestamp
 }
 
 fn discard_erased(partition: &mut Partition, id: PartitionId, erasure: &Erasure) {
-    let (log_start, range) = (partition.log_start, erasure.range(id));
+    let log_start = partition.log_start;
+    let range = erasure.range(id);
     // The nodes cannot report records that retention had deleted.
     partition.discard(|it| {
         it.start < log_start

@@ -33,7 +33,8 @@ pub(super) struct Transfer<'a> {
 
 impl<'a> Transfer<'a> {
     pub(super) fn new(plan: &'a Plan, observer: &'a dyn Observer) -> Self {
-        let (budget, done_bytes) = (Semaphore::new(BUDGET_BYTES), AtomicU64::new(0));
+        let budget = Semaphore::new(BUDGET_BYTES);
+        let done_bytes = AtomicU64::new(0);
         Self { plan, observer, budget, done_bytes, total_bytes: plan.bytes() }
     }
 
@@ -101,7 +102,8 @@ impl<'a> Transfer<'a> {
         saved: &Partition,
         offset_gap: u32,
     ) -> Result<()> {
-        let (checkpoint, end) = (Some(saved.checkpoint.clone()), saved.end.plus(offset_gap.into()));
+        let checkpoint = Some(saved.checkpoint.clone());
+        let end = saved.end.plus(offset_gap.into());
         let last = v1::RestorePartition { checkpoint, offset_gap, ..step(topic_id, id, saved) };
         let last = self.plan.steps.send(Step::Partition(last)).await?;
         if !last.is_complete || last.end != end.get() {

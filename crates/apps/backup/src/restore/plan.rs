@@ -106,7 +106,8 @@ impl Plan {
         let own = manifest.topics.extract_if(.., |it| OWN_TOPICS.contains(&it.name.as_str()));
         let omitted = own.map(|it| it.name).collect();
         if manifest.format_level.get() > cluster.format_level {
-            let (backup, cluster) = (manifest.format_level.get(), cluster.format_level);
+            let backup = manifest.format_level.get();
+            let cluster = cluster.format_level;
             return Err(RestoreError::Level { backup, cluster });
         }
         if let Some(damage) = repository.verify(&manifest).await?.into_iter().next() {
@@ -227,7 +228,8 @@ impl Plan {
 
     /// Only a backup saves the keys of an erasure, so the others cannot be applied.
     async fn warn_about_erasures(&mut self, client: &Client) -> Result<()> {
-        let (mut undone, mut missed) = (Vec::new(), Vec::new());
+        let mut undone = Vec::new();
+        let mut missed = Vec::new();
         for erasure in client.admin().list_erasures().await? {
             let id = ErasureId { id: erasure.id, started: TimestampMs::new(erasure.started_ms) };
             let is_applied = self.manifest.erased.contains(&id)

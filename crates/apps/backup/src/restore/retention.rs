@@ -45,10 +45,12 @@ impl Retention {
 pub(super) fn expired_percent(topic: &Topic, retention_ms: Option<u64>, now: TimestampMs) -> u8 {
     let Some(retention_ms) = retention_ms else { return 0 };
     let first_kept = now.get().saturating_sub_unsigned(retention_ms);
-    let (mut expired, mut all) = (0_u128, 0_u128);
+    let mut expired = 0_u128;
+    let mut all = 0_u128;
     for partition in &topic.partitions {
         for object in &partition.objects {
-            let (oldest, newest) = (object.oldest.get(), object.newest.get());
+            let oldest = object.oldest.get();
+            let newest = object.newest.get();
             let count = u128::from(object.end.get() - object.start.get());
             let trimmed = u128::from(partition.log_start.get().saturating_sub(object.start.get()));
             let old = if newest < first_kept {
@@ -86,8 +88,8 @@ mod tests {
                 newest: TimestampMs::new(end.into()),
                 ..Object::default()
             };
-            let (log_start, objects) =
-                (Offset::new(log_start), vec![object(0, 60), object(60, 100)]);
+            let log_start = Offset::new(log_start);
+            let objects = vec![object(0, 60), object(60, 100)];
             let partitions = vec![Partition { log_start, objects, ..Partition::default() }];
             let topic = Topic { partitions, ..Topic::default() };
             expired_percent(&topic, retention_ms, TimestampMs::new(200))

@@ -41,7 +41,8 @@ impl Plan {
     async fn restore_settings(&mut self, observer: &dyn Observer) -> Result<()> {
         let mut kept = Vec::new();
         for part in &self.manifest.settings {
-            let (part, valid_tokens) = (part.clone().into(), self.manifest.valid_tokens.clone());
+            let part = part.clone().into();
+            let valid_tokens = self.manifest.valid_tokens.clone();
             let step = Step::Settings(v1::RestoreSettings { part, valid_tokens });
             kept.extend(self.steps.send(step).await?.kept);
         }
@@ -86,7 +87,8 @@ impl Plan {
         let total = groups.len();
         let restored = stream::iter(groups).map(|(group, all)| async move {
             for offsets in all.chunks(POSITIONS_MAX) {
-                let (group, offsets) = (group.to_owned(), offsets.to_vec());
+                let group = group.to_owned();
+                let offsets = offsets.to_vec();
                 self.steps.send(Step::Positions(v1::RestorePositions { group, offsets })).await?;
             }
             Ok(())

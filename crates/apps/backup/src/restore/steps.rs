@@ -52,7 +52,8 @@ impl Steps {
     }
 
     async fn call(&self, step: Step, validate_only: bool) -> Result<v1::RestoreResponse> {
-        let (backup, step) = (self.backup.clone(), Some(step));
+        let backup = self.backup.clone();
+        let step = Some(step);
         let request = v1::RestoreRequest { backup, timeout_ms: 0, validate_only, step };
         Ok(self.admin.restore_step(request).await?)
     }
@@ -65,7 +66,8 @@ pub(super) async fn run_stage(
     total: usize,
     calls: impl Stream<Item: Future<Output = Result<()>>>,
 ) -> Result<()> {
-    let (mut calls, mut done) = (pin!(calls.buffer_unordered(CALLS_MAX)), 0);
+    let mut calls = pin!(calls.buffer_unordered(CALLS_MAX));
+    let mut done = 0;
     observer.stage(activity);
     observer.progress(done, total as u64);
     while calls.try_next().await?.is_some() {

@@ -51,7 +51,8 @@ pub fn issuer(global: &Global, verb: IssuerVerb) -> anyhow::Result<()> {
                 };
                 let audiences = it.audiences.join(" ");
                 let claim = if it.name_claim.is_empty() { "sub" } else { &it.name_claim };
-                let (grants, suspended) = (yes(it.may_grant), yes(it.is_suspended));
+                let grants = yes(it.may_grant);
+                let suspended = yes(it.is_suspended);
                 let cells = [&it.name, &it.iss, &audiences, keys, claim, &grants, &suspended];
                 cells.map(str::to_owned).to_vec()
             })

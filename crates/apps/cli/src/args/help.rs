@@ -62,7 +62,8 @@ pub fn program() -> Command {
 
 /// The template of `quipu --help`.
 fn overview(program: &Command) -> String {
-    let (header, literal) = (program.get_styles().get_header(), program.get_styles().get_literal());
+    let header = program.get_styles().get_header();
+    let literal = program.get_styles().get_literal();
     let tasks =
         TASKS.map(|(task, names)| format!("  {task:28}{literal}{}{literal:#}", names.join(", ")));
     format!(

@@ -67,7 +67,8 @@ const WITHOUT_RAW: [&str; 6] =
 /// Checks the flags on the command line. Environment variables are meant for all commands, and are
 /// never an error.
 pub(super) fn reject(matches: &ArgMatches, format: Format) -> Result<(), clap::Error> {
-    let (mut words, mut own) = (Vec::new(), matches);
+    let mut words = Vec::new();
+    let mut own = matches;
     while let Some((name, inner)) = own.subcommand() {
         words.push(name.to_owned());
         own = inner;

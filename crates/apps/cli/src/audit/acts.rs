@@ -45,7 +45,8 @@ impl Acts {
                 self.is_cut = true;
                 return;
             }
-            let (principal, group) = (record.principal.clone(), record.group.clone());
+            let principal = record.principal.clone();
+            let group = record.group.clone();
             let key = Key { event: event.clone(), kind: record.kind, principal, group };
             let time = self.times.entry(key).or_insert(record.time);
             *time = record.time.min(*time);

@@ -194,7 +194,8 @@ impl Export {
     /// `format` is `None` if standard output has the export itself.
     fn report(self, format: Option<Format>, checksum: Hash) -> anyhow::Result<()> {
         let Self { events, remarks, records, acts, published, .. } = self;
-        let (events, acts) = (events.iter().count(), acts.into_list());
+        let events = events.iter().count();
+        let acts = acts.into_list();
         match format {
             Some(Format::Table) => acts::print_table(&acts)?,
             Some(Format::Json) => output::json(&json!({

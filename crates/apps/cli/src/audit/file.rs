@@ -31,7 +31,8 @@ pub(super) fn for_each_line(
     let file = File::open(path).with_context(context)?;
     let bar = progress(file.metadata().with_context(context)?.len(), "reading");
     let mut reader = BufReader::new(bar.wrap_read(file));
-    let (limit, mut line) = (u64::try_from(LINE_BYTES_MAX + 1)?, Vec::new());
+    let limit = u64::try_from(LINE_BYTES_MAX + 1)?;
+    let mut line = Vec::new();
     while reader.by_ref().take(limit).read_until(b'\n', &mut line).with_context(context)? > 0 {
         if line.pop_if(|byte| *byte == b'\n').is_none() {
             reader.skip_until(b'\n').with_context(context)?;
@@ -49,7 +50,8 @@ pub(super) fn for_each_line(
 pub(super) fn heads(paths: &[PathBuf]) -> anyhow::Result<BTreeSet<Anchor>> {
     let mut heads = BTreeSet::new();
     for path in paths {
-        let (mut has_head, shown) = (false, path.display());
+        let mut has_head = false;
+        let shown = path.display();
         for_each_line(path, |line| {
             for head in Anchor::find_all(&String::from_utf8_lossy(line)) {
                 has_head = true;
@@ -76,7 +78,8 @@ mod tests {
     #[test]
     fn a_long_line_is_cut_and_the_next_one_is_whole() {
         let file = tempfile::NamedTempFile::new().unwrap();
-        let (longest, long) = ("x".repeat(LINE_BYTES_MAX), "x".repeat(3 * LINE_BYTES_MAX));
+        let longest = "x".repeat(LINE_BYTES_MAX);
+        let long = "x".repeat(3 * LINE_BYTES_MAX);
         std::fs::write(&file, format!("a\n\n{longest}\n{long}\nlast")).unwrap();
         let mut lengths = Vec::new();
         let count = |line: &[u8]| {

@@ -111,7 +111,9 @@ pub(super) async fn verify(
     let mut verifier = Verifier::new(deletable_before.unwrap_or(never));
     anchors.into_iter().for_each(|anchor| verifier.expect_anchor(anchor));
     for AuditHead { chain, number, hash, time_ms, .. } in described.heads {
-        let (chain, hash, time) = (chain.parse()?, hash.parse()?, TimestampMs::new(time_ms));
+        let chain = chain.parse()?;
+        let hash = hash.parse()?;
+        let time = TimestampMs::new(time_ms);
         verifier.expect_head(Head { chain, seq: number, hash, time });
     }
     let check = |stored: Stored<'_>, position: &dyn Display| {
@@ -122,7 +124,8 @@ pub(super) async fn verify(
         Ok(())
     };
     log.scan("verifying", check).await?;
-    let (unflushed_nodes, is_enabled) = (described.unflushed_nodes, described.is_enabled);
+    let unflushed_nodes = described.unflushed_nodes;
+    let is_enabled = described.is_enabled;
     Ok(Verified { log, report: verifier.finish(), deletable_before, unflushed_nodes, is_enabled })
 }
 

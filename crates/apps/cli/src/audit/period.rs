@@ -19,7 +19,8 @@ impl Period {
         let since = parse("--since", args.since.as_deref())?;
         let until = parse("--until", args.until.as_deref())?;
         if let Some((since, until)) = since.zip(until).filter(|(since, until)| since >= until) {
-            let (since, until) = (start_point::time(since), start_point::time(until));
+            let since = start_point::time(since);
+            let until = start_point::time(until);
             return Err(Failure::usage(format!(
                 "--since ({since}) is not before --until ({until})"
             )));

@@ -83,7 +83,8 @@ impl Tail<'_> {
         let ends = log.offsets.iter().map(|(index, range)| (*index, range.end));
         let reader = client.reader(TopicName::AUDIT).start_offsets(ends);
         let mut reader = reader.on_out_of_range(OutOfRange::Earliest).open().await?;
-        let (mut stop, mut gone) = (pin!(stop_signal()), pin!(output::reader_gone()));
+        let mut stop = pin!(stop_signal());
+        let mut gone = pin!(output::reader_gone());
         loop {
             let record = tokio::select! {
                 record = reader.next() => record,
@@ -205,7 +206,8 @@ fn row([time, node, kind, outcome, principal, action, details]: &[String; 7]) ->
 fn details(record: &Record) -> String {
     let mut parts = Vec::from_iter(record.operation.clone());
     for range in record.ranges.iter().take(RANGES_MAX) {
-        let (topic, last) = (record.topic.as_deref().unwrap_or("-"), range.end.saturating_sub(1));
+        let topic = record.topic.as_deref().unwrap_or("-");
+        let last = range.end.saturating_sub(1);
         parts.push(format!("{topic}/{}@{}-{last}", range.partition, range.start));
     }
     if record.ranges.len() > RANGES_MAX {

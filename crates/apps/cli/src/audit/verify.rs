@@ -81,7 +81,8 @@ fn read_cluster(global: &Global, heads: BTreeSet<Anchor>) -> anyhow::Result<Veri
 }
 
 fn of_cluster(verified: Verified, has_heads: bool) -> Verdict {
-    let (mut notes, report) = (verified.remarks(), verified.report);
+    let mut notes = verified.remarks();
+    let report = verified.report;
     if report.findings.is_empty() {
         let cut = report.chains.iter().filter(|chain| chain.first > 1).count();
         if cut > 0 {
@@ -104,14 +105,16 @@ fn of_cluster(verified: Verified, has_heads: bool) -> Verdict {
 }
 
 fn of_file(path: &Path, heads: BTreeSet<Anchor>) -> anyhow::Result<Verdict> {
-    let (mut verifier, mut acts) = (FileVerifier::new(heads), Acts::default());
+    let mut verifier = FileVerifier::new(heads);
+    let mut acts = Acts::default();
     file::for_each_line(path, |bytes| {
         if let Some(line) = verifier.push(bytes) {
             acts.add(verifier.events(), &line.record);
         }
         Ok(())
     })?;
-    let (export, checksum) = (verifier.header().cloned(), verifier.checksum());
+    let export = verifier.header().cloned();
+    let checksum = verifier.checksum();
     let report = verifier.finish();
     if export.is_none() && report.chains.is_empty() && report.findings.is_empty() {
         return Err(Failure::with_code(FAILED, format!("{} is empty", path.display())));

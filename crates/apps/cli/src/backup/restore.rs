@@ -109,7 +109,8 @@ fn failure(error: RestoreError) -> anyhow::Error {
 }
 
 fn print_plan(global: &Global, plan: &Plan) -> Result<()> {
-    let (taken_at, cluster) = (plan.manifest.taken_at, plan.manifest.cluster_id);
+    let taken_at = plan.manifest.taken_at;
+    let cluster = plan.manifest.cluster_id;
     let (later, relation) = plan.request.at.map_or((plan.now, "ago"), |at| (at, "before --at"));
     let age = match u64::try_from(later.get().saturating_sub(taken_at.get())) {
         Ok(ms @ 1_000..) => format!(" ({} {relation})", duration(ms)),
@@ -156,7 +157,8 @@ fn print_plan(global: &Global, plan: &Plan) -> Result<()> {
 }
 
 fn row(topic: &PlannedTopic) -> Vec<String> {
-    let (saved, mut retention) = (&topic.saved, topic.retention());
+    let saved = &topic.saved;
+    let mut retention = topic.retention();
     if topic.is_raised {
         retention.push_str(" (raised)");
     }

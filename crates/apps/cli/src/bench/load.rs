@@ -59,7 +59,8 @@ pub(super) struct Outcome {
 impl Outcome {
     fn new(elapsed: Duration) -> anyhow::Result<Self> {
         let histogram = || Histogram::new_with_bounds(1, LATENCY_US_MAX, 3).context("histogram");
-        let (latency_us, lag_us) = (histogram()?, histogram()?);
+        let latency_us = histogram()?;
+        let lag_us = histogram()?;
         Ok(Self { elapsed, acked: 0, failed: 0, latency_us, lag_us, end_to_end_us: None })
     }
 
@@ -85,7 +86,8 @@ pub(super) async fn run(
     let until = from + load.duration;
     let mut producers = JoinSet::new();
     for (at, client) in clients.into_iter().enumerate() {
-        let (load, topic) = (load.clone(), topic.to_owned());
+        let load = load.clone();
+        let topic = topic.to_owned();
         producers.spawn(produce(load, client, topic, u64::try_from(at)?, begin, from, until));
     }
     let (published, has_published) = oneshot::channel();

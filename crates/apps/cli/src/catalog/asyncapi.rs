@@ -9,7 +9,8 @@ use serde_json::{Value, json};
 use super::model::{Announced, Catalog, EventType, description_of, owner_of};
 
 pub(super) fn document(catalog: &Catalog, title: &str) -> Value {
-    let (mut channels, mut operations) = (BTreeMap::new(), BTreeMap::new());
+    let mut channels = BTreeMap::new();
+    let mut operations = BTreeMap::new();
     let mut messages = BTreeMap::new();
     let channel = |name: &str| json!({ "address": name, "messages": {} });
     for (name, topic) in &catalog.topics {
@@ -71,7 +72,8 @@ fn message(subject: &str, key: &str, event_type: &EventType) -> Value {
     if let Some(owner) = parsed.as_ref().and_then(owner_of) {
         message["x-quipu-owner"] = json!(owner);
     }
-    let (version, source) = (&latest.version, &latest.schema.source);
+    let version = &latest.version;
+    let source = &latest.schema.source;
     message["x-quipu-schema"] =
         json!({ "subject": subject, "version": version.version, "id": version.id });
     let (format, schema) = match source.format {

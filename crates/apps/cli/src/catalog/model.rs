@@ -66,8 +66,9 @@ impl Catalog {
             let kind = if it.is_command { "command" } else { "event" };
             entry.announced = Some(Announced { name: it.event_type, version: it.version, kind });
             let day = jiff::Timestamp::from_millisecond(last_day.get()).unwrap_or_default();
-            let (name, is_handler, last_seen) =
-                (it.service, it.is_handler, day.strftime("%Y-%m-%d").to_string());
+            let name = it.service;
+            let is_handler = it.is_handler;
+            let last_seen = day.strftime("%Y-%m-%d").to_string();
             let services = entry.topics.entry(it.topic.to_string()).or_default();
             // A service has two announcements after the kind of its type has changed.
             services.retain(|it| it.is_handler != is_handler || it.name != name);
@@ -77,7 +78,8 @@ impl Catalog {
             services.sort_by(|a, b| (a.is_handler, &a.name).cmp(&(b.is_handler, &b.name)));
         }
         for (name, topic) in &topics {
-            let (own, default) = (topic.setting("schema-subject"), format!("{name}-value"));
+            let own = topic.setting("schema-subject");
+            let default = format!("{name}-value");
             let subject = if own.is_empty() { default.as_str() } else { own };
             let listed = topic.setting("event-types");
             for (known, entry) in &mut types {

@@ -88,7 +88,8 @@ fn describe(event_type: &EventType, blocks: &mut Vec<Block>) {
         blocks.push(Block::Text("It has no schema.".to_owned()));
         return;
     };
-    let (version, source) = (&latest.version, &latest.schema.source);
+    let version = &latest.version;
+    let source = &latest.schema.source;
     let format = match source.format {
         SchemaFormat::Avro => "Avro",
         SchemaFormat::Json => "JSON",
@@ -136,7 +137,9 @@ pub(super) fn html(title: &str, blocks: &[Block]) -> String {
         let cells = cells.iter().map(|it| format!("<{tag}>{}</{tag}>", escape_html(it.as_ref())));
         format!("<tr>{}</tr>\n", cells.collect::<Vec<_>>().concat())
     }
-    let (title, mut links, mut main) = (escape_html(title), String::new(), String::new());
+    let title = escape_html(title);
+    let mut links = String::new();
+    let mut main = String::new();
     for (number, block) in blocks.iter().enumerate() {
         main += &match block {
             Block::Heading(level, text) => {

@@ -22,7 +22,8 @@ pub(super) async fn export(
     admin: &Admin,
     args: &ExportArgs,
 ) -> anyhow::Result<()> {
-    let (topics, policies) = (admin.list_topics().await?, admin.list_policies().await?);
+    let topics = admin.list_topics().await?;
+    let policies = admin.list_policies().await?;
     let mut queues = quipu_insight::queues::declared(&admin.queues(), None).await?;
     queues.retain(|it| quipu_insight::flows::of_queue(&it.topic, &it.name).is_none());
     let mut topology = Topology::of(&topics, &policies)?.with_queues(queues);
@@ -64,7 +65,8 @@ pub(super) async fn export(
     let path = std::path::absolute(file)?;
     quipu_disk::write_atomic(quipu_disk::real().as_ref(), &path, text.as_bytes())
         .with_context(|| format!("write {}", file.display()))?;
-    let (topics, policies) = (topology.topics.len(), topology.policies.len());
+    let topics = topology.topics.len();
+    let policies = topology.policies.len();
     output::note(&format!("wrote {topics} topics and {policies} policies to {}", file.display()));
     Ok(())
 }
@@ -197,7 +199,8 @@ async fn make(admin: &Admin, plan: &Plan) -> Vec<Outcome> {
             Outcome::Failed(reason) => format!("failed: {reason}"),
             Outcome::Skipped => "skipped, because an earlier change failed".to_owned(),
         };
-        let (place, count) = (number + 1, plan.changes.len());
+        let place = number + 1;
+        let count = plan.changes.len();
         let Change { kind, name, action, .. } = change;
         output::note(&format!("[{place}/{count}] {action} {kind} {name}: {message}"));
         results.push(result);

@@ -406,7 +406,8 @@ mod tests {
     }
 
     fn spec(partitions: Option<u32>, settings: &[(&str, &str)]) -> TopicSpec {
-        let (name, config) = ("fees".to_owned(), config(settings));
+        let name = "fees".to_owned();
+        let config = config(settings);
         TopicSpec { name, partitions, replication: None, config, queues: None }
     }
 

@@ -30,7 +30,8 @@ pub(super) struct QuotaSpec {
 impl QuotaSpec {
     pub(super) fn of(quota: &Quota) -> Self {
         let name = |prefix| quota.target.strip_prefix(prefix).map(str::to_owned);
-        let (user, tenant) = (name("user:"), name("tenant:"));
+        let user = name("user:");
+        let tenant = name("tenant:");
         Self {
             default: user.is_none() && tenant.is_none(),
             user,

@@ -111,7 +111,8 @@ async fn apply(
     };
     while !change().await?.missing.is_empty() {
         waiting::wait_until_done(ask, |now| {
-            let (count, at) = (now.missing.len(), now.missing.join(", "));
+            let count = now.missing.len();
+            let at = now.missing.join(", ");
             let advice = "start one there, or see its log; a removed node must be restarted";
             (count > 0).then(|| (count, format!("no node has joined at {at}: {advice}")))
         })

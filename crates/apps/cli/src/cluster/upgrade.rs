@@ -117,7 +117,8 @@ async fn finalize(global: &Global, admin: &Admin, args: FinalizeArgs) -> anyhow:
         output::note("nothing was changed (--dry-run)");
         return shown(global, preview);
     }
-    let (before, level) = (preview.before, preview.level);
+    let before = preview.before;
+    let level = preview.level;
     confirm(
         "finalize",
         args.yes,

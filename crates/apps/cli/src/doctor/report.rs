@@ -39,7 +39,8 @@ pub(super) fn print(global: &Global, findings: &[Finding]) -> anyhow::Result<()>
 /// groups do not push the errors off the screen.
 fn summarized(findings: &[Finding]) -> Vec<Finding> {
     let key = |finding: &Finding| (finding.severity, finding.kind);
-    let (mut shown, mut counts) = (Vec::new(), BTreeMap::new());
+    let mut shown = Vec::new();
+    let mut counts = BTreeMap::new();
     for finding in findings {
         let count = counts.entry(key(finding)).or_insert(0);
         *count += 1;

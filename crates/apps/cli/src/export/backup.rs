@@ -38,14 +38,16 @@ pub(super) async fn export(
     output::note(&format!("reading the backup of {}", time(manifest.taken_at)));
     let erasures = repository.later_erasures(&manifest).await?;
     let topic = manifest.topic(&args.topic).expect("the backup was chosen for it");
-    let (name, now) = (Arc::<str>::from(topic.name.as_str()), framework::wall());
+    let name = Arc::<str>::from(topic.name.as_str());
+    let now = framework::wall();
     let mut writer = Writer::start(out, &name, u32::try_from(topic.partitions.len())?)?;
     let windows =
         Vec::from_iter(topic.partitions.iter().map(|it| Window::new(it, from, until, now)));
     windows.iter().for_each(|it| writer.expect(it.offsets.end.saturating_sub(it.offsets.start)));
 
     for ((id, saved), mut window) in topic.ids().zip(&topic.partitions).zip(windows) {
-        let (partition, start) = (id.index.get(), Offset::new(window.offsets.start));
+        let partition = id.index.get();
+        let start = Offset::new(window.offsets.start);
         let mut reader = CommittedReader::new(&repository, id, saved, &erasures, start);
         while !window.offsets.is_empty()
             && let Some(batch) = reader.next().await?
@@ -56,7 +58,8 @@ pub(super) async fn export(
                 Vec::new()
             });
             for (offset, record::Record { timestamp, key, value, headers }) in records {
-                let (topic, offset) = (name.clone(), offset.get());
+                let topic = name.clone();
+                let offset = offset.get();
                 if window.admits(offset, timestamp) {
                     let record =
                         Record { topic, partition, offset, timestamp, key, value, headers };

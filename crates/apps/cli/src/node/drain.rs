@@ -113,7 +113,9 @@ impl Drain<'_> {
     async fn run(&self, target: &Target) -> anyhow::Result<()> {
         let args = self.args;
         let Some(admin) = self.connect(target).await? else { return Ok(()) };
-        let (mut majority_seen, mut pause, mut told) = (Instant::now(), PAUSE_MIN, String::new());
+        let mut majority_seen = Instant::now();
+        let mut pause = PAUSE_MIN;
+        let mut told = String::new();
         loop {
             let attempt = match admin.describe_cluster().await {
                 Ok(cluster) => {

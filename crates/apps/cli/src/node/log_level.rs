@@ -36,7 +36,8 @@ pub(super) async fn run(global: &Global, args: LogLevelArgs) -> anyhow::Result<(
         )
     });
     let results = join_all(requests).await;
-    let (mut changed, mut failure) = (Vec::new(), None);
+    let mut changed = Vec::new();
+    let mut failure = None;
     for (node_id, result) in nodes.into_iter().zip(results) {
         match result {
             Ok(Ok(filter)) => changed.push(Changed { node_id, filter }),

@@ -22,7 +22,8 @@ pub(crate) async fn events(client: &Client, args: &AppendArgs) -> anyhow::Result
     if !args.no_encode {
         template.choose_schemas(client).await?;
     }
-    let (shared, mut events) = (template.headers.len(), Vec::new());
+    let shared = template.headers.len();
+    let mut events = Vec::new();
     for (number, value) in (1..).zip(values(&args.events).await?) {
         let id = args.id.clone().map(|id| if number == 1 { id } else { format!("{id}.{number}") });
         template.headers.truncate(shared);
@@ -36,7 +37,9 @@ async fn values(given: &[String]) -> anyhow::Result<Vec<Vec<u8>>> {
     if !given.is_empty() && given != ["-"] {
         return Ok(given.iter().map(|it| it.as_bytes().to_vec()).collect());
     }
-    let (mut lines, mut values, mut total) = (Lines::open(None)?, Vec::new(), 0);
+    let mut lines = Lines::open(None)?;
+    let mut values = Vec::new();
+    let mut total = 0;
     while let Some((chunk, bytes)) = lines.next().await.transpose()? {
         values.extend(chunk.into_iter().filter(|line| !line.is_empty()));
         total += usize::try_from(bytes)?;

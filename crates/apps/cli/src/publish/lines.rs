@@ -59,7 +59,8 @@ impl Lines {
 /// Reads the lines that are available without blocking, but at least one. An error is returned on
 /// its own, after the lines that precede it.
 fn next<R: Read>(input: &mut BufReader<R>) -> anyhow::Result<Option<Chunk>> {
-    let (mut lines, mut bytes) = (Vec::new(), 0);
+    let mut lines = Vec::new();
+    let mut bytes = 0;
     loop {
         let mut line = Vec::new();
         // Stop reading a line that is larger than any valid event, because it may never end.

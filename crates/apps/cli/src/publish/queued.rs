@@ -28,7 +28,8 @@ impl Delay {
         let at = args.at.as_deref().map(time).transpose()?;
         let Some(due) = after.map(Due::from).or_else(|| at.map(Due::from)) else { return Ok(None) };
         let topic = framework::topic(client, &args.topic).await?;
-        let (topic_id, topic) = (topic.id, topic.name().to_string());
+        let topic_id = topic.id;
+        let topic = topic.name().to_string();
         let at = client.queues().due_header(&topic, due).await?;
         Ok(Some(Self { client: client.clone(), topic, topic_id, after, at }))
     }
@@ -40,7 +41,8 @@ impl Delay {
     }
 
     pub(super) fn ticket(&self, receipt: &Receipt) -> Option<Ticket> {
-        let (topic, partition) = (receipt.topic.clone(), receipt.partition);
+        let topic = receipt.topic.clone();
+        let partition = receipt.partition;
         Some(Ticket { topic, topic_id: self.topic_id, partition, offset: receipt.offset? })
     }
 }

@@ -28,7 +28,8 @@ pub(super) async fn run(
         ..SchemaCheck::new(subject, new.schema.source)
     };
     let findings = schemas.check(check).await?.findings;
-    let (old, new) = (old.version, new.version);
+    let old = old.version;
+    let new = new.version;
     if global.output == Format::Json {
         return output::json(
             &json!({ "old": old, "new": new, "lines": lines, "findings": findings }),
@@ -41,7 +42,8 @@ pub(super) async fn run(
     for (is_backward, reader, writer) in [(true, &new, &old), (false, &old, &new)] {
         let found: Vec<_> = findings.iter().filter(|it| it.is_backward == is_backward).collect();
         let can = if found.is_empty() { "can" } else { "cannot" };
-        let (reader, writer) = (reader.version, writer.version);
+        let reader = reader.version;
+        let writer = writer.version;
         output::lines(&format!("\nversion {reader} {can} read all values of version {writer}"))?;
         found.iter().try_for_each(|finding| output::line(&format!("  {finding}")))?;
     }

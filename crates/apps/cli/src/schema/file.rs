@@ -24,7 +24,8 @@ pub(super) fn read(args: SchemaFile) -> anyhow::Result<(String, SchemaSource)> {
     let subject = subject.or_else(|| Some(file.file_stem()?.to_str()?.to_owned()));
     let subject =
         subject.ok_or_else(|| Failure::usage(format!("{shown} has no name: pass --subject")))?;
-    let (mut bytes, limit) = (Vec::new(), u64::try_from(SCHEMA_TEXT_BYTES_MAX + 1)?);
+    let mut bytes = Vec::new();
+    let limit = u64::try_from(SCHEMA_TEXT_BYTES_MAX + 1)?;
     File::open(&file)
         .and_then(|opened| opened.take(limit).read_to_end(&mut bytes))
         .with_context(|| format!("read {shown}"))?;

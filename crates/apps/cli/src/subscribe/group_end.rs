@@ -47,7 +47,8 @@ impl GroupEnd {
         }
         let mut ends = offsets(client, &topics, at).await?;
         ends.values_mut().for_each(|end| *end = fixed.unwrap_or(*end));
-        let (starts, stored) = (offsets(client, &topics, Start::Earliest).await?, BTreeMap::new());
+        let starts = offsets(client, &topics, Start::Earliest).await?;
+        let stored = BTreeMap::new();
         Ok(Some(Self {
             client: client.clone(),
             topics,

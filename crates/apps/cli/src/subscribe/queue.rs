@@ -46,7 +46,8 @@ pub(super) fn run(global: &Global, args: &RangeArgs, name: &str) -> anyhow::Resu
     ensure!(matches!(end, End::Never | End::Latest), Failure::usage(why));
     let wait = if matches!(end, End::Never) { Duration::MAX } else { DRAINED_INTERVAL };
     connect::block_on(Box::pin(async {
-        let (client, topic) = (connect::client(global).await?, args.topic.as_str());
+        let client = connect::client(global).await?;
+        let topic = args.topic.as_str();
         if client.queues().declare(NewQueue::new(topic, name).start(start)).await?.is_new {
             output::note(&format!("created queue {name} of {topic}"));
         } else if args.from.is_some() {
@@ -108,7 +109,8 @@ impl Subscription {
                 continue;
             }
             let Some(batch) = next? else { break };
-            let (began, is_full) = (Instant::now(), batch.len() == size);
+            let began = Instant::now();
+            let is_full = batch.len() == size;
             let (exhausted, batch): (Vec<_>, Vec<_>) =
                 batch.into_iter().partition(|it| it.is_exhausted);
             let stored = futures::future::join_all(exhausted.iter().map(|it| self.dead_letter(it)));
@@ -171,8 +173,11 @@ impl Subscription {
             }
             anyhow::Ok(())
         };
-        let (mut write, mut renewed) = (pin!(write.fuse()), Instant::now());
-        let (mut unread, mut failures, mut pause) = (batch, 0, TAKEN_INTERVAL);
+        let mut write = pin!(write.fuse());
+        let mut renewed = Instant::now();
+        let mut unread = batch;
+        let mut failures = 0;
+        let mut pause = TAKEN_INTERVAL;
         while let Some(first) = unread.first() {
             let end = tokio::select! {
                 biased;

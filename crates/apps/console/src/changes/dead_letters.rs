@@ -106,7 +106,8 @@ impl Selected {
         done: &str,
         settle: impl AsyncFn(&[DeadLetter]) -> Result<(), (usize, quipu_client::Error)>,
     ) -> Result<Outcome> {
-        let (mut count, mut traces) = (0, Vec::new());
+        let mut count = 0;
+        let mut traces = Vec::new();
         let after = |count: usize, mut problem: Problem| {
             problem.detail =
                 format!("stopped after {}: {}", shown::counted(count, "event"), problem.detail);
@@ -143,8 +144,8 @@ impl Selected {
 
 pub(crate) async fn discard(viewer: &Viewer) -> Result<Reply> {
     let act = async |is_confirmed: bool| {
-        let (mut selected, dead) =
-            (Selected::open(viewer, is_confirmed).await?, DeadLetters::new(viewer.client()));
+        let mut selected = Selected::open(viewer, is_confirmed).await?;
+        let dead = DeadLetters::new(viewer.client());
         if is_confirmed {
             return selected
                 .settle("Discarded", async |it| dead.discard(it).await.map_err(|error| (0, error)))
@@ -170,7 +171,8 @@ pub(crate) async fn redrive(viewer: &Viewer) -> Result<Reply> {
                 })
                 .await;
         }
-        let (mut readers, mut obstacles) = (dead.readers(audience), BTreeMap::new());
+        let mut readers = dead.readers(audience);
+        let mut obstacles = BTreeMap::new();
         while let Some(next) = selected.next().await? {
             for letter in &next {
                 let has_event = dead.finds_event(letter).await?;
@@ -198,10 +200,8 @@ pub(crate) async fn redrive(viewer: &Viewer) -> Result<Reply> {
 
 /// Why dead letters would not be handled, and the way around it.
 fn obstacle(viewer: &Viewer, count: usize, unread: Option<&Unread>) -> Markup {
-    let (url, left) = (
-        viewer.url(&["cause", "letters", "source", "all"]),
-        format!("{} left out: ", shown::counted(count, "event")),
-    );
+    let url = viewer.url(&["cause", "letters", "source", "all"]);
+    let left = format!("{} left out: ", shown::counted(count, "event"));
     html! { @match unread {
         None => { (left) "the dead letter has only the position of an event that can no longer be read." }
         Some(Unread::NoMembers { group }) => { (shown::group(group)) " has no members. The events wait until its service starts." }

@@ -14,8 +14,9 @@ use crate::url::Url;
 use crate::viewer::{Reply, Viewer};
 
 pub(crate) async fn send(viewer: &Viewer) -> Result<Reply> {
-    let (flow, key, name) =
-        (viewer.session.flow(&viewer.name)?, viewer.text("key"), viewer.text("verb"));
+    let flow = viewer.session.flow(&viewer.name)?;
+    let key = viewer.text("key");
+    let name = viewer.text("verb");
     let fields = match name.as_str() {
         "signal" => Some(
             html! { (input("Signal", "signal", &viewer.text("signal"), "approved")) (area("Data", "data", &viewer.text("data"), "JSON", 4)) },
@@ -25,7 +26,8 @@ pub(crate) async fn send(viewer: &Viewer) -> Result<Reply> {
     };
     let target = viewer.hidden(&["key", "verb"]);
     let act = async |is_confirmed: bool| {
-        let (verb, instance) = (verb(viewer)?, flow.get_even_if_undefined(&key).await?);
+        let verb = verb(viewer)?;
+        let instance = flow.get_even_if_undefined(&key).await?;
         // An instance may run further steps after the preview, but the verb must mean the same.
         let seen =
             format!("{} {}", instance.state, instance.failed_step.as_deref().unwrap_or_default());

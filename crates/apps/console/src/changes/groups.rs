@@ -15,7 +15,8 @@ use crate::url::Url;
 use crate::viewer::{Reply, Viewer};
 
 pub(crate) async fn reset(viewer: &Viewer) -> Result<Reply> {
-    let (group, chosen) = (in_full(&viewer.admin, &viewer.name).await?, viewer.text("topic"));
+    let group = in_full(&viewer.admin, &viewer.name).await?;
+    let chosen = viewer.text("topic");
     let mut topics = BTreeSet::from_iter(
         group.partitions.iter().map(|it| it.topic.as_str()).filter(|it| !it.is_empty()),
     );
@@ -68,9 +69,11 @@ async fn preview(
     group: &GroupDescription,
     topics: &BTreeSet<&str>,
 ) -> Result<Outcome> {
-    let (to, partitions) =
-        (selection::position(viewer, "to")?.unwrap_or_default(), selection::partitions(viewer)?);
-    let (mut moves, mut again, mut skipped) = (Vec::new(), 0, 0);
+    let to = selection::position(viewer, "to")?.unwrap_or_default();
+    let partitions = selection::partitions(viewer)?;
+    let mut moves = Vec::new();
+    let mut again = 0;
+    let mut skipped = 0;
     for topic in topics {
         framework::current_topic(viewer.client(), topic).await?;
         let after = positions(viewer.client(), topic, to, |_| {}).await?;

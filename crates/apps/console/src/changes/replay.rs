@@ -23,7 +23,8 @@ struct State {
 }
 
 pub(crate) async fn replay(viewer: &Viewer) -> Result<Reply> {
-    let (name, terms) = (&viewer.name, selection::terms(viewer));
+    let name = &viewer.name;
+    let terms = selection::terms(viewer);
     let groups = if viewer.text("step") == "apply" {
         Summary::default()
     } else {
@@ -51,10 +52,8 @@ pub(crate) async fn replay(viewer: &Viewer) -> Result<Reply> {
 }
 
 async fn step(viewer: &Viewer, is_confirmed: bool) -> Result<Outcome> {
-    let (total, copied) = (
-        viewer.get("total")?.unwrap_or(0),
-        viewer.get::<i64>("copied")?.map_or(0, i64::unsigned_abs),
-    );
+    let total = viewer.get("total")?.unwrap_or(0);
+    let copied = viewer.get::<i64>("copied")?.map_or(0, i64::unsigned_abs);
     let (mut state, counting) = match (viewer.get("start")?, viewer.get("end")?) {
         // A link can claim any total, so what remains is counted again.
         (Some(start), Some(end)) if !viewer.is_post => {
@@ -117,8 +116,8 @@ async fn open(viewer: &Viewer, start: &Cursor, end: &Cursor) -> Result<Replay> {
 }
 
 async fn copy(viewer: &Viewer, state: &mut State) -> Result<Outcome> {
-    let (mut replay, target) =
-        (open(viewer, &state.start, &state.end).await?, viewer.text("target").trim().to_owned());
+    let mut replay = open(viewer, &state.start, &state.end).await?;
+    let target = viewer.text("target").trim().to_owned();
     state.copied = state.copied.saturating_add(replay.copy(&viewer.session.producer).await?);
     state.start = replay.extent.starts();
     let State { start, end, total, copied } = &*state;
@@ -154,7 +153,8 @@ impl State {
     }
 
     fn preview(&self, viewer: &Viewer, notice: &Markup) -> Outcome {
-        let (left, target) = (self.total.saturating_sub(self.copied), viewer.text("target"));
+        let left = self.total.saturating_sub(self.copied);
+        let target = viewer.text("target");
         let preview = html! {
             (notice)
             dl {

@@ -12,7 +12,8 @@ use crate::url::Url;
 use crate::viewer::{Reply, Viewer};
 
 pub(crate) async fn register(viewer: &Viewer) -> Result<Reply> {
-    let (schemas, subject) = (viewer.client().schemas(), viewer.text("subject").trim().to_owned());
+    let schemas = viewer.client().schemas();
+    let subject = viewer.text("subject").trim().to_owned();
     // The check reports why a subject cannot be read.
     let latest = if subject.is_empty() {
         None
@@ -83,8 +84,8 @@ async fn check(
             None,
         ));
     }
-    let (level, permission) =
-        (checked.compatibility.name().to_lowercase(), format!("create:schema.{subject}"));
+    let level = checked.compatibility.name().to_lowercase();
+    let permission = format!("create:schema.{subject}");
     let may_register = viewer.session.may(&permission).await;
     let preview = html! {
         @if !checked.findings.is_empty() {

@@ -24,11 +24,9 @@ pub(crate) async fn create(viewer: &Viewer) -> Result<Reply> {
     let act = async |is_confirmed: bool| {
         let count =
             |name| viewer.get::<std::num::NonZeroU32>(name).map(|it| it.map_or(0, u32::from));
-        let (partitions, replication, config) = (
-            count("partitions")?,
-            count("replication")?,
-            pairs(viewer, "settings")?.into_iter().collect(),
-        );
+        let partitions = count("partitions")?;
+        let replication = count("replication")?;
+        let config = pairs(viewer, "settings")?.into_iter().collect();
         let topic = viewer
             .admin
             .create_topic(NewTopic {
@@ -61,8 +59,9 @@ pub(crate) async fn create(viewer: &Viewer) -> Result<Reply> {
 }
 
 pub(crate) async fn alter(viewer: &Viewer) -> Result<Reply> {
-    let (name, key, value) =
-        (&viewer.name, viewer.text("key"), viewer.text("value").trim().to_owned());
+    let name = &viewer.name;
+    let key = viewer.text("key");
+    let value = viewer.text("value").trim().to_owned();
     let fields = html! { (hidden("key", &key)) (input(&key, "value", &value, "default")) p.muted { "Leave it empty to use the policy or the default." } };
     let setting = |topic: TopicDescription| {
         topic.config.into_iter().find(|it| it.key == key).map(|it| it.value).unwrap_or_default()

@@ -87,13 +87,15 @@ pub(super) fn to_redrive(source: &str) -> [String; 2] {
 async fn causes(viewer: &Viewer, topic: &str) -> Result<Markup> {
     let (mut letters, mut causes) =
         (Letters::open(viewer, topic).await?, BTreeMap::<Cause, Found>::new());
-    let (url, selected) = (Url::dead_letters(topic), viewer.text("cause"));
+    let url = Url::dead_letters(topic);
+    let selected = viewer.text("cause");
     while let Some(next) = letters.next().await? {
         let records = Vec::from_iter(next.iter().map(|it| it.record.clone()));
         let schemas = viewer.session.decoder.resolve(&records).await;
         for letter in &next {
             let cause = Cause::of(letter);
-            let (is_selected, needs) = (cause.id() == selected, to_redrive(&cause.topic));
+            let is_selected = cause.id() == selected;
+            let needs = to_redrive(&cause.topic);
             let found = causes.entry(cause).or_default();
             if found.count == 0 {
                 found.error = letter.error.as_deref().map(|it| shown::cut(it, 500));
@@ -128,8 +130,9 @@ async fn causes(viewer: &Viewer, topic: &str) -> Result<Markup> {
 }
 
 async fn section(viewer: &Viewer, url: &Url, cause: &Cause, found: Found) -> Markup {
-    let (id, needs, is_cut) =
-        (cause.id(), to_redrive(&cause.topic), found.rows.len() < found.count);
+    let id = cause.id();
+    let needs = to_redrive(&cause.topic);
+    let is_cut = found.rows.len() < found.count;
     html! { section.cause id={ "cause-" (id) } {
         div.heading {
             div {

@@ -48,7 +48,8 @@ pub(crate) async fn list(viewer: &Viewer) -> Result<Reply> {
 }
 
 pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
-    let (name, flow) = (&viewer.name, viewer.session.flow(&viewer.name)?);
+    let name = &viewer.name;
+    let flow = viewer.session.flow(&viewer.name)?;
     let ((version, definition), url) = (flow.definition().await?, Url::flow(name));
     let is_unfinished = viewer.text("state") == "unfinished";
     let wanted: Option<FlowState> = if is_unfinished { None } else { viewer.get("state")? };
@@ -92,7 +93,9 @@ async fn instances(viewer: &Viewer, flow: &Flow, filter: Filter) -> Result<Marku
         state,
         ..filter
     });
-    let (mut all, mut is_cut, mut is_slow) = (Vec::<Summary>::new(), false, false);
+    let mut all = Vec::<Summary>::new();
+    let mut is_cut = false;
+    let mut is_slow = false;
     for filter in failed.into_iter().chain([filter]) {
         let Ok(listing) = tokio::time::timeout(READ_TIME, Box::pin(flow.list(filter))).await else {
             is_slow = true;

@@ -18,7 +18,8 @@ use crate::{chart, shown};
 const MEMBERS_MAX: usize = 200;
 
 pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
-    let (name, url) = (&viewer.name, Url::group(&viewer.name));
+    let name = &viewer.name;
+    let url = Url::group(&viewer.name);
     let group = match in_full(&viewer.admin, name).await {
         // A dead letter does not record whether its reader was a group or a queue.
         Err(error) if error.is_not_found() => {

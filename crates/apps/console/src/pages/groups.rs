@@ -35,7 +35,8 @@ pub(super) async fn listed(viewer: &Viewer, summary: &Summary, topic: &str) -> R
     let mut names = Vec::from_iter(
         by_lag(summary).into_iter().map(|it| it.0).filter(|it| is_wanted(it)).cloned(),
     );
-    let (count, pager) = (names.len(), parts::paged(viewer, &mut names)?);
+    let count = names.len();
+    let pager = parts::paged(viewer, &mut names)?;
     Ok(html! {
         div #tools .tools { (parts::name_filter(viewer, "Filter by name")) span.muted { (shown::counted(count, "group")) ", furthest behind first" } }
         @if count > 0 { (table(&Summary::named(viewer.client(), &[], &names).await?, topic)) (pager) }
@@ -139,7 +140,8 @@ mod tests {
             (86_340.0, 86_400, "no, lag grows"),
             (120.0, 60, "in "),
         ] {
-            let (lag_ms, lags) = (lag * 1_000, vec![Some(then); 5]);
+            let lag_ms = lag * 1_000;
+            let lags = vec![Some(then); 5];
             let group = GroupFigures { is_complete: true, lag, lag_ms, lags, ..<_>::default() };
             let shown = outlook(&group).into_string();
             assert!(shown.starts_with(expected), "from {then} to {lag}: {shown}");

@@ -35,7 +35,8 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
     let flow = viewer.session.flow(&viewer.name)?;
     let instance = flow.get_even_if_undefined(&viewer.text("key")).await?;
     let Instance { id, key, state, started_at, .. } = &instance;
-    let (parent, needs) = (Url::flow(flow.name()), [format!("publish:{}", flow.store())]);
+    let parent = Url::flow(flow.name());
+    let needs = [format!("publish:{}", flow.store())];
     let buttons = html! { @for verb in instance.verbs.iter().rev() {
         @let url = parent.join("send").with("key", key).with("verb", verb);
         (viewer.button(label(verb), if *verb == "retry" { "primary" } else { "" }, &url, &needs).await)
@@ -87,8 +88,8 @@ fn reason(instance: &Instance) -> Markup {
 /// The steps in the order of the definition, and then the compensations in the order of their start.
 fn steps(instance: &Instance) -> Markup {
     let attempts = attempts::of(instance);
-    let (axis, mut lanes) =
-        (Axis::new(&attempts), Vec::from_iter(instance.steps.iter().map(|it| (it, false))));
+    let axis = Axis::new(&attempts);
+    let mut lanes = Vec::from_iter(instance.steps.iter().map(|it| (it, false)));
     for undo in attempts.iter().filter(|it| it.is_undo) {
         if !lanes.iter().any(|(step, is_undo)| *is_undo && step.id == undo.step) {
             lanes.extend(instance.steps.iter().find(|it| it.id == undo.step).map(|it| (it, true)));

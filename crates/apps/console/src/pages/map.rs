@@ -162,10 +162,9 @@ impl Graph {
         let read = self.topics("Reads", self.handles.iter().filter(|it| it.0 == centre));
         let written =
             self.topics("Publishes to", self.publishes.iter().filter(|it| it.0 == centre));
-        let (own, handlers) = (
-            Column { title: "Service", kind: Kind::Handlers, names: vec![centre], omitted: 0 },
-            self.services(Kind::Handlers, &written),
-        );
+        let own =
+            Column { title: "Service", kind: Kind::Handlers, names: vec![centre], omitted: 0 };
+        let handlers = self.services(Kind::Handlers, &written);
         vec![self.services(Kind::Publishers, &read), read, own, written, handlers]
     }
 
@@ -221,7 +220,8 @@ impl Graph {
 }
 
 pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
-    let (graph, centre) = (Graph::load(viewer).await?, viewer.text("service"));
+    let graph = Graph::load(viewer).await?;
+    let centre = viewer.text("service");
     let mut columns = graph.columns(&centre);
     columns.retain(|column| !column.names.is_empty());
     let rows = columns.iter().map(|column| column.names.len()).max().unwrap_or(0);

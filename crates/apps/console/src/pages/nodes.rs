@@ -54,8 +54,8 @@ fn is_alive(cluster: &ClusterDescription, id: u64) -> bool {
 }
 
 fn state(cluster: &ClusterDescription, shard: &ShardDescription) -> (Tone, String) {
-    let (alive, all) =
-        (shard.replicas.iter().filter(|id| is_alive(cluster, **id)).count(), shard.replicas.len());
+    let alive = shard.replicas.iter().filter(|id| is_alive(cluster, **id)).count();
+    let all = shard.replicas.len();
     match shard.leaving.first() {
         _ if shard.leader.is_none() => (Tone::Broken, "No leader".to_owned()),
         Some(node) => (Tone::Note, format!("Moving off node {node}")),

@@ -38,7 +38,8 @@ pub(super) async fn listed(viewer: &Viewer, topic: Option<&str>) -> Result<Marku
     let is_wanted = parts::is_wanted(viewer);
     all.retain(|it| is_wanted(&it.queue));
     all.sort_by_key(|it| it.state.urgency());
-    let (count, pager) = (all.len(), parts::paged(viewer, &mut all)?);
+    let count = all.len();
+    let pager = parts::paged(viewer, &mut all)?;
     let rows = all.iter().map(|it| {
         let known = |text| shown::known(it.unavailable.is_empty().then_some(text));
         let count = |count: u64| known(shown::number(count));
@@ -125,7 +126,8 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
 }
 
 fn oldest(queue: &Status) -> Markup {
-    let (topic, entries) = (&queue.topic, queue.oldest());
+    let topic = &queue.topic;
+    let entries = queue.oldest();
     let rows = entries.iter().map(|(partition, it)| {
         row![
             shown::record(

@@ -31,9 +31,11 @@ const HEADERS_MAX: usize = 100;
 pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
     let record = selection::record(viewer).await?;
     let schemas = viewer.session.decoder.resolve(std::slice::from_ref(&record)).await;
-    let (content, at, topic) =
-        (Content::new(&record, &schemas), viewer.text("at"), Url::topic(&record.topic));
-    let (envelope, letter) = (content.envelope(), DeadLetter::read(record.clone()));
+    let content = Content::new(&record, &schemas);
+    let at = viewer.text("at");
+    let topic = Url::topic(&record.topic);
+    let envelope = content.envelope();
+    let letter = DeadLetter::read(record.clone());
     let mut tree = Tree { topic: Some(topic.clone()), left: SHOWN_BYTES };
     let similar = viewer
         .button(
@@ -162,7 +164,8 @@ async fn queues(viewer: &Viewer, record: &Record) -> Result<Markup> {
 
 /// The groups that have the record among the first open dead letters of its topic.
 async fn failed_groups(viewer: &Viewer, record: &Record) -> Result<Vec<String>> {
-    let (topic, mut groups) = (format!("{}{TOPIC_SUFFIX}", record.topic), Vec::new());
+    let topic = format!("{}{TOPIC_SUFFIX}", record.topic);
+    let mut groups = Vec::new();
     let summary = Summary::named(viewer.client(), std::slice::from_ref(&topic), &[]).await?;
     if summary.topics.values().any(|it| it.dead_letters > Some(0))
         && viewer.session.may(&format!("subscribe:{topic}")).await

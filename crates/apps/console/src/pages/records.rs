@@ -46,7 +46,8 @@ struct Row {
 
 impl Row {
     fn new(content: &Content<'_>, columns: &[String]) -> Self {
-        let (record, mut fields) = (content.record, Vec::new());
+        let record = content.record;
+        let mut fields = Vec::new();
         if let Some(json) = content.json().filter(|it| !it.is_array()) {
             json.scalars(1, &mut |name, value| {
                 if fields.len() < COLUMNS_MAX && name.len() <= CELL_CHARS {
@@ -166,8 +167,9 @@ fn without(names: &[&str]) -> Vec<&'static str> {
 }
 
 fn tools(viewer: &Viewer, partitions: usize) -> Markup {
-    let (terms, chosen, is_live) =
-        (selection::terms(viewer), viewer.text("partitions"), viewer.has("live"));
+    let terms = selection::terms(viewer);
+    let chosen = viewer.text("partitions");
+    let is_live = viewer.has("live");
     let ranges = (0..partitions)
         .step_by(PARTITIONS_MAX)
         .map(|first| format!("{first}-{}", partitions.min(first + PARTITIONS_MAX) - 1));
@@ -235,15 +237,19 @@ struct Progress {
 }
 
 async fn step(viewer: &Viewer) -> Result<Markup> {
-    let (filter, mut rest) = (selection::filter(viewer)?, selection::extent(viewer).await?);
-    let (whole, is_live) = (rest.len(), viewer.has("live"));
+    let filter = selection::filter(viewer)?;
+    let mut rest = selection::extent(viewer).await?;
+    let whole = rest.len();
+    let is_live = viewer.has("live");
     viewer.get("before")?.map(|it| rest.end_at(&it)).transpose()?;
     let newer = whole - rest.len();
     viewer.get("after")?.map(|it| rest.start_at(&it)).transpose()?;
-    let (start, size, found) =
-        (rest.ends(), rest.len(), viewer.get::<usize>("found")?.unwrap_or(0));
+    let start = rest.ends();
+    let size = rest.len();
+    let found = viewer.get::<usize>("found")?.unwrap_or(0);
     let listed = |name| Vec::from_iter(viewer.query.values(name).take(COLUMNS_MAX));
-    let (mut automatic, added) = (listed("auto"), listed("col"));
+    let mut automatic = listed("auto");
+    let added = listed("col");
     let paths = Vec::from_iter(
         automatic
             .iter()
@@ -323,7 +329,8 @@ fn live(
 ) -> Result<Markup> {
     let total =
         |name, more| viewer.get::<u64>(name).map(|it| it.map_or(0, |it| it.saturating_add(more)));
-    let (arrived, passed) = (total("arrived", size)?, total("passed", progress.rest.len())?);
+    let arrived = total("arrived", size)?;
+    let passed = total("passed", progress.rest.len())?;
     Ok(
         html! { section #results data-live data-next=(next.with("after", &progress.start).with("arrived", arrived).with("passed", passed)) {
             p.progress { span.pulse {} span {
@@ -337,8 +344,8 @@ fn live(
 
 fn paused(viewer: &Viewer, progress: &Progress, next: &Url, table: &Markup) -> Markup {
     let Progress { rest, start, newer, searched, found, reached } = progress;
-    let (page, is_first) =
-        (Url::topic(&viewer.name).keep(&viewer.query, &VIEW), !viewer.has("searched"));
+    let page = Url::topic(&viewer.name).keep(&viewer.query, &VIEW);
+    let is_first = !viewer.has("searched");
     let next = (*found < ROWS && !rest.is_empty())
         .then(|| next.with("before", rest.ends()).with("searched", searched));
     // The address gets the start of the page, so that a reload or a link shows the same rows.

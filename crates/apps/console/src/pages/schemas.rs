@@ -24,12 +24,14 @@ pub(crate) const fn format_name(format: SchemaFormat) -> &'static str {
 
 pub(crate) async fn list(viewer: &Viewer) -> Result<Reply> {
     let mut subjects = viewer.client().schemas().subjects("").await?;
-    let (is_empty, is_wanted) = (subjects.is_empty(), parts::is_wanted(viewer));
+    let is_empty = subjects.is_empty();
+    let is_wanted = parts::is_wanted(viewer);
     subjects.retain(|it| is_wanted(&it.latest.subject));
-    let (count, pager) = (subjects.len(), parts::paged(viewer, &mut subjects)?);
+    let count = subjects.len();
+    let pager = parts::paged(viewer, &mut subjects)?;
     let rows = subjects.iter().map(|it| {
-        let (name, format) =
-            (&it.latest.subject, html! { span.count { (format_name(it.format)) } });
+        let name = &it.latest.subject;
+        let format = html! { span.count { (format_name(it.format)) } };
         row![
             shown::link(&Url::subject(name), name),
             format,
@@ -57,12 +59,15 @@ pub(crate) async fn list(viewer: &Viewer) -> Result<Reply> {
 }
 
 pub(crate) async fn subject(viewer: &Viewer) -> Result<Reply> {
-    let (schemas, name) = (viewer.client().schemas(), &viewer.name);
+    let schemas = viewer.client().schemas();
+    let name = &viewer.name;
     let shown = schemas.version(name, viewer.get("version")?.unwrap_or(VersionAt::Latest)).await?;
-    let (versions, settings) =
-        (schemas.versions(name).await?, schemas.settings(Some(name)).await?.effective);
-    let (number, source) = (shown.version.version, &shown.schema.source);
-    let (text, at) = (diff::readable(source), versions.partition_point(|it| it.version < number));
+    let versions = schemas.versions(name).await?;
+    let settings = schemas.settings(Some(name)).await?.effective;
+    let number = shown.version.version;
+    let source = &shown.schema.source;
+    let text = diff::readable(source);
+    let at = versions.partition_point(|it| it.version < number);
     let previous = match at.checked_sub(1) {
         Some(before) => {
             Some(schemas.version(name, VersionAt::Number(versions[before].version)).await?)

@@ -22,7 +22,8 @@ const SUGGESTIONS: usize = 8;
 const SCAN_TIME: Duration = Duration::from_secs(3);
 
 pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
-    let (text, is_suggestion) = (viewer.text("q").trim().to_owned(), viewer.has("suggest"));
+    let text = viewer.text("q").trim().to_owned();
+    let is_suggestion = viewer.has("suggest");
     if let Ok(Position { topic, partition, offset }) = text.parse() {
         let url = Url::topic(&topic)
             .with("partitions", partition)
@@ -59,8 +60,9 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
 
 /// The icon and the page of each matching name and its kind.
 async fn names(viewer: &Viewer) -> Result<BTreeMap<(String, String), (&'static str, Url)>> {
-    let (schemas, is_wanted, mut hits) =
-        (viewer.client().schemas(), parts::is_wanted(viewer), BTreeMap::new());
+    let schemas = viewer.client().schemas();
+    let is_wanted = parts::is_wanted(viewer);
+    let mut hits = BTreeMap::new();
     let queues = viewer.client().queues();
     let (queues, summary, subjects, announced) = futures::try_join!(
         quipu_insight::queues::declared(&queues, None),
@@ -108,11 +110,14 @@ pub(super) async fn in_topics(viewer: &Viewer, text: &str) -> Result<Markup> {
     let mut topics = Vec::from_iter(topics.filter(|(_, it)| it.records > 0 || !it.is_complete));
     topics.sort_by_key(|(_, it)| it.records);
     let term = format!("\"{text}\"");
-    let (filter, deadline) =
-        (Filter::parse(std::slice::from_ref(&term))?, Instant::now() + SCAN_TIME);
-    let (mut found, mut unsearched, mut denied) = (Vec::new(), Vec::new(), 0);
+    let filter = Filter::parse(std::slice::from_ref(&term))?;
+    let deadline = Instant::now() + SCAN_TIME;
+    let mut found = Vec::new();
+    let mut unsearched = Vec::new();
+    let mut denied = 0;
     for (name, topic) in &topics {
-        let (url, has_time) = (Url::topic(name).with("q", &term), Instant::now() < deadline);
+        let url = Url::topic(name).with("q", &term);
+        let has_time = Instant::now() < deadline;
         if has_time && !viewer.session.may(&format!("subscribe:{name}")).await {
             denied += 1;
             continue;

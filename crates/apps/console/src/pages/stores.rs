@@ -66,14 +66,17 @@ pub(crate) async fn store(viewer: &Viewer) -> Result<Reply> {
         return Ok(Reply::Redirect(Url::topic(name)));
     }
     let row = |it: &Content<'_>| {
-        let (record, stream) = (it.record, stream_of(it.record)?);
+        let record = it.record;
+        let stream = stream_of(it.record)?;
         let last = html! { @if record.is_stream_event() { (event_type(it)) } @else { (Tone::Note.status("deleted")) } };
         let link = shown::link(&Url::stream(name, stream), stream);
         let head = shown::number(record.revision()?);
         Some((stream.to_owned(), row![link, head, last, shown::time(record.timestamp)]))
     };
-    let (mut extent, mut seen) = (selection::extent(viewer).await?, BTreeSet::new());
-    let (decoder, all) = (&viewer.session.decoder, Filter::default());
+    let mut extent = selection::extent(viewer).await?;
+    let mut seen = BTreeSet::new();
+    let decoder = &viewer.session.decoder;
+    let all = Filter::default();
     let rows = scan::newest(&mut extent, decoder, &all, NEWEST, row).await?.rows.into_iter();
     let rows = rows.flatten().filter_map(|(stream, row)| seen.insert(stream).then_some(row));
     let rows = Vec::from_iter(rows.take(ROWS));
@@ -102,8 +105,11 @@ fn event_type(content: &Content<'_>) -> String {
 
 /// Shows the events from the revision in the parameter `from`, or else the newest.
 pub(crate) async fn stream(viewer: &Viewer) -> Result<Reply> {
-    let (store, name, streams) = (&viewer.name, viewer.text("key"), viewer.client().streams());
-    let (head, count) = (streams.last(store, &name).await?.head, ROWS as u64);
+    let store = &viewer.name;
+    let name = viewer.text("key");
+    let streams = viewer.client().streams();
+    let head = streams.last(store, &name).await?.head;
+    let count = ROWS as u64;
     if head == 0 {
         let detail = format!("store {store} has no stream {name:?}");
         return Err(Problem::new(ErrorCode::InvalidStream, detail).status(StatusCode::NOT_FOUND));
@@ -119,7 +125,8 @@ pub(crate) async fn stream(viewer: &Viewer) -> Result<Reply> {
     if let Some(first) = retained {
         (from, page) = (first, read(first).await);
     }
-    let (events, url) = (page?.events, Url::stream(store, &name));
+    let events = page?.events;
+    let url = Url::stream(store, &name);
     let last = events.last().and_then(Record::revision).unwrap_or(head);
     let schemas = viewer.session.decoder.resolve(&events).await;
     let line = format!("quipu stream read {store} {}", shown::quoted(&name));

@@ -21,9 +21,10 @@ pub(super) async fn head(
     viewer: &Viewer,
     verb: &str,
 ) -> Result<(TopicDescription, Summary, Markup)> {
-    let (topic, summary) =
-        (viewer.admin.describe_topic(&viewer.name).await?, summary(viewer).await?);
-    let (name, url) = (&topic.name, Url::topic(&topic.name));
+    let topic = viewer.admin.describe_topic(&viewer.name).await?;
+    let summary = summary(viewer).await?;
+    let name = &topic.name;
+    let url = Url::topic(&topic.name);
     let replay = url.join("replay").keep(&viewer.query, &selection::PARAMETERS);
     let buttons = html! {
         @if topic.is_store() { a.button href=(Url::store(name)) { "Streams" } }
@@ -112,7 +113,9 @@ pub(crate) async fn partitions(viewer: &Viewer) -> Result<Reply> {
 
 pub(crate) async fn settings(viewer: &Viewer) -> Result<Reply> {
     let (topic, _, head) = head(viewer, "topic describe").await?;
-    let (name, url, mut rows) = (&topic.name, Url::topic(&topic.name), Vec::new());
+    let name = &topic.name;
+    let url = Url::topic(&topic.name);
+    let mut rows = Vec::new();
     for entry in &topic.config {
         let origin = html! { @match &entry.policy {
             Some(pattern) => { "policy " code { (pattern) } }

@@ -19,8 +19,9 @@ type Lag<'s> = (u64, u64, &'s str);
 
 pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
     let summary = Summary::all(viewer.client()).await?;
-    let (lags, is_wanted, sort) =
-        (worst_lags(&summary), parts::is_wanted(viewer), viewer.text("sort"));
+    let lags = worst_lags(&summary);
+    let is_wanted = parts::is_wanted(viewer);
+    let sort = viewer.text("sort");
     let mut topics = Vec::from_iter(summary.topics.iter().filter(|(name, _)| is_wanted(name)));
     topics.sort_by_key(|(name, it)| {
         Reverse(match sort.as_str() {
@@ -31,7 +32,8 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
             _ => 0,
         })
     });
-    let (count, pager) = (topics.len(), parts::paged(viewer, &mut topics)?);
+    let count = topics.len();
+    let pager = parts::paged(viewer, &mut topics)?;
     let trends =
         Summary::named(viewer.client(), &Vec::from_iter(topics.iter().map(|it| it.0.clone())), &[])
             .await?;
@@ -97,8 +99,8 @@ fn cells(
             html! { span.muted data-tip="No group that you may see reads this topic" { "–" } }
         }
     };
-    let (rate, trend) =
-        (shown::known(topic.rate.map(shown::rate)), chart::trend(&topic.rates, topic.rate, 1.0));
+    let rate = shown::known(topic.rate.map(shown::rate));
+    let trend = chart::trend(&topic.rates, topic.rate, 1.0);
     row![
         shown::topic(name),
         rate,

@@ -20,7 +20,8 @@ const EVENTS_MAX: usize = 500;
 const INDENT_MAX: usize = 8;
 
 pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
-    let (id, deadline) = (viewer.text("id"), Instant::now() + SEARCH_TIME);
+    let id = viewer.text("id");
+    let deadline = Instant::now() + SEARCH_TIME;
     if !(1..=ID_BYTES_MAX).contains(&id.len()) {
         return Err(Problem::invalid("id", format_args!("an id has 1 to {ID_BYTES_MAX} bytes")));
     }
@@ -55,10 +56,8 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
 async fn search(viewer: &Viewer, key: SearchKey, deadline: Instant) -> Result<Report> {
     let since = selection::position::<Start>(viewer, "from")?
         .and_then(|it| it.timestamp(framework::wall()));
-    let (query, findings) = (
-        Query { key, since, topics: Vec::new(), limit: EVENTS_MAX },
-        RefCell::new(Findings::default()),
-    );
+    let query = Query { key, since, topics: Vec::new(), limit: EVENTS_MAX };
+    let findings = RefCell::new(Findings::default());
     match timeout_at(deadline, Box::pin(trace::run(&viewer.admin, &query, &findings))).await {
         Ok(searched) => searched?,
         Err(_) => findings.borrow_mut().stop = Some(Stop::Interrupted),

@@ -20,10 +20,11 @@ const PARTICIPANTS_SHOWN: usize = 4;
 pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
     let mut all = viewer.admin.list_transactions().await?;
     all.sort_by_key(|it| Reverse(it.age_ms));
-    let (pager, mut rows) = (parts::paged(viewer, &mut all)?, Vec::new());
+    let pager = parts::paged(viewer, &mut all)?;
+    let mut rows = Vec::new();
     for it in &all {
-        let (abort, needs) =
-            (Url::new("/transactions").join(&it.id).join("abort"), [format!("reset:{}", it.id)]);
+        let abort = Url::new("/transactions").join(&it.id).join("abort");
+        let needs = [format!("reset:{}", it.id)];
         let button = html! { @if it.state == "open" { (viewer.button("Abort", "quiet", &abort, &needs).await) } };
         let (age, timeout) = (shown::age(it.age_ms), shown::age(it.timeout_ms.into()));
         rows.push(row![it.id, it.state, age, timeout, participants(it), button]);

@@ -15,7 +15,8 @@ const BARS: i64 = 30;
 const PARTITIONS_MAX: usize = 100;
 
 pub(crate) async fn part(viewer: &Viewer) -> Result<Reply> {
-    let (extent, now) = (selection::extent(viewer).await?, framework::wall());
+    let extent = selection::extent(viewer).await?;
+    let now = framework::wall();
     if extent.is_empty() || extent.ranges.len() > PARTITIONS_MAX {
         return Ok(Reply::Part(html! {}));
     }
@@ -43,10 +44,8 @@ pub(crate) async fn part(viewer: &Viewer) -> Result<Reply> {
     let sums: Vec<u64> =
         found.map_ok(|cursor| cursor.offsets.values().sum::<u64>()).try_collect().await?;
     let counts = Vec::from_iter(sums.windows(2).map(|pair| pair[1].saturating_sub(pair[0])));
-    let (top, page) = (
-        counts.iter().copied().fold(1, u64::max),
-        Url::topic(&viewer.name).keep(&viewer.query, &["partitions", "q", "col"]),
-    );
+    let top = counts.iter().copied().fold(1, u64::max);
+    let page = Url::topic(&viewer.name).keep(&viewer.query, &["partitions", "q", "col"]);
     let at = |bar| format!("@{}", document::time(time(bar)));
     Ok(Reply::Part(html! {
         // The time menu offers the same to the keyboard.

@@ -43,8 +43,10 @@ pub(super) async fn stream(call: Call) -> Result<Response> {
         .transpose();
     let cursor =
         last.map_err(|why| Problem::invalid("Last-Event-ID", why))?.or(query.one("after")?);
-    let (partitions, from) = (query.all("partition")?, query.one("from")?.unwrap_or(Start::Latest));
-    let (permit, tasks) = (call.session.stream()?, call.tasks.clone());
+    let partitions = query.all("partition")?;
+    let from = query.one("from")?.unwrap_or(Start::Latest);
+    let permit = call.session.stream()?;
+    let tasks = call.tasks.clone();
     let (writes, written) = mpsc::channel(1);
     let mut stream = Stream { call, partitions, from, cursor, writes: writes.clone() };
     if let Err(problem) = stream.check().await
@@ -86,7 +88,8 @@ impl Stream {
     }
 
     async fn run(&mut self) {
-        let (mut is_first, mut was_gone) = (true, false);
+        let mut is_first = true;
+        let mut was_gone = false;
         loop {
             let Err(problem) = self.follow(&mut is_first).await else {
                 was_gone = false;
@@ -127,10 +130,11 @@ impl Stream {
         while !extent.is_empty() {
             self.send(&mut extent, Vec::new()).await?;
         }
-        let (mut reader, until) =
-            (page::tail(&self.call.session, &extent).await?, Instant::now() + KEEP_ALIVE);
+        let mut reader = page::tail(&self.call.session, &extent).await?;
+        let until = Instant::now() + KEEP_ALIVE;
         while let Ok(mut next) = timeout_at(until, reader.next()).await {
-            let (mut records, mut bytes) = (Vec::new(), 0);
+            let mut records = Vec::new();
+            let mut bytes = 0;
             while let Some(record) = next {
                 let record = match record {
                     Err(Error::Undecodable(_)) => return Ok(()),
@@ -159,7 +163,9 @@ impl Stream {
         extent: &mut Extent,
         fetched: Vec<quipu_client::Record>,
     ) -> Result<()> {
-        let (mut cursor, mut text, mut write_start) = (extent.starts(), String::new(), 0);
+        let mut cursor = extent.starts();
+        let mut text = String::new();
+        let mut write_start = 0;
         for line in page::take(&self.call.session, extent, RECORDS_MAX, fetched).await? {
             if !text.is_empty() {
                 if text.len() - write_start + line.json.len() > WRITE_BYTES_MAX {

@@ -47,7 +47,8 @@ pub(super) async fn start(call: Call) -> Result<Response> {
         call.object_within(FLOW_BODY_BYTES_MAX, r#"{"key":"4711","input":{}}"#)?;
     check_integers(&call.body)?;
     let key = key.as_deref().or(call.idempotency_key()?);
-    let (flow, input) = (call.flow()?, input.unwrap_or_else(|| json!({})));
+    let flow = call.flow()?;
+    let input = input.unwrap_or_else(|| json!({}));
     let starting = async {
         let mut start = flow.start(&input);
         if let Some(key) = key {
@@ -70,7 +71,8 @@ fn trace(call: &Call) -> TraceContext {
 }
 
 pub(super) async fn list(call: Call) -> Result<Response> {
-    let (query, flow) = (&call.exchange.query, call.flow()?);
+    let query = &call.exchange.query;
+    let flow = call.flow()?;
     let filter = Filter {
         since: query.one("since")?,
         is_unfinished: query.one("unfinished")?.unwrap_or(false),

@@ -18,13 +18,15 @@ use crate::problem::{Problem, Result};
 
 pub(super) async fn receive(call: Call) -> Result<Response> {
     check_group(&call.name)?;
-    let (query, limit) = (&call.exchange.query, call.limit()?);
+    let query = &call.exchange.query;
+    let limit = call.limit()?;
     let topic: String = query
         .one("topic")?
         .ok_or_else(|| Problem::invalid("topic", "name the topic: ?topic=NAME"))?;
     check_topic(&topic)?;
     let wait = wait_time(query.one::<String>("wait")?.as_deref())?;
-    let (deadline, stopping) = (Instant::now() + wait, call.tasks.token());
+    let deadline = Instant::now() + wait;
+    let stopping = call.tasks.token();
     let (lines, extent, skipped) = loop {
         let (mut extent, skipped) = unread(&call, &topic).await?;
         let had_lag = skipped > 0 || !extent.is_empty();
@@ -34,8 +36,8 @@ pub(super) async fn receive(call: Call) -> Result<Response> {
             advance(&call, &extent.starts()).await?;
         }
         if lines.is_empty() && skipped == 0 && Instant::now() < deadline {
-            let (_permit, mut reader) =
-                (call.session.stream()?, page::tail(&call.session, &extent).await?);
+            let _permit = call.session.stream()?;
+            let mut reader = page::tail(&call.session, &extent).await?;
             if let Ok(Some(Some(next))) =
                 timeout_at(deadline, stopping.run_until_cancelled(reader.next())).await
             {
@@ -60,8 +62,11 @@ pub(super) async fn receive(call: Call) -> Result<Response> {
 
 /// What the group has not read, and how many of its unread offsets were deleted.
 async fn unread(call: &Call, topic: &str) -> Result<(Extent, u64)> {
-    let (client, group, query) = (&call.session.client, &call.name, &call.exchange.query);
-    let (admin, from) = (client.admin(), query.one("from")?.unwrap_or(Start::Earliest));
+    let client = &call.session.client;
+    let group = &call.name;
+    let query = &call.exchange.query;
+    let admin = client.admin();
+    let from = query.one("from")?.unwrap_or(Start::Earliest);
     match admin.describe_group(group).await.map(|it| it.summary.members) {
         Ok(members @ 1..) => {
             let detail =
@@ -88,7 +93,8 @@ async fn unread(call: &Call, topic: &str) -> Result<(Extent, u64)> {
         advance(call, &Cursor { topic: extent.id, offsets: offsets.clone() }).await?;
         extent = Extent::of(client, topic, &partitions).await?;
     }
-    let (mut start, mut skipped) = (extent.starts(), 0);
+    let mut start = extent.starts();
+    let mut skipped = 0;
     for (partition, first) in &mut start.offsets {
         let stored = offsets.get(partition).copied().unwrap_or(*first);
         skipped += first.saturating_sub(stored);
@@ -123,7 +129,8 @@ pub(super) async fn acknowledge(call: Call) -> Result<Response> {
             format!("send at most {RECORDS_MAX} tokens; the last one of each partition is enough");
         return Err(Problem::invalid("ack", why).with("limit", RECORDS_MAX));
     }
-    let (mut positions, mark) = (BTreeMap::new(), mark(&call.name));
+    let mut positions = BTreeMap::new();
+    let mark = mark(&call.name);
     for (at, token) in ack.iter().enumerate() {
         let cursor: Cursor = token
             .strip_prefix(&mark)

@@ -30,7 +30,9 @@ pub(super) async fn resume(extent: &mut Extent, cursor: &Cursor) -> Result<()> {
         if let Some(&offset) =
             cursor.offsets.get(&partition).filter(|it| !(range.start..=range.end).contains(it))
         {
-            let (topic, log_start, high_watermark) = (extent.topic.clone(), range.start, range.end);
+            let topic = extent.topic.clone();
+            let log_start = range.start;
+            let high_watermark = range.end;
             let error = OffsetOutOfRange { topic, partition, offset, log_start, high_watermark };
             let mut problem = Problem::from(Error::OffsetOutOfRange(Arc::new(error)));
             problem.detail.push_str("; choose another position, such as `start` or `end`");
@@ -48,10 +50,13 @@ pub(super) async fn take(
     limit: usize,
     mut fetched: Vec<Record>,
 ) -> Result<Vec<Line>> {
-    let (decoder, mut rest) = (session.decoder.clone(), extent.clone());
+    let decoder = session.decoder.clone();
+    let mut rest = extent.clone();
     let reading = session.run(move || {
         Box::pin(async move {
-            let (begun, mut lines, mut bytes) = (Instant::now(), Vec::new(), 0);
+            let begun = Instant::now();
+            let mut lines = Vec::new();
+            let mut bytes = 0;
             while !rest.is_empty()
                 && lines.len() < limit
                 && (lines.is_empty() || begun.elapsed() < STEP_TIME)

@@ -40,7 +40,9 @@ pub(super) async fn event(call: Call) -> Result<Response> {
         identify(&mut draft, key)?;
     }
     draft = add_envelope(draft, name)?;
-    let (due, handled_by, encodes) = (due(exchange)?, handled_by(exchange)?, encodes(exchange)?);
+    let due = due(exchange)?;
+    let handled_by = handled_by(exchange)?;
+    let encodes = encodes(exchange)?;
     // A new topic would have no queue.
     if due.is_none() && handled_by.is_none() {
         create(&call).await?;
@@ -54,7 +56,8 @@ pub(super) async fn event(call: Call) -> Result<Response> {
                 .await?;
         }
     }
-    let (mut record, queues) = (draft.into_record(name.as_str()), session.client.queues());
+    let mut record = draft.into_record(name.as_str());
+    let queues = session.client.queues();
     if let Some(due) = due {
         record = queues.delay(record, due).await?;
     }
@@ -167,7 +170,8 @@ pub(super) fn encodes(exchange: &Exchange) -> Result<bool> {
 pub(super) fn headers(exchange: &Exchange) -> Vec<RecordHeader> {
     let is_typed = exchange.header("ce-type").is_some();
     let converted = exchange.head.headers.iter().filter_map(|(name, value)| {
-        let (name, value) = (name.as_str(), value.as_bytes());
+        let name = name.as_str();
+        let value = value.as_bytes();
         if let Some(attribute) = name.strip_prefix("ce-") {
             return Some(RecordHeader::new(
                 format!("ce_{attribute}"),
@@ -190,7 +194,8 @@ pub(super) fn headers(exchange: &Exchange) -> Vec<RecordHeader> {
 
 pub(super) async fn records(call: Call) -> Result<Response> {
     create(&call).await?;
-    let (is_store, call) = (is_store(&call).await?, Arc::new(call));
+    let is_store = is_store(&call).await?;
+    let call = Arc::new(call);
     let own = Arc::clone(&call);
     let parsing = call.session.run(|| {
         Box::pin(async move {
@@ -209,7 +214,8 @@ pub(super) async fn records(call: Call) -> Result<Response> {
 async fn store(call: &Call, drafts: &[Draft], is_store: bool) -> Result<Vec<Result<Receipt>>> {
     let producer = &call.session.producer;
     producer.prepare(&call.name).await?;
-    let (deadline, mut deliveries) = (Instant::now() + CALL_WAIT, Vec::new());
+    let deadline = Instant::now() + CALL_WAIT;
+    let mut deliveries = Vec::new();
     let late =
         || Problem::new(ErrorCode::Overloaded, "earlier records are not stored yet: retry later");
     for draft in drafts {
@@ -246,7 +252,8 @@ pub(super) async fn parse(
             format!("the body has more than {limit} {what}: split it into several requests");
         Problem::new(ErrorCode::RequestTooLarge, detail).with("field", "body").with("limit", limit)
     };
-    let (mut drafts, mut bytes) = (Vec::new(), 0);
+    let mut drafts = Vec::new();
+    let mut bytes = 0;
     for (line, number) in documents.zip(1..).filter(|it| !it.0.trim_ascii().is_empty()) {
         if drafts.len() == RECORDS_MAX {
             return Err(too_large(RECORDS_MAX, "records"));

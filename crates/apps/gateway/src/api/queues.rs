@@ -64,12 +64,14 @@ pub(super) async fn delete(call: Call) -> Result<Response> {
 }
 
 pub(super) async fn handling(call: Call) -> Result<Response> {
-    let (query, client) = (&call.exchange.query, &call.session.client);
+    let query = &call.exchange.query;
+    let client = &call.session.client;
     let missing = |name: &str| Problem::invalid(name, "it is missing: pass that of the event");
     let partition: u32 = query.one("partition")?.ok_or_else(|| missing("partition"))?;
     let offset: u64 = query.one("offset")?.ok_or_else(|| missing("offset"))?;
     let wait = wait_time(query.one::<String>("wait")?.as_deref())?;
-    let (_permit, queues) = (call.session.stream()?, client.queues());
+    let _permit = call.session.stream()?;
+    let queues = client.queues();
     let queue = queues.get(&call.name, &call.item).await?;
     let receipt = Receipt {
         topic: queue.topic.as_str().into(),

@@ -112,7 +112,8 @@ fn with_unreached(mut body: serde_json::Value, receiver: &Receiver) -> Response 
 
 pub(super) async fn receive(call: Call) -> Result<Response> {
     let Receive { max, wait } = call.object(r#"{"max":10,"wait":"20s"}"#)?;
-    let (queues, max) = ([(call.name.clone(), call.item.clone())], checked_max(max)?);
+    let queues = [(call.name.clone(), call.item.clone())];
+    let max = checked_max(max)?;
     poll(call, &queues, max, wait, "records", |call, it| Box::pin(take(call, it))).await
 }
 
@@ -133,9 +134,11 @@ pub(super) async fn poll(
     field: &str,
     take: fn(Arc<Call>, Vec<Locked>) -> LocalBoxFuture<'static, Result<Taken>>,
 ) -> Result<Response> {
-    let (deadline, call) = (Instant::now() + wait_time(wait.as_deref())?, Arc::new(call));
+    let deadline = Instant::now() + wait_time(wait.as_deref())?;
+    let call = Arc::new(call);
     loop {
-        let (mut receiver, own) = (receiver(&call, queues), Arc::clone(&call));
+        let mut receiver = receiver(&call, queues);
+        let own = Arc::clone(&call);
         if !ready(&call, &mut receiver, deadline - Instant::now()).await? {
             return Ok(with_unreached(json!({ field: [] }), &receiver));
         }

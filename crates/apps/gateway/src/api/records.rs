@@ -8,9 +8,10 @@ use super::{Call, json, page};
 use crate::problem::Result;
 
 pub(super) async fn read(call: Call) -> Result<Response> {
-    let (query, limit) = (&call.exchange.query, call.limit()?);
-    let (from, until) =
-        (query.one("from")?.unwrap_or(Start::Earliest), query.one("until")?.unwrap_or(End::Latest));
+    let query = &call.exchange.query;
+    let limit = call.limit()?;
+    let from = query.one("from")?.unwrap_or(Start::Earliest);
+    let until = query.one("until")?.unwrap_or(End::Latest);
     let after: Option<Cursor> = query.one("after")?;
     let mut extent = Extent::of(&call.session.client, &call.name, &query.all("partition")?).await?;
     call.require(&format!("subscribe:{}", call.name)).await?;
@@ -22,6 +23,7 @@ pub(super) async fn read(call: Call) -> Result<Response> {
     extent.narrow(Start::Earliest, until).await?;
     let lines = page::take(&call.session, &mut extent, limit, Vec::new()).await?;
     let records = Vec::from_iter(lines.into_iter().map(|line| line.json)).join(",");
-    let (after, has_more) = (extent.starts(), !extent.is_empty());
+    let after = extent.starts();
+    let has_more = !extent.is_empty();
     Ok(json(format!("{{\"records\":[{records}],\"after\":\"{after}\",\"has_more\":{has_more}}}\n")))
 }

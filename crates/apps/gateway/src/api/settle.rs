@@ -50,7 +50,8 @@ fn parse_receipt(queue: &str, text: &str) -> Option<(Receipt, u32)> {
 }
 
 pub(super) async fn settle(call: Call) -> Result<Response> {
-    let (call, mut seen) = (Arc::new(call), BTreeSet::new());
+    let call = Arc::new(call);
+    let mut seen = BTreeSet::new();
     let items: Vec<&RawValue> = serde_json::from_slice(&call.body).map_err(malformed)?;
     if items.len() > RECORDS_MAX {
         let why = format!("send at most {RECORDS_MAX} verdicts");
@@ -142,7 +143,8 @@ pub(super) fn lock_lost() -> Problem {
 
 async fn dead_letter(call: Arc<Call>, item: Checked) -> Result<()> {
     let (Checked { settlement, deliveries, failure }, client) = (item, &call.session.client);
-    let (receipt, queues) = (settlement.receipt, client.queues());
+    let receipt = settlement.receipt;
+    let queues = client.queues();
     let reading = async {
         let Receipt { topic, queue, partition, offset, .. } = &receipt;
         // The request may have waited for its job until another receiver got the record.

@@ -35,7 +35,8 @@ pub(super) async fn append(call: Call) -> Result<Response> {
         }
         store = store.set("retention-time", retention);
     }
-    let (encodes, call) = (publish::encodes(&call.exchange)?, Arc::new(call));
+    let encodes = publish::encodes(&call.exchange)?;
+    let call = Arc::new(call);
     let parsed = |encodes: bool| {
         let own = Arc::clone(&call);
         call.session.run(move || Box::pin(async move { parse(&own, encodes).await }))
@@ -98,8 +99,10 @@ pub(super) async fn read(call: Call) -> Result<Response> {
     };
     let schemas = session.decoder.resolve(&page.events).await;
     let lines = page::fitting(page.events.iter().map(|it| Document::decoded(it, &schemas)));
-    let (last, head) = (page.events[..lines.len()].last(), page.head);
-    let (events, has_more) = (lines.join(","), last.is_some_and(|it| it.revision() < Some(head)));
+    let last = page.events[..lines.len()].last();
+    let head = page.head;
+    let events = lines.join(",");
+    let has_more = last.is_some_and(|it| it.revision() < Some(head));
     let body = format!("{{\"events\":[{events}],\"head\":{head},\"has_more\":{has_more}}}\n");
     Ok(json(body))
 }

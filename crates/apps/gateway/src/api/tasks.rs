@@ -85,19 +85,24 @@ async fn queues(call: &Call) -> Result<(Poll, Vec<(String, String)>)> {
 
 /// Runs the timers and settles the obsolete tasks. The response has the other tasks.
 async fn take(call: Arc<Call>, locked: Vec<Locked>) -> Result<Taken> {
-    let (flow, writer) = (call.flow()?, &call.session.dead_letters);
+    let flow = call.flow()?;
+    let writer = &call.session.dead_letters;
     let mut prepared = stream::iter(&locked)
         .map(|it| Box::pin(flow.prepare(it, writer)))
         .buffered(INSTANCES_MAX)
         .zip(stream::iter(&locked));
-    let (mut held, mut surplus) = (Unsent::new(&call, []), Unsent::new(&call, []));
-    let (mut lines, mut bytes, mut failure) = (Vec::new(), 0, None);
+    let mut held = Unsent::new(&call, []);
+    let mut surplus = Unsent::new(&call, []);
+    let mut lines = Vec::new();
+    let mut bytes = 0;
+    let mut failure = None;
     while let Some((task, Locked { receipt, lock_time, .. })) = prepared.next().await {
         match task {
             Ok(Some(_)) if bytes > BODY_BYTES_MAX => surplus.receipts.push(receipt.clone()),
             Ok(Some(task)) => {
                 held.receipts.push(receipt.clone());
-                let (receipt, lock_ms) = (print_receipt(receipt, &task), lock_time.as_millis());
+                let receipt = print_receipt(receipt, &task);
+                let lock_ms = lock_time.as_millis();
                 let line = serde_json::to_string(&Delivery { task, receipt, lock_ms })
                     .expect("a task is JSON");
                 bytes += line.len();

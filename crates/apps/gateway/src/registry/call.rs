@@ -101,7 +101,8 @@ impl Call {
                 if version == -1 { 0 } else { positive(version).ok_or_else(no_version)? };
             source.references.push(SchemaReference { name, subject, version });
         }
-        let (id, version) = (body.id.and_then(positive), body.version.and_then(positive));
+        let id = body.id.and_then(positive);
+        let version = body.version.and_then(positive);
         Ok(Submitted { source, id, version })
     }
 }

@@ -23,7 +23,8 @@ pub(super) async fn list(Extension(call): Extension<Call>) -> Result<Vec<u8>, Ap
         let subjects = versions.chunk_by(|a, b| a.subject == b.subject);
         versions = subjects.filter_map(|it| it.last().cloned()).collect();
     }
-    let (mut body, mut comma) = (call.memory.append(Reserved::default(), b"[", None)?, "");
+    let mut body = call.memory.append(Reserved::default(), b"[", None)?;
+    let mut comma = "";
     for (count, version) in call.query.page(versions)?.into_iter().enumerate() {
         let schema = match schemas.by_id(version.id).await {
             // The schema was permanently deleted after it was listed.

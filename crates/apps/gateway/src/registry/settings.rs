@@ -70,7 +70,8 @@ async fn change(call: &Call, subject: &Subject, change: SettingsChange) -> Resul
 }
 
 fn config_json(DescribedSettings { effective, .. }: DescribedSettings) -> Json<Value> {
-    let (level, policy) = (effective.compatibility, effective.policy);
+    let level = effective.compatibility;
+    let policy = effective.policy;
     Json(json!({ "compatibilityLevel": level, "compatibilityPolicy": policy }))
 }
 

@@ -44,7 +44,9 @@ impl Finding {
         what: impl Into<String>,
         advice: impl Into<String>,
     ) -> Self {
-        let (place, what, advice) = (place.into(), what.into(), advice.into());
+        let place = place.into();
+        let what = what.into();
+        let advice = advice.into();
         Self { severity, kind, place, what, advice }
     }
 }

@@ -22,7 +22,8 @@ pub async fn findings(client: &Client, queues: &[Status], time: Duration) -> Vec
     let timers = queues.iter().filter(|it| it.queue.ends_with(".timer"));
     let set = timers.filter(|it| it.total.unsettled > 0 || !it.unavailable.is_empty());
     let names = BTreeSet::from_iter(set.filter_map(|it| of_queue(&it.topic, &it.queue)));
-    let (bus, deadline) = (Bus::new(client.clone()), Instant::now() + time);
+    let bus = Bus::new(client.clone());
+    let deadline = Instant::now() + time;
     let examine = async |name: &str| {
         let state = Some(FlowState::CompensationFailed);
         let filter = Filter { is_unfinished: true, state, ..Filter::default() };

@@ -53,7 +53,8 @@ fn place(node: &NodeDescription) -> String {
 }
 
 fn silent(views: &Views, node: &NodeDescription) -> Option<Finding> {
-    let (id, address) = (node.node_id, &node.address);
+    let id = node.node_id;
+    let address = &node.address;
     let reason = views.silent.get(&id)?;
     Some(if let Some(what) = views.out_of_reach(node) {
         Finding::new(
@@ -184,7 +185,8 @@ fn clocks(views: &Views) -> Option<Finding> {
         return None;
     }
     let differs = distance(farthest);
-    let (seconds, tenths) = (differs / 1000, differs % 1000 / 100);
+    let seconds = differs / 1000;
+    let tenths = differs % 1000 / 100;
     let side = if farthest > middle { "ahead of" } else { "behind" };
     Some(Finding::new(
         Severity::Warning,

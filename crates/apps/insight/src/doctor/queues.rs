@@ -31,7 +31,8 @@ pub(super) async fn sample(admin: &Admin) -> Result<Vec<Status>> {
 }
 
 pub fn findings(queue: &Status) -> Vec<Finding> {
-    let (total, mut found) = (&queue.total, Vec::new());
+    let total = &queue.total;
+    let mut found = Vec::new();
     let mut add = |severity, kind, what: String, advice: &str| {
         let place = format!("queue {} of {}", queue.queue, queue.topic);
         found.push(Finding::new(severity, kind, place, what, advice));

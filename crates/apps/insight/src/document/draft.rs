@@ -131,7 +131,9 @@ mod tests {
         ];
         for value in values.map(|it| Some(Bytes::from(it))).into_iter().chain([None]) {
             let headers = vec![RecordHeader::new("ce_type", value.clone()); 2];
-            let (topic, key, timestamp) = ("fees".into(), value.clone(), TimestampMs::new(1_001));
+            let topic = "fees".into();
+            let key = value.clone();
+            let timestamp = TimestampMs::new(1_001);
             let record = Record { topic, partition: 2, offset: 7, timestamp, key, value, headers };
             let line =
                 serde_json::to_vec(&Document::decoded(&record, &Resolved::default())).unwrap();

@@ -156,7 +156,8 @@ impl<'a> Search<'a> {
 
     /// Searches a partition, and records why if that fails. The error ends the whole command.
     async fn search(&self, partition: TopicPartition, shard: u32) -> Result<(), Error> {
-        let (subject, topic) = (format!("partition {partition}"), partition.topic.to_string());
+        let subject = format!("partition {partition}");
+        let topic = partition.topic.to_string();
         let mut steps = 0;
         if self.unavailable.borrow().contains(&shard) {
             self.add_problem(subject, format_args!("its shard {shard} is unavailable"));
@@ -181,7 +182,8 @@ impl<'a> Search<'a> {
     async fn read_pages(&self, partition: TopicPartition, steps: &mut u64) -> Result<(), Error> {
         let Query { key, since, limit, .. } = self.query;
         let mut search = self.admin.search(partition.clone(), key.clone(), *since);
-        let (mut offsets, mut undecodable) = (0_u64, 0_u64);
+        let mut offsets = 0_u64;
+        let mut undecodable = 0_u64;
         while self.is_wanted(&partition.topic) {
             let page = match search.next_page().await {
                 // The searches of other partitions used the quota until this call timed out.

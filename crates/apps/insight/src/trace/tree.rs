@@ -44,7 +44,8 @@ pub(super) fn arrange(events: &[FoundEvent]) -> Vec<Node> {
             effects[cause].push(at);
         }
     }
-    let (mut nodes, mut is_shown) = (Vec::new(), vec![false; events.len()]);
+    let mut nodes = Vec::new();
+    let mut is_shown = vec![false; events.len()];
     // Every event that remains after the trees of the roots is in a cycle or below one.
     for start in firsts().filter(|at| cause(*at).is_none()).chain(firsts()) {
         if is_shown[start] {

@@ -153,7 +153,8 @@ mod tests {
     #[test]
     fn an_event_may_be_read_before_or_after_its_acknowledgement() {
         let mut ledger = Ledger::default();
-        let (one, other) = (ledger.send(at(1)), ledger.send(at(2)));
+        let one = ledger.send(at(1));
+        let other = ledger.send(at(2));
         assert_eq!(ledger.acknowledge(one, at(3), Some((0, 5))), None);
         assert_eq!(ledger.read((0, 5), Some(one), at(4)), [Observation::Returned(at(3))]);
         assert_eq!(ledger.read((1, 7), Some(other), at(4)), [Observation::Returned(at(2))]);
@@ -165,7 +166,9 @@ mod tests {
     #[test]
     fn an_event_that_the_reader_skips_is_lost() {
         let mut ledger = Ledger::default();
-        let (one, other, late) = (ledger.send(at(1)), ledger.send(at(1)), ledger.send(at(1)));
+        let one = ledger.send(at(1));
+        let other = ledger.send(at(1));
+        let late = ledger.send(at(1));
         ledger.acknowledge(one, at(2), Some((0, 5)));
         ledger.acknowledge(other, at(2), Some((1, 5)));
         // The reader receives an event of another producer that is stored after event `one`, so it
@@ -179,7 +182,8 @@ mod tests {
     #[test]
     fn an_unread_event_is_lost_after_a_timeout_unless_it_was_rejected() {
         let mut ledger = Ledger::default();
-        let (placed, nowhere) = (ledger.send(at(1)), ledger.send(at(1)));
+        let placed = ledger.send(at(1));
+        let nowhere = ledger.send(at(1));
         let refused = ledger.send(at(1));
         ledger.acknowledge(placed, at(2), Some((0, 5)));
         ledger.acknowledge(nowhere, at(2), None);
@@ -192,7 +196,8 @@ mod tests {
     #[test]
     fn an_abandoned_event_that_is_read_later_is_not_reported() {
         let mut ledger = Ledger::default();
-        let (unanswered, late) = (ledger.send(at(1)), ledger.send(at(1)));
+        let unanswered = ledger.send(at(1));
+        let late = ledger.send(at(1));
         ledger.give_up(unanswered);
         ledger.acknowledge(late, at(1), None);
         assert_eq!(ledger.forget_unread(at(2) + UNREAD_MAX), 1);
@@ -212,7 +217,8 @@ mod tests {
     #[test]
     fn closing_the_ledger_counts_the_unread_events() {
         let mut ledger = Ledger::default();
-        let (unread, returned) = (ledger.send(at(1)), ledger.send(at(1)));
+        let unread = ledger.send(at(1));
+        let returned = ledger.send(at(1));
         ledger.send(at(1));
         ledger.acknowledge(unread, at(2), Some((0, 5)));
         ledger.acknowledge(returned, at(2), Some((1, 5)));

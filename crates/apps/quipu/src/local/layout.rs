@@ -115,7 +115,8 @@ impl Layout {
         // Reject a copy of the directory: it refers to the original's nodes, so commands on the
         // copy would stop or delete those nodes.
         if std::fs::canonicalize(&layout.dir).ok() != std::fs::canonicalize(dir).ok() {
-            let (here, there) = (dir.display(), layout.dir.display());
+            let here = dir.display();
+            let there = layout.dir.display();
             let message = if layout.dir.exists() {
                 format!(
                     "{here} is a copy of the cluster in {there}. Use that directory, or delete \
@@ -389,7 +390,8 @@ mod tests {
     #[test]
     fn a_copied_directory_is_rejected_because_it_would_stop_the_original() {
         let home = tempfile::tempdir().unwrap();
-        let (original, copy) = (home.path().join("a"), home.path().join("b"));
+        let original = home.path().join("a");
+        let copy = home.path().join("b");
         Layout::create(&original, 1, None, false, &[]).unwrap();
         std::fs::create_dir(&copy).unwrap();
         std::fs::copy(original.join("cluster.json"), copy.join("cluster.json")).unwrap();

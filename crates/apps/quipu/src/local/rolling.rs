@@ -297,7 +297,8 @@ mod tests {
     use super::*;
 
     fn args(nodes: &[u64], start_over: bool) -> RollingArgs {
-        let (dir, timeout) = (std::path::PathBuf::new(), "1m".to_owned());
+        let dir = std::path::PathBuf::new();
+        let timeout = "1m".to_owned();
         RollingArgs { dir, nodes: nodes.to_vec(), start_over, timeout }
     }
 

@@ -71,7 +71,8 @@ async fn open_shop(bus: &Bus) -> Result<()> {
     }
     // A bus gives an event the current time, so the past views are published as records.
     for age in (0..HISTORY_SECONDS).rev() {
-        let (client, view) = (bus.client(), view(age.unsigned_abs()));
+        let client = bus.client();
+        let view = view(age.unsigned_abs());
         let record = NewRecord::new(ProductViewed::TOPIC, serde_json::to_vec(&view)?)
             .key(view.product)
             .timestamp(TimestampMs::new(client.now().get() - 1_000 * age));

@@ -71,7 +71,8 @@ impl Folder {
             if lines.is_empty() {
                 break;
             }
-            let (name, plain) = (self.name(start), lines.clone());
+            let name = self.name(start);
+            let plain = lines.clone();
             if taken.replace(start) == Some(start) {
                 return Err(AppendError::Damaged(self.objects.url(&name)));
             }
@@ -116,7 +117,8 @@ impl Folder {
 
     /// The offsets in the names of the file that may contain `offset`, and of all later files.
     async fn starts_from(&self, offset: u64) -> Result<Vec<u64>, AppendError> {
-        let (mut before, mut starts) = (None, Vec::new());
+        let mut before = None;
+        let mut starts = Vec::new();
         let mut entries = std::pin::pin!(self.objects.list(&self.path));
         while let Some(entry) = entries.try_next().await? {
             let digits = entry.name.rsplit('/').next().and_then(|it| it.strip_suffix(SUFFIX));
@@ -173,7 +175,8 @@ mod tests {
     #[tokio::test]
     async fn two_writers_with_other_boundaries_and_gaps_store_each_record_once() {
         let dir = tempdir().unwrap();
-        let (mut old, mut new) = (open(&dir).await, open(&dir).await);
+        let mut old = open(&dir).await;
+        let mut new = open(&dir).await;
         old.append(lines(&[3, 4, 5], 0)).await.unwrap();
         new.append(lines(&[4, 5, 6, 7], 0)).await.unwrap();
         old.append(lines(&[6, 7, 9], 0)).await.unwrap();

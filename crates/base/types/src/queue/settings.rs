@@ -100,7 +100,8 @@ impl QueueSettings {
     pub fn altered(&self, topic: &str, queue: &str, texts: &Texts) -> Result<Self, QueueError> {
         let altered = self.clone().with(texts)?;
         altered.dead_letter_topic(topic)?;
-        let (old, new) = (self.to_map(), altered.to_map());
+        let old = self.to_map();
+        let new = altered.to_map();
         let Some(key) = Self::FIXED.into_iter().find(|key| old[*key] != new[*key]) else {
             return Ok(altered);
         };

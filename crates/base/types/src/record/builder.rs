@@ -134,14 +134,16 @@ impl BatchBuilder {
         if self.count >= limits::BATCH_RECORDS_MAX {
             return Err(PushError::TooManyRecords { limit: limits::BATCH_RECORDS_MAX });
         }
-        let (actual, limit) = (record.headers.len(), limits::RECORD_HEADERS_MAX);
+        let actual = record.headers.len();
+        let limit = limits::RECORD_HEADERS_MAX;
         if actual > limit {
             return Err(PushError::TooManyHeaders { actual, limit });
         }
         if record.timestamp.get() < 0 {
             return Err(PushError::Timestamp { timestamp: record.timestamp });
         }
-        let (actual, limit) = (self.size_bytes_with(record), limits::DECOMPRESSED_BYTES_MAX);
+        let actual = self.size_bytes_with(record);
+        let limit = limits::DECOMPRESSED_BYTES_MAX;
         if actual > limit {
             return Err(PushError::TooLarge { actual, limit });
         }

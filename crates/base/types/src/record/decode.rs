@@ -219,7 +219,9 @@ impl ValidatedBatch {
 
 /// Scans all records without allocating.
 fn inspect(header: &BatchHeader, section: &[u8]) -> Result<Inspection, RecordError> {
-    let (mut position, mut index, mut first_without_key) = (0, 0, None);
+    let mut position = 0;
+    let mut index = 0;
+    let mut first_without_key = None;
     while let Some((layout, end)) = next_layout(header, section, position, index)? {
         if layout.key.is_none() && first_without_key.is_none() {
             first_without_key = Some(index);

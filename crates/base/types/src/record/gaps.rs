@@ -78,8 +78,10 @@ impl ValidatedBatch {
         section: &[u8],
         compress: impl FnOnce(&[u8]) -> Result<Bytes, E>,
     ) -> Result<Bytes, E> {
-        let (mut kept, mut record_count) = (Vec::with_capacity(section.len()), 0);
-        let (mut position, mut index) = (0, 0);
+        let mut kept = Vec::with_capacity(section.len());
+        let mut record_count = 0;
+        let mut position = 0;
+        let mut index = 0;
         while let Some((layout, end)) = next_layout(self.header(), section, position, index)? {
             if !layout.is_gap {
                 kept.extend_from_slice(&section[position..end]);
@@ -115,7 +117,8 @@ impl ValidatedBatch {
     /// Panics if `next` does not start at the offset where this batch ends.
     #[must_use]
     pub fn joined(&self, next: &Self) -> Option<Self> {
-        let (header, behind) = (self.header(), next.header());
+        let header = self.header();
+        let behind = next.header();
         let end = header.end_offset();
         assert_eq!(behind.base_offset, end, "the batches must be adjacent");
         let is_alike =
@@ -133,7 +136,8 @@ impl ValidatedBatch {
     pub fn cut_to(&self, from: Offset, until: Offset) -> Option<Self> {
         let header = self.header();
         let end = header.end_offset();
-        let (base_offset, end) = (header.base_offset.max(from), end.min(until));
+        let base_offset = header.base_offset.max(from);
+        let end = end.min(until);
         if !header.is_empty() || base_offset >= end {
             return None;
         }
@@ -144,7 +148,8 @@ impl ValidatedBatch {
 
     /// Creates an empty batch with a different offset range.
     fn empty_with_range(&self, header: BatchHeader) -> Self {
-        let (last_offset_delta, base_timestamp) = (header.record_count - 1, header.max_timestamp);
+        let last_offset_delta = header.record_count - 1;
+        let base_timestamp = header.max_timestamp;
         let header = BatchHeader { last_offset_delta, base_timestamp, ..header };
         Self::sealed(header, BytesMut::zeroed(HEADER_BYTES))
     }
@@ -211,7 +216,8 @@ mod tests {
         let mut builder = BatchBuilder::new(TimestampMs::new(1000));
         for n in 0..count {
             let timestamp = TimestampMs::new(1000 + i64::from(n));
-            let (key, value) = (Some(Bytes::from(vec![n; 5])), Some(Bytes::from(vec![n; 100])));
+            let key = Some(Bytes::from(vec![n; 5]));
+            let value = Some(Bytes::from(vec![n; 100]));
             builder.push(&Record { timestamp, key, value, ..Record::default() }).unwrap();
         }
         let built = builder.finish_plain();
@@ -276,7 +282,8 @@ mod tests {
         let cut = |batch: &ValidatedBatch, from, until| {
             batch.cut_to(Offset::new(from), Offset::new(until))
         };
-        let (first, second) = (cut(&empty, 0, 75).unwrap(), cut(&empty, 75, 900).unwrap());
+        let first = cut(&empty, 0, 75).unwrap();
+        let second = cut(&empty, 75, 900).unwrap();
         assert_eq!([span(&first), span(&second)], [(70, 5), (75, 15)]);
         assert_eq!(first.joined(&second).unwrap().bytes(), empty.bytes());
         assert!(

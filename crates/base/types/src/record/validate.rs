@@ -183,7 +183,8 @@ impl ValidatedBatch {
             return Err(InvalidBatch::NotAllowed);
         }
         let latest = now.get().saturating_add_unsigned(ahead_ms);
-        let (max, latest) = (self.header.max_timestamp, TimestampMs::new(latest));
+        let max = self.header.max_timestamp;
+        let latest = TimestampMs::new(latest);
         if max > latest { Err(InvalidBatch::FutureTimestamp { max, latest }) } else { Ok(()) }
     }
 
@@ -298,7 +299,8 @@ fn check_fields(bytes: &Bytes, header: &BatchHeader) -> Result<(), InvalidBatch>
     if !header.is_empty() {
         check_record_count(bytes.len(), codec, record_count)?;
     }
-    let (base, max) = (header.base_timestamp, header.max_timestamp);
+    let base = header.base_timestamp;
+    let max = header.max_timestamp;
     let is_create = header.timestamp_type() == TimestampType::Create;
     if max.get() < 0 || (is_create && (base.get() < 0 || base > max)) {
         return Err(InvalidBatch::Timestamps { base, max });

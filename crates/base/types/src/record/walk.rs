@@ -105,7 +105,8 @@ impl<'a> RecordCursor<'a> {
         let position = self.position;
         let delta =
             self.varint(RecordField::TimestampDelta, varint::get_i64, varint::BYTES_MAX_I64)?;
-        let (base, max) = (batch.base_timestamp.get(), batch.max_timestamp);
+        let base = batch.base_timestamp.get();
+        let max = batch.max_timestamp;
         let is_within = base.checked_add(delta).is_some_and(|at| (0..=max.get()).contains(&at));
         if is_within || batch.timestamp_type() == TimestampType::LogAppend {
             Ok(delta)

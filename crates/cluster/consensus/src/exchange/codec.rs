@@ -133,7 +133,9 @@ fn wire_length(length: usize) -> u32 {
 fn frame_bytes(read: &[u8]) -> io::Result<Option<usize>> {
     let Some(mut header) = read.get(..HEADER_BYTES) else { return Ok(None) };
     let mut next = || usize::try_from(header.get_u32()).unwrap_or(usize::MAX);
-    let (message, payloads, payload_bytes) = (next(), next(), next());
+    let message = next();
+    let payloads = next();
+    let payload_bytes = next();
     let whole = payloads.checked_mul(4).and_then(|lengths| {
         HEADER_BYTES.checked_add(lengths)?.checked_add(message)?.checked_add(payload_bytes)
     });

@@ -34,7 +34,8 @@ impl RaftGroup {
     /// expires.
     pub(crate) async fn suspend_campaigns_until_repaired(self) {
         let Some(doubted) = self.inner.journal.state().doubted else { return };
-        let (shard, config) = (self.inner.shard, &self.inner.config);
+        let shard = self.inner.shard;
+        let config = &self.inner.config;
         tracing::warn!(
             %shard, %doubted,
             "this replica may have lost its newest entry: it neither votes for a leader without \

@@ -128,7 +128,8 @@ impl<S> Session<S> {
     /// The throttling delay after sending `bytes` to a learner. No commit waits for a learner, so
     /// replication to learners is rate-limited in favor of client appends.
     fn pause_after(&self, bytes: usize) -> Option<Duration> {
-        let (shard, replica) = (ShardId::new(self.target.shard), self.target.replica);
+        let shard = ShardId::new(self.target.shard);
+        let replica = self.target.replica;
         if bytes == 0 || !self.peers.is_learner(shard, ReplicaId::new(replica)) {
             return None;
         }
@@ -198,7 +199,8 @@ impl<S> Session<S> {
                 return checked.map_err(|why| why.to_string());
             }
         };
-        let (last, replica) = (self.responded_up_to, self.target.replica);
+        let last = self.responded_up_to;
+        let replica = self.target.replica;
         if named <= last {
             return Ok(());
         }

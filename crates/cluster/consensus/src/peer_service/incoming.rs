@@ -59,7 +59,8 @@ impl Incoming {
         peer.record_identity(&sender, peers.clock().monotonic());
         peer.opened();
         peers.note_change();
-        let (allowed, work) = (BTreeSet::new(), FuturesUnordered::new());
+        let allowed = BTreeSet::new();
+        let work = FuturesUnordered::new();
         let incoming = Self { consensus, peer, sender, allowed, frames, answers, work };
         (incoming, Outgoing::new(queue, no_bulk, Arc::default()))
     }
@@ -140,7 +141,8 @@ impl Incoming {
         target: Option<proto::Target>,
         ballot: Option<proto::Ballot>,
     ) -> Result<RaftGroup, String> {
-        let (target, ballot) = (target.unwrap_or_default(), ballot.unwrap_or_default());
+        let target = target.unwrap_or_default();
+        let ballot = ballot.unwrap_or_default();
         if self.allowed.contains(&(target.shard, ballot.replica)) {
             return self.consensus.addressed(&target);
         }
@@ -193,7 +195,8 @@ fn append_to(
     group: Result<RaftGroup, String>,
     append: proto::Append,
 ) -> impl Future<Output = Body> + Send + 'static {
-    let (session, number) = (append.session, append.number);
+    let session = append.session;
+    let number = append.number;
     let bytes: usize = append.entries.iter().map(|entry| entry.payload.len()).sum();
     // Heartbeats and commit notifications need no disk space.
     let has_room = bytes == 0 || disk.admit_entries(bytes).is_ok();

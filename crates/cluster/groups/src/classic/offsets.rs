@@ -143,7 +143,8 @@ impl Coordinator {
         if !bounds.is_empty() {
             let asked = bounds.keys().map(|partition| (*partition, None)).collect();
             for (partition, found) in reader_lags(&self.node, known, asked, deadline).await {
-                let (start, end) = (found.progress.log_start(), found.progress.high_watermark());
+                let start = found.progress.log_start();
+                let end = found.progress.high_watermark();
                 bounds.insert(partition, Some((start.get(), end.get())));
             }
         }

@@ -114,7 +114,8 @@ impl Table {
 
     /// Accepts groups for a shard. The caller must call [`Self::expire`] periodically from now on.
     pub(crate) fn open(&self, shard: ShardId, storage: Arc<dyn Storage>, clock: Clock) {
-        let (groups, host_bytes) = (BTreeMap::new(), BTreeMap::new());
+        let groups = BTreeMap::new();
+        let host_bytes = BTreeMap::new();
         let opened = ShardGroups { storage, clock, term: None, groups, bytes: 0, host_bytes };
         self.lock().shards.insert(shard, opened);
     }
@@ -351,7 +352,8 @@ impl ShardGroups {
     fn update<T>(&mut self, name: &GroupName, change: impl FnOnce(&mut Entry) -> T) -> T {
         debug_assert!(self.term.is_some(), "the saved groups are loaded before one changes");
         let entry = self.groups.entry(name.clone()).or_default();
-        let (bytes, generation) = (entry.group.bytes(), entry.group.generation());
+        let bytes = entry.group.bytes();
+        let generation = entry.group.generation();
         let phase = entry.group.phase();
         let changed = change(entry);
         let outputs = entry.group.take_outputs();
@@ -370,8 +372,8 @@ impl ShardGroups {
             "a request waits only for a member, and at most one for each"
         );
         if entry.group.generation() != generation {
-            let (generation, members) =
-                (entry.group.generation().get(), entry.group.member_count());
+            let generation = entry.group.generation().get();
+            let members = entry.group.member_count();
             tracing::info!(
                 group = name.as_str(),
                 generation,

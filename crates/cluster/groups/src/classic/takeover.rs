@@ -129,7 +129,8 @@ mod tests {
 
     #[test]
     fn members_are_expected_for_a_limited_time_and_only_in_groups_of_an_earlier_term() {
-        let (takeovers, shard) = (Takeovers::default(), ShardId::new(1));
+        let takeovers = Takeovers::default();
+        let shard = ShardId::new(1);
         let [old, new] = ["old", "new"].map(|name| GroupName::new(name).unwrap());
         let both = || BTreeSet::from([old.clone(), new.clone()]);
         takeovers.record(shard, Term::new(5), Duration::ZERO, || BTreeSet::from([old.clone()]));

@@ -59,8 +59,8 @@ impl Coordinator {
     /// A group's classic members, if it has any.
     pub(crate) fn classic_view(&self, shard: &Shard, name: &GroupName) -> Option<ClassicView> {
         let group = self.classic_description(shard, name)?;
-        let (image, is_consumer) =
-            (self.node.image(), group.protocol_type == consumer::PROTOCOL_TYPE);
+        let image = self.node.image();
+        let is_consumer = group.protocol_type == consumer::PROTOCOL_TYPE;
         let members = group.members.iter().map(|member| {
             let mut described = described(member);
             if is_consumer {

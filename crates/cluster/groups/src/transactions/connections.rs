@@ -101,8 +101,10 @@ mod tests {
 
     #[test]
     fn a_connection_is_accepted_when_it_repeats_its_request_in_the_same_term() {
-        let (known, key) = (Connections::default(), (GroupName::new("t").unwrap(), None));
-        let (old, new) = (ConnectionId::unique(), ConnectionId::unique());
+        let known = Connections::default();
+        let key = (GroupName::new("t").unwrap(), None);
+        let old = ConnectionId::unique();
+        let new = ConnectionId::unique();
         let passes = |(connection, term, command): (_, _, &'static str)| {
             let request = Some((key.clone(), connection));
             known.if_same(request, Term::new(term), Duration::ZERO, command.into(), drop).is_ok()

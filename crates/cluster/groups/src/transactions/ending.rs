@@ -89,8 +89,11 @@ impl Endings {
             }
             let (alive, task) = watch::channel(());
             running.insert(ending.key, task.clone());
-            let (node, log) = (Arc::clone(&self.node), Arc::clone(&self.log));
-            let (shard, id, ending) = (shard.clone(), id.clone(), ending.clone());
+            let node = Arc::clone(&self.node);
+            let log = Arc::clone(&self.log);
+            let shard = shard.clone();
+            let id = id.clone();
+            let ending = ending.clone();
             tasks.spawn("transaction-end", OnExit::Log, async move {
                 if send_result(&node, &log, (id, &shard), ending, result).await.is_some() {
                     metrics::count_ended(label.unwrap_or_else(|| result.name()));
@@ -125,7 +128,8 @@ async fn send_result(
         if let Some(first) = left.first()
             && let Some(suppressed) = log.admit(&node.clock)
         {
-            let (id, participant) = (id.as_str(), first.describe(node));
+            let id = id.as_str();
+            let participant = first.describe(node);
             tracing::warn!(id, participant, suppressed, "a transaction cannot end yet; retrying");
         }
     }

@@ -85,7 +85,8 @@ async fn unfinished(
     coordinator: ShardId,
     deadline: Deadline,
 ) -> Option<BTreeSet<TransactionKey>> {
-    let (leader, kind) = (node.known_leader_of(coordinator)?, calls::UNFINISHED_TRANSACTIONS);
+    let leader = node.known_leader_of(coordinator)?;
+    let kind = calls::UNFINISHED_TRANSACTIONS;
     let response = node.consensus.call(leader, kind, coordinator.encode(), deadline).await;
     Some(Vec::<TransactionKey>::decode(response.ok()?)?.into_iter().collect())
 }

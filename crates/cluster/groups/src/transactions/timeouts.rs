@@ -31,9 +31,12 @@ pub(super) async fn run(coordinator: Arc<Coordinator>, shard: Shard) {
     let mut sweep = Deadline::after(clock, SWEEP_INTERVAL);
     loop {
         tokio::time::sleep(TICK).await;
-        let (now, term) = (clock.monotonic(), Leadership::of(&shard).term);
+        let now = clock.monotonic();
+        let term = Leadership::of(&shard).term;
         let before = std::mem::take(&mut seen);
-        let (mut ending, mut overdue, mut oldest_ms) = (Vec::new(), Vec::new(), 0);
+        let mut ending = Vec::new();
+        let mut overdue = Vec::new();
+        let mut oldest_ms = 0;
         let is_leader = shard.is_ready_leader();
         shard.groups().read(|groups| {
             for (id, row, it) in groups.transactions().unfinished().filter(|_| is_leader) {

@@ -148,7 +148,8 @@ impl IncomingMove<'_> {
         let image = self.local.image();
         let topic = image.topic_by_id(&self.partition.topic).ok_or(MoveError::Over)?;
         let config = reconcile::config(&image.effective(topic));
-        let (partition, by) = (self.partition, self.moving.id);
+        let partition = self.partition;
+        let by = self.moving.id;
         let command = PartitionControl::Receive { partition, by, is_restart, config };
         quipu_failpoint::hold("broker.move.receive.before");
         let outcome = self.control(command).await?;
@@ -168,7 +169,8 @@ impl IncomingMove<'_> {
         let Piece { progress, batches } = self.ask().await?;
         let before = self.next;
         quipu_failpoint::hold("broker.move.import.before");
-        let (partition, by) = (self.partition, self.moving.id);
+        let partition = self.partition;
+        let by = self.moving.id;
         let deadline = self.deadline();
         let bytes = batches.iter().map(|batch| batch.bytes().len()).sum();
         let imports = batches
@@ -220,7 +222,8 @@ impl IncomingMove<'_> {
 
     /// Seals the partition in the source shard, so that it accepts no more appends there.
     async fn seal(&self) -> Result<Sealed, MoveError> {
-        let (partition, by) = (self.partition, self.moving.id);
+        let partition = self.partition;
+        let by = self.moving.id;
         quipu_failpoint::hold("broker.move.seal.before");
         let outcome = self.control_source(PartitionControl::Seal { partition, by }).await?;
         quipu_failpoint::hold("broker.move.seal.after");
@@ -246,7 +249,8 @@ impl IncomingMove<'_> {
     }
 
     async fn adopt(&self, Sealed { epoch, state, .. }: Sealed) -> Result<(), MoveError> {
-        let (partition, by) = (self.partition, self.moving.id);
+        let partition = self.partition;
+        let by = self.moving.id;
         let command = PartitionControl::Adopt { partition, by, epoch_after: epoch, state };
         quipu_failpoint::hold("broker.move.adopt.before");
         let outcome = self.control(command).await?;
@@ -261,7 +265,9 @@ impl IncomingMove<'_> {
         metadata.finish_partition_move(self.partition, self.moving.id, deadline).await?;
         quipu_failpoint::hold("broker.move.finish.after");
         metrics::partition_moved();
-        let (partition, from, to) = (self.partition, self.from, self.moving.to);
+        let partition = self.partition;
+        let from = self.from;
+        let to = self.moving.to;
         let now = self.local.clock.monotonic();
         let silent_ms = self.sealed_at.map(|since| now.saturating_sub(since).as_millis());
         tracing::info!(%partition, %from, %to, silent_ms, "a partition has moved");

@@ -59,13 +59,15 @@ impl IncomingMove<'_> {
         if !is_worth || !nodes.iter().all(can_give) || consensus.disk().full().is_some() {
             return Ok(Offset::ZERO);
         }
-        let (partition, by) = (self.partition, self.moving.id);
+        let partition = self.partition;
+        let by = self.moving.id;
         let target = self.shard.hosted_partition(partition);
         let target = target.filter(|it| it.ownership.is_receiving(by)).ok_or(MoveError::Over)?;
         let cut = self.control_source(PartitionControl::Cut { partition }).await?;
         let Outcome::Cut(cut) = cut else { return Err(MoveError::Over) };
         let until = cut.high_watermark();
-        let (from, to) = (self.from, self.shard.id());
+        let from = self.from;
+        let to = self.shard.id();
         let question =
             HandOverRequest { partition, from, to, by, opened: target.opened, until }.encode();
         let asked = nodes.iter().map(|node| self.ask_for_files(*node, question.clone()));
@@ -127,7 +129,8 @@ pub(super) async fn answer_hand_over(
 ) -> Result<Bytes, String> {
     let asked = HandOverRequest::decode(payload).ok_or("payload is not a handover request")?;
     let HandOverRequest { partition, by, opened, until, .. } = asked;
-    let (from, to) = (own_shard(&local, asked.from)?, own_shard(&local, asked.to)?);
+    let from = own_shard(&local, asked.from)?;
+    let to = own_shard(&local, asked.to)?;
     let deadline = Deadline::after(&local.clock, CATCH_UP_WAIT);
     let (source, target) = loop {
         let source = from.hosted_partition(partition).filter(|it| is_cut(it, until));

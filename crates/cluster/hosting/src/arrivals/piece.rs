@@ -82,7 +82,8 @@ mod tests {
     #[test]
     fn requests_and_responses_round_trip_and_other_bytes_are_rejected() {
         let partition = PartitionId::new(TopicId::from_bytes([7; 16]), PartitionIndex::new(2));
-        let (shard, from) = (ShardId::new(3), Offset::new(900));
+        let shard = ShardId::new(3);
+        let from = Offset::new(900);
         let bytes = PieceRequest { partition, shard, from }.encode();
         assert_eq!(Payload::decode(bytes.clone()), Some((partition, (shard, from))));
         assert!(PieceRequest::decode(bytes.slice(1..)).is_none());

@@ -65,7 +65,8 @@ impl Hosting {
 
     /// Drops the views of a point on all nodes that respond.
     pub async fn drop_point(&self, point: u64) {
-        let (image, deadline) = (self.local.image(), Deadline::after(&self.local.clock, DROP_WAIT));
+        let image = self.local.image();
+        let deadline = Deadline::after(&self.local.clock, DROP_WAIT);
         let nodes = image.nodes.keys();
         join_all(nodes.map(|node| self.ask(*node, calls::BACKUP_DROP, point.encode(), deadline)))
             .await;
@@ -95,7 +96,8 @@ impl Hosting {
             self.ask(*node, calls::BACKUP_HOLD, payload, held_by)
         });
         try_join_all(holds).await?;
-        let (image, taken_at) = (self.current_image(held_by).await?, local.cluster_time());
+        let image = self.current_image(held_by).await?;
+        let taken_at = local.cluster_time();
         if let Some(shard) = used_shards(&image).find(|shard| !shards.contains(shard)) {
             return Err(format!("shard {shard} came into use during the attempt"));
         }
@@ -154,7 +156,8 @@ struct Pause {
 /// Serves the calls of the node that takes a point.
 pub(crate) fn serve(node: &Arc<Node>, damages: Arc<Damages>) {
     let leader = Arc::new(Leader { damages, pauses: Mutex::default() });
-    let (holding, releasing) = (Arc::clone(&leader), Arc::clone(&leader));
+    let holding = Arc::clone(&leader);
+    let releasing = Arc::clone(&leader);
     node.on_call(calls::BACKUP_HOLD, move |local, it| Arc::clone(&holding).hold(local, it));
     node.on_call(calls::BACKUP_RELEASE, move |local, it| Arc::clone(&releasing).release(local, it));
     node.on_call(calls::BACKUP_DROP, move |_, payload| {
@@ -180,8 +183,10 @@ impl Leader {
         if !self.pauses.lock().is_empty() {
             return Err("another backup is beginning".to_owned());
         }
-        let (node, hold) = (&*local, Duration::from_micros(hold_us).min(HOLD_MAX));
-        let (begun, end) = (node.clock.monotonic(), Deadline::after(&node.clock, hold));
+        let node = &*local;
+        let hold = Duration::from_micros(hold_us).min(HOLD_MAX);
+        let begun = node.clock.monotonic();
+        let end = Deadline::after(&node.clock, hold);
         let held = shards.into_iter().map(|id| async move {
             let shard = node.shards.get(id).ok_or_else(|| not_led(id))?;
             let held = end.timeout(&node.clock, shard.hold()).await;
@@ -216,7 +221,8 @@ impl Leader {
         const LATE: &str = "the pause of writes ended before all nodes had responded";
         let point = u64::decode(payload).ok_or("the payload is not a backup point")?;
         let Pause { begun, end, holds } = self.pauses.lock().remove(&point).ok_or(LATE)?;
-        let (clock, deadline) = (&local.clock, Deadline::after(&local.clock, CONFIRM_WAIT));
+        let clock = &local.clock;
+        let deadline = Deadline::after(&local.clock, CONFIRM_WAIT);
         let released = holds.into_iter().map(|(id, mut hold)| async move {
             if !end.timeout(clock, hold.release()).await.map_err(|_| LATE)? {
                 return Err(format!("shard {id} changed during the pause of writes"));
@@ -233,7 +239,8 @@ impl Leader {
 async fn reclaim(local: &Node, shard: &Shard) {
     let trim = shard.partitions().into_iter().find_map(|partition| {
         let handle = shard.partition(partition)?;
-        let (first, to) = (handle.extent_of(handle.first_offset())?, handle.progress().log_start());
+        let first = handle.extent_of(handle.first_offset())?;
+        let to = handle.progress().log_start();
         (first.next <= to).then_some(PartitionControl::Trim { partition, to })
     });
     if let Some(trim) = trim {

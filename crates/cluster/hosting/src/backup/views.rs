@@ -102,7 +102,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_view_that_is_not_used_is_displaced_or_expires() {
-        let (views, clock) = (Views::default(), Clock::fixed(0));
+        let views = Views::default();
+        let clock = Clock::fixed(0);
         for point in 0..=VIEWS_MAX as u64 {
             views.insert(point, View::default(), &clock);
             tokio::time::advance(Duration::from_secs(1)).await;

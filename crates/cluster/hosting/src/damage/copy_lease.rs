@@ -113,7 +113,8 @@ pub(super) async fn answer_log(
     let CopyRequest { partition, until, .. } = asked;
     let handle =
         local.own_partition(partition).ok_or("this node has no replica of the partition")?;
-    let (leases, clock) = (&damages.leases, &local.clock);
+    let leases = &damages.leases;
+    let clock = &local.clock;
     let (lease, from) = match asked.lease {
         0 => {
             let lease = leases.open(partition, clock.monotonic());
@@ -145,7 +146,8 @@ mod tests {
 
     #[test]
     fn requests_and_pieces_round_trip_and_other_bytes_are_rejected() {
-        let (from, until) = (Offset::new(5), Offset::new(900));
+        let from = Offset::new(5);
+        let until = Offset::new(900);
         let asked = CopyRequest { partition: partition(2), lease: 77, from, until };
         assert_eq!(CopyRequest::decode(asked.encode()), Some(asked));
         assert_eq!(CopyRequest::decode(asked.encode().slice(1..)), None);
@@ -163,7 +165,8 @@ mod tests {
 
     #[test]
     fn a_lease_keeps_tombstones_while_it_is_used_and_expires_permanently() {
-        let (leases, second) = (CopyLeases::default(), Duration::from_secs(1));
+        let leases = CopyLeases::default();
+        let second = Duration::from_secs(1);
         let id = leases.open(partition(1), Duration::ZERO).unwrap();
         assert!(leases.hold(partition(1), PAUSE_MAX) && !leases.hold(partition(2), PAUSE_MAX));
         assert!(

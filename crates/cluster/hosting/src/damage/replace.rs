@@ -40,7 +40,8 @@ pub(super) async fn replace_with(
         }
     };
     let refused = |why: String| RepairFailure::Peer { node, why };
-    let (mut lease, mut reached) = (0, Offset::ZERO);
+    let mut lease = 0;
+    let mut reached = Offset::ZERO;
     while let Some((from, until)) = copy.missing() {
         let asked = CopyRequest { partition: handle.id(), lease, from, until };
         let deadline = Deadline::after(&local.clock, PIECE_WAIT);
@@ -92,7 +93,8 @@ async fn begin(
     mut copy: Box<PrefixCopy>,
     first: &Piece,
 ) -> Result<Result<Box<PrefixCopy>, String>, RepairError> {
-    let (from, log_start) = (first.from, handle.progress().log_start());
+    let from = first.from;
+    let log_start = handle.progress().log_start();
     if from > log_start {
         return Ok(Err(format!("its log starts at offset {from}, after this replica's log start")));
     }

@@ -137,7 +137,8 @@ mod tests {
     /// A cluster of one node with a topic of each configuration.
     fn image(topics: &[(&str, Option<&str>)]) -> Image {
         let mut state = State::default();
-        let (node, directory) = (NodeId::new(1), DirectoryId::from_bytes([1; 16]));
+        let node = NodeId::new(1);
+        let directory = DirectoryId::from_bytes([1; 16]);
         let cluster = ClusterId::from_bytes([1; 16]);
         let founders = vec![Founder { node, directory }];
         let mut commands = vec![Command::FormCluster {

@@ -100,7 +100,8 @@ impl Enrolment {
         let mut agreed_since = None;
         loop {
             let responses = self.request_introductions().await;
-            let (identity, address) = (&self.identity, self.settings.address_peer.clone());
+            let identity = &self.identity;
+            let address = self.settings.address_peer.clone();
             if let Some(cluster) = self.removed_by(&responses)? {
                 self.blocking(move |identity| identity.renew(cluster)).await?;
             } else if identity.is_member() {

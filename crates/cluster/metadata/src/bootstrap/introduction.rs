@@ -123,7 +123,8 @@ struct Handler {
 
 impl Handler {
     fn introduce(&self, identity: &Identity, caller: DirectoryId) -> Introduction {
-        let (own, image) = (Introduction::of(identity, &self.settings), self.metadata.image());
+        let own = Introduction::of(identity, &self.settings);
+        let image = self.metadata.image();
         let present = image.nodes.iter().filter(|(node, _)| image.successor(**node).is_none());
         let members = present.map(|(node, record)| (*node, record.address_peer.clone()));
         let group = self.consensus.group(ShardId::METADATA).filter(|_| image.is_formed());
@@ -140,7 +141,8 @@ impl Handler {
     /// Checks that a node has the address that it advertises. A machine with a copy of a member's
     /// settings would otherwise replace that member during an ordinary restart.
     async fn check_address(&self, new: &NodeRegistration, until: Deadline) -> Result<(), String> {
-        let (address, request) = (&new.address_peer, Request::Introduce(new.directory));
+        let address = &new.address_peer;
+        let request = Request::Introduce(new.directory);
         let why = match request.send(&self.consensus, address, until).await {
             Ok(Introduction { directory, .. }) if directory == new.directory => return Ok(()),
             Ok(_) => "another node responds".to_owned(),
@@ -153,7 +155,8 @@ impl Handler {
     }
 
     async fn join(&self, registration: NodeRegistration) -> Result<NodeId, String> {
-        let (image, deadline) = (self.metadata.image(), Deadline::after(&self.clock, JOIN_WAIT));
+        let image = self.metadata.image();
+        let deadline = Deadline::after(&self.clock, JOIN_WAIT);
         // A node of an earlier release stops at a command that it cannot decode.
         levels::require(&image, FormatLevel::V0_1).map_err(|refusal| refusal.to_string())?;
         let mut replaces = BTreeSet::new();

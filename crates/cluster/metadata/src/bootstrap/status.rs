@@ -61,7 +61,9 @@ pub(super) fn answer(
     images: &Images,
     bootstrap: &[(NodeId, String)],
 ) {
-    let (identity, images, bootstrap) = (identity.clone(), images.clone(), bootstrap.to_vec());
+    let identity = identity.clone();
+    let images = images.clone();
+    let bootstrap = bootstrap.to_vec();
     let handler = move |from: NodeId, _: Bytes| {
         let status = Status::of(from, &identity, &images, &bootstrap);
         std::future::ready(Ok(status.encode()))

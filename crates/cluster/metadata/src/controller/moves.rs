@@ -338,7 +338,8 @@ mod tests {
             (MetadataError::Refused(Refusal::UnknownTopicId { id: first }), vec![first, second]),
             (MetadataError::ControllerUnavailable, vec![first]),
         ] {
-            let (mut error, mut proposed) = (Some(error), Vec::new());
+            let mut error = Some(error);
+            let mut proposed = Vec::new();
             let propose = |command: Command| {
                 if let Command::SetReplication { topic, .. } = command {
                     proposed.push(topic);

@@ -76,7 +76,8 @@ fn read(disk: &dyn Disk, path: &Path) -> io::Result<Option<(DirectoryId, u64)>> 
     if !disk.exists(path) {
         return Ok(None);
     }
-    let (file, mut bytes) = (disk.open(path, OpenMode::Read)?, [0_u8; BYTES]);
+    let file = disk.open(path, OpenMode::Read)?;
+    let mut bytes = [0_u8; BYTES];
     if file.len()? >= BYTES as u64 {
         file.read_exact_at(&mut bytes, 0)?;
     }

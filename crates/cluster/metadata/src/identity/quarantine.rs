@@ -91,7 +91,8 @@ impl Identity {
         why: &str,
     ) -> Result<(), IdentityError> {
         quipu_failpoint::hit("metadata.rebuild.granted");
-        let (disk, target) = (&*self.inner.disk, self.quarantine().join(&folder));
+        let disk = &*self.inner.disk;
+        let target = self.quarantine().join(&folder);
         disk.create_dir_all(&target).map_err(|error| io(&target, error))?;
         let reason = target.join(REASON_FILE);
         let text = format!("{why}\n");
@@ -142,7 +143,8 @@ impl Identity {
     /// Fails on a disk error. Call it again to resume.
     pub fn move_aside(&self) -> Result<Option<String>, IdentityError> {
         let Some(Rebuild::Moving { folder }) = self.rebuild() else { return Ok(None) };
-        let (disk, target) = (&*self.inner.disk, self.quarantine().join(&folder));
+        let disk = &*self.inner.disk;
+        let target = self.quarantine().join(&folder);
         disk.create_dir_all(&target).map_err(|error| io(&target, error))?;
         // Move every subdirectory. The identity and the saved clock state are plain files, so they
         // stay.
@@ -166,9 +168,12 @@ impl Identity {
     /// Moves one directory aside. If it is on its own disk, that disk must be mounted: data created
     /// in the bare mount point would be hidden when the disk is mounted later.
     fn move_dir(&self, entry: &DirEntry, folder: &str) -> Result<(), IdentityError> {
-        let (disk, name) = (&*self.inner.disk, entry.name.as_str());
-        let (from, target) = (self.dir().join(name), self.quarantine().join(folder));
-        let (aside, note) = (from.join(QUARANTINE).join(folder), target.join(name.to_uppercase()));
+        let disk = &*self.inner.disk;
+        let name = entry.name.as_str();
+        let from = self.dir().join(name);
+        let target = self.quarantine().join(folder);
+        let aside = from.join(QUARANTINE).join(folder);
+        let note = target.join(name.to_uppercase());
         let missing = || match name {
             JOURNAL => IdentityError::NoJournal { dir: self.dir().to_owned() },
             _ => io(&from, io::Error::other("its disk is missing: mount it")),

@@ -89,7 +89,8 @@ impl Identity {
     /// # Errors
     /// Fails on a disk error.
     pub fn keep(&self, folder: &str, name: &str, bytes: &[u8]) -> Result<(), IdentityError> {
-        let (disk, folder) = (&*self.inner.disk, self.dir().join(QUARANTINE).join(folder));
+        let disk = &*self.inner.disk;
+        let folder = self.dir().join(QUARANTINE).join(folder);
         let path = folder.join(name);
         let made = disk.create_dir_all(&folder);
         let written = made.and_then(|()| write_atomic(disk, &path, bytes));
@@ -107,12 +108,14 @@ mod tests {
     #[test]
     fn a_half_recovered_directory_does_not_start_and_a_recovered_one_does() {
         let disk = FaultyDisk::new(1, Faults::default());
-        let (dir, node) = (Path::new("/data"), NodeId::new(3));
+        let dir = Path::new("/data");
+        let node = NodeId::new(3);
         let start = || Identity::open(Arc::new(disk.clone()), dir, node, None);
         let stopped = || Identity::open_stopped(Arc::new(disk.clone()), dir, false);
         assert!(matches!(stopped(), Err(IdentityError::NotADataDirectory { .. })));
         let running = start().unwrap();
-        let (old, new) = (ClusterId::from_bytes([1; 16]), ClusterId::from_bytes([2; 16]));
+        let old = ClusterId::from_bytes([1; 16]);
+        let new = ClusterId::from_bytes([2; 16]);
         running.adopt_cluster(old, Vec::new()).unwrap();
         disk.create_dir_all(&dir.join("journal")).unwrap();
         write_atomic(&disk, &dir.join("journal/1"), b"entries").unwrap();

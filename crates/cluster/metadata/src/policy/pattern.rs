@@ -137,7 +137,8 @@ mod tests {
     fn the_longer_beginning_is_more_specific_and_a_name_beats_a_pattern() {
         let rising = ["*", "*.a", "*.logs", "a*", "a.*", "a.*.logs", "a.b*", "a.b", "a.b.c*"];
         for pair in rising.windows(2) {
-            let (less, more) = (pattern(pair[0]), pattern(pair[1]));
+            let less = pattern(pair[0]);
+            let more = pattern(pair[1]);
             assert!(less.specificity() < more.specificity(), "{less} {more}");
         }
         let twins = (pattern("a*x"), pattern("a*y"));

@@ -22,9 +22,13 @@ pub(super) const HANDLER_TIMEOUT: Duration = Duration::from_secs(8);
 pub(crate) fn answer(consensus: &Arc<Consensus>, metadata: &Metadata, clock: &Clock) {
     calls::serve_confirmations(consensus, clock);
     // Use weak references, because `Consensus` owns the handler.
-    let (weak, metadata, clock) = (Arc::downgrade(consensus), metadata.downgrade(), clock.clone());
+    let weak = Arc::downgrade(consensus);
+    let metadata = metadata.downgrade();
+    let clock = clock.clone();
     let handler = move |from: NodeId, payload: Bytes| {
-        let (weak, metadata, clock) = (weak.clone(), metadata.clone(), clock.clone());
+        let weak = weak.clone();
+        let metadata = metadata.clone();
+        let clock = clock.clone();
         async move {
             let rebuild_request =
                 RebuildRequest::decode(&payload).ok_or("the payload is not a rebuild request")?;

@@ -68,7 +68,8 @@ impl Receiver {
             return Err(StateMachineError::new("the manifest has the wrong length"));
         }
         let mut manifest = manifest.clone();
-        let (bytes, crc) = (manifest.get_u64(), manifest.get_u32());
+        let bytes = manifest.get_u64();
+        let crc = manifest.get_u32();
         if bytes > DOCUMENT_BYTES_MAX {
             return Err(StateMachineError::new(format!(
                 "a snapshot of {bytes} bytes is too large"

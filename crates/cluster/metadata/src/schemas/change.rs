@@ -143,7 +143,8 @@ impl Registry {
         }
         let mut found = references.iter().zip(&new.basis.references);
         if let Some((missing, _)) = found.find(|(_, guid)| guid.is_none()) {
-            let (subject, version) = (missing.subject.clone(), missing.version);
+            let subject = missing.subject.clone();
+            let version = missing.version;
             return Err(SchemaRefusal::UnknownReference { subject, version });
         }
         let version = Version { number: self.number(new)?, id: self.id(new)?, is_deleted: false };

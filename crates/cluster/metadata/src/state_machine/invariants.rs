@@ -60,7 +60,8 @@ impl Summary {
 
     /// Asserts the invariants of the entry `version`, which led from `self` to `after`.
     pub(super) fn check_transition(self, after: Self, version: MetadataVersion, is_refused: bool) {
-        let (old, new) = (self.visible, after.visible);
+        let old = self.visible;
+        let new = after.visible;
         if is_refused {
             debug_assert_eq!(after, self, "a refusal has no effect");
         }

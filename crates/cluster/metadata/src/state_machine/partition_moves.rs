@@ -113,7 +113,8 @@ fn check_shard(image: &Image, topic: &TopicRecord, shard: ShardId) -> Result<(),
     if record.class == topic.replication {
         return Ok(());
     }
-    let (has, needs) = (record.class, topic.replication);
+    let has = record.class;
+    let needs = topic.replication;
     let reason = format!("it has {has} replicas, partitions of {} have {needs}", topic.name);
     Err(Refusal::InvalidPlacement { shard, reason })
 }

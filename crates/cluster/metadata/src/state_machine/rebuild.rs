@@ -60,7 +60,8 @@ fn replace(state: &mut State, record: &mut ShardRecord, node: NodeId) {
 }
 
 fn check(image: &Image, request: &NodeRebuild) -> Result<(), Refusal> {
-    let (node, given) = (request.node, request.directory);
+    let node = request.node;
+    let given = request.directory;
     if image.removed.contains_key(&node) {
         return Err(Refusal::NodeRemoved { node });
     }

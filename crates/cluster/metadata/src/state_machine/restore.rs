@@ -171,7 +171,9 @@ impl Kept {
 
 /// After an error, the image has some of the entries.
 fn add_entries(image: &mut Image, entries: Vec<Entry>) -> Result<Vec<String>, Refusal> {
-    let (mut kept, mut changes, access) = (Kept::default(), Vec::new(), Arc::clone(&image.access));
+    let mut kept = Kept::default();
+    let mut changes = Vec::new();
+    let access = Arc::clone(&image.access);
     let quotas: BTreeMap<_, _> = access.quotas.iter().collect();
     for entry in entries {
         match entry {

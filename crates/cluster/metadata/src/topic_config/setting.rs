@@ -370,7 +370,8 @@ fn parse_span(value: &str, bounds: &RangeInclusive<u64>) -> Result<u64, String> 
     if bounds.contains(&ms) {
         return Ok(ms);
     }
-    let (least, most) = (print_duration(*bounds.start()), print_duration(*bounds.end()));
+    let least = print_duration(*bounds.start());
+    let most = print_duration(*bounds.end());
     Err(format!("expected {least} to {most}"))
 }
 

@@ -49,7 +49,8 @@ impl Have {
 
     /// The row of a partition.
     pub(crate) fn row(&self, partition: PartitionId) -> Option<HaveRow> {
-        let (mut start, mut end) = (0, self.rows.len() / ROW_BYTES);
+        let mut start = 0;
+        let mut end = self.rows.len() / ROW_BYTES;
         while start < end {
             let middle = start + (end - start) / 2;
             let row = self.at(middle);

@@ -79,7 +79,8 @@ impl Receiver {
             if let Some(end) = lease.with(end).map_err(superseded)? {
                 next = end;
                 resumed += next.get() - first.get();
-                let (partition, opened) = (row.partition, row.opened);
+                let partition = row.partition;
+                let opened = row.opened;
                 have.insert(partition, HaveRow { partition, opened, high_watermark: next });
             }
             bounds.push(Bounds { first, next, is_continued: next > row.log_start });
@@ -136,7 +137,8 @@ impl Receiver {
                      transferred whole"
                 )));
             }
-            let (base, end) = (batch.header().base_offset, batch.header().end_offset());
+            let base = batch.header().base_offset;
+            let end = batch.header().end_offset();
             let next = &mut self.bounds[place].next;
             if base > *next || end <= *next || end > end_of_view {
                 return Err(InvalidChunk::new(format!("batch at {base} is out of order")));
@@ -151,7 +153,8 @@ impl Receiver {
         let rows = self.manifest.rows.iter().zip(&self.bounds).take(place).skip(self.place);
         for (row, Bounds { next, .. }) in rows {
             if *next < row.high_watermark {
-                let (partition, end) = (row.partition, row.high_watermark);
+                let partition = row.partition;
+                let end = row.high_watermark;
                 let reason =
                     format!("offsets {next} to {end} of partition {partition} are missing");
                 return Err(InvalidChunk::new(reason));
@@ -179,8 +182,8 @@ impl SnapshotReceiver for Receiver {
         for section in sections(&chunk).map_err(refuse)? {
             let place = self.check(&section).map_err(refuse)?;
             let Bounds { first, next, .. } = self.bounds[place];
-            let (partition, opened) =
-                (self.manifest.rows[place].partition, self.manifest.rows[place].opened);
+            let partition = self.manifest.rows[place].partition;
+            let opened = self.manifest.rows[place].opened;
             let begin = StagedPartition::new(opened, first);
             self.lease
                 .with(|staged| staged.push(partition, begin, &section.batches, next))

@@ -57,7 +57,8 @@ impl Staged {
     pub(crate) fn create(disk: Arc<dyn Disk>, dir: PathBuf) -> io::Result<Self> {
         disk.create_dir_all(&dir)?;
         let file = disk.open(&dir.join(FILE), OpenMode::CreateNew)?;
-        let (writeback, partitions) = (Writeback::default(), BTreeMap::new());
+        let writeback = Writeback::default();
+        let partitions = BTreeMap::new();
         Ok(Self { disk, dir, file, end: 0, writeback, partitions, whole: BTreeSet::new() })
     }
 

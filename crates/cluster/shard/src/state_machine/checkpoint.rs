@@ -116,7 +116,8 @@ impl ShardStateMachine {
         });
         let row = ShardRow::new(state, self.garbage.iter().copied().collect());
         rows.put(&Key::ShardCheckpoint(self.shard), row.encode());
-        let (garbage, covered) = (self.garbage.clone(), self.env.debt.now());
+        let garbage = self.garbage.clone();
+        let covered = self.env.debt.now();
         self.begun = Some(PendingCheckpoint { state: state.clone(), partitions, garbage, covered });
         let job = Job { flushes, rows, kv: self.env.kv.clone() };
         Ok(move || job.run())

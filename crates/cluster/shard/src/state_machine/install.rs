@@ -83,7 +83,8 @@ impl ShardStateMachine {
         quipu_failpoint::hit("shard.install.after");
         self.publish();
         self.env.metrics.snapshots_installed.increment(1);
-        let (partitions, applied) = (manifest.rows.len(), state.applied.map(|id| id.to_string()));
+        let partitions = manifest.rows.len();
+        let applied = state.applied.map(|id| id.to_string());
         tracing::info!(shard = %self.shard, partitions, applied, "snapshot is installed");
         drop(staged);
         Ok(())

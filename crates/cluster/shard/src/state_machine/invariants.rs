@@ -57,7 +57,8 @@ impl ShardStateMachine {
 }
 
 fn check_same_partition(before: Summary, after: Summary, outcome: &Outcome) {
-    let (old, new) = (before.progress, after.progress);
+    let old = before.progress;
+    let new = after.progress;
     debug_assert!(after.epoch_base >= before.epoch_base, "leader epochs never fall");
     debug_assert!(new.high_watermark() >= old.high_watermark(), "the high watermark never falls");
     debug_assert!(new.log_start() >= old.log_start(), "the log start never falls");

@@ -96,7 +96,8 @@ impl ShardStateMachine {
             return Ok(Outcome::Misplaced);
         };
         let progress = hosted.partition.progress();
-        let (base, has) = (batch.header().base_offset, progress.high_watermark());
+        let base = batch.header().base_offset;
+        let has = progress.high_watermark();
         let end = batch.header().end_offset();
         if end <= has {
             return Ok(Outcome::Imported(progress));
@@ -186,7 +187,8 @@ impl ShardStateMachine {
             return Ok(Outcome::Opened { is_new: false });
         }
         let Ok(state) = PartitionCheckpoint::decode(state) else { return Ok(Outcome::Misplaced) };
-        let (has, whole) = (hosted.partition.progress(), state.progress());
+        let has = hosted.partition.progress();
+        let whole = state.progress();
         let is_empty = whole.log_start() == whole.high_watermark();
         let is_whole = has.high_watermark() == whole.high_watermark()
             || (is_empty && has.high_watermark() < whole.high_watermark());

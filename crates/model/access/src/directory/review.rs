@@ -24,7 +24,8 @@ impl Directory {
         changes: Vec<Change>,
         is_reserved: impl Fn(&str) -> bool,
     ) -> Result<Vec<Change>, InvalidAccess> {
-        let (mut after, mut all) = (self.clone(), Vec::new());
+        let mut after = self.clone();
+        let mut all = Vec::new();
         for change in changes {
             if let Some(why) = after.objection(&change, &is_reserved) {
                 return Err(InvalidAccess::Invalid(why));

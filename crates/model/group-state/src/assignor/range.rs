@@ -18,7 +18,8 @@ pub(super) fn assign(
     for (topic, readers) in super::readers(order.iter().copied(), topics) {
         let count = topics[&topic];
         let Ok(shares) = u32::try_from(readers.len()) else { continue };
-        let (share, rest) = (count / shares, count % shares);
+        let share = count / shares;
+        let rest = count % shares;
         let mut next = 0;
         for (place, reader) in (0..).zip(readers) {
             let end = next + share + u32::from(place < rest);

@@ -153,7 +153,8 @@ impl Balance {
     /// The next move, as (source member, target member, topic set).
     fn next_move(&self) -> Option<(usize, usize, usize)> {
         let fullest = self.shared.iter().filter_map(|alike| {
-            let (least, most) = (alike.readers.first()?, alike.holders.last()?);
+            let least = alike.readers.first()?;
+            let most = alike.holders.last()?;
             (least.0 + 2 <= most.0).then_some(*most)
         });
         let (_, from) = fullest.max()?;

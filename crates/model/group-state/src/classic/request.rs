@@ -103,7 +103,8 @@ pub struct Join {
 impl Join {
     /// Checks the rules that do not depend on the group.
     pub(super) fn check(&self) -> Result<(), Rejection> {
-        let (min, max) = (SESSION_TIMEOUT_MIN, SESSION_TIMEOUT_MAX);
+        let min = SESSION_TIMEOUT_MIN;
+        let max = SESSION_TIMEOUT_MAX;
         if !(min..=max).contains(&self.session_timeout) {
             return Err(Rejection::InvalidSessionTimeout { min, max });
         }

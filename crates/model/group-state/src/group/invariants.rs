@@ -17,7 +17,9 @@ impl Group {
         if !cfg!(debug_assertions) {
             return command(self);
         }
-        let (epoch, image, sizes) = (self.epoch, self.image, self.sizes());
+        let epoch = self.epoch;
+        let image = self.image;
+        let sizes = self.sizes();
         let rebalances = self.rebalances;
         // A stored row is not checked for consistency, so a command need only preserve it.
         let was_consistent = self.is_small() && self.consistency().is_ok();

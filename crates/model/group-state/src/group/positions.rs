@@ -68,11 +68,14 @@ impl Group {
         let Some(Committer { member, epoch }) = member else { return self.check_empty(name) };
         let is_unfenced = quipu_failpoint::is_planted("plant.commit.unfenced");
         if !self.members.contains_key(member) && !is_unfenced {
-            let (group, member) = (name.clone(), member.to_string());
+            let group = name.clone();
+            let member = member.to_string();
             return Err(Refusal::UnknownMember { group, member });
         }
         if *epoch > self.epoch {
-            let (member, given, current) = (member.clone(), *epoch, self.epoch);
+            let member = member.clone();
+            let given = *epoch;
+            let current = self.epoch;
             return Err(Refusal::FutureEpoch { member, given, current });
         }
         Ok(())

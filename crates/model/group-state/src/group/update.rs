@@ -121,7 +121,8 @@ impl Group {
     }
 
     fn join(&mut self, join: Join) -> String {
-        let (id, epoch) = (join.member.clone(), self.epoch.next());
+        let id = join.member.clone();
+        let epoch = self.epoch.next();
         // A member that rejoins has released all its partitions.
         if self.members.contains_key(&id) {
             self.owners.retain(|_, owner| owner.member != id);

@@ -87,8 +87,10 @@ impl<'a> Resolver<'a> {
     }
 
     fn resolve(&mut self, pair: Pair, path: &str) {
-        let (readers, writers) = (self.reader, self.writer);
-        let (reader, writer) = (&readers[pair.0], &writers[pair.1]);
+        let readers = self.reader;
+        let writers = self.writer;
+        let reader = &readers[pair.0];
+        let writer = &writers[pair.1];
         match (reader, writer) {
             (Type::Union(_), _) | (_, Type::Union(_)) => return self.unions(pair, path),
             (Type::Array(reader), Type::Array(writer)) => {
@@ -100,7 +102,8 @@ impl<'a> Resolver<'a> {
             (Type::Record(reader), Type::Record(writer)) => self.fields(reader, writer, path),
             (Type::Enum(reader), Type::Enum(writer)) => self.symbols(reader, writer, path),
             (Type::Fixed(reader), Type::Fixed(writer)) if reader.size != writer.size => {
-                let (path, cure) = (format!("{path}/size"), "keep the size");
+                let path = format!("{path}/size");
+                let cure = "keep the size";
                 self.findings.add("FIXED_SIZE_MISMATCH", path, (reader.size, writer.size), cure);
             }
             _ if !is_readable_as(reader, writer) => {
@@ -159,7 +162,8 @@ impl<'a> Resolver<'a> {
     }
 
     fn name_mismatch(&mut self, reader: &Name, writer: &Name, path: &str) {
-        let (path, names) = (format!("{path}/name"), (&reader.full, &writer.full));
+        let path = format!("{path}/name");
+        let names = (&reader.full, &writer.full);
         if let Some(rival) = self.rivals(reader, writer).first()
             && names_match(reader, writer)
         {
@@ -193,7 +197,8 @@ impl<'a> Resolver<'a> {
 
     /// Each branch of the writer needs a branch of the reader. Any other type counts as one branch.
     fn unions(&mut self, pair: Pair, path: &str) {
-        let (readers, writers) = (self.reader, self.writer);
+        let readers = self.reader;
+        let writers = self.writer;
         let candidates = branches(readers, &pair.0);
         let is_union = matches!(readers[pair.0], Type::Union(_));
         for &written in branches(writers, &pair.1) {
@@ -221,9 +226,12 @@ impl<'a> Resolver<'a> {
 
     /// Checks that all readers choose the reader's branch at `index` for the writer's branch `written`.
     fn choice(&mut self, pair: Pair, index: usize, written: Id, path: &str) {
-        let (readers, writers) = (self.reader, self.writer);
-        let (candidates, own) = (branches(readers, &pair.0), branches(writers, &pair.1));
-        let (chosen, writer) = (candidates[index], &writers[written]);
+        let readers = self.reader;
+        let writers = self.writer;
+        let candidates = branches(readers, &pair.0);
+        let own = branches(writers, &pair.1);
+        let chosen = candidates[index];
+        let writer = &writers[written];
         if let Some(first) = earlier_match(readers, candidates, chosen, writer) {
             self.steps += own.len();
             // If the writer's own union has the same flaw, the change is not the cause. But a
@@ -294,7 +302,8 @@ impl<'a> Resolver<'a> {
             );
         }
         // Java ignores the aliases of fields unless it finds their record by its full name.
-        let (read, written) = (&reader.name, &writer.name);
+        let read = &reader.name;
+        let written = &writer.name;
         if uses_aliases && names_match(read, written) && !self.are_identical(read, written) {
             self.name_mismatch(read, written, path);
         }

@@ -56,8 +56,8 @@ impl Writer<'_> {
             Type::String(_) => self.delimited(text::string(json)?.as_bytes()),
             Type::Enum(it) => {
                 self.steps.add(it.ordered.len())?;
-                let (symbol, symbols) =
-                    (text::string(json).ok(), it.ordered.iter().map(String::as_str));
+                let symbol = text::string(json).ok();
+                let symbols = it.ordered.iter().map(String::as_str);
                 let index = symbols.clone().position(|it| Some(it) == symbol.as_deref());
                 self.count(
                     index.ok_or_else(|| {
@@ -110,7 +110,8 @@ impl Writer<'_> {
 
     fn union(&mut self, branches: &[Id], json: &str, depth: usize) -> Result<(), Mismatch> {
         self.steps.add(branches.len())?;
-        let (types, start) = (self.types, self.out.len());
+        let types = self.types;
+        let start = self.out.len();
         let mut candidates = Vec::from_iter((0..branches.len()).map(|index| (index, json)));
         if !self.is_default && json.starts_with(['{', '[']) {
             let by_kind = || Some((union::by_kind(types, branches, json)?, json));

@@ -18,7 +18,9 @@ pub(super) fn is_name(name: &str) -> bool {
 
 /// Replaces comments with spaces, so that errors keep their lines and columns.
 pub(super) fn without_comments(text: &str) -> Cow<'_, str> {
-    let (mut plain, mut at, mut is_quoted) = (Cow::Borrowed(text), 0, false);
+    let mut plain = Cow::Borrowed(text);
+    let mut at = 0;
+    let mut is_quoted = false;
     while at < text.len() {
         let length = match (&text.as_bytes()[at..], is_quoted) {
             ([b'/', b'/', ..], false) => text[at..].find(['\n', '\r']).unwrap_or(text.len() - at),

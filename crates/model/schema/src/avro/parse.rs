@@ -118,7 +118,8 @@ impl Parser {
     }
 
     fn union(&mut self, json: &mut [Value], namespace: &str) -> Result<Id, InvalidSchema> {
-        let (mut branches, mut seen) = (Vec::new(), BTreeSet::new());
+        let mut branches = Vec::new();
+        let mut seen = BTreeSet::new();
         for (index, branch) in json.iter_mut().enumerate() {
             let id = self.at(index, |parser| parser.schema(branch, namespace))?;
             let branch = &self.types[id];
@@ -167,7 +168,8 @@ impl Parser {
             self.add(Type::Record(Record { name: name.clone(), fields: vec![], encoded: None }));
         let json = object.get_mut("fields").and_then(Value::as_array_mut);
         let json = json.ok_or_else(|| self.error("\"fields\" must be an array"))?;
-        let (mut fields, mut seen) = (Vec::new(), BTreeSet::new());
+        let mut fields = Vec::new();
+        let mut seen = BTreeSet::new();
         for field in json {
             let field = self.field(field, name.namespace())?;
             if !seen.insert(field.name.clone()) {
@@ -207,7 +209,8 @@ impl Parser {
 
     fn enumeration(&mut self, object: &mut Object, namespace: &str) -> Result<Type, InvalidSchema> {
         let name = self.name(object, namespace)?;
-        let (mut symbols, mut ordered) = (BTreeSet::new(), Vec::new());
+        let mut symbols = BTreeSet::new();
+        let mut ordered = Vec::new();
         for symbol in self.strings(object, "symbols")? {
             self.check_name(symbol, [symbol])?;
             ordered.push(symbol.to_owned());

@@ -71,7 +71,9 @@ impl<'a> Printer<'a> {
     }
 
     fn union(&mut self, branches: &[Id], depth: usize) -> Result<(), Mismatch> {
-        let (types, index, start) = (self.types, self.index()?, self.out.0.len());
+        let types = self.types;
+        let index = self.index()?;
+        let start = self.out.0.len();
         self.print(branches[index], depth)?;
         let json = &self.out.0[start..];
         self.steps.add(branches.len())?;

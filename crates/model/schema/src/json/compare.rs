@@ -151,7 +151,8 @@ impl Comparison<'_> {
     }
 
     fn covers_keywords(&mut self, id: Id, case: &Case) -> bool {
-        let (reader, writer) = (self.reader, self.writer);
+        let reader = self.reader;
+        let writer = self.writer;
         let node = &reader[id];
         if id == NOTHING || node.values().is_some() {
             let kind = if id == NOTHING { "TYPE_NARROWED" } else { "ENUM_ADDED" };
@@ -194,7 +195,8 @@ impl Comparison<'_> {
     }
 
     fn covers_opaque(&mut self, id: Id, case: &Case) -> bool {
-        let (reader, writer) = (self.reader, self.writer);
+        let reader = self.reader;
+        let writer = self.writer;
         let mut holds = true;
         for (keywords, types, kind) in OPAQUE {
             let keyword = keywords[0];
@@ -232,7 +234,8 @@ impl Comparison<'_> {
 
     /// The case has a single type.
     fn covers_union(&mut self, id: Id, keyword: &str, case: &Case) -> bool {
-        let (reader, writer) = (self.reader, self.writer);
+        let reader = self.reader;
+        let writer = self.writer;
         let all = reader[id].list(keyword).iter().copied().enumerate();
         self.spend(all.len() / 16);
         let mut candidates: Vec<_> =

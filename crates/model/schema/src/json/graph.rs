@@ -55,7 +55,8 @@ impl Types {
 
     /// The argument of `type` that admits these types.
     pub(super) fn to_value(self) -> Value {
-        let (mut names, mut rest) = (Vec::new(), self);
+        let mut names = Vec::new();
+        let mut rest = self;
         for (name, types) in Self::NAMES {
             if rest.overlaps(types) && (types != Self::NUMBER || rest & types != Self::INTEGER) {
                 names.push(name);
@@ -270,7 +271,8 @@ impl Graph {
     /// the same properties are evaluated for every value.
     fn replace_unevaluated(&mut self, id: Id) {
         let Some(rest) = self[id].one("unevaluatedProperties") else { return };
-        let (mut inherited, mut next) = (BTreeMap::new(), vec![(id, true)]);
+        let mut inherited = BTreeMap::new();
+        let mut next = vec![(id, true)];
         while let Some((part, is_certain)) = next.pop() {
             let node = &self[part];
             let names = node.map("properties").keys();
@@ -313,7 +315,8 @@ impl Graph {
             Expansion::Unknown => expansions[id] = Expansion::InProgress,
         }
         let members = ["properties", "patternProperties"].map(|it| self[id].map(it).len());
-        let (mut depth, mut size) = (0, 1 + members[0] + members[1]);
+        let mut depth = 0;
+        let mut size = 1 + members[0] + members[1];
         for child in self[id].in_place() {
             let below = self.expand(child, level + 1, expansions)?;
             (depth, size) = (depth.max(below.0 + 1), size + below.1);

@@ -100,7 +100,9 @@ impl<'i> Keyword<'i> for Meter {
 /// state for each byte.
 fn states(pattern: &str) -> usize {
     const STATES_MAX: usize = 1 << 20;
-    let (mut outer, mut total, mut last) = (Vec::new(), 0_usize, 0_usize);
+    let mut outer = Vec::new();
+    let mut total = 0_usize;
+    let mut last = 0_usize;
     let mut characters = pattern.chars();
     while let Some(character) = characters.next() {
         last = match character {

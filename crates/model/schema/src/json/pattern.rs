@@ -62,7 +62,9 @@ impl Pattern {
 
 /// Renames look-around, and respells the characters that only ECMAScript reads as literals.
 fn rewrite(text: &str) -> String {
-    let (mut out, mut rest, mut is_in_class) = (String::new(), text, false);
+    let mut out = String::new();
+    let mut rest = text;
+    let mut is_in_class = false;
     while let Some(first) = rest.chars().next() {
         let mut length = first.len_utf8();
         if !is_in_class && let Some((open, name)) = AROUND.iter().find(|it| rest.starts_with(it.0))

@@ -231,7 +231,8 @@ impl<'a> Reader<'a> {
     ) -> Result<(), InvalidSchema> {
         let members =
             argument.as_object().ok_or_else(|| self.mismatch(Kind::NamedSchemas, argument))?;
-        let (mut required, mut schemas) = (Map::new(), BTreeMap::new());
+        let mut required = Map::new();
+        let mut schemas = BTreeMap::new();
         for (name, member) in members {
             if let Some(names) = Kind::Names.read(member) {
                 required.insert(name.clone(), names);

@@ -36,7 +36,8 @@ pub(super) struct Validator {
 
 impl Validator {
     pub(super) fn new(graph: &Graph, interpreted: Interpreted) -> Result<Self, InvalidSchema> {
-        let (mut definitions, mut properties) = (Map::new(), Map::new());
+        let mut definitions = Map::new();
+        let mut properties = Map::new();
         for (id, node) in graph.nodes.iter().enumerate() {
             properties.insert(id.to_string(), link(id));
             if id != ANY && id != NOTHING {
@@ -59,8 +60,8 @@ impl Validator {
         let compiled = options()
             .with_keyword(CONDITION, move |_, argument, _| {
                 let pattern = |key: &str| interpreted.get(argument[key].as_str()?).cloned();
-                let (text, name) =
-                    (pattern("text").map(Condition::Text), pattern("name").map(Condition::Name));
+                let text = pattern("text").map(Condition::Text);
+                let name = pattern("name").map(Condition::Name);
                 Ok(Box::new(text.or(name).unwrap_or(Condition::NoteNames)))
             })
             .with_keyword(UNIQUE_ITEMS, |_, _, _| Ok(Box::new(UniqueItems)))
@@ -150,7 +151,8 @@ fn link(id: Id) -> Value {
 }
 
 fn definition(graph: &Graph, node: &Node) -> Map<String, Value> {
-    let (mut keywords, mut all_of) = (Map::new(), Vec::new());
+    let mut keywords = Map::new();
+    let mut all_of = Vec::new();
     for (&keyword, argument) in &node.keywords {
         let argument = match argument {
             Argument::Value(value) => value.clone(),
@@ -183,7 +185,8 @@ fn with_conditions(
     node: &Node,
     interpreted: &Interpreted,
 ) -> Value {
-    let (mut by_name, mut names) = (Vec::new(), Vec::new());
+    let mut by_name = Vec::new();
+    let mut names = Vec::new();
     for (pattern, id) in node.map("patternProperties") {
         if interpreted.contains_key(pattern)
             && let Some(all) = keywords["patternProperties"].as_object_mut()
@@ -230,7 +233,8 @@ fn check_evaluated(graph: &Graph, id: Id, interpreted: &Interpreted) -> Result<(
 /// The schemas that replace `anyOf` or `oneOf`. If one of these fails, the library collects every
 /// error of every alternative, which takes unbounded memory. It does not for the condition of an `if`.
 fn union(graph: &Graph, keyword: &str, alternatives: &[Id]) -> Vec<Value> {
-    let (mut all, mut by_type) = (Types::NONE, Vec::new());
+    let mut all = Types::NONE;
+    let mut by_type = Vec::new();
     for &id in alternatives {
         let types = graph[id].types;
         if types == Types::NONE || all.overlaps(types) {

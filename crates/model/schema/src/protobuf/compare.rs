@@ -52,7 +52,8 @@ impl Comparison<'_> {
 
     /// A value may be of any message that the writer declares, so the reader needs each of them.
     fn declared(&mut self, readers: &[Id], writers: &[Id]) {
-        let (reader, writer) = (self.reader, self.writer);
+        let reader = self.reader;
+        let writer = self.writer;
         let known: BTreeMap<_, _> =
             readers.iter().map(|id| (&reader.messages[*id].local_name, *id)).collect();
         for &id in writers.iter().filter(|id| !writer.messages[**id].is_map_entry) {
@@ -140,7 +141,8 @@ impl Comparison<'_> {
 
     /// The kind of finding, if the reader cannot read the writer's type.
     fn type_change(&mut self, read: &Field, written: &Field, path: &str) -> Option<&'static str> {
-        let (readers, writers) = (&self.reader.messages, &self.writer.messages);
+        let readers = &self.reader.messages;
+        let writers = &self.writer.messages;
         match (read.encoding, written.encoding) {
             (Encoding::Map(reader), Encoding::Map(writer)) => {
                 let mut parts = readers[reader].fields.iter().zip(&writers[writer].fields);
@@ -186,7 +188,8 @@ impl Comparison<'_> {
         if !self.seen_enums.insert((reader, writer)) {
             return;
         }
-        let (reader, writer) = (&self.reader.enums[reader], &self.writer.enums[writer]);
+        let reader = &self.reader.enums[reader];
+        let writer = &self.writer.enums[writer];
         for (name, number) in &writer.constants {
             let (kind, read, cure) = match reader.constants.get(name) {
                 Some(read) if read != number => {

@@ -80,7 +80,9 @@ impl Writer<'_> {
 
     fn members(&mut self, message: &Message, json: &str, depth: usize) -> Encoded {
         self.steps.add(message.fields.len())?;
-        let (mut members, mut oneofs, mut out) = (text::object(json)?, BTreeMap::new(), Vec::new());
+        let mut members = text::object(json)?;
+        let mut oneofs = BTreeMap::new();
+        let mut out = Vec::new();
         let is_assumed = depth == 0 && members.remove(TYPE_MEMBER).is_none();
         // The JSON name of one field can be the name of another.
         let by_name =
@@ -114,7 +116,8 @@ impl Writer<'_> {
 
     /// All occurrences of a field, with their tags.
     fn field(&mut self, field: &Field, json: &str, depth: usize) -> Encoded {
-        let (wire_type, mut out) = (field.encoding.wire_type(), Vec::new());
+        let wire_type = field.encoding.wire_type();
+        let mut out = Vec::new();
         if let Encoding::Map(id) = field.encoding {
             for (key, value) in text::object(json)? {
                 let entry = self.entry(id, &key, value.get(), depth + 1);
@@ -150,7 +153,8 @@ impl Writer<'_> {
     }
 
     fn entry(&mut self, id: Id, key: &str, value: &str, depth: usize) -> Encoded {
-        let (fields, mut out) = (self.model.messages[id].key_and_value()?, Vec::new());
+        let fields = self.model.messages[id].key_and_value()?;
+        let mut out = Vec::new();
         let quoted = serde_json::Value::from(key).to_string();
         let key = if matches!(fields[0].encoding, Encoding::Bytes { .. }) { &quoted } else { key };
         for (field, json) in fields.iter().zip([key, value]) {

@@ -45,7 +45,8 @@ impl Linker<'_> {
 
     fn add(&mut self, path: &str, source: &Source) -> Result<FileDescriptor, InvalidSchema> {
         self.exports.insert(path.to_owned(), None);
-        let (mut visible, mut exports) = (BTreeSet::new(), BTreeSet::from([path.to_owned()]));
+        let mut visible = BTreeSet::new();
+        let mut exports = BTreeSet::from([path.to_owned()]);
         for (import, is_public) in &source.imports {
             let imported = self.import(import)?;
             if *is_public {

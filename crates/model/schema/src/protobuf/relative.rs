@@ -31,9 +31,13 @@ pub(super) fn complete(
                 .or_insert(Some(&name[..=dot]));
         }
     }
-    let (mut file, mut added) = (file.transcode_to_dynamic(), 0);
+    let mut file = file.transcode_to_dynamic();
+    let mut added = 0;
     visit(&mut file, &mut |text| {
-        let (mut completed, mut copied, mut at, mut open) = (String::new(), 0, 0, None);
+        let mut completed = String::new();
+        let mut copied = 0;
+        let mut at = 0;
+        let mut open = None;
         while at < text.len() && added < TEXT_BYTES_MAX {
             let rest = &text.as_bytes()[at..];
             if ends_name(rest)

@@ -24,7 +24,9 @@ impl Scanner {
         let mut rest = text.as_bytes();
         let mut depth = 0_usize;
         // The current name may contain spaces, comments and parentheses: `(a . b).c`.
-        let (mut name_bytes, mut dots, mut follows_word) = (0, 0, false);
+        let mut name_bytes = 0;
+        let mut dots = 0;
+        let mut follows_word = false;
         // The number of ranges so far, inside a statement `extensions`.
         let mut ranges = 0;
         while !rest.is_empty() {

@@ -91,7 +91,9 @@ impl Source {
 
 /// Writes `extensions 5 [` as `extensions 5 to 5 [`, because the parser takes options only after a range.
 fn with_full_ranges(text: &str) -> String {
-    let (mut full, mut copied, mut at) = (String::new(), 0, 0);
+    let mut full = String::new();
+    let mut copied = 0;
+    let mut at = 0;
     let mut previous = ["", ""];
     while at < text.len() {
         let end = at + token_length(&text.as_bytes()[at..]);
@@ -133,7 +135,9 @@ pub(super) fn parse_text(text: &str) -> Result<FileDescriptorProto, InvalidSchem
 /// Splits an encoded file into its header, without the source positions, and its body.
 fn split(encoded: &[u8]) -> Result<(Vec<u8>, Vec<u8>), InvalidSchema> {
     const SOURCE_POSITIONS: u32 = 9;
-    let (mut header, mut body, mut input) = (Vec::new(), Vec::new(), Input(encoded));
+    let mut header = Vec::new();
+    let mut body = Vec::new();
+    let mut input = Input(encoded);
     while !input.0.is_empty() {
         let before = input.0;
         let (number, wire_type) = tag(&mut input).map_err(not_a_descriptor)?;

@@ -139,7 +139,8 @@ impl Printer<'_> {
 
 /// Packed numbers are separated, and only the last field of a oneof is kept.
 fn occurrences<'a>(message: &Message, parts: &[&'a [u8]]) -> Result<Occurrences<'a>, Mismatch> {
-    let (mut found, mut oneofs) = (Occurrences::new(), BTreeMap::new());
+    let mut found = Occurrences::new();
+    let mut oneofs = BTreeMap::new();
     for mut input in parts.iter().map(|part| Input(part)) {
         while !input.0.is_empty() {
             let (number, wire_type) = tag(&mut input)?;
@@ -149,7 +150,8 @@ fn occurrences<'a>(message: &Message, parts: &[&'a [u8]]) -> Result<Occurrences<
             if let Some(other) = previous.filter(|other| *other != number) {
                 found.remove(&other);
             }
-            let (list, own) = (found.entry(number).or_default(), field.encoding.wire_type());
+            let list = found.entry(number).or_default();
+            let own = field.encoding.wire_type();
             if own == WireType::Delimited {
                 list.push(content.0);
                 continue;

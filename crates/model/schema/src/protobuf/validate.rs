@@ -41,7 +41,8 @@ fn indexes(input: &mut Input<'_>) -> Result<Vec<i64>, Mismatch> {
 }
 
 fn select(model: &Model, indexes: &[i64], is_counted: impl Fn(Id) -> bool) -> Option<Id> {
-    let (mut candidates, mut selected) = (&model.top_level, None);
+    let mut candidates = &model.top_level;
+    let mut selected = None;
     for index in indexes {
         let mut counted = candidates.iter().copied().filter(|id| is_counted(*id));
         let id = counted.nth(usize::try_from(*index).ok()?)?;
@@ -105,7 +106,8 @@ fn occurrence(
             expected.read(&mut packed)?;
         }
     } else {
-        let (actual, name) = (actual.description(), &field.type_name);
+        let actual = actual.description();
+        let name = &field.type_name;
         return Err(Mismatch::new(format!(
             "the field has type {name}, but is encoded as {actual}"
         )));

@@ -186,7 +186,8 @@ impl BackupPoint {
 
     /// Calls the node that has a view. No other node can respond in its place.
     async fn ask<Q: Rpc>(&self, node: u64, request: Q) -> Result<Q::Response> {
-        let (begun, mut attempts) = (Instant::now(), 0);
+        let begun = Instant::now();
+        let mut attempts = 0;
         loop {
             attempts += 1;
             let attempt = self.shared.once_on(Class::Fetch, NodeId::new(node), request.clone());

@@ -95,7 +95,8 @@ impl Admin {
         refresh::refresh(&self.shared).await?;
         let nodes: Vec<NodeId> = self.shared.view.load().live_nodes().collect();
         let asked = nodes.into_iter().map(|it| self.shared.once(Target::Only(it), request.clone()));
-        let (mut responses, mut unreachable) = (Vec::new(), None);
+        let mut responses = Vec::new();
+        let mut unreachable = None;
         for response in futures::future::join_all(asked).await {
             match response {
                 Ok((response, _)) => responses.push(response),

@@ -29,7 +29,8 @@ impl Admin {
             let call = self.shared.once(Target::Only(node), request.clone());
             async move { (node, tokio::time::timeout(wait, call).await) }
         });
-        let (mut responses, mut last) = (Vec::new(), None);
+        let mut responses = Vec::new();
+        let mut last = None;
         for (node, result) in futures::future::join_all(calls).await {
             match result {
                 Ok(Ok((response, _))) => {
@@ -42,7 +43,8 @@ impl Admin {
             }
         }
         if responses.is_empty() {
-            let (action, effect) = ("summarize the cluster".to_owned(), Effect::None);
+            let action = "summarize the cluster".to_owned();
+            let effect = Effect::None;
             let timeout = TimeoutError { action, waited: wait, attempts: 1, effect, last: None };
             return Err(last.unwrap_or_else(|| Error::timeout(timeout)));
         }

@@ -245,7 +245,8 @@ impl ConsumerBuilder {
         self.config.is_transactional = true;
         // Invalid settings must not fence a pipe that is running.
         self.check_joinable()?;
-        let (client, timeout) = (self.client.clone(), self.config.transaction_timeout);
+        let client = self.client.clone();
+        let timeout = self.config.transaction_timeout;
         let transactor = Box::pin(Transactor::start(client, id.into(), timeout)).await?;
         Ok(Pipe::new(Box::pin(self.join()).await?, transactor))
     }

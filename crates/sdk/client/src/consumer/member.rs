@@ -292,7 +292,8 @@ impl Member {
         let (since, cause) = broken.unwrap_or_else(|| (now, Arc::default()));
         let stalled = now.saturating_duration_since(since);
         if self.stall.is_due(stalled) {
-            let (group, seconds) = (&self.config.group, stalled.as_secs());
+            let group = &self.config.group;
+            let seconds = stalled.as_secs();
             tracing::warn!(%group, "could not reach the coordinator for {seconds} s; still retrying: {cause}");
         }
     }

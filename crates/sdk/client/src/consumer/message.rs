@@ -50,7 +50,8 @@ impl Message {
 
     pub(super) fn undecodable(undecodable: Undecodable, handle: Handle) -> Self {
         let Corrupt { topic, partition, offset, .. } = Corrupt::clone(&undecodable.corrupt);
-        let (timestamp, headers) = (clock::wall(), Vec::new());
+        let timestamp = clock::wall();
+        let headers = Vec::new();
         let record =
             Record { topic, partition, offset, timestamp, key: None, value: None, headers };
         Self { undecodable: Some(undecodable), ..Self::new(record, handle) }

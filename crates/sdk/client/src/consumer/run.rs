@@ -188,7 +188,8 @@ where
     F: Future<Output = Result<(), E>>,
 {
     let handle: Arc<Handle> = message.handle.clone();
-    let (topic, partition) = (message.topic.clone(), message.partition);
+    let topic = message.topic.clone();
+    let partition = message.partition;
     let context = message.trace_context();
     let _turn = handle.turn(false).await;
     // The next owner of the partition may have handled this message and later ones of its key.

@@ -27,7 +27,8 @@ impl NewQueue {
     /// A queue with the default settings, which starts at the earliest record.
     #[must_use]
     pub fn new(topic: impl Into<String>, name: impl Into<String>) -> Self {
-        let (topic, name) = (topic.into(), name.into());
+        let topic = topic.into();
+        let name = name.into();
         Self { topic, name, settings: BTreeMap::new(), start: Start::Earliest }
     }
 
@@ -160,7 +161,8 @@ impl Queues {
     /// # Errors
     /// `UNKNOWN_TOPIC`.
     pub async fn list(&self, topic: Option<&str>, name: Option<&str>) -> Result<Vec<Queue>> {
-        let (topic, name) = (topic.unwrap_or_default(), name.unwrap_or_default());
+        let topic = topic.unwrap_or_default();
+        let name = name.unwrap_or_default();
         // The name is tried as a topic first, because looking up an alias needs a permission.
         let error = match self.look_up(topic, name).await {
             Err(it) if it.is_not_found() || it.code() == Some(ErrorCode::InvalidAlias) => it,
@@ -184,7 +186,8 @@ impl Queues {
     /// The queues with this name on a topic, or on the topics of an alias. A topic that was
     /// appended to the alias gets a queue with the settings of the one before it.
     pub(super) async fn resolve(&self, source: &str, name: &str) -> Result<Vec<Queue>> {
-        let (mut queues, mut appended) = (Vec::new(), Vec::new());
+        let mut queues = Vec::new();
+        let mut appended = Vec::new();
         for topic in self.shared.topics_of(source).await?.iter() {
             match self.cached(topic, name).await {
                 Err(error) if error.code() == Some(ErrorCode::UnknownQueue) => {

@@ -26,7 +26,8 @@ impl Queues {
 
     /// An empty `topic` or `name` selects all.
     pub(super) async fn look_up(&self, topic: &str, name: &str) -> Result<v1::ListQueuesResponse> {
-        let (topic, name) = (topic.to_owned(), name.to_owned());
+        let topic = topic.to_owned();
+        let name = name.to_owned();
         let request = v1::ListQueuesRequest { topic, name, timeout_ms: 0 };
         Box::pin(self.shared.call("list queues", request)).await
     }
@@ -55,7 +56,8 @@ pub(super) fn named(queues: &[v1::Queue], topic: &str, name: &str) -> Result<v1:
 }
 
 pub(super) fn reference(queue: &v1::Queue) -> v1::QueueRef {
-    let (topic_id, name) = (queue.topic_id.clone(), queue.name.clone());
+    let topic_id = queue.topic_id.clone();
+    let name = queue.name.clone();
     v1::QueueRef { topic_id, name, queue_id: queue.queue_id }
 }
 

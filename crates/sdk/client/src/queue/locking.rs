@@ -62,13 +62,15 @@ impl Queues {
         request: v1::ReceiveRequest,
         reply: oneshot::Sender<Result<Offer>>,
     ) {
-        let (queue, partition) = (request.queue.clone().unwrap_or_default(), request.partition);
+        let queue = request.queue.clone().unwrap_or_default();
+        let partition = request.partition;
         let response = match self.shared.once_on(Class::Fetch, node, request).await {
             Ok(response) => response,
             Err(error) => return drop(reply.send(Err(error))),
         };
         self.shared.note_leader(&topic, partition, node);
-        let (queue_id, queue) = (queue.queue_id, queue.name.into());
+        let queue_id = queue.queue_id;
+        let queue = queue.name.into();
         let receipt = Receipt { topic, queue, queue_id, partition, offset: 0, lock: 0 };
         let has_more = response.has_more;
         let records = Arc::new(Mutex::new(decode(&receipt, response)));

@@ -91,7 +91,8 @@ impl FromStr for Ticket {
 
     fn from_str(text: &str) -> Result<Self> {
         let parsed = fields(text).and_then(|[topic, id, partition, offset]| {
-            let (partition, offset) = (partition.parse().ok()?, offset.parse().ok()?);
+            let partition = partition.parse().ok()?;
+            let offset = offset.parse().ok()?;
             Some(Self { topic: topic.into(), topic_id: id.parse().ok()?, partition, offset })
         });
         parsed.ok_or_else(|| {
@@ -230,8 +231,9 @@ impl Queues {
         let Some(offset) = receipt.offset else { return Handling::Unknown };
         let Receipt { topic, partition, .. } = receipt;
         let deadline = Instant::now() + timeout.min(100 * FOREVER);
-        let (mut failures, mut responded_at, mut stall) =
-            (0_u32, Instant::now(), StallWarning::default());
+        let mut failures = 0_u32;
+        let mut responded_at = Instant::now();
+        let mut stall = StallWarning::default();
         let mut queue = queue.clone();
         loop {
             let polling = Box::pin(self.poll_settled(&mut queue, receipt, offset, deadline));
@@ -335,7 +337,8 @@ mod tests {
 
     #[test]
     fn a_due_time_is_rounded_up_and_does_not_overflow() {
-        let (now, short) = (TimestampMs::new(1), Duration::from_micros(2_001));
+        let now = TimestampMs::new(1);
+        let short = Duration::from_micros(2_001);
         assert_eq!(Due::After(short).resolve(now), (3, 5));
         assert_eq!(Due::At(UNIX_EPOCH + short).resolve(now), (2, 3));
         assert_eq!(Due::After(Duration::MAX).resolve(now), (u64::MAX, u64::MAX));

@@ -220,7 +220,8 @@ impl Receiver {
             self.start_lookup();
             let now = Instant::now();
             let wait_at = self.start_waits(now, now >= deadline);
-            let (receive_at, end_at) = (self.receive_at(), self.end_at(deadline));
+            let receive_at = self.receive_at();
+            let end_at = self.end_at(deadline);
             let next = [wait_at, receive_at, end_at].into_iter().flatten().min();
             let next = next.unwrap_or(now + FOREVER);
             // Responses come first, so that no call is started or abandoned needlessly.
@@ -298,7 +299,8 @@ impl Receiver {
             return;
         }
         self.aliases = aliases;
-        let (client, wanted) = (self.client.clone(), self.wanted.clone());
+        let client = self.client.clone();
+        let wanted = self.wanted.clone();
         let pause = self.lookup_failure.as_ref().map(Failure::pause);
         self.lookup = Some(spawn_owned(async move {
             if let Some(pause) = pause {
@@ -360,7 +362,8 @@ impl Receiver {
     }
 
     fn waited(&mut self, id: NodeId, ready: &[v1::ReadyPartition]) {
-        let (node, now) = (self.nodes.entry(id).or_default(), Instant::now());
+        let node = self.nodes.entry(id).or_default();
+        let now = Instant::now();
         // With ready partitions, the next `Receive` shows whether the node has recovered.
         node.failure.take_if(|_| ready.is_empty());
         node.paused_until = (!ready.is_empty()).then_some(now + WAIT_INTERVAL);
@@ -414,7 +417,8 @@ impl Receiver {
             max_records: max.min(QUEUE_CALL_ITEMS_MAX).try_into().expect("at most 1,000"),
             ..self.request.clone()
         };
-        let (client, topic) = (self.client.clone(), queue.topic.as_str().into());
+        let client = self.client.clone();
+        let topic = queue.topic.as_str().into();
         let ((reply, replied), running) = (oneshot::channel(), self.locking.subscribe());
         self.receiving.insert(source, replied);
         self.current = Some((source, Instant::now() + OVERDUE));
@@ -425,7 +429,8 @@ impl Receiver {
     }
 
     fn received(&mut self, source: Source, offer: Offer, max: usize) -> Vec<Locked> {
-        let (has_more, records) = (offer.has_more, offer.take(max));
+        let has_more = offer.has_more;
+        let records = offer.take(max);
         let node = self.nodes.entry(source.node).or_default();
         node.failure = None;
         if has_more && !records.is_empty() {
@@ -479,7 +484,8 @@ impl Receiver {
         self.unreached = oldest.map(|failure| &failure.error).filter(is_outage).cloned();
         let stalled = oldest.map_or(Duration::ZERO, |failure| failure.since.elapsed());
         if let (true, Some(Failure { error, .. })) = (self.stall.is_due(stalled), oldest) {
-            let (queue, seconds) = (&self.wanted[0].1, stalled.as_secs());
+            let queue = &self.wanted[0].1;
+            let seconds = stalled.as_secs();
             tracing::warn!(%queue, "could not receive for {seconds} s; still retrying: {error}");
         }
         let outage = oldest.filter(|_| failures.iter().all(Option::is_some));

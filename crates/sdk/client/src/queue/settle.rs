@@ -160,7 +160,8 @@ impl Queues {
                 verdict: v1::settlement::Verdict::encode(it.verdict),
                 pause_ms: it.pause.map(millis),
             });
-            let (topic_id, name) = (id.to_bytes().to_vec().into(), queue.to_string());
+            let topic_id = id.to_bytes().to_vec().into();
+            let name = queue.to_string();
             let request = v1::SettleRequest {
                 queue: Some(v1::QueueRef { topic_id, name, queue_id: *queue_id }),
                 partition: *partition,

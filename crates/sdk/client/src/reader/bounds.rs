@@ -103,7 +103,8 @@ impl Search {
                 Step::Answered(answers, attempts) => (answers, attempts),
             };
             self.attempts = self.attempts.max(attempts);
-            let (mut found, mut again) = (Found::new(), Vec::new());
+            let mut found = Found::new();
+            let mut again = Vec::new();
             for (index, answer) in answers {
                 let answer = match answer {
                     Ok(bounds) => Ok(bounds),
@@ -182,7 +183,8 @@ impl Search {
 
     fn ask(&self, partitions: Vec<u32>, attempts: u32) {
         for (leader, partitions) in offsets::by_leader(&self.client, &self.topic, partitions) {
-            let (client, topic) = (Arc::clone(&self.client), Arc::clone(&self.topic));
+            let client = Arc::clone(&self.client);
+            let topic = Arc::clone(&self.topic);
             let requested =
                 partitions.into_iter().map(|index| (index, self.open[&index])).collect();
             self.steps.push(Box::pin(async move {

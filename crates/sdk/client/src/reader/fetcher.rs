@@ -305,7 +305,9 @@ impl Fetcher {
         if self.stall.is_due(stalled)
             && let Some((id, partition, (_, cause))) = longest
         {
-            let (topic, index, seconds) = (&partition.topic, id.index, stalled.as_secs());
+            let topic = &partition.topic;
+            let index = id.index;
+            let seconds = stalled.as_secs();
             tracing::warn!(
                 "could not read {topic}/{index} for {seconds} s; still retrying: {cause}"
             );

@@ -64,7 +64,8 @@ impl<'a> HedgedMetadataRequest<'a> {
         mut self,
     ) -> Result<(String, v1::MetadataResponse), Vec<(String, Error)>> {
         let mut failed = Vec::new();
-        let (mut isolated, mut until) = (None, Instant::now() + FOREVER);
+        let mut isolated = None;
+        let mut until = Instant::now() + FOREVER;
         while let Ok(Some((address, answer))) = timeout_at(until, self.next()).await {
             match answer {
                 Ok(answer) if answer.is_isolated => {
@@ -83,7 +84,8 @@ impl<'a> HedgedMetadataRequest<'a> {
 
     fn ask_next(&mut self) -> Option<String> {
         let address = self.addresses.pop_front()?;
-        let (client, asked) = (self.client, address.clone());
+        let client = self.client;
+        let asked = address.clone();
         let request = v1::MetadataRequest { names: self.names.clone(), ..Default::default() };
         self.asked.push(Box::pin(async move {
             let answer = client.at(&asked, client.attempt_timeout(true), request).await;

@@ -145,7 +145,8 @@ impl SchemaSource {
     /// Adds a reference to a version of a subject.
     #[must_use]
     pub fn reference(mut self, name: &str, subject: &str, version: u32) -> Self {
-        let (name, subject) = (name.to_owned(), subject.to_owned());
+        let name = name.to_owned();
+        let subject = subject.to_owned();
         self.references.push(SchemaReference { name, subject, version });
         self
     }

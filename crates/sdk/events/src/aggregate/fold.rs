@@ -46,7 +46,8 @@ impl<A> Fold<A> {
         data: &[u8],
     ) -> Result<(), String> {
         let apply = self.0.get(name).ok_or_else(|| {
-            let (aggregate, name) = (type_name::<A>(), shorten(name, QUOTED_CHARS_MAX));
+            let aggregate = type_name::<A>();
+            let name = shorten(name, QUOTED_CHARS_MAX);
             format!("the fold of {aggregate} does not know the type {name:?}: add it to the fold")
         })?;
         apply(state, version, data).map_err(|error| error.to_string())

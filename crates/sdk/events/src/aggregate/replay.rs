@@ -76,7 +76,9 @@ impl Replay {
                 continue;
             }
             let event = AnyEvent::read(&record, None).map_err(|error| {
-                let (topic, partition, offset) = (record.topic, record.partition, record.offset);
+                let topic = record.topic;
+                let partition = record.partition;
+                let offset = record.offset;
                 StreamError::Envelope { topic, partition, offset, error }
             })?;
             if (self.tenant.is_none() || self.tenant == event.meta().tenant)

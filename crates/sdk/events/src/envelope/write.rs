@@ -31,8 +31,12 @@ pub(crate) struct Envelope {
 impl Envelope {
     /// Creates an envelope with a new id, in the caller's trace context.
     pub(crate) fn new(event_type: Bytes, version: u32) -> Self {
-        let (id, context) = (EventId::generate(), TraceContext::current());
-        let (schema, tenant, user, correlation_id) = (None, None, None, None);
+        let id = EventId::generate();
+        let context = TraceContext::current();
+        let schema = None;
+        let tenant = None;
+        let user = None;
+        let correlation_id = None;
         Self { id, event_type, version, schema, tenant, user, correlation_id, context }
     }
 

@@ -34,7 +34,9 @@ macro_rules! __schema_of {
 
 /// Parses data of exactly the version of `E`.
 pub fn decode<E: Event>(version: u32, data: &[u8]) -> Result<E, DecodeError> {
-    let (name, found, known) = (E::NAME, version, E::VERSION);
+    let name = E::NAME;
+    let found = version;
+    let known = E::VERSION;
     match found.cmp(&known) {
         Ordering::Greater => Err(DecodeError::NewerVersion { name, found, known }),
         Ordering::Less => Err(DecodeError::OlderVersion { name, found, known }),
@@ -68,7 +70,8 @@ pub fn upcast<Old: Event, E: Event + From<Old>>(
 /// Compares two names at compile time, where `==` is not available for strings.
 #[must_use]
 pub const fn is_same_name(left: &str, right: &str) -> bool {
-    let (mut left, mut right) = (left.as_bytes(), right.as_bytes());
+    let mut left = left.as_bytes();
+    let mut right = right.as_bytes();
     while let ([a, left_rest @ ..], [b, right_rest @ ..]) = (left, right) {
         if *a != *b {
             return false;

@@ -42,7 +42,8 @@ pub(super) fn of_error(data: &[u8], error: &serde_json::Error) -> String {
 
 /// The levels that are open at the end of `read`, and whether there are more than [`LEVELS_MAX`].
 fn open_levels(read: &[u8]) -> (Vec<Level<'_>>, bool) {
-    let (mut levels, mut deeper) = (Vec::new(), 0_usize);
+    let mut levels = Vec::new();
+    let mut deeper = 0_usize;
     let mut bytes = read.iter().enumerate();
     while let Some((at, byte)) = bytes.next() {
         let is_full = levels.len() == LEVELS_MAX;

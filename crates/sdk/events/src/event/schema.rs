@@ -43,7 +43,8 @@ fn close(schema: &mut Value, is_part: bool) -> bool {
     }
     let Value::Object(schema) = schema else { return true };
     let count = |keywords: &[&str]| keywords.iter().filter(|it| schema.contains_key(**it)).count();
-    let (combinators, other_fields) = (count(&COMBINATORS), count(&OTHER_FIELDS));
+    let combinators = count(&COMBINATORS);
+    let other_fields = count(&OTHER_FIELDS);
     let names_fields = schema.get("properties").and_then(Value::as_object).map(|it| !it.is_empty());
     let has_parts = is_part
         || names_fields == Some(true)

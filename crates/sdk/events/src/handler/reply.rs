@@ -139,7 +139,8 @@ pub struct Replies(pub(crate) Vec<Outgoing>);
 impl Replies {
     /// Publishes the replies, and waits until all are stored.
     pub(super) async fn publish(self, call: &Call) -> Result<(), Nack> {
-        let (context, handled) = (&call.context, call.event.meta());
+        let context = &call.context;
+        let handled = call.event.meta();
         let mut deliveries = Vec::with_capacity(self.0.len());
         for (position, mut reply) in (0..).zip(self.0) {
             reply.envelope.id = handled.reply_id(&context.group, position, reply.event_type.name);
@@ -159,7 +160,8 @@ impl Meta {
     #[must_use]
     pub fn reply_id(&self, group: &str, position: u64, event_type: &str) -> EventId {
         let source = self.source.as_deref().unwrap_or_default();
-        let (event_type, id) = (event_type.as_bytes(), self.id.as_str());
+        let event_type = event_type.as_bytes();
+        let id = self.id.as_str();
         // In a store, different streams may have the same id.
         match self.revision().and(self.key.as_deref()).map(String::from_utf8_lossy) {
             Some(stream) => reply_id(position, event_type, [group, source, id, &*stream]),

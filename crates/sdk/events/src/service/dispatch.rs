@@ -63,7 +63,8 @@ impl Dispatcher {
     ) -> Self {
         let group = service.reader();
         let Service { bus, states, layers, topics: added_topics, unknown_types, .. } = service;
-        let (mut routes, mut fallback) = (BTreeMap::new(), None);
+        let mut routes = BTreeMap::new();
+        let mut fallback = None;
         let mut types = BTreeMap::<_, Vec<_>>::new();
         for route in service.routes {
             match route.event_type {
@@ -183,7 +184,9 @@ impl Dispatcher {
                 Err(Nack::dead_letter(why).with_error_type("unknown-type"))
             }
             UnknownTypes::Fail => {
-                let (topic, partition, offset) = (Arc::clone(topic), *partition, *offset);
+                let topic = Arc::clone(topic);
+                let partition = *partition;
+                let offset = *offset;
                 let error = ServiceError::UnknownType { event_type, topic, partition, offset };
                 self.failure.get_or_init(|| error.clone());
                 self.context.stopping.send_replace(true);
@@ -201,7 +204,8 @@ fn check_unambiguous(attempt: &Attempt, meta: &Meta, only: &EventType) -> Result
     if has_envelope(attempt) || !(only.parses)(meta.version, value) {
         return Ok(());
     }
-    let (found, name) = (shorten(&meta.event_type, QUOTED_CHARS_MAX), only.name);
+    let found = shorten(&meta.event_type, QUOTED_CHARS_MAX);
+    let name = only.name;
     let why = format!(
         "the record has the fields of {name}, but its field \"type\" is {found:?}: publish it with \
          the header ce_type, or set Service::unknown_types if it is another type"

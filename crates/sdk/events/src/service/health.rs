@@ -75,7 +75,8 @@ async fn respond(
 
 fn response(request_line: &str, state: ServiceState, metrics: Option<Render>) -> String {
     let mut words = request_line.split([' ', '?']);
-    let (method, path) = (words.next(), words.next());
+    let method = words.next();
+    let path = words.next();
     let (code, text) = match (method, path, metrics) {
         (Some("GET" | "HEAD"), Some("/health/live"), _) => ("200 OK", "live".to_owned()),
         (Some("GET" | "HEAD"), Some("/health/ready"), _) => {

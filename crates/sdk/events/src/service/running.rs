@@ -45,9 +45,11 @@ impl Running {
             let topic = service.bus.prefixed(topic).into_owned();
             problems.push(StartProblem::SharedGroup { group: service.reader(), topic });
         }
-        let (own_status, own_member) = (status.clone(), Arc::downgrade(&member));
+        let own_status = status.clone();
+        let own_member = Arc::downgrade(&member);
         let task = async move {
-            let (group, metrics) = (service.reader(), service.metrics.clone());
+            let group = service.reader();
+            let metrics = service.metrics.clone();
             let result = if problems.is_empty() {
                 let probed = own_status.clone();
                 tokio::select! {
@@ -123,7 +125,8 @@ async fn run(
         prepare(&service).await?;
         let listed = listed_types(&service).await?;
         let is_queue = service.queue.is_some();
-        let (worker, group) = (worker_of(&service), service.reader());
+        let worker = worker_of(&service);
+        let group = service.reader();
         let dispatcher = Arc::new(Dispatcher::new(service, listed, stopping.clone()));
         let shared = Arc::clone(&dispatcher);
         let handler = move |attempt| Arc::clone(&shared).handle(attempt);

@@ -152,7 +152,8 @@ mod tests {
 
     #[test]
     fn the_order_in_which_partitions_are_read_does_not_change_the_result() {
-        let (a, b) = ([(0, 1), (0, 25), (0, 2), (0, 41)], [(1, 3), (1, 12), (1, 4)]);
+        let a = [(0, 1), (0, 25), (0, 2), (0, 41)];
+        let b = [(1, 3), (1, 12), (1, 4)];
         for events in [[&a[..], &b].concat(), [&b[..], &a].concat()] {
             let mut windows = windows(0);
             admit(&mut windows, &events);

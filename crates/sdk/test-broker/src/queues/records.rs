@@ -16,7 +16,8 @@ use crate::state::{Shared, State};
 use crate::topics::{parse_id, parse_partition};
 
 fn find(state: &State, queue: &v1::QueueRef) -> Result<(TopicId, Arc<QueueRecord>)> {
-    let (topic, id) = (state.topics.get(parse_id(&queue.topic_id)?)?, QueueId::new(queue.queue_id));
+    let topic = state.topics.get(parse_id(&queue.topic_id)?)?;
+    let id = QueueId::new(queue.queue_id);
     Ok((topic.id, Arc::clone(queue::find(topic.name.as_str(), &topic.queues, &queue.name, id)?)))
 }
 
@@ -38,7 +39,9 @@ pub(crate) async fn wait(
 
 /// The ready partitions, and the time until another record becomes ready.
 fn ready(state: &State, queues: &[v1::QueueRef]) -> Result<(Vec<v1::ReadyPartition>, Duration)> {
-    let (now, mut ready, mut next) = (state.clock.now(), Vec::new(), i64::MAX);
+    let now = state.clock.now();
+    let mut ready = Vec::new();
+    let mut next = i64::MAX;
     for queue in queues {
         let (topic, record) = find(state, queue)?;
         for (partition, log) in (0..).zip(&state.topics.get(topic)?.partitions) {
@@ -114,7 +117,8 @@ pub(crate) fn cancel(
     state: &mut State,
     it: v1::CancelDelayedRequest,
 ) -> Result<v1::CancelDelayedResponse> {
-    let (id, offset) = (parse_partition(&it.topic_id, it.partition)?, Offset::new(it.offset));
+    let id = parse_partition(&it.topic_id, it.partition)?;
+    let offset = Offset::new(it.offset);
     let record = state.topics.partition(id)?.record(offset)?;
     let refused = |code, why| Refusal::new(code, format!("cannot cancel offset {offset}: {why}"));
     let due = quipu_delivery::due(&record)
@@ -136,8 +140,10 @@ pub(crate) async fn wait_settled(
     it: v1::WaitSettledRequest,
 ) -> Result<v1::WaitSettledResponse> {
     let deadline = Instant::now() + Duration::from_millis(it.wait_ms.into());
-    let (queue, mut changes) = (it.queue.unwrap_or_default(), shared.changes());
-    let (index, offset) = (PartitionIndex::new(it.partition), Offset::new(it.offset));
+    let queue = it.queue.unwrap_or_default();
+    let mut changes = shared.changes();
+    let index = PartitionIndex::new(it.partition);
+    let offset = Offset::new(it.offset);
     loop {
         let handling = shared.read(|state| -> Result<_> {
             let (topic, queue) = find(state, &queue)?;

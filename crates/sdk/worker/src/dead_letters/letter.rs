@@ -207,7 +207,8 @@ impl DeadLetter {
 
 /// A placeholder record for events that cannot be decoded.
 pub(crate) fn placeholder(mut record: Record, undecodable: &Undecodable) -> Record {
-    let (offset, last) = (record.offset, undecodable.next.saturating_sub(1).max(record.offset));
+    let offset = record.offset;
+    let last = undecodable.next.saturating_sub(1).max(record.offset);
     record.headers.push(header(UNDECODABLE, format!("{offset}-{last}")));
     record
 }

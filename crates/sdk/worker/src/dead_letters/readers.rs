@@ -97,7 +97,8 @@ impl<'a> Readers<'a> {
         // An event that was too large for its dead letter is read from the source.
         let uses_source = !matches!(self.audience, Audience::Topic(_)) || !letter.has_event();
         if uses_source && !self.dead_letters.trusts(letter) {
-            let (stored_in, topic) = (Arc::clone(&letter.record.topic), Arc::clone(topic));
+            let stored_in = Arc::clone(&letter.record.topic);
+            let topic = Arc::clone(topic);
             return Ok(Some(Unread::OtherSource { stored_in, topic }));
         }
         if uses_source

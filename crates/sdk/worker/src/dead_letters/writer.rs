@@ -69,7 +69,8 @@ impl DeadLetterWriter {
     pub async fn settle(&self, locked: &Locked, failure: Failure) -> Result<SettleOutcome> {
         let Locked { record, receipt, deliveries, dead_letters, .. } = locked;
         let Record { topic, partition, offset, .. } = record;
-        let (queues, queue) = (self.client.queues(), &*receipt.queue);
+        let queues = self.client.queues();
+        let queue = &*receipt.queue;
         let key = (receipt.queue_id, *partition, *offset);
         let failure = self.unstored.lock().remove(&key).unwrap_or(failure);
         let settle = |settlement| Box::pin(queues.settle_one(settlement));
@@ -116,7 +117,8 @@ impl DeadLetterWriter {
         failure: &Failure,
         template: &str,
     ) -> Result<()> {
-        let (service, failed_at) = (self.client.service(), self.client.now());
+        let service = self.client.service();
+        let failed_at = self.client.now();
         let given = FailureDetails {
             reader,
             service,

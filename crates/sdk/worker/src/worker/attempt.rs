@@ -83,8 +83,8 @@ impl Attempt {
     pub async fn dead_letter(&self, client: &Client, failure: Failure) -> Result<()> {
         let Some(Call { writer, reader, letters, receipt, letter, .. }) = self.call.as_deref()
         else {
-            let (writer, letters) =
-                (DeadLetterWriter::new(client)?, format!("{{topic}}{TOPIC_SUFFIX}"));
+            let writer = DeadLetterWriter::new(client)?;
+            let letters = format!("{{topic}}{TOPIC_SUFFIX}");
             return writer.store(self, None, self.number, &failure, &letters).await;
         };
         let requested = ExplicitLetter::Requested(failure.clone());

@@ -97,7 +97,8 @@ where
         let reporting =
             report(receiver.connection_state(), writer.client.connection_state(), joined);
         let working = async {
-            let (mut running, mut received) = (InProgress::new(), Vec::new());
+            let mut running = InProgress::new();
+            let mut received = Vec::new();
             let ended = tokio::select! {
                 biased;
                 never = reporting => match never {},
@@ -191,7 +192,8 @@ where
 
     async fn call(&self, locked: &Locked) -> Result<(), Nack> {
         let Locked { record, receipt, deliveries, dead_letters, .. } = locked;
-        let (metrics, begun) = (self.metrics_of(&record.topic), Instant::now());
+        let metrics = self.metrics_of(&record.topic);
+        let begun = Instant::now();
         metrics.consumed.increment(1);
         let mut aborting = self.aborting.subscribe();
         let called = tokio::select! {

@@ -33,7 +33,8 @@ impl Retries {
     /// 1,000, or [`Self::unlimited`].
     #[must_use]
     pub fn new(attempts: u32) -> Self {
-        let (first_pause, longest_pause) = (Duration::from_secs(1), Duration::from_secs(60));
+        let first_pause = Duration::from_secs(1);
+        let longest_pause = Duration::from_secs(60);
         Self { attempts: attempts.max(1), first_pause, longest_pause }
     }
 

@@ -102,9 +102,11 @@ impl Orchestrator {
     async fn handle(self, event: AnyEvent, attempt: Attempt) -> Result<(), Nack> {
         let rules = Arc::clone(&self.rules.read());
         let trigger = Trigger::new(&event, &attempt);
-        let (mut done, mut failures) = (BTreeSet::new(), Vec::new());
+        let mut done = BTreeSet::new();
+        let mut failures = Vec::new();
         for rule in rules.0.iter().filter(|rule| rule.when == trigger.meta.event_type) {
-            let (name, failures_before) = (rule.name(), failures.len());
+            let name = rule.name();
+            let failures_before = failures.len();
             match trigger.fires(rule.condition.as_ref()) {
                 Ok(false) => continue,
                 Err(reason) => failures.push(format!("rule {name}: {reason}")),
@@ -134,13 +136,15 @@ impl Orchestrator {
     async fn run(&self, action: &Action, trigger: &Trigger<'_>) -> Result<(), BusError> {
         match action {
             Action::Emit { event_type, topic } => {
-                let (topic, source) = (self.ensure_target(topic).await?, self.bus.service_name());
+                let topic = self.ensure_target(topic).await?;
+                let source = self.bus.service_name();
                 let record = trigger.follower(event_type, &topic, &self.group, source)?;
                 self.bus.client().default_producer()?.publish(record).await?;
             }
             Action::Start { flow } => {
                 let key = trigger.meta.reply_id(&self.group, 0, flow);
-                let (flow, input) = (Flow::new(&self.bus, flow), trigger.input()?);
+                let flow = Flow::new(&self.bus, flow);
+                let input = trigger.input()?;
                 let mut start = flow.start(&input).key(key.as_str());
                 if let Some(tenant) = &trigger.meta.tenant {
                     start = start.tenant(tenant);

@@ -33,7 +33,8 @@ struct Tag<'a> {
 
 impl<'a> Trigger<'a> {
     pub(super) fn new(event: &'a AnyEvent, record: &'a Record) -> Self {
-        let (meta, whole) = (event.meta(), record.value.as_deref().unwrap_or_default());
+        let meta = event.meta();
+        let whole = record.value.as_deref().unwrap_or_default();
         // A field `type` with another value is ordinary data.
         let tag = serde_json::from_slice(whole).ok().filter(|tag: &Tag<'_>| {
             let named = serde_json::from_str::<String>(tag.r#type.get());

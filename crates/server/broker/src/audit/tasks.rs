@@ -64,11 +64,13 @@ impl Broker {
     /// If the local file cannot be opened or repaired.
     pub async fn start_audit(&self, config: AuditConfig) -> io::Result<()> {
         let [a, b, c, d, ..] = Rng::from_entropy().next_u64().to_le_bytes();
-        let (started, random) = (TimestampMs::new(self.clock().wall_ms()), [a, b, c, d]);
+        let started = TimestampMs::new(self.clock().wall_ms());
+        let random = [a, b, c, d];
         let chain = ChainId { node: self.node.id, started, random: u32::from_le_bytes(random) };
         let keeps_admitted = config.when_full == WhenFull::Refuse;
         let limit = Limit { bytes: config.file_bytes, keeps_admitted };
-        let (dir, heads) = (config.dir.clone(), self.image().audit.values().copied().collect());
+        let dir = config.dir.clone();
+        let heads = self.image().audit.values().copied().collect();
         let opening = move || Spool::open(quipu_disk::real(), &dir, limit, chain, heads);
         let (spool, problem) = run_blocking(opening).await.map_err(io::Error::other)??;
         let recorder = Arc::new(Recorder::new(Arc::clone(&self.node), config, spool));
@@ -112,7 +114,8 @@ impl Broker {
         flush: bool,
         deadline: Deadline,
     ) -> Result<AuditDescription, MetadataError> {
-        let (image, consensus) = (self.image(), &self.node.consensus);
+        let image = self.image();
+        let consensus = &self.node.consensus;
         let until = deadline.earlier(Deadline::after(self.clock(), FLUSH_WAIT));
         let flush_one = |node: NodeId| async move {
             let is_flushed = consensus.is_alive(node)
@@ -137,8 +140,8 @@ impl Broker {
     async fn flush_audit(&self, wait: Duration) -> bool {
         let Some(recorder) = self.audit() else { return true };
         recorder.write(true).await;
-        let (deadline, mut status) =
-            (Deadline::after(self.clock(), wait), recorder.status.subscribe());
+        let deadline = Deadline::after(self.clock(), wait);
+        let mut status = recorder.status.subscribe();
         let written = status.borrow().written;
         let shipped = async { status.wait_for(|status| status.shipped >= written).await.is_ok() };
         let is_shipped = deadline.timeout(self.clock(), shipped).await.unwrap_or(false);
@@ -182,14 +185,17 @@ async fn write(broker: Broker, recorder: Arc<Recorder>) {
 }
 
 async fn ship(broker: Broker, recorder: Arc<Recorder>) {
-    let (mut status, mut appender) = (recorder.status.subscribe(), Appender::default());
+    let mut status = recorder.status.subscribe();
+    let mut appender = Appender::default();
     while status.wait_for(|status| status.written > status.shipped).await.is_ok() {
         let lines = recorder.with_spool(|spool| spool.unshipped()).await.unwrap_or_default();
         if lines.is_empty() {
             // The file cannot be read, or was changed by another process.
             return;
         }
-        let (since, mut pause, mut is_logged) = (broker.clock().monotonic(), RETRY_PAUSE, false);
+        let since = broker.clock().monotonic();
+        let mut pause = RETRY_PAUSE;
+        let mut is_logged = false;
         while let Err(why) = Box::pin(appender.append(&broker, &lines)).await {
             let lasted = broker.clock().monotonic().saturating_sub(since);
             if lasted >= STALL_WARNING && !std::mem::replace(&mut is_logged, true) {

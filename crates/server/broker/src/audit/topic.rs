@@ -34,7 +34,8 @@ pub(super) struct Appender {
 impl Appender {
     /// Makes one attempt. After an error, the next call must have the same lines.
     pub(super) async fn append(&mut self, broker: &Broker, lines: &[Bytes]) -> Result<(), String> {
-        let (node, deadline) = (&broker.node, Deadline::after(broker.clock(), ATTEMPT_WAIT));
+        let node = &broker.node;
+        let deadline = Deadline::after(broker.clock(), ATTEMPT_WAIT);
         if broker.image().audit_topic().is_none() {
             create(broker, deadline).await?;
         }

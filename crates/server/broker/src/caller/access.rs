@@ -299,7 +299,8 @@ impl Caller {
 
     /// Adds an entry to [`Self::denials`].
     pub(super) fn list_denial(&self, permission: &Permission) {
-        let (principal, permission) = (self.principal().clone(), permission.clone());
+        let principal = self.principal().clone();
+        let permission = permission.clone();
         let denial = Denial { principal, address: self.address, permission };
         self.gate.0.denials.record(denial, self.clock().cluster_ms());
     }
@@ -332,7 +333,8 @@ impl Caller {
         is_validate_only: bool,
         deadline: Deadline,
     ) -> Result<(), AccessChangeError> {
-        let (metadata, by) = (&self.broker().node.metadata, self.principal());
+        let metadata = &self.broker().node.metadata;
+        let by = self.principal();
         if is_validate_only {
             return metadata.preview_access(changes).map_err(Guarded::Failed);
         }
@@ -358,7 +360,8 @@ fn changes_text(changes: &[Change]) -> String {
                 "" => String::new(),
                 _ => format!("SHA-256 {}", quipu_audit::Hash::of(text.as_bytes())),
             };
-            let (keys, ca) = (hashed(&issuer.keys), hashed(&issuer.ca));
+            let keys = hashed(&issuer.keys);
+            let ca = hashed(&issuer.ca);
             let issuer = quipu_access::Issuer { keys, ca, ..(**issuer).clone() };
             format!("{change} with {}", serde_json::json!(issuer))
         } else if let Change::AddToken(_, token) = change {

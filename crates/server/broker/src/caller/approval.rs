@@ -69,7 +69,8 @@ impl Caller {
             return false;
         }
         self.refresh_metadata(deadline).await;
-        let (image, key) = (self.broker().image(), ConfigKey::RequireTicket);
+        let image = self.broker().image();
+        let key = ConfigKey::RequireTicket;
         let current = image.policies.get(&pattern).into_iter().flatten().find(|it| it.key() == key);
         current.map(Setting::value).as_deref() != value.map(|value| value.trim())
     }

@@ -186,7 +186,8 @@ impl Caller {
                 Err(error) if error.code() == ErrorCode::Denied => return result,
                 Err(error) => {
                     let asked = record.detail.map(|it| format!("{it:.1000}; ")).unwrap_or_default();
-                    let (code, message) = (error.code().name(), error.to_string());
+                    let code = error.code().name();
+                    let message = error.to_string();
                     record.detail = Some(format!("{asked}{code}: {message:.500}"));
                     if error.effect() != Effect::None {
                         recorder.add(record);
@@ -281,7 +282,8 @@ impl Caller {
                 self.record_denial(&permission, Verdict::NoRule, "only nodes write to this topic");
             }
             future.audit_with(|| {
-                let (recorder, actor) = (Arc::clone(recorder), Arc::clone(actor));
+                let recorder = Arc::clone(recorder);
+                let actor = Arc::clone(actor);
                 Publishing { recorder, actor, partition, count, base: None }
             });
         }

@@ -35,7 +35,8 @@ impl Caller {
         deadline: Deadline,
     ) -> Outcome<(Vec<Bytes>, FetchPermit)> {
         let reading = async {
-            let (inner, mut permit) = (&self.broker().inner, FetchPermit::default());
+            let inner = &self.broker().inner;
+            let mut permit = FetchPermit::default();
             let topic = self.broker().image().topic_by_id(&read.partition.topic).cloned();
             let largest = read.bytes_max.max(topic.map_or(0, |it| it.config.max_batch_bytes));
             let admitted = inner.fetch_memory.admit(share, &mut permit, largest);

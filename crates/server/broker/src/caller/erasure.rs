@@ -48,11 +48,13 @@ impl Caller {
         if let Some(ticket) = &request.ticket {
             act = act.ticket(ticket);
         }
-        let (broker, ticket) = (self.broker(), request.ticket.clone());
+        let broker = self.broker();
+        let ticket = request.ticket.clone();
         let starting = async {
             check_count("keys", request.keys.len(), KEYS_MAX)?;
             ticket.clone().map(TicketId::try_from).transpose().map_err(ErasureError::invalid)?;
-            let (topics, keys) = (topics?, KeyHashes::new(request.salt, &request.keys));
+            let topics = topics?;
+            let keys = KeyHashes::new(request.salt, &request.keys);
             if let Some(earlier) = image.erasures.admit(&keys)? {
                 let is_same = earlier.topics.values().all(|it| topics.contains_key(&it.name))
                     && earlier.topics.len() == topics.len();

@@ -88,7 +88,8 @@ impl Caller {
     /// Joins a group, or resumes a member of the same principal. Needs `join`, and `subscribe` on
     /// each named topic. A pattern matches only the topics that the caller may read.
     pub async fn join_group(&self, mut command: JoinCommand) -> Result<Member> {
-        let (group, wanted) = (command.group.clone(), command.subscription.wanted.clone());
+        let group = command.group.clone();
+        let wanted = command.subscription.wanted.clone();
         let limited_at = self.broker().image().version;
         command.subscription.wanted = self.allowed_selection(&group, &wanted).await?;
         // While this group had a member, no worker could store its first dead letter.
@@ -313,7 +314,8 @@ impl Caller {
     /// Like [`Self::describe_group`], in the terms of Kafka's classic protocol.
     pub async fn describe_as_classic(&self, group: &str) -> Result<Option<Description>> {
         self.require_to_see(group).await?;
-        let (described, rights) = (self.groups().describe_as_classic(group)?, self.rights());
+        let described = self.groups().describe_as_classic(group)?;
+        let rights = self.rights();
         let rights = rights.map_err(refused)?;
         Ok(described.map(|it| rights.visible_classic_group(it)))
     }

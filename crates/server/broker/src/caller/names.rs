@@ -61,7 +61,8 @@ impl Caller {
 
     /// The aliases that a filter names, and the filter with their last topics instead of them.
     fn resolve_aliases(&self, filter: &TopicFilter) -> (Vec<Alias>, TopicFilter) {
-        let (mut aliases, mut resolved) = (Vec::new(), filter.clone());
+        let mut aliases = Vec::new();
+        let mut resolved = filter.clone();
         let Ok(rights) = self.rights() else { return (aliases, resolved) };
         resolved.names.retain(|name| rights.alias(name).map(|it| aliases.push(it)).is_none());
         for last in aliases.iter().filter_map(|alias| alias.topics.last()).map(|it| &**it) {

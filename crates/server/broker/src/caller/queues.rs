@@ -60,7 +60,8 @@ impl Rights<'_> {
         for topic in topics {
             for (name, record) in topic.queues.iter().filter(|it| name.is_empty() || it.0 == name) {
                 if self.may_list_queue(topic.name.as_str(), name) {
-                    let (topic, record) = (Arc::clone(topic), Arc::clone(record));
+                    let topic = Arc::clone(topic);
+                    let record = Arc::clone(record);
                     found.push(NamedQueue { topic, name: name.clone(), record });
                 }
             }
@@ -133,7 +134,8 @@ impl Caller {
             self.rights_for(|rights| rights.may_see(name)).await?.check_sees(name)?;
         }
         let (queues, _) = self.list_queues(topic, name, deadline).await?;
-        let (rights, with_oldest) = (self.rights()?, !topic.is_empty() && !name.is_empty());
+        let rights = self.rights()?;
+        let with_oldest = !topic.is_empty() && !name.is_empty();
         let mut described = Vec::new();
         for NamedQueue { topic, name, record } in queues {
             if rights.may_describe_queue(topic.name.as_str(), &name) {
@@ -168,7 +170,8 @@ impl Caller {
         let partition = PartitionId::new(command.queue.topic, command.partition);
         let reserved = (command.records_max as usize).saturating_mul(RESERVED_RECORD_BYTES);
         let reserved = reserved.clamp(RESERVED_BYTES_MIN, QUEUE_RECEIVE_BYTES_MAX);
-        let (memory, mut permit) = (&self.broker().inner.fetch_memory, FetchPermit::default());
+        let memory = &self.broker().inner.fetch_memory;
+        let mut permit = FetchPermit::default();
         let admitted = deadline.timeout(self.clock(), memory.admit(share, &mut permit, reserved));
         let Ok(Some(Admitted { room, bytes_max })) = admitted.await else {
             return Err(QueueError::NoResponseMemory);

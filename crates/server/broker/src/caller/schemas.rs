@@ -314,7 +314,8 @@ impl Caller {
                         rights
                             .holds(|grants| grants.judge_prefix(Action::Alter, PREFIX).is_allowed())
                     };
-                    let (rights, all) = (self.rights_for(may_alter).await?, format!("{PREFIX}*"));
+                    let rights = self.rights_for(may_alter).await?;
+                    let all = format!("{PREFIX}*");
                     rights.check_with(Action::Alter, &all, |it| {
                         it.judge_prefix(Action::Alter, PREFIX)
                     })?;
@@ -328,7 +329,8 @@ impl Caller {
             broker.current_registry(deadline).await?;
             let change = SchemaChange::Configure { subject: subject.clone(), set, reset, force };
             Box::pin(broker.node.metadata.change_schemas(change, deadline)).await?;
-            let (image, subject) = (broker.image(), subject.as_ref());
+            let image = broker.image();
+            let subject = subject.as_ref();
             Ok((image.schemas.own_settings(subject), image.schemas.effective_settings(subject)))
         })
         .await
@@ -338,8 +340,8 @@ impl Caller {
 /// Whether a subject would get initial settings that omit a check of the registry's settings. Typed
 /// services request the policy `LENIENT`, so it counts only if the operator has chosen `STRICT`.
 fn weakens_checks(request: &RegisterSchema, registry: &Registry) -> bool {
-    let (own, general) =
-        (registry.own_settings(Some(&request.subject)), registry.own_settings(None));
+    let own = registry.own_settings(Some(&request.subject));
+    let general = registry.own_settings(None);
     let level = request.initial_compatibility.filter(|_| own.compatibility.is_none());
     let policy = request.initial_policy.filter(|_| own.policy.is_none());
     let is_weaker = level.is_some_and(|it| !it.includes(general.or_defaults().compatibility))

@@ -52,7 +52,8 @@ impl Caller {
         write: &Arc<Write>,
         deadline: Deadline,
     ) -> Result<Appended, WriteError> {
-        let (broker, begun) = (self.broker(), self.clock().monotonic());
+        let broker = self.broker();
+        let begun = self.clock().monotonic();
         let PartitionId { topic, index: partition } = at;
         loop {
             let route = broker.route_stream(at, write.stream(), deadline).await?;
@@ -93,7 +94,8 @@ impl Caller {
         let reserved = page_bytes_max(located.event_count());
         // The first event is returned whatever its size.
         let largest = reserved.max(route.topic.config.max_batch_bytes);
-        let (memory, mut permit) = (&broker.inner.fetch_memory, FetchPermit::default());
+        let memory = &broker.inner.fetch_memory;
+        let mut permit = FetchPermit::default();
         let admitted = deadline.timeout(self.clock(), memory.admit(share, &mut permit, largest));
         let Ok(Some(Admitted { room, bytes_max })) = admitted.await else {
             return Err(StreamsError::NoResponseMemory);

@@ -120,7 +120,8 @@ impl Caller {
             .detail(format!("set {:?}, reset {:?}", request.set, request.reset))
             .dry_run(request.is_validate_only);
         self.audited(act, async {
-            let (broker, name) = (self.broker(), request.name.as_str());
+            let broker = self.broker();
+            let name = request.name.as_str();
             self.require(Action::Alter, name).await?;
             self.require_subjects(&request.set).await?;
             let rights = self.rights_for(|rights| rights.allow(Action::Delete, name)).await?;

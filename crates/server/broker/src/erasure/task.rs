@@ -34,7 +34,8 @@ pub(crate) fn start(broker: &Broker) {
         async move { Ok(broker?.erasure_status().into()) }
     });
     broker.node.on_call(calls::STREAM_HEAD, move |node, payload| {
-        let (deadline, broker) = (Deadline::after(&node.clock, calls::WAIT_MAX), upgrade(node));
+        let deadline = Deadline::after(&node.clock, calls::WAIT_MAX);
+        let broker = upgrade(node);
         async move {
             let (id, name): (PartitionId, Bytes) =
                 Payload::decode(payload).ok_or("payload is not a stream")?;
@@ -69,7 +70,8 @@ impl Task {
 
     async fn complete(&mut self, id: u64) {
         loop {
-            let (image, begun) = (self.broker.image(), self.broker.clock().monotonic());
+            let image = self.broker.image();
+            let begun = self.broker.clock().monotonic();
             let Some(erasure) = image.erasures.get(id) else { return };
             if erasure.is_complete() {
                 return self.audit(erasure);
@@ -89,7 +91,8 @@ impl Task {
     }
 
     async fn round(&mut self, image: &Image, erasure: &Arc<Erasure>) -> Result<(), String> {
-        let (broker, id) = (&self.broker, erasure.id);
+        let broker = &self.broker;
+        let id = erasure.id;
         let erasing = &broker.inner.hosting.erasing;
         let round = rounds::current(image).ok_or("a partition or a replica is moving")?;
         let replicas = erasing.search(image, erasure).await?;
@@ -105,7 +108,8 @@ impl Task {
         broker.queues().forget_erased();
         let latest = broker.image();
         for replica in replicas {
-            let (handle, streams) = (replica.handle, Arc::clone(broker.streams()));
+            let handle = replica.handle;
+            let streams = Arc::clone(broker.streams());
             if image.topic_by_id(&handle.id().topic).is_some_and(|it| it.config.is_store)
                 && let Some(range) = latest.erasures.get(id).and_then(|it| it.range(handle.id()))
             {
@@ -140,7 +144,8 @@ impl Task {
         tracing::info!(erasure = id, "an erasure is complete");
         let Some(recorder) = self.broker.audit() else { return };
         let own = findings.iter().filter(|it| it.node == self.broker.node()).filter_map(|it| {
-            let (name, index) = (&topics.get(&it.partition.topic)?.name, it.partition.index);
+            let name = &topics.get(&it.partition.topic)?.name;
+            let index = it.partition.index;
             let range = it
                 .range
                 .map(|(first, last)| format!(" offsets={first}-{last}"))

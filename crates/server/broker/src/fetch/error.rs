@@ -54,7 +54,8 @@ impl FetchError {
         let cause = error.to_string();
         match error {
             ReadError::OffsetOutOfRange { log_start, high_watermark, .. } => {
-                let (log_start, high_watermark) = (*log_start, *high_watermark);
+                let log_start = *log_start;
+                let high_watermark = *high_watermark;
                 Self::OffsetOutOfRange { asked, log_start, high_watermark }
             }
             ReadError::Closed => Self::Route(RouteError::NotReady),

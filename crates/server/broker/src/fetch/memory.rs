@@ -372,8 +372,9 @@ mod tests {
         let memory = FetchMemory::default();
         let share = |port| memory.share(([10, 0, 0, 1], port).into());
         let _unread: Vec<_> = (0..4).map(|port| memory.take(&share(port), LARGEST)).collect();
-        let (share, mut first, mut second) =
-            (share(9), FetchPermit::default(), FetchPermit::default());
+        let share = share(9);
+        let mut first = FetchPermit::default();
+        let mut second = FetchPermit::default();
         assert!(memory.admit(&share, &mut first, LARGEST).now_or_never().is_some());
         let mut waiting = Box::pin(memory.admit(&share, &mut second, LARGEST));
         assert!((&mut waiting).now_or_never().is_none());

@@ -153,7 +153,8 @@ impl<R: Readable> Reader<R> {
     pub(super) fn survey(&mut self) -> Result<(), FetchError> {
         self.seen = *self.watch.borrow_and_update();
         (self.last_stable, self.end) = self.source.ends(self.seen);
-        let (log_start, high_watermark) = (self.seen.log_start(), self.seen.high_watermark());
+        let log_start = self.seen.log_start();
+        let high_watermark = self.seen.high_watermark();
         let is_within = log_start <= self.next && self.next <= high_watermark;
         // Batches that were read before the log start advanced are still served.
         if is_within || !self.is_empty() {

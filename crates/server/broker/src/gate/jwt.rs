@@ -89,7 +89,8 @@ impl Gate {
         text: &str,
         address: Option<IpAddr>,
     ) -> Result<Arc<Accepted>, Failure> {
-        let (broker, jwts) = (self.broker(), &self.0.jwts);
+        let broker = self.broker();
+        let jwts = &self.0.jwts;
         let known = Arc::clone(&broker.image().access);
         let mut verified = jwts.verify(text, address, &known, broker.clock()).await;
         // The issuer may have been added or changed a moment ago through another node.

@@ -24,7 +24,8 @@ pub(super) fn batch(
     if batch.header().is_idempotent() && strength(acks) < strength(Acks::Quorum) {
         return Err(ProduceError::WeakAcks { found: acks, required: Acks::Quorum });
     }
-    let (actual, limit) = (batch.bytes().len(), config.max_batch_bytes);
+    let actual = batch.bytes().len();
+    let limit = config.max_batch_bytes;
     if dead_letters::is_above_limit(&batch, limit) {
         return Err(ProduceError::RecordTooLarge { actual, limit });
     }
@@ -121,7 +122,9 @@ mod tests {
     #[test]
     fn a_batch_with_a_producer_id_requires_quorum_acks_on_any_topic() {
         let mut idempotent = batch_at(NOW);
-        let (id, epoch, sequence) = (ProducerId::new(7), ProducerEpoch::new(0), Sequence::new(0));
+        let id = ProducerId::new(7);
+        let epoch = ProducerEpoch::new(0);
+        let sequence = Sequence::new(0);
         idempotent.set_producer(id, epoch, sequence).expect("the producer fields are not negative");
         let config = TopicConfig { min_acks: Acks::None, ..config() };
         for found in [Acks::None, Acks::Leader] {
@@ -148,7 +151,8 @@ mod tests {
         let ahead = |ms| TimestampMs::new(NOW.get() + limits::TIMESTAMP_AHEAD_MS_MAX + ms);
         assert!(batch(batch_at(ahead(0)), &config(), Acks::Quorum, NOW).is_ok());
         let refused = batch(batch_at(ahead(1)), &config(), Acks::Quorum, NOW).map(drop);
-        let (max, latest) = (ahead(1), ahead(0));
+        let max = ahead(1);
+        let latest = ahead(0);
         let expected = InvalidBatch::FutureTimestamp { max, latest };
         assert_eq!(refused, Err(ProduceError::Invalid(expected)));
         let raised = TopicConfig { timestamp_ahead_max_ms: 3_600_001, ..config() };

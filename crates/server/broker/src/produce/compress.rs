@@ -102,7 +102,8 @@ pub(super) fn attempt(
         Ok(smaller) => smaller,
         Err(error) => return Attempt::Failed(error.to_string()),
     };
-    let (sent, plain) = (batch.bytes().len(), batch.section());
+    let sent = batch.bytes().len();
+    let plain = batch.section();
     if smaller.bytes().len() > sent - sent / 8 {
         return Attempt::Incompressible;
     }

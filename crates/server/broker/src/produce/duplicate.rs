@@ -57,6 +57,7 @@ fn compare(
         return Ok(());
     }
     let header = sent.header();
-    let (producer, sequence) = (header.producer_id, header.base_sequence);
+    let producer = header.producer_id;
+    let sequence = header.base_sequence;
     Err(ProduceError::SequenceTaken { producer, sequence, offset })
 }

@@ -151,7 +151,8 @@ async fn inspect_inline(uninspected: &[UninspectedBatch], found: &mut Vec<Inspec
 /// Inspects batches from the start of the list, in one job on the blocking pool. Stops once
 /// `POOL_JOB_BYTES` are spent, but always inspects at least one batch.
 fn inspect_on_pool(uninspected: &[UninspectedBatch]) -> Vec<Inspected> {
-    let (mut found, mut spent) = (Vec::new(), 0);
+    let mut found = Vec::new();
+    let mut spent = 0;
     for uninspected in uninspected {
         if spent >= POOL_JOB_BYTES {
             break;

@@ -105,7 +105,8 @@ impl Compiler {
         let compiled = match cached {
             Some(compiled) => compiled,
             None => {
-                let (cache, registry) = (Arc::clone(&self.cache), Arc::clone(registry));
+                let cache = Arc::clone(&self.cache);
+                let registry = Arc::clone(registry);
                 let record = Arc::clone(record);
                 let job = move || {
                     // An earlier job may have compiled the schema while this one was waiting.

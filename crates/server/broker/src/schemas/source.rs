@@ -160,7 +160,8 @@ impl<'a> Walk<'a> {
                 None => {}
             }
             if record.format != self.format {
-                let (found, expected) = (record.format, self.format);
+                let found = record.format;
+                let expected = self.format;
                 let reason =
                     format!("the reference {name:?} has the format {found}, not {expected}");
                 return Err(InvalidSchema::Malformed { reason });

@@ -117,7 +117,8 @@ fn parse<T: DeserializeOwned>(json: &str) -> Option<T> {
 fn original_position(headers: &[RecordHeader]) -> Option<Cow<'_, str>> {
     let header = |key| text(headers, key);
     header("quipu-redrive-origin").map(Cow::Borrowed).or_else(|| {
-        let (topic, partition) = (header("quipu-dlq-topic")?, header("quipu-dlq-partition")?);
+        let topic = header("quipu-dlq-topic")?;
+        let partition = header("quipu-dlq-partition")?;
         Some(format!("{topic}/{partition}@{}", header("quipu-dlq-offset")?).into())
     })
 }

@@ -35,7 +35,8 @@ impl IdHash {
 
     /// The bytes and masks of the id's bits in a filter.
     fn bits(self) -> impl Iterator<Item = (usize, u8)> {
-        let (first, step) = (self.0 >> 32, (self.0 & 0xffff_ffff) | 1);
+        let first = self.0 >> 32;
+        let step = (self.0 & 0xffff_ffff) | 1;
         (0..PROBES).map(move |probe| {
             let bit = (first + probe * step) % (FILTER_BYTES as u64 * 8);
             (usize::try_from(bit / 8).expect("below FILTER_BYTES"), 1 << (bit % 8))

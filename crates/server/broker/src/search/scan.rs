@@ -107,7 +107,8 @@ impl<'a> Scan<'a> {
     }
 
     fn skip(&mut self, index: &Index) {
-        let (at, end) = (self.page.next.get(), self.page.end.get());
+        let at = self.page.next.get();
+        let end = self.page.end.get();
         let stop = self.named.filter(|named| (at..end).contains(named)).unwrap_or(end);
         self.page.next = Offset::new(index.skip(self.partition, at..stop, self.hash));
     }

@@ -53,7 +53,8 @@ impl Broker {
         // affected.
         let before = self.topic_named(&request.name, deadline).await?;
         self.check_isolation(&self.image())?;
-        let (id, metadata) = (before.id, &self.node.metadata);
+        let id = before.id;
+        let metadata = &self.node.metadata;
         let preview = match request.to.clone() {
             Destination::Shards(to) => metadata.preview_move_partitions(id, to),
             Destination::Replication(count) => metadata.preview_set_replication(id, count),

@@ -93,7 +93,8 @@ macro_rules! convert_issuer {
 }
 
 fn encode_issuer(name: &str, issuer: Issuer) -> v1::Issuer {
-    let (name, algorithms) = (name.to_owned(), texts(issuer.algorithms.iter().map(|it| it.name())));
+    let name = name.to_owned();
+    let algorithms = texts(issuer.algorithms.iter().map(|it| it.name()));
     convert_issuer!(issuer => v1::Issuer { name, algorithms })
 }
 
@@ -153,8 +154,8 @@ async fn create_token(
     request: v1::CreateTokenRequest,
 ) -> Handled<v1::CreateTokenResponse> {
     let creating = async {
-        let (user, scopes) =
-            (optional_user(&request.user)?, Rule::parse_allowing(&request.scopes)?);
+        let user = optional_user(&request.user)?;
+        let scopes = Rule::parse_allowing(&request.scopes)?;
         let new = NewToken { user, scopes, lasts: request.lasts_ms.map(Duration::from_millis) };
         call.caller.create_token(new, call.deadline).await
     };
@@ -185,7 +186,8 @@ async fn test_access(
     request: v1::TestAccessRequest,
 ) -> Handled<v1::TestAccessResponse> {
     let testing = async {
-        let (user, permission) = (tested_user(&request)?, request.permission.parse()?);
+        let user = tested_user(&request)?;
+        let permission = request.permission.parse()?;
         Ok::<_, AccessChangeError>(call.caller.test_access(user, &permission, call.deadline).await?)
     };
     let (is_allowed, reason) = testing.await?;

@@ -170,7 +170,8 @@ async fn transfer_leader(
     call: Call,
     request: v1::TransferLeaderRequest,
 ) -> Handled<v1::TransferLeaderResponse> {
-    let (shard, node) = (ShardId::new(request.shard), NodeId::new(request.to_node));
+    let shard = ShardId::new(request.shard);
+    let node = NodeId::new(request.to_node);
     call.caller.transfer_leader(shard, node, call.deadline).await?;
     Ok(v1::TransferLeaderResponse::default())
 }

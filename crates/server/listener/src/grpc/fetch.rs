@@ -63,7 +63,8 @@ impl Pipeline for FetchPipeline {
     }
 
     fn take(&self, request: v1::FetchRequest) -> BoxFuture<'static, PendingResponse<FetchAnswer>> {
-        let (context, queue) = (self.context.clone(), self.queue.clone());
+        let context = self.context.clone();
+        let queue = self.queue.clone();
         let share = self.share.clone();
         let begun = self.now();
         Box::pin(async move {

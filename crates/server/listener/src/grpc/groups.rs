@@ -177,7 +177,8 @@ async fn reset_offsets(
     request: v1::ResetOffsetsRequest,
 ) -> Handled<v1::ResetOffsetsResponse> {
     let positions = positions(&request.offsets)?;
-    let (group, fence) = (request.group, request.fence);
+    let group = request.group;
+    let fence = request.fence;
     call.caller.reset_offsets(&group, &positions, fence, call.deadline).await?;
     Ok(v1::ResetOffsetsResponse::default())
 }

@@ -20,7 +20,8 @@ pub(super) fn register(methods: &mut Methods) {
 
 /// Handles a request to change a node.
 async fn change(call: Call, request: v1::ChangeNodeRequest) -> Handled<v1::ChangeNodeResponse> {
-    let (until_restart, force) = (request.until_restart, request.force);
+    let until_restart = request.until_restart;
+    let force = request.force;
     let change = match request.change {
         Some(Change::DrainForMs(span)) => {
             NodeChange::Drain { span: Duration::from_millis(span), until_restart, force }

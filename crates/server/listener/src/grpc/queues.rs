@@ -26,7 +26,8 @@ pub(super) fn register(methods: &mut Methods) {
 }
 
 async fn declare(call: Call, it: v1::DeclareQueueRequest) -> Handled<v1::DeclareQueueResponse> {
-    let (id, starts) = (new_id(), starts(it.start_offsets)?);
+    let id = new_id();
+    let starts = starts(it.start_offsets)?;
     let change = QueueChange::Declare { id, settings: it.settings, starts };
     let queue = changed(call, it.topic, it.name, change, it.validate_only).await?;
     let is_new = queue.as_ref().is_some_and(|queue| queue.queue_id == id.get());
@@ -113,7 +114,8 @@ async fn receive(call: Call, it: v1::ReceiveRequest) -> Handled<v1::ReceiveRespo
 }
 
 async fn settle(call: Call, it: v1::SettleRequest) -> Handled<v1::SettleResponse> {
-    let (queue, partition) = (queue_ref(it.queue)?, validate::partition(it.partition));
+    let queue = queue_ref(it.queue)?;
+    let partition = validate::partition(it.partition);
     let settlements = it.settlements.into_iter().enumerate().map(settlement);
     let settlements = settlements.collect::<Result<_, _>>()?;
     let outcomes = call.caller.settle(&queue, partition, settlements, call.deadline).await?;
@@ -131,8 +133,10 @@ async fn cancel(call: Call, it: v1::CancelDelayedRequest) -> Handled<v1::CancelD
 }
 
 async fn wait_settled(call: Call, it: v1::WaitSettledRequest) -> Handled<v1::WaitSettledResponse> {
-    let (queue, partition) = (queue_ref(it.queue)?, validate::partition(it.partition));
-    let (offset, wait) = (Offset::new(it.offset), Duration::from_millis(it.wait_ms.into()));
+    let queue = queue_ref(it.queue)?;
+    let partition = validate::partition(it.partition);
+    let offset = Offset::new(it.offset);
+    let wait = Duration::from_millis(it.wait_ms.into());
     let handling = call.caller.wait_settled(&queue, partition, offset, wait).await?;
     Ok(v1::WaitSettledResponse { handling: Handling::encode(handling), error: None })
 }

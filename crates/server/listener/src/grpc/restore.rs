@@ -17,7 +17,9 @@ pub(super) async fn handle(
     call: Call,
     request: v1::RestoreRequest,
 ) -> Handled<v1::RestoreResponse> {
-    let (caller, deadline, backup) = (&call.caller, call.deadline, request.backup.as_str());
+    let caller = &call.caller;
+    let deadline = call.deadline;
+    let backup = request.backup.as_str();
     validate::at_most(backup.len(), BACKUP_BYTES_MAX, "backup")?;
     let mut response = v1::RestoreResponse::default();
     match request.step.ok_or_else(|| Refusal::malformed("step", "it must be set"))? {

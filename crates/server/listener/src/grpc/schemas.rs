@@ -44,8 +44,8 @@ async fn register_schema(
         is_automatic: request.is_automatic,
     };
     let ((found, record), is_new) = call.caller.register_schema(&request, call.deadline).await?;
-    let (version, schema) =
-        (Some(version(&request.subject, found)), Some(schema(found.id, &record)));
+    let version = Some(version(&request.subject, found));
+    let schema = Some(schema(found.id, &record));
     Ok(v1::RegisterSchemaResponse { version, schema, is_new, error: None })
 }
 
@@ -53,12 +53,14 @@ async fn look_up_schema(
     call: Call,
     request: v1::LookUpSchemaRequest,
 ) -> Handled<v1::LookUpSchemaResponse> {
-    let (subject, source) = (subject(&request.subject)?, source(request.source)?);
+    let subject = subject(&request.subject)?;
+    let source = source(request.source)?;
     let options =
         ReadOptions { include_deleted: request.include_deleted, is_serialized: request.serialized };
     let (found, record) =
         call.caller.look_up_schema(&subject, &source, options, call.deadline).await?;
-    let (version, schema) = (Some(version(&subject, found)), Some(schema(found.id, &record)));
+    let version = Some(version(&subject, found));
+    let schema = Some(schema(found.id, &record));
     Ok(v1::LookUpSchemaResponse { version, schema, error: None })
 }
 
@@ -97,11 +99,13 @@ async fn get_schema_version(
     call: Call,
     request: v1::GetSchemaVersionRequest,
 ) -> Handled<v1::GetSchemaVersionResponse> {
-    let (subject, at) = (subject(&request.subject)?, version_at(request.version)?);
+    let subject = subject(&request.subject)?;
+    let at = version_at(request.version)?;
     let options =
         ReadOptions { include_deleted: request.include_deleted, is_serialized: request.serialized };
     let (found, record) = call.caller.schema_version(&subject, at, options, call.deadline).await?;
-    let (version, schema) = (Some(version(&subject, found)), Some(schema(found.id, &record)));
+    let version = Some(version(&subject, found));
+    let schema = Some(schema(found.id, &record));
     Ok(v1::GetSchemaVersionResponse { version, schema, error: None })
 }
 
@@ -141,7 +145,8 @@ async fn delete_schema_versions(
     call: Call,
     request: v1::DeleteSchemaVersionsRequest,
 ) -> Handled<v1::DeleteSchemaVersionsResponse> {
-    let (subject, at) = (subject(&request.subject)?, request.version.map(version_at));
+    let subject = subject(&request.subject)?;
+    let at = request.version.map(version_at);
     let at = at.transpose()?;
     let deleting =
         call.caller.delete_schema_versions(subject, at, request.permanent, call.deadline);
@@ -154,7 +159,8 @@ async fn get_schema_settings(
 ) -> Handled<v1::GetSchemaSettingsResponse> {
     let subject = request.subject.as_deref().map(subject).transpose()?;
     let (own, all) = call.caller.schema_settings(subject.as_ref(), call.deadline).await?;
-    let (own, effective) = (Some(settings(own)), Some(effective(all)));
+    let own = Some(settings(own));
+    let effective = Some(effective(all));
     Ok(v1::GetSchemaSettingsResponse { own, effective, error: None })
 }
 
@@ -176,7 +182,8 @@ async fn change_schema_settings(
         force: request.force,
     };
     let (own, all) = call.caller.change_schema_settings(change, call.deadline).await?;
-    let (own, effective) = (Some(settings(own)), Some(effective(all)));
+    let own = Some(settings(own));
+    let effective = Some(effective(all));
     Ok(v1::ChangeSchemaSettingsResponse { own, effective, error: None })
 }
 
@@ -217,7 +224,8 @@ fn schema(id: SchemaId, record: &SchemaRecord) -> v1::RegisteredSchema {
         text: record.text.clone(),
         references: record.references.iter().map(reference).collect(),
     };
-    let (guid, name) = (record.guid.to_string(), record.name.clone());
+    let guid = record.guid.to_string();
+    let name = record.name.clone();
     v1::RegisteredSchema { id: id.get(), guid, source: Some(source), name }
 }
 

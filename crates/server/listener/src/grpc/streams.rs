@@ -14,12 +14,14 @@ pub(super) fn register(methods: &mut Methods) {
 }
 
 async fn append(call: Call, it: v1::AppendStreamRequest) -> Handled<v1::AppendStreamResponse> {
-    let (partition, write) = (partition(it.stream.as_ref())?, it.try_into()?);
+    let partition = partition(it.stream.as_ref())?;
+    let write = it.try_into()?;
     Ok(call.caller.write_stream(partition, write, call.deadline).await?.into())
 }
 
 async fn read(call: Call, it: v1::ReadStreamRequest) -> Handled<v1::ReadStreamResponse> {
-    let (partition, stream) = (partition(it.stream.as_ref())?, it.stream.unwrap_or_default().name);
+    let partition = partition(it.stream.as_ref())?;
+    let stream = it.stream.unwrap_or_default().name;
     let request = ReadStream { partition, stream, from: it.from, max: it.max };
     let share = call.share.unwrap_or_default();
     let (page, permit) = call.caller.read_stream(&request, &share, call.deadline).await?;
@@ -28,7 +30,8 @@ async fn read(call: Call, it: v1::ReadStreamRequest) -> Handled<v1::ReadStreamRe
 }
 
 async fn delete(call: Call, it: v1::DeleteStreamRequest) -> Handled<v1::DeleteStreamResponse> {
-    let (partition, write) = (partition(it.stream.as_ref())?, it.try_into()?);
+    let partition = partition(it.stream.as_ref())?;
+    let write = it.try_into()?;
     let revision = call.caller.write_stream(partition, write, call.deadline).await?.last_revision;
     Ok(v1::DeleteStreamResponse { revision, error: None })
 }

@@ -144,7 +144,8 @@ fn convert(
         let unlisted = names.filter(|name| configs.iter().all(|it| it.name != *name));
         changes.extend(unlisted.map(|name| (name, Operation::Delete, None)));
     }
-    let (current, level) = (call.caller.settings_of(topic), call.caller.broker().finalized_level());
+    let current = call.caller.settings_of(topic);
+    let level = call.caller.broker().finalized_level();
     let (set, reset) = config_map::changes(&changes, TopicFacts::of(topic, &current), level)
         .map_err(|message| call.reject(ErrorCode::InvalidConfig, message))?;
     Ok(AlterTopic { name: topic.name.to_string(), set, reset, is_validate_only })

@@ -49,8 +49,10 @@ impl<'a> Call<'a> {
         peer: SocketAddr,
     ) -> Self {
         let client_id = header.client_id.as_deref().unwrap_or_default();
-        let (api, version) = (header.api, header.version);
-        let (first_error, addresses) = (OnceLock::new(), OnceLock::new());
+        let api = header.api;
+        let version = header.version;
+        let first_error = OnceLock::new();
+        let addresses = OnceLock::new();
         Self { caller, config, api, version, client_id, peer, first_error, addresses }
     }
 

@@ -156,7 +156,9 @@ pub(super) fn changes(
     topic: TopicFacts<'_>,
     level: FormatLevel,
 ) -> Result<(ConfigTexts, Vec<String>), String> {
-    let (mut set, mut reset, mut texts) = (ConfigTexts::new(), Vec::new(), KafkaChange::new());
+    let mut set = ConfigTexts::new();
+    let mut reset = Vec::new();
+    let mut texts = KafkaChange::new();
     for &(name, operation, value) in changes {
         let (values, mut meaning) = find(name)?;
         // Clients may write this setting during an upgrade, before the cluster can store it.

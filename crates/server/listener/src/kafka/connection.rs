@@ -75,7 +75,8 @@ async fn exchange(
     memory: FrameMemory,
     stopping: &CancellationToken,
 ) -> Closed {
-    let (env, handle) = (session.env(), stream.socket().visitor().clone());
+    let env = session.env();
+    let handle = stream.socket().visitor().clone();
     if !env.gate.broker().can_route_kafka() {
         return Closed::NotFinalized;
     }

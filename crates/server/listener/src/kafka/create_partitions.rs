@@ -47,7 +47,8 @@ async fn add(
     let CreatePartitionsTopic { name, count, assignments } = topic;
     let found = call.caller.topics_named(vec![name.as_str()], deadline).await.swap_remove(0);
     let found = found.map_err(|error| call.failure(&error))?;
-    let (existing, replication) = (found.partitions.len(), usize::from(found.replication));
+    let existing = found.partitions.len();
+    let replication = usize::from(found.replication);
     let added = usize::try_from(*count).unwrap_or(0).saturating_sub(existing);
     if added == 0 {
         let message =

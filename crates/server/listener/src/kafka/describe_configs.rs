@@ -94,7 +94,9 @@ fn result(
 }
 
 fn config(entry: Entry, has_synonyms: bool) -> DescribeConfigsResourceResult {
-    let (name, value, source) = (entry.name.to_owned(), Some(entry.value), entry.source as i8);
+    let name = entry.name.to_owned();
+    let value = Some(entry.value);
+    let source = entry.source as i8;
     // The first synonym is always the effective value.
     let synonym = has_synonyms.then(|| DescribeConfigsSynonym {
         name: name.clone(),

@@ -85,7 +85,8 @@ impl PendingProduce {
 
 /// Records the metrics and the span of a completed request.
 fn record(env: &KafkaEnv, api: ApiKey, code: Option<ErrorCode>, begun: Duration) {
-    let (broker, api) = (env.gate.broker(), api.label());
+    let broker = env.gate.broker();
+    let api = api.label();
     let took = broker.clock().monotonic().saturating_sub(begun);
     metrics::request(api, code, took);
     let completed = CompletedRequest { api, code, took, traceparent: "", records: None };
@@ -129,7 +130,9 @@ impl<'a> Session<'a> {
         header: RequestHeader,
         request: Request,
     ) -> Result<Reply, Closed> {
-        let (env, peer, caller) = (self.env, self.peer, self.login.caller().clone());
+        let env = self.env;
+        let peer = self.peer;
+        let caller = self.login.caller().clone();
         let begun = caller.clock().monotonic();
         // Other requests may arrive through a bootstrap address.
         if matches!(header.api, ApiKey::Produce | ApiKey::Fetch) {

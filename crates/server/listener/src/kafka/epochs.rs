@@ -46,7 +46,8 @@ pub(super) async fn handle(
             // Below the log start, `auto.offset.reset` could move the consumer to the end.
             let at = position_max(record.lineage.as_deref(), it.partition, it.leader_epoch)
                 .map_or(OffsetSpec::Latest, |_| OffsetSpec::Earliest);
-            let (topic, partition) = (record.id, partition_index(it.partition));
+            let topic = record.id;
+            let partition = partition_index(it.partition);
             OffsetQuery { topic, partition, at, isolation: Isolation::Uncommitted }
         }));
     }

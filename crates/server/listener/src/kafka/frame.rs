@@ -114,7 +114,8 @@ pub(super) async fn start(
         Ok(Ok(_)) => {}
     }
     in_time(async {
-        let (mut prefix, mut key) = ([0; 4], [0; 2]);
+        let mut prefix = [0; 4];
+        let mut key = [0; 2];
         socket.read_exact(&mut prefix).await.map_err(|_| Closed::Incomplete)?;
         let length = frame_length(prefix)?;
         socket.read_exact(&mut key).await.map_err(|_| Closed::Incomplete)?;
@@ -241,7 +242,8 @@ mod tests {
         ] {
             let (mut client, socket) = duplex(whole.len());
             client.write_all(&whole[..sent]).await.unwrap();
-            let (mut socket, begun) = (BufReader::new(socket), Instant::now());
+            let mut socket = BufReader::new(socket);
+            let begun = Instant::now();
             let read = async { start(&mut socket).await?.finish(&mut socket, &memory()).await };
             assert_eq!(read.await.unwrap_err().reason(), Some(reason), "{sent} bytes");
             assert_eq!(begun.elapsed(), wait, "{sent} bytes");

@@ -23,7 +23,8 @@ pub fn read_frames(sent: &[u8], piece_bytes: usize) -> (Vec<Bytes>, Option<&'sta
     let writing = async move { client.write_all(sent).await.is_ok() };
     let reading = async move {
         let memory = AddressQuotas::new(RequestMemory::default()).of(Ipv4Addr::LOCALHOST.into());
-        let (mut socket, mut frames) = (BufReader::new(socket), Vec::new());
+        let mut socket = BufReader::new(socket);
+        let mut frames = Vec::new();
         loop {
             let read =
                 async { frame::start(&mut socket).await?.finish(&mut socket, &memory).await };

@@ -18,7 +18,8 @@ pub(super) async fn handle(
     let issued = match &request.transactional_id {
         None => call.caller.init_producer().await.map_err(|error| call.fail(&error)),
         Some(id) => {
-            let (producer, epoch) = (request.producer_id, request.producer_epoch);
+            let producer = request.producer_id;
+            let epoch = request.producer_epoch;
             let init = Init {
                 id: id.clone(),
                 timeout_ms: request.transaction_timeout_ms.into(),

@@ -19,7 +19,8 @@ pub(super) async fn handle(call: &Call<'_>, request: ListOffsetsRequest) -> List
     let deadline = call.deadline(0);
     let names: Vec<&str> = request.topics.iter().map(|topic| topic.name.as_str()).collect();
     let topics = call.caller.topics_named(names, deadline).await;
-    let (mut queries, isolation) = (Vec::new(), isolation(request.isolation_level));
+    let mut queries = Vec::new();
+    let isolation = isolation(request.isolation_level);
     for (topic, found) in request.topics.iter().zip(topics) {
         let id = found.map(|topic| topic.id).map_err(|error| call.fail(&error));
         queries.extend(topic.partitions.iter().map(|it| query(call, id?, it, isolation)));

@@ -41,7 +41,8 @@ impl ClientLog {
 
     /// Logs a client library the first time that it connects (KIP-511).
     pub(super) fn software(&self, peer: SocketAddr, request: &ApiVersionsRequest) {
-        let (name, version) = (&request.client_software_name, &request.client_software_version);
+        let name = &request.client_software_name;
+        let version = &request.client_software_version;
         if name.is_empty() {
             return;
         }

@@ -121,7 +121,8 @@ fn add_stand_ins(call: &Call<'_>, brokers: &mut Vec<MetadataResponseBroker>) {
     let own = &call.config.advertised;
     for node_id in call.caller.broker().stand_in().into_iter().map(broker_id) {
         if brokers.iter().all(|broker| broker.node_id != node_id) {
-            let (host, port) = (own.host.clone(), i32::from(own.port));
+            let host = own.host.clone();
+            let port = i32::from(own.port);
             brokers.push(MetadataResponseBroker { node_id, host, port, rack: None });
         }
     }
@@ -149,7 +150,8 @@ fn filter(topics: Option<Vec<MetadataRequestTopic>>, version: i16) -> TopicFilte
         return TopicFilter { is_all: true, ..TopicFilter::default() };
     };
     let mut filter = TopicFilter::default();
-    let (mut names, mut ids) = (HashSet::new(), HashSet::new());
+    let mut names = HashSet::new();
+    let mut ids = HashSet::new();
     for MetadataRequestTopic { topic_id, name } in &topics {
         // The Java client sends an empty name together with an id.
         match name.as_ref().filter(|_| topic_id.is_nil()) {

@@ -80,7 +80,8 @@ async fn transfer(
     partition: &PartitionView,
     deadline: Deadline,
 ) -> Result<(), Failure> {
-    let (is_unclean, preferred) = (election_type == UNCLEAN, partition.replicas.first().copied());
+    let is_unclean = election_type == UNCLEAN;
+    let preferred = partition.replicas.first().copied();
     if let Some(leader) = partition.leader.filter(|it| is_unclean || Some(*it) == preferred) {
         let message = format!("node {leader} is already the leader");
         return Err(Failure { code: KafkaError::ElectionNotNeeded, message });
@@ -109,7 +110,8 @@ fn rejected(requested: Option<Listed>, failure: &Failure) -> ElectLeadersRespons
         let results = indexes.into_iter().map(|index| result(index, Some(failure)));
         ReplicaElectionResult { topic, partition_result: results.collect() }
     });
-    let (error_code, replica_election_results) = (failure.code, topics.collect());
+    let error_code = failure.code;
+    let replica_election_results = topics.collect();
     ElectLeadersResponse { error_code, replica_election_results, ..Default::default() }
 }
 

@@ -46,7 +46,9 @@ pub(super) async fn submit(call: &Call<'_>, request: ProduceRequest) -> Submitte
     let deadline = call.deadline(request.timeout_ms);
     let names: Vec<&str> = request.topic_data.iter().map(|topic| topic.name.as_str()).collect();
     let topics = call.caller.topics_named(names, deadline).await;
-    let (mut responses, mut sequences, mut entries) = (Vec::new(), Vec::new(), Vec::new());
+    let mut responses = Vec::new();
+    let mut sequences = Vec::new();
+    let mut entries = Vec::new();
     for (TopicProduceData { name, partition_data }, topic) in
         request.topic_data.into_iter().zip(topics)
     {
@@ -60,7 +62,8 @@ pub(super) async fn submit(call: &Call<'_>, request: ProduceRequest) -> Submitte
                 sequences.push(header.and_then(|header| Stream::of(topic_hash, index, header)));
                 match (&topic, batch) {
                     (Ok(topic), Ok(batch)) => {
-                        let (topic, partition) = (*topic, partition_index(index));
+                        let topic = *topic;
+                        let partition = partition_index(index);
                         entries.push(ProduceEntry {
                             topic,
                             partition,
@@ -172,7 +175,8 @@ fn stored(index: i32, produced: &Produced) -> PartitionProduceResponse {
 fn rejected(call: &Call<'_>, index: i32, error: &ProduceError) -> PartitionProduceResponse {
     let mut response = failed(index, call.failure(error));
     if let ProduceError::NoKey { index } = error {
-        let (batch_index, batch_index_error_message) = (*index, response.error_message.clone());
+        let batch_index = *index;
+        let batch_index_error_message = response.error_message.clone();
         response.record_errors =
             vec![BatchIndexAndErrorMessage { batch_index, batch_index_error_message }];
     } else if let ProduceError::InvalidRecords(records) = error {

@@ -66,7 +66,8 @@ fn apis() -> String {
 
 fn topic_settings() -> String {
     let defaults = TopicConfig::for_replication(1);
-    let (mut rows, mut ignored) = (String::new(), Vec::new());
+    let mut rows = String::new();
+    let mut ignored = Vec::new();
     for (name, _, meaning) in TOPIC_SETTINGS {
         match meaning {
             // Its default and its bounds depend on the topic's replication factor.

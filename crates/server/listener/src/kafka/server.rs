@@ -17,13 +17,16 @@ use super::log::ClientLog;
 pub fn serve(mut port: Port, env: KafkaEnv, tasks: &TaskGroup) {
     let tasks = tasks.child("kafka");
     let connections = tasks.clone();
-    let (env, log) = (Arc::new(env), Arc::new(ClientLog::default()));
+    let env = Arc::new(env);
+    let log = Arc::new(ClientLog::default());
     tasks.spawn("server", OnExit::StopNode, async move {
         let mut quotas = AddressQuotas::new(env.memory.clone());
         loop {
             let socket = port.accept().await;
             let memory = quotas.of(socket.peer_addr().ip());
-            let (env, log, stopping) = (Arc::clone(&env), Arc::clone(&log), connections.token());
+            let env = Arc::clone(&env);
+            let log = Arc::clone(&log);
+            let stopping = connections.token();
             connections.spawn_graceful("connection", OnExit::Log, async move {
                 connection::serve(socket, &env, &log, memory, &stopping).await;
             });

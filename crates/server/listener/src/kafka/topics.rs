@@ -76,7 +76,8 @@ fn new_topic(
         .map_err(|message| call.reject(ErrorCode::InvalidConfig, message))?;
     // A topic without a factor of its own gets more replicas when a small cluster grows.
     let replication = if given < 0 { 0 } else { replication };
-    let (name, assumed_name_rule) = (topic.name.clone(), None);
+    let name = topic.name.clone();
+    let assumed_name_rule = None;
     Ok(CreateTopic { name, partitions, replication, config, is_validate_only, assumed_name_rule })
 }
 

@@ -118,7 +118,8 @@ pub(super) async fn end(
 }
 
 fn sender(id: String, producer: i64, epoch: i16, connection: ConnectionId) -> Sender {
-    let (producer, epoch) = (ProducerId::new(producer), ProducerEpoch::new(epoch));
+    let producer = ProducerId::new(producer);
+    let epoch = ProducerEpoch::new(epoch);
     Sender { id, producer, epoch, connection: Some(connection) }
 }
 

@@ -212,7 +212,8 @@ impl Recorder {
             return Ok(());
         }
         let detail = format!("started: {:.8000}", act.detail.as_deref().unwrap_or_default());
-        let (record, now) = (Record { detail: Some(detail), ..act.clone() }, self.now());
+        let record = Record { detail: Some(detail), ..act.clone() };
+        let now = self.now();
         let stored = self.with_spool(move |spool| {
             spool.append(vec![record], now).map(|()| !spool.has_write_failed())
         });
@@ -242,7 +243,8 @@ impl Recorder {
             claims: vec![claimed_address],
             identities: vec![hash],
         };
-        let (mut is_new, mut is_claim_kept) = (true, true);
+        let mut is_new = true;
+        let mut is_claim_kept = true;
         if let Some(seen) = logins.get_mut(actor) {
             seen.used = now;
             let may_record = self.admit().is_ok();
@@ -299,7 +301,8 @@ impl Recorder {
             return;
         }
         let TrafficKey { kind, outcome, topic, .. } = key;
-        let (actor, group) = (Arc::clone(&key.actor), key.group.clone());
+        let actor = Arc::clone(&key.actor);
+        let group = key.group.clone();
         let describe = || {
             let name = self.node.image().topic_by_id(&topic).map(|topic| topic.name.to_string());
             let action = if kind == Kind::Publish { Action::Publish } else { Action::Subscribe };
@@ -351,7 +354,8 @@ impl Recorder {
         self: &Arc<Self>,
         work: impl FnOnce(&mut Spool) -> io::Result<T> + Send + 'static,
     ) -> Option<T> {
-        let (this, mut spool) = (Arc::clone(self), Arc::clone(&self.spool).lock_owned().await);
+        let this = Arc::clone(self);
+        let mut spool = Arc::clone(&self.spool).lock_owned().await;
         let done = run_blocking(move || {
             let done = work(&mut spool).inspect_err(|error| {
                 let dir = this.config.dir.display();
@@ -404,7 +408,8 @@ impl Drop for Publishing {
             Some(base) => (Outcome::Ok, Events::At(partition.index.get(), base..base + count)),
             None => (Outcome::Unknown, Events::Counted(count)),
         };
-        let (actor, topic) = (Arc::clone(&self.actor), partition.topic);
+        let actor = Arc::clone(&self.actor);
+        let topic = partition.topic;
         let key = TrafficKey { actor, kind: Kind::Publish, outcome, topic, group: None };
         self.recorder.add_events(key, events);
     }

@@ -77,10 +77,13 @@ impl Spool {
     ) -> io::Result<(Self, Option<String>)> {
         disk.create_dir_all(dir)?;
         let path = dir.join(RECORDS);
-        let (file, marker) = (open(&*disk, &path)?, open(&*disk, &dir.join(SHIPPED))?);
+        let file = open(&*disk, &path)?;
+        let marker = open(&*disk, &dir.join(SHIPPED))?;
         reported.extend(serde_json::from_slice::<Head>(&read_all(&*marker)?).ok());
         let bytes = read_all(&*file)?;
-        let (mut last, mut end, mut shipped) = (None::<Head>, 0, 0);
+        let mut last = None::<Head>;
+        let mut end = 0;
+        let mut shipped = 0;
         let mut heads = BTreeMap::new();
         for text in bytes.split_inclusive(|byte| *byte == b'\n') {
             let line = text.strip_suffix(b"\n").and_then(|text| Line::parse(text).ok());
@@ -156,7 +159,9 @@ impl Spool {
     /// # Errors
     /// The flush failed. The spool must not be used again.
     pub(super) fn append(&mut self, records: Vec<Record>, now: TimestampMs) -> io::Result<()> {
-        let (mut chain, mut text, mut kinds) = (self.chain.clone(), String::new(), Vec::new());
+        let mut chain = self.chain.clone();
+        let mut text = String::new();
+        let mut kinds = Vec::new();
         let mut add = |text: &mut String, record| {
             chain.append(record).into_iter().for_each(|line| text.extend([line.as_str(), "\n"]));
         };

@@ -68,7 +68,8 @@ impl SecretSource {
     /// As [`Self::read`], but rejects a token that could be guessed.
     pub(crate) fn read_admin_token(&self) -> anyhow::Result<Secret> {
         let secret = self.read().map_err(|why| anyhow::anyhow!("auth.admin-token: {why}"))?;
-        let (token, place) = (secret.expose(), self.place());
+        let token = secret.expose();
+        let place = self.place();
         anyhow::ensure!(
             token.len() >= ADMIN_TOKEN_BYTES_MIN
                 && token.bytes().all(|byte| byte.is_ascii_graphic()),

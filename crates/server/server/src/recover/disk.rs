@@ -91,7 +91,8 @@ impl Disk {
     }
 
     pub(super) fn survivor(&self) -> Survivor {
-        let (node, dir) = (self.node, self.dir.clone());
+        let node = self.node;
+        let dir = self.dir.clone();
         let damage = self.damage().map(str::to_owned);
         Survivor { node, dir, last_running: self.last_running.clone(), damage }
     }

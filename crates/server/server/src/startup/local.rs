@@ -50,7 +50,8 @@ pub(crate) struct Local {
 
 /// Locks the data directory and records the start.
 pub(super) async fn identify(config: &Config) -> anyhow::Result<Identity> {
-    let (dir, node) = (config.node.data_dir.clone(), config.node.id);
+    let dir = config.node.data_dir.clone();
+    let node = config.node.id;
     let opened = move || {
         // Startup needs a little disk space. If the directory does not exist yet, there is no
         // reserve to release.
@@ -68,7 +69,9 @@ pub(super) async fn open(
     identity: &Identity,
     tasks: &TaskGroup,
 ) -> anyhow::Result<Found> {
-    let (config, identity, fatal) = (config.clone(), identity.clone(), tasks.fatal().clone());
+    let config = config.clone();
+    let identity = identity.clone();
+    let fatal = tasks.fatal().clone();
     let opened = move || {
         let found = match open_blocking(&config, identity, fatal)? {
             Found::Whole(local) => local.cross_check()?,
@@ -202,7 +205,8 @@ impl Local {
         let applied = self.machine.as_ref().and_then(|machine| machine.applied_state().applied);
         checkpoints.extend(applied.map(|applied| (ShardId::METADATA, applied)));
         let owners = BTreeMap::from_iter(self.residence().residents()?);
-        let (image, node) = (self.images.image(), self.identity.node());
+        let image = self.images.image();
+        let node = self.identity.node();
         // A replica that was removed or half deleted is never opened, so its state does not matter.
         let is_in_use = |shard: &&ShardId| match owners.get(*shard) {
             Some(owner) => {
@@ -224,7 +228,8 @@ impl Local {
         }
         // This check must run before any shard opens, because a shard would create directories
         // under the partitions' root.
-        let (disk, root) = (&*self.partitions.disk, &self.partitions.root_dir);
+        let disk = &*self.partitions.disk;
+        let root = &self.partitions.root_dir;
         if inspect::holds_nothing(disk, root)
             && !quipu_shard::checkpointed_logs(&self.kv, root)?.is_empty()
         {

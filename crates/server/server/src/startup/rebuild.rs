@@ -52,7 +52,8 @@ impl Lost<'_> {
     }
 
     async fn request_replicas(&self, tasks: &TaskGroup) -> anyhow::Result<ReplicaId> {
-        let (own, images) = (self.identity.peer_identity(), Images::default());
+        let own = self.identity.peer_identity();
+        let images = Images::default();
         let consensus =
             super::consensus(self.config, self.security, self.clock, tasks, own, &images);
         let bootstrap = &self.config.cluster.bootstrap;
@@ -84,7 +85,8 @@ impl Lost<'_> {
         if free >= needed {
             return Ok(());
         }
-        let (needed, free) = (ByteCount::new(needed), ByteCount::new(free));
+        let needed = ByteCount::new(needed);
+        let free = ByteCount::new(free);
         let why = format!(
             "the disk has {free} free, and {needed} are needed in addition to the old data: free \
              disk space, for example by removing folders in quarantine/"
@@ -112,7 +114,8 @@ impl Lost<'_> {
     }
 
     fn refused(&self, why: &str) -> anyhow::Error {
-        let (node, lost) = (self.identity.node(), self.why);
+        let node = self.identity.node();
+        let lost = self.why;
         let dir = self.config.node.data_dir.display();
         let last_resort = if self.has_tables {
             format!(

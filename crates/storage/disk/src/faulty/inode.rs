@@ -141,8 +141,8 @@ impl Inode {
     }
 
     fn draw_len(&self, arrival: PersistedSubset, rng: &mut Rng) -> usize {
-        let (low, high) =
-            (self.content.len().min(self.durable_len), self.content.len().max(self.durable_len));
+        let low = self.content.len().min(self.durable_len);
+        let high = self.content.len().max(self.durable_len);
         match arrival {
             PersistedSubset::Nothing => self.durable_len,
             PersistedSubset::Everything => self.content.len(),

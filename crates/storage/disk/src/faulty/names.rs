@@ -107,7 +107,8 @@ impl Names {
     pub(super) fn rename(&mut self, source: &Path, target: &Path) -> io::Result<()> {
         let node = *self.seen.get(source.as_os_str()).ok_or(io::ErrorKind::NotFound)?;
         self.check_parent(target)?;
-        let (source, target) = (source.to_owned(), target.to_owned());
+        let source = source.to_owned();
+        let target = target.to_owned();
         if node == Node::Dir {
             self.move_pending(&source, &target);
         }

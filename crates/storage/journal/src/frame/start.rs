@@ -155,7 +155,8 @@ impl<'a> Input<'a> {
     }
 
     fn live(&mut self) -> Result<Live, Damage> {
-        let (first, last) = (LogIndex::new(self.u64()?), LogIndex::new(self.u64()?));
+        let first = LogIndex::new(self.u64()?);
+        let last = LogIndex::new(self.u64()?);
         if last < first {
             return Err(Damage::Contradiction("a range ends before it starts"));
         }

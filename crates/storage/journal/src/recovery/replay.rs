@@ -55,7 +55,8 @@ impl Replay {
 
     pub(crate) fn frame(&mut self, frame: Frame<'_>) -> Result<(), Damage> {
         let Frame { header, payload } = frame;
-        let (shard, id) = (header.subject.shard, header.subject.id);
+        let shard = header.subject.shard;
+        let id = header.subject.id;
         start::check_index(id.index)?;
         match header.subject.kind {
             Kind::Start => self.restate(header.place.file, payload)?,

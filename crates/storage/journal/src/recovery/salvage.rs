@@ -171,7 +171,8 @@ impl SalvageScan {
         mut self,
         checkpoints: &BTreeMap<ShardId, EntryId>,
     ) -> (Ledger, BTreeMap<ShardId, Index>, BTreeMap<ShardId, Gap>) {
-        let (mut indexes, mut gaps) = (BTreeMap::new(), BTreeMap::new());
+        let mut indexes = BTreeMap::new();
+        let mut gaps = BTreeMap::new();
         let mut groups = std::mem::take(&mut self.replay.ledger.groups);
         for shard in checkpoints.keys() {
             groups.entry(*shard).or_default();

@@ -41,7 +41,11 @@ pub(super) struct Active {
 impl Active {
     pub(super) fn new(prepared: Prepared, holds_since: Option<Instant>) -> Self {
         let Prepared { id, file, capacity, .. } = prepared;
-        let (first, written, awaited, durable, flushes) = (0, 0, 0, 0, 0);
+        let first = 0;
+        let written = 0;
+        let awaited = 0;
+        let durable = 0;
+        let flushes = 0;
         Self { id, file, capacity, first, written, awaited, durable, flushes, holds_since }
     }
 
@@ -126,7 +130,8 @@ impl Writer {
     }
 
     pub(super) fn write(&mut self) -> io::Result<()> {
-        let (bytes, frames) = (self.encoder.bytes(), self.encoder.frames());
+        let bytes = self.encoder.bytes();
+        let frames = self.encoder.frames();
         if bytes == 0 {
             return Ok(());
         }

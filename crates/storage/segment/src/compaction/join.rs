@@ -36,7 +36,8 @@ impl SegmentReader {
 
     /// Merges the segments into one. Returns `None` if one of them was removed in the meantime.
     fn join(&self, small: &[Candidate]) -> Result<Option<Candidate>, ReadError> {
-        let (first, last) = (&small[0].sealed, &small[small.len() - 1].sealed);
+        let first = &small[0].sealed;
+        let last = &small[small.len() - 1].sealed;
         let whole = Arc::new(Sealed { next: last.next, ..first.copy() });
         let mut joined = Joining::new(Rewrite::begin_as(whole, Kind::Copied)?);
         for candidate in small {

@@ -24,7 +24,8 @@ pub(super) struct KeyHasher {
 
 impl KeyHasher {
     fn digest(&self, key: &[u8]) -> u128 {
-        let (high, low) = (self.secrets.0.hash_one(key), self.secrets.1.hash_one(key));
+        let high = self.secrets.0.hash_one(key);
+        let low = self.secrets.1.hash_one(key);
         (u128::from(high) << 64) | u128::from(low)
     }
 }
@@ -44,7 +45,8 @@ pub(super) struct LastOffsets<'a> {
 impl<'a> LastOffsets<'a> {
     /// Tracks part `part` of `parts` equal parts of the key space, with at most `keys_max` keys.
     pub(super) fn new(hasher: &'a KeyHasher, part: u64, parts: u64, keys_max: usize) -> Self {
-        let (part, parts) = (u128::from(part), u128::from(parts));
+        let part = u128::from(part);
+        let parts = u128::from(parts);
         Self { hasher, part, parts, keys_max, offsets: HashMap::new(), left_out: 0 }
     }
 
@@ -92,7 +94,8 @@ pub(super) fn checksum(
     let parts = records.div_ceil(u64::try_from(keys_max.max(1)).unwrap_or(u64::MAX)).max(1);
     // Combine per-record sums in an order-independent way, because the parts are processed one
     // after another.
-    let (mut sum, mut count) = (0_u64, 0_u64);
+    let mut sum = 0_u64;
+    let mut count = 0_u64;
     for part in 0..parts {
         let mut last = LastOffsets::new(&hasher, part, parts, usize::MAX);
         each_record(reader, from, until, is_aborted, |offset, record| {

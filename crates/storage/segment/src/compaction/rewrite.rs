@@ -29,8 +29,9 @@ impl SegmentReader {
     ) -> Result<RemainingContents, ReadError> {
         // The segment may have been replaced by an earlier pass of this round, or trimmed.
         let Some(sealed) = self.current(known) else { return Ok(RemainingContents::default()) };
-        let (mut removed, mut left, mut has_legacy_empty_batches) =
-            (0_u64, RemainingContents::default(), false);
+        let mut removed = 0_u64;
+        let mut left = RemainingContents::default();
+        let mut has_legacy_empty_batches = false;
         each_batch(&sealed, |batch| {
             if !has_keys(batch, is_aborted)? {
                 removed += if batch.page().is_none() { batch.record_count().into() } else { 0 };
@@ -81,7 +82,8 @@ impl SegmentReader {
     ) -> Result<(u64, u64), ReadError> {
         let log = old.file.path();
         let mut thinned = Joining::new(Rewrite::begin(Arc::clone(old))?);
-        let (mut position, mut opaque) = (0, 0);
+        let mut position = 0;
+        let mut opaque = 0;
         each_batch(old, |batch| {
             let rewritten = match contents::plain(batch) {
                 _ if !has_keys(batch, is_aborted)? => {

@@ -116,7 +116,8 @@ impl SegmentLog {
     pub(super) fn begin_write(&mut self) -> Result<(), WriteError> {
         self.finish_write()?;
         let Some(writer) = self.take_writer()? else { return Ok(()) };
-        let (active, shared) = (Arc::clone(&self.active), Arc::clone(&self.shared));
+        let active = Arc::clone(&self.active);
+        let shared = Arc::clone(&self.shared);
         let permit = self.config.open_files.begin_write();
         let is_background = permit.is_some();
         let write = move || {

@@ -53,7 +53,8 @@ pub(super) fn install(
     pairs: Vec<(Arc<Sealed>, Arc<Sealed>)>,
 ) -> Result<u64, FileFailure> {
     let (Some((first, _)), Some((last, _))) = (pairs.first(), pairs.last()) else { return Ok(0) };
-    let (disk, dir) = (first.file.disk(), reader.shared().dir.as_path());
+    let disk = first.file.disk();
+    let dir = reader.shared().dir.as_path();
     sync(disk, dir)?;
     write_mark(disk, dir, Mark { from: first.base, until: last.next, is_joined: false })?;
     for (old, _) in &pairs {
@@ -75,7 +76,8 @@ pub(crate) fn join(
     old: &[Arc<Sealed>],
     copy: Sealed,
 ) -> Result<bool, FileFailure> {
-    let (disk, dir) = (old[0].file.disk(), reader.shared().dir.as_path());
+    let disk = old[0].file.disk();
+    let dir = reader.shared().dir.as_path();
     old.iter().try_for_each(|old| pin(old))?;
     pin(&copy)?;
     sync(disk, dir)?;
@@ -210,7 +212,8 @@ fn rename(
     copy: &Arc<Sealed>,
     old: Option<&Arc<Sealed>>,
 ) -> Result<(), FileFailure> {
-    let (path, log) = (copy.file.path(), sibling(copy.file.path(), Kind::Log));
+    let path = copy.file.path();
+    let log = sibling(copy.file.path(), Kind::Log);
     old.into_iter().chain([copy]).try_for_each(|sealed| pin(sealed))?;
     let named = Sealed { file: Arc::new(copy.file.at(log.clone())), ..copy.copy() };
     before_rename();
@@ -284,7 +287,8 @@ fn decode(bytes: &[u8]) -> Option<Mark> {
         _ => return None,
     };
     fields.advance(4);
-    let (from, until) = (Offset::new(fields.get_u64()), Offset::new(fields.get_u64()));
+    let from = Offset::new(fields.get_u64());
+    let until = Offset::new(fields.get_u64());
     Some(Mark { from, until, is_joined })
 }
 

@@ -169,7 +169,8 @@ impl Plan {
             self.set(USER, of_user(user), &mut present, AccessChange::SetUser(user.clone()));
             if user.is_disabled && !disabled.contains_key(&user.name) {
                 let after = Lists::from([("disabled".to_owned(), "true".to_owned())]);
-                let (name, details) = (user.name.clone(), differences(&Lists::new(), &after));
+                let name = user.name.clone();
+                let details = differences(&Lists::new(), &after);
                 self.changes.push(Planned {
                     step: Step::Access(AccessChange::DisableUser(name.clone())),
                     change: Change { kind: USER, name, action: "change", details },

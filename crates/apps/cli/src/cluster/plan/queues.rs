@@ -22,7 +22,8 @@ impl Plan {
         is_pruned: bool,
     ) -> Result<Vec<Planned>> {
         let (Some(specs), topic) = (&topic.queues, &topic.name) else { return Ok(Vec::new()) };
-        let (dry_run, is_new) = (admin.queues().validate_only(true), is_compacted.is_some());
+        let dry_run = admin.queues().validate_only(true);
+        let is_new = is_compacted.is_some();
         let mut present = if is_new { Vec::new() } else { dry_run.list(Some(topic), None).await? };
         let rules =
             QueueTopic { name: topic, partitions: 0, is_compacted: is_compacted == Some(true) };
@@ -80,7 +81,8 @@ fn validate(
     declared: &mut Queues,
     spec: &QueueSpec,
 ) -> std::result::Result<QueueSettings, QueueError> {
-    let (id, settings) = (QueueId::new(1), spec.config.clone());
+    let id = QueueId::new(1);
+    let settings = spec.config.clone();
     QueueChange::Declare { id, settings, starts: Vec::new() }.apply(topic, declared, &spec.name)?;
     Ok(declared[&spec.name].settings.clone())
 }

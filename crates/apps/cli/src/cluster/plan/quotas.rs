@@ -22,7 +22,8 @@ impl Plan {
         let present = admin.list_quotas().await?;
         let mut present: BTreeMap<_, _> =
             present.iter().map(|quota| (quota.target.clone(), limits_of(quota))).collect();
-        let (mut declared, mut changes) = (BTreeSet::new(), Vec::new());
+        let mut declared = BTreeSet::new();
+        let mut changes = Vec::new();
         for (number, spec) in (1..).zip(specs) {
             let quota = match spec.parse() {
                 Ok(quota) => quota,
@@ -31,7 +32,8 @@ impl Plan {
                     continue;
                 }
             };
-            let (name, after) = (quota.target.clone(), limits_of(&quota));
+            let name = quota.target.clone();
+            let after = limits_of(&quota);
             let before = present.remove(&name);
             if !declared.insert(name.clone()) {
                 self.refuse(QUOTA, &name, "it is declared twice: keep one of the two".to_owned());

@@ -73,7 +73,8 @@ impl Axis {
         let longest = (periods().map(length).sum::<u64>() / 5).max(FOLD_MS_MIN);
         let narrow = periods().map(length).filter(|it| *it <= longest).sum::<u64>() / 8 + 1;
         let width = |it| (if length(it) > longest { narrow } else { length(it) }) as f64;
-        let (whole, mut x) = (periods().map(width).sum::<f64>(), 0.0);
+        let whole = periods().map(width).sum::<f64>();
+        let mut x = 0.0;
         let mut positions = BTreeMap::from_iter(times.first().map(|it| (*it, x)));
         for period in periods() {
             x += 100.0 * width(period) / whole;

@@ -31,7 +31,8 @@ impl Group {
     ) -> Result<(), Rejection> {
         join.check()?;
         let (id, previous_id) = self.identify(now, &join, bytes_max)?;
-        let (protocol_type, initial_delay) = (join.protocol_type.clone(), join.initial_delay);
+        let protocol_type = join.protocol_type.clone();
+        let initial_delay = join.initial_delay;
         let can_skip = join.can_skip_assignment;
         let previous = self.store(&id, &previous_id, Member::new(join, now), bytes_max)?;
         let is_same_type = protocol_type == self.protocol_type;

@@ -49,7 +49,8 @@ impl<'a> Comparison<'a> {
     pub(super) fn cases(&mut self, sources: &[Id]) -> Vec<Case> {
         let writer = self.writer;
         let start = Case { parts: Vec::new(), types: Types::ALL };
-        let (mut cases, mut open) = (Vec::new(), vec![(start, sources.to_vec(), Vec::new())]);
+        let mut cases = Vec::new();
+        let mut open = vec![(start, sources.to_vec(), Vec::new())];
         while let Some((mut case, mut next, mut unions)) = open.pop() {
             while let Some(id) = next.pop() {
                 if self.spend(1 + case.parts.len() / 16) && id != ANY && !case.parts.contains(&id) {
@@ -77,7 +78,8 @@ impl<'a> Comparison<'a> {
 
     /// All values of the case, if it has `enum` or `const`.
     pub(super) fn values(&mut self, case: &Case) -> Option<Vec<&'a Value>> {
-        let (writer, schema) = (self.writer, self.schemas.1);
+        let writer = self.writer;
+        let schema = self.schemas.1;
         let listed = case.parts.iter().find_map(|part| writer[*part].values())?;
         let is_valid =
             |value: &&Value| case.parts.iter().all(|id| self.accepts(schema, *id, value));
@@ -141,7 +143,8 @@ impl<'a> Comparison<'a> {
 
     /// Whether the reader's `id` certainly accepts no value of the case.
     pub(super) fn excludes(&mut self, id: Id, case: &Case, evidence: Evidence) -> bool {
-        let (reader, writer) = (self.reader, self.writer);
+        let reader = self.reader;
+        let writer = self.writer;
         let node = &reader[id];
         if !self.spend(1 + case.parts.len()) || !node.types.overlaps(case.types) {
             return true;

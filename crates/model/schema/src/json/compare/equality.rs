@@ -48,7 +48,8 @@ impl Comparison<'_> {
 
     /// Whether the reader's `id` and the writer's `source` have the same `oneOf`, in any order.
     pub(super) fn has_same_alternatives(&mut self, id: Id, source: Id) -> bool {
-        let (read, written) = (self.reader[id].list("oneOf"), self.writer[source].list("oneOf"));
+        let read = self.reader[id].list("oneOf");
+        let written = self.writer[source].list("oneOf");
         if read.len() != written.len() || !self.spend(read.len()) {
             return false;
         }
@@ -61,7 +62,8 @@ impl Comparison<'_> {
 
     /// The corresponding subschemas of a pair. `None` if the pair differs in anything else.
     fn children(&mut self, pair: (Id, Id)) -> Option<Vec<(Id, Id)>> {
-        let (read, written) = (&self.reader[pair.0].keywords, &self.writer[pair.1].keywords);
+        let read = &self.reader[pair.0].keywords;
+        let written = &self.writer[pair.1].keywords;
         if read.len() == written.len() {
             self.children_under(pair, read.keys().copied())
         } else {
@@ -74,7 +76,8 @@ impl Comparison<'_> {
         (id, source): (Id, Id),
         keywords: impl Iterator<Item = &'k str>,
     ) -> Option<Vec<(Id, Id)>> {
-        let (read, written) = (&self.reader[id].keywords, &self.writer[source].keywords);
+        let read = &self.reader[id].keywords;
+        let written = &self.writer[source].keywords;
         let mut children = Vec::new();
         for keyword in keywords {
             let (read, written) = match (read.get(keyword), written.get(keyword)) {

@@ -10,7 +10,8 @@ use crate::json::graph::{ANY, Id, NOTHING, Node};
 
 impl Comparison<'_> {
     pub(super) fn covers_items(&mut self, id: Id, case: &Case) -> bool {
-        let (node, writer) = (&self.reader[id], self.writer);
+        let node = &self.reader[id];
+        let writer = self.writer;
         if !node.has("items") && !node.has("prefixItems") {
             return true;
         }
@@ -33,7 +34,8 @@ impl Comparison<'_> {
     }
 
     pub(super) fn covers_properties(&mut self, id: Id, case: &Case) -> bool {
-        let (node, writer) = (&self.reader[id], self.writer);
+        let node = &self.reader[id];
+        let writer = self.writer;
         let mut holds = true;
         for name in node.required() {
             holds &=
@@ -74,7 +76,8 @@ impl Comparison<'_> {
     }
 
     fn covers_named(&mut self, id: Id, case: &Case, name: &str) -> bool {
-        let (reader, writer) = (self.reader, self.writer);
+        let reader = self.reader;
+        let writer = self.writer;
         let read = self.property(self.schemas.0, &[id], name);
         let written = self.property(self.schemas.1, &case.parts, name);
         let check = |this: &mut Self| {
@@ -117,7 +120,8 @@ impl Comparison<'_> {
 
     /// Compares the properties that neither schema lists in `properties`.
     fn covers_unnamed(&mut self, id: Id, case: &Case) -> bool {
-        let (node, writer) = (&self.reader[id], self.writer);
+        let node = &self.reader[id];
+        let writer = self.writer;
         let patterns = node.map("patternProperties");
         let mut holds = true;
         for (pattern, &target) in patterns {

@@ -29,7 +29,8 @@ const RULES: [(&str, Types, &str, &str); 14] = [
 
 impl Comparison<'_> {
     pub(super) fn covers_scalars(&mut self, id: Id, case: &Case) -> bool {
-        let (node, writer) = (&self.reader[id], self.writer);
+        let node = &self.reader[id];
+        let writer = self.writer;
         let parts = || case.parts.iter().map(|part| &writer[*part]);
         let mut holds = true;
         for (keyword, types, added, changed) in RULES {
@@ -55,7 +56,8 @@ fn implies(writer: &Node, keyword: &str, limit: &Value) -> bool {
         let order = writer.value(keyword).and_then(|written| order(written, limit));
         order.is_some_and(|order| orders.contains(&order))
     };
-    let (at_least, at_most) = (&[Greater, Equal], &[Less, Equal]);
+    let at_least = &[Greater, Equal];
+    let at_most = &[Less, Equal];
     let written = writer.value(keyword);
     written == Some(limit)
         || match keyword {
@@ -79,11 +81,13 @@ fn implies(writer: &Node, keyword: &str, limit: &Value) -> bool {
 
 /// `None` if an integer is too large to be compared exactly with a fraction.
 fn order(left: &Value, right: &Value) -> Option<Ordering> {
-    let (left, right) = (left.as_number()?, right.as_number()?);
+    let left = left.as_number()?;
+    let right = right.as_number()?;
     if let (Some(left), Some(right)) = (left.as_i128(), right.as_i128()) {
         return Some(left.cmp(&right));
     }
-    let (left, right) = (left.as_f64()?, right.as_f64()?);
+    let left = left.as_f64()?;
+    let right = right.as_f64()?;
     left.partial_cmp(&right).filter(|order| order.is_ne() || left.abs() < 9e15)
 }
 

@@ -40,7 +40,9 @@ impl Member {
         let assignment = &self.committing.assignment;
         let held: BTreeSet<PartitionId> = self.table.ids().into_iter().collect();
         let until = Instant::now() + self.config.revoke_grace();
-        let (mut lost, mut revoked, mut taken) = (Vec::new(), Vec::new(), Vec::new());
+        let mut lost = Vec::new();
+        let mut revoked = Vec::new();
+        let mut taken = Vec::new();
         for id in &held {
             if assignment.revoking.contains(id) {
                 revoked.extend(self.table.revoke(*id, until));

@@ -87,7 +87,9 @@ impl Member {
     /// Advances the shutdown. Returns true when it is complete.
     pub(super) fn close(&mut self, now: Instant) -> bool {
         let Some(closing) = &self.closing else { return false };
-        let (begun, deadline, left) = (closing.begun, closing.deadline, closing.left);
+        let begun = closing.begun;
+        let deadline = closing.deadline;
+        let left = closing.left;
         if let Some(left) = left {
             let until = (left + LEAVE_WAIT).min(deadline.max(left) + GRACE);
             return now >= until || !self.keep_leaving(now);

@@ -179,7 +179,8 @@ pub(super) async fn look_up(
     coordinator: Option<NodeId>,
     mut taken: Vec<NewlyAssigned>,
 ) -> LookupResults {
-    let (begun, mut stall) = (tokio::time::Instant::now(), StallWarning::default());
+    let begun = tokio::time::Instant::now();
+    let mut stall = StallWarning::default();
     let mut attempts = 0;
     loop {
         attempts += 1;
@@ -196,7 +197,8 @@ pub(super) async fn look_up(
                     || error.code().is_none() =>
             {
                 if stall.is_due(begun.elapsed()) {
-                    let (group, seconds) = (&config.group, begun.elapsed().as_secs());
+                    let group = &config.group;
+                    let seconds = begun.elapsed().as_secs();
                     tracing::warn!(%group, "could not find the start positions for {seconds} s; still retrying: {error}");
                 }
                 tokio::time::sleep(backoff::pause(attempts, Duration::ZERO)).await;

@@ -447,7 +447,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_silent_coordinator_is_abandoned_before_the_next_one_stops_waiting() {
-        let (begun, timeout) = (Instant::now(), Duration::from_secs(45));
+        let begun = Instant::now();
+        let timeout = Duration::from_secs(45);
         let mut session = Session::new(begun);
         session.unanswered.extend([begun, begun]);
         assert!(!session.is_unanswered(begun + SILENCE_MAX, timeout), "a join may take longer");

@@ -90,7 +90,8 @@ impl Table {
         let Some(owned) = state.owned.get_mut(&id) else { return };
         let above = owned.tracker.acked_above();
         if !owned.is_full && above >= ACKED_ABOVE_MAX {
-            let (name, waits) = (owned.name(id), owned.tracker.position());
+            let name = owned.name(id);
+            let waits = owned.tracker.position();
             tracing::warn!(topic = %name.topic, partition = name.partition, offset = waits,
                 "{above} messages are processed after one that is not: reading is paused until it \
                  is");

@@ -38,7 +38,8 @@ impl Sender {
             let last = partition.last_error.clone();
             let action = format!("deliver to {} before closing", partition.name());
             self.refuse_all(key, |effect| {
-                let (action, last) = (action.clone(), last.clone());
+                let action = action.clone();
+                let last = last.clone();
                 Error::timeout(TimeoutError { action, waited: deadline, attempts: 1, effect, last })
             });
         }

@@ -74,7 +74,8 @@ impl Sender {
                 0 => Duration::ZERO,
                 failures => backoff::pause(failures, Duration::ZERO),
             };
-            let (client, sender) = (self.client.clone(), self.identities.sender.clone());
+            let client = self.client.clone();
+            let sender = self.identities.sender.clone();
             spawn_detached(async move {
                 tokio::time::sleep(pause).await;
                 // The send fails only if the producer has stopped, and then no id is needed.

@@ -34,7 +34,8 @@ impl InvalidRecords {
             return None;
         }
         let error = |record: &v1::RecordError| {
-            let (message, fields) = (record.message.clone(), record.fields.clone());
+            let message = record.message.clone();
+            let fields = record.fields.clone();
             (
                 record.index,
                 Error::from_proto(v1::Error { message, fields, ..whole.clone() }, address),
@@ -69,7 +70,8 @@ impl Removed {
         let records = compression::records(batch, BATCH_PLAIN_BYTES_MAX).ok()?;
         let originals = (0_u64..).filter(|index| !self.records.contains_key(index));
         let mut builder = BatchBuilder::new(batch.header().base_timestamp);
-        let (mut removed, mut rest) = (Vec::new(), None);
+        let mut removed = Vec::new();
+        let mut rest = None;
         for ((record, index), original) in records.zip(0..).zip(originals) {
             match invalid.error_of(index) {
                 Some(error) => removed.push((original, (error, earlier))),

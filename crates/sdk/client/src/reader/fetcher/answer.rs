@@ -114,7 +114,8 @@ impl Fetcher {
         if fetched.records.is_empty() {
             return Ok(());
         }
-        let (from, topic) = (partition.position, partition.topic.clone());
+        let from = partition.position;
+        let topic = partition.topic.clone();
         let (batches, next) = match split(fetched.records, from) {
             Ok(found) => found,
             Err(reason) => {
@@ -132,7 +133,8 @@ impl Fetcher {
         let last = batches.back().map(ValidatedBatch::header);
         partition.previous_checksum = last.filter(|it| !it.has_gaps()).map(|it| it.crc);
         partition.last_records_at = now;
-        let (end, address) = (partition.end, address.clone());
+        let end = partition.end;
+        let address = address.clone();
         output.put(Chunk { id, topic, generation, batches, from, next, end, address, room: None });
         Ok(())
     }
@@ -146,7 +148,8 @@ impl Fetcher {
     ) -> Result<()> {
         let now = self.begun.elapsed();
         let client = self.client.clone();
-        let (view, is_fixed) = (&client.view, self.plan.is_fixed());
+        let view = &client.view;
+        let is_fixed = self.plan.is_fixed();
         let wants_node = self.config.node.is_some();
         let Some(partition) = self.current(asked) else { return Ok(()) };
         let may_retry = !is_fixed || partition.failures < UNKNOWN_TOPIC_ATTEMPTS;

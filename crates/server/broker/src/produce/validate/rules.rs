@@ -82,8 +82,8 @@ pub(super) struct Rules<'a> {
 
 impl<'a> Rules<'a> {
     pub(super) fn new(topic: &'a TopicRecord, registry: &'a Registry) -> Self {
-        let (own, types) =
-            (topic.config.schema_subject.as_deref(), topic.config.event_types.as_deref());
+        let own = topic.config.schema_subject.as_deref();
+        let types = topic.config.event_types.as_deref();
         let default = || types.is_none().then(|| format!("{}-value", topic.name));
         let subject = own.map(str::to_owned).or_else(default);
         Self { registry, subject, has_type_subjects: own.is_none() || types.is_some(), types }

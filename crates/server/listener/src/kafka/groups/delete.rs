@@ -43,7 +43,8 @@ async fn delete_offsets(
     let names = request.topics.iter().map(|topic| topic.name.as_str()).collect();
     let ids = topic_ids(call, names, deadline).await?;
     // A partition that is passed to the coordinator has no error yet.
-    let (mut topics, mut passed) = (Vec::new(), Vec::new());
+    let mut topics = Vec::new();
+    let mut passed = Vec::new();
     for (topic, id) in request.topics.into_iter().zip(ids) {
         let partitions = topic.partitions.into_iter().map(|given| {
             let partition = existing_partition(call, id, given.partition_index);

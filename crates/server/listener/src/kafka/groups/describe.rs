@@ -27,7 +27,8 @@ pub(in crate::kafka) fn list_groups(
         let error_code = call.fail_with(ErrorCode::PartitionNotReady);
         return ListGroupsResponse { error_code, ..Default::default() };
     }
-    let (states, types) = (Filter::new(&request.states_filter), Filter::new(&request.types_filter));
+    let states = Filter::new(&request.states_filter);
+    let types = Filter::new(&request.types_filter);
     let (mut groups, _) = call.caller.list_groups();
     groups.retain(|group| types.accepts(GROUP_TYPE) && states.accepts(state(group.phase)));
     let groups = groups.into_iter().map(|group| ListedGroup {

@@ -40,7 +40,8 @@ async fn find(call: &Call<'_>, key_type: i8, key: String) -> Coordinator {
     match found {
         Ok(found) => Coordinator { key, ..found },
         Err((error_code, message)) => {
-            let (host, error_message) = (String::new(), Some(message));
+            let host = String::new();
+            let error_message = Some(message);
             Coordinator { key, node_id: -1, host, port: -1, error_code, error_message }
         }
     }

@@ -147,7 +147,8 @@ pub(in crate::kafka) async fn leave_group(
     call: &Call<'_>,
     request: LeaveGroupRequest,
 ) -> LeaveGroupResponse {
-    let (groups, group) = (call.caller, request.group_id.as_str());
+    let groups = call.caller;
+    let group = request.group_id.as_str();
     if call.version < LEAVE_BATCHED {
         let results = groups.leave_classic(group, &[member_ids(request.member_id, None)]).await;
         let result = results.and_then(|results| results.into_iter().collect());

@@ -53,7 +53,8 @@ pub(in crate::kafka) async fn commit_with(
     let names = request.topics.iter().map(|topic| topic.name.as_str()).collect();
     let ids = topic_ids(call, names, deadline).await;
     // A partition that is passed to the coordinator has no error yet.
-    let (mut topics, mut positions) = (Vec::new(), Vec::new());
+    let mut topics = Vec::new();
+    let mut positions = Vec::new();
     for (at, topic) in request.topics.into_iter().enumerate() {
         let id = ids.as_ref().map_or_else(|code| Err(*code), |ids| ids[at]);
         let lineage = id.ok().flatten().and_then(|id| call.caller.broker().lineage(&id));
@@ -61,7 +62,8 @@ pub(in crate::kafka) async fn commit_with(
             let error_code = match existing_partition(call, id, given.partition_index) {
                 Ok(partition) => {
                     let metadata = given.committed_metadata.unwrap_or_default();
-                    let (index, seen) = (given.partition_index, given.committed_leader_epoch);
+                    let index = given.partition_index;
+                    let seen = given.committed_leader_epoch;
                     let highest = epochs::position_max(lineage.as_deref(), index, seen);
                     let offset = given.committed_offset.min(highest.unwrap_or(i64::MAX));
                     positions.push(ClassicPosition { partition, offset, metadata });
@@ -95,13 +97,15 @@ pub(in crate::kafka) async fn offset_fetch(
     call: &Call<'_>,
     request: OffsetFetchRequest,
 ) -> OffsetFetchResponse {
-    let (stable, deadline) = (request.require_stable, call.deadline(0));
+    let stable = request.require_stable;
+    let deadline = call.deadline(0);
     if call.version < FETCH_BATCHED {
         let OffsetFetchResponseGroup { topics, error_code, .. } =
             fetch_group(call, request.group_id, request.topics, stable, deadline).await;
         return OffsetFetchResponse { topics, error_code, ..Default::default() };
     }
-    let (mut groups, mut seen) = (Vec::new(), BTreeSet::new());
+    let mut groups = Vec::new();
+    let mut seen = BTreeSet::new();
     for group in request.groups {
         if seen.insert(group.group_id.clone()) {
             groups.push(fetch_group(call, group.group_id, group.topics, stable, deadline).await);

@@ -124,14 +124,16 @@ mod tests {
 
     #[test]
     fn an_old_rejection_hides_a_real_gap_only_once() {
-        let (rejected, gap) = ((5, NotLeaderOrFollower), (101, UnknownProducerId));
+        let rejected = (5, NotLeaderOrFollower);
+        let gap = (101, UnknownProducerId);
         assert_eq!(reported([rejected, gap, gap])[1..], [NotLeaderOrFollower, UnknownProducerId]);
         assert_eq!(reported([rejected, gap, rejected, gap]), [NotLeaderOrFollower; 4]);
     }
 
     #[test]
     fn a_batch_that_overtakes_the_retry_of_an_earlier_one_is_resent_in_the_same_epoch() {
-        let (gap, next) = ((6, OutOfOrderSequenceNumber), (7, OutOfOrderSequenceNumber));
+        let gap = (6, OutOfOrderSequenceNumber);
+        let next = (7, OutOfOrderSequenceNumber);
         let codes = reported([gap, next, (5, NotLeaderOrFollower), gap, next]);
         assert_eq!(codes, [NotLeaderOrFollower; 5]);
     }
@@ -146,7 +148,8 @@ mod tests {
     /// librdkafka counts a batch that awaits its retry as stored once a later batch is.
     #[test]
     fn a_sequence_that_has_other_records_never_gets_a_retriable_error() {
-        let (mut rejections, stream) = (Rejections::default(), Stream::default());
+        let mut rejections = Rejections::default();
+        let stream = Stream::default();
         for code in [OutOfOrderSequenceNumber, NotLeaderOrFollower, OutOfOrderSequenceNumber] {
             assert_eq!(rejections.report(stream, Sequence::new(5), code, false), code);
         }

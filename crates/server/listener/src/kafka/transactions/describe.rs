@@ -43,7 +43,8 @@ pub(in crate::kafka) fn list_transactions(
     }
     let mut states = BTreeSet::from_iter(request.state_filters);
     let producers = BTreeSet::from_iter(request.producer_id_filters);
-    let (now, age_ms) = (call.caller.broker().cluster_time().get(), request.duration_filter);
+    let now = call.caller.broker().cluster_time().get();
+    let age_ms = request.duration_filter;
     let (mut ids, _) = call.caller.list_transactions(false);
     ids.retain(|(_, id)| {
         let age = id.latest.as_ref().map(|latest| now.saturating_sub(latest.began_at.get()));
