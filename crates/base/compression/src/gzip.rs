@@ -29,6 +29,7 @@ pub(super) fn decompress(stream: &[u8], limit: usize) -> Result<Bytes, Decompres
     let mut decoder = MultiGzDecoder::new(stream);
     let mut output = Output::new(stream.len().saturating_mul(3), limit);
     let mut chunk = [0; CHUNK_BYTES];
+
     loop {
         match decoder.read(&mut chunk) {
             Ok(0) => return Ok(output.finish()),

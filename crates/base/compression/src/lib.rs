@@ -82,14 +82,17 @@ pub fn with_decompressed<T>(
     /// A larger buffer is freed after use.
     const KEPT_BYTES_MAX: usize = 256 << 10;
     thread_local!(static BUFFER: Cell<Vec<u8>> = const { Cell::new(Vec::new()) });
+
     if codec != Codec::Lz4 {
         return decompress(codec, stream, bytes_max).map(|plain| read(&plain));
     }
+
     let bytes_max = bytes_max.min(DECOMPRESSED_BYTES_MAX);
     let mut output = output::Output::reusing(BUFFER.take(), bytes_max);
     let decompressed = lz4::decompress_into(stream, &mut output, bytes_max);
     let (buffer, length) = output.into_buffer();
     let result = decompressed.map(|()| read(&buffer[..length]));
+
     if buffer.capacity() <= KEPT_BYTES_MAX {
         BUFFER.set(buffer);
     }
@@ -129,9 +132,11 @@ pub fn erase(
     if batch.header().is_control() {
         return Some(batch.clone());
     }
+
     let codec = batch.codec();
     let section = decompress(codec, &batch.section(), BATCH_PLAIN_BYTES_MAX).ok()?;
     batch.check_records_of(&section).ok()?;
+
     let Some(plain) = batch.with_gaps(&section, |at, record| !is_erased(at, record)).ok()? else {
         return Some(batch.clone());
     };
@@ -146,6 +151,7 @@ pub fn is_retry_of(sent: &ValidatedBatch, stored: &ValidatedBatch) -> bool {
     if stored.header().is_empty() || sent.section() == stored.section() {
         return true;
     }
+
     let contents = |batch: &ValidatedBatch| {
         let base = batch.header().base_offset.get();
         let records = records(batch, BATCH_PLAIN_BYTES_MAX).ok()?;
@@ -154,6 +160,7 @@ pub fn is_retry_of(sent: &ValidatedBatch, stored: &ValidatedBatch) -> bool {
             Some((offset.get().wrapping_sub(base), (record.key, record.value, record.headers)))
         }))
     };
+
     let Some((mut sent, mut stored)) = contents(sent).zip(contents(stored)) else { return false };
     stored.all(|kept| kept.is_some() && sent.any(|record| record == kept))
 }

@@ -34,6 +34,7 @@ pub(super) fn compress(plain: &[u8]) -> Result<Bytes, CompressError> {
     let (mut table, mut buffer) = STATE
         .take()
         .unwrap_or_else(|| (CompressTable::large(), vec![0; get_maximum_output_size(BLOCK_BYTES)]));
+
     let mut frame = Vec::with_capacity(plain.len() / 2);
     frame.extend_from_slice(&MAGIC);
     frame.extend_from_slice(&DESCRIPTOR);
@@ -47,6 +48,7 @@ pub(super) fn compress(plain: &[u8]) -> Result<Bytes, CompressError> {
         frame.extend_from_slice(&size.to_le_bytes());
         frame.extend_from_slice(bytes);
     }
+
     frame.extend_from_slice(&[0; 4]);
     STATE.set(Some((table, buffer)));
     Ok(Bytes::from(frame))
@@ -68,10 +70,12 @@ pub(super) fn decompress_into(
     if frame.content_bytes.is_some_and(|bytes| bytes > limit as u64) {
         return Err(DecompressError::TooLarge { codec: CODEC, limit });
     }
+
     while frame.read_block(&mut input, output, limit)? {}
     if frame.has_content_checksum {
         input.take(4)?;
     }
+
     if frame.content_bytes.is_some_and(|bytes| bytes != output.len() as u64) {
         return Err(corrupt("declared content size does not match the size of the blocks"));
     }
@@ -97,6 +101,7 @@ impl Frame {
         if input.take(length)? != &MAGIC[..length] {
             return Err(DecompressError::WrongFormat { codec: CODEC });
         }
+
         let [flags, block] = input.array()?;
         if flags >> 6 != 1 {
             return Err(corrupt("frame version is not 1"));
@@ -107,6 +112,7 @@ impl Frame {
         if flags & 0x01 != 0 {
             return Err(DecompressError::Dictionary { codec: CODEC });
         }
+
         let has_content_size = flags & 0x08 != 0;
         let frame = Self {
             is_linked: flags & 0x20 == 0,
@@ -132,10 +138,12 @@ impl Frame {
         if size == 0 {
             return Ok(false);
         }
+
         let length = usize::try_from(size & !STORED).expect("31 bits fit in usize");
         if length > self.block_bytes_max {
             return Err(corrupt("block is larger than the frame allows"));
         }
+
         let block = input.take(length)?;
         if size & STORED == 0 {
             self.decompress_block(block, output, limit)?;
@@ -158,12 +166,14 @@ impl Frame {
         let room = self.block_bytes_max.min(output.room());
         let (before, fresh) =
             output.grow(room).expect("the length is at most the remaining capacity");
+
         let result = if self.is_linked {
             let window = &before[start.saturating_sub(WINDOW_BYTES)..];
             lz4_flex::block::decompress_into_with_dict(block, fresh, window)
         } else {
             lz4_flex::block::decompress_into(block, fresh)
         };
+
         match result {
             Ok(length) => {
                 output.truncate(start + length);

@@ -26,6 +26,7 @@ pub(super) fn compress(plain: &[u8]) -> Result<Bytes, CompressError> {
     out.extend_from_slice(&MAGIC);
     out.extend_from_slice(&VERSION.to_be_bytes());
     out.extend_from_slice(&VERSION.to_be_bytes());
+
     let mut encoder = Encoder::new();
     for chunk in plain.chunks(CHUNK_BYTES) {
         let block = encoder.compress_vec(chunk).map_err(|error| CompressError {
@@ -62,11 +63,13 @@ fn chunks(stream: &[u8]) -> Result<impl Iterator<Item = Chunk<'_>>, DecompressEr
     let Some((header, mut rest)) = stream.split_at_checked(HEADER_BYTES) else {
         return Err(cut);
     };
+
     let compatible = u32::from_be_bytes(header[12..].try_into().expect("four bytes"));
     if compatible > VERSION {
         let reason = format!("needs a reader of xerial version {compatible}");
         return Err(DecompressError::Corrupt { codec: CODEC, reason });
     }
+
     Ok(std::iter::from_fn(move || {
         if rest.is_empty() {
             return None;
@@ -97,6 +100,7 @@ fn raw(block: &[u8], output: &mut Output, limit: usize) -> Result<(), Decompress
             format!("block of {} bytes declares a decompressed size of {declared}", block.len());
         return Err(DecompressError::Corrupt { codec: CODEC, reason });
     }
+
     let (_, fresh) = output.grow(declared).expect("the remaining capacity was checked");
     Decoder::new().decompress(block, fresh).map(drop).map_err(corrupt)
 }

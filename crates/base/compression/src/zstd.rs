@@ -32,6 +32,7 @@ pub(super) fn compress(plain: &[u8]) -> Result<Bytes, CompressError> {
         bytes: plain.len(),
         reason: error.to_string(),
     };
+
     let mut encoder = ENCODER.take().map_or_else(|| Compressor::new(LEVEL), Ok).map_err(failed)?;
     let stream = encoder.compress(plain).map_err(failed)?;
     if plain.len() <= REUSE_BYTES_MAX {
@@ -59,6 +60,7 @@ pub fn decompress(stream: &[u8], limit: usize) -> Result<Bytes, DecompressError>
     let mut context = DECODER.take().or_else(DCtx::try_create).ok_or_else(|| {
         DecompressError::Corrupt { codec: CODEC, reason: "no memory for a decoder".to_owned() }
     })?;
+
     loop {
         let mut output = Vec::with_capacity(capacity);
         match context.decompress(&mut output, stream) {
@@ -84,6 +86,7 @@ fn first_capacity(stream: &[u8], limit: usize) -> Result<usize, DecompressError>
     if zstd_safe::get_dict_id_from_frame(stream).is_some() {
         return Err(DecompressError::Dictionary { codec: CODEC });
     }
+
     match get_frame_content_size(stream) {
         Err(_) => Err(DecompressError::Truncated { codec: CODEC }),
         Ok(Some(declared)) => usize::try_from(declared)

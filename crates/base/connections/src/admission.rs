@@ -211,6 +211,7 @@ impl<S> Admission<S> {
                 return Err(Reason::PortFull);
             }
         }
+
         self.last += 1;
         self.waiting.insert(self.last, Waiting { address, since: now, socket });
         let place = self.addresses.entry(address).or_default();
@@ -227,6 +228,7 @@ impl<S> Admission<S> {
         if self.opening.len() >= OPENING_MAX && !self.round_robin.is_empty() {
             self.evict_opening(None, now)?;
         }
+
         // Skip addresses that are at their limit of opening connections. There can be only a few
         // such addresses, because the total number of opening connections is bounded.
         for _ in 0..self.round_robin.len() {
@@ -245,6 +247,7 @@ impl<S> Admission<S> {
     pub(crate) fn expire(&mut self, now: Duration) -> usize {
         let is_due = |since: Duration| since + FIRST_REQUEST_WAIT <= now;
         let mut expired = 0;
+
         while let Some((id, _)) = self.waiting.first_key_value().filter(|(_, it)| is_due(it.since))
         {
             self.close(*id, Reason::NoRequest);
@@ -266,6 +269,7 @@ impl<S> Admission<S> {
             return None;
         }
         self.swept = now;
+
         let is_stuck = |(_, it): &(&Id, &Open)| it.shared_state.unread.is_stuck(now);
         let stuck: Vec<Id> = self.open.iter().filter(is_stuck).map(|(id, _)| *id).collect();
         for id in &stuck {
@@ -276,6 +280,7 @@ impl<S> Admission<S> {
                 self.forget(address);
             }
         }
+
         let held = self
             .open
             .values()
@@ -290,13 +295,14 @@ impl<S> Admission<S> {
         let opening = self.opening.values().next().map(|it| it.since);
         let silent =
             waiting.into_iter().chain(opening).min().map(|since| since + FIRST_REQUEST_WAIT);
+
         let admitted_at = self
             .opening
             .values()
             .map(|it| it.admitted_at)
             .min()
             .map(|admitted_at| admitted_at + OPENING_TIME_MIN);
-        let admitted_at = admitted_at.filter(|_| !self.waiting.is_empty());
+        let admitted_at = if self.waiting.is_empty() { None } else { admitted_at };
         let sweep = (!self.open.is_empty()).then(|| self.swept + AGE);
         silent.into_iter().chain(admitted_at).chain(sweep).min()
     }
@@ -346,6 +352,7 @@ impl<S> Admission<S> {
         if !place.waiting.is_empty() {
             self.round_robin.push_back(address);
         }
+
         let Waiting { address, since, socket } = self.waiting.remove(&id)?;
         let shared_state = Arc::new(ConnectionState::default());
         let opening =
@@ -358,7 +365,11 @@ impl<S> Admission<S> {
     /// at least `OPENING_TIME_MIN`. If `of` is set, only connections from that address are considered.
     fn evict_opening(&mut self, of: Option<IpAddr>, now: Duration) -> Option<()> {
         let (id, admitted_at) = self.longest_opening(of)?;
-        (admitted_at + OPENING_TIME_MIN <= now).then(|| self.close(id, Reason::Evicted))
+        if admitted_at + OPENING_TIME_MIN > now {
+            return None;
+        }
+        self.close(id, Reason::Evicted);
+        Some(())
     }
 
     /// Closes one connection that has made no request: the one that has been opening longest, or
@@ -369,7 +380,9 @@ impl<S> Admission<S> {
             Some(address) => self.addresses.get(&address)?.waiting.front().copied(),
             None => self.waiting.keys().next().copied(),
         });
-        oldest.map(|id| self.close(id, reason)).is_some()
+        let Some(id) = oldest else { return false };
+        self.close(id, reason);
+        true
     }
 
     fn longest_opening(&self, of: Option<IpAddr>) -> Option<(Id, Duration)> {

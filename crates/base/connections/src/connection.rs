@@ -223,6 +223,7 @@ impl AsyncRead for Connection {
         if room == usize::MAX {
             return self.poll_fill(context, into);
         }
+
         let mut some = ReadBuf::new(into.initialize_unfilled_to(room.min(into.remaining())));
         ready!(self.poll_fill(context, &mut some))?;
         let read = some.filled().len();

@@ -42,6 +42,7 @@ impl Connection {
             Protocols::Configured => Box::pin(tls.accept(self)).await,
             Protocols::Http1 => Box::pin(tls.accept_http1(self)).await,
         };
+
         // A client that tries several nodes abandons its other handshakes once one has succeeded.
         let is_abandoned = |error: &HandshakeError| {
             use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
@@ -88,6 +89,7 @@ impl Connection {
         if self.first_byte().await? == FIRST_BYTE {
             return self.encrypt_for(protocols, tls).await;
         }
+
         if encryption.is_required() {
             self.visitor().handshake_failed(
                 self.peer_addr(),

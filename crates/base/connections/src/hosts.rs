@@ -52,6 +52,7 @@ impl Hosts {
     pub fn check(&self, host: Option<&[u8]>, client: IpAddr) -> Result<(), String> {
         let is_checked = self.is_complete || client.to_canonical().is_loopback();
         let Some(host) = host.filter(|_| is_checked) else { return Ok(()) };
+
         let name = name_of(&String::from_utf8_lossy(host));
         let is_public = name.rsplit_once('.').is_some_and(|(_, it)| !PRIVATE_DOMAINS.contains(&it));
         let is_address = name.parse::<IpAddr>().is_ok()

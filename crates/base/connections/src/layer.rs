@@ -99,6 +99,7 @@ where
             let answering = self.inner.call(request);
             return Box::pin(async move { answering.await.map(|answer| answer.map(Body::new)) });
         };
+
         // tonic reads the client's address from this extension.
         request.extensions_mut().insert(addresses);
         request.extensions_mut().insert(visitor.clone());
@@ -108,6 +109,7 @@ where
         if (self.is_valid)(request.headers()) {
             visitor.mark_valid();
         }
+
         let request = request.map(|body| Body::new(RequestBody::new(body, visitor.clone())));
         let answering = VISITOR.scope(visitor.clone(), self.inner.call(request));
         Box::pin(async move {

@@ -42,6 +42,7 @@ pub fn describe() {
         "Incoming connections whose TLS handshake failed, or that did not match the port's TLS \
          setting, by listener. The log has the reasons."
     );
+
     for port in PORTS {
         PortMetrics::new(port, 0);
     }
@@ -63,6 +64,7 @@ impl PortMetrics {
         for reason in Reason::REFUSALS {
             refused(name, reason).increment(0);
         }
+
         let metrics = Self {
             name,
             open: gauge!(CONNECTIONS, "listener" => name, "state" => "open"),

@@ -99,6 +99,7 @@ impl Port {
                 };
                 return Connection::new(socket, registration);
             }
+
             let now = self.registry.clock.monotonic();
             let wait = due.map_or(Duration::MAX, |due| due.saturating_sub(now));
             tokio::select! {
@@ -163,6 +164,7 @@ impl Registry {
             self.metrics.closed(Reason::NotReading, stuck);
             self.metrics.held(unfinished, unread);
         }
+
         let before = admission.counts();
         let admitted = admission.next(now);
         let evicted = before.opening + usize::from(admitted.is_some()) - admission.counts().opening;
@@ -175,6 +177,7 @@ impl Registry {
         // Best effort: the socket is served even if these options cannot be set.
         let _ = socket.set_nodelay(true);
         let _ = SockRef::from(&socket).set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE));
+
         let now = self.clock.monotonic();
         let arrived = self.lock().arrive(from.ip().to_canonical(), socket, now);
         let (Ok(Some(reason)) | Err(reason)) = arrived else { return };
@@ -230,6 +233,7 @@ impl Registration {
         if self.shared_state.is_open() {
             return;
         }
+
         // Take the lock first, so that a connection that is being closed stays closed.
         let mut admission = self.registry.lock();
         self.shared_state.open();

@@ -50,6 +50,7 @@ impl RequestBody {
         if is_next {
             self.waited.left = MESSAGE_WAIT;
         }
+
         let held = self.connection_handle.unfinished(self.unfinished, self.message.unfinished());
         self.unfinished = self.message.unfinished();
         if held <= UNFINISHED_BYTES_MAX || self.unfinished == 0 {
@@ -165,6 +166,7 @@ impl Message {
                 self.missing -= count;
                 data = &data[count..];
             }
+
             if self.prefix_bytes == PREFIX_BYTES && self.missing == 0 {
                 self.prefix_bytes = 0;
                 has_ended = true;

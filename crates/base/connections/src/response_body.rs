@@ -54,6 +54,7 @@ impl<B> ResponseBody<B> {
                 connection_handle.unread().at_most(UNREAD_BYTES_MAX).await;
             }));
         }
+
         if let Some(full) = &mut self.full {
             ready!(full.as_mut().poll(context));
             self.full = None;

@@ -36,11 +36,14 @@ fn expand(mut input: DeriveInput) -> Result<TokenStream> {
         Data::Struct(data) => vec![variant_arm(&quote!(Self), &input.attrs, &data.fields, false)?],
         Data::Union(_) => return Err(Error::new_spanned(&input, "use an enum or a struct")),
     };
+
     let (classify, fields) = matches(&quote!(self), &arms);
     for parameter in input.generics.type_params_mut() {
         parameter.bounds.push(parse_quote!(::quipu_types::OperationError));
     }
-    let (name, (generics, arguments, bounds)) = (&input.ident, input.generics.split_for_impl());
+
+    let name = &input.ident;
+    let (generics, arguments, bounds) = input.generics.split_for_impl();
     Ok(quote! {
         #[automatically_derived]
         #[allow(unused_variables, reason = "every arm binds all fields of its variant")]
@@ -79,6 +82,7 @@ fn variant_arm(
         Fields::Unnamed(_) => quote!(#path(#(#names),*)),
         Fields::Named(_) | Fields::Unit => quote!(#path { #(#names),* }),
     };
+
     let last = names.last().map_or_else(|| quote!(()), |name| quote!(#name));
     let ops = attributes.iter().filter(|attribute| attribute.path().is_ident("op"));
     let cases =
@@ -90,6 +94,7 @@ fn variant_arm(
         }
         cases.push(delegation(quote!(_), &last));
     }
+
     let (classify, fields) = matches(&last, &cases);
     Ok(Arm { pattern, classify, fields })
 }
@@ -110,10 +115,12 @@ fn case(input: ParseStream<'_>, has_no_effect: bool) -> Result<Arm> {
     if input.parse::<Option<Token![as]>>()?.is_some() {
         return Ok(delegation(pattern, &input.parse::<Expr>()?.into_token_stream()));
     }
+
     let code = variant_of(&quote!(::quipu_types::ErrorCode), &input.parse::<Expr>()?);
     let mut effect = None;
     let mut retry = quote!(::quipu_types::Retry::Never);
     let mut fields = Vec::new();
+
     while input.parse::<Option<Token![,]>>()?.is_some() && !input.is_empty() {
         let name = Ident::parse_any(input)?;
         let is_optional = input.parse::<Option<Token![?]>>()?.is_some();
@@ -125,6 +132,7 @@ fn case(input: ParseStream<'_>, has_no_effect: bool) -> Result<Arm> {
             _ => fields.push(field(&name, &value, is_optional)),
         }
     }
+
     let effect = stated_effect(effect, has_no_effect, span)?;
     let fields = if fields.is_empty() {
         quote!(Vec::new())

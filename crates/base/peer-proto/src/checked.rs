@@ -87,6 +87,7 @@ fn unsealed<U: Message + Default>(mut bytes: Bytes) -> Result<U, Status> {
         |what: String| Status::data_loss(format!("a message from a peer is damaged: {what}"));
     let length = bytes.len().checked_sub(CRC_BYTES);
     let length = length.ok_or_else(|| damaged(format!("it has {} bytes", bytes.len())))?;
+
     let told = bytes.split_off(length).get_u32();
     let found = crc32c::crc32c(&bytes);
     if told != found {

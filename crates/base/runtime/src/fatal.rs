@@ -35,6 +35,7 @@ impl Fatal {
             }
             is_first
         });
+
         // Log last, so that the node stops even if logging blocks or fails.
         if is_first {
             tracing::error!(reason, "node cannot continue");

@@ -24,10 +24,13 @@ impl LogLimiter {
     /// If a line may be written now, returns the number of lines that were suppressed since the
     /// previous one.
     pub fn admit(&self, clock: &Clock) -> Option<u64> {
-        let (now, mut window) = (clock.monotonic(), self.0.lock());
+        let now = clock.monotonic();
+        let mut window = self.0.lock();
         if now >= window.start + WINDOW {
-            (window.start, window.lines) = (now, 0);
+            window.start = now;
+            window.lines = 0;
         }
+
         if window.lines >= LINES_PER_WINDOW {
             window.suppressed += 1;
             return None;

@@ -41,6 +41,7 @@ impl Certificate {
         // A certificate without this extension may be used for any purpose (RFC 5280 §4.2.1.12).
         let usages = parsed.extended_key_usage().ok()?.map(|extension| extension.value);
         let common_names: Vec<_> = parsed.subject().iter_common_name().collect();
+
         let mut certificate = Self {
             subject: parsed.subject().to_string(),
             issuer: parsed.issuer().to_string(),
@@ -55,6 +56,7 @@ impl Certificate {
             serial: parsed.raw_serial().to_vec(),
             ..Self::default()
         };
+
         let names = parsed.subject_alternative_name().ok()?;
         for name in names.iter().flat_map(|extension| &extension.value.general_names) {
             if let GeneralName::URI(uri) = name {
@@ -63,9 +65,8 @@ impl Certificate {
                 certificate.dns_names.push((*dns).to_owned());
             } else if let GeneralName::IPAddress(bytes) = name {
                 let v4 = <[u8; 4]>::try_from(*bytes).map(IpAddr::from);
-                certificate
-                    .addresses
-                    .extend(v4.or_else(|_| <[u8; 16]>::try_from(*bytes).map(IpAddr::from)));
+                let address = v4.or_else(|_| <[u8; 16]>::try_from(*bytes).map(IpAddr::from));
+                certificate.addresses.extend(address);
             }
         }
         Some(certificate)

@@ -51,6 +51,7 @@ pub(crate) fn explained(error: io::Error) -> io::Error {
     } else {
         None
     };
+
     let text =
         expiry.map_or_else(|| error.to_string(), |end| format!("the certificate expired at {end}"));
     match cause(&error).and_then(remedy) {

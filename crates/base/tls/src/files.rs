@@ -149,6 +149,7 @@ impl Pem {
             // certificate.
             ca.issuer != ca.subject && entries.any(|it| it.raw_serial() == ca.serial)
         };
+
         let mut trusted = Vec::from_iter(self.certificates()?.into_iter().zip(self.roots()?.roots));
         let mut revoked = Vec::from_iter(trusted.extract_if(.., |(ca, _)| is_listed(ca)));
         while let Some((signer, _)) = revoked.pop() {
@@ -187,6 +188,7 @@ impl Pem {
             let (_, list) = CertificateRevocationList::from_der(der).ok()?;
             Some((list.issuer().as_raw().to_vec(), list.crl_number()?.clone()))
         };
+
         let known: Vec<_> = other.revocation_lists()?.iter().filter_map(numbered).collect();
         let newest: BTreeMap<_, _> =
             self.revocation_lists()?.iter().rev().filter_map(numbered).collect();

@@ -84,6 +84,7 @@ impl Authority {
         let certificate = Certificate::parse(&der).ok_or_else(foreign)?;
         let cluster = certificate.uris.iter().find_map(|uri| uri.strip_prefix(URI_SCHEME));
         let cluster = cluster.filter(|name| !name.contains('/')).ok_or_else(foreign)?.to_owned();
+
         let key = KeyPair::from_pem(&ca.key)?;
         let public = key.public_key_raw();
         if !der.windows(public.len()).any(|window| window == public) {
@@ -117,6 +118,7 @@ impl Authority {
         };
         let uri = format!("{URI_SCHEME}{}/{path}", self.cluster);
         let end = after(now, lasts).min(self.certificate.not_after);
+
         let mut params = params(&path.replacen('/', " ", 1), uri, now, end)?;
         params.is_ca = IsCa::ExplicitNoCa;
         params.use_authority_key_identifier_extension = true;
@@ -131,6 +133,7 @@ impl Authority {
                 }
             }
         }
+
         let key = KeyPair::generate()?;
         Ok(Issued {
             certificate: params.signed_by(&key, &self.issuer)?.pem(),
@@ -157,10 +160,12 @@ impl Authority {
                 "this is not a node or user certificate of the CA {ca:?}"
             )));
         }
+
         let mut entries = list.map_or_else(|| Ok(Vec::new()), entries)?;
         if !entries.iter().any(|(serial, _)| *serial == certificate.serial) {
             entries.push((certificate.serial.clone(), date(now)));
         }
+
         let revoked = entries.iter().map(|(serial, revocation_time)| RevokedCertParams {
             serial_number: SerialNumber::from_slice(serial),
             revocation_time: *revocation_time,

@@ -148,6 +148,7 @@ impl PortTls {
         let rejected: Vec<(&Files, FileError)> = (ports.iter().zip(&read))
             .filter_map(|(port, read)| Some((&port.files, read.as_ref().err()?.clone())))
             .collect();
+
         let switch = |(port, read): (&&Self, Result<Option<Loaded>, FileError>)| {
             let Some(loaded) = read? else { return Ok(false) };
             let Files { certificate, ca, .. } = &port.files;
@@ -159,6 +160,7 @@ impl PortTls {
             port.current.store(Arc::new(loaded));
             Ok(true)
         };
+
         ports.iter().zip(read).map(switch).collect()
     }
 
@@ -169,6 +171,7 @@ impl PortTls {
         if contents == current.contents {
             return Ok(None);
         }
+
         if let (Some(new), Some(old)) = (&contents.crl, &current.contents.crl) {
             new.check_not_older(old)?;
         }
@@ -322,12 +325,14 @@ impl Contents {
         let own = self.certificate.with_key(&self.key)?;
         let is_optional = matches!(usage, Usage::Clients { requires_certificate: false, .. });
         let verifier = self.verifier(is_optional)?;
+
         let periods = chain.iter().try_for_each(|certificate| certificate.check_period(now));
         let checked = periods.and_then(|()| match usage {
             Usage::Clients { hosts, .. } => check_for_clients(&chain[0], &own, hosts),
             Usage::Peers { node, names } => check_for_peers(&chain[0], *node, names),
         });
         checked.map_err(|reason| self.certificate.error(reason))?;
+
         let (versions, protocols, dialing): (&[_], &[&[u8]], _) = match (usage, &verifier) {
             (Usage::Clients { requires_certificate: false, .. }, _)
             | (Usage::Clients { .. }, Some(_)) => (ALL_VERSIONS, &[HTTP2], None),
@@ -346,6 +351,7 @@ impl Contents {
                     .error("the other side's certificates need a CA: set tls.ca"));
             }
         };
+
         let reporting = Reporting(verifier.clone().unwrap_or_else(|| Arc::new(NoClientAuth)));
         let mut accepting = ServerConfig::builder_with_provider(provider())
             .with_protocol_versions(versions)
@@ -356,6 +362,7 @@ impl Contents {
         accepting.ignore_client_order = true;
         accepting.session_storage = Arc::new(NoServerSessionStorage {});
         accepting.send_tls13_tickets = 0;
+
         let revoked_count = self.crl.as_ref().map_or(Ok(0), Pem::revoked_count)?;
         Ok(Loaded {
             contents: self,
@@ -375,6 +382,7 @@ impl Contents {
             .with_crls(lists)
             // Otherwise a CA without a list, such as a new one, would lock out all its clients.
             .allow_unknown_revocation_status();
+
         let builder = if is_optional { builder.allow_unauthenticated() } else { builder };
         let invalid = |error| self.crl.as_ref().unwrap_or(ca).error(format!("{error}"));
         builder.build().map(Some).map_err(invalid)
@@ -411,6 +419,7 @@ fn check_for_clients(
                     from `quipu cert node`"
             .to_owned());
     }
+
     let parsed = ParsedCertificate::try_from(&own.cert[0]).map_err(|error| error.to_string())?;
     for host in hosts {
         let name = server_name(host)?;

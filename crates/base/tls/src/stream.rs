@@ -82,6 +82,7 @@ fn presented(chain: &[CertificateDer<'_>], now: UnixTime) -> Option<Certificate>
     let first = Certificate::parse(first).unwrap_or_default();
     let others = others.iter().filter_map(|der| Certificate::parse(der)).collect();
     let now = Timestamp::from_second(now.as_secs().cast_signed()).unwrap_or(Timestamp::MAX);
+
     // The handshake has found a valid path, so it has not used a certificate that is not valid now.
     let used =
         first.clone().chain(others, now).into_iter().filter(|it| it.check_period(now).is_ok());
@@ -120,12 +121,14 @@ impl<S: AsyncRead> Stream<S> {
             TlsStream::Client(it) => it.get_mut().1.set_buffer_limit(Some(WRITE_BUFFER_BYTES)),
             TlsStream::Server(it) => it.get_mut().1.set_buffer_limit(Some(WRITE_BUFFER_BYTES)),
         }
+
         let state = stream.get_ref().1;
         let opened = UnixTime::now();
         let session = Arc::new(Session {
             protocol: state.alpn_protocol().unwrap_or_default().to_vec(),
             certificate: presented(state.peer_certificates().unwrap_or_default(), opened),
         });
+
         // `checked` differs from the current verifier, so the first read checks again. The files
         // may have been reloaded during the handshake.
         let revocations = verifier.map(|it| Revocations {
@@ -173,6 +176,7 @@ impl<S> Encrypted<S> {
         if Arc::ptr_eq(current, checked) {
             return Ok(());
         }
+
         let chain = self.stream.get_ref().1.peer_certificates().unwrap_or_default();
         if let (Some(verifier), [first, rest @ ..]) = (&**current, chain)
             && let Err(error @ Error::InvalidCertificate(Revoked | UnknownIssuer | BadSignature)) =

@@ -42,6 +42,7 @@ pub fn topic_of(template: &str, source: &str) -> Result<String, String> {
         }
         rest = behind;
     }
+
     name.push_str(rest);
     if name == source {
         return Err(format!("it is {source:?} itself, so the dead letters would be read again"));
@@ -199,8 +200,10 @@ impl Settled {
                 break;
             }
             self.above.remove(&other);
-            (first, end) = (first.min(other), end.max(other_end));
+            first = first.min(other);
+            end = end.max(other_end);
         }
+
         if first > self.first_open {
             if end > first {
                 self.above.insert(first, end);

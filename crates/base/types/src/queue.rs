@@ -173,6 +173,7 @@ impl QueueChange {
                 return Ok(());
             }
         };
+
         queues.insert(name.to_owned(), Arc::new(record));
         Ok(())
     }
@@ -188,6 +189,7 @@ fn checked_starts(
     if let Some(&(partition, _)) = starts.iter().find(|(index, _)| *index >= partitions) {
         return Err(QueueError::StartPartition { topic: topic.to_owned(), partition, partitions });
     }
+
     let starts: BTreeMap<_, _> = starts.iter().copied().filter(|(_, at)| *at > 0).collect();
     let others = queues.iter().filter(|(other, _)| *other != name).map(|(_, it)| it.starts.len());
     if others.sum::<usize>() + starts.len() > TOPIC_QUEUE_STARTS_MAX {

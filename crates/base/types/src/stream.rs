@@ -186,6 +186,7 @@ impl Write {
     ) -> Result<Self, StreamError> {
         check_name(&stream)?;
         check_count(events.len())?;
+
         let mut ids = Vec::new();
         let mut seen = BTreeSet::new();
         let mut builder = BatchBuilder::new(TimestampMs::default());
@@ -257,6 +258,7 @@ impl Write {
             let is_duplicate = true;
             return Ok(Some(Appended { first_revision, last_revision, offset, is_duplicate }));
         }
+
         let stream = || self.stream.clone();
         let expected = self.expected;
         if head.is_deleted {
@@ -285,11 +287,14 @@ impl Write {
         let key = Some(Bytes::from(self.stream.clone()));
         let header = |name, value: String| RecordHeader::new(name, Some(value.into()));
         let mut builder = BatchBuilder::new(now);
+
         for (event, revision) in self.events.records_of(self.events.section()).zip(head + 1..) {
             let (_, event) = event.expect("the builder has encoded it");
             let mut record = Record { timestamp: now, key: key.clone(), ..event };
             record.headers.push(header(REVISION_HEADER, revision.to_string()));
-            record.headers.extend(self.is_deletion.then(|| header(DELETED_HEADER, "true".into())));
+            if self.is_deletion {
+                record.headers.push(header(DELETED_HEADER, "true".into()));
+            }
             builder.push(&record)?;
         }
         Ok(builder.finish_plain())
@@ -315,7 +320,7 @@ fn valid_id(event: &Record) -> Option<&str> {
 /// [`StreamError::Name`].
 pub fn check_name(name: &str) -> Result<(), StreamError> {
     let is_valid = (1..=STREAM_NAME_BYTES_MAX).contains(&name.len());
-    is_valid.then_some(()).ok_or(StreamError::Name { actual: name.len() })
+    if is_valid { Ok(()) } else { Err(StreamError::Name { actual: name.len() }) }
 }
 
 /// Checks the number of events of an append.
@@ -324,7 +329,7 @@ pub fn check_name(name: &str) -> Result<(), StreamError> {
 /// [`StreamError::Count`].
 pub fn check_count(actual: usize) -> Result<(), StreamError> {
     let is_valid = (1..=STREAM_CALL_EVENTS_MAX).contains(&actual);
-    is_valid.then_some(()).ok_or(StreamError::Count { actual })
+    if is_valid { Ok(()) } else { Err(StreamError::Count { actual }) }
 }
 
 /// Checks the name of a stream, and that it is in `partition` of a store with `partitions`.

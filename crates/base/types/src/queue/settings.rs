@@ -100,6 +100,7 @@ impl QueueSettings {
     pub fn altered(&self, topic: &str, queue: &str, texts: &Texts) -> Result<Self, QueueError> {
         let altered = self.clone().with(texts)?;
         altered.dead_letter_topic(topic)?;
+
         let old = self.to_map();
         let new = altered.to_map();
         let Some(key) = Self::FIXED.into_iter().find(|key| old[*key] != new[*key]) else {
@@ -131,6 +132,7 @@ impl QueueSettings {
         for (key, text) in texts {
             self.set(key, text).map_err(|reason| invalid(key, text, reason))?;
         }
+
         // The pause that was given moves the other, so that one valid value is always enough.
         if self.first_pause > self.longest_pause {
             match (texts.get("first-pause"), texts.get("longest-pause")) {
@@ -150,6 +152,7 @@ impl QueueSettings {
             let limit = QUEUE_SETTING_BYTES_MAX;
             return Err(format!("use at most {limit} bytes, and no control characters"));
         }
+
         match (key, text) {
             ("lock", _) => self.lock = duration(text, QUEUE_LOCK_MIN, QUEUE_LOCK_MAX)?,
             ("max-deliveries", "unlimited") => self.max_deliveries = None,

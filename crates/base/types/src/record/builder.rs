@@ -74,6 +74,7 @@ impl BatchBuilder {
         self.check(record)?;
         let body = self.body_bytes(record);
         let end = self.plain.len() + varint::len(as_i64(body)) + body;
+
         let out = &mut self.plain;
         varint::put(out, as_i64(body));
         out.push(0);
@@ -87,6 +88,7 @@ impl BatchBuilder {
             out.extend_from_slice(header.key().as_bytes());
             put_bytes(out, header.value());
         }
+
         assert_eq!(out.len(), end, "the computed size of a record must equal its written size");
         self.max_timestamp = self.max_timestamp.max(record.timestamp);
         self.count += 1;
@@ -119,11 +121,13 @@ impl BatchBuilder {
         if codec == Codec::None {
             return Ok(self.finish_plain());
         }
+
         let plain = &self.plain[HEADER_BYTES..];
         let compressed = compress(plain)?;
         if compressed.len() >= plain.len() {
             return Ok(self.finish_plain());
         }
+
         let mut bytes = BytesMut::with_capacity(HEADER_BYTES + compressed.len());
         bytes.put_bytes(0, HEADER_BYTES);
         bytes.extend_from_slice(&compressed);

@@ -42,6 +42,7 @@ impl RecordsIter {
                 break layout;
             }
         };
+
         let record = self.record(&layout)?;
         let delta = u64::try_from(layout.offset_delta)
             .expect("the offset delta was checked to equal the record's index");
@@ -57,6 +58,7 @@ impl RecordsIter {
             let header = RecordHeader::from_stored(slice(&key), value.as_ref().map(slice));
             headers.push(header.ok_or(RecordError::HeaderKeyUtf8 { position: key.start })?);
         }
+
         Ok(Record {
             timestamp: timestamp(&self.header, layout.timestamp_delta),
             key: layout.key.as_ref().map(slice),

@@ -35,6 +35,7 @@ impl ValidatedBatch {
         if self.header().is_empty() {
             return Ok(None);
         }
+
         let mut kept = vec![false; usize::try_from(self.record_count()).unwrap_or(0)];
         let mut records = 0;
         for record in self.records_of(section.clone()) {
@@ -44,11 +45,13 @@ impl ValidatedBatch {
                 is_kept(offset, &record);
             records += 1;
         }
+
         match kept.iter().filter(|is_kept| **is_kept).count() {
             0 => return Ok(Some(Self::emptied(self.header()))),
             count if count == records => return Ok(None),
             _ => {}
         }
+
         let mut position = 0;
         let mut bytes = BytesMut::with_capacity(HEADER_BYTES + section.len());
         bytes.resize(HEADER_BYTES, 0);
@@ -62,6 +65,7 @@ impl ValidatedBatch {
             }
             position = end;
         }
+
         let attributes = (self.header().attributes & !CODEC_BITS) | BATCH_HAS_GAPS;
         Ok(Some(Self::sealed(BatchHeader { attributes, ..*self.header() }, bytes)))
     }
@@ -87,8 +91,10 @@ impl ValidatedBatch {
                 kept.extend_from_slice(&section[position..end]);
                 record_count += 1;
             }
-            (position, index) = (end, index + 1);
+            position = end;
+            index += 1;
         }
+
         let mut bytes = BytesMut::zeroed(HEADER_BYTES);
         bytes.extend_from_slice(&compress(&kept)?);
         let attributes = self.header().attributes & !BATCH_HAS_GAPS;
@@ -121,6 +127,7 @@ impl ValidatedBatch {
         let behind = next.header();
         let end = header.end_offset();
         assert_eq!(behind.base_offset, end, "the batches must be adjacent");
+
         let is_alike =
             header.is_empty() && behind.is_empty() && header.leader_epoch == behind.leader_epoch;
         let record_count = header.record_count.checked_add(behind.record_count)?;
@@ -141,6 +148,7 @@ impl ValidatedBatch {
         if !header.is_empty() || base_offset >= end {
             return None;
         }
+
         let count = i32::try_from(end.get() - base_offset.get());
         let record_count = count.expect("the new record count is at most the old count");
         Some(self.empty_with_range(BatchHeader { base_offset, record_count, ..*header }))
@@ -170,6 +178,7 @@ impl ValidatedBatch {
         if stream.len() >= plain.len() {
             return Ok(self.clone());
         }
+
         let mut bytes = BytesMut::with_capacity(HEADER_BYTES + stream.len());
         bytes.resize(HEADER_BYTES, 0);
         bytes.extend_from_slice(&stream);
@@ -200,6 +209,7 @@ fn put_gap(out: &mut BytesMut, index: i32) {
     varint::put(&mut body, -1);
     varint::put(&mut body, -1);
     varint::put(&mut body, 0);
+
     let mut length = Vec::new();
     varint::put(&mut length, i64::try_from(body.len()).expect("a gap has at most nine bytes"));
     out.extend_from_slice(&length);

@@ -24,6 +24,7 @@ impl ValidatedBatch {
         let record = Record { timestamp, key: Some(key), value: Some(value), headers: Vec::new() };
         let mut builder = BatchBuilder::new(timestamp);
         builder.push(&record).expect("a page has a bounded number of ranges");
+
         let mut marker = builder.finish_plain();
         marker.rewrite(BatchHeader {
             attributes: BATCH_IS_TRANSACTIONAL | BATCH_IS_CONTROL,

@@ -148,6 +148,7 @@ impl ValidatedBatch {
             BatchHeader::decode(&bytes).ok_or(InvalidBatch::Short { actual: bytes.len() })?;
         check_frame(&bytes, &header)?;
         check_fields(&bytes, &header)?;
+
         let expected = crc32c::crc32c(&bytes[at::ATTRIBUTES..]);
         if expected != header.crc {
             return Err(InvalidBatch::Checksum { expected, found: header.crc });
@@ -167,6 +168,7 @@ impl ValidatedBatch {
             .ok()
             .filter(|length| (HEADER_BYTES..=bytes.len()).contains(length))
             .ok_or(InvalidBatch::Length { declared, actual: bytes.len() })?;
+
         let batch = Self::parse(bytes.slice(..length))?;
         let _ = bytes.split_to(length);
         Ok(batch)
@@ -182,6 +184,7 @@ impl ValidatedBatch {
         if self.header.attributes & SYSTEM_ATTRIBUTES != 0 || lacks_producer {
             return Err(InvalidBatch::NotAllowed);
         }
+
         let latest = now.get().saturating_add_unsigned(ahead_ms);
         let max = self.header.max_timestamp;
         let latest = TimestampMs::new(latest);
@@ -299,6 +302,7 @@ fn check_fields(bytes: &Bytes, header: &BatchHeader) -> Result<(), InvalidBatch>
     if !header.is_empty() {
         check_record_count(bytes.len(), codec, record_count)?;
     }
+
     let base = header.base_timestamp;
     let max = header.max_timestamp;
     let is_create = header.timestamp_type() == TimestampType::Create;

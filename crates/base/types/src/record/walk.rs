@@ -53,6 +53,7 @@ impl<'a> RecordCursor<'a> {
         let declared = self.length(RecordField::Length)?;
         let body = self.position;
         self.end = body + self.need(RecordField::Length, start, declared)?;
+
         let is_gap = self.attributes(batch)?;
         let timestamp_delta = self.timestamp_delta(batch)?;
         let offset_delta = self.offset_delta(index)?;
@@ -63,6 +64,7 @@ impl<'a> RecordCursor<'a> {
         for _ in 0..header_count {
             self.header()?;
         }
+
         let used = self.position - body;
         if used != declared {
             return Err(RecordError::RecordLength { position: start, declared, used });
