@@ -90,6 +90,7 @@ impl Action {
             let all: Vec<&str> = Self::all().map(Self::name).collect();
             return Err(format!("the action is unknown; use one of {}", all.join(", ")));
         };
+
         match (Self::ON_CLUSTER.contains(&action), name) {
             (true, None) => Ok((action, "")),
             (true, Some(_)) => {
@@ -137,6 +138,7 @@ impl fmt::Display for Permission {
         if self.name.is_empty() {
             return Ok(());
         }
+
         f.write_str(":")?;
         // The name comes from a client, so it must not be able to forge a line in a log.
         self.name.chars().try_for_each(|it| {

@@ -50,6 +50,7 @@ impl CertificateNames {
                 _ => items.push(piece.to_owned()),
             }
         }
+
         let parse =
             |item: &String| Mapping::parse(item.trim()).map_err(|why| format!("{item:?}: {why}"));
         let mappings = items.iter().map(parse).collect::<Result<_, _>>()?;
@@ -69,7 +70,10 @@ impl CertificateNames {
         match own {
             Some(name) if name.contains('/') => None,
             Some(name) => Principal::user(name).ok(),
-            None => Principal::user(&self.mappings.iter().find_map(|it| it.apply(names))?).ok(),
+            None => {
+                let name = self.mappings.iter().find_map(|it| it.apply(names))?;
+                Principal::user(&name).ok()
+            }
         }
     }
 }
@@ -80,6 +84,7 @@ impl Mapping {
             || "write cn:, uri: or dns:, then a regular expression, then -> PREFIX/$1".to_owned();
         let (source, template) = text.rsplit_once("->").ok_or_else(form)?;
         let field = FIELDS.into_iter().find(|field| source.starts_with(field)).ok_or_else(form)?;
+
         let source = source[field.len()..].trim();
         let template = template.trim();
         let has_prefix = |(prefix, _)| Principal::user(&format!("{prefix}/name")).is_ok();
@@ -89,6 +94,7 @@ impl Mapping {
                     .to_owned(),
             );
         }
+
         // Parse it alone first, so that a stray parenthesis cannot escape the anchors.
         let pattern = Regex::new(source).and_then(|_| Regex::new(&format!("^(?:{source})$")));
         Ok(Self {
@@ -104,6 +110,7 @@ impl Mapping {
             "uri:" => names.uris.iter().find_map(|name| self.pattern.captures(name)),
             _ => names.dns_names.iter().find_map(|name| self.pattern.captures(name)),
         };
+
         let mut user = String::new();
         captures?.expand(&self.template, &mut user);
         Some(user)

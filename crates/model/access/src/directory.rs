@@ -10,6 +10,7 @@ use std::sync::Arc;
 use quipu_types::FormatLevel;
 use serde::{Deserialize, Serialize};
 
+use self::logins::Revision;
 use crate::grants::SCOPES_ROLE;
 use crate::quota::{Quota, QuotaTarget, Quotas};
 use crate::role::{LIST_MAX, NODE_ROLE};
@@ -199,6 +200,7 @@ impl Directory {
                 self.roles.get_key_value(name).or_else(|| BUILT_IN_ROLES.get_key_value(name));
             found.map(|(name, role)| (Arc::clone(name), Arc::clone(role)))
         };
+
         let roles = if is_admin {
             role("admin").into_iter().collect()
         } else if principal.is_node() {
@@ -206,6 +208,7 @@ impl Directory {
         } else {
             let names = self.users.get(principal).into_iter().flat_map(|user| &user.roles);
             let mut roles: Vec<_> = names.filter_map(|name| role(name)).collect();
+
             if let Some(Claims { groups, granted, .. }) = claims {
                 let groups = groups.iter().filter_map(|group| self.groups.get(group));
                 roles.extend(groups.flat_map(|names| names.iter()).filter_map(|name| role(name)));
@@ -215,11 +218,13 @@ impl Directory {
                     roles.push((SCOPES_ROLE.into(), Arc::clone(granted)));
                 }
             }
+
             if claims.is_none_or(|claims| claims.lacks_groups) {
                 roles.extend_from_slice(self.denials_of_any_group(principal));
             }
             roles
         };
+
         let tenant = claims.and_then(|claims| claims.tenant.clone());
         Grants { principal: principal.clone(), tenant, roles, scopes }
     }
@@ -230,7 +235,9 @@ impl Directory {
     /// Describes the first change that is invalid.
     pub fn changed(&self, changes: Vec<Change>) -> Result<Self, InvalidAccess> {
         let mut changed = self.clone();
-        changes.into_iter().try_for_each(|change| changed.apply(change))?;
+        for change in changes {
+            changed.apply(change)?;
+        }
         Ok(changed)
     }
 
@@ -264,6 +271,7 @@ impl Directory {
                     self.users.entry(name.clone()).or_default();
                     at_most(self.users.len(), USERS_MAX, "users")?;
                 }
+
                 let user = self
                     .users
                     .get_mut(&name)
@@ -283,8 +291,10 @@ impl Directory {
             }
             Change::SetIssuer(name, issuer) => self.set_issuer(&name, &issuer)?,
             Change::DeleteIssuer(name) => self.delete_issuer(&name),
-            Change::SetSuspended(name, is_suspended) => self.revise(&name, Some(is_suspended))?,
-            Change::RefreshIssuer(name) => self.revise(&name, None)?,
+            Change::SetSuspended(name, is_suspended) => {
+                self.revise(&name, Revision::Suspended(is_suspended))?
+            }
+            Change::RefreshIssuer(name) => self.revise(&name, Revision::Refresh)?,
             Change::SetGroup(name, roles) => self.set_group(name, roles)?,
             Change::SetQuota(target, quota) => self.quotas.set(target, quota)?,
             Change::DeleteQuota(target) => self.quotas.remove(&target),
@@ -303,16 +313,20 @@ impl Directory {
     fn add_token(&mut self, id: TokenId, token: TokenRecord) -> Result<(), InvalidAccess> {
         if let Some(known) = self.tokens.get(&id) {
             // This is a retry, unless two random ids are equal.
-            let taken = || InvalidAccess::Invalid("the token id is in use: retry".to_owned());
-            return (known.digest == token.digest).then_some(()).ok_or_else(taken);
+            if known.digest == token.digest {
+                return Ok(());
+            }
+            return Err(InvalidAccess::Invalid("the token id is in use: retry".to_owned()));
         }
         if token.parent.is_some() {
             return self.add_browser_token(id, token);
         }
+
         if !self.users.contains_key(&token.user) {
             return Err(InvalidAccess::unknown("user", &token.user));
         }
         at_most(token.scopes.len(), LIST_MAX, "scopes of a token")?;
+
         self.make_space(
             USER_TOKENS_MAX,
             token.created_ms,

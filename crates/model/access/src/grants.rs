@@ -139,6 +139,7 @@ impl Grants {
         let mut rules = self.allow_rules().map(|(rule, _)| rule).filter(is_relevant);
         let ambiguous =
             rules.find_map(|rule| Some((rule, rule.ambiguity(self.placeholders(), name)?)));
+
         if let Some((rule, why)) = ambiguous {
             format!("; the rule {rule} does not apply, because {why}")
         } else if *action == Action::Describe {
@@ -166,6 +167,7 @@ impl Grants {
         if let Some((rule, role)) = self.denial_of(action, target) {
             return Verdict::Denied(rule, role);
         }
+
         match self.allow_rules().find(|(rule, _)| includes(rule)) {
             None if action == Action::Describe => {
                 // Name the deny rule that removed the action with which `describe` would come.
@@ -196,6 +198,7 @@ impl Grants {
             self.roles.iter().flat_map(|(name, role)| role.deny.iter().map(|rule| (rule, &**name)));
         let direct = rules
             .find(|(rule, _)| rule.action == action && rule.touches(self.placeholders(), target));
+
         // Dead letters are copies of events, so a deny rule on reading or seeing a topic covers
         // them too. No topic has a longer name, and the limit bounds the recursion.
         direct.or_else(|| match (action, target) {
@@ -216,8 +219,8 @@ impl Grants {
     /// Whether the target is `T.dlq`, and an allow rule gives `subscribe:T`.
     fn reads_source(&self, rule: &Rule, target: Target<'_>) -> bool {
         let Target::Name(name) = target else { return false };
-        let source = name.strip_suffix(TOPIC_SUFFIX).filter(|_| rule.action == Action::Subscribe);
-        source.is_some_and(|source| self.holds(rule, Target::Name(source)))
+        let Some(source) = name.strip_suffix(TOPIC_SUFFIX) else { return false };
+        rule.action == Action::Subscribe && self.holds(rule, Target::Name(source))
     }
 
     /// Whether an allow rule includes an action, directly or because the action comes with the
@@ -226,6 +229,7 @@ impl Grants {
         use Action::{Describe, Govern, Inspect, Join, Operate, Publish, Subscribe};
         let holds = |target| self.holds(rule, target);
         let is_own_group = || matches!(target, Target::Name(name) if name == self.principal.as_str() && name != GROUP);
+
         match (rule.action, action) {
             // Without the next two cases, a missing rule would show only when the first dead letter
             // stops a service, or when it starts to consume.

@@ -64,9 +64,11 @@ impl Issuer {
     }
 
     pub(crate) fn check(&self, name: &str) -> Result<(), InvalidAccess> {
-        check_name(name).and_then(|()| self.check_sizes()).and_then(|()| self.check_keys()).map_err(
-            |why| InvalidAccess::Invalid(format!("issuer {:?}: {why}", format!("{name:.64}"))),
-        )
+        let checked =
+            check_name(name).and_then(|()| self.check_sizes()).and_then(|()| self.check_keys());
+        checked.map_err(|why| {
+            InvalidAccess::Invalid(format!("issuer {:?}: {why}", format!("{name:.64}")))
+        })
     }
 
     fn check_sizes(&self) -> Result<(), String> {
@@ -85,6 +87,7 @@ impl Issuer {
                     .to_owned(),
             );
         }
+
         if (1..self.algorithms.len()).any(|at| self.algorithms[..at].contains(&self.algorithms[at]))
         {
             return Err("an algorithm is listed twice".to_owned());
@@ -96,6 +99,7 @@ impl Issuer {
                 "require at most {REQUIRED_CLAIMS_MAX} claims, each as CLAIM or CLAIM=VALUE"
             ));
         }
+
         let texts = [
             ("iss", &self.iss),
             ("keys-url", &self.keys_url),
@@ -115,6 +119,7 @@ impl Issuer {
                 ));
             }
         }
+
         for (key, bytes) in [("keys", self.keys.len()), ("ca", self.ca.len())] {
             if bytes > DOCUMENT_BYTES_MAX {
                 return Err(format!("{key} has {bytes} bytes; the limit is {DOCUMENT_BYTES_MAX}"));

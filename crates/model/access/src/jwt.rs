@@ -104,6 +104,7 @@ impl Jwt {
             let limit = Self::BYTES_MAX;
             return Err(rejected(format!("the JWT has {bytes} bytes; the limit is {limit}")));
         }
+
         let malformed = || rejected("the JWT is malformed, or has a header or a claim twice");
         let (message, signature) = text.rsplit_once('.').ok_or_else(malformed)?;
         let (header, claims) = message.split_once('.').ok_or_else(malformed)?;
@@ -111,6 +112,7 @@ impl Jwt {
         if let Some(name) = REJECTED_HEADERS.into_iter().find(|name| header.get(name).is_some()) {
             return Err(rejected(format!("the JWT has the header {name}, which is not accepted")));
         }
+
         let algorithm = header["alg"].as_str().unwrap_or_default().parse::<Algorithm>();
         Ok(Self {
             algorithm: algorithm.map_err(|error| rejected(error.to_string()))?,
@@ -154,6 +156,7 @@ impl Jwt {
                 InvalidJwt::UnknownKey
             });
         }
+
         if self.iss() != issuer.iss {
             return Err(rejected("the claim iss names another issuer"));
         }
@@ -167,6 +170,7 @@ impl Jwt {
                 issuer.audiences
             )));
         }
+
         // The provider relies on the proof of the key, which a node does not check (RFC 9449 §7.2).
         if self.claim("cnf").is_some() {
             return Err(rejected("the JWT is bound to a key (claim cnf): request a bearer token"));
@@ -183,6 +187,7 @@ impl Jwt {
             ));
         }
         self.check_required(issuer, is_for_console)?;
+
         let scopes = self.scopes(issuer)?;
         let groups_claim = or(&issuer.groups_claim, "groups");
         let granted = scopes.iter().filter(|rule| issuer.may_grant && rule.is_grantable());
@@ -192,6 +197,7 @@ impl Jwt {
             tenant: self.tenant(&issuer.tenant_claim)?,
             granted: Arc::new(Role { allow: granted.cloned().collect(), deny: Vec::new() }),
         };
+
         Ok(VerifiedJwt {
             identity: self.identity(claims.tenant.as_deref()).into(),
             principal: self.principal(name, or(&issuer.name_claim, "sub"))?,
@@ -232,6 +238,7 @@ impl Jwt {
         let is_access = |it: &str| ACCESS_TYPES.iter().any(|known| known.eq_ignore_ascii_case(it));
         let is_other_type =
             |name: &&str| self.claim(name).is_some_and(|it| !it.as_str().is_some_and(is_access));
+
         // Keycloak before version 25 and Azure AD B2C copy the nonce into access tokens.
         let is_marked = self.media_type.ends_with("at+jwt")
             || TYPE_CLAIMS.into_iter().any(has)
@@ -239,6 +246,7 @@ impl Jwt {
         let id_claim = ID_TOKEN_CLAIMS.into_iter().chain((!is_marked).then_some("nonce"));
         // The access tokens of some providers, such as Dex, cannot be told from their ID tokens.
         let wants_id_tokens = issuer.required_claims.iter().any(|it| it == "at_hash");
+
         let sign = if self.media_type.ends_with("+jwt") && !self.media_type.ends_with("at+jwt") {
             format!("its header typ is {:?}", format!("{:.64}", self.media_type))
         } else if let Some(name) = TYPE_CLAIMS.into_iter().find(is_other_type) {
@@ -265,6 +273,7 @@ impl Jwt {
                 |it: &Value| it.as_str().map_or_else(|| it.to_string(), str::to_owned) == wanted;
             self.values(name).iter().any(is_wanted)
         };
+
         let scopes = Some(&issuer.scope_claim).filter(|it| !it.is_empty());
         let missing = (issuer.required_claims.iter().find(|it| !is_met(it)))
             .or_else(|| scopes.filter(|it| self.claim(it).is_none()));
@@ -303,6 +312,7 @@ impl Jwt {
         };
         let subject = text("sub")?;
         let name = text(claim)?;
+
         // Many issuers let a person enter any address or number, and some copy it to other claims.
         for (contact, sign) in [("email", '@'), ("phone_number", '+')] {
             let flag = format!("{contact}_verified");
@@ -313,6 +323,7 @@ impl Jwt {
                 && name != subject
                 && text(contact)
                     .map_or_else(|_| name.contains(sign), |it| it.eq_ignore_ascii_case(name));
+
             let is_true = |it: &Value| it.as_bool() == Some(true) || it.as_str() == Some("true");
             if (is_selected || is_copy) && !verified.is_some_and(is_true) {
                 return Err(rejected(format!(
@@ -321,6 +332,7 @@ impl Jwt {
                 )));
             }
         }
+
         Principal::user(&format!("{prefix}/{name}"))
             .map_err(|error| rejected(format!("the claim {claim}: {error}")))
     }
@@ -335,7 +347,11 @@ impl Jwt {
     }
 
     fn tenant(&self, claim: &str) -> Result<Option<Arc<str>>, InvalidJwt> {
-        let Some(value) = self.claim(claim).filter(|_| !claim.is_empty()) else { return Ok(None) };
+        if claim.is_empty() {
+            return Ok(None);
+        }
+        let Some(value) = self.claim(claim) else { return Ok(None) };
+
         let tenant = Claims::parse_tenant(value.as_str().unwrap_or_default());
         tenant.map(Some).map_err(|error| rejected(format!("the claim {claim}: {error}")))
     }
@@ -346,6 +362,7 @@ impl Jwt {
         let [claim, other] = SCOPE_CLAIMS.map(|usual| or(&issuer.scope_claim, usual));
         let more = if other == claim { Vec::new() } else { self.texts(other)? };
         let words = self.texts(claim)?.into_iter().chain(more).flat_map(str::split_whitespace);
+
         // Amazon Cognito puts the name of the resource before each scope.
         let words = words.map(|word| {
             let bare = |audience: &String| word.strip_prefix(audience.as_str())?.strip_prefix('/');
@@ -354,6 +371,7 @@ impl Jwt {
         let words = words.map(|word| word.strip_prefix("scope:").unwrap_or(word));
         // The action `backup` takes no name, and other programs have scopes such as `backup:read`.
         let words = words.filter(|word| !word.starts_with("backup:"));
+
         let names_action =
             |word: &&str| Action::all().any(|it| word.split(':').next() == Some(it.name()));
         let words: Vec<&str> = words.filter(names_action).collect();

@@ -131,6 +131,7 @@ fn entries(json: &[u8]) -> Result<Vec<Value>, String> {
     struct Document {
         keys: Vec<Value>,
     }
+
     // The parser's message is not shown, because it may quote a private key.
     let Document { keys } = serde_json::from_slice(json).map_err(|error| {
         format!(
@@ -139,6 +140,7 @@ fn entries(json: &[u8]) -> Result<Vec<Value>, String> {
             error.column()
         )
     })?;
+
     if keys.len() > KEYS_MAX {
         return Err(format!("there are {} keys; at most {KEYS_MAX} are allowed", keys.len()));
     }
@@ -154,12 +156,14 @@ impl Key {
             bytes(name).map(|it| it.into_iter().skip_while(|byte| *byte == 0).collect::<Vec<u8>>())
         };
         let coordinate = |name: &str| bytes(name).filter(|it| it.len() == COORDINATE_BYTES);
+
         let operations = key.get("key_ops").and_then(Value::as_array);
         if text("use").is_some_and(|usage| usage != "sig")
             || operations.is_some_and(|all| all.iter().all(|it| it.as_str() != Some("verify")))
         {
             return None;
         }
+
         let material = match (text("kty")?, text("crv")) {
             ("RSA", _) => Material::Rsa {
                 n: number("n").filter(|n| MODULUS_BYTES.contains(&n.len()))?,
@@ -171,6 +175,7 @@ impl Key {
             ("OKP", Some("Ed25519")) => Material::Ed25519(coordinate("x")?),
             _ => return None,
         };
+
         let algorithm = text("alg").map(str::parse).transpose().ok()?;
         Some(Self { id: text("kid").map(str::to_owned), algorithm, material })
     }
@@ -180,6 +185,7 @@ impl Key {
         if self.algorithm.is_some_and(|own| own != algorithm) {
             return None;
         }
+
         let verified =
             match (&self.material, algorithm) {
                 (Material::Rsa { n, e }, Algorithm::Rs256) => RsaPublicKeyComponents { n, e }

@@ -155,9 +155,12 @@ impl Quota {
 
 impl fmt::Display for Quota {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let text =
-            |limit: Limit| Some(format!("{} {}", limit.name(), limit.format(self.get(limit)?)));
-        f.write_str(&Vec::from_iter(Limit::ALL.into_iter().filter_map(text)).join(", "))
+        let text = |limit: Limit| {
+            let value = self.get(limit)?;
+            Some(format!("{} {}", limit.name(), limit.format(value)))
+        };
+        let texts: Vec<String> = Limit::ALL.into_iter().filter_map(text).collect();
+        f.write_str(&texts.join(", "))
     }
 }
 
@@ -189,7 +192,8 @@ impl Quotas {
     pub fn limit(&self, target: &QuotaTarget, limit: Limit) -> Option<u64> {
         let of = |target: &QuotaTarget| self.0.get(target)?.get(limit);
         let is_user = matches!(target, QuotaTarget::User(_));
-        of(target).or_else(|| of(&QuotaTarget::Default).filter(|_| is_user))
+        let own = of(target);
+        if own.is_none() && is_user { of(&QuotaTarget::Default) } else { own }
     }
 
     pub(crate) fn set(&mut self, target: QuotaTarget, quota: Quota) -> Result<(), InvalidAccess> {
@@ -255,7 +259,8 @@ impl Bucket {
         let nanos = now.saturating_sub(self.updated_at).as_nanos();
         let gained = i128::try_from(nanos).unwrap_or(i128::MAX).saturating_mul(rate.into());
         self.balance = self.balance.saturating_add(gained).min(i128::from(rate) * NANOS_PER_SECOND);
-        (self.rate, self.updated_at) = (rate, now.max(self.updated_at));
+        self.rate = rate;
+        self.updated_at = now.max(self.updated_at);
     }
 }
 

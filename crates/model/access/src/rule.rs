@@ -119,6 +119,7 @@ impl Rule {
         let is_suffix = |part: &Part| {
             part.text(values).is_some_and(|it| it.rsplit('.').next() == TOPIC_SUFFIX.get(1..))
         };
+
         let why = if self.lacks_separator() {
             "a placeholder is not followed by a separator"
         } else if self.parts.windows(2).any(contains_separator) {
@@ -148,6 +149,7 @@ impl Rule {
         if text.len() > BYTES_MAX {
             return Err(format!("it has {} bytes; at most {BYTES_MAX} are allowed", text.len()));
         }
+
         let (action, mut rest) = Action::split(text)?;
         let mut rule = Self { text: text.to_owned(), action, parts: Vec::new(), is_prefix: false };
         loop {
@@ -158,6 +160,7 @@ impl Rule {
                 rest = after;
                 continue;
             }
+
             let mut chars = rest.chars();
             let literal = match chars.next() {
                 None => return Ok(rule),
@@ -167,6 +170,7 @@ impl Rule {
                 Some('\\') => chars.next().ok_or("a character must follow \\")?,
                 Some(other) => other,
             };
+
             let is_of_topics =
                 literal.is_ascii_alphanumeric() || matches!(literal, '.' | '_' | '-');
             if literal.is_control() || (action.is_on_topics() && !is_of_topics) {
@@ -174,6 +178,7 @@ impl Rule {
                     "the name cannot contain {literal:?}; write one name per rule"
                 ));
             }
+
             match rule.parts.last_mut() {
                 Some(Part::Text(text)) => text.push(literal),
                 _ => rule.parts.push(Part::Text(literal.into())),

@@ -91,6 +91,7 @@ impl Chain {
         if record.ranges.len() <= RANGES_MAX {
             return vec![self.link(&record)];
         }
+
         let ranges = std::mem::take(&mut record.ranges);
         let parts = ranges.chunks(RANGES_MAX);
         parts.map(|part| self.link(&Record { ranges: part.to_vec(), ..record.clone() })).collect()
@@ -172,10 +173,12 @@ impl FromStr for Hash {
             b'a'..=b'f' => Ok(byte - b'a' + 10),
             _ => Err(INVALID),
         };
+
         let mut bytes = [0; 32];
         if text.len() != 2 * bytes.len() {
             return Err(INVALID);
         }
+
         for (byte, pair) in bytes.iter_mut().zip(text.as_bytes().chunks(2)) {
             *byte = (digit(pair[0])? << 4) | digit(pair[1])?;
         }
@@ -202,6 +205,7 @@ impl FromStr for ChainId {
                 random: u32::from_str_radix(random, 16).ok()?,
             })
         };
+
         let id = parse().filter(|id| id.to_string() == text);
         id.ok_or(InvalidText("a chain id such as 3-1798345000000-9f2c41d0"))
     }

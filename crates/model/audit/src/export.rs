@@ -145,8 +145,11 @@ impl Writer {
         let output = Vec::new();
         let checksum = Sha256::new();
         let mut writer = Self { spans, heads, omitted: None, output, checksum };
+
         writer.write_entry(&Entry::Export { v: line::VERSION, header });
-        events.iter().for_each(|event| writer.write_entry(&Entry::Event(event.clone())));
+        for event in events.iter() {
+            writer.write_entry(&Entry::Event(event.clone()));
+        }
         writer
     }
 
@@ -159,6 +162,7 @@ impl Writer {
         if !is_covered || last.is_some_and(|last| seq <= last.seq) {
             return false;
         }
+
         self.heads.insert(chain, line.head().anchor());
         // After a defect, a new line starts, so that verification finds the defect in the export too.
         let is_next = last.is_some_and(|last| last.seq + 1 == seq && last.hash == prev);
@@ -166,6 +170,7 @@ impl Writer {
         if is_selected || !is_next || !self.omitted.as_ref().is_some_and(is_open) {
             self.write_omitted();
         }
+
         if is_selected {
             self.write(bytes);
         } else {

@@ -46,6 +46,7 @@ impl FileVerifier {
             let last = given_heads.entry(head.chain).or_insert(head.seq);
             *last = head.seq.max(*last);
         }
+
         Self {
             verifier,
             given_heads,
@@ -67,6 +68,7 @@ impl FileVerifier {
             self.damaged(format_args!("{position} follows its last line"));
             return None;
         }
+
         let line = match Entry::parse(bytes) {
             None => self.verifier.push(bytes, &position),
             Some(entry) => {
@@ -76,12 +78,14 @@ impl FileVerifier {
                 None
             }
         };
+
         if let Some(Line { record, .. }) = &line
             && let Some(topic) = &record.topic
             && self.events.in_record(record).any(|event| event.topic != *topic)
         {
             self.damaged(format_args!("it lists an event of {position} under another topic"));
         }
+
         self.hasher.update(bytes);
         self.hasher.update(b"\n");
         line
@@ -114,6 +118,7 @@ impl FileVerifier {
             }
             return self.verifier.finish_excerpt();
         }
+
         let summaries: Vec<_> = self.verifier.summaries().copied().collect();
         for summary in summaries {
             let chain = summary.chain;
@@ -129,6 +134,7 @@ impl FileVerifier {
                 self.verifier.add(finding);
             }
         }
+
         // A repeat is not checked against its neighbors, and the writer skips all repeats.
         if self.verifier.repeats() > 0 {
             self.damaged("it has a record twice");
@@ -136,6 +142,7 @@ impl FileVerifier {
         if self.checksum.is_none() {
             self.damaged("its last line is missing");
         }
+
         for head in self.own_heads.into_values() {
             self.verifier.require_up_to(head.chain, head.seq);
         }
@@ -176,8 +183,13 @@ impl FileVerifier {
     fn add_omitted(&mut self, omitted: Omitted, position: &str) -> Result<(), InvalidLine> {
         let Omitted { chain, seq: first, mut prev, digests } = omitted;
         let count = u64::try_from(digests.len()).unwrap_or(u64::MAX);
-        let end = first.checked_add(count).filter(|_| first > 0);
-        let end = end.ok_or_else(|| InvalidLine::Malformed("`seq` is out of range".to_owned()))?;
+        let end = match first.checked_add(count) {
+            Some(end) if first > 0 => end,
+            Some(_) | None => {
+                return Err(InvalidLine::Malformed("`seq` is out of range".to_owned()));
+            }
+        };
+
         for (seq, digest) in (first..end).zip(digests) {
             let hash = prev.link(digest);
             self.verifier.link(prev, Anchor { chain, seq, hash }, None, &position);

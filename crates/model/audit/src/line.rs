@@ -82,6 +82,7 @@ impl Line {
         let body_bytes = text.len().checked_sub(LINK_BYTES).ok_or(InvalidLine::NoLink)?;
         let (body, link) = text.split_at(body_bytes);
         let (prev, hash) = parse_link(link).ok_or(InvalidLine::NoLink)?;
+
         let Envelope { v, chain, seq } = serde_json::from_str(text).map_err(malformed)?;
         if v != VERSION {
             return Err(InvalidLine::UnknownVersion(v));
@@ -89,6 +90,7 @@ impl Line {
         if seq == 0 {
             return Err(InvalidLine::Malformed("`seq` starts at 1".to_owned()));
         }
+
         let record = serde_json::from_str(text).map_err(malformed)?;
         Ok(Self { chain, seq, record, digest: Hash::of(body.as_bytes()), prev, hash })
     }

@@ -167,8 +167,12 @@ impl Record {
             &mut self.topic_id,
             &mut self.group,
         ];
-        texts.into_iter().flatten().for_each(|text| cut(text, TEXT_BYTES_MAX));
-        self.detail.iter_mut().for_each(|text| cut(text, DETAIL_BYTES_MAX));
+        for text in texts.into_iter().flatten() {
+            cut(text, TEXT_BYTES_MAX);
+        }
+        if let Some(detail) = &mut self.detail {
+            cut(detail, DETAIL_BYTES_MAX);
+        }
     }
 }
 

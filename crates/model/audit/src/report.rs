@@ -113,6 +113,7 @@ impl fmt::Display for Finding {
             Some(chain) => write!(formatter, "chain {chain}, records {first} to {last}: ")?,
             None => {}
         }
+
         formatter.write_str(match problem {
             Problem::Unreadable => "not an audit record",
             Problem::Changed => "changed: the content does not match its hash",
@@ -127,6 +128,10 @@ impl fmt::Display for Finding {
             Problem::Unconfirmed => "not covered by any of the given heads",
             Problem::ExportDamaged => "the export is damaged",
         })?;
-        detail.iter().try_for_each(|detail| write!(formatter, " ({detail})"))
+
+        if let Some(detail) = detail {
+            write!(formatter, " ({detail})")?;
+        }
+        Ok(())
     }
 }

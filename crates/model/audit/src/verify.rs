@@ -87,6 +87,7 @@ impl Verifier {
             self.add_at(Problem::Changed, line.head().anchor(), &position);
             return None;
         }
+
         let is_new = self.link(line.prev, line.head().anchor(), Some(&line.record), &position);
         is_new.then_some(line)
     }
@@ -117,12 +118,14 @@ impl Verifier {
             }
             self.report.chains.push(state.summary);
         }
+
         // A changed record also leaves a gap, which would be a second finding for one defect.
         let place = |it: &Finding| (it.chain, it.first, it.last);
         let findings = &mut self.report.findings;
         let changed = findings.iter().filter(|it| it.problem == Problem::Changed);
         let changed: Vec<_> = changed.map(place).collect();
         findings.retain(|it| it.problem == Problem::Changed || !changed.contains(&place(it)));
+
         Report { heads_not_compared: self.heads.into_iter().collect(), ..self.report }
     }
 
@@ -169,6 +172,7 @@ impl Verifier {
             }
             return false;
         }
+
         if self.has_records_of(at.chain) {
             self.continue_chain(prev, at, position);
         } else if self.chains.len() < CHAINS_MAX {
@@ -176,11 +180,14 @@ impl Verifier {
         } else {
             self.unreadable(format_args!("{position}: there are more than {CHAINS_MAX} chains"));
         }
+
         let is_confirmed = self.compare_with_heads(at, position);
         if let Some(State { summary, is_running, .. }) = self.chains.get_mut(&at.chain) {
             if record.is_none_or(|record| record.kind == Kind::Node) {
                 let is_start = record.and_then(|it| it.operation.as_deref()) == Some(Record::START);
-                self.report.unclean_stops += u64::from(is_start && *is_running);
+                if is_start && *is_running {
+                    self.report.unclean_stops += 1;
+                }
                 *is_running = is_start;
             }
             if is_confirmed {
@@ -192,6 +199,7 @@ impl Verifier {
                 summary.first_time.get_or_insert(record.time);
             }
         }
+
         if let Some(Record { kind: Kind::Lost, count, .. }) = record {
             self.report.lost = self.report.lost.saturating_add(count.unwrap_or(1));
         }
@@ -205,6 +213,7 @@ impl Verifier {
         } else if seq > 1 && chain.started >= self.deletable_before {
             self.add(Finding::of(Problem::StartMissing, chain, 1, seq - 1));
         }
+
         let summary = ChainSummary {
             chain,
             first: seq,
@@ -246,6 +255,7 @@ impl Verifier {
                 && (it.first..=it.last).contains(&seq)
         };
         let Some(index) = self.report.findings.iter().position(contains) else { return false };
+
         let gap = self.report.findings.remove(index);
         if gap.first < seq {
             self.add(Finding::of(gap.problem, chain, gap.first, seq - 1));
@@ -259,7 +269,10 @@ impl Verifier {
     /// Returns whether a head confirms the record.
     fn compare_with_heads(&mut self, at: Anchor, position: &dyn Display) -> bool {
         let is_confirmed = self.heads.remove(&at);
-        self.report.heads_matched += u64::from(is_confirmed);
+        if is_confirmed {
+            self.report.heads_matched += 1;
+        }
+
         let same_number =
             Anchor { hash: Hash::ZERO, ..at }..=Anchor { hash: Hash::from_bytes([0xff; 32]), ..at };
         if self.heads.extract_if(same_number, |_| true).count() > 0 {
@@ -290,6 +303,7 @@ impl Recent {
         if !self.set.insert(half) {
             return false;
         }
+
         if self.order.len() == RECENT_MAX
             && let Some(oldest) = self.order.pop_front()
         {

@@ -67,6 +67,7 @@ impl Queues {
         if capacity == 0 || queue.ready(now, QUEUE_CALL_ITEMS_MAX) == QUEUE_CALL_ITEMS_MAX {
             return None;
         }
+
         let from = queue.cursor();
         let end = high_watermark;
         Some(Admission { queue: id, now, from, next: from, end, capacity, entries: Vec::new() })
@@ -104,9 +105,10 @@ impl Admission {
         if !self.skip(offset) || !delivers(record, name, settings) {
             return;
         }
+
         let delayed_until = due(record).filter(|due| *due > self.now);
         let is_ordered = settings.order == Order::Key && delayed_until.is_none();
-        let key = record.key.as_ref().filter(|_| is_ordered);
+        let key = if is_ordered { record.key.as_ref() } else { None };
         self.entries.push(Admitted {
             offset,
             visible_at: delayed_until.unwrap_or(self.now),

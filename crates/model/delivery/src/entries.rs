@@ -58,6 +58,7 @@ impl Entries {
                 self.ready.remove(offset);
             }
         }
+
         self.horizon = now;
         self.ready.iter().map(|offset| (*offset, self.by_offset[offset]))
     }
@@ -78,6 +79,7 @@ impl Entries {
     pub(crate) fn remove(&mut self, offset: Offset) -> bool {
         let Some(entry) = self.by_offset.remove(&offset) else { return false };
         self.unschedule(offset, entry.visible_at);
+
         if self.by_key.remove(&(entry.key_hash, offset))
             && let Some(next) = self.first_of(entry.key_hash)
         {
@@ -117,7 +119,9 @@ impl Entries {
 impl From<BTreeMap<Offset, Entry>> for Entries {
     fn from(stored: BTreeMap<Offset, Entry>) -> Self {
         let mut entries = Self::default();
-        stored.into_iter().for_each(|(offset, entry)| entries.put(offset, entry));
+        for (offset, entry) in stored {
+            entries.put(offset, entry);
+        }
         entries
     }
 }

@@ -76,6 +76,7 @@ impl Entry {
             (Phase::Locked, Health::ExpiredOnce) => Health::ExpiredRepeatedly,
             (_, unchanged) => unchanged,
         };
+
         let deliveries = self.deliveries.saturating_add((health != Health::Exhausted).into());
         let visible_at = after(now, rules.lock_ms);
         Self { visible_at, lock, deliveries, phase: Phase::Locked, health, ..self }
@@ -94,6 +95,7 @@ impl Entry {
         {
             return SettleOutcome::LockLost;
         }
+
         let renewed = self.visible_at.max(after(now, rules.lock_ms));
         let is_last = self.is_exhausted() || rules.is_limit_reached(self.deliveries);
         match (self.phase, verdict) {
@@ -105,7 +107,9 @@ impl Entry {
             (Phase::Locked, Verdict::Ack) => {}
             (Phase::Locked, Verdict::Renew) => self.visible_at = renewed,
             (Phase::Locked, Verdict::Defer) => {
-                self.deliveries = self.deliveries.saturating_sub((!self.is_exhausted()).into());
+                if !self.is_exhausted() {
+                    self.deliveries = self.deliveries.saturating_sub(1);
+                }
                 self.visible_at = after(now, pause_ms.unwrap_or(0));
                 self.phase = Phase::Deferred;
             }

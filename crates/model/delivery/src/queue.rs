@@ -86,10 +86,12 @@ impl Queue {
         if from != self.cursor || to <= from || !is_valid {
             return Reply::Stale;
         }
+
         let mut wanted = entries.iter().filter(|entry| !self.cancelled.contains(&entry.offset));
         for admitted in wanted.by_ref().take(capacity) {
             self.entries.put(admitted.offset, Entry::new(admitted));
         }
+
         let end = wanted.next().map_or(to, |excess| excess.offset);
         self.advance_to(end);
         if end == from { Reply::Full } else { Reply::Done }
@@ -97,6 +99,11 @@ impl Queue {
 
     /// Moves the cursor forward. Returns the number of records it passed that were not cancelled.
     fn advance_to(&mut self, end: Offset) -> u64 {
+        debug_assert!(
+            self.cancelled.first().is_none_or(|first| *first >= self.cursor),
+            "the cursor has not passed a cancellation"
+        );
+
         let mut passed = end.get().saturating_sub(self.cursor.get());
         self.cursor = self.cursor.max(end);
         while let Some(&offset) = self.cancelled.first().filter(|first| **first < end) {
@@ -116,6 +123,7 @@ impl Queue {
     ) -> Vec<Delivery> {
         let lock = self.last_lock.checked_add(1).unwrap_or(1);
         let count = QUEUE_CALL_ITEMS_MAX.min(records_max as usize);
+
         let mut chosen = Vec::new();
         let mut bytes = 0;
         for (offset, entry) in self.entries.ready(now).take(count) {
@@ -131,10 +139,12 @@ impl Queue {
             }
             chosen.push((offset, entry));
         }
+
         if !chosen.is_empty() {
             self.last_lock = lock;
             self.delivered_until = self.delivered_until.max(now);
         }
+
         let deliver = |(offset, entry): (Offset, Entry)| {
             self.entries.put(offset, entry);
             Delivery {
@@ -160,6 +170,7 @@ impl Queue {
             None if offset < self.cursor => return SettleOutcome::AlreadySettled,
             None => return SettleOutcome::LockLost,
         };
+
         let outcome = entry.settle(settlement, now, rules);
         if (settlement.verdict, outcome) == (Verdict::Ack, SettleOutcome::Done) {
             self.entries.remove(offset);
@@ -195,6 +206,7 @@ impl Queue {
             self.entries.remove(offset);
             lost += 1;
         }
+
         if lost > 0 {
             self.lost = self.lost.saturating_add(lost);
             self.known_from = self.known_from.max(log_start);

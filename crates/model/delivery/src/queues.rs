@@ -61,6 +61,7 @@ impl Queues {
         if queues.len() > TOPIC_QUEUES_MAX {
             return Reply::Full;
         }
+
         self.counter = counter.wrapping_add(1);
         self.by_id.retain(|id, _| queues.iter().any(|(listed, _)| listed == id));
         for &(id, start) in queues {
@@ -77,11 +78,14 @@ impl Queues {
             if !queue.is_undelivered(offset, due) {
                 return Some(Reply::TooLate);
             }
-            marks += usize::from(offset >= queue.cursor() && !queue.cancelled.contains(&offset));
+            if offset >= queue.cursor() && !queue.cancelled.contains(&offset) {
+                marks += 1;
+            }
         }
         if marks > self.shared_capacity() {
             return Some(Reply::Full);
         }
+
         for id in ids {
             self.by_id.get_mut(id)?.cancel(offset);
         }
@@ -90,7 +94,9 @@ impl Queues {
 
     /// Removes the records below a new log start, and counts the unsettled ones as lost.
     pub fn trim(&mut self, log_start: Offset) {
-        self.by_id.values_mut().for_each(|queue| queue.trim(log_start));
+        for queue in self.by_id.values_mut() {
+            queue.trim(log_start);
+        }
     }
 
     /// Replaces the id of each queue. `new_id` must not return an id twice.

@@ -102,6 +102,7 @@ impl Queues {
         let backlog = high_watermark.get().saturating_sub(queue.cursor().get());
         let oldest = queue.entries.ready_times(now).next();
         let deferred = queue.entries.all().values().filter(|it| it.phase == Phase::Deferred);
+
         let mut summary = Summary {
             cursor: queue.cursor(),
             backlog,
@@ -111,6 +112,7 @@ impl Queues {
             is_full: backlog > 0 && oldest.is_none() && self.admissible(queue, shard_capacity) == 0,
             ..Summary::default()
         };
+
         for entry in queue.entries(now) {
             match entry.state {
                 EntryState::Ready => summary.ready += 1,

@@ -70,6 +70,7 @@ impl Condition {
         within(text.len(), TEXT_BYTES_MAX, "bytes")?;
         let marks = text.bytes().filter(u8::is_ascii_punctuation).count();
         within(marks, PUNCTUATION_MAX, "punctuation marks")?;
+
         let parser = PrattParser::new().max_recursion_depth(DEPTH_MAX);
         let tree = guarded(|| {
             parser.parse(text).map_err(|all| {
@@ -78,7 +79,9 @@ impl Condition {
             })
         })
         .map_err(ConditionError::Invalid)?;
-        Ok(Self(Arc::new(Parsed { text: text.to_owned(), outline: Outline::of(&tree)?, tree })))
+
+        let outline = Outline::of(&tree)?;
+        Ok(Self(Arc::new(Parsed { text: text.to_owned(), tree, outline })))
     }
 
     #[must_use]
@@ -113,13 +116,16 @@ impl Condition {
                 let path = &read.path[1..];
                 let size = path.iter().try_fold(value, |it, key| it.get(key)).map_or(0, size_bytes);
                 bytes += size;
-                loop_bytes += if read.is_in_loop { size } else { 0 };
+                if read.is_in_loop {
+                    loop_bytes += size;
+                }
                 within(bytes, READ_BYTES_MAX, "bytes of data")?;
                 within(loop_bytes, LOOP_READ_BYTES_MAX, "bytes of other data inside a loop")?;
                 paths.push(path);
             }
             context.add_variable_from_value(name, select(value, &paths));
         }
+
         guarded(|| match context.resolve(&self.0.tree) {
             Ok(cel::Value::Bool(result)) => Ok(result),
             Ok(other) => Err(format!("its result has the type {}, not bool", other.type_of())),

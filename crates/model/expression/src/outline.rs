@@ -43,6 +43,7 @@ impl Outline {
         self.nodes += 1;
         within(self.nodes, NODES_MAX, "terms and operators")?;
         within(depth, DEPTH_MAX.into(), "levels of nesting")?;
+
         let invalid = |reason: &str| Err(ConditionError::Invalid(reason.to_owned()));
         let mut children = Vec::new();
         match &node.expr {
@@ -64,6 +65,7 @@ impl Outline {
                     path.insert(0, field.inner().to_owned());
                     return self.visit(operand, depth + 1, locals, path);
                 }
+
                 if name.starts_with(char::is_alphabetic) && ENV.function(name).is_none() {
                     return invalid(&format!(
                         "the function {name} is not available: use has, size, contains, startsWith, \
@@ -96,6 +98,7 @@ impl Outline {
                 return invalid("use a map instead of a message");
             }
         }
+
         children.into_iter().try_for_each(|it| self.visit(it, depth + 1, locals, Vec::new()))
     }
 }

@@ -51,6 +51,7 @@ impl Groups {
                 }
             }
         }
+
         Ok(Self {
             classic: SavedGroups::new(classic),
             transactions: Transactions::new(ids),
@@ -129,6 +130,7 @@ impl Groups {
                 if found.staged().next().is_some() {
                     return Err(Refusal::InTransaction { group });
                 }
+
                 self.remove(group.clone());
                 self.save_classic(group, None);
                 Ok(Outcome::Deleted)
@@ -189,6 +191,7 @@ impl Groups {
             self.stale.insert(RowKey::Group(name));
             return Ok(changed);
         }
+
         if !may_begin {
             return Err(Refusal::UnknownGroup { group: name });
         }
@@ -196,12 +199,14 @@ impl Groups {
         if self.groups.len() >= limit {
             return Err(Refusal::TooManyGroups { limit });
         }
+
         let mut group = Group::new(now, self.floor);
         let changed = group.checked(|group| change(group, &name))?;
         debug_assert!(
             group.epoch() >= self.floor,
             "a new group continues the epochs of deleted ones"
         );
+
         self.groups.insert(name.clone(), group);
         self.stale.insert(RowKey::Group(name));
         Ok(changed)
@@ -212,6 +217,7 @@ impl Groups {
             self.group(&name).is_some_and(|group| group.members().next().is_none()),
             "only an empty group is deleted"
         );
+
         let epoch = self.groups.remove(&name).map_or(self.floor, |group| group.epoch());
         self.stale.insert(RowKey::Group(name));
         if epoch > self.floor {
@@ -234,9 +240,12 @@ impl Groups {
                 expired.push(name.clone());
             }
         }
+
         let count = |found: usize| u64::try_from(found).unwrap_or(u64::MAX);
         let groups = count(expired.len());
-        expired.into_iter().for_each(|name| self.remove(name));
+        for name in expired {
+            self.remove(name);
+        }
         Outcome::Swept { groups, offsets: count(forgotten) }
     }
 
@@ -314,6 +323,7 @@ impl Groups {
         self.stale.extend(saved.map(RowKey::Classic));
         let ids = self.transactions.all().keys().chain(imported.transactions.all().keys()).cloned();
         self.stale.extend(ids.map(RowKey::Transaction));
+
         *self = Self { stale: std::mem::take(&mut self.stale), ..imported };
     }
 }

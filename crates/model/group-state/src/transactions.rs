@@ -120,7 +120,9 @@ pub struct Transactions {
 impl Transactions {
     pub(crate) fn new(ids: BTreeMap<GroupName, TransactionalId>) -> Self {
         let mut all = Self::default();
-        ids.into_iter().for_each(|(id, row)| all.put(id, row));
+        for (id, row) in ids {
+            all.put(id, row);
+        }
         all
     }
 
@@ -153,15 +155,21 @@ impl Transactions {
             let TransactionCommand::Init { timeout_ms, fresh: producer, .. } = command else {
                 return Err(Refusal::UnknownProducer { id: id.clone() });
             };
+
             let evicted = self.evict(now)?;
             let epoch = ProducerEpoch::new(0);
-            let latest = None;
-            let previous = None;
-            let row =
-                TransactionalId { producer, epoch, timeout_ms, latest, previous, used_at: now };
+            let row = TransactionalId {
+                producer,
+                epoch,
+                timeout_ms,
+                latest: None,
+                previous: None,
+                used_at: now,
+            };
             self.put(id.clone(), row);
             return Ok((Outcome::Producer((producer, epoch)), evicted));
         };
+
         let outcome = row.apply(now, id, command);
         if outcome.is_ok() {
             row.used_at = row.used_at.max(now);
@@ -175,6 +183,7 @@ impl Transactions {
         if self.ids.len() < limit {
             return Ok(None);
         }
+
         let oldest = self.idle.first().cloned();
         let oldest = oldest.filter(|(used, _)| now.get().saturating_sub(used.get()) >= IDLE_MS_MIN);
         let (_, id) = oldest.ok_or(Refusal::TooManyTransactionalIds { limit })?;
@@ -224,11 +233,13 @@ impl TransactionalId {
                 if is_behind && current != self.previous {
                     return Err(Refusal::Fenced { id: id.clone() });
                 }
+
                 if !is_behind || self.epoch.get() > EPOCH_MAX {
                     self.raise(current);
                 }
                 if self.epoch.get() > EPOCH_MAX {
-                    (self.producer, self.epoch) = (fresh, ProducerEpoch::new(0));
+                    self.producer = fresh;
+                    self.epoch = ProducerEpoch::new(0);
                 } else if foreign == Some(self.producer) && !is_behind {
                     // The epoch stays above 0, from which Flink concludes that the id was used.
                     self.producer = fresh;
@@ -246,6 +257,7 @@ impl TransactionalId {
                     (it.key.producer, it.epoch) == by && number.is_none_or(|n| n == it.key.number)
                 });
                 let latest = latest.ok_or_else(|| Refusal::NoTransaction { id: id.clone() })?;
+
                 match latest.state {
                     TransactionState::Open => latest.state = TransactionState::Ending(result),
                     TransactionState::Ending(stored) | TransactionState::Ended(stored) => {
@@ -311,10 +323,12 @@ impl TransactionalId {
             group.take_if(|it| open.groups.contains(it));
             count = open.partitions.len() + open.groups.len();
         }
+
         let limit = limits::TRANSACTION_PARTICIPANTS_MAX;
         if count + partitions.len() + usize::from(group.is_some()) > limit {
             return Err(Refusal::TooManyParticipants { id: id.clone(), limit });
         }
+
         let ended = self.latest.take_if(|it| it.state != TransactionState::Open);
         // A coordinator that has lost entries in a recovery must not issue a number again, or the new
         // transaction would take over the records of the forgotten one.
@@ -328,6 +342,7 @@ impl TransactionalId {
             partitions: BTreeSet::new(),
             groups: BTreeSet::new(),
         });
+
         open.partitions.extend(partitions);
         open.groups.extend(group);
         Ok(open.key)

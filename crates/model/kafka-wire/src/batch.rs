@@ -44,11 +44,13 @@ fn repair(bytes: &[u8], now: impl FnOnce() -> TimestampMs) -> Result<Bytes, Inva
     let mut header =
         BatchHeader::decode(bytes).ok_or(InvalidBatch::Short { actual: bytes.len() })?;
     let mut copy = BytesMut::from(bytes);
+
     // Verify the producer's checksum first, or the new one would hide corruption.
     let expected = BatchHeader::seal_checksum(&mut copy);
     if expected != header.crc {
         return Err(InvalidBatch::Checksum { expected, found: header.crc });
     }
+
     if header.producer_id.get() == -1 {
         header.producer_epoch = ProducerEpoch::new(-1);
         header.base_sequence = Sequence::new(-1);
@@ -57,6 +59,7 @@ fn repair(bytes: &[u8], now: impl FnOnce() -> TimestampMs) -> Result<Bytes, Inva
         header.base_timestamp = now();
     }
     header.max_timestamp = header.max_timestamp.max(header.base_timestamp);
+
     header.seal(&mut copy);
     Ok(copy.freeze())
 }

@@ -203,6 +203,7 @@ impl DecodeError {
         else {
             return None;
         };
+
         let response = ApiVersionsResponse {
             error_code: KafkaError::UnsupportedVersion,
             api_keys: vec![api.into()],

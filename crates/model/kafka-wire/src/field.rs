@@ -156,7 +156,9 @@ impl<T: Field> Sequence for Vec<T> {
 
     fn write_with_length(&self, writer: &mut Writer) {
         writer.length(Self::PREFIX, Some(self.len()));
-        self.iter().for_each(|element| element.write(writer));
+        for element in self {
+            element.write(writer);
+        }
     }
 }
 
@@ -171,11 +173,14 @@ impl Sequence for Records {
     const PREFIX: Prefix = Prefix::Int32;
 
     fn read_contents(reader: &mut Reader, length: usize) -> Result<Self, DecodeError> {
-        Ok(Self(Vec::from_iter((length > 0).then(|| reader.bytes(length)))))
+        let buffers = if length > 0 { vec![reader.bytes(length)] } else { Vec::new() };
+        Ok(Self(buffers))
     }
 
     fn write_with_length(&self, writer: &mut Writer) {
         writer.length(Self::PREFIX, Some(self.0.iter().map(Bytes::len).sum()));
-        self.0.iter().for_each(|buffer| writer.share(buffer));
+        for buffer in &self.0 {
+            writer.share(buffer);
+        }
     }
 }

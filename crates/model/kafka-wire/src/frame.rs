@@ -38,6 +38,7 @@ pub fn frame_length(prefix: [u8; 4]) -> Result<usize, FrameError> {
         [0x16, 0x03, ..] => return Err(FrameError::Tls),
         _ => {}
     }
+
     let length = i32::from_be_bytes(prefix);
     let valid = usize::try_from(length).ok().filter(|length| *length >= FRAME_BYTES_MIN);
     // Produce has the highest limit.

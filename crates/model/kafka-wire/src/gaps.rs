@@ -45,6 +45,7 @@ pub fn remove_gaps(buffers: &[Bytes], budget: &mut usize) -> Result<Vec<Bytes>, 
         }
         last = Some(header);
     }
+
     if let Some(empty) = last.filter(BatchHeader::is_empty) {
         parts.pop();
         parts.push(marker_for(&empty));
@@ -79,7 +80,9 @@ pub fn with_epoch(buffer: &Bytes, epoch: LeaderEpoch) -> Bytes {
     let epoch = epoch.get().to_be_bytes();
     for (_, batch) in batches(buffer) {
         let (prefix, rest) = batch.split_at(BatchHeader::LENGTH_PREFIX_BYTES);
-        [prefix, &epoch, &rest[epoch.len()..]].iter().for_each(|it| copy.extend_from_slice(it));
+        copy.extend_from_slice(prefix);
+        copy.extend_from_slice(&epoch);
+        copy.extend_from_slice(&rest[epoch.len()..]);
     }
     copy.freeze()
 }

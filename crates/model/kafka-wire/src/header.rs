@@ -29,6 +29,7 @@ impl RequestHeader {
         if !api.versions().contains(&version) {
             return Err(DecodeError::UnsupportedVersion { api, version, correlation_id });
         }
+
         // The client id keeps its old encoding in flexible versions.
         reader.field = "client_id";
         let client_id = Field::read(reader)?;
@@ -44,6 +45,7 @@ impl RequestHeader {
         self.version.write(&mut writer);
         self.correlation_id.write(&mut writer);
         self.client_id.write(&mut writer);
+
         writer.is_flexible = self.api.is_flexible(self.version);
         writer.tagged_fields(&[]);
         body.write(&mut writer);

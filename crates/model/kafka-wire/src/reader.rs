@@ -130,6 +130,7 @@ impl Reader {
         if !self.is_flexible {
             return Ok(());
         }
+
         self.field = "the list of tagged fields";
         let count = self.varint()?;
         for _ in 0..self.check_length(count.into(), usize::MAX)? {
@@ -137,6 +138,7 @@ impl Reader {
             let tag = self.varint()?;
             let length = self.varint()?;
             let length = self.check_length(length.into(), usize::MAX)?;
+
             let rest = self.input.split_off(length);
             read(tag, self)?;
             self.input = rest;

@@ -43,10 +43,12 @@ impl Avro {
             let plain = java::without_comments(&reference.text);
             parser.text(&plain).map_err(|error| error.in_reference(&reference.name))?;
         }
+
         let plain = java::without_comments(text);
         let (root, mut json) = parser.text(&plain)?;
         let canonical = json.to_string();
         java::reduce(&mut json);
+
         Ok(Self {
             illegal_name: parser.illegal_name.take(),
             types: parser.into_types(),

@@ -14,6 +14,7 @@ pub(crate) fn parse_json(text: &str) -> Result<Value, InvalidSchema> {
     if nodes > TEXT_NODES_MAX {
         return Err(InvalidSchema::TooComplex { what: "JSON values", limit: TEXT_NODES_MAX });
     }
+
     serde_json::from_str(text)
         .map_err(|error| InvalidSchema::malformed(format_args!("the schema is not JSON: {error}")))
 }
@@ -49,7 +50,9 @@ impl Shape {
                 b'}' | b']' => {
                     depth = depth.saturating_sub(1);
                     // The opening bracket counted a first member, which an empty container lacks.
-                    shape.nodes -= usize::from(matches!(previous, b'{' | b'['));
+                    if matches!(previous, b'{' | b'[') {
+                        shape.nodes -= 1;
+                    }
                 }
                 b',' => shape.nodes += 1,
                 _ => {}

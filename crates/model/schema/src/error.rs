@@ -91,6 +91,7 @@ pub fn shorten(text: impl fmt::Display, bytes_max: usize) -> String {
         text: String,
         bytes_max: usize,
     }
+
     impl fmt::Write for Prefix {
         fn write_str(&mut self, part: &str) -> fmt::Result {
             let end = part.floor_char_boundary(self.bytes_max - self.text.len());
@@ -98,6 +99,7 @@ pub fn shorten(text: impl fmt::Display, bytes_max: usize) -> String {
             if end == part.len() { Ok(()) } else { Err(fmt::Error) }
         }
     }
+
     let mut prefix = Prefix { text: String::new(), bytes_max };
     if fmt::write(&mut prefix, format_args!("{text}")).is_err() {
         prefix.text.push('…');

@@ -90,6 +90,7 @@ impl Findings {
         if self.list.len() == FINDINGS_MAX {
             return;
         }
+
         let reader = shorten(reader, FRAGMENT_BYTES_MAX);
         let writer = shorten(writer, FRAGMENT_BYTES_MAX);
         let (old, new) = match self.direction {

@@ -48,6 +48,7 @@ impl Json {
         for Reference { name, text } in references {
             referenced.push((name.as_str(), parse_json(text)?));
         }
+
         let (graph, interpreted) = read::graph(&root, &referenced)?;
         Ok(Self {
             canonical: root.to_string(),
@@ -84,6 +85,7 @@ impl Json {
             let reason = format!("the value has more than {VALUE_DEPTH_MAX} levels of nesting");
             return Err(InvalidValue::new("", reason));
         }
+
         let value = serde_json::from_slice(bytes)
             .map_err(|error| InvalidValue::new("", format!("the value is not JSON: {error}")))?;
         let steps = STEPS_MAX.min(STEPS_PER_VALUE + STEPS_PER_BYTE * bytes.len());

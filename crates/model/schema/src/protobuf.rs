@@ -64,6 +64,7 @@ impl Protobuf {
         } else {
             (printed, None)
         };
+
         if source.is_descriptor {
             // The registry stores the text, so the text must compile too. A descriptor can express
             // what the language forbids, such as a required field in proto3.
@@ -76,6 +77,7 @@ impl Protobuf {
                 ))
             })?;
         }
+
         Ok(Self {
             model: Model::new(&file),
             stripped: stripped.filter(|it| *it != canonical),

@@ -78,6 +78,7 @@ impl Schema {
         check_sizes(text, references)?;
         let unmarked = text.strip_prefix('\u{feff}');
         let text = unmarked.unwrap_or(text);
+
         let compiled = match format {
             Format::Avro => Compiled::Avro(Box::new(Avro::parse(text, references)?)),
             Format::Json => Compiled::Json(Box::new(Json::parse(text, references)?)),
@@ -230,6 +231,7 @@ fn check_sizes(text: &str, references: &[Reference]) -> Result<(), InvalidSchema
     if references.len() > REFERENCES_MAX {
         return Err(InvalidSchema::TooComplex { what: "references", limit: REFERENCES_MAX });
     }
+
     let sizes = || references.iter().map(|reference| reference.text.len()).chain([text.len()]);
     let total = Some(sizes().sum()).filter(|total| *total > TOTAL_BYTES_MAX);
     match sizes().find(|bytes| *bytes > TEXT_BYTES_MAX).or(total) {
@@ -248,6 +250,7 @@ pub fn compare(new: &Schema, old: &Schema, direction: Direction, policy: Policy)
         Direction::Backward => (new, old),
         Direction::Forward => (old, new),
     };
+
     let mut findings = Findings::new(direction, policy);
     match (&reader.compiled, &writer.compiled) {
         (Compiled::Avro(reader), Compiled::Avro(writer)) => {

@@ -165,10 +165,12 @@ pub(crate) fn scaled(json: &str, scale: u64) -> Option<String> {
     if whole.is_empty() || !all.bytes().all(|it| it.is_ascii_digit()) {
         return None;
     }
+
     let digits = all.trim_matches('0');
     if digits.is_empty() {
         return Some("0".to_owned());
     }
+
     let places = all.trim_end_matches('0').len() as i128 - whole.len() as i128;
     let zeros = usize::try_from(i128::from(scale) + i128::from(exponent) - places).ok()?;
     (zeros <= DIGITS_MAX.checked_sub(digits.len())?)

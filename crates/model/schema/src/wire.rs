@@ -64,6 +64,7 @@ pub fn split(bytes: &[u8]) -> Result<(SchemaKey, &[u8]), InvalidPrefix> {
             .split_first_chunk()
             .ok_or(InvalidPrefix::Truncated { bytes: bytes.len(), expected: N })
     }
+
     match bytes {
         [MAGIC_ID, rest @ ..] => {
             take(rest).map(|(id, rest)| (SchemaKey::Id(u32::from_be_bytes(*id)), rest))

@@ -17,6 +17,13 @@ const PRINCIPAL_BROWSER_TOKENS_MAX: usize = 10;
 
 type NamedRole = (Arc<str>, Arc<Role>);
 
+/// The reason for a new revision of an issuer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Revision {
+    Suspended(bool),
+    Refresh,
+}
+
 /// The deny rules of all user groups, by issuer. They are collected once for each directory, because
 /// a request must not walk thousands of groups. They are not part of the directory's value.
 #[derive(Debug, Default)]
@@ -103,6 +110,7 @@ impl Directory {
                 issuer.iss
             )));
         }
+
         let old = self.issuers.get(name);
         let issuer = Arc::new(Issuer {
             is_suspended: issuer.is_suspended || old.is_some_and(|old| old.is_suspended),
@@ -117,19 +125,19 @@ impl Directory {
     }
 
     /// Starts a new revision of an issuer, unless it is already suspended or resumed as requested.
-    pub(super) fn revise(
-        &mut self,
-        name: &str,
-        is_suspended: Option<bool>,
-    ) -> Result<(), InvalidAccess> {
+    pub(super) fn revise(&mut self, name: &str, revision: Revision) -> Result<(), InvalidAccess> {
         let unknown = || InvalidAccess::unknown("issuer", &name);
         let issuer = self.issuers.get_mut(name).ok_or_else(unknown)?;
-        if is_suspended != Some(issuer.is_suspended) {
-            let issuer = Arc::make_mut(issuer);
-            issuer.is_suspended = is_suspended.unwrap_or(issuer.is_suspended);
-            issuer.revision = Some(issuer.revision.unwrap_or(0).wrapping_add(1));
-            self.revoke_logins_of(name);
+        if revision == Revision::Suspended(issuer.is_suspended) {
+            return Ok(());
         }
+
+        let issuer = Arc::make_mut(issuer);
+        if let Revision::Suspended(is_suspended) = revision {
+            issuer.is_suspended = is_suspended;
+        }
+        issuer.revision = Some(issuer.revision.unwrap_or(0).wrapping_add(1));
+        self.revoke_logins_of(name);
         Ok(())
     }
 
@@ -156,6 +164,7 @@ impl Directory {
         }
         at_most(roles.len(), LIST_MAX, "roles of a user group")?;
         self.check_roles_exist(&roles)?;
+
         self.groups.insert(name, Arc::new(roles));
         at_most(self.groups.len(), GROUPS_MAX, "user groups")
     }
@@ -179,6 +188,7 @@ impl Directory {
             return Err(InvalidAccess::Invalid(why.to_owned()));
         }
         at_most(token.scopes.len(), LIST_MAX, "scopes of a token")?;
+
         let now_ms = token.created_ms;
         self.evict(PRINCIPAL_BROWSER_TOKENS_MAX, now_ms, |other| other.user == token.user);
         self.evict(BROWSER_TOKENS_MAX, now_ms, |_| true);
@@ -190,7 +200,9 @@ impl Directory {
     fn evict(&mut self, limit: usize, now_ms: i64, is_counted: impl Fn(&TokenRecord) -> bool) {
         let counted = || self.tokens.iter().filter(|(_, it)| it.parent.is_some() && is_counted(it));
         let first = counted().min_by_key(|(_, it)| (!it.has_ended(now_ms), it.created_ms));
-        if let Some(id) = first.map(|(id, _)| *id).filter(|_| counted().count() >= limit) {
+        if let Some(id) = first.map(|(id, _)| *id)
+            && counted().count() >= limit
+        {
             self.tokens.remove(&id);
         }
     }

@@ -30,6 +30,7 @@ impl Directory {
             if let Some(why) = after.objection(&change, &is_reserved) {
                 return Err(InvalidAccess::Invalid(why));
             }
+
             let first = all.len();
             if let Change::DeleteIssuer(name) = &change
                 && !is_reserved(name)
@@ -37,12 +38,16 @@ impl Directory {
                 all.extend(after.users_of(name).flat_map(|(name, user)| removal(name, user)));
             }
             all.push(change);
-            all[first..].iter().try_for_each(|change| after.apply(change.clone()))?;
+            for change in &all[first..] {
+                after.apply(change.clone())?;
+            }
         }
+
         // An existing flaw does not block other changes.
         if let Some(why) = after.flaws().difference(&self.flaws()).next() {
             return Err(InvalidAccess::Invalid(why.clone()));
         }
+
         // A browser token does not list the groups that had no roles when it was created.
         let known: BTreeSet<_> = self.denying_groups().collect();
         let added = after.denying_groups().filter(|group| !known.contains(group));
@@ -71,6 +76,7 @@ impl Directory {
                 }
             }
         }
+
         holders.into_iter().filter(|(_, issuers)| issuers.len() > 1).flat_map(|(role, issuers)| {
             issuers.into_iter().map(move |issuer| {
                 format!(
@@ -93,6 +99,7 @@ impl Directory {
                 issuer.required_claims.iter().filter_map(|it| it.strip_prefix("azp="));
             let has_one_client =
                 clients.any(|it| issuer.console_client.is_empty() || issuer.console_client == it);
+
             (is_filtered && !has_one_client).then(|| {
                 format!(
                     "a JWT could escape the deny rules of user group {group}, because Keycloak \
@@ -166,6 +173,7 @@ impl Directory {
                  again: keep it, or if it has none, remove its roles and enable it first"
             ));
         }
+
         // Only the holder of a JWT keeps rights, from groups and scopes, when its user is deleted.
         self.issuer_of(name)?;
         let role = user.roles.iter().find(|role| self.denies(role))?;

@@ -14,12 +14,14 @@ pub(super) fn assign(
 ) -> Target {
     let mut order: Vec<&Member> = members.values().collect();
     order.sort_by(|one, other| (one.sort_key(), one.id()).cmp(&(other.sort_key(), other.id())));
+
     let mut target = Target::new();
     for (topic, readers) in super::readers(order.iter().copied(), topics) {
         let count = topics[&topic];
         let Ok(shares) = u32::try_from(readers.len()) else { continue };
         let share = count / shares;
         let rest = count % shares;
+
         let mut next = 0;
         for (place, reader) in (0..).zip(readers) {
             let end = next + share + u32::from(place < rest);

@@ -46,6 +46,7 @@ pub(super) fn assign(
     let numbers: BTreeMap<&MemberId, usize> =
         ids.iter().enumerate().map(|(number, id)| (*id, number)).collect();
     let readers = super::readers(members.values(), topics);
+
     let mut alike: BTreeMap<&[usize], usize> = BTreeMap::new();
     let mut loads = vec![0; ids.len()];
     let mut slots = Vec::new();
@@ -61,12 +62,18 @@ pub(super) fn assign(
             let before = previous.next_if(|(id, _)| **id == partition);
             let before = before.and_then(|(_, member)| numbers.get(member)).copied();
             let reader = before.filter(|number| readers.binary_search(number).is_ok());
-            reader.into_iter().for_each(|number| loads[number] += 1);
+            if let Some(number) = reader {
+                loads[number] += 1;
+            }
             slots.push(Slot { partition, alike, reader });
         }
     }
+
     let mut sets = vec![[].as_slice(); alike.len()];
-    alike.into_iter().for_each(|(readers, number)| sets[number] = readers);
+    for (readers, number) in alike {
+        sets[number] = readers;
+    }
+
     hand_out(&mut slots, &sets, &mut loads);
     Balance::new(&slots, &sets, loads).even_out(&mut slots);
     let read = slots.iter().filter_map(|slot| Some((slot.partition, ids[slot.reader?].clone())));
@@ -118,16 +125,20 @@ impl Balance {
         let mut places = vec![None; sets.len()];
         for (place, readers) in places.iter_mut().zip(sets).filter(|(_, set)| set.len() > 1) {
             *place = Some(shared.len());
-            readers.iter().for_each(|number| reads[*number].push(shared.len()));
+            for number in *readers {
+                reads[*number].push(shared.len());
+            }
             let readers = readers.iter().map(|number| (loads[*number], *number)).collect();
             shared.push(TopicSet { readers, ..TopicSet::default() });
         }
+
         for (at, slot) in slots.iter().enumerate() {
             if let (Some(place), Some(reader)) = (places[slot.alike], slot.reader) {
                 let movable = (Reverse(slot.partition.topic), at);
                 shared[place].has.entry(reader).or_default().push(movable);
             }
         }
+
         for alike in &mut shared {
             alike.holders = alike.has.keys().map(|number| (loads[*number], *number)).collect();
         }
@@ -141,8 +152,10 @@ impl Balance {
             let Some(moved) = has.get_mut(&from).and_then(BinaryHeap::pop) else { return };
             has.entry(to).or_default().push(moved);
             slots[moved.1].reader = Some(to);
+
             self.set_load(from, self.loads[from] - 1);
             self.set_load(to, self.loads[to] + 1);
+
             looks += self.shared.len();
             if looks > BALANCE_WORK_MAX {
                 return;
@@ -158,6 +171,7 @@ impl Balance {
             (least.0 + 2 <= most.0).then_some(*most)
         });
         let (_, from) = fullest.max()?;
+
         let choices = self.reads[from].iter().filter_map(|place| {
             let alike = &self.shared[*place];
             let movable = alike.has.get(&from)?.peek()?;

@@ -62,7 +62,9 @@ pub fn assigned_partitions(mut bytes: &[u8]) -> Option<Partitions> {
 pub fn subscription(topics: &[TopicName]) -> Bytes {
     let mut bytes = vec![0, 0];
     write_count(&mut bytes, topics.len());
-    topics.iter().for_each(|topic| write_name(&mut bytes, topic));
+    for topic in topics {
+        write_name(&mut bytes, topic);
+    }
     bytes.put_i32(NULL);
     bytes.into()
 }
@@ -75,7 +77,9 @@ pub fn assignment(partitions: &Partitions) -> Bytes {
     for (topic, indexes) in partitions {
         write_name(&mut bytes, topic);
         write_count(&mut bytes, indexes.len());
-        indexes.iter().for_each(|index| bytes.put_u32(index.get()));
+        for index in indexes {
+            bytes.put_u32(index.get());
+        }
     }
     bytes.put_i32(NULL);
     bytes.into()

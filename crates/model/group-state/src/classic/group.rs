@@ -104,12 +104,14 @@ impl Group {
 
     /// Removes all members. They find out with their next request, and join as new members.
     pub fn fence(&mut self, now: Duration) {
-        self.remove(now, self.members.keys().map(|id| (id.clone(), Removal::Fenced)).collect());
+        let removals = self.members.keys().map(|id| (id.clone(), Removal::Fenced)).collect();
+        self.remove(now, removals);
     }
 
     /// Applies all timeouts that have passed.
     pub fn expire(&mut self, now: Duration) {
         self.reserved.retain(|_, expiry| now < *expiry);
+
         let is_late = now >= self.deadline;
         let removal = |member: &Member| match member.status {
             _ if member.silent(now) >= member.session_timeout => Some(Removal::SessionExpired),
@@ -118,6 +120,7 @@ impl Group {
             Status::Joined if is_late => Some(Removal::SyncOverdue),
             Status::Joining(_) | Status::Joined | Status::Syncing(_) | Status::Idle => None,
         };
+
         let overdue = self.members.iter().filter_map(|(id, it)| Some((id.clone(), removal(it)?)));
         self.remove(now, overdue.collect());
         self.complete_join(now);
@@ -126,7 +129,9 @@ impl Group {
     /// Restarts the sessions and the rebalance timeout. The caller does this after it was paused
     /// and could not receive requests.
     pub fn restart_timers(&mut self, now: Duration) {
-        self.members.values_mut().for_each(|member| member.last_seen = now);
+        for member in self.members.values_mut() {
+            member.last_seen = now;
+        }
         self.restart_deadline(now);
     }
 
@@ -183,7 +188,10 @@ impl Group {
     /// The topics of a consumer. All its protocols name the same topics.
     fn topics_of(&self, member: &Member) -> Option<BTreeSet<TopicName>> {
         let is_consumer = self.protocol_type == consumer::PROTOCOL_TYPE;
-        let protocol = member.protocols.first().filter(|_| is_consumer)?;
+        if !is_consumer {
+            return None;
+        }
+        let protocol = member.protocols.first()?;
         consumer::subscribed_topics(&protocol.metadata).map(BTreeSet::from_iter)
     }
 
@@ -207,6 +215,7 @@ impl Group {
             silent: member.silent(now),
             session_timeout: member.session_timeout,
         });
+
         Description {
             phase: self.phase,
             generation: self.generation,
@@ -257,6 +266,7 @@ impl Group {
     fn remove(&mut self, now: Duration, removals: Vec<(MemberId, Removal)>) {
         let Some((last, why)) = removals.last() else { return };
         let change = format!("member {last} {}", why.reason());
+
         for (id, why) in removals {
             let member = self.members.remove(&id).expect("callers name members, each once");
             self.member_bytes -= member.bytes();
@@ -266,6 +276,7 @@ impl Group {
             self.outputs.extend(rejected(member.status, Rejection::UnknownMember));
             self.outputs.push(Output::Removed(id, why));
         }
+
         self.rebalance(now, change);
     }
 
@@ -280,9 +291,12 @@ impl Group {
             self.instances.values().all(|id| self.members.contains_key(id)),
             "an instance id is held by a member"
         );
-        (self.last_change, self.changed_at) = (change, now);
+
+        self.last_change = change;
+        self.changed_at = now;
         if self.members.is_empty() {
-            (self.phase, self.delay_end) = (Phase::Empty, None);
+            self.phase = Phase::Empty;
+            self.delay_end = None;
         } else if self.phase != Phase::Preparing {
             self.phase = Phase::Preparing;
             self.restart_deadline(now);
@@ -291,13 +305,15 @@ impl Group {
                     Status::Syncing(_) => {
                         self.outputs
                             .extend(rejected(member.status, Rejection::RebalanceInProgress));
-                        (member.status, member.last_seen) = (Status::Idle, now);
+                        member.status = Status::Idle;
+                        member.last_seen = now;
                     }
                     Status::Joined => member.status = Status::Idle,
                     Status::Joining(_) | Status::Idle => {}
                 }
             }
         }
+
         self.complete_join(now);
     }
 

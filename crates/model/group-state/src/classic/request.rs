@@ -108,10 +108,12 @@ impl Join {
         if !(min..=max).contains(&self.session_timeout) {
             return Err(Rejection::InvalidSessionTimeout { min, max });
         }
+
         let limit = limits::CLASSIC_INSTANCE_ID_BYTES_MAX;
         if self.instance.as_ref().is_some_and(|instance| instance.len() > limit) {
             return Err(Rejection::InstanceTooLong { limit });
         }
+
         let is_long = |name: &str| name.len() > limits::CLASSIC_PROTOCOL_NAME_BYTES_MAX;
         let reason = if self.protocol_type.is_empty() || self.protocols.is_empty() {
             "the member names no protocol type or no protocol"

@@ -93,12 +93,14 @@ impl SavedGroups {
         let previous = self.groups.remove(name);
         self.bytes -= self.sizes.remove(name).unwrap_or(0);
         debug_assert_eq!(self.groups.is_empty(), self.bytes == 0, "every saved group is counted");
+
         let Some(mut group) = group else { return previous.is_some() };
         let mut bytes = group.bytes();
         if self.bytes + bytes > SHARD_BYTES_MAX {
             group = SavedGroup::default();
             bytes = group.bytes();
         }
+
         self.bytes += bytes;
         self.sizes.insert(name.clone(), bytes);
         self.groups.insert(name.clone(), group);

@@ -16,6 +16,7 @@ impl Group {
         if !update.joins.is_empty() && self.count_after(update) > limit {
             return Err(Refusal::GroupFull { group: name.clone(), limit });
         }
+
         update.leaves.iter().try_for_each(|leave| self.check_leave(leave))?;
         for subscribed in &update.subscriptions {
             if !self.members.contains_key(&subscribed.member) {
@@ -66,9 +67,12 @@ impl Group {
         for leave in update.leaves.iter().filter(|leave| !self.is_kept(leave)) {
             ids.remove(&leave.member);
         }
+
         for join in &update.joins {
             let held = join.instance.as_ref().and_then(|held| self.holder(held, &join.member));
-            held.map(|holder| ids.remove(holder.id()));
+            if let Some(holder) = held {
+                ids.remove(holder.id());
+            }
             ids.insert(&join.member);
         }
         ids.len()

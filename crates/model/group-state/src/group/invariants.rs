@@ -17,18 +17,21 @@ impl Group {
         if !cfg!(debug_assertions) {
             return command(self);
         }
+
         let epoch = self.epoch;
         let image = self.image;
         let sizes = self.sizes();
         let rebalances = self.rebalances;
         // A stored row is not checked for consistency, so a command need only preserve it.
         let was_consistent = self.is_small() && self.consistency().is_ok();
+
         let result = command(self);
         debug_assert!(self.epoch >= epoch, "the epoch never falls");
         debug_assert!(self.image >= image, "the metadata version never falls");
         if result.is_err() {
             debug_assert_eq!((self.epoch, self.sizes()), (epoch, sizes), "a refusal has no effect");
         }
+
         // The model test must detect this defect by itself.
         if quipu_failpoint::is_planted("plant.group.epoch-kept") {
             return result;
@@ -42,6 +45,7 @@ impl Group {
             self.epoch > epoch || self.members.len() == sizes[0],
             "members change only in a new epoch"
         );
+
         if was_consistent && self.is_small() {
             debug_assert_eq!(self.consistency(), Ok(()));
         }
@@ -66,11 +70,13 @@ impl Group {
             let is_unique = member.instance().is_none_or(|instance| instances.insert(instance));
             require(is_unique, "an instance id has one holder")?;
         }
+
         require(self.owners.keys().eq(self.target.keys()), "an assigned partition has one owner")?;
         for (owner, target) in self.owners.values().zip(self.target.values()) {
             let member = self.members.get(&owner.member);
             require(member.is_some(), "an owner is a member")?;
             require(self.members.contains_key(target), "a partition is assigned to a member")?;
+
             let is_moving = owner.member != *target;
             require(
                 owner.revoked.is_some() == is_moving,
@@ -80,6 +86,7 @@ impl Group {
                 !(is_moving && member.is_some_and(Member::is_away)),
                 "no partition waits for an absent member",
             )?;
+
             require(
                 owner.since <= self.epoch,
                 "a partition was granted in an epoch that has begun",

@@ -33,6 +33,8 @@ impl Group {
     /// Starts a new epoch: recomputes the target and grants unowned partitions to their target
     /// members.
     pub(super) fn change(&mut self, now: TimestampMs, changes: Vec<String>) {
+        debug_assert!(!changes.is_empty(), "a new epoch has a reason");
+
         if !quipu_failpoint::is_planted("plant.group.epoch-kept") {
             self.epoch = self.epoch.next();
         }
@@ -40,6 +42,7 @@ impl Group {
         self.target = assignor::assign(self.assignor(), &self.members, &self.topics, &self.target);
         self.revoke();
         self.grant();
+
         let more = changes.len().saturating_sub(CHANGES_SHOWN);
         self.last_change = changes.into_iter().take(CHANGES_SHOWN).collect::<Vec<_>>().join(", ");
         if more > 0 {
@@ -87,6 +90,7 @@ impl Group {
             let held = owned.iter().flat_map(of_topic).collect();
             said.entry(member).or_default().push((*epoch, held));
         }
+
         self.owners.retain(|partition, owner| {
             let Some(since) = owner.revoked else { return true };
             let mut said = said.get(&owner.member).into_iter().flatten();

@@ -49,6 +49,7 @@ impl Group {
         if member.is_none() {
             self.empty_since = Some(self.last_used(now));
         }
+
         let mut refused = BTreeMap::new();
         for (partition, new) in offsets {
             match self.check_owner(partition, member) {
@@ -72,6 +73,7 @@ impl Group {
             let member = member.to_string();
             return Err(Refusal::UnknownMember { group, member });
         }
+
         if *epoch > self.epoch {
             let member = member.clone();
             let given = *epoch;
@@ -116,12 +118,14 @@ impl Group {
         if !fence {
             self.check_empty(name)?;
         }
+
         if !self.members.is_empty() {
             self.members.clear();
             self.owners.clear();
             self.topics.clear();
             self.change(now, vec!["positions were reset and all members fenced".to_owned()]);
         }
+
         self.empty_since = Some(self.last_used(now));
         for (partition, new) in offsets {
             self.overwrite(partition, new, now);
@@ -138,6 +142,7 @@ impl Group {
         if partitions.keys().any(|topic| self.topics.contains_key(topic)) {
             self.check_empty(name)?;
         }
+
         let is_named = |id: &PartitionId| {
             partitions.get(&id.topic).is_some_and(|indexes| indexes.contains(&id.index.get()))
         };
@@ -170,7 +175,11 @@ impl Group {
     /// Whether the group has been empty for longer than `retention_ms`, and is in no transaction.
     pub(crate) fn is_expired(&self, now: TimestampMs, retention_ms: u64) -> bool {
         let is_unused = self.members.is_empty() && self.staged.is_empty();
-        let Some(since) = self.empty_since.filter(|_| is_unused) else { return false };
+        if !is_unused {
+            return false;
+        }
+        let Some(since) = self.empty_since else { return false };
+
         let empty = now.get().saturating_sub(since.get());
         u64::try_from(empty).is_ok_and(|empty| empty > retention_ms)
     }

@@ -33,6 +33,7 @@ impl Group {
         if old.map_or(is_full, |old| old > new.key) {
             return Err(Refusal::NotInTransaction { group: name.clone() });
         }
+
         if old != Some(new.key) {
             self.staged
                 .insert(new.key.producer, Staged { enlisted: new, offsets: BTreeMap::new() });
@@ -50,6 +51,7 @@ impl Group {
     ) -> Result<(), Refusal> {
         self.check_committer(name, member)?;
         offsets.iter().try_for_each(|(partition, _)| self.check_owner(*partition, member))?;
+
         let staged = self.staged.get_mut(&key.producer);
         let staged = staged.filter(|it| (it.enlisted.key, it.enlisted.epoch) == (key, epoch));
         let staged = staged.ok_or_else(|| Refusal::NotInTransaction { group: name.clone() })?;
@@ -60,8 +62,14 @@ impl Group {
     /// Stores or drops the positions of a transaction.
     pub(crate) fn end(&mut self, now: TimestampMs, key: TransactionKey, result: TransactionResult) {
         let is_open = self.staged.get(&key.producer).is_some_and(|it| it.enlisted.key == key);
-        let ended = if is_open { self.staged.remove(&key.producer) } else { None };
-        let Some(ended) = ended.filter(|_| result == TransactionResult::Commit) else { return };
+        if !is_open {
+            return;
+        }
+        let Some(ended) = self.staged.remove(&key.producer) else { return };
+        if result != TransactionResult::Commit {
+            return;
+        }
+
         for (partition, new) in ended.offsets {
             self.store(partition, new, now);
         }
@@ -79,7 +87,9 @@ impl Group {
 
     /// Stores a position outside of any transaction.
     pub(super) fn overwrite(&mut self, partition: PartitionId, new: NewOffset, now: TimestampMs) {
-        self.staged.values_mut().for_each(|staged| drop(staged.offsets.remove(&partition)));
+        for staged in self.staged.values_mut() {
+            staged.offsets.remove(&partition);
+        }
         self.store(partition, new, now);
     }
 }

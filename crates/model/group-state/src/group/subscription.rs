@@ -52,6 +52,7 @@ impl Group {
         if self.members.is_empty() {
             return;
         }
+
         let current = Subscription::of(self);
         if let Some(before) = &self.subscription {
             let is_covered = before.covers(&current);
@@ -69,6 +70,7 @@ impl Group {
                 }
             }
         }
+
         self.subscription = Some(current);
     }
 }

@@ -30,9 +30,11 @@ impl Group {
         update: Update,
     ) -> Result<GroupEpoch, Refusal> {
         self.check_update(name, &update)?;
+
         let Update { joins, leaves, subscriptions, topics, image, remember } = update;
         let is_behind = image < self.image;
         self.image = self.image.max(image);
+
         let mut changes = Vec::new();
         for leave in &leaves {
             changes.extend(self.leave(leave));
@@ -40,6 +42,7 @@ impl Group {
         if !leaves.is_empty() {
             self.owners.retain(|_, owner| self.members.contains_key(&owner.member));
         }
+
         for join in joins {
             changes.push(self.join(join));
         }
@@ -49,12 +52,14 @@ impl Group {
                 member.subscribe(subscribed, is_behind);
             }
         }
+
         if self.count(&topics, now) && changes.is_empty() {
             changes.push("the subscribed partitions changed".to_owned());
         }
         if remember {
             self.remember_subscription(&topics, now);
         }
+
         if !changes.is_empty() {
             let since = || self.empty_since.unwrap_or_else(|| self.last_used(now));
             self.empty_since = self.members.is_empty().then(since);
@@ -81,6 +86,7 @@ impl Group {
         } else {
             self.members.values().flat_map(|member| member.resolved()).copied().collect()
         };
+
         for (topic, known) in &self.topics {
             match counts.get_mut(topic) {
                 Some(count) => {
@@ -95,6 +101,7 @@ impl Group {
                 None => {}
             }
         }
+
         debug_assert!(
             self.topics.iter().all(|(topic, known)| counts.get(topic).is_none_or(|it| it >= known)),
             "a partition count never falls"
@@ -111,6 +118,7 @@ impl Group {
             member.is_away = true;
             return Some(format!("member {} left temporarily", leave.member));
         }
+
         self.members.remove(&leave.member);
         let why = match leave.reason {
             LeaveReason::Asked => "left",
@@ -127,6 +135,7 @@ impl Group {
         if self.members.contains_key(&id) {
             self.owners.retain(|_, owner| owner.member != id);
         }
+
         let held = join.instance.as_ref().and_then(|instance| self.holder(instance, &id));
         let change = match held.map(|holder| holder.id().clone()) {
             Some(holder) => {
@@ -143,6 +152,7 @@ impl Group {
             }
             None => format!("member {id} joined"),
         };
+
         self.members.insert(id, Member::new(join, epoch));
         change
     }

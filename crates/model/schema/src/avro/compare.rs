@@ -30,6 +30,7 @@ pub(super) fn schemas(reader: (&[Type], Id), writer: (&[Type], Id), findings: &m
     if reader == writer {
         return;
     }
+
     let mut aliases = BTreeMap::<_, Vec<_>>::new();
     for named in reader.0 {
         let Some(name) = named.name() else { continue };
@@ -39,6 +40,7 @@ pub(super) fn schemas(reader: (&[Type], Id), writer: (&[Type], Id), findings: &m
             aliases.entry(alias.as_str()).or_default().push(Aliased { name, renames_fields });
         }
     }
+
     let mut resolver = Resolver {
         reader: reader.0,
         writer: writer.0,
@@ -49,6 +51,7 @@ pub(super) fn schemas(reader: (&[Type], Id), writer: (&[Type], Id), findings: &m
         steps: 0,
     };
     resolver.merged_branches();
+
     resolver.push((reader.1, writer.1), "#");
     while let Some((pair, path)) = resolver.pending.pop_front() {
         resolver.resolve(pair, &path);
@@ -91,6 +94,7 @@ impl<'a> Resolver<'a> {
         let writers = self.writer;
         let reader = &readers[pair.0];
         let writer = &writers[pair.1];
+
         match (reader, writer) {
             (Type::Union(_), _) | (_, Type::Union(_)) => return self.unions(pair, path),
             (Type::Array(reader), Type::Array(writer)) => {
@@ -119,9 +123,11 @@ impl<'a> Resolver<'a> {
             }
             _ => {}
         }
+
         if let (Some(read), Some(written)) = (reader.name(), writer.name()) {
             self.names(read, written, matches!(writer, Type::Record(_)), path);
         }
+
         match (reader.logical(), writer.logical()) {
             (None, _) | (Some(Logical::Point(_)), None) => {}
             (read, written) if read == written => {}
@@ -170,6 +176,7 @@ impl<'a> Resolver<'a> {
             let cure = format!("remove the alias {} from {}", writer.full, rival.name.full);
             return self.findings.add("AMBIGUOUS_ALIAS", path, names, cure);
         }
+
         let cure = self.findings.by_direction(
             "keep the name, or list the old full name in \"aliases\"",
             "keep the name",
@@ -201,6 +208,7 @@ impl<'a> Resolver<'a> {
         let writers = self.writer;
         let candidates = branches(readers, &pair.0);
         let is_union = matches!(readers[pair.0], Type::Union(_));
+
         for &written in branches(writers, &pair.1) {
             self.steps += candidates.len();
             if self.steps > STEPS_MAX {
@@ -232,6 +240,7 @@ impl<'a> Resolver<'a> {
         let own = branches(writers, &pair.1);
         let chosen = candidates[index];
         let writer = &writers[written];
+
         if let Some(first) = earlier_match(readers, candidates, chosen, writer) {
             self.steps += own.len();
             // If the writer's own union has the same flaw, the change is not the cause. But a
@@ -245,6 +254,7 @@ impl<'a> Resolver<'a> {
                 return self.mismatch("AMBIGUOUS_UNION_BRANCH", pair, path, &cure);
             }
         }
+
         if let (Some(read), Some(name)) = (readers[chosen].name(), writer.name())
             && !self.are_identical(read, name)
         {
@@ -265,6 +275,7 @@ impl<'a> Resolver<'a> {
     fn fields(&mut self, reader: &Record, writer: &Record, path: &str) {
         let written: BTreeMap<_, _> = writer.fields.iter().map(|it| (&it.name, it.id)).collect();
         self.steps += 10 * (reader.fields.len() + writer.fields.len());
+
         // The reader's field that each of the writer's fields fills.
         let mut targets = BTreeMap::new();
         let aliased: BTreeMap<_, _> = (reader.fields.iter())
@@ -272,6 +283,7 @@ impl<'a> Resolver<'a> {
             .filter(|(alias, name)| alias != name)
             .collect();
         let mut uses_aliases = false;
+
         for field in &reader.fields {
             self.steps += 10 * field.aliases.len();
             let name = &field.name;
@@ -281,12 +293,15 @@ impl<'a> Resolver<'a> {
                 self.unwritten(field, path);
                 continue;
             };
+
             uses_aliases |= source != name;
             let (read, written) = if let Some((second, _)) = sources.next() {
                 (name.clone(), format!("{source}, {second}"))
             } else if let Some(other) = targets.insert(source, name) {
                 (format!("{other}, {name}"), source.clone())
-            } else if let Some(other) = aliased.get(name).filter(|_| source != name) {
+            } else if let Some(other) = aliased.get(name)
+                && source != name
+            {
                 // Java renames the written field, and then again by an alias of its new name.
                 (format!("{other}, {name}"), source.clone())
             } else {
@@ -301,6 +316,7 @@ impl<'a> Resolver<'a> {
                 cure,
             );
         }
+
         // Java ignores the aliases of fields unless it finds their record by its full name.
         let read = &reader.name;
         let written = &writer.name;
@@ -329,6 +345,7 @@ impl<'a> Resolver<'a> {
                 ),
             ),
         };
+
         let name = &field.name;
         let fragments = (format!("{name}: {}", Shown(self.reader, field.id)), "");
         self.findings.add(kind, format_args!("{path}/fields/{name}"), fragments, cure);

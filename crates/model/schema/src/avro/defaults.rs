@@ -49,6 +49,7 @@ impl Defaults {
         if self.steps > STEPS_MAX || depth > DEPTH_MAX {
             return false;
         }
+
         let mut is_readable = |id: Id, value: &Value| self.is_readable(types, id, value, depth + 1);
         match (&types[id], value) {
             (Type::Union(branches), _) => match branches.first() {
@@ -79,6 +80,7 @@ impl Defaults {
         if self.steps > STEPS_MAX {
             return false;
         }
+
         match &types[id] {
             Type::Null => value.is_null(),
             Type::Boolean => value.is_boolean(),

@@ -32,6 +32,7 @@ impl Writer<'_> {
                 "the encoded value has more than {ENCODED_BYTES_MAX} bytes: split it into several records"
             )));
         }
+
         let types = self.types;
         match &types[id] {
             Type::Null if json == "null" => {}
@@ -59,11 +60,9 @@ impl Writer<'_> {
                 let symbol = text::string(json).ok();
                 let symbols = it.ordered.iter().map(String::as_str);
                 let index = symbols.clone().position(|it| Some(it) == symbol.as_deref());
-                self.count(
-                    index.ok_or_else(|| {
-                        unexpected(json, format_args!("one of {}", listed(symbols)))
-                    })?,
-                );
+                let index = index
+                    .ok_or_else(|| unexpected(json, format_args!("one of {}", listed(symbols))))?;
+                self.count(index);
             }
             Type::Union(branches) => self.union(branches, json, depth)?,
             Type::Record(_) | Type::Array(_) | Type::Map(_) if depth == VALUE_DEPTH_MAX => {
@@ -87,11 +86,14 @@ impl Writer<'_> {
         self.steps.add(record.fields.len())?;
         let mut members = text::object(json)?;
         let given = Vec::from_iter(record.fields.iter().map(|field| members.remove(&field.name)));
-        if let Some(unknown) = members.keys().next().filter(|_| !self.is_default) {
+        if !self.is_default
+            && let Some(unknown) = members.keys().next()
+        {
             let fields = listed(record.fields.iter().map(|it| it.name.as_str()));
             let reason = format!("{} has no such field, only [{fields}]", record.name.full);
             return Err(Mismatch::new(reason).within(unknown));
         }
+
         for (field, given) in record.fields.iter().zip(given) {
             let written = match (given, &field.default) {
                 (Some(given), _) => self.write(field.id, given.get(), depth),
@@ -110,6 +112,7 @@ impl Writer<'_> {
 
     fn union(&mut self, branches: &[Id], json: &str, depth: usize) -> Result<(), Mismatch> {
         self.steps.add(branches.len())?;
+
         let types = self.types;
         let start = self.out.len();
         let mut candidates = Vec::from_iter((0..branches.len()).map(|index| (index, json)));
@@ -122,6 +125,7 @@ impl Writer<'_> {
                 (!union::has_kind(branch, json), *branch == Type::Null)
             });
         }
+
         let mut first_error = None;
         for (index, json) in candidates {
             self.out.truncate(start);
@@ -130,6 +134,7 @@ impl Writer<'_> {
             self.steps.add(100)?;
             first_error.get_or_insert(error);
         }
+
         Err(first_error.unwrap_or_else(|| {
             let labels = listed(branches.iter().map(|id| union::label(&types[*id])));
             unexpected(
@@ -141,13 +146,15 @@ impl Writer<'_> {
 
     fn block<T>(
         &mut self,
-        mut items: impl ExactSizeIterator<Item = T>,
+        items: impl ExactSizeIterator<Item = T>,
         write: impl Fn(&mut Self, T) -> Result<(), Mismatch>,
     ) -> Result<(), Mismatch> {
         if items.len() > 0 {
             self.count(items.len());
         }
-        items.try_for_each(|item| write(self, item))?;
+        for item in items {
+            write(self, item)?;
+        }
         self.count(0);
         Ok(())
     }

@@ -34,6 +34,7 @@ pub(super) fn without_comments(text: &str) -> Cow<'_, str> {
                 continue;
             }
         };
+
         let blank = text[at..at + length].bytes().map(|it| if it == b'\n' { '\n' } else { ' ' });
         plain.to_mut().replace_range(at..at + length, &String::from_iter(blank));
         at += length;
@@ -43,7 +44,12 @@ pub(super) fn without_comments(text: &str) -> Cow<'_, str> {
 
 /// Removes from a canonical form what Java loses when it parses and prints a schema.
 pub(super) fn reduce(schema: &mut Value) {
-    schema.as_array_mut().into_iter().flatten().for_each(reduce);
+    if let Value::Array(branches) = schema {
+        for branch in branches {
+            reduce(branch);
+        }
+    }
+
     let Value::Object(object) = schema else { return };
     let used: &[&str] = match object["type"].as_str().unwrap_or_default() {
         "record" | "error" => &["aliases", "doc", "name", "namespace", "fields"],
@@ -54,17 +60,21 @@ pub(super) fn reduce(schema: &mut Value) {
         name if Type::primitive(name).is_some() => &[],
         _ => return *schema = object["type"].take(),
     };
+
     let is_kept = |key: &String, value: &mut Value| key != "doc" || value.is_string();
     object.retain(|key, _| used.contains(&key.as_str()) || !RESERVED.contains(&key.as_str()));
     object.retain(is_kept);
     for key in ["items", "values"] {
-        object.get_mut(key).into_iter().for_each(reduce);
+        if let Some(inner) = object.get_mut(key) {
+            reduce(inner);
+        }
     }
     let fields = object.get_mut("fields").and_then(Value::as_array_mut);
     for field in fields.into_iter().flatten().filter_map(Value::as_object_mut) {
         field.retain(is_kept);
         reduce(&mut field["type"]);
     }
+
     if object.len() == 1 {
         *schema = object["type"].take();
     }

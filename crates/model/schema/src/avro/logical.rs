@@ -17,11 +17,13 @@ pub(super) fn print_decimal(bytes: &[u8], precision: u64, scale: u64) -> Result<
     let too_long = || Mismatch::new(format!("the decimal has more than {limit} digits"));
     let scale = usize::try_from(scale).ok().filter(|it| bytes.len().max(*it) <= DIGITS_MAX);
     let scale = scale.ok_or_else(too_long)?;
+
     let number = BigInt::from_signed_bytes_be(bytes).to_string();
     let (sign, digits) = number.split_at(usize::from(number.starts_with('-')));
     if digits.len() as u64 > limit {
         return Err(too_long());
     }
+
     let mut text = format!("{sign}{digits:0>width$}", width = scale + 1);
     if scale > 0 {
         text.insert(text.len() - scale, '.');
@@ -45,6 +47,7 @@ pub(super) fn parse_decimal(
             format_args!("at most {whole} digits before the point and {scale} after it"),
         )
     })?;
+
     let mut bytes = number.to_signed_bytes_le();
     let size = usize::try_from(size).unwrap_or(usize::MAX).min(DIGITS_MAX).max(bytes.len());
     bytes.resize(size, if number < BigInt::ZERO { 0xff } else { 0 });
@@ -67,9 +70,11 @@ pub(super) fn print_time(logical: Logical, number: i64) -> Option<String> {
 
 /// The inverse of [`print_time`]. A timestamp may have any offset, and the other types have none.
 pub(super) fn parse_time(logical: Logical, json: &str) -> Option<i64> {
-    let ((kind, unit), text) = (kind_and_unit(logical)?, string(json).ok()?);
+    let (kind, unit) = kind_and_unit(logical)?;
+    let text = string(json).ok()?;
     let text = if kind == "time" { format!("1970-01-01T{text}") } else { text };
     let local = |text: &str| Some(text.parse::<DateTime>().ok()?.duration_since(EPOCH).as_nanos());
+
     let nanos = match (kind, text.parse::<Timestamp>()) {
         ("timestamp", Ok(time)) => time.as_nanosecond(),
         // `Timestamp` ends before 9999-12-31, which is a common value for "never".
@@ -77,7 +82,11 @@ pub(super) fn parse_time(logical: Logical, json: &str) -> Option<i64> {
         (_, Ok(_)) => return None,
         (_, Err(_)) => local(&text)?,
     };
-    i64::try_from(nanos / unit).ok().filter(|_| nanos % unit == 0)
+
+    if nanos % unit != 0 {
+        return None;
+    }
+    i64::try_from(nanos / unit).ok()
 }
 
 /// The name without its unit, and the unit in nanoseconds.

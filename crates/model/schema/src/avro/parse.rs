@@ -52,7 +52,9 @@ impl Parser {
     pub(super) fn text(&mut self, text: &str) -> Result<(Id, Value), InvalidSchema> {
         let mut json = parse_json(text)?;
         self.first_own = self.types.len();
-        (self.used_bytes, self.illegal_name) = (0, None);
+        self.used_bytes = 0;
+        self.illegal_name = None;
+
         let root = self.schema(&mut json, "")?;
         self.defaults.check(&self.types)?;
         json.sort_all_objects();
@@ -84,15 +86,18 @@ impl Parser {
         if let Some(primitive) = Type::primitive(name) {
             return Ok(self.add(primitive));
         }
+
         let qualified = qualify(name, namespace);
         // Avro has no syntax for a name without a namespace inside a namespace, so parsers try both.
         let found = self.named.get_key_value(&qualified).or_else(|| self.named.get_key_value(name));
         let (full, id) = found.ok_or_else(|| self.undefined(name))?;
+
         self.used_bytes += full.len();
         if self.used_bytes > USED_BYTES_MAX {
             let what = "bytes in the full names of the types that it uses";
             return Err(InvalidSchema::TooComplex { what, limit: USED_BYTES_MAX });
         }
+
         name.clone_from(full);
         Ok(*id)
     }
@@ -166,6 +171,7 @@ impl Parser {
         // The fields may refer to the record.
         let id =
             self.add(Type::Record(Record { name: name.clone(), fields: vec![], encoded: None }));
+
         let json = object.get_mut("fields").and_then(Value::as_array_mut);
         let json = json.ok_or_else(|| self.error("\"fields\" must be an array"))?;
         let mut fields = Vec::new();
@@ -178,6 +184,7 @@ impl Parser {
             }
             fields.push(field);
         }
+
         let encoded =
             (0..fields.len()).filter(|index| !self.types[fields[*index].id].takes_no_bytes());
         let encoded = Some(encoded.collect());
@@ -189,6 +196,7 @@ impl Parser {
         let object = json.as_object_mut().ok_or_else(|| self.error("a field must be an object"))?;
         let name = self.string(object, "name")?.to_owned();
         self.check_name(&name, [name.as_str()])?;
+
         self.at(format!("fields/{name}"), |parser| {
             let id = parser.member(object, "type", namespace)?;
             let aliases = parser.aliases(object, "")?;
@@ -199,6 +207,7 @@ impl Parser {
                     return Err(parser.error("\"order\" must be ascending, descending or ignore"));
                 }
             }
+
             if let Some(default) = object.get("default") {
                 let place = parser.place();
                 parser.defaults.add(place, id, default.clone());
@@ -220,6 +229,7 @@ impl Parser {
                 );
             }
         }
+
         let default = object.get("default");
         if default.is_some_and(|it| !it.as_str().is_some_and(|symbol| symbols.contains(symbol))) {
             return Err(self.error("the default of an enum must be one of its symbols"));
@@ -236,6 +246,7 @@ impl Parser {
         let full = qualify(self.string(object, "name")?, namespace);
         self.check_name(&full, full.split('.'))?;
         self.count_name()?;
+
         if Type::primitive(&full).is_some() {
             return Err(self.error(format_args!("{full} is a primitive type; choose another name")));
         }
@@ -244,11 +255,13 @@ impl Parser {
                 "{full} is defined twice; refer to the first definition by its name"
             )));
         }
+
         object["name"] = full.as_str().into();
         object.remove("namespace");
         if !full.contains('.') && !enclosing.is_empty() {
             object.insert("namespace".to_owned(), "".into());
         }
+
         let mut name = Name { full, aliases: BTreeSet::new() };
         let aliases = self.aliases(object, name.namespace())?;
         // A leading dot selects the empty namespace.
@@ -272,6 +285,7 @@ impl Parser {
             }
             object.remove("aliases");
         }
+
         if !aliases.is_empty() {
             object.insert("aliases".to_owned(), aliases.iter().cloned().collect());
         }
@@ -311,6 +325,7 @@ impl Parser {
                 limit: NAME_BYTES_MAX,
             });
         }
+
         for part in parts.into_iter().filter(|part| !java::is_name(part)) {
             let rule = "use letters, digits and underscores, and do not start with a digit";
             let error =

@@ -9,6 +9,7 @@ use crate::text::{Output, Steps};
 
 pub(super) fn value(types: &[Type], root: Id, value: &[u8]) -> Result<String, Mismatch> {
     super::validate::value(types, root, value)?;
+
     let mut printer =
         Printer { types, input: Input(value), out: Output::default(), steps: Steps::default() };
     if let Type::Bytes(logical) = types[root] {
@@ -75,6 +76,7 @@ impl<'a> Printer<'a> {
         let index = self.index()?;
         let start = self.out.0.len();
         self.print(branches[index], depth)?;
+
         let json = &self.out.0[start..];
         self.steps.add(branches.len())?;
         self.steps.read(json)?;
@@ -83,6 +85,7 @@ impl<'a> Printer<'a> {
         {
             return Ok(());
         }
+
         let json = self.out.0.split_off(start);
         self.out.raw('{')?;
         self.out.key(union::label(&types[branches[index]]))?;
@@ -102,7 +105,9 @@ impl<'a> Printer<'a> {
                 self.input.varint()?;
             }
             let end = start + count.unsigned_abs();
-            (start..end).try_for_each(|index| item(self, index))?;
+            for index in start..end {
+                item(self, index)?;
+            }
             start = end;
         }
         self.out.raw(close)

@@ -165,6 +165,7 @@ impl fmt::Display for Shown<'_> {
             }
             return f.write_str("]");
         }
+
         f.write_str(shown.keyword())?;
         if let Type::Array(inner) | Type::Map(inner) = shown {
             write!(f, "<{}>", Shown(types, *inner))?;

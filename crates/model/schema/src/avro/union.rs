@@ -31,7 +31,9 @@ pub(super) fn has_kind(branch: &Type, json: &str) -> bool {
 /// selects a branch only if no other branch is an object.
 pub(super) fn by_kind(types: &[Type], branches: &[Id], json: &str) -> Option<usize> {
     let mut found = (0..branches.len()).filter(|index| has_kind(&types[branches[*index]], json));
-    found.next().filter(|_| !json.starts_with('{') || found.next().is_none())
+    let first = found.next()?;
+    let is_ambiguous = json.starts_with('{') && found.next().is_some();
+    if is_ambiguous { None } else { Some(first) }
 }
 
 /// The index of the branch and its value, if `json` is a wrapper.
@@ -40,7 +42,15 @@ pub(super) fn by_name<'a>(
     branches: &[Id],
     json: &'a str,
 ) -> Option<(usize, &'a str)> {
-    let mut members = json.starts_with('{').then(|| object(json))?.ok()?;
-    let (name, value) = members.pop_first().filter(|_| members.is_empty())?;
-    Some((branches.iter().position(|id| label(&types[*id]) == name)?, value.get()))
+    if !json.starts_with('{') {
+        return None;
+    }
+    let mut members = object(json).ok()?;
+    let (name, value) = members.pop_first()?;
+    if !members.is_empty() {
+        return None;
+    }
+
+    let index = branches.iter().position(|id| label(&types[*id]) == name)?;
+    Some((index, value.get()))
 }

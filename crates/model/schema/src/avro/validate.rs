@@ -12,6 +12,7 @@ pub(super) fn value(types: &[Type], root: Id, value: &[u8]) -> Result<(), Mismat
     if matches!(types[root], Type::Bytes(_)) {
         return Ok(());
     }
+
     let mut walker = Walker {
         types,
         input: Input(value),
@@ -19,6 +20,7 @@ pub(super) fn value(types: &[Type], root: Id, value: &[u8]) -> Result<(), Mismat
         records_left: (value.len() + VALUE_DEPTH_MAX).saturating_mul(RECORDS_PER_BYTE_MAX),
     };
     walker.walk(root, 0)?;
+
     match walker.input.0.len() {
         0 => Ok(()),
         left => Err(Mismatch::new(format!(
@@ -130,10 +132,12 @@ impl<'a> Walker<'a> {
             if count == 0 {
                 return Ok(());
             }
+
             // A negative count is followed by the size of the block, which readers use to skip it.
             let declared = if count < 0 { Some(self.length()?) } else { None };
             let before = self.input.0.len();
             block(self, count.unsigned_abs())?;
+
             let size = (before - self.input.0.len()) as u64;
             if let Some(declared) = declared.filter(|declared| *declared != size) {
                 return Err(Mismatch::new(format!(

@@ -73,6 +73,7 @@ pub(super) fn run(reader: &Json, writer: &Json, findings: &mut Findings, steps: 
         failed: HashMap::new(),
         equal: HashMap::new(),
     };
+
     let is_compatible = comparison.check(reader.graph.root, vec![writer.graph.root]);
     if comparison.steps == 0 || (!is_compatible && findings.list.is_empty()) {
         findings.add(
@@ -94,6 +95,7 @@ impl Comparison<'_> {
         if self.reader[id].keywords.is_empty() || sources.iter().any(|it| self.is_equal(id, *it)) {
             return true;
         }
+
         sources.sort_unstable();
         sources.dedup();
         let pair = (id, sources);
@@ -103,12 +105,14 @@ impl Comparison<'_> {
         if !self.assumed.insert(pair.clone()) {
             return true;
         }
+
         let mark = self.assumed_log.len();
         self.assumed_log.push(pair.clone());
         let mut holds = true;
         for case in self.cases(&pair.1) {
             holds &= self.covers(id, &case);
         }
+
         if !holds {
             for dependent in self.assumed_log.drain(mark..) {
                 self.assumed.remove(&dependent);
@@ -126,6 +130,7 @@ impl Comparison<'_> {
         if !self.spend(1 + case.parts.len()) {
             return false;
         }
+
         self.depth += 1;
         let holds = match self.values(case) {
             Some(values) => self.covers_values(id, &values),
@@ -140,6 +145,7 @@ impl Comparison<'_> {
         let refused = values.iter().filter(|value| !self.accepts(self.schemas.0, id, value));
         let refused: Vec<_> = refused.collect();
         let Some(first) = refused.first() else { return true };
+
         let is_type = !reader[id].types.overlaps(Types::of(first));
         let kind = if is_type { "TYPE_CHANGED" } else { "ENUM_ARRAY_NARROWED" };
         let listed = fmt::from_fn(|f| {
@@ -159,6 +165,7 @@ impl Comparison<'_> {
             let cures = ("allow all values that were valid before", "keep the old restriction");
             return self.report(kind, (reader.show(id), writer.show(case.innermost())), cures);
         }
+
         let declared = node.declared_types();
         let mut holds = true;
         if case.types.overlaps(!declared) {
@@ -170,6 +177,7 @@ impl Comparison<'_> {
             let types = (declared.to_value(), case.types.to_value());
             holds = self.at("type", |it| it.report(kind, types, cures));
         }
+
         let case = &case.only(declared);
         if case.types == Types::NONE {
             return holds;
@@ -178,12 +186,14 @@ impl Comparison<'_> {
         holds &= !case.types.overlaps(Types::ARRAY) || self.covers_items(id, case);
         holds &= !case.types.overlaps(Types::OBJECT) || self.covers_properties(id, case);
         holds &= self.covers_opaque(id, case);
+
         if let Some(target) = node.one("$ref") {
             holds &= self.covers(target, case);
         }
         for (at, part) in node.list("allOf").iter().enumerate() {
             holds &= self.at(format_args!("allOf/{at}"), |it| it.covers(*part, case));
         }
+
         for keyword in ["anyOf", "oneOf"] {
             if node.has(keyword) && !self.has_equal(id, &[keyword], case) {
                 for types in case.types.each() {
@@ -206,12 +216,14 @@ impl Comparison<'_> {
             {
                 continue;
             }
+
             let part = case.parts.iter().find(|part| writer[**part].has(keyword));
             let written = optional(part.map(|part| writer.show_keywords(*part, keywords)));
             let fragments = (reader.show_keywords(id, keywords), written);
             let cure = "changes of this keyword cannot be checked; keep it as it was";
             holds &= self.at(keyword, |it| it.report(kind, fragments, (cure, cure)));
         }
+
         let unevaluated =
             [("unevaluatedItems", Types::ARRAY), ("unevaluatedProperties", Types::OBJECT)];
         for (keyword, types) in unevaluated {
@@ -244,6 +256,7 @@ impl Comparison<'_> {
             candidates
                 .retain(|(_, alternative)| !self.excludes(*alternative, case, Evidence::Tags));
         }
+
         let fragments =
             (reader.show_keywords(id, &["anyOf", "oneOf"]), writer.show(case.innermost()));
         let covering = candidates.iter().find(|it| self.quietly(|this| this.covers(it.1, case)));
@@ -256,6 +269,7 @@ impl Comparison<'_> {
                 || case.parts.iter().any(|part| self.has_same_alternatives(id, *part))
                 || self.report("COMBINED_TYPE_OVERLAPS", fragments, (cure, cure));
         }
+
         if candidates.len() > 1 {
             candidates.retain(|it| !self.excludes(it.1, case, Evidence::Required));
         }
@@ -263,6 +277,7 @@ impl Comparison<'_> {
             // This is the counterpart of the case, so its findings are the precise ones.
             return !self.is_quiet && self.at(at, |it| it.covers(alternative, case));
         }
+
         let cures =
             ("keep an alternative that accepts these values", "do not add this alternative");
         self.report("SUM_TYPE_NARROWED", fragments, cures)

@@ -263,7 +263,10 @@ impl Graph {
             let what = "subschemas next to unevaluatedProperties and unevaluatedItems";
             return Err(InvalidSchema::TooComplex { what, limit: EXPANDED_MAX });
         }
-        (0..self.nodes.len()).for_each(|id| self.replace_unevaluated(id));
+
+        for id in 0..self.nodes.len() {
+            self.replace_unevaluated(id);
+        }
         Ok(())
     }
 
@@ -283,11 +286,13 @@ impl Graph {
             {
                 return;
             }
+
             inherited.extend(names.map(|name| (name.clone(), ANY)));
             // The conjuncts are listed first.
             let certain = if is_certain { node.conjuncts().count() } else { 0 };
             next.extend(node.in_place().into_iter().enumerate().map(|(at, it)| (it, at < certain)));
         }
+
         inherited.extend(self[id].map("properties").clone());
         let keywords = &mut self.nodes[id].keywords;
         keywords.remove("unevaluatedProperties");
@@ -314,13 +319,16 @@ impl Graph {
             Expansion::Unknown if level > DEPTH_MAX => return Err(too_deep),
             Expansion::Unknown => expansions[id] = Expansion::InProgress,
         }
+
         let members = ["properties", "patternProperties"].map(|it| self[id].map(it).len());
         let mut depth = 0;
         let mut size = 1 + members[0] + members[1];
         for child in self[id].in_place() {
-            let below = self.expand(child, level + 1, expansions)?;
-            (depth, size) = (depth.max(below.0 + 1), size + below.1);
+            let (child_depth, child_size) = self.expand(child, level + 1, expansions)?;
+            depth = depth.max(child_depth + 1);
+            size += child_size;
         }
+
         if depth > DEPTH_MAX {
             return Err(too_deep);
         }
@@ -328,6 +336,7 @@ impl Graph {
             let what = "subschemas for one value when its references are expanded";
             return Err(InvalidSchema::TooComplex { what, limit: EXPANDED_MAX });
         }
+
         self.nodes[id].types = self.types_of(&self[id]);
         expansions[id] = Expansion::Known { depth, size };
         Ok((depth, size))
@@ -359,6 +368,7 @@ impl Graph {
         if id == NOTHING {
             return f.write_str("false");
         }
+
         let comma = |at| if at == 0 { "" } else { "," };
         let keywords = self[id].keywords.iter().filter(|it| only.is_empty() || only.contains(it.0));
         f.write_str("{")?;

@@ -28,6 +28,7 @@ impl Draft {
         if uri.is_empty() && has_keyword(document, is_later) && !has_keyword(document, is_earlier) {
             return Self::V2020;
         }
+
         let drafts = [
             ("/draft-04/", Self::V4),
             ("/draft-06/", Self::V6),
@@ -48,6 +49,7 @@ fn has_keyword(schema: &Value, is_wanted: fn(&str, &Value) -> bool) -> bool {
         | "dependentSchemas" => argument.as_object().is_some_and(|it| it.values().any(is_within)),
         _ => is_within(argument),
     };
+
     let mut members = schema.as_object().into_iter().flatten();
     members.any(|(name, it)| is_wanted(name, it) || is_in_argument(name, it))
         || schema.as_array().into_iter().flatten().any(is_within)
@@ -184,12 +186,14 @@ pub(super) fn normalize(keywords: &mut BTreeMap<&'static str, Argument>, draft: 
     {
         keywords.insert("items", rest);
     }
+
     keywords.retain(|keyword, argument| match (*keyword, &*argument) {
         ("$defs" | "definitions", _) => false,
         (_, Argument::Value(Value::Bool(false))) => *keyword == "const",
         ("minLength" | "minItems" | "minProperties", Argument::Value(count)) => count != 0,
         _ => true,
     });
+
     for (bound, exclusive) in [("minimum", "exclusiveMinimum"), ("maximum", "exclusiveMaximum")] {
         if draft == Draft::V4
             && keywords.remove(exclusive).is_some()

@@ -62,6 +62,7 @@ impl Meter {
         // The library divides by a fraction with integers of arbitrary size.
         let divides = node.value("multipleOf").is_some_and(Value::is_f64);
         let pattern = node.value("pattern").and_then(Value::as_str);
+
         Self {
             fixed: 1 + arguments / 16 + if divides { 100 } else { 0 },
             string: 1 + pattern.map_or(0, states),

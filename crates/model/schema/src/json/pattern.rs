@@ -33,6 +33,7 @@ impl Pattern {
         if text.len() > TEXT_BYTES_MAX {
             return Err(format!("has more than {TEXT_BYTES_MAX} bytes; simplify it"));
         }
+
         let text = rewrite(text);
         let translated = jsonschema_regex::to_rust_regex(&text);
         match regex_syntax::parse(translated.as_deref().unwrap_or(&text)) {
@@ -51,12 +52,18 @@ impl Pattern {
 
     /// Call this inside [`meter::run`].
     pub(super) fn is_match(&self, text: &str) -> bool {
-        let is_anchored = matches!(self.0.kind(), HirKind::Concat(it) if *it[0].kind() == HirKind::Look(Look::Start));
+        let is_anchored = matches!(
+            self.0.kind(),
+            HirKind::Concat(it) if *it[0].kind() == HirKind::Look(Look::Start)
+        );
         let last = if is_anchored { 0 } else { text.len() };
-        meter::spend(last * STEPS_PER_POSITION) && {
-            let starts = Vec::from_iter((0..=last).filter(|at| text.is_char_boundary(*at)));
-            !Search { text, is_backward: false }.ends(&self.0, &starts).is_empty()
+        if !meter::spend(last * STEPS_PER_POSITION) {
+            return false;
         }
+
+        let starts = Vec::from_iter((0..=last).filter(|at| text.is_char_boundary(*at)));
+        let search = Search { text, is_backward: false };
+        !search.ends(&self.0, &starts).is_empty()
     }
 }
 
@@ -73,6 +80,7 @@ fn rewrite(text: &str) -> String {
             rest = &rest[open.len()..];
             continue;
         }
+
         let is_count = |it: &str| it.split_terminator(',').all(|it| it.parse::<u64>().is_ok());
         match rest.as_bytes() {
             [b'\\', b'p' | b'P' | b'u', b'{', ..] => length = 3,
@@ -92,6 +100,7 @@ fn rewrite(text: &str) -> String {
             }
             _ => {}
         }
+
         out += &rest[..length];
         rest = &rest[length..];
     }
@@ -138,9 +147,10 @@ impl Search<'_> {
             HirKind::Concat(parts) => {
                 let step =
                     |at: Vec<_>, part| Some(self.ends(part, &at)).filter(|it| !it.is_empty());
-                let ends = match self.is_backward {
-                    true => parts.iter().try_rfold(each.collect(), step),
-                    false => parts.iter().try_fold(each.collect(), step),
+                let ends = if self.is_backward {
+                    parts.iter().try_rfold(each.collect(), step)
+                } else {
+                    parts.iter().try_fold(each.collect(), step)
                 };
                 ends.unwrap_or_default()
             }
@@ -189,7 +199,7 @@ impl Search<'_> {
                 class.iter().any(|it| (it.start().into()..=char::from(it.end())).contains(&next))
             }
         };
-        self.advance(at, next.len_utf8()).filter(|_| is_member)
+        if is_member { self.advance(at, next.len_utf8()) } else { None }
     }
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "the others are boundaries of words")]

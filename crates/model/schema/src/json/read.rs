@@ -69,6 +69,7 @@ pub(super) fn graph(
         copied: 0,
         path: Vec::new(),
     };
+
     for (name, document) in references {
         if reader.named.insert(name, document).is_some_and(|other| other != document) {
             return Err(InvalidSchema::malformed(format_args!(
@@ -80,10 +81,12 @@ pub(super) fn graph(
         reader.document(name, document)?;
     }
     reader.graph.root = reader.document("", root)?;
+
     while let Some((id, reference, scope)) = reader.unresolved.pop() {
         let target = reader.resolve(reference, &scope)?;
         reader.graph.nodes[id].keywords.insert("$ref", Argument::One(target));
     }
+
     reader.graph.analyze()?;
     Ok((reader.graph, reader.interpreted))
 }
@@ -121,6 +124,7 @@ impl<'a> Reader<'a> {
         if let Some(id) = self.ids.get(&ptr::from_ref(value)) {
             return Ok(*id);
         }
+
         let members = value.as_object().ok_or_else(|| self.mismatch(Kind::Schema, value))?;
         let copied = ["default", "const", "enum"].into_iter().filter_map(|it| members.get(it));
         self.copied += copied.map(size).sum::<usize>();
@@ -128,10 +132,12 @@ impl<'a> Reader<'a> {
             let what = "JSON values in default, const and enum";
             return Err(InvalidSchema::TooComplex { what, limit: COPIED_MAX });
         }
+
         let id =
             self.add_node(Node { default: members.get("default").cloned(), ..Node::default() })?;
         self.ids.insert(value, id);
         let scope = self.identify(id, value, outer);
+
         let mut keywords = Keywords::new();
         for (name, argument) in members {
             self.path.push(quote(name));
@@ -156,6 +162,7 @@ impl<'a> Reader<'a> {
             }
             self.path.pop();
         }
+
         normalize(&mut keywords, scope.draft);
         // Up to draft 7, the keywords next to `$ref` are ignored.
         if scope.draft >= Draft::V2019 || !members.contains_key("$ref") {
@@ -169,13 +176,16 @@ impl<'a> Reader<'a> {
     fn identify(&mut self, id: Id, value: &'a Value, outer: &Scope<'a>) -> Scope<'a> {
         let text = |keyword| value.get(keyword).and_then(Value::as_str).unwrap_or_default();
         let (address, anchor) = split(text(if outer.draft == Draft::V4 { "id" } else { "$id" }));
+
         let mut scope = outer.clone();
         if !address.is_empty()
             && let Some(base) = join(&outer.base, address)
         {
-            (scope.resource, scope.base) = (value, Rc::new(base));
+            scope.resource = value;
+            scope.base = Rc::new(base);
             self.add_resource(&scope);
         }
+
         for anchor in [anchor, text("$anchor"), text("$dynamicAnchor")] {
             if !anchor.is_empty() {
                 self.anchors.insert((scope.resource, anchor), id);
@@ -231,6 +241,7 @@ impl<'a> Reader<'a> {
     ) -> Result<(), InvalidSchema> {
         let members =
             argument.as_object().ok_or_else(|| self.mismatch(Kind::NamedSchemas, argument))?;
+
         let mut required = Map::new();
         let mut schemas = BTreeMap::new();
         for (name, member) in members {
@@ -240,6 +251,7 @@ impl<'a> Reader<'a> {
                 schemas.insert(name.clone(), self.member(name, member, scope)?);
             }
         }
+
         let parts = [
             ("dependentRequired", required.is_empty(), Argument::Value(required.into())),
             ("dependentSchemas", schemas.is_empty(), Argument::Map(schemas)),
@@ -264,6 +276,7 @@ impl<'a> Reader<'a> {
                 let what = "distinct regular expressions";
                 return Err(InvalidSchema::TooComplex { what, limit: PATTERNS_MAX });
             }
+
             if !library_compiles(&pattern) {
                 let parsed = Pattern::parse(&pattern).map_err(|why| {
                     self.error(format_args!(
@@ -273,6 +286,7 @@ impl<'a> Reader<'a> {
                 })?;
                 self.interpreted.insert(pattern.clone(), parsed.into());
             }
+
             let keywords = Keywords::from([("pattern", Argument::Value(pattern.as_str().into()))]);
             let id = self.add_node(Node { keywords, ..Node::default() })?;
             self.graph.patterns.insert(pattern, id);
@@ -292,12 +306,14 @@ impl<'a> Reader<'a> {
                 .or_else(|| by_uri(None))
                 .ok_or_else(|| InvalidSchema::unknown_reference(address))?
         };
+
         self.path = vec![quote(reference)];
         let missing = "the target of this $ref does not exist";
         if !fragment.is_empty() && !fragment.starts_with('/') {
             let id = self.anchors.get(&(ptr::from_ref(resource), fragment));
             return id.copied().ok_or_else(|| self.error(missing));
         }
+
         let target =
             resource.pointer(&percent_decode(fragment)).ok_or_else(|| self.error(missing))?;
         // The target was not read before if it is under an unknown keyword.
@@ -322,8 +338,10 @@ fn split(uri: &str) -> (&str, &str) {
 
 /// Resolves a relative URI. `None` if it is malformed or too long.
 fn join(base: &Uri<String>, relative: &str) -> Option<Uri<String>> {
-    let is_short = base.as_str().len() + relative.len() <= URI_BYTES_MAX;
-    is_short.then(|| uri::resolve_against(&base.borrow(), relative).ok()).flatten()
+    if base.as_str().len() + relative.len() > URI_BYTES_MAX {
+        return None;
+    }
+    uri::resolve_against(&base.borrow(), relative).ok()
 }
 
 fn percent_decode(text: &str) -> String {

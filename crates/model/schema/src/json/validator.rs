@@ -50,6 +50,7 @@ impl Validator {
             }
         }
         let document = object([("$defs", definitions.into()), ("properties", properties.into())]);
+
         // An interpreted pattern counts its own steps.
         let patterns = graph.patterns.keys().map(String::as_str);
         let cheap = BTreeSet::from_iter(
@@ -57,6 +58,7 @@ impl Validator {
         );
         let meters: Vec<Meter> =
             graph.nodes.iter().map(|node| Meter::new(node, |it| cheap.contains(it))).collect();
+
         let compiled = options()
             .with_keyword(CONDITION, move |_, argument, _| {
                 let pattern = |key: &str| interpreted.get(argument[key].as_str()?).cloned();
@@ -173,6 +175,7 @@ fn definition(graph: &Graph, node: &Node) -> Map<String, Value> {
             _ => drop(keywords.insert(keyword.to_owned(), argument)),
         }
     }
+
     if !all_of.is_empty() {
         keywords.insert("allOf".to_owned(), all_of.into());
     }
@@ -201,9 +204,13 @@ fn with_conditions(
     {
         *rest = json!({"if": {"anyOf": names}, "else": rest});
     }
+
     let text =
         node.value("pattern").and_then(Value::as_str).filter(|it| interpreted.contains_key(*it));
-    keywords.retain(|keyword, _| keyword != "pattern" || text.is_none());
+    if text.is_some() {
+        keywords.retain(|keyword, _| keyword != "pattern");
+    }
+
     let mut schema = keywords.into();
     if !names.is_empty() {
         let both = json!([schema, {"additionalProperties": {"allOf": by_name}}]);

@@ -32,6 +32,7 @@ impl Checker {
                 "the syntax \"{syntax}\" is not supported; use proto2 or proto3"
             )));
         }
+
         let package = file.package();
         if !package.is_empty() {
             package.split('.').try_fold(String::new(), |scope, part| full_name(&scope, part))?;
@@ -40,6 +41,7 @@ impl Checker {
             let scope = full_name(package, service.name())?;
             service.method.iter().try_for_each(|it| full_name(&scope, it.name()).map(drop))?;
         }
+
         file.enum_type.iter().try_for_each(|it| enumeration(package, it))?;
         self.extensions(package, &file.extension)?;
         file.message_type.iter().try_for_each(|it| self.message(package, it, 1))
@@ -64,12 +66,13 @@ impl Checker {
         } else if depth > PROTOBUF_DEPTH_MAX {
             return Err(TOO_DEEP);
         }
+
         let reserved = message.reserved_range.iter().map(|it| (it.start(), it.end()));
         let extended = message.extension_range.iter().map(|it| (it.start(), it.end()));
-        ranges(
-            &name,
-            reserved.chain(extended).map(|(start, end)| (start.into(), i64::from(end) - 1)),
-        )?;
+        let inclusive =
+            reserved.chain(extended).map(|(start, end)| (start.into(), i64::from(end) - 1));
+        ranges(&name, inclusive)?;
+
         message.field.iter().try_for_each(|it| field(&name, it))?;
         json_names(&name, &message.field)?;
         message.oneof_decl.iter().try_for_each(|it| full_name(&name, it.name()).map(drop))?;
@@ -150,6 +153,7 @@ fn map_entry(name: &str, entry: &DescriptorProto) -> Result<(), InvalidSchema> {
         key.type_name().is_empty()
             && !matches!(key.r#type(), Type::Float | Type::Double | Type::Bytes)
     };
+
     let has_fields =
         entry.field.len() == 2 && numbered(1).is_some_and(is_key) && numbered(2).is_some();
     if has_fields && entry.nested_type.is_empty() && entry.enum_type.is_empty() {

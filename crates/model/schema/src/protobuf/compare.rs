@@ -18,6 +18,7 @@ pub(super) fn files(reader: &Model, writer: &Model, findings: &mut Findings) {
             "keep the package",
         );
     }
+
     let mut comparison = Comparison {
         reader,
         writer,
@@ -85,6 +86,7 @@ impl Comparison<'_> {
             } else if let Some(kind) = written.and_then(|written| label_change(read, written)) {
                 self.report(Some((kind, NEW_NUMBER)), &path, Some(read), written);
             }
+
             let Some(written) = written else { continue };
             if let Some(kind) = self.type_change(read, written, &path) {
                 self.report(Some((kind, NEW_NUMBER)), &path, Some(read), Some(written));
@@ -97,6 +99,7 @@ impl Comparison<'_> {
                 self.findings.add("FIELD_DEFAULT_CHANGED", path, (ours, theirs), cure);
             }
         }
+
         self.oneofs(reader, writer, &path);
         if !writer.is_imported {
             self.declared(&reader.nested, &writer.nested);
@@ -110,6 +113,7 @@ impl Comparison<'_> {
         let in_oneofs = reader.fields.iter().filter(|read| read.oneof.is_some());
         let kept: BTreeSet<_> =
             in_oneofs.filter_map(|read| writer.field(read.number)?.oneof.as_ref()).collect();
+
         for written in &writer.fields {
             let read = reader.field_or_extension(written.number);
             let namesake = by_name.get(&written.name).copied();
@@ -121,6 +125,7 @@ impl Comparison<'_> {
                 it.number != written.number
                     && (it.type_name == written.type_name || are_enums(it) || is_misread(it))
             });
+
             let finding = match read {
                 None if written.label == Label::Required => Some((
                     "REQUIRED_FIELD_REMOVED",
@@ -178,7 +183,8 @@ impl Comparison<'_> {
             Range::Enum(_) => (true, 31),
             Range::None => (false, 0),
         };
-        let ((has_sign, bits), (needs_sign, needed_bits)) = (integer(reader), integer(writer));
+        let (has_sign, bits) = integer(reader);
+        let (needs_sign, needed_bits) = integer(writer);
         let is_closed = matches!(reader, Range::Enum(id) if self.reader.enums[id].is_closed);
         !is_closed && bits >= needed_bits && (has_sign || !needs_sign)
     }
@@ -188,6 +194,7 @@ impl Comparison<'_> {
         if !self.seen_enums.insert((reader, writer)) {
             return;
         }
+
         let reader = &self.reader.enums[reader];
         let writer = &self.writer.enums[writer];
         for (name, number) in &writer.constants {
@@ -219,6 +226,7 @@ impl Comparison<'_> {
                 members.entry(oneof).or_default().push(written);
             }
         }
+
         for (oneof, written) in members {
             let sources: BTreeSet<_> = written.iter().filter_map(|it| it.oneof.as_ref()).collect();
             let outside = written.iter().filter(|it| it.oneof.is_none()).count();
@@ -227,6 +235,7 @@ impl Comparison<'_> {
                 (0 | 1, _) => "FIELD_MOVED_TO_EXISTING_ONEOF",
                 _ => "MULTIPLE_FIELDS_MOVED_TO_ONEOF",
             };
+
             let cure = self.findings.by_direction(
                 "a value can have several of these fields; keep them out of one oneof",
                 "keep the fields in one oneof",
@@ -260,6 +269,7 @@ fn label_change(read: &Field, written: &Field) -> Option<&'static str> {
     };
     let are_written = read.label != Label::None && written.label != Label::None;
     let loses_list = written.label == Label::Repeated && read.label != Label::Repeated;
+
     if is_number(read) && is_number(written) {
         let is_changed = loses_list || (are_written && read.label != written.label);
         return is_changed.then_some("FIELD_NUMERIC_LABEL_CHANGED");

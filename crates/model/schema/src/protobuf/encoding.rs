@@ -54,6 +54,7 @@ pub(super) fn tag(input: &mut Input<'_>) -> Result<(u32, WireType), Mismatch> {
     let number = u32::try_from(tag >> 3).ok().filter(|it| (1..=FIELD_NUMBER_MAX).contains(it));
     let number =
         number.ok_or_else(|| Mismatch::new(format!("{} is not a legal field number", tag >> 3)))?;
+
     let wire_type = match tag & 7 {
         0 => WireType::Varint,
         1 => WireType::Bits64,

@@ -23,11 +23,14 @@ pub(super) fn value(model: &Model, json: &str) -> Encoded {
             (*first.ok_or_else(|| Mismatch::new("the schema has no message"))?, vec![0])
         }
     };
+
     let mut out = Vec::new();
     if indexes != [0] {
         put_zigzag(indexes.len() as i64, &mut out);
     }
-    indexes.into_iter().for_each(|index| put_zigzag(index, &mut out));
+    for index in indexes {
+        put_zigzag(index, &mut out);
+    }
     out.extend(Writer { model, steps: Steps::default() }.message(id, json, 0)?);
     Ok(out)
 }
@@ -57,12 +60,14 @@ impl Writer<'_> {
         if depth >= VALUE_DEPTH_MAX {
             return Err(Mismatch::too_deep());
         }
+
         let message = &self.model.messages[id];
         if !json.starts_with('{')
             && let Some(time) = well_known::parse_time(message, json.trim_matches('"'))
         {
             return time.map_err(|expected| unexpected(json, expected));
         }
+
         let (number, content) = match json.as_bytes() {
             b"null" => (1, "0"),
             [b'"', ..] => (3, json),
@@ -84,16 +89,21 @@ impl Writer<'_> {
         let mut oneofs = BTreeMap::new();
         let mut out = Vec::new();
         let is_assumed = depth == 0 && members.remove(TYPE_MEMBER).is_none();
+
         // The JSON name of one field can be the name of another.
         let by_name =
             Vec::from_iter(message.fields.iter().map(|field| members.remove(&field.name)));
         for (field, given) in message.fields.iter().zip(by_name) {
             let Some(given) = given.or_else(|| members.remove(&field.json_name)) else { continue };
             let holds_null = field.label != Label::Repeated
-                && matches!(field.encoding, Encoding::Message(id) if well_known::is_value(&self.model.messages[id]));
+                && matches!(
+                    field.encoding,
+                    Encoding::Message(id) if well_known::is_value(&self.model.messages[id])
+                );
             if given.get() == "null" && !holds_null {
                 continue;
             }
+
             let encoded = match field.oneof.as_ref().and_then(|it| oneofs.insert(it, &field.name)) {
                 Some(other) => {
                     Err(Mismatch::new(format!("{other} is in the same oneof: remove one")))
@@ -102,6 +112,7 @@ impl Writer<'_> {
             };
             out.extend(encoded.map_err(|error| error.within(&field.name))?);
         }
+
         let Some(unknown) = members.keys().next() else { return Ok(out) };
         let fields = listed(message.fields.iter().map(|it| it.name.as_str()));
         let mut reason = format!("{} has no such field, only [{fields}]", message.full_name);
@@ -121,11 +132,8 @@ impl Writer<'_> {
         if let Encoding::Map(id) = field.encoding {
             for (key, value) in text::object(json)? {
                 let entry = self.entry(id, &key, value.get(), depth + 1);
-                wire_type.write(
-                    field.number,
-                    &entry.map_err(|error| error.within(&key))?,
-                    &mut out,
-                );
+                let entry = entry.map_err(|error| error.within(&key))?;
+                wire_type.write(field.number, &entry, &mut out);
             }
         } else if field.label == Label::Repeated {
             let mut packed = Vec::new();
@@ -158,11 +166,8 @@ impl Writer<'_> {
         let quoted = serde_json::Value::from(key).to_string();
         let key = if matches!(fields[0].encoding, Encoding::Bytes { .. }) { &quoted } else { key };
         for (field, json) in fields.iter().zip([key, value]) {
-            field.encoding.wire_type().write(
-                field.number,
-                &self.single(field, json, depth)?,
-                &mut out,
-            );
+            let content = self.single(field, json, depth)?;
+            field.encoding.wire_type().write(field.number, &content, &mut out);
         }
         Ok(out)
     }

@@ -54,6 +54,7 @@ impl Linker<'_> {
             }
             visible.extend(imported);
         }
+
         let mut encoded = source.encode_as(path, &visible);
         if encoded.windows(3).any(relative::ends_name)
             && let Some(completed) = relative::complete(&source.proto, &self.pool)
@@ -70,6 +71,7 @@ impl Linker<'_> {
             };
             if path.is_empty() { error } else { error.in_reference(path) }
         })?;
+
         self.exports.insert(path.to_owned(), Some(exports));
         self.pool.get_file_by_name(path).ok_or_else(|| InvalidSchema::unknown_reference(path))
     }
@@ -81,6 +83,7 @@ impl Linker<'_> {
                 "the path of an import must have 1 to {NAME_BYTES_MAX} bytes"
             )));
         }
+
         if !self.exports.contains_key(path) {
             let source = self.find(path)?;
             self.add(path, &source)?;

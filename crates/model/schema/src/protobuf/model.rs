@@ -108,6 +108,7 @@ impl Model {
         let enums: Vec<_> = file.parent_pool().all_enums().collect();
         let mut ids: Ids<'_> = all.iter().map(MessageDescriptor::full_name).zip(0..).collect();
         ids.extend(enums.iter().map(EnumDescriptor::full_name).zip(0..));
+
         let id = |message: MessageDescriptor| ids[message.full_name()];
         let message = |message: &MessageDescriptor| {
             let in_package = &message.full_name()[message.package_name().len()..];
@@ -126,6 +127,7 @@ impl Model {
                 is_imported: message.parent_file().name() != file.name(),
             }
         };
+
         Self {
             package: file.package_name().to_owned(),
             messages: all.iter().map(message).collect(),
@@ -190,6 +192,7 @@ impl Field {
         let proto = field.field_descriptor_proto();
         let label = Label::of(proto, field.cardinality(), field.parent_file().syntax());
         let mut member = Self::new(proto, &field.kind(), label, &field.default_value(), ids);
+
         // The oneof that a compiler adds around an `optional` field excludes no other field.
         let oneof = field.containing_oneof().filter(|_| !proto.proto3_optional());
         member.oneof = oneof.map(|oneof| oneof.name().to_owned());
@@ -235,6 +238,7 @@ impl Field {
             Kind::Bytes => (Encoding::Bytes { is_utf8: false }, Range::None),
             Kind::Message(it) => (Encoding::Message(ids[it.full_name()]), Range::None),
         };
+
         Self {
             number: proto.number().cast_unsigned(),
             name: proto.name().to_owned(),
@@ -307,7 +311,10 @@ pub(super) fn type_name(field: &FieldDescriptorProto) -> String {
 /// `map<string, int32>`, if the field is a map.
 pub(super) fn map_type(field: &FieldDescriptor) -> Option<String> {
     let kind = field.kind();
-    let entry = kind.as_message().filter(|_| field.is_map())?;
+    if !field.is_map() {
+        return None;
+    }
+    let entry = kind.as_message()?;
     let part = |number| Some(type_name(entry.get_field(number)?.field_descriptor_proto()));
     Some(format!("map<{}, {}>", part(1)?, part(2)?))
 }

@@ -21,12 +21,10 @@ pub(super) fn assignments(options: &DynamicMessage, package: &str) -> Vec<Assign
         // such as `io.confluent` the name needs one.
         let first = field.full_name().split('.').next();
         let is_shadowed = package.split('.').skip(1).any(|part| Some(part) == first);
-        (
-            format!("({}{})", if is_shadowed { "." } else { "" }, field.full_name()),
-            field.kind(),
-            value,
-        )
+        let dot = if is_shadowed { "." } else { "" };
+        (format!("({dot}{})", field.full_name()), field.kind(), value)
     });
+
     let assignment = |(name, kind, value)| Assignment { name, kind, value: Value::clone(value) };
     standard.chain(custom).map(assignment).collect()
 }
@@ -62,9 +60,13 @@ impl Stripper {
         if let Value::Message(message) = value {
             self.message(message);
         } else if let Value::List(list) = value {
-            list.iter_mut().for_each(|it| self.value(it));
+            for item in list {
+                self.value(item);
+            }
         } else if let Value::Map(map) = value {
-            map.values_mut().for_each(|it| self.value(it));
+            for item in map.values_mut() {
+                self.value(item);
+            }
         }
     }
 
@@ -112,6 +114,7 @@ fn value(out: &mut impl Write, written: &Value, kind: &Kind) -> fmt::Result {
             let extensions = message
                 .extensions()
                 .map(|(field, it)| (field.json_name().to_owned(), field.kind(), it));
+
             out.write_char('{')?;
             for (index, (name, kind, member)) in fields.chain(extensions).enumerate() {
                 write!(out, "{}{name}: ", comma(index))?;
@@ -130,10 +133,10 @@ fn value(out: &mut impl Write, written: &Value, kind: &Kind) -> fmt::Result {
         Value::Map(map) => {
             let values =
                 kind.as_message().and_then(|entry| entry.get_field(2)).ok_or(fmt::Error)?.kind();
+            let sorted: BTreeMap<_, _> = map.iter().collect();
+
             out.write_char('[')?;
-            for (index, (key, element)) in
-                map.iter().collect::<BTreeMap<_, _>>().into_iter().enumerate()
-            {
+            for (index, (key, element)) in sorted.into_iter().enumerate() {
                 write!(out, "{}{{key: ", comma(index))?;
                 value(out, &key.clone().into(), kind)?;
                 out.write_str(", value: ")?;

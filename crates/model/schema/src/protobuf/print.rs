@@ -60,6 +60,7 @@ impl Printer<'_> {
             let modifier = if *is_public { "public " } else { "" };
             writeln!(self, "import {modifier}{};", Literal(path.as_bytes()))?;
         }
+
         self.option_statements(&file.options())?;
         file.messages().try_for_each(|it| self.message(&it))?;
         self.enums(file.enums())?;
@@ -93,6 +94,7 @@ impl Printer<'_> {
                 Some(_) => {}
             }
         }
+
         let mut nested =
             message.child_messages().filter(|it| !(has_map_syntax && it.is_map_entry()));
         nested.try_for_each(|it| self.message(&it))?;
@@ -107,6 +109,7 @@ impl Printer<'_> {
         let declared = map_type(field).filter(|_| has_map_syntax);
         let declared =
             declared.unwrap_or_else(|| format!("{}{}", label.prefix(), type_name(proto)));
+
         let mut extra = Vec::new();
         if proto.default_value.is_some() {
             extra.push(assignment("default", field.default_value(), field.kind()));
@@ -115,6 +118,7 @@ impl Printer<'_> {
             let name = Value::String(field.json_name().to_owned());
             extra.push(assignment("json_name", name, Kind::String));
         }
+
         let head = format!("{declared} {} = {}", field.name(), field.number());
         self.with_options(&head, extra, &field.options())
     }
@@ -145,6 +149,7 @@ impl Printer<'_> {
                 i32::MAX,
             )?;
             self.reserved_names(&declared.enum_descriptor_proto().reserved_name)?;
+
             // The first constant is the default, and of two aliases the first is the name in JSON.
             let position = |path: &[i32]| path.last().copied();
             let order = |path: &[i32], number| (position(path) != Some(0), number, position(path));
@@ -207,6 +212,7 @@ impl Printer<'_> {
         if all.is_empty() {
             return Ok(());
         }
+
         let start = format!("{}option ", self.indent);
         self.write_str(&start)?;
         options::write(self, &all, &format!(";\n{start}"))?;
@@ -224,6 +230,7 @@ impl Printer<'_> {
         if all.is_empty() {
             return self.line(format_args!("{head};"));
         }
+
         self.text.push_str(&self.indent);
         write!(self, "{head} [")?;
         options::write(self, &all, ", ")?;
@@ -256,6 +263,7 @@ fn can_use_map_syntax(message: &MessageDescriptor) -> bool {
             format!("{}.{}Entry", message.full_name(), camel_case(&format!("_{}", field.name())));
         (expected, field.kind().as_message().map(|entry| entry.full_name().to_owned()))
     };
+
     let maps: BTreeMap<_, _> =
         message.fields().filter(FieldDescriptor::is_map).map(entry_of).collect();
     let mut from_first_entry = message.child_messages().skip_while(|it| !it.is_map_entry());

@@ -31,6 +31,7 @@ pub(super) fn complete(
                 .or_insert(Some(&name[..=dot]));
         }
     }
+
     let mut file = file.transcode_to_dynamic();
     let mut added = 0;
     visit(&mut file, &mut |text| {
@@ -45,7 +46,8 @@ pub(super) fn complete(
                 && let Some(Some(scope)) = scopes.get(text[start..at].replace(' ', "").as_str())
             {
                 completed.extend([&text[copied..start], scope]);
-                (copied, added) = (start, added + scope.len());
+                copied = start;
+                added += scope.len();
             } else if rest[0] == b'[' {
                 open = Some(at + 1);
             }
@@ -53,7 +55,8 @@ pub(super) fn complete(
         }
         text.replace_range(..copied, &completed);
     });
-    file.transcode_to().ok().filter(|_| added > 0)
+
+    if added > 0 { file.transcode_to().ok() } else { None }
 }
 
 fn declared(
@@ -79,6 +82,8 @@ fn visit(message: &mut DynamicMessage, change: &mut impl FnMut(&mut String)) {
         }
         let items =
             if let Value::List(items) = value { items } else { std::slice::from_mut(value) };
-        items.iter_mut().filter_map(Value::as_message_mut).for_each(|it| visit(it, change));
+        for inner in items.iter_mut().filter_map(Value::as_message_mut) {
+            visit(inner, change);
+        }
     }
 }

@@ -29,18 +29,27 @@ impl Scanner {
         let mut follows_word = false;
         // The number of ranges so far, inside a statement `extensions`.
         let mut ranges = 0;
+
         while !rest.is_empty() {
             let (token, after) = rest.split_at(token_length(rest));
             rest = after;
             match token[0] {
                 b'/' | b'#' | b'(' | b')' | 0..=b' ' => {}
-                b'.' => (name_bytes, dots, follows_word) = (name_bytes + 1, dots + 1, false),
+                b'.' => {
+                    name_bytes += 1;
+                    dots += 1;
+                    follows_word = false;
+                }
                 first if is_word(first) => {
                     if follows_word {
-                        (name_bytes, dots) = (0, 0);
+                        name_bytes = 0;
+                        dots = 0;
                     }
-                    (name_bytes, follows_word) = (name_bytes + token.len(), true);
-                    ranges += usize::from(token == b"extensions");
+                    name_bytes += token.len();
+                    follows_word = true;
+                    if token == b"extensions" {
+                        ranges += 1;
+                    }
                 }
                 // The parser would copy the options to each range.
                 b'[' if ranges > 1 => {
@@ -50,16 +59,23 @@ impl Scanner {
                     ));
                 }
                 other => {
-                    (name_bytes, dots, follows_word) = (0, 0, false);
+                    name_bytes = 0;
+                    dots = 0;
+                    follows_word = false;
                     ranges =
                         if ranges > 0 && matches!(other, b',' | b'-') { ranges + 1 } else { 0 };
-                    depth += usize::from(matches!(other, b'{' | b'[' | b'<'));
-                    depth = depth.saturating_sub(usize::from(matches!(other, b'}' | b']' | b'>')));
+
+                    if matches!(other, b'{' | b'[' | b'<') {
+                        depth += 1;
+                    } else if matches!(other, b'}' | b']' | b'>') {
+                        depth = depth.saturating_sub(1);
+                    }
                     if matches!(other, b';' | b'{' | b',') {
                         self.count()?;
                     }
                 }
             }
+
             if name_bytes > NAME_BYTES_MAX {
                 return Err(NAME_TOO_LONG);
             }
@@ -89,6 +105,7 @@ impl Scanner {
         if depth > DEPTH_MAX {
             return Err(TOO_DEEP);
         }
+
         let mut input = Input(bytes);
         while !input.0.is_empty() {
             let (number, wire_type) = tag(&mut input).map_err(not_a_descriptor)?;
@@ -97,6 +114,7 @@ impl Scanner {
             if field.as_ref().is_none_or(|field| field.is_list()) {
                 self.count()?;
             }
+
             let Some(field) = field else { continue };
             // Their values are text, which would bypass the limits on text.
             if field.name() == "uninterpreted_option" {

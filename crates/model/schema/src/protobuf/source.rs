@@ -38,11 +38,13 @@ impl Source {
         if trimmed.is_empty() {
             return Err(InvalidSchema::malformed("the schema is empty"));
         }
+
         // Every declaration in a text has punctuation that base64 lacks.
         if !trimmed.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"+/=".contains(&byte)) {
             scanner.text(text)?;
             return Self::from_proto(parse_text(&with_full_ranges(text))?);
         }
+
         let encoded = BASE64_STANDARD.decode(trimmed).map_err(neither_form)?;
         let (header, body) = split(&encoded)?;
         let encoded = [header.as_slice(), body.as_slice()].concat();
@@ -158,6 +160,7 @@ fn imports(proto: &FileDescriptorProto) -> Result<Imports, InvalidSchema> {
             return Err(InvalidSchema::malformed(format_args!("\"{path}\" is imported twice")));
         }
     }
+
     for index in proto.public_dependency.iter().collect::<BTreeSet<_>>() {
         let path = usize::try_from(*index).ok().and_then(|index| proto.dependency.get(index));
         let path = path.ok_or_else(|| neither_form("a public import is out of range"))?;

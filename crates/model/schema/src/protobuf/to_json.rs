@@ -34,10 +34,12 @@ impl Printer<'_> {
         if depth >= VALUE_DEPTH_MAX {
             return Err(Mismatch::too_deep());
         }
+
         let message = &self.model.messages[id];
         if let Some(time) = well_known::print_time(message, parts) {
             return self.out.string(&time);
         }
+
         self.steps.add(message.fields.len())?;
         let found = occurrences(message, parts)?;
         if let Some(field) = well_known::only_field(message) {
@@ -49,6 +51,7 @@ impl Printer<'_> {
                 None => self.out.raw("null"),
             };
         }
+
         self.out.raw('{')?;
         if depth == 0 && self.model.top_level.first() != Some(&id) {
             self.out.key(TYPE_MEMBER)?;
@@ -73,6 +76,7 @@ impl Printer<'_> {
         if field.label != Label::Repeated {
             return self.single(field, parts, depth);
         }
+
         self.out.raw('[')?;
         for part in parts {
             self.out.item();
@@ -98,6 +102,7 @@ impl Printer<'_> {
             Encoding::Fixed32 => i32::from_le_bytes(input.array()?).into(),
             Encoding::Fixed64 => i64::from_le_bytes(input.array()?),
         };
+
         // Readers ignore the upper half of a number whose type has 32 bits.
         let short = (number << 32) >> 32;
         match field.range {
@@ -120,12 +125,14 @@ impl Printer<'_> {
     /// The keys are sorted, and the last entry of each counts.
     fn map(&mut self, id: Id, parts: &[&[u8]], depth: usize) -> Result<(), Mismatch> {
         let entry = &self.model.messages[id];
-        let ([key, value], mut entries) = (entry.key_and_value()?, BTreeMap::new());
+        let [key, value] = entry.key_and_value()?;
+        let mut entries = BTreeMap::new();
         for part in parts {
             let start = self.out.0.len();
             self.field(key, &occurrences(entry, &[part])?, depth)?;
             entries.insert(self.out.0.split_off(start), part);
         }
+
         self.out.raw('{')?;
         for (key, part) in entries {
             let quote = if key.starts_with('"') { "" } else { "\"" };
@@ -146,10 +153,12 @@ fn occurrences<'a>(message: &Message, parts: &[&'a [u8]]) -> Result<Occurrences<
             let (number, wire_type) = tag(&mut input)?;
             let mut content = Input(wire_type.read(&mut input)?);
             let Some(field) = message.field(number) else { continue };
+
             let previous = field.oneof.as_ref().and_then(|oneof| oneofs.insert(oneof, number));
             if let Some(other) = previous.filter(|other| *other != number) {
                 found.remove(&other);
             }
+
             let list = found.entry(number).or_default();
             let own = field.encoding.wire_type();
             if own == WireType::Delimited {

@@ -19,6 +19,7 @@ pub(super) fn value<'a>(model: &Model, value: &'a [u8]) -> Result<(Id, &'a [u8])
     let Some(first) = with_entries.or(without_entries) else {
         return Err(Mismatch::new(format!("the schema has no message at the indexes {indexes:?}")));
     };
+
     let check = |id| message(model, id, input.0, 0).map(|()| (id, input.0));
     check(first).or_else(|error| match without_entries {
         Some(second) if second != first => check(second).map_err(|_| error),
@@ -46,7 +47,8 @@ fn select(model: &Model, indexes: &[i64], is_counted: impl Fn(Id) -> bool) -> Op
     for index in indexes {
         let mut counted = candidates.iter().copied().filter(|id| is_counted(*id));
         let id = counted.nth(usize::try_from(*index).ok()?)?;
-        (candidates, selected) = (&model.messages[id].nested, Some(id));
+        candidates = &model.messages[id].nested;
+        selected = Some(id);
     }
     selected.filter(|id| !model.messages[*id].is_map_entry)
 }
@@ -55,6 +57,7 @@ fn message(model: &Model, id: Id, bytes: &[u8], depth: usize) -> Result<(), Mism
     if depth == VALUE_DEPTH_MAX {
         return Err(Mismatch::too_deep());
     }
+
     let declared = &model.messages[id];
     let mut is_present = vec![false; declared.required.len()];
     let mut input = Input(bytes);
@@ -66,6 +69,7 @@ fn message(model: &Model, id: Id, bytes: &[u8], depth: usize) -> Result<(), Mism
             content.map_err(|error| error.within(number))?;
             continue;
         };
+
         content.and_then(|content| occurrence(model, field, wire_type, content, depth)).map_err(
             |error| match (field.label, field.encoding) {
                 (Label::Repeated, Encoding::Message(_) | Encoding::Bytes { .. })
@@ -79,6 +83,7 @@ fn message(model: &Model, id: Id, bytes: &[u8], depth: usize) -> Result<(), Mism
             is_present[index] = true;
         }
     }
+
     let missing = is_present.iter().position(|is_present| !is_present);
     match missing.and_then(|index| declared.field(declared.required[index])) {
         Some(field) => Err(Mismatch::new("the required field is missing").within(&field.name)),

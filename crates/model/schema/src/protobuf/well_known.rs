@@ -9,7 +9,7 @@ use super::model::{Field, Message};
 pub(super) const TYPE_MEMBER: &str = "@type";
 
 fn name(message: &Message) -> Option<&str> {
-    message.full_name.strip_prefix("google.protobuf.").filter(|_| message.is_imported)
+    if message.is_imported { message.full_name.strip_prefix("google.protobuf.") } else { None }
 }
 
 /// Whether the message holds any JSON, in one field for each kind.
@@ -20,7 +20,8 @@ pub(super) fn is_value(message: &Message) -> bool {
 /// The field that stands for the whole message, in `Struct`, `ListValue` and wrappers such as
 /// `Int32Value`.
 pub(super) fn only_field(message: &Message) -> Option<&Field> {
-    let ([field], name) = (&message.fields[..], name(message)?) else { return None };
+    let name = name(message)?;
+    let [field] = &message.fields[..] else { return None };
     (name == "Struct" || name.ends_with("Value")).then_some(field)
 }
 
@@ -43,7 +44,7 @@ pub(super) fn parse_time(message: &Message, text: &str) -> Option<Result<Vec<u8>
     match name(message)? {
         "Timestamp" => {
             // A year with a sign may have any number of digits, and is out of range.
-            let time = (!text.starts_with(['+', '-'])).then(|| text.parse().ok()).flatten();
+            let time = if text.starts_with(['+', '-']) { None } else { text.parse().ok() };
             let time = time.filter(is_timestamp).map(|it| it.encode_to_vec());
             Some(time.ok_or("a time such as \"2026-01-01T00:00:00Z\""))
         }

@@ -31,17 +31,22 @@ impl Group {
     ) -> Result<(), Rejection> {
         join.check()?;
         let (id, previous_id) = self.identify(now, &join, bytes_max)?;
+
         let protocol_type = join.protocol_type.clone();
         let initial_delay = join.initial_delay;
         let can_skip = join.can_skip_assignment;
         let previous = self.store(&id, &previous_id, Member::new(join, now), bytes_max)?;
         let is_same_type = protocol_type == self.protocol_type;
         self.protocol_type = protocol_type;
-        if let Some(previous) = previous.as_ref().filter(|_| previous_id != id) {
+
+        if let Some(previous) = &previous
+            && previous_id != id
+        {
             self.fence_replaced(&id, &previous_id, previous.status);
             let change = format!("member {id} replaced member {previous_id}");
             if is_same_type && self.keeps_assignment(&id, previous) {
-                (self.last_change, self.changed_at) = (change, now);
+                self.last_change = change;
+                self.changed_at = now;
                 self.resume(request, &id, previous_id, can_skip);
             } else {
                 self.set_status(&id, Status::Joining(request));
@@ -49,6 +54,7 @@ impl Group {
             }
             return Ok(());
         }
+
         let is_unchanged = is_same_type
             && previous.as_ref().is_some_and(|it| it.protocols == self.members[&id].protocols);
         // A member that sends a request on a new connection no longer reads the old one.
@@ -92,6 +98,7 @@ impl Group {
         {
             return;
         }
+
         let mut assigned = BTreeMap::<TopicName, usize>::new();
         for member in self.members.values() {
             let partitions = consumer::assigned_partitions(&member.assignment);
@@ -101,6 +108,7 @@ impl Group {
                 *highest = usize::try_from(last).unwrap_or(usize::MAX).max(*highest);
             }
         }
+
         let is_grown = |(topic, highest): &(TopicName, usize)| {
             partition_count(topic).saturating_sub(1) > *highest
         };
@@ -122,6 +130,7 @@ impl Group {
         if matches!(join.identity, Identity::Known(_)) {
             self.check_instance((id, instance))?;
         }
+
         let previous = instance.and_then(|instance| self.instances.get(instance)).unwrap_or(id);
         let previous = previous.clone();
         if !self.members.contains_key(&previous) && !self.reserved.contains_key(id) {
@@ -133,6 +142,7 @@ impl Group {
                 return Err(Rejection::Full { limit });
             }
         }
+
         self.check_protocols(&previous, join)?;
         if matches!(join.identity, Identity::Reserve(_)) && instance.is_none() {
             self.check_bytes(0, FIXED_BYTES, bytes_max)?;
@@ -170,12 +180,16 @@ impl Group {
             member.assignment = previous.assignment.clone();
             member.instance.clone_from(&previous.instance);
         }
+
         let previous_bytes = previous.map_or(0, Member::bytes);
         let reserved_bytes = if self.reserved.contains_key(id) { FIXED_BYTES } else { 0 };
         self.check_bytes(previous_bytes + reserved_bytes, member.bytes(), bytes_max)?;
+
         self.reserved.remove(id);
         self.member_bytes = self.member_bytes - previous_bytes + member.bytes();
-        self.instances.extend(member.instance.clone().map(|instance| (instance, id.clone())));
+        if let Some(instance) = &member.instance {
+            self.instances.insert(instance.clone(), id.clone());
+        }
         let previous = self.members.remove(previous_id);
         self.members.insert(id.clone(), member);
         Ok(previous)
@@ -210,7 +224,8 @@ impl Group {
         if joined.leader == *id && can_skip {
             joined.skip_assignment = true;
         } else if joined.leader == *id {
-            (joined.leader, joined.members) = (previous_id, Vec::new());
+            joined.leader = previous_id;
+            joined.members = Vec::new();
         }
         self.outputs.push(Output::Joined(request, Ok(joined)));
     }
@@ -231,6 +246,7 @@ impl Group {
         if self.phase != Phase::Preparing || is_delayed {
             return;
         }
+
         let mut requests = Vec::new();
         for (id, member) in &self.members {
             debug_assert!(
@@ -244,6 +260,7 @@ impl Group {
             }
         }
         let Some((_, first)) = requests.iter().min() else { return };
+
         // The leader stays, because it may have cached the previous assignment.
         let leader =
             self.leader.take().filter(|leader| requests.iter().any(|(_, id)| *id == leader));
@@ -254,14 +271,18 @@ impl Group {
             "every member supports the elected protocol"
         );
         self.leader = Some(leader);
+
         self.generation = self.generation.next();
         let joined = |(request, id)| Output::Joined(request, Ok(self.joined(id)));
         let responses: Vec<Output> = requests.into_iter().map(joined).collect();
         self.outputs.extend(responses);
+
         for member in self.members.values_mut().filter(|it| it.status != Status::Idle) {
-            (member.status, member.last_seen) = (Status::Joined, now);
+            member.status = Status::Joined;
+            member.last_seen = now;
         }
-        (self.phase, self.delay_end) = (Phase::Completing, None);
+        self.phase = Phase::Completing;
+        self.delay_end = None;
         self.restart_deadline(now);
     }
 
@@ -270,10 +291,12 @@ impl Group {
     fn elect_protocol(&self, leader: &Member) -> String {
         let is_common = |name: &&str| self.members.values().all(|it| it.metadata(name).is_some());
         let candidates: Vec<&str> = names(leader).filter(is_common).collect();
+
         let favorites = self.members.values().map(names);
         let votes: Vec<&str> = favorites
             .filter_map(|mut names| names.find(|name| candidates.contains(name)))
             .collect();
+
         let count = |candidate: &str| votes.iter().filter(|vote| **vote == candidate).count();
         let elected = candidates.iter().min_by_key(|candidate| Reverse(count(candidate)));
         (*elected.expect("every join checks that a common protocol remains")).to_owned()

@@ -24,6 +24,7 @@ impl Group {
             };
             (id.clone(), saved)
         });
+
         let saved = SavedGroup {
             generation: self.generation,
             is_stable: self.phase == Phase::Stable,
@@ -43,6 +44,7 @@ impl Group {
         if saved.members.is_empty() {
             return group;
         }
+
         for (id, saved) in &saved.members {
             let member = Member {
                 instance: saved.instance.clone(),
@@ -56,9 +58,12 @@ impl Group {
                 last_seen: now,
             };
             group.member_bytes += member.bytes();
-            group.instances.extend(member.instance.clone().map(|instance| (instance, id.clone())));
+            if let Some(instance) = &member.instance {
+                group.instances.insert(instance.clone(), id.clone());
+            }
             group.members.insert(id.clone(), member);
         }
+
         group.restart_deadline(now);
         Self {
             phase: if saved.is_stable { Phase::Stable } else { Phase::Preparing },

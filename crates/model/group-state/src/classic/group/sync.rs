@@ -37,11 +37,13 @@ impl Group {
         if self.phase == Phase::Preparing {
             return Err(Rejection::RebalanceInProgress);
         }
+
         let is_assigning =
             self.phase == Phase::Completing && self.leader.as_ref() == Some(&sync.member);
         if is_assigning {
             self.assign(sync.assignments, bytes_max)?;
         }
+
         let member = self.members.get_mut(&sync.member).expect("the member was checked");
         let previous = std::mem::replace(&mut member.status, Status::Syncing(request));
         self.outputs.extend(rejected(previous, Rejection::RebalanceInProgress));
@@ -58,11 +60,13 @@ impl Group {
         bytes_max: usize,
     ) -> Result<(), Rejection> {
         debug_assert_eq!(self.phase, Phase::Completing, "a generation has one assignment");
+
         let assignments: BTreeMap<MemberId, Bytes> =
             assignments.into_iter().filter(|(id, _)| self.members.contains_key(id)).collect();
         let freed = self.members.values().map(|member| member.assignment.len()).sum();
         let added = assignments.values().map(Bytes::len).sum();
         self.check_bytes(freed, added, bytes_max)?;
+
         self.member_bytes = self.member_bytes - freed + added;
         for (id, member) in &mut self.members {
             // A slice of the request would keep the whole request in memory.
@@ -79,9 +83,11 @@ impl Group {
             self.members.values().all(|member| !matches!(member.status, Status::Joining(_))),
             "no join waits in a stable group"
         );
+
         for member in self.members.values_mut() {
             let Status::Syncing(request) = member.status else { continue };
-            (member.status, member.last_seen) = (Status::Idle, now);
+            member.status = Status::Idle;
+            member.last_seen = now;
             let synced = Synced {
                 protocol_type: self.protocol_type.clone(),
                 protocol: self.protocol.clone(),

@@ -60,6 +60,7 @@ impl<'a> Comparison<'a> {
                     unions.extend(writer[id].unions());
                 }
             }
+
             if case.types == Types::NONE {
                 continue;
             }
@@ -127,11 +128,13 @@ impl<'a> Comparison<'a> {
         }
         // A conditional subschema may declare the property.
         let writer = self.writer;
+
         let mut next = Vec::new();
         for node in case.parts.iter().map(|part| &writer[*part]) {
             next.extend(["then", "else"].into_iter().filter_map(|keyword| node.one(keyword)));
             next.extend(node.map("dependentSchemas").values());
         }
+
         while let Some(id) = next.pop() {
             if self.steps == 0 || self.property(self.schemas.1, &[id], name).is_declared {
                 return false;
@@ -149,6 +152,7 @@ impl<'a> Comparison<'a> {
         if !self.spend(1 + case.parts.len()) || !node.types.overlaps(case.types) {
             return true;
         }
+
         if let Some(values) = self.values(case) {
             return !values.iter().any(|value| self.accepts(self.schemas.0, id, value));
         }
@@ -157,6 +161,7 @@ impl<'a> Comparison<'a> {
         {
             return true;
         }
+
         if evidence == Evidence::Values || case.types & node.types != Types::OBJECT {
             return false;
         }

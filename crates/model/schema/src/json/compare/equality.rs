@@ -12,6 +12,7 @@ impl Comparison<'_> {
         if let Some(is_equal) = self.equal.get(&(id, source)) {
             return *is_equal;
         }
+
         // Each pair is listed with the position of the pair that contains it.
         let mut pairs = vec![((id, source), None)];
         let mut seen = HashSet::from([(id, source)]);
@@ -34,6 +35,7 @@ impl Comparison<'_> {
             );
             at += 1;
         }
+
         self.equal.extend(seen.into_iter().map(|pair| (pair, true)));
         true
     }
@@ -53,6 +55,7 @@ impl Comparison<'_> {
         if read.len() != written.len() || !self.spend(read.len()) {
             return false;
         }
+
         let mut unmatched = written.to_vec();
         read.iter().all(|id| {
             let found = unmatched.iter().position(|it| self.spend(1) && self.is_equal(*id, *it));
@@ -84,6 +87,7 @@ impl Comparison<'_> {
                 (None, None) => continue,
                 (read, written) => read.zip(written)?,
             };
+
             let is_same_shape = self.spend(read.size())
                 && match (read, written) {
                     (Argument::Value(read), Argument::Value(written)) => read == written,

@@ -15,6 +15,7 @@ impl Comparison<'_> {
         if !node.has("items") && !node.has("prefixItems") {
             return true;
         }
+
         let parts = || case.parts.iter().map(|part| &writer[*part]);
         let item = |node: &Node, at: usize| {
             node.list("prefixItems").get(at).copied().or_else(|| node.one("items")).unwrap_or(ANY)
@@ -23,6 +24,7 @@ impl Comparison<'_> {
             parts().chain([node]).map(|it| it.list("prefixItems").len()).max().unwrap_or(0);
         let count = parts().filter_map(|part| part.value("maxItems").and_then(Value::as_u64)).min();
         let count = count.and_then(|count| usize::try_from(count).ok()).unwrap_or(usize::MAX);
+
         let mut holds = true;
         // Position `listed` stands for all later ones.
         for at in (0..=listed).take(count) {
@@ -41,12 +43,12 @@ impl Comparison<'_> {
             holds &=
                 self.at(format_args!("properties/{name}"), |it| it.covers_required(id, case, name));
         }
-        if !["properties", "patternProperties", "additionalProperties"]
-            .iter()
-            .any(|it| node.has(it))
-        {
+
+        let keywords = ["properties", "patternProperties", "additionalProperties"];
+        if !keywords.iter().any(|it| node.has(it)) {
             return holds;
         }
+
         let nodes = case.parts.iter().map(|part| &writer[*part]).chain([node]);
         let names: BTreeSet<_> = nodes.flat_map(|node| node.map("properties").keys()).collect();
         for name in names {
@@ -65,11 +67,13 @@ impl Comparison<'_> {
         {
             return true;
         }
+
         let written = self.property(self.schemas.1, &case.parts, name);
         let is_new = !written.is_declared && written.schemas.contains(&NOTHING);
-        let kind = match is_new {
-            true => "REQUIRED_PROPERTY_ADDED_TO_UNOPEN_CONTENT_MODEL",
-            false => "REQUIRED_ATTRIBUTE_ADDED",
+        let kind = if is_new {
+            "REQUIRED_PROPERTY_ADDED_TO_UNOPEN_CONTENT_MODEL"
+        } else {
+            "REQUIRED_ATTRIBUTE_ADDED"
         };
         let cures = ("make the property optional", "keep the property and keep it required");
         self.report(kind, ("required", if written.is_declared { "optional" } else { "" }), cures)
@@ -83,6 +87,7 @@ impl Comparison<'_> {
         let check = |this: &mut Self| {
             read.schemas.iter().fold(true, |all, id| all & this.check(*id, written.schemas.clone()))
         };
+
         if !read.is_declared && read.schemas == [NOTHING] {
             let cures = (
                 "keep the property as an optional one, or set the subject's policy to LENIENT",
@@ -94,12 +99,14 @@ impl Comparison<'_> {
                 || self.quietly(check)
                 || self.report("PROPERTY_REMOVED_FROM_CLOSED_CONTENT_MODEL", fragments, cures);
         }
+
         if !self.is_undeclared(&written) {
             return check(self);
         }
         if self.is_never_sent(case, name, &written) || self.quietly(check) {
             return true;
         }
+
         let cures = if self.is_lenient() {
             ("allow any value for this property", "keep the schema of this property")
         } else if case.parts.iter().any(|part| writer[*part].has("unevaluatedProperties")) {
@@ -135,10 +142,12 @@ impl Comparison<'_> {
                 });
             }
         }
+
         let target = node.one("additionalProperties").unwrap_or(ANY);
         if target == ANY || (target == NOTHING && self.is_lenient()) {
             return holds;
         }
+
         let cures = (
             "keep the object open, or set the subject's policy to LENIENT",
             "keep the object closed, or set the subject's policy to LENIENT",
@@ -165,11 +174,13 @@ impl Comparison<'_> {
             parts.partition(|it| it.has("patternProperties"));
         let common: Vec<Id> =
             plain.iter().filter_map(|it| it.one("additionalProperties")).collect();
+
         let Some(node) = patterned.first() else { return vec![common] };
         let patterns = node.map("patternProperties");
         if !self.spend((1 + patterns.len()) * case.parts.len()) {
             return Vec::new();
         }
+
         let matching = patterns.iter().filter(|it| !except.contains_key(it.0)).map(|it| *it.1);
         let all = matching.chain([node.one("additionalProperties").unwrap_or(ANY)]);
         all.map(|id| [&[id], &common[..]].concat()).collect()

@@ -39,6 +39,7 @@ impl Comparison<'_> {
             if !case.types.overlaps(types) || parts().any(|part| implies(part, keyword, limit)) {
                 continue;
             }
+
             let written = parts().find_map(|part| part.value(keyword));
             let (kind, cures) = match written {
                 None => (added, ("do not add this keyword", "do not remove this keyword")),
@@ -58,6 +59,7 @@ fn implies(writer: &Node, keyword: &str, limit: &Value) -> bool {
     };
     let at_least = &[Greater, Equal];
     let at_most = &[Less, Equal];
+
     let written = writer.value(keyword);
     written == Some(limit)
         || match keyword {
