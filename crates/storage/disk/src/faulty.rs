@@ -100,6 +100,7 @@ impl FaultyDisk {
     pub fn power_cut(&self) -> Self {
         let mut state = self.state();
         state.is_dead = true;
+
         let mut rng = Rng::seeded(state.rng.next_u64());
         let names = state.names.survive(&mut rng);
         let mut inodes = BTreeMap::new();
@@ -178,6 +179,7 @@ impl Disk for FaultyDisk {
         if state.is_dead {
             return Err(power_is_cut());
         }
+
         let listed = state.names.list(path)?;
         Ok(listed
             .into_iter()

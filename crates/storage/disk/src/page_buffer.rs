@@ -31,10 +31,12 @@ impl PageBuffer {
         if self.start + needed <= self.memory.len() {
             return;
         }
+
         let mut memory = vec![0; needed.next_multiple_of(PAGE_BYTES) + PAGE_BYTES];
         let start = memory.as_ptr().align_offset(PAGE_BYTES);
         memory[start..start + self.length].copy_from_slice(self.as_slice());
-        (self.memory, self.start) = (memory, start);
+        self.memory = memory;
+        self.start = start;
     }
 
     /// Adds bytes.
@@ -52,16 +54,18 @@ impl PageBuffer {
     /// Unless the buffer is empty and the pieces add up to whole pages.
     pub fn gather<'a>(&'a mut self, pieces: &'a [IoSlice<'_>]) -> Vec<IoSlice<'a>> {
         assert_eq!(self.length, 0, "the buffer is empty");
+
         let mut copied = 0_usize;
         let parts = Vec::from_iter(pieces.iter().map(|piece| {
-            let (head, rest) =
-                piece.split_at((copied.wrapping_neg() % PAGE_BYTES).min(piece.len()));
+            let to_boundary = copied.wrapping_neg() % PAGE_BYTES;
+            let (head, rest) = piece.split_at(to_boundary.min(piece.len()));
             let is_aligned = rest.as_ptr().addr().is_multiple_of(PAGE_BYTES);
             let whole = if is_aligned { rest.len() - rest.len() % PAGE_BYTES } else { 0 };
             copied += piece.len() - whole;
             (head, rest.split_at(whole))
         }));
         assert!(copied.is_multiple_of(PAGE_BYTES), "the pieces add up to whole pages");
+
         self.reserve(copied);
         let mut in_place = Vec::new();
         for (head, (pages, tail)) in parts {
@@ -72,6 +76,7 @@ impl PageBuffer {
             self.extend_from_slice(tail);
         }
         in_place.push((self.length, &[]));
+
         let buffer = self.as_slice();
         let mut from = 0;
         let slices = in_place

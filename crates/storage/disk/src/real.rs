@@ -60,9 +60,11 @@ impl Disk for RealDisk {
         if path.is_dir() {
             return Ok(());
         }
+
         let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
         let parent = parent.unwrap_or_else(|| Path::new("."));
         self.create_dir_all(parent)?;
+
         match fs::create_dir(path) {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
             Err(_) | Ok(()) => {}
@@ -91,6 +93,7 @@ impl Disk for RealDisk {
                 bytes: if is_dir { 0 } else { attributes.len() },
             });
         }
+
         entries.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(entries)
     }
@@ -159,6 +162,7 @@ fn write_vectored(file: &File, bufs: &[IoSlice<'_>], mut at: u64) -> io::Result<
     let mut rest = &mut owned[..];
     // Leading empty buffers would look like a write that made no progress.
     IoSlice::advance_slices(&mut rest, 0);
+
     while !rest.is_empty() {
         let count = rest.len().min(BUFFERS_PER_WRITE);
         match rustix::io::pwritev(file, &rest[..count], at) {
@@ -232,6 +236,7 @@ impl DiskFile for RealFile {
         let Some(direct) = self.direct().filter(|_| !whole.is_empty()) else {
             return write_zeros(&self.0, from..to);
         };
+
         write_zeros(&self.0, from..whole.start)?;
         match write_zeros(direct, whole.clone()) {
             Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
@@ -270,11 +275,9 @@ impl DiskFile for RealFile {
 /// Errors are ignored here, because the kernel reports them at the next flush.
 #[cfg(target_os = "linux")]
 fn begin_writeback(file: &File, range: &Range<u64>) {
-    let (Ok(from), Ok(bytes)) =
-        (i64::try_from(range.start), i64::try_from(range.end.saturating_sub(range.start)))
-    else {
-        return;
-    };
+    let Ok(from) = i64::try_from(range.start) else { return };
+    let Ok(bytes) = i64::try_from(range.end.saturating_sub(range.start)) else { return };
+
     #[expect(unsafe_code, reason = "no crate in use offers this call")]
     // SAFETY: the call takes an open descriptor and integers, and accesses no memory of this
     // process.

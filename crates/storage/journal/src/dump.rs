@@ -75,6 +75,7 @@ fn dump_file(bytes: &[u8], file: JournalFileId, each: &mut dyn FnMut(DumpLine)) 
             }
         }
     }
+
     for header in later_frames(bytes, file, byte) {
         each(line(&header, None, true));
     }

@@ -69,6 +69,7 @@ impl Encoder {
         } else {
             self.buffer.extend_from_slice(payload);
         }
+
         let padding = payload.len().next_multiple_of(ALIGNMENT) - payload.len();
         self.buffer.resize(self.buffer.len() + padding, 0);
         self.bytes += header.end() - place.byte;
@@ -85,6 +86,7 @@ impl Encoder {
         let begun = usize::try_from(at % page).expect("the remainder is less than a page");
         self.last_page.truncate(begun);
         assert_eq!(self.last_page.len(), begun, "writes must be contiguous");
+
         self.push_buffered_piece();
         self.pages.clear(PAGES_KEPT);
         self.pages.extend_from_slice(&self.last_page);
@@ -96,12 +98,14 @@ impl Encoder {
                 Piece::Shared(payload) => self.pages.extend_from_slice(payload),
             }
         }
+
         let end = begun + total;
         assert_eq!(
             self.pages.as_slice().len(),
             end,
             "the assembled write has exactly the size of its frames"
         );
+
         self.last_page.clear();
         self.last_page.extend_from_slice(&self.pages.as_slice()[end - end % PAGE_BYTES..]);
         self.pages.fill_page();

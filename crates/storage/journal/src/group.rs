@@ -130,12 +130,14 @@ impl RaftGroupInner {
         if self.index.is_empty() || end >= self.index.end() {
             return false;
         }
+
         let before = self.index.len();
         self.index.truncate(end);
         for _ in self.index.len()..before {
             let dropped = self.tail.pop_back();
             self.forget(dropped.as_ref());
         }
+
         self.written_end = self.written_end.min(end);
         self.durable_end = self.durable_end.min(end);
         self.truncations.push_back(end);
@@ -147,6 +149,7 @@ impl RaftGroupInner {
         if self.purged.is_some_and(|purged| purged.index >= upto.index) {
             return false;
         }
+
         let first = upto.index.next().get();
         self.purged = Some(upto);
         self.index.drop_before(first);
@@ -159,10 +162,13 @@ impl RaftGroupInner {
     /// Permanently drops all state.
     pub(crate) fn remove(&mut self) {
         self.is_removed = true;
-        (self.vote, self.committed, self.purged) = (None, None, None);
+        self.vote = None;
+        self.committed = None;
+        self.purged = None;
         self.index = Index::default();
         self.trim_tail();
-        (self.written_end, self.durable_end) = (0, 0);
+        self.written_end = 0;
+        self.durable_end = 0;
     }
 
     /// Records the positions at which the writer wrote the entries from `first` on.
@@ -170,6 +176,7 @@ impl RaftGroupInner {
         if self.is_removed {
             return;
         }
+
         let bound = self.truncations.iter().copied().min().unwrap_or(u64::MAX);
         let bound = bound.min(self.index.end());
         for (index, position) in (first.get()..bound).zip(positions) {
@@ -177,6 +184,7 @@ impl RaftGroupInner {
                 slot.place(*position);
             }
         }
+
         let end = (first.get() + to_u64(positions.len())).min(bound);
         self.written_end = self.written_end.max(end);
     }
@@ -200,7 +208,7 @@ impl RaftGroupInner {
     /// not yet applied are evicted only if `is_needed` is set, meaning that the memory is needed
     /// urgently.
     pub(crate) fn evict(&mut self, bytes: usize, is_needed: bool) {
-        let applied_end = self.applied_end.filter(|_| !is_needed).unwrap_or(u64::MAX);
+        let applied_end = if is_needed { u64::MAX } else { self.applied_end.unwrap_or(u64::MAX) };
         let end = self.durable_end.min(applied_end);
         let mut rest = bytes;
         while rest > 0 && self.tail_start() < end {
@@ -220,6 +228,7 @@ impl RaftGroupInner {
         if range.start < self.index.range().start {
             return found;
         }
+
         for at in range.start..range.end.min(self.index.end()) {
             let index = LogIndex::new(at);
             let slot = self.index.get(index).expect("within the live range");
@@ -227,6 +236,7 @@ impl RaftGroupInner {
             if bytes > bytes_max && !found.is_empty() {
                 break;
             }
+
             let id = EntryId::new(slot.term(), index);
             found.push(match at.checked_sub(tail_start) {
                 Some(offset) => {

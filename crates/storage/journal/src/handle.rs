@@ -293,6 +293,7 @@ impl RaftGroupJournal {
         let shard = self.group.shard;
         let index = id.index;
         let corruption = |damage| ReadError::Corruption { shard, index, position, damage };
+
         let file =
             self.shared.files.get(position.file).ok_or_else(|| corruption(Damage::NoFrame))?;
         let mut bytes = vec![0; HEADER_BYTES + payload_bytes];
@@ -302,6 +303,7 @@ impl RaftGroupJournal {
             position,
             source,
         })?;
+
         let frame = Frame::read_alone(&bytes, position).map_err(corruption)?;
         let subject = frame.header.subject;
         if (subject.kind, subject.shard, subject.id) != (Kind::Entry, shard, id)
@@ -309,6 +311,7 @@ impl RaftGroupJournal {
         {
             return Err(corruption(Damage::Misplaced));
         }
+
         let crc = frame.header.payload_crc;
         let payload = Payload::of_frame(Bytes::from(bytes).slice(HEADER_BYTES..), crc);
         Ok(JournalEntry { id, payload })

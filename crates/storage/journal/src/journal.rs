@@ -93,12 +93,14 @@ impl Journal {
         checkpoints: &BTreeMap<ShardId, EntryId>,
     ) -> Result<(Self, SalvagedJournal), OpenError> {
         let Found { ids, next, files, ledger, indexes, gaps } = find(&*disk, &dir, checkpoints)?;
+
         let tail_bytes = TailBytes::default();
         let groups = groups(&ledger.groups, indexes, &tail_bytes);
         let config = Config::default();
         let shared = Arc::new(Shared::new(&config, Arc::clone(&tail_bytes), groups, files));
         // There is no writer, so mutating calls fail.
         drop(shared.queue.close());
+
         let part = |shard, index| {
             let nothing = RaftGroupLedger::default();
             let group = RaftGroup::recovered(shard, &nothing, index, Arc::clone(&tail_bytes));
@@ -109,6 +111,7 @@ impl Journal {
             (shard, LostEntries { first, last, readable })
         });
         let lost = lost.collect();
+
         let preparer = Preparer::new(Arc::clone(&disk), dir.clone(), &config, next, Vec::new());
         let remains = SalvagedJournal { disk, dir, files: ids, next, ledger, lost };
         Ok((Self { shared, preparer: Arc::new(preparer), drive: Driver::Closed }, remains))
@@ -123,9 +126,11 @@ impl Journal {
         config.validate().map_err(OpenError::Config)?;
         let failed = |action, source| OpenError::Io { action, path: dir.clone(), source };
         disk.create_dir_all(&dir).map_err(|error| failed("make", error))?;
+
         let recovered = recover(&*disk, &dir)?;
         let Recovered { ledger, indexes, files, newest, spares, next, report } = recovered;
         log_report(&dir, &report);
+
         let tail_bytes = TailBytes::default();
         let groups = groups(&ledger.groups, indexes, &tail_bytes);
         for ambiguous in &report.ambiguous {
@@ -133,12 +138,19 @@ impl Journal {
                 group.lock().doubted = ambiguous.entry;
             }
         }
+
         let shared = Arc::new(Shared::new(&config, tail_bytes, groups, files));
         let preparer = Preparer::new(disk, dir.clone(), &config, next, spares);
         let preparer = Arc::new(preparer);
-        let parts = (Arc::clone(&shared), Arc::clone(&preparer));
-        let writer = Writer::new(parts.0, parts.1, config, on_fatal, ledger, newest)
-            .map_err(|error| failed("start a file in", error))?;
+        let writer = Writer::new(
+            Arc::clone(&shared),
+            Arc::clone(&preparer),
+            config,
+            on_fatal,
+            ledger,
+            newest,
+        )
+        .map_err(|error| failed("start a file in", error))?;
         Ok((Self { shared, preparer, drive: Driver::Closed }, writer, report))
     }
 
@@ -189,6 +201,7 @@ impl Journal {
         if let Err(op) = self.shared.queue.push(Op::Barrier { on_flushed }) {
             op.fail(&FlushFailed::new("the journal is closed"));
         }
+
         while self.step() {}
         flushed.recv().unwrap_or_else(|_| Err(FlushFailed::new("the journal has stopped")))
     }

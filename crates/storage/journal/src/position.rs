@@ -33,7 +33,7 @@ impl JournalFileId {
     pub(crate) fn from_file_name(name: &str) -> Option<Self> {
         let digits = name.strip_suffix(Self::SUFFIX)?;
         let is_canonical = digits.len() == 20 && digits.bytes().all(|byte| byte.is_ascii_digit());
-        is_canonical.then(|| digits.parse().ok().map(Self)).flatten()
+        if is_canonical { digits.parse().ok().map(Self) } else { None }
     }
 }
 

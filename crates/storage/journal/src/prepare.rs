@@ -148,6 +148,7 @@ impl Preparer {
         let is_small = last.flush_bytes < LARGE_FLUSH_BYTES;
         state.new = if is_small { Blocks::Zeros } else { Blocks::Reserved };
         state.is_filling_slowly = !last.filled_quickly;
+
         while state.ready.is_empty() && state.is_creating {
             self.changed.wait(&mut state);
         }
@@ -159,6 +160,7 @@ impl Preparer {
                 made?
             }
         };
+
         state.has_failed = false;
         self.changed.notify_all();
         Ok(prepared)
@@ -202,6 +204,7 @@ impl Preparer {
         let (id, source) = state.begin_next();
         drop(state);
         let made = make(self, id, source);
+
         let mut state = self.state();
         state.is_creating = false;
         if made.is_ok() {
@@ -250,6 +253,7 @@ impl Preparer {
             if state.wants_next() || state.spares.len() > self.spares_max {
                 continue;
             }
+
             if state.spares.is_empty() && !state.has_failed {
                 self.changed.wait(&mut state);
                 continue;
@@ -287,6 +291,7 @@ impl Preparer {
         if state.is_stopping {
             return false;
         }
+
         if state.wants_next() {
             let (mut state, made) = self.make_next(state, Self::make);
             match made {
@@ -300,6 +305,7 @@ impl Preparer {
             self.changed.notify_all();
             return true;
         }
+
         let spare = match state.spares.iter().position(|id| *id < state.expired_before) {
             Some(expired) => state.spares.remove(expired),
             None if state.spares.is_empty()
@@ -356,6 +362,7 @@ impl Preparer {
             },
             Source::New(blocks) => (self.create(&path, blocks)?, true),
         };
+
         let capacity = file.len()?.max(self.file_bytes);
         Ok(Prepared { id, file, capacity, is_clean })
     }
@@ -368,6 +375,7 @@ impl Preparer {
         // refer to the new data.
         self.disk.sync_dir(&self.dir)?;
         quipu_failpoint::hit("journal.recycle.sync-dir.after");
+
         let file: Arc<dyn DiskFile> = self.disk.open(path, OpenMode::ReadWrite)?.into();
         let bytes = file.len()?;
         if bytes < self.file_bytes {
@@ -381,6 +389,7 @@ impl Preparer {
         if self.disk.exists(&temporary) {
             self.disk.remove_file(&temporary)?;
         }
+
         quipu_failpoint::hit("journal.create.before");
         let file: Arc<dyn DiskFile> = self.disk.open(&temporary, OpenMode::CreateNew)?.into();
         quipu_failpoint::hit("journal.create.fill.before");
@@ -394,6 +403,7 @@ impl Preparer {
             let _ = self.disk.remove_file(&temporary);
             return Err(error);
         }
+
         quipu_failpoint::hit("journal.create.rename.before");
         self.disk.rename(&temporary, path)?;
         quipu_failpoint::hit("journal.create.sync-dir.before");

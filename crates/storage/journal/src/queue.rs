@@ -133,6 +133,7 @@ impl Queue {
         if state.is_closed {
             return Err(op);
         }
+
         if let Op::Remove { shard } = op {
             state.committed.remove(&shard);
         }
@@ -165,6 +166,7 @@ impl Queue {
             if state.is_stopping {
                 return Work::Stop;
             }
+
             state.is_writer_waiting = true;
             let is_late = match timeout {
                 None => {
@@ -174,6 +176,7 @@ impl Queue {
                 Some(timeout) => self.arrived.wait_for(&mut state, timeout).timed_out(),
             };
             state.is_writer_waiting = false;
+
             if is_late && state.ops.is_empty() && !state.is_stopping {
                 return Work::TimedOut;
             }
@@ -207,6 +210,7 @@ fn take_batch(state: &mut QueueState) -> Option<Batch> {
     if state.ops.is_empty() && !has_final_commits {
         return None;
     }
+
     let mut batch = Batch::default();
     let mut bytes = 0;
     while let Some(op) = state.ops.front() {

@@ -100,15 +100,18 @@ fn rebuild(folder: &Folder<'_>) -> Result<Recovered, OpenError> {
     let mut replay = Replay::default();
     let mut indexes = BTreeMap::new();
     let mut last = None;
+
     let found = folder.find_newest(&ids, &mut report)?;
     let reached = found.as_ref().map(|(id, bytes)| Witness::of(*id, bytes));
     if let Some(Witness { file, bytes }) = folder.lost_newest(reached)? {
         return Err(OpenError::NewestLost { path: folder.path(file), bytes });
     }
+
     if let Some((newest, bytes)) = found {
         folder.replay_sealed(newest, &bytes, &mut replay)?;
         let end = folder.replay_newest(newest, &bytes, &mut replay, &mut report)?;
         folder.rewrite_unflushed_tail(newest, &bytes, replay.durable, end)?;
+
         let is_torn = report.torn.is_some() || !report.ambiguous.is_empty();
         let rest = if is_torn || folder.is_read_only {
             replay.ledger.seal(newest, end);
@@ -117,6 +120,7 @@ fn rebuild(folder: &Folder<'_>) -> Result<Recovered, OpenError> {
             Some(folder.resume(newest, &bytes, end)?)
         };
         last = Some(Newest { id: newest, end, rest });
+
         indexes = complete(&replay.ledger, std::mem::take(&mut replay.found))?;
         // Drop the files without live entries. This is safe because the frames that freed those
         // files are durable. The newest file is always kept. Even if writing does not continue in
@@ -125,10 +129,12 @@ fn rebuild(folder: &Folder<'_>) -> Result<Recovered, OpenError> {
             |id: &JournalFileId, file: &mut FileLedger| *id == newest || !file.residents.is_empty();
         replay.ledger.files.retain(is_kept);
     }
+
     report.files = replay.ledger.files.values().filter(|file| !file.residents.is_empty()).count();
     report.entries = indexes.values().map(|index| to_u64(index.len())).sum();
     report.bytes = replay.bytes;
     report.groups = replay.ledger.groups.len();
+
     let (needed, spares): (BTreeSet<_>, BTreeSet<_>) =
         ids.iter().copied().partition(|id| replay.ledger.files.contains_key(id));
     let files = folder.open_all(&needed, &replay.ledger)?;
@@ -222,7 +228,8 @@ impl Folder<'_> {
             return Ok(None);
         }
         let stored = load(self.disk, &path).map_err(|error| failed("read", &path, error))?;
-        Ok(Some(Witness::decode(&stored)).filter(|witness| Some(*witness) > reached))
+        let witness = Witness::decode(&stored);
+        Ok((Some(witness) > reached).then_some(witness))
     }
 
     fn check_start(&self, id: JournalFileId, start: Frame<'_>) -> Result<(), OpenError> {
@@ -255,12 +262,14 @@ impl Folder<'_> {
         needed
             .frame(start)
             .map_err(|damage| self.damaged(start.header.place, damage, BTreeSet::new()))?;
+
         for (id, file) in &needed.ledger.files {
             let Some(end) = file.end.filter(|_| self.disk.exists(&self.path(*id))) else {
                 // The file has been recycled. Either a later purge covers its entries, or they are
                 // reported as missing below.
                 continue;
             };
+
             let bytes = self.load(*id)?;
             let shards = || file.residents.keys().copied().collect::<BTreeSet<_>>();
             let (stopped, damage) = replay.run(&bytes, *id, 0..end);
@@ -288,6 +297,7 @@ impl Folder<'_> {
         replay.durable = 0;
         let (end, damage) = replay.run(bytes, id, 0..to_u64(bytes.len()));
         let Some(damage) = damage else { return Ok(end) };
+
         let known = || replay.ledger.groups.keys().copied().collect();
         if let Damage::Contradiction(_) = damage {
             return Err(self.damaged(JournalPosition { file: id, byte: end }, damage, known()));
@@ -310,6 +320,7 @@ impl Folder<'_> {
         {
             return Ok(());
         }
+
         let mut shards = rest.shards();
         if rest.bad_header.is_none() {
             // The damaged frame's header is unreadable, so the frame may have belonged to any Raft
@@ -332,6 +343,7 @@ impl Folder<'_> {
         if durable >= end || self.is_read_only {
             return Ok(());
         }
+
         let path = self.path(id);
         let rewrite = || -> io::Result<()> {
             let file = self.disk.open(&path, OpenMode::ReadWrite)?;

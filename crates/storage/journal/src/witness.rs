@@ -53,8 +53,9 @@ impl Witness {
         quipu_failpoint::hit("journal.witness.before");
         let path = dir.join(FILE_NAME);
         let is_new = !disk.exists(&path);
-        let file =
-            disk.open(&path, if is_new { OpenMode::CreateNew } else { OpenMode::ReadWrite })?;
+        let mode = if is_new { OpenMode::CreateNew } else { OpenMode::ReadWrite };
+        let file = disk.open(&path, mode)?;
+
         file.write_all_at(&self.encode(), 0)?;
         file.sync_data()?;
         if is_new { disk.sync_dir(dir) } else { Ok(()) }

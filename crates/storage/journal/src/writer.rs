@@ -70,6 +70,7 @@ impl Writer {
                 (Active::new(first, Some(Clock::thread_instant())), torn)
             }
         };
+
         let is_resumed = active.written > 0;
         let mut writer = Self {
             shared,
@@ -85,6 +86,7 @@ impl Writer {
             is_mark_due: is_resumed,
             failure: None,
         };
+
         if is_resumed {
             // Recovery has flushed the file. Its witness may be missing or behind.
             writer.write_witness()?;
@@ -92,10 +94,12 @@ impl Writer {
         } else {
             writer.start_file();
         }
+
         quipu_failpoint::hit("journal.start.before");
         writer.write()?;
         writer.flush()?;
         quipu_failpoint::hit("journal.start.after");
+
         // Shorten the torn file only now. Until the new file's start frame was durable, the torn
         // file was still the newest file.
         if let Some(torn) = torn.filter(|torn| writer.ledger.files.contains_key(&torn.id)) {
@@ -138,6 +142,7 @@ impl Writer {
         for op in self.shared.queue.close() {
             op.fail(&FlushFailed::new("the journal is closed"));
         }
+
         self.flush_or_fail();
         self.mark();
         // The final mark gets a flush of its own.
@@ -164,7 +169,11 @@ impl Writer {
             self.fail_here(&error);
         }
         match self.failure.clone() {
-            Some(failure) => batch.ops.into_iter().for_each(|op| op.fail(&failure)),
+            Some(failure) => {
+                for op in batch.ops {
+                    op.fail(&failure);
+                }
+            }
             None => self.settle(batch),
         }
         self.placed.clear();
@@ -181,15 +190,18 @@ impl Writer {
         {
             self.advance_expiry(expiry, Expiry::Done);
         }
+
         let is_requested = expiry == Expiry::Requested && self.failure.is_none();
         let is_due = is_requested || self.time_to_renew().is_some_and(|left| left.is_zero());
         if !is_due || !self.preparer.has_clean() {
             return false;
         }
+
         match self.roll(false).and_then(|()| self.write()) {
             Ok(()) => self.flush_or_fail(),
             Err(error) => self.fail_here(&error),
         }
+
         if is_requested && self.failure.is_none() {
             self.preparer.expire_before(self.active.id);
             self.advance_expiry(expiry, Expiry::Before(self.active.id));
@@ -218,6 +230,7 @@ impl Writer {
             self.put(FrameMeta::new(Kind::Committed, *shard), &committed.clone().into())?;
             self.ledger.save_committed(*shard, committed.clone());
         }
+
         self.write()?;
         let is_urgent = match self.config.flush {
             FlushPolicy::Always => true,

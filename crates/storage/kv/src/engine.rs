@@ -59,16 +59,19 @@ impl Engine {
         // Without partitions, a cache miss would read the filter of a whole file.
         blocks.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
         blocks.set_partition_filters(true);
+
         let mut options = options();
         options.set_block_based_table_factory(&blocks);
         options.set_write_buffer_size(2 * WRITE_BUFFER_BYTES);
         options.set_max_open_files(INDEX_OPEN_FILES_MAX);
+
         // All databases share RocksDB's threads. A second one for flushes and for compactions
         // keeps checkpoints from waiting for the index.
         let failed = |error| KvError::new("open", dir, &error);
         let mut threads = Env::new().map_err(failed)?;
         threads.set_high_priority_background_threads(2);
         threads.set_background_threads(2);
+
         DB::open(&options, dir).map(Self::Rocks).map_err(failed)
     }
 
@@ -139,6 +142,7 @@ impl Engine {
                         Change::DeleteRange(keys) => changes.delete_range(&keys.start, &keys.end),
                     }
                 }
+
                 let mut writing = WriteOptions::default();
                 writing.disable_wal(true);
                 let written = db.write_opt(changes, &writing);
@@ -177,6 +181,7 @@ fn rows<'a>(
 fn options() -> Options {
     let mut blocks = BlockBasedOptions::default();
     blocks.set_block_cache(&Cache::new_lru_cache(BLOCK_CACHE_BYTES));
+
     let mut options = Options::default();
     options.create_if_missing(true);
     options.set_block_based_table_factory(&blocks);

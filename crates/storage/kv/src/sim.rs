@@ -55,7 +55,10 @@ impl SimTables {
     pub fn crash(&self, kept: usize, gate: FaultHook) -> Self {
         let tables = self.lock();
         let mut durable = tables.durable.clone();
-        tables.unflushed.iter().take(kept).for_each(|batch| apply(batch, &mut durable));
+        for batch in tables.unflushed.iter().take(kept) {
+            apply(batch, &mut durable);
+        }
+
         let rows = Tables { seen: durable.clone(), durable, unflushed: Vec::new() };
         Self { rows: Arc::new(Mutex::new(rows)), gate }
     }

@@ -88,11 +88,13 @@ impl Store {
                 let reason = format!("there is a row {key:?}, but no format row");
                 return Err(KvError::Corruption { dir: dir.clone(), reason });
             }
+
             let mut batch = WriteBatch::new();
             batch.put(&Key::Version, Bytes::copy_from_slice(&FORMAT.to_be_bytes()));
             self.write(batch)?;
             return self.flush();
         };
+
         let found = <[u8; 4]>::try_from(row.as_ref()).map(u32::from_be_bytes);
         match found {
             Ok(FORMAT) => Ok(()),

@@ -78,6 +78,7 @@ impl Page {
             let producer = ProducerId::new(bytes.try_get_i64().ok()?);
             let first = Offset::new(bytes.try_get_u64().ok()?);
             let marker = Offset::new(bytes.try_get_u64().ok()?);
+
             let is_next =
                 page.ranges.last_key_value().is_none_or(|(it, _)| *it < (producer, first));
             if !is_next || first >= marker || marker >= end {
@@ -113,11 +114,13 @@ impl AbortedBatches {
         if !batch.is_transactional() || batch.is_control() {
             return Ok(false);
         }
+
         let producer = batch.producer_id;
         let at = batch.base_offset;
         if !self.window.contains(&at) {
             self.load(at, read_page)?;
         }
+
         let covers = |ranges: &Ranges| {
             let before = ranges.range((producer, Offset::ZERO)..=(producer, at)).next_back();
             before.is_some_and(|(_, marker)| at < *marker)
@@ -136,6 +139,7 @@ impl AbortedBatches {
             let page = Page::decode(&read_page(offset)?, offset.plus(1));
             Ok(page.filter(|it| it.previous < Some(offset)).ok_or(InvalidPage(offset))?)
         };
+
         let mut chain = Vec::new();
         let mut next = self.state.aborted().previous;
         while let Some(offset) = next.filter(|offset| *offset > at) {
@@ -151,12 +155,15 @@ impl AbortedBatches {
             chain.push((offset, link.first));
             next = link.previous;
         }
+
         let end = chain.last().map_or(Offset::new(u64::MAX), |(offset, _)| *offset);
         let mut stored = Ranges::new();
         for (offset, _) in chain.into_iter().filter(|(_, first)| *first < end) {
             stored.extend(read(offset)?.ranges.into_iter().filter(|((_, first), _)| *first < end));
         }
-        (self.stored, self.window) = (stored, at..end);
+
+        self.stored = stored;
+        self.window = at..end;
         Ok(())
     }
 }

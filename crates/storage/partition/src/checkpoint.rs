@@ -120,6 +120,7 @@ impl PartitionCheckpoint {
         {
             return;
         }
+
         let base = self.progress.high_watermark();
         self.transactions.record(batch.header(), base);
         Arc::make_mut(&mut self.producers).record(batch.header(), base);
@@ -228,6 +229,7 @@ impl PartitionCheckpoint {
         let slots = self.slots.encode();
         let transactions = self.transactions.encode();
         let has_sections = has_queues || slots.is_some() || transactions.is_some();
+
         bytes.put_u8(if has_sections { VERSION_WITH_SECTIONS } else { VERSION });
         bytes.put_bytes(0, 3);
         bytes.put_u32(count);
@@ -236,9 +238,11 @@ impl PartitionCheckpoint {
         bytes.put_u64(self.end.segment.get());
         bytes.put_u64(self.end.bytes);
         bytes.put_u64(self.end.next.get());
+
         for (id, producer) in self.producers.iter() {
             put_producer(&mut bytes, id, producer);
         }
+
         if has_queues {
             put_section(&mut bytes, QUEUES_SECTION, &self.queues.encode());
         }
@@ -248,6 +252,7 @@ impl PartitionCheckpoint {
         if let Some(transactions) = transactions {
             put_section(&mut bytes, TRANSACTIONS_SECTION, &transactions);
         }
+
         bytes.put_u32(crc32c::crc32c(&bytes));
         bytes.freeze()
     }
@@ -268,11 +273,13 @@ impl PartitionCheckpoint {
             bytes: fields.get_u64(),
             next: Offset::new(fields.get_u64()),
         };
+
         check_end(&end)?;
         if log_start > high_watermark || high_watermark != end.next.get() {
             return Err(inconsistent("progress"));
         }
         let progress = Progress::new(Offset::new(log_start), Offset::new(high_watermark));
+
         let mut producers = Producers::default();
         for _ in 0..count {
             let (id, producer) =
@@ -280,24 +287,29 @@ impl PartitionCheckpoint {
             let is_below = producer.batches.iter().all(|batch| {
                 batch.base_offset.plus(batch.record_count.into()) <= progress.high_watermark()
             });
-            let restored = if is_below { producers.restore(id, producer) } else { None };
-            restored.ok_or_else(|| inconsistent("producer table"))?;
+            if !is_below || producers.restore(id, producer).is_none() {
+                return Err(inconsistent("producer table"));
+            }
         }
+
         let mut queues = Queues::default();
         if has_sections && let Some(section) = get_section(&mut fields, QUEUES_SECTION) {
             let stored =
                 Queues::decode(section, progress).ok().filter(|it| *it != Queues::default());
             queues = stored.ok_or_else(|| inconsistent("queues"))?;
         }
+
         let mut slots = Slots::default();
         if has_sections && let Some(section) = get_section(&mut fields, SLOTS_SECTION) {
             slots = Slots::decode(section, end.next).ok_or_else(|| inconsistent("slots"))?;
         }
+
         let mut transactions = Arc::default();
         if has_sections && let Some(section) = get_section(&mut fields, TRANSACTIONS_SECTION) {
             let stored = Transactions::decode(section, end.next);
             transactions = Arc::new(stored.ok_or_else(|| inconsistent("transactions"))?);
         }
+
         if fields.has_remaining() {
             return Err(inconsistent("length"));
         }
@@ -317,12 +329,14 @@ fn unseal(bytes: &[u8]) -> Result<&[u8], InvalidCheckpoint> {
     if bytes.len() < needed {
         return Err(InvalidCheckpoint::Short { found: bytes.len(), needed });
     }
+
     let (fields, mut crc) = bytes.split_at(bytes.len() - CRC_BYTES);
     let expected = crc32c::crc32c(fields);
     let found = crc.get_u32();
     if expected != found {
         return Err(InvalidCheckpoint::Checksum { expected, found });
     }
+
     if !matches!(fields[0], VERSION | VERSION_WITH_SECTIONS) {
         return Err(InvalidCheckpoint::Version { found: fields[0] });
     }
@@ -375,12 +389,14 @@ fn get_producer(bytes: &mut &[u8]) -> Option<(ProducerId, Producer)> {
     if bytes.len() < PRODUCER_BYTES {
         return None;
     }
+
     let id = ProducerId::new(bytes.get_i64());
     let epoch = ProducerEpoch::new(bytes.get_i16());
     let count = usize::from(bytes.get_u16());
     if bytes.len() < count * BATCH_BYTES {
         return None;
     }
+
     let batches: VecDeque<KeptBatch> = (0..count).map(|_| get_batch(bytes)).collect();
     let is_set = id.get() >= 0
         && epoch.get() >= 0

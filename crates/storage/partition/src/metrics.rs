@@ -26,6 +26,7 @@ pub fn describe() {
         Unit::Count,
         "Producers evicted because a partition's producer table was full."
     );
+
     counter!(DUPLICATES).increment(0);
     counter!(FORGOTTEN).increment(0);
     for reason in

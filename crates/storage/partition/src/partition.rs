@@ -120,6 +120,7 @@ impl Partition {
             progress.high_watermark(),
             "the log ends at its checkpoint"
         );
+
         let published = watch::Sender::new(progress);
         let queues = watch::Sender::new(queues);
         let checkpointed_stable = transactions.last_stable(progress);
@@ -131,6 +132,7 @@ impl Partition {
             shared,
             log.reader(),
         );
+
         Self {
             id,
             log,
@@ -168,6 +170,7 @@ impl Partition {
             Err(AppendRefused::UnknownProducer) => Err(AppendRefused::UnknownProducer),
             checked => self.transactions.check(header).and(checked),
         };
+
         match checked {
             Err(refused) => {
                 metrics::count_refused(&refused);
@@ -188,10 +191,12 @@ impl Partition {
             }
             Ok(SequenceCheck::Append) => {}
         }
+
         let base = self.progress.high_watermark();
         debug_assert_eq!(base, self.log.end().next, "the base offset is the end of the log");
         self.log.append(base, epoch, batch, header.max_timestamp)?;
         self.record_append(batch, base);
+
         debug_assert_eq!(self.progress.high_watermark(), self.log.end().next, "offsets are dense");
         debug_assert!(
             !header.is_idempotent()
@@ -215,6 +220,7 @@ impl Partition {
             metrics::count_refused(&AppendRefused::SlotChanged);
             return Ok(Err(AppendRefused::SlotChanged));
         }
+
         let applied = self.apply_append(epoch, batch)?;
         if applied.is_ok_and(|appended| !appended.is_duplicate) {
             self.slots.record(check.slot, self.progress.high_watermark());
@@ -234,6 +240,8 @@ impl Partition {
 
     /// Records the producer and advances the high watermark after a batch was written to the log.
     fn record_append(&mut self, batch: &ValidatedBatch, base: Offset) {
+        debug_assert_eq!(base, self.progress.high_watermark(), "a batch is recorded at the end");
+
         if batch.header().is_idempotent() {
             Arc::make_mut(&mut self.producers).record(batch.header(), base);
         }
@@ -352,10 +360,12 @@ impl Partition {
             "a checkpoint covers every batch"
         );
         debug_assert!(self.checkpointed_end.next <= end.next, "checkpoints never go back");
+
         self.is_dirty = false;
         self.checkpointed = self.progress.log_start();
         self.checkpointed_end = end;
         self.checkpointed_stable = self.transactions.last_stable(self.progress);
+
         let mut producers = Arc::clone(&self.producers);
         if quipu_failpoint::is_planted("plant.dedupe.lost-in-checkpoint") {
             producers = Arc::default();
@@ -385,6 +395,7 @@ impl Partition {
         );
         self.log.settle(self.checkpointed_end);
         self.handle.transactions.settle(self.checkpointed, self.checkpointed_stable);
+
         // While a reader holds the log's files, trimmed segments are not deleted. Mark the
         // partition dirty so that the next checkpoint tries again.
         self.is_dirty |= self.log.is_held();
@@ -451,6 +462,7 @@ impl Partition {
                 self.progress
             )));
         }
+
         let mut must_reset = self.progress.high_watermark() < target.log_start();
         for batch in batches {
             let batch = batch.map_err(|error| snapshot_mismatch(error.to_string()))?;
@@ -462,6 +474,7 @@ impl Partition {
         if must_reset {
             self.reset(target.high_watermark(), target.log_start())?;
         }
+
         if self.progress.high_watermark() != target.high_watermark() {
             return Err(snapshot_mismatch(format!(
                 "batches end at {}, not at {}",
@@ -469,6 +482,7 @@ impl Partition {
                 target.high_watermark()
             )));
         }
+
         self.progress.advance_log_start_to(target.log_start());
         debug_assert_eq!(self.progress, target, "the replica has the offsets of the snapshot");
         debug_assert_eq!(
@@ -476,6 +490,7 @@ impl Partition {
             target.high_watermark(),
             "the log ends with the snapshot"
         );
+
         self.producers = state.producers;
         self.transactions = state.transactions;
         if quipu_failpoint::is_planted("plant.transaction.ranges-not-installed") {
@@ -487,6 +502,7 @@ impl Partition {
         if !quipu_failpoint::is_planted("plant.queues.not-installed") {
             self.queues.send_replace(state.queues);
         }
+
         self.is_dirty = true;
         Ok(())
     }
@@ -498,6 +514,7 @@ impl Partition {
                 "first batch at {base}, log start at {log_start}"
             )));
         }
+
         self.log.reset(base);
         self.progress.advance_high_watermark_to(base);
         self.progress.advance_log_start_to(base);
@@ -510,6 +527,7 @@ impl Partition {
         if base != expected {
             return Err(snapshot_mismatch(format!("batch at {base}, expected {expected}")));
         }
+
         self.log.append_stored(batch)?;
         self.progress.advance_high_watermark_to(base.plus(batch.record_count().into()));
         self.is_dirty = true;

@@ -70,6 +70,7 @@ impl Producers {
         if !header.is_idempotent() {
             return Ok(SequenceCheck::Append);
         }
+
         let is_first = header.base_sequence == Sequence::new(0);
         match self.by_id.get(&header.producer_id) {
             None if is_first
@@ -91,6 +92,7 @@ impl Producers {
             self.by_last_offset.last_key_value().is_none_or(|(last, _)| *last < base_offset),
             "batches are recorded in offset order"
         );
+
         let batch = KeptBatch {
             base_sequence: header.base_sequence,
             record_count: u32::try_from(header.record_count)
@@ -98,6 +100,7 @@ impl Producers {
             base_offset,
             max_timestamp: header.max_timestamp,
         };
+
         let mut producer = self
             .take(header.producer_id)
             .unwrap_or_else(|| Producer { epoch: header.producer_epoch, batches: VecDeque::new() });
@@ -105,6 +108,7 @@ impl Producers {
         debug_assert!(producer.is_valid(), "the kept batches have consecutive sequences");
         self.put(header.producer_id, producer);
         self.evict_idle();
+
         debug_assert_eq!(
             self.by_id.len(),
             self.by_last_offset.len(),
@@ -161,6 +165,7 @@ impl Producer {
         {
             return Err(AppendRefused::ProducerFenced { current: self.epoch });
         }
+
         let found = header.base_sequence;
         if header.producer_epoch > self.epoch {
             let expected = Sequence::new(0);
@@ -170,6 +175,7 @@ impl Producer {
                 Err(AppendRefused::OutOfOrderSequence { expected, found })
             };
         }
+
         let count = u32::try_from(header.record_count)
             .expect("the record count was validated to be positive");
         let same = |batch: &&KeptBatch| batch.base_sequence == found && batch.record_count == count;
@@ -193,10 +199,12 @@ impl Producer {
     }
 
     fn push(&mut self, epoch: ProducerEpoch, batch: KeptBatch, kept: usize) {
+        debug_assert!(kept > 0, "the newest batch is always kept");
         debug_assert!(
             epoch >= self.epoch || quipu_failpoint::is_planted("plant.producer.stale-epoch"),
             "a producer epoch never falls"
         );
+
         if epoch != self.epoch {
             self.epoch = epoch;
             self.batches.clear();

@@ -114,8 +114,10 @@ impl PartitionHandle {
         if from >= stable {
             return Ok(Some(Vec::new()));
         }
+
         let read = self.log.read_in_memory(from, stable, bytes_max);
         debug_assert!(read.iter().all(|batches| is_published(batches, progress)));
+
         let is_plain =
             |it: &Bytes| BatchHeader::decode(it).is_some_and(|it| !it.is_transactional());
         Ok(read.filter(|batches| batches.iter().all(is_plain)))
@@ -333,6 +335,7 @@ impl PartitionHandle {
             );
             retention::cut(&extents, progress, limits, now, aged_max)
         };
+
         let found = find_cut();
         let has_unknown = |extents: &[Extent]| {
             extents.last().is_some_and(|last| !last.is_sealed && last.max_timestamp.is_none())
@@ -344,6 +347,7 @@ impl PartitionHandle {
             self.log.index_active_segment().map_err(|error| self.map_read_error(error, from))?;
             return Ok(find_cut());
         }
+
         match (found, limits.bytes) {
             (None, Some(bytes)) => self.cut_within(progress, bytes),
             (found, _) => Ok(found),
@@ -394,6 +398,7 @@ impl PartitionHandle {
             let from = self.progress().log_start();
             self.log.index_active_segment().map_err(|error| self.map_read_error(error, from))?;
         }
+
         let start = self.progress().log_start();
         Ok(active().is_some_and(|active| retention::wants_seal(&active, start, rule, now)))
     }

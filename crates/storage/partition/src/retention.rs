@@ -82,6 +82,7 @@ pub fn cut(
     // Segments below the log start are already due for deletion at the next checkpoint.
     let first = segments.partition_point(|segment| segment.next <= log_start);
     let segments = &segments[first..];
+
     let is_aged = |segment: &&Extent| is_aged(segment, limits.age_ms, now);
     let aged = segments.iter().take_while(is_aged).take(aged_max).count();
     let large = aged + above_size(&segments[aged..], limits.bytes);
@@ -89,6 +90,7 @@ pub fn cut(
         segments[aged..large].iter().all(|segment| segment.is_sealed),
         "the active segment is never deleted by size"
     );
+
     let to = segments[..large].last()?.next.min(progress.high_watermark());
     let aged_to = segments[..aged].last().map_or(log_start, |last| last.next.min(to));
     let bytes = |segments: &[Extent]| segments.iter().map(|segment| segment.bytes).sum();

@@ -65,7 +65,7 @@ impl Slots {
             bytes.put_u32(slot.0);
             bytes.put_u64(end.get());
         }
-        Some(bytes).filter(|it| !it.is_empty())
+        if bytes.is_empty() { None } else { Some(bytes) }
     }
 
     pub(crate) fn decode(mut bytes: &[u8], high_watermark: Offset) -> Option<Self> {

@@ -108,8 +108,9 @@ impl Transactions {
         now: TimestampMs,
     ) -> Option<ValidatedBatch> {
         let first = first?;
-        let mut full = Vec::new();
         debug_assert!(first < at, "a marker follows the batches of its transaction");
+
+        let mut full = Vec::new();
         if result == TransactionResult::Abort {
             let page = Arc::make_mut(&mut self.aborted);
             page.ranges.insert((ended.key.producer, first), at);
@@ -140,13 +141,13 @@ impl Transactions {
             if open.last_key_value().is_some_and(|(last, _)| *last >= enlisted.key.producer) {
                 return None;
             }
-            open.insert(
-                enlisted.key.producer,
-                (enlisted, take_offset(&mut bytes, high_watermark)?),
-            );
+            let first = take_offset(&mut bytes, high_watermark)?;
+            open.insert(enlisted.key.producer, (enlisted, first));
         }
+
         let aborted = Arc::new(Page::decode(bytes, high_watermark)?);
         let fits = open.len() <= PARTICIPANT_TRANSACTIONS_MAX && aborted.ranges.len() < PAGE_RANGES;
-        Some(Self { open, aborted }).filter(|it| fits && *it != Self::default())
+        let decoded = Self { open, aborted };
+        (fits && decoded != Self::default()).then_some(decoded)
     }
 }

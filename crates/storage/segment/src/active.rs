@@ -125,6 +125,7 @@ impl Active {
         let mut state = self.write();
         assert_eq!(place.offset, state.next, "batches are appended without a gap");
         assert_eq!(place.position, state.bytes, "batches are stored contiguously");
+
         state.index.push(place, self.interval);
         state.next = next;
         state.bytes += widen(bytes.len());
@@ -149,6 +150,7 @@ impl Active {
         let mut state = self.write();
         let files = self.file.files();
         state.written = end;
+
         while state.waiting > 0 {
             let length = state.tail[state.tail.len() - state.waiting].bytes.len();
             if state.file_bytes + widen(length) > end {
@@ -159,6 +161,7 @@ impl Active {
             state.kept += length;
             files.take_kept(length);
         }
+
         while state.kept > KEPT_BYTES_MAX || (state.kept > 0 && files.is_cache_over_limit()) {
             let freed = state.tail.pop_front().map_or(0, |batch| batch.bytes.len());
             state.kept -= freed;
@@ -205,9 +208,11 @@ impl Active {
         if is_covered(&self.read()) {
             return Ok(());
         }
+
         let _guard = self.scanning.lock();
         let Some(part) = self.read().unscanned else { return Ok(()) };
         let mut index = self.scan(part)?;
+
         let mut state = self.write();
         index.extend(&state.index);
         state.index = index;

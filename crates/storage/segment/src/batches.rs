@@ -24,10 +24,15 @@ pub(crate) struct Batches {
 
 impl Batches {
     pub(crate) fn new(from: Offset, until: Offset, bytes_max: usize) -> Self {
-        let batches = Vec::new();
-        let next = from;
-        let is_first_exempt = true;
-        Self { batches, bytes: 0, bytes_max, is_first_exempt, next, until, too_large: None }
+        Self {
+            batches: Vec::new(),
+            bytes: 0,
+            bytes_max,
+            is_first_exempt: true,
+            next: from,
+            until,
+            too_large: None,
+        }
     }
 
     /// Like [`Self::new`], but the first batch must also fit.

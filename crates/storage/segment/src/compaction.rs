@@ -136,14 +136,17 @@ impl SegmentReader {
         // have copied the record that a tombstone deletes, so it needs the tombstone too.
         let tombstone_ms = if self.is_held() { u64::MAX } else { rule.tombstone_ms };
         let rule = &CompactionRule { tombstone_ms, ..*rule };
+
         finish_pending_replacement(self)?;
         let mut candidates = self.candidates(rule)?;
+
         let mut report = CompactionReport::default();
         let dirty = candidates.iter().position(|it| it.cleaned.is_none());
         match dirty.filter(|dirty| is_worth_it(&candidates, *dirty, rule)) {
             Some(dirty) => self.round(&mut candidates, dirty, rule, is_aborted, &mut report)?,
             None => self.drop_tombstones(&mut candidates, rule, is_aborted, &mut report)?,
         }
+
         if rule.joins {
             self.join_small(&mut candidates)?;
         }
@@ -199,7 +202,9 @@ impl SegmentReader {
         let mut last = LastOffsets::new(&hasher, 0, 1, rule.keys_max);
         let mut end = dirty;
         let mut bytes = 0;
-        while let Some(next) = candidates.get(end).filter(|_| bytes < ROUND_BYTES_MAX) {
+        while bytes < ROUND_BYTES_MAX
+            && let Some(next) = candidates.get(end)
+        {
             // If a segment's keys do not all fit, the round ends before that segment. The keys
             // already recorded from it are still valid for compacting the earlier segments.
             if !note_keys(&mut last, &next.sealed, is_aborted)? {
@@ -208,11 +213,13 @@ impl SegmentReader {
             bytes += next.sealed.bytes;
             end += 1;
         }
+
         // A single segment may have more keys than fit in memory. In that case, process it in
         // several passes.
         let passes = if end == dirty { last.parts() } else { 1 };
         end = end.max(dirty + 1);
         report.has_more = end < candidates.len();
+
         let opaque = opaque_from(candidates);
         let mut kept = vec![RemainingContents::default(); end - dirty];
         for pass in 0..passes {
@@ -242,6 +249,7 @@ impl SegmentReader {
                 }
             }
         }
+
         for (candidate, left) in candidates[dirty..end].iter_mut().zip(kept) {
             metrics::count_opaque(left.opaque);
             candidate.note(Cleaned { at: rule.now, left })?;
@@ -304,6 +312,7 @@ pub(crate) fn each_batch(
     let (open, index) = sealed.open()?;
     let path = sealed.file.path();
     let mut window = Window::new(&*open.file, path, sealed.bytes, READ_AHEAD_BYTES);
+
     let mut position = 0;
     let mut offset = sealed.base;
     while position < sealed.bytes {
@@ -312,7 +321,8 @@ pub(crate) fn each_batch(
         let batch = ValidatedBatch::parse(bytes)
             .map_err(|_| Corruption::new(path, position, "batch layout", (1, 0)))?;
         take(&batch)?;
-        (position, offset) = (found.end(), found.next);
+        position = found.end();
+        offset = found.next;
     }
     Ok(())
 }

@@ -67,6 +67,7 @@ impl Eraser {
         if from >= until {
             return Ok(found);
         }
+
         for stored in self.0.read(from, until, STEP_BYTES)? {
             let damage = |_| Corruption::new(&self.0.shared().dir, 0, "batch layout", (1, 0));
             let batch = ValidatedBatch::parse(stored).map_err(damage)?;
@@ -74,6 +75,7 @@ impl Eraser {
             if batch.header().is_control() {
                 continue;
             }
+
             let Some(section) =
                 contents::plain(&batch).filter(|it| batch.check_records_of(it).is_ok())
             else {
@@ -101,9 +103,11 @@ impl Eraser {
         let settled = self.0.settled();
         let found = view.sealed.iter().find(|it| (it.base..it.next).contains(&at));
         let Some(old) = found.filter(|it| it.next <= settled) else { return Ok(()) };
+
         let mut rewrite = Rewrite::begin(Arc::clone(old))?;
         each_batch(old, |batch| {
-            Ok(rewrite.put(quipu_compression::erase(batch, &is_match).as_ref().unwrap_or(batch))?)
+            let erased = quipu_compression::erase(batch, &is_match);
+            Ok(rewrite.put(erased.as_ref().unwrap_or(batch))?)
         })?;
         rewrite.install(&self.0)?;
         Ok(())
@@ -125,6 +129,7 @@ impl Eraser {
         if !disk.exists(dir) {
             return Ok(true);
         }
+
         handover::clear(disk, dir)?;
         let fail = |error| FileFailure::new("remove copies in", dir, error);
         let mut is_clean = true;

@@ -75,6 +75,7 @@ impl SegmentReader {
         let disk = view.active.file.disk();
         let whole = folder(dir, until);
         let half = dir.join(format!("{FOLDER}{HALF}"));
+
         let flush_names = || {
             let flushed = disk.sync_dir(dir);
             flushed.map_err(|error| FileFailure::new("flush", dir, error))
@@ -84,6 +85,7 @@ impl SegmentReader {
             // before it flushed the directory entry.
             return Ok(flush_names()?);
         }
+
         let segments = view.sealed.partition_point(|sealed| sealed.next <= until);
         let ends_there = view.sealed[..segments].last().is_some_and(|last| last.next == until);
         if !ends_there || until > self.settled() {
@@ -92,11 +94,13 @@ impl SegmentReader {
         if segments > SEGMENTS_MAX {
             return Err(HandoverError::TooMany { segments });
         }
+
         let fail = |doing, error| FileFailure::new(doing, &half, error);
         if disk.exists(&half) {
             disk.remove_dir_all(&half).map_err(|error| fail("remove", error))?;
         }
         disk.create_dir_all(&half).map_err(|error| fail("make", error))?;
+
         for sealed in &view.sealed[..segments] {
             let log = sealed.file.path();
             for kind in Kind::SEALED {
@@ -110,6 +114,7 @@ impl SegmentReader {
             }
         }
         drop(unchanged);
+
         disk.sync_dir(&half).map_err(|error| fail("flush", error))?;
         quipu_failpoint::hit("segment.handover.linked");
         disk.rename(&half, &whole).map_err(|error| fail("rename", error))?;
@@ -138,6 +143,7 @@ pub(crate) fn put_in_place(
         }
         Err(error) => return Err(FileFailure::new("list", &folder, error)),
     };
+
     for file in files {
         let source = folder.join(&file.name);
         let name = dir.join(&file.name);

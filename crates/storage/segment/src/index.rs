@@ -63,6 +63,7 @@ impl SparseIndex {
                 .iter()
                 .map(|entry| IndexEntry { max_before: entry.max_before.max(before), ..*entry }),
         );
+
         let known = self.epochs.last().map(|last| last.epoch);
         let is_known = |start: &&EpochStart| Some(start.epoch) == known;
         let skip = usize::from(later.epochs.first().as_ref().is_some_and(is_known));

@@ -51,6 +51,7 @@ fn encode_index(summary: &Summary, index: &SparseIndex) -> Vec<u8> {
         body.put_u64(entry.offset.get());
         body.put_u64(entry.position);
     }
+
     let mut file = BytesMut::with_capacity(INDEX_HEADER_BYTES + body.len());
     file.extend_from_slice(&INDEX_MAGIC);
     file.put_u8(VERSION);
@@ -71,6 +72,7 @@ fn encode_times(summary: &Summary, index: &SparseIndex) -> Vec<u8> {
         body.put_i64(entry.max_before.get());
         body.put_u64(entry.offset.get());
     }
+
     let mut file = BytesMut::with_capacity(TIME_HEADER_BYTES + body.len());
     file.extend_from_slice(&TIME_MAGIC);
     file.put_u8(VERSION);
@@ -109,6 +111,7 @@ pub(crate) fn decode(summary: &Summary, index: &[u8], times: &[u8]) -> Option<Sp
     if decode_summary(index)? != *summary {
         return None;
     }
+
     let (header, mut body) = index.split_at_checked(INDEX_HEADER_BYTES)?;
     check_body(header, body)?;
     let mut counts = &header[48..];
@@ -117,6 +120,7 @@ pub(crate) fn decode(summary: &Summary, index: &[u8], times: &[u8]) -> Option<Sp
     if body.len() != epochs.checked_mul(EPOCH_BYTES)? + entries.checked_mul(ENTRY_BYTES)? {
         return None;
     }
+
     let epochs = (0..epochs)
         .map(|_| EpochStart {
             start: Offset::new(body.get_u64()),
@@ -128,6 +132,7 @@ pub(crate) fn decode(summary: &Summary, index: &[u8], times: &[u8]) -> Option<Sp
     if !entries_are_valid(summary, &places) {
         return None;
     }
+
     let entries = join_times(summary, &places, times)?;
     Some(SparseIndex { entries, epochs, max_timestamp: Some(summary.max_timestamp) })
 }
@@ -152,6 +157,7 @@ fn join_times(
     let (header, mut body) = times.split_at_checked(TIME_HEADER_BYTES)?;
     let mut fields = unseal(header, TIME_MAGIC)?;
     check_body(header, body)?;
+
     let base = Offset::new(fields.get_u64());
     let next = Offset::new(fields.get_u64());
     let is_same = base == summary.base
@@ -161,6 +167,7 @@ fn join_times(
     if !is_same {
         return None;
     }
+
     let entries = places.iter().map(|(offset, position)| {
         let max_before = TimestampMs::new(body.get_i64());
         let is_same = body.get_u64() == offset.get();
@@ -238,6 +245,7 @@ fn read_whole(disk: &dyn Disk, path: &Path) -> io::Result<Option<Vec<u8>>> {
     if length > FILE_BYTES_MAX {
         return Ok(None);
     }
+
     let mut bytes = vec![0; to_usize(length)];
     let count = read_start(&*file, &mut bytes)?;
     bytes.truncate(count);

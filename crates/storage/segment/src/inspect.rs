@@ -40,6 +40,7 @@ pub struct LogReport {
 pub fn inspect(disk: &dyn Disk, dir: &Path, reads_all: bool) -> Result<LogReport, FileFailure> {
     let entries = disk.read_dir(dir).map_err(|error| FileFailure::new("list", dir, error))?;
     let joined = pending_merge(disk, dir)?;
+
     // A merge copies adjacent segments into one file, which then replaces them. If a crash
     // interrupted the replacement, inspect the merged file instead of the originals.
     let kind_of = |base: Offset| match joined {
@@ -53,6 +54,7 @@ pub fn inspect(disk: &dyn Disk, dir: &Path, reads_all: bool) -> Result<LogReport
             (kind == kind_of(base)).then_some((base, entry.bytes))
         })
         .collect();
+
     let start = logs.keys().next().copied().unwrap_or_default();
     let mut report = LogReport { segments: logs.len(), start, end: start, ..LogReport::default() };
     let nexts = logs.keys().skip(1).copied().map(Some).chain([None]);
@@ -100,6 +102,7 @@ fn walk(
         }
         Ok(end)
     });
+
     match walked {
         Ok(end) => Ok(Ok(end)),
         Err(ReadError::Corruption(damage)) => Ok(Err(damage)),

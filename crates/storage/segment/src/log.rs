@@ -124,6 +124,7 @@ impl SegmentLog {
             end.segment <= end.next && is_empty == (end.bytes == 0),
             "the log end is consistent"
         );
+
         let Recovered { view, folder, is_dir_dirty, remains, damaged } =
             recovery::recover(&disk, &dir, &config, log_start, end)?;
         let is_inherited = view.active.read().bytes > 0;
@@ -133,6 +134,7 @@ impl SegmentLog {
             // A repair must not request trimmed offsets, which other replicas may have removed.
             shared.trim(log_start);
         }
+
         Ok(Self {
             disk,
             config,
@@ -234,6 +236,7 @@ impl SegmentLog {
             self.roll()?;
         }
         self.first_timestamp.get_or_insert(now);
+
         let position = self.active.read().bytes;
         // Copy the bytes, because the batch may be a slice of a much larger buffer.
         let mut bytes = buffer_for(position, length);
@@ -241,11 +244,13 @@ impl SegmentLog {
         bytes.extend_from_slice(&batch.bytes()[PREFIX_BYTES..]);
         let max_timestamp = batch.header().max_timestamp;
         let place = StoredPlace { offset: base, position, epoch, max_timestamp };
+
         // Account for the memory before the push, because a write that is in flight may write the
         // batch and release its memory as soon as it is pushed.
         self.config.open_files.take_tail(length);
         self.active.push(place, base.plus(batch.record_count().into()), bytes.freeze());
         self.shared.grow(widen(length));
+
         self.finish_if_written()?;
         let writes = if self.writing.is_some() { BACKLOG_WRITES } else { 1 };
         if self.waiting_bytes() >= writes * self.config.open_files.write_bytes() {
@@ -275,6 +280,7 @@ impl SegmentLog {
         quipu_failpoint::hit("segment.flush.before");
         self.write_tail()?;
         self.active.drop_cached_tail();
+
         self.removable.append(&mut self.retired);
         // If the log is still empty, it may not have taken over the handed-over files yet, so the
         // handover directories must be kept.
@@ -318,11 +324,13 @@ impl SegmentLog {
         if self.is_held() {
             return Ok(TrimReport::default());
         }
+
         if log_start >= self.end().next && self.size_bytes() > 0 {
             // Neither the log nor the durable checkpoint retains any record.
             self.reset(self.end().next);
             self.removable.append(&mut self.retired);
         }
+
         let removable = &mut self.removable;
         self.shared.change(|view| {
             let kept = view.sealed.partition_point(|sealed| sealed.next <= log_start);
@@ -338,6 +346,7 @@ impl SegmentLog {
             handover::clear(&*self.disk, &self.shared.dir)?;
             self.remains = HandoverDirState::Nothing;
         }
+
         for Retired { file, bytes } in std::mem::take(&mut self.removable) {
             quipu_failpoint::hit("segment.remove.before");
             for kind in Kind::ALL {
@@ -350,6 +359,7 @@ impl SegmentLog {
             report.bytes += bytes;
             quipu_failpoint::hit("segment.remove.after");
         }
+
         metrics::count_removed(report.segments);
         Ok(report)
     }
@@ -363,6 +373,7 @@ impl SegmentLog {
     pub fn reset(&mut self, base: Offset) {
         assert!(base >= self.end().next, "a reset must not move the log end backwards");
         self.end_write();
+
         // In one statement, the two read locks would overlap, and deadlock with a waiting writer.
         let bytes = self.active.read().written;
         let waiting = self.waiting_bytes();
@@ -372,6 +383,7 @@ impl SegmentLog {
         self.config.open_files.give_tail(to_usize(waiting));
         self.writer = None;
         self.unflushed.clear();
+
         let mut retired = Vec::new();
         self.start_segment(base, |sealed| {
             retired.extend(sealed.iter().map(|sealed| Retired::of(sealed)));

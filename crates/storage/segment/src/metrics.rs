@@ -45,6 +45,7 @@ pub fn describe() {
          damaged."
     );
     describe_gauge!(TAIL_BYTES, Unit::Bytes, "Appended bytes in memory, not yet written.");
+
     // Initialize the counters, so that the rate of an event that never happened is 0 and not
     // missing.
     for name in COUNTERS {

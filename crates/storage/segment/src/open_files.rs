@@ -154,6 +154,7 @@ impl OpenFiles {
         let buffers = || self.shared.buffers.lock();
         let mut buffer = buffers().pop().unwrap_or_default();
         let done = act(&mut buffer);
+
         buffer.clear(PAGE_BUFFER_BYTES);
         let mut kept = buffers();
         if kept.len() < WRITES_MAX {
@@ -254,6 +255,7 @@ impl SegmentFile {
         if let Some(open) = self.files.reads().find(self.id) {
             return Ok(open);
         }
+
         // Open the file without holding the lock. If two readers race, the second reader's handle
         // is cached.
         let file = self.disk.open(&self.path, OpenMode::Read)?;
@@ -262,6 +264,7 @@ impl SegmentFile {
         if let Some(pinned) = self.pinned.get() {
             return Ok(Arc::clone(pinned));
         }
+
         let open = Arc::new(OpenFile { file, index: OnceLock::new() });
         self.files.reads().keep(self.id, Arc::clone(&open));
         Ok(open)
@@ -366,13 +369,16 @@ impl WriteFile {
             self.writeback.grown(&*self.file, at + widen(length));
             return Ok(at + widen(length));
         }
+
         self.file.write_all_vectored_at(&slices(bytes, 0..head), at)?;
         let from = at + widen(head);
         let end = at + widen(head + pages);
         self.files.with_buffer(|buffer| {
-            self.file.write_pages(&buffer.gather(&slices(bytes, head..head + pages)), from)
+            let middle = slices(bytes, head..head + pages);
+            self.file.write_pages(&buffer.gather(&middle), from)
         })?;
         self.writeback = Writeback::starting_at(end);
+
         if extent == Extent::Pages {
             return Ok(end);
         }

@@ -71,6 +71,7 @@ impl SegmentReader {
         let view = self.view();
         let settled = self.settled();
         let count = view.sealed.partition_point(|sealed| sealed.next <= settled);
+
         let holds = |it: &Arc<Sealed>| it.base <= at && at < it.next;
         let Some(damaged) = view.sealed[..count].iter().position(holds) else {
             return Ok(Prefix::Growing(at));
@@ -78,10 +79,12 @@ impl SegmentReader {
         if let Some(touched) = self.first_compacted_or_damaged(view.sealed[count - 1].next)? {
             return Ok(Prefix::Growing(touched));
         }
+
         let mut end = count;
         while end > damaged + 1 && is_untouched(&view.sealed[end - 1])? {
             end -= 1;
         }
+
         let old = view.sealed[..end].to_vec();
         let next = old[0].base;
         let epoch = LeaderEpoch::new(-1);
@@ -94,7 +97,8 @@ impl SegmentReader {
     /// The offset of the first batch from `from` on that is damaged, or from which compaction
     /// removed a record.
     fn first_compacted_or_damaged(&self, from: Offset) -> Result<Option<Offset>, ReadError> {
-        let (mut at, end) = (from, self.view().active.read().next);
+        let mut at = from;
+        let end = self.view().active.read().next;
         while at < end {
             let batches = match self.read(at, end, READ_BYTES) {
                 Ok(batches) => batches,
@@ -120,6 +124,7 @@ fn is_untouched(sealed: &Sealed) -> Result<bool, ReadError> {
     if sealed.file.disk().exists(&note) {
         return Ok(false);
     }
+
     let mut has_gaps = false;
     let read = each_batch(sealed, |batch| {
         has_gaps |= batch.header().has_gaps();
@@ -158,6 +163,7 @@ impl PrefixCopy {
         if let Some((expected, _)) = self.missing().filter(|(expected, _)| found > *expected) {
             return Err(RepairError::Gap { expected, found });
         }
+
         // The source has no records left at these offsets, so split the empty batch at the local
         // segment boundaries.
         while let Some((expected, _)) = self.missing() {
@@ -170,6 +176,7 @@ impl PrefixCopy {
 
     fn put_whole(&mut self, batch: &ValidatedBatch) -> Result<(), RepairError> {
         let Some((expected, _)) = self.missing() else { return Ok(()) };
+
         let place = self.staged.len();
         let found = batch.header().base_offset;
         let epoch = batch.header().leader_epoch;
@@ -181,12 +188,15 @@ impl PrefixCopy {
         if epoch < self.epoch {
             return Err(RepairError::Epoch { at: found, before: self.epoch, found: epoch });
         }
+
         let mut current = match self.current.take() {
             Some(current) => current,
             None => Rewrite::begin_as(Arc::clone(&self.old[place]), Kind::Copied)?,
         };
         current.put(batch)?;
-        (self.next, self.epoch) = (next, epoch);
+        self.next = next;
+        self.epoch = epoch;
+
         if next == end {
             self.staged.push(Arc::new(current.stage()?));
         } else {
@@ -220,6 +230,7 @@ impl PrefixCopy {
         if let Some((expected, found)) = self.missing() {
             return Err(RepairError::Gap { expected, found });
         }
+
         let staged = std::mem::take(&mut self.staged);
         let old = std::mem::take(&mut self.old);
         let replaced = names::install(&self.reader, old.into_iter().zip(staged).collect())?;

@@ -89,6 +89,7 @@ impl SegmentReader {
                 Err(error) => return Err(error),
             }
         }
+
         if out.is_empty() && from < out.until && !out.is_full() {
             return Err(self.out_of_range(from));
         }
@@ -196,6 +197,7 @@ impl SegmentReader {
         for extent in self.extents().into_iter().rev() {
             let mut from = from.max(extent.base);
             let until = until.min(extent.next);
+
             // The segment's maximum may be that of a marker, or of a record that is removed or out
             // of range. A binary search handles that, after the two bounds, which usually suffice.
             let mut low = best.map_or(0, |(_, time)| time.get());
@@ -207,7 +209,10 @@ impl SegmentReader {
                 best = found.or(best);
                 match found {
                     Some((_, time)) if time.get() >= high => break,
-                    Some((offset, time)) => (from, low) = (offset, time.get() + 1),
+                    Some((offset, time)) => {
+                        from = offset;
+                        low = time.get() + 1;
+                    }
                     None => high = at - 1,
                 }
             }
@@ -298,8 +303,9 @@ fn read_run(file: &dyn DiskFile, run: &Run<'_>, out: &mut Batches) -> Result<(),
     // If the first batch may exceed the size limit, initially read only as far as its header.
     let probe_bytes = to_usize(run.interval).saturating_add(HEADER_BYTES).min(ahead);
     let mut is_probing = out.may_return_nothing();
-    let mut window =
-        Window::new(file, run.path, run.end, if is_probing { probe_bytes } else { ahead });
+    let first_bytes = if is_probing { probe_bytes } else { ahead };
+    let mut window = Window::new(file, run.path, run.end, first_bytes);
+
     let mut position = run.position;
     let mut offset = run.offset;
     while position < run.end && offset < out.until {
@@ -315,7 +321,8 @@ fn read_run(file: &dyn DiskFile, run: &Run<'_>, out: &mut Batches) -> Result<(),
             let batch = scan::verified(&mut window, &found, run.epochs)?;
             out.push(batch, found.next);
         }
-        (position, offset) = (found.end(), found.next);
+        position = found.end();
+        offset = found.next;
     }
     Ok(())
 }

@@ -80,6 +80,7 @@ pub(crate) fn recover(
     if disk.exists(dir) {
         prefix::resume(&**disk, dir)?;
     }
+
     let opener = Opener { disk, dir, config };
     let mut has_placeholders = false;
     // The loop repeats only after it has created a placeholder file in a gap, so it terminates.
@@ -94,17 +95,20 @@ pub(crate) fn recover(
         }
         has_placeholders = true;
     };
+
     let is_damaged = |it: &&Arc<Sealed>| {
         it.max_timestamp.is_none() || listing.logs.get(&it.base) != Some(&it.bytes)
     };
     let damaged = sealed.iter().filter(is_damaged).map(|it| Offset::new(it.next.get() - 1));
     let damaged = damaged.collect();
     let active = opener.open_active(&plan, end)?;
+
     for (base, kind) in &plan.remove {
         quipu_failpoint::hit("segment.recover.remove.before");
         let path = file_name::path(dir, *base, *kind);
         disk.remove_file(&path).map_err(|error| FileFailure::new("remove", &path, error))?;
     }
+
     let is_dir_dirty = has_placeholders || !plan.remove.is_empty();
     let view = View { sealed, active: Arc::new(active) };
     // An existing directory may have been created by a process that was killed before flushing it.
@@ -118,6 +122,7 @@ impl Listing {
         if !disk.exists(dir) {
             return Ok(listing);
         }
+
         let entries = disk.read_dir(dir).map_err(|error| FileFailure::new("list", dir, error))?;
         listing.remains = handover::remains(entries.iter().map(|entry| entry.name.as_str()));
         for entry in entries {
@@ -144,6 +149,7 @@ impl Plan {
             let remove = listing.names.iter().copied().collect();
             return Ok(Self { sealed: Vec::new(), active: end.next, active_bytes: None, remove });
         }
+
         let (end, active_bytes) = match listing.logs.get(&end.segment) {
             _ if end.bytes == 0 => (end, None),
             Some(found) if *found >= end.bytes => (end, Some((end.bytes, *found))),
@@ -151,11 +157,13 @@ impl Plan {
             Some(_) => (LogEnd { segment: end.next, bytes: 0, next: end.next }, None),
             None => return Err(Interrupted::Gap(end.segment..end.next)),
         };
+
         let sealed = Self::kept_sealed(listing, log_start, end);
         let start = sealed.first().map_or(end.segment, |(base, _, _)| *base);
         if start > log_start {
             return Err(Interrupted::Gap(listing.base_of(log_start)..start));
         }
+
         let mut kept: BTreeSet<(Offset, Kind)> = BTreeSet::new();
         for (base, _, _) in &sealed {
             kept.extend(Kind::SEALED.map(|kind| (*base, kind)));
@@ -206,6 +214,7 @@ impl Opener<'_> {
         let start = gap.start;
         let end = gap.end;
         tracing::error!(%dir, %start, %end, "no file contains these offsets; treating them as damaged");
+
         let known = listing.names.iter().map(|(base, _)| *base).filter(|base| gap.contains(base));
         let bases: BTreeSet<Offset> = known.chain([gap.start]).collect();
         // The first placeholder is created last, so that after an interruption the next open still
@@ -233,6 +242,7 @@ impl Opener<'_> {
             // segment that was sealed later under the same name.
             .filter(|summary| summary.base == base && summary.next == next)
             .filter(|summary| (found_bytes..=BYTES_MAX).contains(&summary.bytes));
+
         // A file that is too short keeps its recorded length, so reads of the lost part fail.
         let (bytes, max_timestamp) = match summary {
             Some(Summary { bytes, max_timestamp, .. }) => (bytes, Some(max_timestamp)),
@@ -241,6 +251,7 @@ impl Opener<'_> {
         if found_bytes < bytes {
             tracing::error!(segment = %path.display(), found_bytes, bytes, "segment is too short");
         }
+
         let file = Arc::new(self.file(base));
         let interval = self.config.index_interval_bytes.into();
         let mut sealed = Sealed { base, next, bytes, max_timestamp, file, interval };
@@ -255,6 +266,7 @@ impl Opener<'_> {
         metrics::count_index_rebuilt();
         let path = self.path(sealed.base);
         tracing::warn!(segment = %path.display(), "index is missing or damaged, rebuilding it");
+
         let fail = |doing, error| FileFailure::new(doing, &path, error);
         let open = sealed.file.open().map_err(|error| fail("open", error))?;
         let mut window = Window::new(&*open.file, &path, sealed.bytes, READ_AHEAD_BYTES);
@@ -267,6 +279,7 @@ impl Opener<'_> {
                 return Ok(());
             }
         };
+
         if sealed.base < reached && reached < sealed.next {
             return Err(Interrupted::Gap(reached..sealed.next));
         }
@@ -274,6 +287,7 @@ impl Opener<'_> {
             tracing::error!(segment = %path.display(), %reached, "segment ends at the wrong offset");
             return Ok(());
         }
+
         sealed.max_timestamp = index.max_timestamp;
         let summary = sealed.summary().expect("a segment that ends after its base has a batch");
         index_file::write(&**self.disk, &path, &summary, &index)

@@ -86,6 +86,7 @@ impl SegmentReader {
         let Some(damaged) = view.sealed.iter().find(|it| holds(it.base, it.next)) else {
             return Ok(None);
         };
+
         let rewrite = Rewrite::begin(Arc::clone(damaged))?;
         let is_at_log_start = damaged.base == view.start();
         let may_shorten = is_at_log_start && self.trimmed() < damaged.next && !self.is_held();
@@ -116,6 +117,7 @@ impl Repair {
         if (found != expected && !is_first) || next > end {
             return Err(RepairError::Gap { expected, found });
         }
+
         if std::mem::take(&mut self.is_at_log_start) && found != self.damaged.base {
             // The repaired segment gets a new file name, so a crash may leave both files. Recovery
             // takes the end of a segment from the name of the next file. The earlier file then
@@ -125,6 +127,7 @@ impl Repair {
             let moved = Sealed { base: found, file, max_timestamp: None, ..self.damaged.copy() };
             self.rewrite = Rewrite::begin(Arc::new(moved))?;
         }
+
         self.rewrite.put(batch)?;
         self.has_gaps |= batch.header().has_gaps();
         self.next = next;
@@ -140,6 +143,7 @@ impl Repair {
         if let Some((expected, found)) = self.missing() {
             return Err(RepairError::Gap { expected, found });
         }
+
         let old = self.rewrite.old();
         let found = self.rewrite.bytes();
         // A segment too damaged to have a known largest timestamp may also be truncated, so skip
@@ -147,6 +151,7 @@ impl Repair {
         if old.max_timestamp.is_some() && !self.has_gaps && found != old.bytes {
             return Err(RepairError::Size { expected: old.bytes, found });
         }
+
         let is_done = if old.base == self.damaged.base {
             self.rewrite.install(&self.reader)?
         } else {

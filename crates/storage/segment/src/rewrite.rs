@@ -51,12 +51,17 @@ impl Rewrite {
         let fail = |doing, error| FileFailure::new(doing, &path, error);
         index_file::remove_if_there(disk, &path).map_err(|error| fail("remove", error))?;
         let file = disk.open(&path, OpenMode::CreateNew).map_err(|error| fail("create", error))?;
-        let waiting = BytesMut::new();
-        let index = SparseIndex::default();
-        let written = 0;
-        let writeback = Writeback::default();
-        let max_timestamp = None;
-        Ok(Self { old, path, file, written, writeback, waiting, index, max_timestamp })
+
+        Ok(Self {
+            old,
+            path,
+            file,
+            written: 0,
+            writeback: Writeback::default(),
+            waiting: BytesMut::new(),
+            index: SparseIndex::default(),
+            max_timestamp: None,
+        })
     }
 
     /// The segment that is to be replaced.
@@ -77,6 +82,7 @@ impl Rewrite {
             let why = "the lost data exceeds the 4 GiB of one segment: run `quipu node replace`";
             return Err(FileFailure::new("write", &self.path, io::Error::other(why)));
         }
+
         let header = batch.header();
         let place = StoredPlace {
             offset: header.base_offset,
@@ -122,15 +128,18 @@ impl Rewrite {
         reader: &SegmentReader,
         replaced: &Arc<Sealed>,
     ) -> Result<bool, FileFailure> {
-        let is_done = self.put_for(reader, replaced)?;
+        if !self.put_for(reader, replaced)? {
+            return Ok(false);
+        }
+
         let disk = replaced.file.disk();
         let log = replaced.file.path();
-        for kind in Kind::ALL.into_iter().filter(|_| is_done) {
+        for kind in Kind::ALL {
             let path = sibling(log, kind);
             index_file::remove_if_there(disk, &path)
                 .map_err(|error| FileFailure::new("remove", &path, error))?;
         }
-        Ok(is_done)
+        Ok(true)
     }
 
     fn put_for(
@@ -142,14 +151,17 @@ impl Rewrite {
         let Self { old, path, file, written, index, max_timestamp, .. } = self;
         let disk = old.file.disk();
         let log = old.file.path();
+
         let fail = |doing, error| FileFailure::new(doing, &path, error);
         file.sync_all().map_err(|error| fail("flush", error))?;
+
         for kind in [Kind::Index, Kind::TimeIndex] {
             let path = sibling(log, kind);
             index_file::remove_if_there(disk, &path)
                 .map_err(|error| FileFailure::new("remove", &path, error))?;
         }
         sync_folder(&old)?;
+
         let file = Arc::new(old.file.successor());
         let max_timestamp = old.max_timestamp.or(max_timestamp);
         let new = Sealed { bytes: written, file, max_timestamp, ..old.copy() };
@@ -166,6 +178,7 @@ impl Rewrite {
                 return Ok(false);
             }
         };
+
         sync_folder(&old)?;
         if let Some(summary) = new.summary() {
             index_file::write(disk, log, &summary, &index)

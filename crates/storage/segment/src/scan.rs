@@ -55,6 +55,7 @@ pub(crate) fn find(
     if left < widen(HEADER_BYTES) {
         return Err(damage("bytes of a batch header", (widen(HEADER_BYTES), left)));
     }
+
     let bytes = window.get(position, HEADER_BYTES)?;
     let header = BatchHeader::decode(&bytes).expect("enough bytes for a header were read");
     if header.base_offset != expected {
@@ -63,16 +64,19 @@ pub(crate) fn find(
     if bytes[MAGIC_AT] != MAGIC {
         return Err(damage("magic", (MAGIC.into(), bytes[MAGIC_AT].into())));
     }
+
     let count = u64::try_from(header.record_count).unwrap_or(0);
     if count == 0 || header.last_offset_delta != header.record_count - 1 {
         let delta = u64::try_from(header.last_offset_delta).unwrap_or(u64::MAX);
         return Err(damage("record count", (delta.wrapping_add(1), count)));
     }
+
     let declared = i64::from(header.batch_length) + widen_prefix();
     let length = u64::try_from(declared).unwrap_or(0);
     if length < widen(HEADER_BYTES) || length > left {
         return Err(damage("batch length", (left, length)));
     }
+
     let length = to_usize(length);
     Ok(Found { header, position, length, next: expected.plus(count) })
 }
@@ -86,11 +90,13 @@ pub(crate) fn verified(
     let path = window.path();
     let header = &found.header;
     let damage = |field, values| Corruption::new(path, found.position, field, values);
+
     let bytes = window.get(found.position, found.length)?;
     let computed = crc32c::crc32c(&bytes[CHECKED_FROM..]);
     if computed != header.crc {
         return Err(damage(CHECKSUM, (computed.into(), header.crc.into())).into());
     }
+
     // The leader epoch is the only field outside the checksum that no other check covers.
     let stored_under = index.epoch_of(header.base_offset);
     if stored_under.is_some_and(|epoch| epoch != header.leader_epoch) {
@@ -117,7 +123,8 @@ pub(crate) fn verify_all(
         if !is_active || found.end() < window.end() {
             verified(window, &found, index)?;
         }
-        (position, next) = (found.end(), found.next);
+        position = found.end();
+        next = found.next;
     }
     Ok(())
 }
@@ -135,7 +142,8 @@ pub(crate) fn index_all(
     while position < window.end() {
         let found = find(window, position, next)?;
         index.push(found.place(), interval);
-        (position, next) = (found.end(), found.next);
+        position = found.end();
+        next = found.next;
     }
     Ok((index, next))
 }

@@ -46,6 +46,7 @@ impl SegmentReader {
         let Some(first) = view.sealed.get(at).filter(|first| first.bytes > kept) else {
             return Ok(None);
         };
+
         let behind: u64 = view.sealed[at + 1..].iter().map(|sealed| sealed.bytes).sum();
         let behind = behind + view.active.read().bytes;
         let until = first.bytes - kept.saturating_sub(behind);
@@ -54,6 +55,7 @@ impl SegmentReader {
         if until < gain_min || first.file.disk().exists(&note) {
             return Ok(None);
         }
+
         let (open, index) = first.open()?;
         let mut window = Window::new(&*open.file, first.file.path(), first.bytes, READ_AHEAD_BYTES);
         let near = index.floor_of_position(until);
@@ -76,6 +78,7 @@ impl SegmentReader {
         let view = self.view();
         let start = self.trimmed();
         let Some(first) = view.sealed.first() else { return Ok(0) };
+
         let is_cut_through = first.base < start && start < first.next;
         let disk = first.file.disk();
         if !is_cut_through
@@ -85,6 +88,7 @@ impl SegmentReader {
         {
             return Ok(0);
         }
+
         let (open, index) = first.open()?;
         let path = first.file.path();
         let mut window = Window::new(&*open.file, path, first.bytes, READ_AHEAD_BYTES);
@@ -93,11 +97,13 @@ impl SegmentReader {
         if gain < gain_min.max(first.bytes / 2) {
             return Ok(0);
         }
+
         let base = found.header.base_offset;
         let log = file_name::path(&self.shared().dir, base, Kind::Log);
         let file = Arc::new(first.file.at(log));
         let kept = Sealed { base, file, max_timestamp: None, ..first.copy() };
         let mut rewrite = Rewrite::begin(Arc::new(kept))?;
+
         let mut next = Some(found);
         while let Some(found) = next {
             let bytes = scan::verified(&mut window, &found, &index)?;
@@ -105,9 +111,13 @@ impl SegmentReader {
                 .map_err(|_| Corruption::new(path, found.position, "batch layout", (1, 0)))?;
             rewrite.put(&batch)?;
             let end = found.end();
-            let more = (end < first.bytes).then(|| scan::find(&mut window, end, found.next));
-            next = more.transpose()?;
+            next = if end < first.bytes {
+                Some(scan::find(&mut window, end, found.next)?)
+            } else {
+                None
+            };
         }
+
         Ok(if rewrite.install_for(self, first)? { gain } else { 0 })
     }
 }
@@ -126,6 +136,7 @@ fn batch_of(
         if is_match(&found) || found.end() >= segment.bytes {
             return Ok(found);
         }
-        (position, at) = (found.end(), found.next);
+        position = found.end();
+        at = found.next;
     }
 }

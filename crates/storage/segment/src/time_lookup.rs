@@ -33,6 +33,7 @@ pub(crate) fn in_sealed(
     if sealed.max_timestamp.is_some_and(|max| max < at) {
         return Ok(None);
     }
+
     let (open, index) = sealed.open()?;
     let Some(start) = start(&index, at, from) else { return Ok(None) };
     let mut window = Window::new(&*open.file, sealed.file.path(), sealed.bytes, READ_AHEAD_BYTES);
@@ -58,6 +59,7 @@ pub(crate) fn in_active(
         let tail: Vec<Bytes> = state.tail_from(from).map(|batch| batch.bytes.clone()).collect();
         (run, tail)
     };
+
     if let Some((start, run)) = run {
         let path = active.file.path();
         let open = active.file.open().map_err(|error| FileFailure::new("open", path, error))?;
@@ -68,6 +70,7 @@ pub(crate) fn in_active(
             return Ok(found);
         }
     }
+
     for bytes in tail {
         let found = in_batch(parse(bytes, active.file.path(), 0)?, wanted);
         if found.is_some() {
@@ -100,7 +103,8 @@ fn in_file(
                 return Ok(hit);
             }
         }
-        (position, offset) = (found.end(), found.next);
+        position = found.end();
+        offset = found.next;
     }
     Ok(None)
 }
@@ -114,6 +118,7 @@ fn in_batch(batch: ValidatedBatch, wanted: Wanted) -> Hit {
     {
         return None;
     }
+
     match plain(&batch) {
         // The time of a marker is the leader's, and says nothing about the records around it.
         _ if header.is_control() => None,

@@ -96,6 +96,7 @@ impl SegmentReader {
         let Some(place) = view.sealed.iter().position(|it| Arc::ptr_eq(it, old)) else {
             return Ok(Swap::Gone);
         };
+
         rename()?;
         let new = Arc::new(new);
         let mut sealed = view.sealed.clone();

@@ -49,6 +49,7 @@ impl<'a> Window<'a> {
 
     fn fill(&mut self, at: u64, length: usize) -> Result<(), ReadError> {
         assert!(at + widen(length) <= self.end, "a read beyond the end of the log");
+
         let wanted = length.max(self.ahead).min(to_usize(self.end - at));
         let mut buffer = BytesMut::zeroed(wanted);
         let mut read = self.file.read_at(&mut buffer, at);
@@ -58,6 +59,7 @@ impl<'a> Window<'a> {
             buffer.truncate(length);
             read = self.file.read_at(&mut buffer, at);
         }
+
         let count = read.map_err(|error| {
             if is_unreadable(&error) {
                 // Report unreadable bytes as corruption, so that they are repaired like any other
@@ -71,6 +73,7 @@ impl<'a> Window<'a> {
             let sizes = (at + widen(length), at + widen(count));
             return Err(Corruption::new(self.path, at, "file length", sizes).into());
         }
+
         buffer.truncate(count);
         self.start = at;
         self.bytes = buffer.freeze();

@@ -60,6 +60,7 @@ impl State {
         let length = self.inode(id).len();
         let limit = self.growth_limit(length, at + bytes.len());
         let room = limit.saturating_sub(at).min(bytes.len());
+
         match verdict {
             FaultDecision::Fail => {
                 let drawn = self.rng.below(to_u64(room) + 1);

@@ -58,6 +58,7 @@ impl Inode {
         if bytes.is_empty() {
             return;
         }
+
         let end = at + bytes.len();
         self.touch(at, end);
         if end > self.content.len() {
@@ -114,6 +115,7 @@ impl Inode {
         let arrival = self.draw_arrival(rng);
         let mut content = self.content.clone();
         content.resize(self.content.len().max(self.durable_len), 0);
+
         for (order, (sector, versions)) in self.dirty.iter().enumerate() {
             if let Some(version) = pick(versions, arrival, order, *sector, rng) {
                 restore(&mut content, *sector, version);
@@ -122,6 +124,7 @@ impl Inode {
         for (sector, version) in &self.lost {
             restore(&mut content, *sector, version);
         }
+
         content.truncate(self.draw_len(arrival, rng));
         let spoiled = self.spoiled.clone();
         Self { durable_len: content.len(), content, spoiled, ..Self::default() }

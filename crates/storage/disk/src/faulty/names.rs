@@ -66,6 +66,7 @@ impl Names {
         if !is_root(path) && self.seen.get(path.as_os_str()) != Some(&Node::Dir) {
             return Err(io::ErrorKind::NotFound.into());
         }
+
         let below = below(&self.seen, path).filter(|(child, _)| child.parent() == Some(path));
         Ok(below
             .map(|(child, node)| {
@@ -107,6 +108,7 @@ impl Names {
     pub(super) fn rename(&mut self, source: &Path, target: &Path) -> io::Result<()> {
         let node = *self.seen.get(source.as_os_str()).ok_or(io::ErrorKind::NotFound)?;
         self.check_parent(target)?;
+
         let source = source.to_owned();
         let target = target.to_owned();
         if node == Node::Dir {
@@ -126,6 +128,7 @@ impl Names {
         if self.seen.get(path.as_os_str()) != Some(&Node::Dir) {
             return Err(io::ErrorKind::NotFound.into());
         }
+
         let doomed: Vec<(PathBuf, Node)> = below(&self.seen, path)
             .filter(|(child, _)| child.starts_with(path))
             .map(|(child, node)| (child.to_owned(), node))
@@ -141,6 +144,7 @@ impl Names {
         if !self.contains(folder) {
             return Err(io::ErrorKind::NotFound.into());
         }
+
         for change in mem::take(&mut self.pending) {
             if change.path().parent() == Some(folder) {
                 // The entries of a removed directory must not appear in a new one of the same name.
@@ -163,6 +167,7 @@ impl Names {
         let mut tree = self.durable.clone();
         let is_ordered = rng.below(2) == 0;
         let mut dropped = BTreeSet::new();
+
         for change in &self.pending {
             let is_kept = rng.below(2) == 0;
             match change.node() {
@@ -172,12 +177,14 @@ impl Names {
                 }
                 Node::File(_) | Node::Dir => {}
             }
+
             if is_kept {
                 change.apply(&mut tree);
             } else if is_ordered {
                 break;
             }
         }
+
         drop_orphans(&mut tree);
         Self { seen: tree.clone(), durable: tree, pending: Vec::new() }
     }

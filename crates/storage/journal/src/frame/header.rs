@@ -48,6 +48,7 @@ impl Header {
             payload.len()
         );
         assert!(durable <= place.byte, "durable up to {durable}, writing at {place}");
+
         Self {
             subject,
             version: FORMAT_VERSION,
@@ -72,6 +73,7 @@ impl Header {
         put(&mut bytes, offset::TERM, self.subject.id.term.get().to_le_bytes());
         put(&mut bytes, offset::INDEX, self.subject.id.index.get().to_le_bytes());
         put(&mut bytes, offset::PAYLOAD_CRC, self.payload_crc.to_le_bytes());
+
         let crc = crc32c::crc32c(&bytes[..offset::HEADER_CRC]);
         put(&mut bytes, offset::HEADER_CRC, crc.to_le_bytes());
         bytes
@@ -85,11 +87,13 @@ impl Header {
         if get::<4>(bytes, offset::MAGIC) != MAGIC {
             return Err(Damage::NoFrame);
         }
+
         let expected = u32::from_le_bytes(get(bytes, offset::HEADER_CRC));
         let found = crc32c::crc32c(&bytes[..offset::HEADER_CRC]);
         if found != expected {
             return Err(Damage::Header { expected, found });
         }
+
         let named = JournalPosition {
             file: JournalFileId::new(u64::from_le_bytes(get(bytes, offset::FILE))),
             byte: u64::from_le_bytes(get(bytes, offset::POSITION)),
@@ -97,6 +101,7 @@ impl Header {
         if named != place {
             return Err(Damage::Misplaced);
         }
+
         let kind = Kind::from_number(bytes[offset::KIND])
             .ok_or(Damage::Contradiction("the kind is unknown"))?;
         Ok(Self {

@@ -21,6 +21,7 @@ pub(crate) fn encode(ledger: &Ledger) -> Bytes {
     for (shard, group) in &ledger.groups {
         encode_group(&mut out, *shard, group);
     }
+
     let sealed: Vec<_> = ledger
         .files
         .iter()
@@ -48,6 +49,7 @@ fn encode_group(out: &mut BytesMut, shard: ShardId, group: &RaftGroupLedger) {
             | flag(group.purged.is_some(), HAS_PURGED)
             | flag(group.live.is_some(), HAS_LIVE),
     );
+
     for blob in [&group.vote, &group.committed].into_iter().flatten() {
         out.put_u32_le(count(blob.len()));
         out.put_slice(blob);
@@ -81,6 +83,7 @@ pub(crate) fn decode(payload: &[u8]) -> Result<Ledger, Damage> {
         let group = decode_group(&mut input)?;
         ledger.groups.insert(shard, group);
     }
+
     for _ in 0..input.u32()? {
         let id = JournalFileId::new(input.u64()?);
         let end = Some(input.u64()?);
@@ -90,6 +93,7 @@ pub(crate) fn decode(payload: &[u8]) -> Result<Ledger, Damage> {
         }
         ledger.files.insert(id, FileLedger { end, residents });
     }
+
     if !input.0.is_empty() {
         return Err(Damage::Contradiction("bytes after the last file"));
     }

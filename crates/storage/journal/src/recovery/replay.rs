@@ -58,6 +58,7 @@ impl Replay {
         let shard = header.subject.shard;
         let id = header.subject.id;
         start::check_index(id.index)?;
+
         match header.subject.kind {
             Kind::Start => self.restate(header.place.file, payload)?,
             Kind::Entry => {
@@ -76,6 +77,7 @@ impl Replay {
                         self.truncate(shard, last_kept);
                     }
                 }
+
                 let mut slot = Slot::new(id.term, payload.len());
                 slot.place(header.place);
                 self.found.entry(shard).or_default().push(id.index, slot);

@@ -26,14 +26,17 @@ impl Runs {
 
     /// Drops entries from `end` on.
     pub(crate) fn truncate(&mut self, end: u64) {
-        self.0.iter_mut().rev().take_while(|run| run.end() > end).for_each(|run| run.truncate(end));
+        for run in self.0.iter_mut().rev().take_while(|run| run.end() > end) {
+            run.truncate(end);
+        }
         self.0.retain(|run| !run.is_empty());
     }
 
     /// Drops entries before `first`.
     pub(crate) fn drop_before(&mut self, first: u64) {
-        let before = self.0.iter_mut().take_while(|run| run.range().start < first);
-        before.for_each(|run| run.drop_before(first));
+        for run in self.0.iter_mut().take_while(|run| run.range().start < first) {
+            run.drop_before(first);
+        }
         self.0.retain(|run| !run.is_empty());
     }
 

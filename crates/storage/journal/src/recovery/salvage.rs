@@ -83,6 +83,7 @@ pub(crate) fn find(
     let folder = Folder { disk, dir, is_read_only: true };
     // The whole directory may be lost.
     let ids = if disk.exists(dir) { folder.list()? } else { Vec::new() };
+
     let mut reading = SalvageScan::default();
     reading.replay.has_gaps = true;
     let mut reached = None;
@@ -96,12 +97,14 @@ pub(crate) fn find(
         }
         reading.file(&bytes, *id);
     }
+
     let files = folder.open_all(&ids.iter().copied().collect(), &Ledger::default())?;
     let lost = folder.lost_newest(reached)?.map(|witness| witness.file);
     if ids.is_empty() || lost.is_some() {
         reading.doubted.extend(checkpoints.keys().map(|shard| (*shard, None)));
         reading.doubt_all();
     }
+
     let next = ids.last().copied().max(lost).map_or(JournalFileId::new(1), JournalFileId::next);
     let (ledger, indexes, gaps) = reading.settle(checkpoints);
     Ok(Found { ids, next, files, ledger, indexes, gaps })
@@ -177,12 +180,14 @@ impl SalvageScan {
         for shard in checkpoints.keys() {
             groups.entry(*shard).or_default();
         }
+
         for (shard, group) in &mut groups {
             let checkpoint = checkpoints.get(shard).copied();
             let start = checkpoint.map_or(0, |at| at.index.next().get());
             let mut runs = self.replay.found.remove(shard).unwrap_or_default();
             let index = runs.take_from(start);
             let first = if index.is_empty() { start } else { index.end() };
+
             let live = group.live.map(|live| live.last);
             let known = live.max(group.purged.map(|purged| purged.index));
             let last = known.max(self.named.get(shard).copied()).filter(|at| at.get() >= first);
@@ -191,7 +196,9 @@ impl SalvageScan {
                 let rest = runs.into_rest().collect();
                 gaps.insert(*shard, Gap { first: LogIndex::new(first), last, rest });
             }
-            (group.purged, group.live) = (checkpoint, None);
+
+            group.purged = checkpoint;
+            group.live = None;
             indexes.insert(*shard, index);
         }
         (Ledger { groups, files: BTreeMap::new() }, indexes, gaps)
@@ -225,6 +232,7 @@ impl SalvagedJournal {
         if self.disk.exists(&unfinished) {
             self.disk.remove_file(&unfinished)?;
         }
+
         let file = self.disk.open(&unfinished, OpenMode::CreateNew)?;
         let mut output = Output { file, id, encoder: Encoder::default(), written: 0 };
         let start = FrameMeta::new(Kind::Start, ShardId::default());
@@ -234,10 +242,12 @@ impl SalvagedJournal {
         }
         output.write()?;
         output.file.sync_all()?;
+
         quipu_failpoint::hit("journal.replace.before");
         self.disk.rename(&unfinished, &path)?;
         self.disk.sync_dir(&self.dir)?;
         quipu_failpoint::hit("journal.replace.after");
+
         // Recovery no longer needs the old files. If the journal is opened before they have been
         // moved, the journal recycles them.
         self.disk.create_dir_all(aside)?;

@@ -41,12 +41,17 @@ pub(super) struct Active {
 impl Active {
     pub(super) fn new(prepared: Prepared, holds_since: Option<Instant>) -> Self {
         let Prepared { id, file, capacity, .. } = prepared;
-        let first = 0;
-        let written = 0;
-        let awaited = 0;
-        let durable = 0;
-        let flushes = 0;
-        Self { id, file, capacity, first, written, awaited, durable, flushes, holds_since }
+        Self {
+            id,
+            file,
+            capacity,
+            first: 0,
+            written: 0,
+            awaited: 0,
+            durable: 0,
+            flushes: 0,
+            holds_since,
+        }
     }
 
     /// Continues after the data that recovery found and made durable.
@@ -104,14 +109,17 @@ impl Writer {
         self.write()?;
         self.flush()?;
         quipu_failpoint::hit("journal.roll.before");
+
         // The sealed length excludes a trailing mark, which was not flushed.
         self.ledger.seal(self.active.id, self.active.durable);
         self.shared.files.seal(self.active.id, self.active.durable);
+
         let flush_bytes = self.active.written / self.active.flushes.max(1);
         let age = self.active.holds_since.map(|since| since.elapsed());
         let filled_quickly =
             is_full && age.is_some_and(|age| age < self.config.fast_fill_threshold());
         let next = self.preparer.take(LastFile { flush_bytes, filled_quickly })?;
+
         self.active = Active::new(next, is_full.then(Clock::thread_instant));
         self.start_file();
         quipu_failpoint::hit("journal.roll.after");
@@ -135,12 +143,15 @@ impl Writer {
         if bytes == 0 {
             return Ok(());
         }
+
         quipu_failpoint::hit("journal.write.before");
         self.encoder.write(&*self.active.file, self.active.written)?;
         quipu_failpoint::hit("journal.write.after");
+
         self.active.written += bytes;
         self.active.awaited = self.active.written;
         self.unflushed_since.get_or_insert_with(Clock::thread_instant);
+
         self.shared.counters.bytes_written.fetch_add(bytes, Ordering::Relaxed);
         crate::metrics::written(bytes);
         crate::metrics::batch(frames);
@@ -151,6 +162,7 @@ impl Writer {
         if self.active.is_durable() {
             return Ok(());
         }
+
         let started = Clock::thread_instant();
         quipu_failpoint::hit("journal.flush.before");
         if !quipu_failpoint::is_planted("plant.journal.flush-skipped") {
@@ -160,9 +172,11 @@ impl Writer {
             }
         }
         quipu_failpoint::hit("journal.flush.after");
+
         let took = started.elapsed();
         crate::metrics::flushed(took);
         self.shared.counters.flushed(took);
+
         if self.active.durable == 0 {
             self.write_witness()?;
         }
@@ -187,6 +201,7 @@ impl Writer {
         if free.is_empty() {
             return;
         }
+
         quipu_failpoint::hit("journal.purge.before");
         for id in &free {
             self.shared.files.remove(*id);
@@ -213,10 +228,12 @@ impl Writer {
         if !self.has_mark() {
             return;
         }
+
         self.is_mark_due = false;
         let at = self.active.written;
         self.push(FrameMeta::new(Kind::Mark, ShardId::default()), &Bytes::new().into());
         let bytes = self.encoder.bytes();
+
         quipu_failpoint::hit("journal.mark.before");
         if let Err(error) = self.encoder.write(&*self.active.file, at) {
             let place = JournalPosition { file: self.active.id, byte: at };

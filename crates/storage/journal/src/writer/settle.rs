@@ -45,9 +45,11 @@ impl Writer {
                 Op::Purge { .. } | Op::Remove { .. } => {}
             }
         }
+
         if is_durable && self.interval().is_some() {
             self.settle_flush();
         }
+
         quipu_failpoint::hit("journal.callback.before");
         for (callback, result) in on_flushed {
             callback(result);
@@ -77,6 +79,7 @@ impl Writer {
         if all.load(Ordering::Relaxed) <= max {
             return;
         }
+
         // Evict a little more than necessary, to leave space for the next batches.
         let target = max - max / 8;
         let mut groups: Vec<(usize, Arc<RaftGroup>)> = self
@@ -89,6 +92,7 @@ impl Writer {
             })
             .collect();
         groups.sort_by(|(a, _), (b, _)| b.cmp(a));
+
         for (_, group) in groups {
             let excess = all.load(Ordering::Relaxed).saturating_sub(target);
             if excess == 0 {

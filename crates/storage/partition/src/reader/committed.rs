@@ -27,8 +27,12 @@ pub(crate) struct SharedTransactions {
 
 impl SharedTransactions {
     pub(crate) fn new(state: Arc<Transactions>, settled: Offset) -> Self {
-        let (links, damaged_page) = Default::default();
-        Self { published: Mutex::new(state), settled: Mutex::new(settled), links, damaged_page }
+        Self {
+            published: Mutex::new(state),
+            settled: Mutex::new(settled),
+            links: Links::default(),
+            damaged_page: Mutex::default(),
+        }
     }
 
     pub(crate) fn publish(&self, state: &Arc<Transactions>) {
@@ -114,6 +118,7 @@ impl PartitionHandle {
         if quipu_failpoint::is_planted("plant.transaction.read-too-far") {
             until = until.plus(1).min(progress.high_watermark());
         }
+
         let is_aborted = self.is_aborted(transactions);
         let hide_aborted = |mut batches: Vec<Bytes>| {
             for batch in &mut batches {
@@ -124,6 +129,7 @@ impl PartitionHandle {
             }
             Ok(batches)
         };
+
         read_until(until).and_then(hide_aborted).map_err(|error| self.map_read_error(error, from))
     }
 
@@ -141,6 +147,7 @@ impl PartitionHandle {
     ) -> impl Fn(&BatchHeader) -> Result<bool, LogError> {
         let links = Arc::clone(&self.transactions.links);
         let aborted = RefCell::new(AbortedBatches::with_links(state, links));
+
         let read_page = |at: Offset| {
             let read = self.log.read(at, at.plus(1), 1);
             if let Err(LogError::Corruption(_)) = read {
@@ -150,6 +157,7 @@ impl PartitionHandle {
             let page = marker.and_then(|marker| ValidatedBatch::parse(marker).ok()?.page());
             page.ok_or(PageError::Invalid(InvalidPage(at)))
         };
+
         move |batch| match aborted.borrow_mut().contains(batch, read_page) {
             Ok(is_aborted) => Ok(is_aborted),
             Err(PageError::Log(error)) => Err(error),

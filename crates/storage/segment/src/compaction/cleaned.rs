@@ -47,6 +47,7 @@ impl Cleaned {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(fail(error)),
         };
+
         let mut bytes = [0; BYTES];
         let count = file.read_at(&mut bytes, 0).map_err(fail)?;
         Ok(Self::decode(&bytes[..count], sealed))
@@ -57,6 +58,7 @@ impl Cleaned {
         if crc.len() != 4 || crc.get_u32() != crc32c::crc32c(fields) {
             return None;
         }
+
         let mut fields = fields.strip_prefix(&MAGIC).filter(|rest| rest[0] == VERSION)?;
         fields.advance(4);
         let is_same = fields.get_u64() == of.base.get() && fields.get_u64() == of.next.get();

@@ -44,14 +44,17 @@ impl SegmentReader {
             each_batch(&candidate.sealed, |batch| Ok(joined.put(batch)?))?;
         }
         let copy = joined.finish()?.stage()?;
+
         let old: Vec<Arc<Sealed>> = small.iter().map(|it| Arc::clone(&it.sealed)).collect();
         if !prefix::join(self, &old, copy)? {
             return Ok(None);
         }
+
         let view = self.view();
         let joined = view.sealed.iter().find(|it| (it.base, it.next) == (first.base, last.next));
         let at = small.iter().filter_map(|it| it.cleaned).map(|cleaned| cleaned.at).max();
         let Some((joined, at)) = joined.zip(at) else { return Ok(None) };
+
         let youngest = small.iter().filter_map(|it| it.youngest).max();
         let mut joined = Candidate { sealed: Arc::clone(joined), cleaned: None, youngest };
         joined.note(Cleaned { at, left: RemainingContents::default() })?;

@@ -56,6 +56,7 @@ impl<'a> LastOffsets<'a> {
         if digest % self.parts != self.part {
             return;
         }
+
         let has_capacity = self.offsets.len() < self.keys_max;
         match self.offsets.entry(digest) {
             Entry::Occupied(mut known) => drop(known.insert(offset)),
@@ -92,6 +93,7 @@ pub(super) fn checksum(
     let hasher = KeyHasher::default();
     let records = until.get().saturating_sub(from.get());
     let parts = records.div_ceil(u64::try_from(keys_max.max(1)).unwrap_or(u64::MAX)).max(1);
+
     // Combine per-record sums in an order-independent way, because the parts are processed one
     // after another.
     let mut sum = 0_u64;
@@ -114,6 +116,7 @@ pub(super) fn checksum(
             }
         })?;
     }
+
     let bytes = [sum.to_be_bytes(), count.to_be_bytes()].concat();
     Ok(crc32c::crc32c(&bytes))
 }
@@ -122,6 +125,7 @@ pub(super) fn checksum(
 fn record_sum(offset: Offset, record: &Record) -> u64 {
     let mut bytes = offset.get().to_be_bytes().to_vec();
     bytes.extend(record.timestamp.get().to_be_bytes());
+
     let mut put = |field: Option<&[u8]>| {
         let length = field.map_or(-1, |field| i64::try_from(field.len()).unwrap_or(i64::MAX));
         bytes.extend(length.to_be_bytes());
@@ -133,6 +137,7 @@ fn record_sum(offset: Offset, record: &Record) -> u64 {
         put(Some(header.key().as_bytes()));
         put(header.value().map(|value| &value[..]));
     }
+
     // Spread the bits, so that two differences do not cancel out in the sum.
     u64::from(crc32c::crc32c(&bytes)).wrapping_mul(0x9E37_79B9_7F4A_7C15)
 }
@@ -156,6 +161,7 @@ fn each_record(
             if !has_keys(&batch, is_aborted)? {
                 continue;
             }
+
             match contents::plain(&batch) {
                 Some(section) => {
                     for (offset, record) in batch.records_of(section).flatten() {

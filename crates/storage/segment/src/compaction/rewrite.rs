@@ -29,14 +29,18 @@ impl SegmentReader {
     ) -> Result<RemainingContents, ReadError> {
         // The segment may have been replaced by an earlier pass of this round, or trimmed.
         let Some(sealed) = self.current(known) else { return Ok(RemainingContents::default()) };
+
         let mut removed = 0_u64;
         let mut left = RemainingContents::default();
         let mut has_legacy_empty_batches = false;
         each_batch(&sealed, |batch| {
             if !has_keys(batch, is_aborted)? {
-                removed += if batch.page().is_none() { batch.record_count().into() } else { 0 };
+                if batch.page().is_none() {
+                    removed += u64::from(batch.record_count());
+                }
                 return Ok(());
             }
+
             let mut records = 0_u64;
             let is_open = each_record(batch, &sealed, |offset, record| {
                 records += 1;
@@ -46,12 +50,15 @@ impl SegmentReader {
                     removed += 1;
                 }
             })?;
-            left.opaque += u64::from(!is_open);
+            if !is_open {
+                left.opaque += 1;
+            }
             // Detect the older format of a fully compacted batch, which has one gap for each
             // removed record. It is rewritten as an empty batch.
             has_legacy_empty_batches |= is_open && records == 0 && !batch.header().is_empty();
             Ok(())
         })?;
+
         if removed > 0 || has_legacy_empty_batches {
             let (bytes, opaque) = self.replace(&sealed, is_aborted, is_kept)?;
             left.opaque = left.opaque.max(opaque);
@@ -84,6 +91,7 @@ impl SegmentReader {
         let mut thinned = Joining::new(Rewrite::begin(Arc::clone(old))?);
         let mut position = 0;
         let mut opaque = 0;
+
         each_batch(old, |batch| {
             let rewritten = match contents::plain(batch) {
                 _ if !has_keys(batch, is_aborted)? => {
@@ -99,6 +107,7 @@ impl SegmentReader {
             position += widen(batch.bytes().len());
             Ok(thinned.put(rewritten.as_ref().unwrap_or(batch))?)
         })?;
+
         let thinned = thinned.finish()?;
         let bytes = thinned.bytes();
         thinned.install(self)?;
@@ -123,7 +132,10 @@ impl Joining {
             self.empty = Some(joined);
             return Ok(());
         }
-        before.map_or(Ok(()), |before| self.rewrite.put(&before))?;
+
+        if let Some(before) = before {
+            self.rewrite.put(&before)?;
+        }
         if batch.header().is_empty() {
             self.empty = Some(batch.clone());
             return Ok(());
@@ -132,7 +144,9 @@ impl Joining {
     }
 
     pub(super) fn finish(mut self) -> Result<Rewrite, FileFailure> {
-        self.empty.take().map_or(Ok(()), |last| self.rewrite.put(&last))?;
+        if let Some(last) = self.empty.take() {
+            self.rewrite.put(&last)?;
+        }
         Ok(self.rewrite)
     }
 }

@@ -51,10 +51,12 @@ fn write(mut writer: WriteFile, active: &Active, dir: &Path, extent: Extent) -> 
         .write(&waiting, at, extent)
         .map_err(|error| FileFailure::new("write", &writer.path, error))?;
     quipu_failpoint::hit("segment.append.after");
+
     active.is_written(end);
     let files = active.file.files();
     files.give_tail(to_usize(end - at));
     metrics::count_written(end - at, files.tail_bytes());
+
     if writer.exceeds_writer_limit() {
         Unflushed::Log(writer).flush(dir)?;
         return Ok(None);
@@ -116,6 +118,7 @@ impl SegmentLog {
     pub(super) fn begin_write(&mut self) -> Result<(), WriteError> {
         self.finish_write()?;
         let Some(writer) = self.take_writer()? else { return Ok(()) };
+
         let active = Arc::clone(&self.active);
         let shared = Arc::clone(&self.shared);
         let permit = self.config.open_files.begin_write();
@@ -124,6 +127,7 @@ impl SegmentLog {
             let _permit = permit;
             write(writer, &active, &shared.dir, Extent::Pages)
         };
+
         if is_background {
             self.writing = Some(spawn_background(write));
             self.finish_if_written()
@@ -215,6 +219,7 @@ impl SegmentLog {
     pub(super) fn roll(&mut self) -> Result<(), WriteError> {
         self.write_tail()?;
         self.active.drop_cached_tail();
+
         if self.is_inherited && self.writer.is_none() {
             // Flush the file even though nothing was written to it since the log was opened.
             // Otherwise a power cut could undo the truncation that was done at open.
@@ -222,12 +227,14 @@ impl SegmentLog {
             let writer = self.open_writer(file_bytes);
             self.writer = Some(writer.map_err(|failure| self.stop(failure))?);
         }
+
         quipu_failpoint::hit("segment.roll.before");
         let sealed = self.seal().map_err(|failure| self.stop(failure))?;
         self.unflushed.extend(self.writer.take().map(Unflushed::Log));
         if self.unflushed.len() > UNFLUSHED_MAX {
             self.flush_files().map_err(|failure| self.stop(failure))?;
         }
+
         let next = sealed.next;
         self.start_segment(next, |segments| {
             let sealed = std::iter::once(Arc::new(sealed));
@@ -251,6 +258,7 @@ impl SegmentLog {
             file: Arc::clone(&active.file),
             interval: active.interval,
         };
+
         match indexed {
             Ok(()) => sealed.max_timestamp = state.index.max_timestamp,
             Err(ReadError::Io(failure)) => return Err(failure),
@@ -259,6 +267,7 @@ impl SegmentLog {
                 tracing::error!(%error, "segment is sealed without index");
             }
         }
+
         if let Some(summary) = sealed.summary() {
             let path = active.file.path();
             let files = index_file::write(&*self.disk, path, &summary, &state.index)

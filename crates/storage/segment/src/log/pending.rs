@@ -42,6 +42,7 @@ impl Flush {
         for unflushed in files {
             unflushed.flush(&dir)?;
         }
+
         quipu_failpoint::hit("segment.flush.sync-dir.before");
         if is_dir_dirty {
             disk.sync_dir(&dir).map_err(|error| FileFailure::new("flush", &dir, error))?;

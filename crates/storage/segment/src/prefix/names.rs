@@ -55,12 +55,15 @@ pub(super) fn install(
     let (Some((first, _)), Some((last, _))) = (pairs.first(), pairs.last()) else { return Ok(0) };
     let disk = first.file.disk();
     let dir = reader.shared().dir.as_path();
+
     sync(disk, dir)?;
     write_mark(disk, dir, Mark { from: first.base, until: last.next, is_joined: false })?;
+
     for (old, _) in &pairs {
         forget(disk, old.file.path())?;
     }
     sync(disk, dir)?;
+
     let replaced = reader.swap_all(&pairs);
     for (old, new) in &pairs {
         rename(reader, new, Some(old))?;
@@ -78,10 +81,14 @@ pub(crate) fn join(
 ) -> Result<bool, FileFailure> {
     let disk = old[0].file.disk();
     let dir = reader.shared().dir.as_path();
-    old.iter().try_for_each(|old| pin(old))?;
+
+    for sealed in old {
+        pin(sealed)?;
+    }
     pin(&copy)?;
     sync(disk, dir)?;
     write_mark(disk, dir, Mark { from: copy.base, until: copy.next, is_joined: true })?;
+
     let is_done = reader.swap_run(old, copy);
     finish_pending_replacement(reader)?;
     Ok(is_done)
@@ -94,6 +101,7 @@ pub(crate) fn finish_pending_replacement(reader: &SegmentReader) -> Result<(), F
     let Some(disk) = view.sealed.first().map(|first| first.file.disk()) else { return Ok(()) };
     let dir = reader.shared().dir.as_path();
     let Some(mark) = read_mark(disk, dir)? else { return Ok(()) };
+
     if mark.is_joined {
         let copy = file_name::path(dir, mark.from, Kind::Copied);
         if view.sealed.iter().any(|sealed| sealed.file.path() == copy) {
@@ -106,6 +114,7 @@ pub(crate) fn finish_pending_replacement(reader: &SegmentReader) -> Result<(), F
         }
         sync(disk, dir)?;
     }
+
     for sealed in &view.sealed {
         if sealed.file.path() == sibling(sealed.file.path(), Kind::Copied) {
             rename(reader, sealed, None)?;
@@ -118,6 +127,7 @@ pub(crate) fn finish_pending_replacement(reader: &SegmentReader) -> Result<(), F
 pub(crate) fn resume(disk: &dyn Disk, dir: &Path) -> Result<(), FileFailure> {
     let Some(mark) = read_mark(disk, dir)? else { return Ok(()) };
     tracing::info!(dir = %dir.display(), "resuming the replacement of segments by their copies");
+
     let copies = copies(disk, dir, mark)?;
     for copy in &copies {
         forget(disk, copy)?;
@@ -126,6 +136,7 @@ pub(crate) fn resume(disk: &dyn Disk, dir: &Path) -> Result<(), FileFailure> {
         }
     }
     sync(disk, dir)?;
+
     for copy in &copies {
         before_rename();
         disk.rename(copy, &sibling(copy, Kind::Log))
@@ -214,8 +225,12 @@ fn rename(
 ) -> Result<(), FileFailure> {
     let path = copy.file.path();
     let log = sibling(copy.file.path(), Kind::Log);
-    old.into_iter().chain([copy]).try_for_each(|sealed| pin(sealed))?;
+    if let Some(old) = old {
+        pin(old)?;
+    }
+    pin(copy)?;
     let named = Sealed { file: Arc::new(copy.file.at(log.clone())), ..copy.copy() };
+
     before_rename();
     let swapped = reader.swap(copy, named, || copy.file.disk().rename(path, &log));
     match swapped.map_err(|error| FileFailure::new("rename", path, error))? {
@@ -238,6 +253,7 @@ fn write_index(sealed: &Sealed) -> Result<(), FileFailure> {
             return Ok(());
         }
     };
+
     let Some(summary) = sealed.summary() else { return Ok(()) };
     index_file::write(sealed.file.disk(), log, &summary, &index)
         .map(drop)
@@ -280,12 +296,14 @@ fn decode(bytes: &[u8]) -> Option<Mark> {
     if crc.len() != 4 || crc.get_u32() != crc32c::crc32c(fields) {
         return None;
     }
+
     let mut fields = fields.strip_prefix(&MAGIC)?;
     let is_joined = match fields[0] {
         VERSION_EACH => false,
         VERSION_JOINED => true,
         _ => return None,
     };
+
     fields.advance(4);
     let from = Offset::new(fields.get_u64());
     let until = Offset::new(fields.get_u64());
@@ -302,6 +320,7 @@ fn read_mark(disk: &dyn Disk, dir: &Path) -> Result<Option<Mark>, FileFailure> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(fail(error)),
     };
+
     let mut bytes = [0; BYTES + 1];
     let count = file.read_at(&mut bytes, 0).map_err(fail)?;
     let damage =
