@@ -97,6 +97,7 @@ pub(crate) fn check_role(vote: &RaftVote, is_leader: bool, own: u64) -> Result<(
     if replica == own {
         return Err(Implausible::Role { replica, why: "it is the receiving replica" });
     }
+
     match (is_leader, vote.committed) {
         (true, true) | (false, false) => Ok(()),
         (true, false) => Err(Implausible::Role { replica, why: "it was not elected" }),
@@ -116,6 +117,7 @@ pub(crate) fn check_append(request: &AppendEntriesRequest<TypeConfig>) -> Result
         }
         before = term;
     }
+
     let last = request.entries.last().map(|entry| &entry.log_id).or(request.prev_log_id.as_ref());
     last.into_iter().chain(&request.leader_commit).try_for_each(|id| check_entry(id, leader))
 }

@@ -135,6 +135,7 @@ impl Config {
             enable_leader_restore: Some(quipu_failpoint::is_planted("plant.leader.restored")),
             ..openraft::Config::default()
         };
+
         config.validate().map(Arc::new).map_err(|error| error.to_string())
     }
 }

@@ -115,17 +115,21 @@ impl Consensus {
         if self.group(shard).is_some() {
             return Err(OpenRaftGroupError::AlreadyOpen);
         }
+
         let config = self.peers.config().clone();
         let raft_config = self.raft_config().map_err(OpenRaftGroupError::Config)?;
         let fatal = self.tasks.fatal().clone();
+
         let skipped = config.skipped_entries.iter().filter(|(of, _)| *of == shard);
         let skipped: BTreeSet<LogIndex> = skipped.map(|(_, index)| *index).collect();
         let last_skipped = skipped.last().copied();
         let machine = Machine::open(shard, machine, skipped, fatal.clone())
             .map_err(|error| OpenRaftGroupError::Checkpoint(error.to_string()))?;
+
         let log = LogStore::open(journal.clone())
             .map_err(|error| OpenRaftGroupError::Recovery(error.to_string()))?;
         fits(&journal.state(), machine.applied().await).map_err(OpenRaftGroupError::Recovery)?;
+
         let log_size = log.log_size();
         let terms = log.terms();
         let network = Network::new(Arc::clone(&self.peers), shard, terms.clone());
@@ -135,10 +139,12 @@ impl Consensus {
             Some(stopped) => OpenRaftGroupError::StoppedAt(stopped.clone()),
             None => OpenRaftGroupError::Recovery(error.to_string()),
         })?;
+
         // After this round trip, the Raft core is running and has published its first metrics.
         raft.is_initialized()
             .await
             .map_err(|error| OpenRaftGroupError::Recovery(error.to_string()))?;
+
         let is_alone = {
             let voters: Vec<u64> = raft.voter_ids().collect();
             voters == [replica.get()]
@@ -148,6 +154,7 @@ impl Consensus {
             let campaign = raft.trigger().elect(false).await;
             campaign.map_err(|error| OpenRaftGroupError::Recovery(error.to_string()))?;
         }
+
         let peers = Arc::clone(&self.peers);
         let group = RaftGroup::new(Parts {
             shard,
@@ -160,6 +167,7 @@ impl Consensus {
             peers,
             config,
         });
+
         let supervisor = supervise(group.clone(), Arc::clone(&self.peers), fatal);
         self.tasks.spawn(&format!("shard-{shard}"), OnExit::Log, supervisor);
         if !is_alone && !group.may_campaign() {
@@ -173,6 +181,7 @@ impl Consensus {
             let leave_behind = group.clone().checkpoint_after_skipped(index);
             self.tasks.spawn(&format!("skip-{shard}"), OnExit::Log, leave_behind);
         }
+
         self.write_groups().insert(shard, group.clone());
         Ok(group)
     }
@@ -267,9 +276,15 @@ impl Consensus {
     #[must_use]
     pub fn live_voters(&self, group: &RaftGroup) -> (usize, usize) {
         let voters = group.members().into_iter().filter(|member| member.is_voter);
-        voters.fold((0, 0), |(live, all), voter| {
-            (live + usize::from(self.is_alive(voter.node)), all + 1)
-        })
+        let mut live = 0;
+        let mut all = 0;
+        for voter in voters {
+            all += 1;
+            if self.is_alive(voter.node) {
+                live += 1;
+            }
+        }
+        (live, all)
     }
 
     /// Whether this node can reach a majority of a Raft group's voters. A leader without a majority
@@ -310,6 +325,7 @@ impl Consensus {
             let status = status.borrow();
             status.leader.map(|(_, node)| LeaderHint { node, term: status.term })
         });
+
         let heard = self.peers.hint(shard);
         match (own, heard) {
             (Some(own), Some(heard)) if heard.term > own.term => Some(heard),
@@ -358,6 +374,7 @@ impl Consensus {
         let replica = ReplicaId::new(ballot.replica);
         let wanted = PeerRequest::Raft { shard, replica };
         let checked = self.peers.policy().check_request(sender, wanted);
+
         let is_member = |it: Member| it.replica == replica && it.node == sender.node;
         match checked {
             Err(rejection) if !group.members().into_iter().any(is_member) => {
@@ -379,6 +396,7 @@ impl Consensus {
         if !is_fast || leader.is_none_or(|(_, node)| !self.peers.is_lost(node)) {
             return false;
         }
+
         // The status may be stale, so check the current vote. A result of `true` makes the caller
         // ignore the leader's lease when it handles a vote request, which must not happen if a new
         // leader has been elected.
@@ -394,6 +412,7 @@ impl Consensus {
         if closed.await.is_err() {
             tracing::warn!("not all Raft groups stopped in time");
         }
+
         self.tasks.cancel();
     }
 }

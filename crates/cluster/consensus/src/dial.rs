@@ -45,9 +45,11 @@ pub(crate) async fn keep_connected(peers: Arc<Peers>, peer: Arc<Peer>) {
     let longest = peers.config().reconnect_max;
     let mut pause = shortest;
     let mut warn_at = None;
+
     loop {
         let end = connection(&peers, &peer).await;
         pause = next_pause(&end, pause, shortest, longest);
+
         if let End::Absent(why) | End::Silent(why) = &end
             && !peers.policy().is_shut_out(peer.node())
         {
@@ -59,6 +61,7 @@ pub(crate) async fn keep_connected(peers: Arc<Peers>, peer: Arc<Peer>) {
         } else {
             warn_at = None;
         }
+
         report(&peer, end);
         tokio::select! {
             biased;
@@ -109,12 +112,14 @@ async fn connection(peers: &Arc<Peers>, peer: &Arc<Peer>) -> End {
         Ok(opened) => opened,
         Err(end) => return end,
     };
+
     peer.set_link(Some(Arc::clone(&link)));
     // The guard also runs if this task is dropped, so that no caller waits on a link that is no
     // longer read.
     let unlink = Unlink { peers, peer };
     tracing::info!(node = %peer.node(), "connected to peer");
     peers.note_change();
+
     let receiving = async {
         while let Some(frame) = frames.next(peers.config()).await {
             if !peer.heard(start, peers.clock().monotonic()) {
@@ -125,11 +130,12 @@ async fn connection(peers: &Arc<Peers>, peer: &Arc<Peer>) -> End {
                 break;
             }
             peers.traffic().received.increment(frame_bytes(&frame));
-            frame.messages.into_iter().filter_map(|message| message.body).for_each(|body| {
+            for body in frame.messages.into_iter().filter_map(|message| message.body) {
                 link.dispatch(body);
-            });
+            }
         }
     };
+
     tokio::select! {
         biased;
         () = receiving => {}
@@ -168,11 +174,13 @@ async fn open(peers: &Arc<Peers>, peer: &Arc<Peer>) -> Result<Opened, End> {
         peer.set_rejected_by(None);
         return Err(End::Absent(format!("node {successor} is replacing it")));
     }
+
     let addresses = peers.addresses(peer);
     let mut refused = None;
     let mut absent = Vec::new();
     let mut is_silent = false;
     let timeout = peers.config().connect_timeout * 2;
+
     for address in &addresses {
         let opened = tokio::time::timeout(timeout, open_at(peers, peer, address.clone())).await;
         match opened {
@@ -195,6 +203,7 @@ async fn open(peers: &Arc<Peers>, peer: &Arc<Peer>) -> Result<Opened, End> {
             }
         }
     }
+
     if addresses.is_empty() {
         absent.push("the node has no known address".to_owned());
     } else if let Some(source) = peer.source().map(|source| source.to_string()) {
@@ -207,6 +216,7 @@ async fn open(peers: &Arc<Peers>, peer: &Arc<Peer>) -> Result<Opened, End> {
             return Ok(opened);
         }
     }
+
     let absent = absent.join("; ");
     let end = if is_silent { End::Silent(absent) } else { End::Absent(absent) };
     Err(refused.unwrap_or(end))
@@ -217,11 +227,13 @@ async fn open_at(peers: &Arc<Peers>, peer: &Arc<Peer>, address: String) -> Resul
     let (link, outgoing) = Link::new(carrier.clone());
     let hello = message(Body::Hello(wire::to_hello(&peers.hello(peer.node()))));
     let outgoing = outgoing.frames(hello, peers.traffic().sent.clone());
+
     let begun = exchange::begin(peer.node(), &address, carrier, outgoing, peers.config()).await;
     let Exchange { mut frames, mut sending } = begun.map_err(|refused| match refused {
         Refused::ByPeer(why) => End::RejectedBy(why),
         Refused::Absent(why) => End::Absent(why),
     })?;
+
     let start = tokio::select! {
         biased;
         welcomed = welcomed(peers, peer, &mut frames) => welcomed?,
@@ -243,23 +255,26 @@ async fn welcomed(peers: &Peers, peer: &Peer, frames: &mut Frames) -> Result<Sta
         Some(Body::Refused(why)) => return Err(End::RejectedBy(why)),
         _ => return Err(End::Absent("the connection handshake did not complete".to_owned())),
     };
+
     peer.set_rejected_by(None);
     let identity = wire::from_identity(&welcome);
     let identity = identity
         .ok_or_else(|| End::Absent("the peer's welcome message is incomplete".to_owned()))?;
     let start = identity.starts.current();
     let hello = Hello { sender: identity, receiver: peers.node() };
-    check_welcome(peer.node(), &hello.sender).and_then(|()| peers.check_hello(&hello)).map_err(
-        |rejection| match rejection {
-            // Another process with the peer's node id is connected, or has only just disconnected.
-            // Treat the duplicate as an unreachable address.
-            Rejection::Duplicate(why) => End::Absent(why),
-            Rejection::WrongNode(_)
-            | Rejection::WrongCluster(_)
-            | Rejection::NotAllowed(_)
-            | Rejection::SameProcess => End::Rejected(rejection.to_string()),
-        },
-    )?;
+
+    let checked =
+        check_welcome(peer.node(), &hello.sender).and_then(|()| peers.check_hello(&hello));
+    checked.map_err(|rejection| match rejection {
+        // Another process with the peer's node id is connected, or has only just disconnected.
+        // Treat the duplicate as an unreachable address.
+        Rejection::Duplicate(why) => End::Absent(why),
+        Rejection::WrongNode(_)
+        | Rejection::WrongCluster(_)
+        | Rejection::NotAllowed(_)
+        | Rejection::SameProcess => End::Rejected(rejection.to_string()),
+    })?;
+
     peer.record_identity(&hello.sender, peers.clock().monotonic());
     Ok(start)
 }
@@ -282,15 +297,18 @@ pub(crate) async fn probe_own_address(peers: &Arc<Peers>, address: String) -> Pr
     let Ok(carrier) = peers.connect(peers.node(), address.clone()).await else {
         return ProbeResult::NoRival;
     };
+
     let (_link, outgoing) = Link::new(carrier.clone());
     let hello = message(Body::Hello(wire::to_hello(&peers.hello(peers.node()))));
     let outgoing = outgoing.frames(hello, peers.traffic().sent.clone());
     let beginning = exchange::begin(peers.node(), &address, carrier, outgoing, config);
+
     // A suspended process accepts the connection, but does not complete a TLS handshake.
     let Ok(begun) = tokio::time::timeout(config.connect_timeout * 2, beginning).await else {
         return ProbeResult::Silent;
     };
     let Ok(Exchange { mut frames, sending }) = begun else { return ProbeResult::NoRival };
+
     let answer = async {
         tokio::select! {
             biased;
@@ -301,6 +319,7 @@ pub(crate) async fn probe_own_address(peers: &Arc<Peers>, address: String) -> Pr
     let Ok(answer) = tokio::time::timeout(config.connect_timeout * 2, answer).await else {
         return ProbeResult::Silent;
     };
+
     match answer.and_then(|frame| frame.messages.into_iter().next()?.body) {
         Some(Body::Refused(why)) if is_rival(&why) => ProbeResult::Rival(why),
         _ => ProbeResult::NoRival,

@@ -155,6 +155,7 @@ impl DiskSpace {
         let required = self.required.load(Ordering::Acquire);
         let left = self.left();
         let room = self.measured_state();
+
         if room as u8 > room_max as u8 {
             return Err(Full { free: left, required });
         }
@@ -162,6 +163,7 @@ impl DiskSpace {
             self.due.notify_one();
             return Err(Full { free: left, required });
         }
+
         self.taken.fetch_add(now, Ordering::AcqRel);
         self.reserved.fetch_add(later, Ordering::AcqRel);
         Ok(())

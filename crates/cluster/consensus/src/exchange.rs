@@ -52,6 +52,7 @@ impl Frames {
             // HTTP/2 detects a dead peer on its own.
             Self::Call(_) => config.stall_max(),
         };
+
         let next = async {
             match self {
                 Self::Socket(reader) => reader.next().await,
@@ -95,6 +96,7 @@ pub(crate) async fn begin(
         let frames = Frames::Call(frames.into_inner());
         return Ok(Exchange { frames, sending: std::future::pending().boxed() });
     }
+
     let absent = |error: std::io::Error| Refused::Absent(format!("connect to {address}: {error}"));
     let stream =
         secure::connect(node, address, quipu_tls::EXCHANGE, config).await.map_err(absent)?;

@@ -36,12 +36,14 @@ pub(crate) async fn send_heartbeats(consensus: Arc<Consensus>) {
     let peers = Arc::clone(consensus.peer_table());
     let mut tick = tokio::time::interval(peers.config().heartbeat_interval);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
     loop {
         tokio::select! {
             biased;
             _ = tick.tick() => {}
             () = peers.beat_wanted() => {}
         }
+
         let beat = beat(&consensus);
         for link in peers.all().iter().filter_map(|peer| peer.link()) {
             if link.send_urgent(Body::Beat(beat.clone())).is_err() {
@@ -79,6 +81,7 @@ fn record_lag(consensus: &Consensus) {
             *lag = (*lag).max(last.saturating_sub(matched));
         }
     }
+
     for peer in consensus.peer_table().all() {
         let lag = worst.get(&peer.node()).copied().unwrap_or(0);
         peer.metrics().lag_entries.set(lag as f64);
@@ -92,12 +95,14 @@ pub(crate) async fn watch(consensus: Arc<Consensus>) {
     let mut tick = tokio::time::interval(peers.config().heartbeat_interval);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut linked = BTreeSet::new();
+
     loop {
         tokio::select! {
             biased;
             _ = tick.tick() => {}
             () = peers.changed() => {}
         }
+
         let now: BTreeSet<NodeId> = peers
             .all()
             .iter()
@@ -108,6 +113,7 @@ pub(crate) async fn watch(consensus: Arc<Consensus>) {
             resume_replication(&consensus, *node).await;
         }
         linked = now;
+
         if !peers.config().is_failover_fast {
             continue;
         }
@@ -149,11 +155,13 @@ fn lost_leader(consensus: &Consensus, group: &RaftGroup) -> Option<Lost> {
     if !matches!(role, Role::Follower | Role::Candidate) {
         return None;
     }
+
     let (_, node) = leader?;
     let peers = consensus.peer_table();
     if !peers.is_lost(node) {
         return None;
     }
+
     let voters: Vec<Member> =
         group.members().into_iter().filter(|member| member.is_voter).collect();
     let own = peers.node();
@@ -190,10 +198,12 @@ fn campaign(
     if !campaigning.begin(shard) {
         return;
     }
+
     let rank = rank(consensus, &group, lost.node);
     let consensus = Arc::clone(consensus);
     let campaigning = Arc::clone(campaigning);
     let tasks = consensus.tasks().clone();
+
     tasks.spawn(&format!("campaign-{shard}"), OnExit::Log, async move {
         run(&consensus, &group, lost, rank).await;
         campaigning.end(shard);
@@ -214,11 +224,13 @@ async fn run(consensus: &Consensus, group: &RaftGroup, lost: Lost, rank: u32) {
     let peers = consensus.peer_table();
     let mut rng = Rng::from_entropy();
     let mut pause = peers.config().rank_delay * rank;
+
     for attempt in 0..ATTEMPTS_MAX {
         if is_settled_within(consensus, group, lost, pause).await {
             return;
         }
         pause = rng.jitter(ATTEMPT_PAUSE * 2_u32.pow(attempt), 0.5);
+
         // The status may be stale. Campaigning based on it could depose a newly elected leader.
         let Ok(vote) = group.vote().await else { return };
         let is_anothers = vote.leader_id.term > lost.term.get()
@@ -228,6 +240,7 @@ async fn run(consensus: &Consensus, group: &RaftGroup, lost: Lost, rank: u32) {
         if is_anothers && vote.committed || cannot_win {
             return;
         }
+
         // If this replica has voted for another candidate, give that candidate time to win. Do this
         // only on the first attempt. After this replica has campaigned, its stored vote may name
         // another candidate merely because a response carried that vote, not because this replica
@@ -235,6 +248,7 @@ async fn run(consensus: &Consensus, group: &RaftGroup, lost: Lost, rank: u32) {
         if is_anothers && attempt == 0 {
             continue;
         }
+
         tracing::info!(
             shard = %group.shard(), node = %lost.node, term = %lost.term, rank, attempt,
             "campaigning: the leader's node is dead"

@@ -53,6 +53,7 @@ impl Fences {
         if received.len() >= SENDERS_MAX {
             received.clear();
         }
+
         let highest = received.entry(sender).or_default();
         *highest = fence.epoch.max(*highest);
         let accepted = Fence { term: term.get(), epoch: *highest };

@@ -57,6 +57,7 @@ impl Outgoing {
             Some(message) = self.bulk.recv() => self.counted(message),
             else => return None,
         };
+
         let mut frame = Bundle::default();
         frame.push(first);
         while frame.bytes < FRAME_BYTES {
@@ -68,6 +69,7 @@ impl Outgoing {
                 break;
             }
         }
+
         Some(proto::Frame { messages: frame.messages.into() })
     }
 

@@ -197,6 +197,7 @@ pub(crate) fn check_hello(
     if hello.sender.node == own.node {
         return Err(same_node(own, &hello.sender));
     }
+
     let ours = own.cluster;
     let theirs = hello.sender.cluster;
     if ours != theirs && !is_nil(ours) && !is_nil(theirs) {
@@ -205,6 +206,7 @@ pub(crate) fn check_hello(
             hello.sender.node, own.node
         )));
     }
+
     policy.check(own, hello)
 }
 

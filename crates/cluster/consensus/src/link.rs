@@ -83,6 +83,7 @@ impl Link {
             self.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
             return Err(Disconnected);
         }
+
         self.bulk.try_send(message).map_err(|_| {
             // The message was not queued, so its bytes must not be counted.
             self.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);

@@ -49,6 +49,7 @@ pub async fn serve_peers_on(
     let visitors = ConnectionLayer::with_headers(move |headers| peers.is_of_this_cluster(headers));
     let mut server = transport::server().layer(visitors);
     let serving = server.add_service(service).serve_with_incoming(incoming);
+
     let accepting = async {
         loop {
             let connection = port.accept().await;
@@ -63,6 +64,7 @@ pub async fn serve_peers_on(
             });
         }
     };
+
     tokio::select! {
         served = serving => served,
         () = accepting => Ok(()),
@@ -76,6 +78,7 @@ async fn route(consensus: Arc<Consensus>, connection: Connection) -> Option<Stre
     let from = connection.peer_addr();
     let handle = connection.visitor().clone();
     let first = connection.first_byte().await?;
+
     let stream = match (first == FIRST_BYTE, encryption.port()) {
         (true, Some(tls)) => connection.encrypt(tls).await?,
         (true, None) => {
@@ -88,9 +91,11 @@ async fn route(consensus: Arc<Consensus>, connection: Connection) -> Option<Stre
         }
         (false, _) => Stream::plain(connection),
     };
+
     let session = stream.session().cloned();
     let certified = secure::certified_node(encryption, session.as_deref());
     let certified = certified.inspect_err(|rejection| handle.handshake_failed(from, rejection));
+
     if session.as_ref().map_or(first == GREETING[0], |session| session.protocol == EXCHANGE) {
         // An exchange sends the rejection as its response to the hello.
         Box::pin(exchange(&consensus, stream, session.as_deref(), from, &handle)).await;
@@ -116,6 +121,7 @@ async fn exchange(
     if !matches!(greeted, Ok(Ok(()))) {
         return;
     }
+
     match peer_service::begin(consensus, Frames::Socket(reader), session).await {
         Ok((incoming, answers)) => {
             incoming.note_source(from);

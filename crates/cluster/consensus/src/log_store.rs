@@ -86,6 +86,7 @@ impl LogStore {
         let state = self.journal.state();
         let first = state.first?;
         let last = state.last?.index;
+
         let start = match range.start_bound() {
             Bound::Included(start) => *start,
             Bound::Excluded(before) => before + 1,
@@ -96,6 +97,7 @@ impl LogStore {
             Bound::Excluded(end) => *end,
             Bound::Unbounded => u64::MAX,
         };
+
         let start = start.max(first.get());
         let end = end.min(last.get() + 1);
         (start < end).then(|| (LogIndex::new(start), LogIndex::new(end)))
@@ -126,10 +128,12 @@ impl Cursor {
         if self.next >= self.end {
             return Ok(None);
         }
+
         let read = self.log.read(self.next, self.end).await?;
         let Some(last) = read.last() else {
             return Err(io::Error::other(format!("entry {} is not in the log", self.next)));
         };
+
         self.next = entry_id(&last.log_id).index.next();
         self.read = read.into_iter();
         Ok(self.read.next())
@@ -204,6 +208,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
                 term = start.leader_id;
             }
         }
+
         keys.push(last);
         Ok(keys)
     }
@@ -232,6 +237,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             Box::new(move |result| drop(done.send(result.map_err(io::Error::other)))),
         );
         *self.vote.lock() = Some(*vote);
+
         if quipu_failpoint::is_planted("plant.vote.before-flush") {
             return Ok(());
         }
@@ -273,6 +279,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             }
             stored.push(encode(&entry));
         }
+
         self.log_size.lock().append(&stored);
         self.journal.append(
             stored,
@@ -280,7 +287,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
                 let is_flushed = result.is_ok();
                 callback.io_completed(result.map_err(io::Error::other));
                 if is_flushed {
-                    hooks.into_iter().for_each(|hook| hook());
+                    for hook in hooks {
+                        hook();
+                    }
                 }
             }),
         );

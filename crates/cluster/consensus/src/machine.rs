@@ -81,7 +81,11 @@ impl MachineState {
     /// Completes the checkpoint whose job has finished. After a failed job the state on disk is
     /// unknown, so the state machine is closed.
     fn end_checkpoint(&mut self) {
-        let Some(begun) = self.begun.take().filter(|_| !self.is_closed) else { return };
+        let Some(begun) = self.begun.take() else { return };
+        if self.is_closed {
+            return;
+        }
+
         if begun.is_durable.get() == Some(&true) {
             self.leftover = self.machine.end_checkpoint();
             self.checkpointed = begun.meta;
@@ -106,6 +110,7 @@ impl MachineState {
         let id = entry_id(&entry.log_id);
         quipu_failpoint::hit("consensus.apply.before");
         let applied = guarded(|| self.machine.apply(id, payload));
+
         let is_skipped = |error: &StateMachineError| {
             error.cause == Cause::UndecodableEntry && self.skipped.contains(&id.index)
         };
@@ -117,6 +122,7 @@ impl MachineState {
             applied => applied?,
         };
         quipu_failpoint::hit("consensus.apply.after");
+
         self.applied = Some(entry.log_id);
         if let EntryPayload::Membership(members) = &entry.payload {
             self.membership = StoredMembership::new(Some(entry.log_id), members.clone());
@@ -133,6 +139,7 @@ impl MachineState {
             applied: meta.last_log_id.as_ref().map(entry_id),
             membership: membership::encode_stored(&meta.last_membership),
         };
+
         guarded(|| self.machine.install(state, received))?;
         self.applied = meta.last_log_id;
         self.membership = meta.last_membership.clone();
@@ -164,6 +171,7 @@ impl Machine {
         let membership = membership::decode_stored(state.membership)?;
         let checkpointed =
             SnapshotMeta { last_log_id: applied, last_membership: membership.clone() };
+
         let hosted = MachineState {
             machine,
             is_closed: false,
@@ -174,10 +182,16 @@ impl Machine {
             leftover: None,
             skipped,
         };
+
         let hosted = Arc::new(Mutex::new(hosted));
-        let checkpointing = Arc::default();
-        let stopped_at = Arc::default();
-        Ok(Self { hosted, checkpointing, check, stopped_at, shard, fatal })
+        Ok(Self {
+            hosted,
+            checkpointing: Arc::default(),
+            check,
+            stopped_at: Arc::default(),
+            shard,
+            fatal,
+        })
     }
 
     /// Checks a command before it is proposed.
@@ -201,6 +215,7 @@ impl Machine {
             Cause::UndecodableEntry => true,
             Cause::Panic => false,
         };
+
         hosted.is_closed = true;
         let shard = self.shard;
         let why = error.to_string();
@@ -244,17 +259,21 @@ impl Machine {
         let checkpointing = Arc::clone(&self.checkpointing).lock_owned().await;
         let hosted = self.settled().await?;
         hosted.check_open().map_err(|_| CheckpointError::Stopped)?;
+
         let Some(applied) = hosted.applied else { return Ok(None) };
         if hosted.checkpointed.last_log_id == Some(applied) {
             return Ok(Some(entry_id(&applied).index));
         }
+
         flushed(journal).await?;
         quipu_failpoint::hit("consensus.checkpoint.journal-flushed");
+
         // The job owns the checkpoint lock, so the lock is held until the job ends even if the
         // caller stops waiting.
         let make = move || Ok((make_checkpoint(hosted), checkpointing));
         let (done, checkpointing) = joined(run_blocking(make).await)?;
         self.checked("make a checkpoint", done)?;
+
         let leftover = self.settled().await?.leftover.take();
         if let Some(leftover) = leftover {
             let clear = move || {
@@ -264,6 +283,7 @@ impl Machine {
             };
             joined(run_blocking(clear).await)?;
         }
+
         Ok(Some(entry_id(&applied).index))
     }
 
@@ -280,6 +300,7 @@ impl Machine {
         if hosted.begun.is_none() {
             return Ok(hosted);
         }
+
         let end = move || {
             guarded(|| {
                 hosted.end_checkpoint();
@@ -385,7 +406,9 @@ fn end_round(hosted: &mut MachineState, unsent: &mut Unsent) -> Result<(), State
         Ok(())
     })?;
     quipu_failpoint::hit("consensus.reply.before");
-    unsent.drain(..).for_each(|(responder, reply)| responder.send(reply));
+    for (responder, reply) in unsent.drain(..) {
+        responder.send(reply);
+    }
     quipu_failpoint::hit("consensus.reply.after");
     Ok(())
 }
@@ -405,6 +428,7 @@ impl RaftStateMachine<TypeConfig> for Applier {
     {
         let mut hosted = self.0.hosted.lock().await;
         hosted.check_open().map_err(io::Error::other)?;
+
         let mut unsent = Unsent::new();
         let mut in_round = 0;
         while let Some(next) = entries.next().await {
@@ -421,6 +445,7 @@ impl RaftStateMachine<TypeConfig> for Applier {
                     return Err(io::Error::other(error));
                 }
             };
+
             unsent.extend(responder.map(|responder| (responder, reply)));
             in_round += 1;
             if in_round == ROUND_ENTRIES {
@@ -453,6 +478,7 @@ impl RaftStateMachine<TypeConfig> for Applier {
         snapshot: SnapshotData,
     ) -> Result<(), io::Error> {
         let received = snapshot.received(&self.0).await.map_err(io::Error::other)?;
+
         // openraft requests the truncation of a log tail that conflicts with the snapshot, but does
         // not wait until the truncation is durable, so flush the journal first. Otherwise a crash
         // after the installation could leave a log that is older than the applied state, and the
@@ -460,9 +486,11 @@ impl RaftStateMachine<TypeConfig> for Applier {
         quipu_failpoint::hit("consensus.install.before");
         flushed(&self.1).await.map_err(io::Error::other)?;
         quipu_failpoint::hit("consensus.install.journal-flushed");
+
         let _no_checkpoint = self.0.checkpointing.lock().await;
         let mut hosted = self.0.settled().await.map_err(io::Error::other)?;
         hosted.check_open().map_err(io::Error::other)?;
+
         let meta = meta.clone();
         let done = run_blocking(move || hosted.install(&meta, received));
         self.0.checked("install a snapshot", joined(done.await)).map_err(io::Error::other)

@@ -27,8 +27,11 @@ pub(crate) fn encode(members: &Membership, out: &mut BytesMut) {
     out.put_u32_le(count(members.get_joint_config().len()));
     for set in members.get_joint_config() {
         out.put_u32_le(count(set.len()));
-        set.iter().for_each(|replica| out.put_u64_le(*replica));
+        for replica in set {
+            out.put_u64_le(*replica);
+        }
     }
+
     out.put_u32_le(count(members.nodes().count()));
     for (replica, place) in members.nodes() {
         out.put_u64_le(*replica);
@@ -51,6 +54,7 @@ fn read(from: &mut Bytes) -> Option<Membership> {
     if from.try_get_u8().ok()? != VERSION {
         return None;
     }
+
     let mut sets = Vec::new();
     for _ in 0..from.try_get_u32_le().ok()? {
         let mut set = BTreeSet::new();
@@ -59,11 +63,14 @@ fn read(from: &mut Bytes) -> Option<Membership> {
         }
         sets.push(set);
     }
+
     let mut places = BTreeMap::new();
     for _ in 0..from.try_get_u32_le().ok()? {
         let replica = from.try_get_u64_le().ok()?;
-        places.insert(replica, ReplicaLocation { node: NodeId::new(from.try_get_u64_le().ok()?) });
+        let node = NodeId::new(from.try_get_u64_le().ok()?);
+        places.insert(replica, ReplicaLocation { node });
     }
+
     if from.has_remaining() {
         return None;
     }
@@ -91,6 +98,7 @@ pub(crate) fn decode_stored(mut from: Bytes) -> Result<StoredMembership, Undecod
     if from.is_empty() {
         return Ok(StoredMembership::default());
     }
+
     let cut = Undecodable::new(from.len(), "stored membership is truncated");
     let id = match from.get_u8() {
         0 => None,
@@ -100,6 +108,7 @@ pub(crate) fn decode_stored(mut from: Bytes) -> Result<StoredMembership, Undecod
             Some(log_id(EntryId::new(Term::new(term), LogIndex::new(index))))
         }
     };
+
     if id.is_none() {
         // The state before the first membership has no voters, which the decoder rejects.
         return Ok(decode(&mut from).map_or_else(

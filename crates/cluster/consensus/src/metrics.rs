@@ -17,6 +17,7 @@ pub fn describe() {
          tls.peer is accept."
     );
     metrics::counter!(PLAIN_FALLBACKS).increment(0);
+
     describe_counter!(
         "quipu_raft_leadership_changes_total",
         "New leaders that this replica has seen, by shard."
@@ -56,6 +57,7 @@ pub fn describe() {
         "quipu_raft_fast_elections_total",
         "Election campaigns started because a leader's node died."
     );
+
     fast_elections().increment(0);
     snapshot_bytes("in").increment(0);
     snapshot_bytes("out").increment(0);

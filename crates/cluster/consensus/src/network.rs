@@ -61,6 +61,7 @@ impl Network {
         if keeps.is_none() {
             tracing::warn!(shard = %self.shard, replica, %node, "another replica of this shard is on this node");
         }
+
         let target = wire::to_target(self.shard, ReplicaId::new(replica));
         let acked = Arc::clone(self.acked.entry(replica).or_default());
         let peers = Arc::clone(&self.peers);
@@ -224,6 +225,7 @@ impl NetTransferLeader<TypeConfig> for Client {
                 last: request.last_log_id().map(wire::to_id),
             })
         };
+
         match self.request(&option, body).await? {
             PeerResponse::Transferred(transferred) if transferred.refused.is_empty() => Ok(Ok(())),
             PeerResponse::Transferred(transferred) => Err(unreachable(transferred.refused).into()),
@@ -245,12 +247,14 @@ impl NetSnapshot<TypeConfig> for Client {
         let SnapshotData::Source(source) = snapshot.snapshot else {
             return Err(unreachable("a received snapshot cannot be forwarded").into());
         };
+
         let sent = send_snapshot::send(
             &self.peers,
             self.node,
             self.target,
             send_snapshot::Offer { vote, meta: snapshot.meta, source },
         );
+
         tokio::select! {
             biased;
             closed = cancel => Err(closed.into()),

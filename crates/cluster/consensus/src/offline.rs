@@ -97,6 +97,7 @@ impl OfflineLog {
     ) -> Result<(), E> {
         let state = self.journal.state();
         let (Some(first), Some(last)) = (state.first, state.last) else { return Ok(()) };
+
         let mut next = after.map_or(first, |after| first.max(after.index.next()));
         while next <= last.index {
             let read = self.journal.read(next, last.index.next(), READ_BYTES_MAX);
@@ -105,6 +106,7 @@ impl OfflineLog {
                 let missing = format!("entry {next} is not in the log");
                 return Err(OfflineError::Undecodable(missing).into());
             }
+
             for JournalEntry { id, payload } in read {
                 let decoded = entry::decode(log_id(id), payload).map_err(OfflineError::from)?;
                 each(id, entry::payload(&decoded.payload))?;
@@ -132,6 +134,7 @@ impl OfflineLog {
             }
             Ok::<_, OfflineError>(())
         })?;
+
         let places: BTreeMap<u64, NodeId> =
             members.nodes().map(|(replica, place)| (*replica, place.node)).collect();
         let is_left = |replica: &&u64| places.get(*replica).is_some_and(|node| is_such(*node));
@@ -154,6 +157,7 @@ impl OfflineLog {
         let index = self.last().map_or(LogIndex::new(0), |last| last.index.next());
         let members = EntryPayload::Membership(members((replica, node), &[]));
         let id = EntryId::new(term, index);
+
         // Use the same order as a leader: first the vote, then the entry.
         self.vote_for(replica, term);
         let entry = JournalEntry { id, payload: entry::encode(&members) };

@@ -90,6 +90,7 @@ fn admit(
         Status::invalid_argument("the hello is missing or has an unsupported version")
     })?;
     let peers = consensus.peer_table();
+
     // Check the certificate first, so that a false hello leaves no trace in the state of a real peer.
     let verdict = secure::check_sender(&peers.config().encryption, session, hello.sender.node)
         .and_then(|()| peers.check_hello(&hello));
@@ -111,9 +112,11 @@ pub(crate) async fn begin(
     let peers = consensus.peer_table();
     let hello = first_hello(&mut frames, peers.config()).await?;
     let sender = admit(consensus, Some(&hello), session)?.sender;
+
     let peer = peers
         .guest(sender.node)
         .ok_or_else(|| Status::internal("a node cannot be its own peer"))?;
+
     let (incoming, answers) = Incoming::new(Arc::clone(consensus), peer, sender, frames);
     let welcome = message(Body::Welcome(wire::to_identity(&peers.identity())));
     Ok((incoming, answers.frames(welcome, peers.traffic().sent.clone())))
@@ -154,10 +157,12 @@ impl PeerRpc for Service {
         let (_, call, mut parts) = request.into_parts();
         let begin = receive_snapshot::begin(&mut parts).await?;
         let sender = self.admit(begin.hello.as_ref(), &call)?.sender;
+
         let target = begin.target.unwrap_or_default();
         let leader = begin.leader.unwrap_or_default();
         let group = self.consensus.addressed_by(&sender, &target, &leader);
         let group = group.map_err(Status::unavailable)?;
+
         let snapshot_slot = receive_snapshot::snapshot_slot(&self.snapshot_slots, &group).await?;
         let disk = Arc::clone(self.consensus.peer_table().disk());
         let transfer =
@@ -174,11 +179,13 @@ impl PeerRpc for Service {
         let wanted =
             PeerRequest::Forward { shard: ShardId::new(request.shard), command: &request.command };
         self.check(&sender, wanted)?;
+
         let wait = Duration::from_millis(u64::from(request.timeout_ms));
         let deadline = Deadline::after(self.consensus.peer_table().clock(), wait);
         let shard = ShardId::new(request.shard);
         let from = request.fence.map(|fence| (sender.node, fence));
         let replied = self.consensus.propose_here(shard, request.command, from, deadline).await;
+
         let result = match replied {
             Ok(reply) => proto::forward_reply::Result::Reply(reply.0),
             Err(failure) => proto::forward_reply::Result::Failure(failure),
@@ -203,6 +210,7 @@ impl PeerRpc for Service {
             self.check(&sender, PeerRequest::Call { kind: request.kind })?;
             sender.node
         };
+
         let handler = self.consensus.handlers().get(request.kind);
         let handler = handler.ok_or_else(|| Status::unimplemented("no handler of this kind"))?;
         let result = match handler.call(from, request.payload).await {

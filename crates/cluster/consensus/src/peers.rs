@@ -180,9 +180,14 @@ impl Peers {
         if self.addresses.is_removed(peer.node()) {
             return Vec::new();
         }
+
         let mut addresses = self.addresses.addresses(peer.node());
-        let told = peer.identity().map(|identity| identity.address);
-        addresses.extend(told.filter(|it| !it.is_empty() && !addresses.contains(it)));
+        if let Some(told) = peer.identity().map(|identity| identity.address)
+            && !told.is_empty()
+            && !addresses.contains(&told)
+        {
+            addresses.push(told);
+        }
         addresses
     }
 
@@ -225,6 +230,7 @@ impl Peers {
         let verdict = self
             .check_duplicate(&hello.sender, policy.as_ref())
             .and_then(|()| check_hello(&self.identity(), hello, policy.as_ref()));
+
         if let Err(rejection) = &verdict
             && *rejection != Rejection::SameProcess
             && self.node() != NodeId::UNASSIGNED
@@ -236,6 +242,7 @@ impl Peers {
                 tracing::warn!(node = %hello.sender.node, %rejection, "rejected a peer");
             }
         }
+
         if let Some(peer) = self.peer(hello.sender.node) {
             match &verdict {
                 Err(duplicate @ Rejection::Duplicate(_)) => {
@@ -276,6 +283,7 @@ impl Peers {
     ) -> Result<(), Rejection> {
         let Some(peer) = self.peer(sender.node) else { return Ok(()) };
         let Some(running) = peer.identity() else { return Ok(()) };
+
         let is_another = running.directory == sender.directory
             && running.starts.current() != sender.starts.current();
         let is_original = || {
@@ -306,6 +314,7 @@ impl Peers {
         if let Some(peer) = self.peer(node) {
             return Some(peer);
         }
+
         let mut known = self.known.write();
         if let Some(peer) = known.get(&node) {
             return Some(Arc::clone(peer));
@@ -313,6 +322,7 @@ impl Peers {
         let peer = Arc::new(Peer::new(node));
         known.insert(node, Arc::clone(&peer));
         drop(known);
+
         let dialer = dial::keep_connected(Arc::clone(self), Arc::clone(&peer));
         self.tasks.spawn(&format!("dial-{node}"), OnExit::StopNode, dialer);
         Some(peer)

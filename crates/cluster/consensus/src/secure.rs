@@ -62,6 +62,7 @@ pub(crate) async fn connect(
 ) -> io::Result<Stream<TcpStream>> {
     let socket = tcp(address, config).await?;
     let Some(port) = config.encryption.port() else { return Ok(Stream::plain(socket)) };
+
     match Box::pin(port.dial(socket, protocol)).await {
         Ok(stream) => {
             let session = stream.session().map(|it| &**it);

@@ -42,6 +42,7 @@ impl SnapshotData {
             Self::Source(source) => source,
             Self::Checkpoint => return Err(StateMachineError::new("a checkpoint has no data")),
         };
+
         let mut receiver = machine.receiver(source.manifest()).await?;
         let copied = run_blocking(move || {
             let have = receiver.have();

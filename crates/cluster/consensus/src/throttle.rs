@@ -64,6 +64,7 @@ impl TransferThrottle {
         let window = Window::default();
         let state =
             State { rate_max, rate: rate_max, next, window, baseline: None, last_append_at: None };
+
         let shown = metrics::catch_up_rate();
         shown.set(rate_max as f64);
         Self { state: Mutex::new(state), shown }
@@ -127,6 +128,7 @@ impl State {
         if self.last_append_at.is_none_or(|at| now.saturating_sub(at) > IDLE_AFTER) {
             self.rate = self.rate_max;
         }
+
         self.window.has_sent = true;
         let nanos = u128::from(to_u64(bytes)) * 1_000_000_000 / u128::from(self.rate);
         let takes = Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX));
@@ -142,6 +144,7 @@ impl State {
         if has_learned {
             self.learn(now);
         }
+
         self.window.sum += took;
         self.window.count += 1;
         self.window.bytes = self.window.bytes.saturating_add(to_u64(bytes));
@@ -155,6 +158,7 @@ impl State {
         if last.count == 0 {
             return;
         }
+
         let mean = last.sum / last.count;
         let baseline = *self.baseline.get_or_insert(mean);
         if !is_sending {
@@ -166,11 +170,12 @@ impl State {
         } else {
             self.rate = self.rate.saturating_add(self.rate_max / RATE_STEP_DIVISOR);
         }
+
         let millis = now.saturating_sub(last.began).as_millis().max(1);
         let live = u128::from(last.bytes) * 1_000 / millis;
         let live = u64::try_from(live).unwrap_or(u64::MAX).saturating_mul(APPEND_RATE_FACTOR);
-        self.rate =
-            self.rate.max(live).clamp((self.rate_max / RATE_MIN_DIVISOR).max(1), self.rate_max);
+        let rate_min = (self.rate_max / RATE_MIN_DIVISOR).max(1);
+        self.rate = self.rate.max(live).clamp(rate_min, self.rate_max);
     }
 }
 

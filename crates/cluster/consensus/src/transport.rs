@@ -55,6 +55,7 @@ pub(crate) fn connect(node: NodeId, address: String, config: &Config) -> Result<
         .http2_keep_alive_interval(KEEPALIVE)
         .keep_alive_timeout(KEEPALIVE_TIMEOUT)
         .keep_alive_while_idle(true);
+
     let config = config.clone();
     Ok(endpoint.connect_with_connector_lazy(Connector::new(move || {
         let address = address.clone();

@@ -32,6 +32,7 @@ pub(crate) fn decode(from: &Bytes) -> Result<RaftVote, Undecodable> {
     if from.len() != 18 || from[0] != VERSION {
         return Err(Undecodable::new(from.len(), "not a vote of version 1"));
     }
+
     let mut rest = from.slice(1..);
     let term = rest.get_u64_le();
     let replica = rest.get_u64_le();

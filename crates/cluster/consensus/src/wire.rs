@@ -48,6 +48,11 @@ fn start_bytes(start: &StartId) -> Bytes {
 }
 
 pub(crate) fn from_identity(identity: &proto::Identity) -> Option<PeerIdentity> {
+    // A host name has at most 253 characters.
+    if identity.address.len() > ADDRESS_MAX {
+        return None;
+    }
+
     let starts = identity.starts.iter().map(|id| StartId::from_slice(id)).collect::<Option<_>>();
     Some(PeerIdentity {
         cluster: ClusterId::from_slice(&identity.cluster)?,
@@ -55,8 +60,7 @@ pub(crate) fn from_identity(identity: &proto::Identity) -> Option<PeerIdentity> 
         directory: DirectoryId::from_slice(&identity.directory)?,
         incarnation: Incarnation::new(identity.incarnation),
         starts: StartHistory::new(Incarnation::new(identity.starts_since), starts?)?,
-        // A host name has at most 253 characters.
-        address: Some(&identity.address).filter(|it| it.len() <= ADDRESS_MAX)?.clone(),
+        address: identity.address.clone(),
     })
 }
 
@@ -116,6 +120,7 @@ pub(crate) fn to_append(
             payload: payload.into_bytes(),
         }
     });
+
     let append = proto::Append {
         session,
         number,
@@ -134,6 +139,7 @@ pub(crate) fn from_append(
     let leader = append.leader.as_ref().ok_or(Undecodable::new(0, "append without a leader"))?;
     let previous = append.previous.as_ref().map(from_id);
     let indexes = indexes(previous.as_ref(), append.entries.len())?;
+
     let entries = indexes.zip(append.entries).map(|(index, entry)| {
         let id = EntryId::new(Term::new(entry.term), LogIndex::new(index));
         let bytes = entry.payload.len();
@@ -141,6 +147,7 @@ pub(crate) fn from_append(
             .ok_or_else(|| Undecodable::new(bytes, "its checksum does not match"))?;
         entry::decode(log_id(id), payload)
     });
+
     Ok(AppendEntriesRequest {
         vote: from_ballot(leader),
         prev_log_id: previous,

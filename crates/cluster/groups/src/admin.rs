@@ -45,6 +45,7 @@ impl Coordinator {
     pub fn list_groups(&self) -> (Vec<GroupSummary>, Vec<ShardId>) {
         let mut led = self.node.shards.all();
         led.retain(quipu_shard::Shard::is_ready_leader);
+
         let mut groups: BTreeMap<GroupName, GroupSummary> = BTreeMap::new();
         for shard in &led {
             shard.groups().read(|table| {
@@ -52,6 +53,7 @@ impl Coordinator {
                 let found = names.filter_map(|name| Some(summary(name, table.group(name)?)));
                 groups.extend(found.map(|found| (found.name.clone(), found)));
             });
+
             let leadership = Leadership::of(shard);
             for name in self.classic.names(leadership) {
                 let found = self.classic.read((leadership, &name), |it| classic_summary(&name, it));
@@ -60,6 +62,7 @@ impl Coordinator {
                 groups.insert(name, GroupSummary { positions, ..found });
             }
         }
+
         (groups.into_values().collect(), led.iter().map(quipu_shard::Shard::id).collect())
     }
 
@@ -75,21 +78,25 @@ impl Coordinator {
         let (name, shard) = self.coordinated(group)?;
         let confirmed = shard.group().ensure_linearizable(deadline).await;
         confirmed.map_err(GroupError::Unconfirmed)?;
+
         let group = shard.groups().read(|groups| groups.group(&name).cloned());
         let unknown = || quipu_group_state::Refusal::UnknownGroup { group: name.clone() };
         let classic = self.classic_view(&shard, &name);
         // A classic group has no replicated state before its first offset commit.
         let group = group.or_else(|| classic.is_some().then(Group::default)).ok_or_else(unknown)?;
+
         let owners = match &classic {
             Some(classic) => classic.owners(),
             None => group.owners().map(|(id, owner)| (id, owner.member.clone())).collect(),
         };
         let owned = owners.keys().map(|partition| (*partition, None));
         let positions: BTreeMap<_, _> = owned.chain(positions(&group)).collect();
+
         let topics = positions.keys().map(|partition| partition.topic).collect::<Vec<_>>();
         let known = self.node.image_with_topics(topics.into_iter(), deadline).await;
         let asked = positions.iter().map(|(partition, position)| (*partition, *position)).collect();
         let partition_lags = reader_lags(&self.node, &known, asked, deadline).await;
+
         let now = self.node.cluster_time();
         let partitions = positions.keys().map(|partition| {
             let topic = known.image.topic_by_id(&partition.topic).map(|topic| topic.name.clone());
@@ -105,6 +112,7 @@ impl Coordinator {
             members: group.members().map(|member| self.describe(&name, &group, member)).collect(),
             partitions: partitions.collect(),
         };
+
         Ok(match classic {
             Some(classic) => classic.complete(described, now),
             None => described,
@@ -124,6 +132,7 @@ impl Coordinator {
         let assignment = group.assignment(member.id());
         let (assigned, revoking) =
             assignment.map(|found| (found.assigned, found.revoking)).unwrap_or_default();
+
         DescribedMember {
             id: member.id().clone(),
             instance: member.instance().cloned(),
@@ -173,6 +182,7 @@ impl Coordinator {
         if !fence {
             self.wait_for_members(&shard, &group, deadline).await?;
         }
+
         // A fenced member must not rejoin and read the old positions before the reset is applied.
         let leadership = Leadership::of(&shard);
         let _block = self.classic.block_joins((leadership, &group), |classic| {
@@ -181,6 +191,7 @@ impl Coordinator {
             }
             check_empty(&group, classic)
         })?;
+
         let command = Command::Reset { group, offsets, fence };
         let command = encode_in_term(&self.node, leadership.term, command)?;
         decode_outcome(&shard.change_groups(command, deadline).await?).map(drop)
@@ -194,11 +205,14 @@ impl Coordinator {
         if group == dead_letters::GROUP {
             return Err(GroupError::Reserved { group: dead_letters::GROUP });
         }
+
         let (group, shard) = self.coordinated(group)?;
         self.wait_for_members(&shard, &group, deadline).await?;
+
         let leadership = Leadership::of(&shard);
         let _block =
             self.classic.block_joins((leadership, &group), |it| check_empty(&group, it))?;
+
         let command = encode_in_term(&self.node, leadership.term, Command::Delete { group })?;
         decode_outcome(&shard.change_groups(command, deadline).await?).map(drop)
     }

@@ -65,6 +65,7 @@ impl Coordinator {
         let (group, shard) = self.coordinated_with_quorum(group)?;
         let leadership = Leadership::of(&shard);
         let now = self.node.clock.monotonic();
+
         if let Some(instance) = &join.instance
             && !matches!(join.identity, Identity::Known(_))
         {
@@ -75,6 +76,7 @@ impl Coordinator {
                 Ok(())
             })?;
         }
+
         let is_native = || has_native_members(&shard, &group);
         self.classic.join((leadership, &group), now, join, is_native)?.await
     }
@@ -122,6 +124,7 @@ impl Coordinator {
         let (group, shard) = self.coordinated(group)?;
         let leadership = Leadership::of(&shard);
         let now = self.node.clock.monotonic();
+
         let leave = |MemberIds { member, instance }: &MemberIds| {
             self.classic.update((leadership, &group), |group| match instance.as_deref() {
                 Some(instance) if member.is_empty() => Ok(group.remove_instance(now, instance)?),
@@ -138,6 +141,7 @@ impl Coordinator {
         let Ok((group, shard)) = self.coordinated(group) else { return Vec::new() };
         let key = (Leadership::of(&shard), &group);
         let member = MemberId::new(member).ok();
+
         let native = || {
             shard.groups().read(|groups| {
                 let group = groups.group(&group)?;
@@ -148,6 +152,7 @@ impl Coordinator {
                 Some(named.map(|it| it.host().to_owned()).collect())
             })
         };
+
         let classic = self.classic.read(key, |group| group.hosts_of(member.as_ref(), instance));
         classic.or_else(native).unwrap_or_default()
     }

@@ -48,6 +48,7 @@ impl Coordinator {
         let connections = Arc::default();
         participants::serve_peers(node, Arc::clone(&connections));
         node.on_call(calls::UNFINISHED_TRANSACTIONS, orphans::serve);
+
         Arc::new(Self {
             node: Arc::clone(node),
             retention,

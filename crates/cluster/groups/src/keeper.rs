@@ -68,9 +68,11 @@ impl Keeper {
             }
             return;
         }
+
         self.coordinator.record_takeover(&self.shard);
         let now = self.coordinator.node.clock.monotonic();
         let term = self.shard.group().status().borrow().term;
+
         let is_new = self
             .led
             .as_ref()
@@ -81,6 +83,7 @@ impl Keeper {
             let image = MetadataVersion::new(0);
             self.led = Some(LeaderState { term, since, ticked: now, swept: now, image });
         }
+
         let is_native = |group: &GroupName| has_native_members(&self.shard, group);
         let classic = &self.coordinator.classic;
         let leadership = Leadership::of(&self.shard);
@@ -89,8 +92,10 @@ impl Keeper {
         } else {
             classic.suspend(leadership, now);
         }
+
         self.expire(now, is_new).await;
         self.refresh().await;
+
         let Some(led) = &mut self.led else { return };
         if now.saturating_sub(led.swept) >= SWEEP_INTERVAL {
             led.swept = now;
@@ -101,6 +106,7 @@ impl Keeper {
             self.keep_dead_letters().await;
             self.sweep().await;
         }
+
         // Update the tick time last, so that slow work above is not mistaken for a pause of the
         // node.
         if let Some(led) = &mut self.led {
@@ -130,6 +136,7 @@ impl Keeper {
             }
             over
         });
+
         let leaves = over.into_iter().map(async |(group, member, why, joined)| {
             let reason = match why {
                 Overdue::Silent | Overdue::Gone => LeaveReason::SessionExpired,
@@ -137,6 +144,7 @@ impl Keeper {
             };
             let why_text = why.reason();
             tracing::info!(group = group.as_str(), %member, why = why_text, "removing a group member");
+
             let leave = Leave { member: member.clone(), reason, temporary: false, joined };
             let left =
                 self.coordinator.change_group(&self.shard, &group, Change::Leave(leave)).await;
@@ -162,6 +170,7 @@ impl Keeper {
         if self.led.as_ref().is_none_or(|led| led.image == image.version) {
             return;
         }
+
         // Applying entries is blocked while the groups are being read, so only collect the patterns
         // here and match them afterwards.
         let patterns: Vec<Vec<String>> = self.shard.groups().read(|groups| {
@@ -170,11 +179,13 @@ impl Keeper {
                 found.flat_map(Group::members).map(Member::patterns).collect();
             lists.into_iter().map(<[String]>::to_vec).collect()
         });
+
         let mut matches = Matches::new();
         for patterns in patterns {
             let found = self.coordinator.patterns.topics(&patterns, &image).await;
             matches.insert(patterns, found.ok());
         }
+
         let mut changes = Vec::new();
         let mut is_whole = true;
         for name in self.names() {
@@ -185,15 +196,17 @@ impl Keeper {
                 changes.extend(changes_of(&name, group, &image, &matches));
             });
         }
+
         let made = changes.into_iter().map(async |(group, change)| {
             let changed = self.coordinator.change_group(&self.shard, &group, change).await;
             changed.inspect_err(|error| {
                 tracing::warn!(group = group.as_str(), %error, "cannot refresh the group's topics yet");
             })
         });
+
         // Mark the image as handled only if every change succeeded, so that failures are retried.
         let is_done = join_all(made).await.into_iter().all(|made| made.is_ok()) && is_whole;
-        if let Some(led) = self.led.as_mut().filter(|_| is_done) {
+        if is_done && let Some(led) = &mut self.led {
             led.image = image.version;
         }
     }
@@ -209,6 +222,7 @@ impl Keeper {
             let age = u64::try_from(now.saturating_sub(since.get())).unwrap_or(0);
             (age >= DAY_MS).then(|| group.clone())
         });
+
         let Some(group) = old else { return };
         let deadline = Deadline::after(&self.coordinator.node.clock, WAIT);
         let command = Command::Commit { group, member: None, offsets: Vec::new() };
@@ -238,9 +252,12 @@ impl Keeper {
         let is_settled = |led: &LeaderState| now.saturating_sub(led.since) >= SETTLED_AFTER;
         let is_time_trusted =
             self.coordinator.node.is_clock_trusted() && self.led.as_ref().is_some_and(is_settled);
+
         // By default, positions are kept as long as their topics exist.
         let is_renewed = self.coordinator.retention.is_some() && self.keep_classic_groups().await;
-        let retention = self.coordinator.retention.filter(|_| is_time_trusted && is_renewed);
+        let retention =
+            if is_time_trusted && is_renewed { self.coordinator.retention } else { None };
+
         let (topics, is_due): (BTreeSet<TopicId>, bool) = self.shard.groups().read(|groups| {
             let found = groups.names().filter_map(|name| groups.group(name));
             let mut topics = BTreeSet::new();
@@ -251,6 +268,7 @@ impl Keeper {
             }
             (topics, is_due)
         });
+
         let deadline = Deadline::after(&self.coordinator.node.clock, WAIT);
         let known = self.coordinator.node.image_with_topics(topics.iter().copied(), deadline).await;
         let is_gone = |topic: &TopicId| {
@@ -261,6 +279,7 @@ impl Keeper {
         if gone.is_empty() && !is_due {
             return;
         }
+
         let ms = |kept: Duration| u64::try_from(kept.as_millis()).unwrap_or(u64::MAX);
         let retention_ms = retention.map_or(u64::MAX, ms);
         let command = Command::Sweep { retention_ms, gone };
@@ -291,6 +310,7 @@ fn changes_of(
     if image.version < group.image() {
         return changes;
     }
+
     // Most members have the same subscription, so resolve each distinct one once.
     let mut lists: BTreeMap<(&[TopicName], &[String]), Vec<TopicId>> = BTreeMap::new();
     for member in group.members() {
@@ -307,6 +327,7 @@ fn changes_of(
             changes.push((name.clone(), Change::Subscribe(subscribed)));
         }
     }
+
     let counts = |(topic, count): (&TopicId, &u32)| {
         let found = image.topic_by_id(topic).map(|topic| topic.partitions.len());
         found.is_none_or(|found| u32::try_from(found).is_ok_and(|found| found <= *count))

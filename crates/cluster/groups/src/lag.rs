@@ -71,6 +71,7 @@ pub(crate) async fn reader_lags(
         }
     }
     let found = local_lags(own).await;
+
     let requests: Vec<(NodeId, LagRequest)> = elsewhere
         .into_iter()
         .flat_map(|(node, positions)| {
@@ -81,6 +82,7 @@ pub(crate) async fn reader_lags(
     let answers = futures::stream::iter(requests)
         .map(|(node, request)| query_lags(local, node, request, deadline));
     let answers: Vec<_> = answers.buffer_unordered(REQUESTS_MAX).collect().await;
+
     found.into_iter().chain(answers.into_iter().flatten()).collect()
 }
 

@@ -128,6 +128,7 @@ impl Subscription {
         let processing = (PROCESSING_TIMEOUT_MS_MIN, PROCESSING_TIMEOUT_MS_MAX);
         or_default(&mut self.session_timeout_ms, SESSION_TIMEOUT_MS_DEFAULT);
         or_default(&mut self.processing_timeout_ms, PROCESSING_TIMEOUT_MS_DEFAULT);
+
         within("session_timeout_ms", self.session_timeout_ms, session)?;
         within("processing_timeout_ms", self.processing_timeout_ms, processing)?;
         if let Some(instance) = &self.instance {
@@ -172,9 +173,11 @@ impl Coordinator {
         let (group, shard) = self.coordinated(&command.group)?;
         let member = member_id("member_id", &command.member)?;
         command.subscription.check()?;
+
         let session_ms = command.subscription.session_timeout_ms;
         let session_timeout = Duration::from_millis(u64::from(session_ms));
         let stream = self.next_stream();
+
         if command.epoch == 0 {
             self.admit_member(&shard, &group, &member, &command.subscription).await?;
         } else {
@@ -188,6 +191,7 @@ impl Coordinator {
                 return Err(Refusal::UnknownMember { group, member }.into());
             }
         }
+
         let heard = self.node.clock.monotonic();
         let session = Session::new(heard, session_timeout, stream);
         self.sessions.open(&group, &member, session);
@@ -204,6 +208,7 @@ impl Coordinator {
             last_sent: None,
             held: Held::new(),
         };
+
         if command.epoch > 0 {
             let wanted = Some(command.subscription.wanted);
             let held = Some(command.held);
@@ -227,6 +232,7 @@ impl Coordinator {
         if !subscription.wanted.topics.iter().all(is_known) {
             self.node.confirm_image(Deadline::after(&self.node.clock, MAJORITY_WAIT)).await;
         }
+
         let resolved = self.resolve(&subscription.wanted).await?;
         let holder = subscription.instance.as_ref().and_then(|instance| {
             shard.groups().read(|groups| {
@@ -241,6 +247,7 @@ impl Coordinator {
             let session = self.sessions.get(group, holder);
             session.is_some_and(|session| session.stream.is_some())
         };
+
         let join = Join {
             member: member.clone(),
             instance: subscription.instance.clone(),
@@ -254,6 +261,7 @@ impl Coordinator {
             session_timeout_ms: subscription.session_timeout_ms,
             processing_timeout_ms: subscription.processing_timeout_ms,
         };
+
         let _block = self.classic.block_joins((Leadership::of(shard), group), |classic| {
             match classic.member_count() {
                 0 => Ok(()),
@@ -297,22 +305,28 @@ impl Membership {
     pub async fn beat(&mut self, beat: Heartbeat) -> Result<bool, GroupError> {
         self.check_leads()?;
         self.wait_for_quorum().await?;
+
         let sessions = &self.coordinator.sessions;
         let now = self.coordinator.node.clock.monotonic();
         if !sessions.heard(&self.group, &self.member, self.stream, now) {
             return Err(GroupError::Superseded { member: self.member.to_string() });
         }
+
         if let Some(leaving) = beat.leaving {
             self.leave(leaving).await?;
             return Ok(false);
         }
+
         if let Some(wanted) = beat.wanted {
             self.update_subscription(wanted).await?;
         }
         if let Some(held) = beat.held {
             self.held = held;
-            self.held.values_mut().for_each(|indexes| indexes.sort_unstable());
+            for indexes in self.held.values_mut() {
+                indexes.sort_unstable();
+            }
         }
+
         // Check for released partitions even if the heartbeat reported no change. A partition may
         // have been revoked before the member ever held it.
         self.confirm(beat.epoch).await?;
@@ -347,6 +361,7 @@ impl Membership {
             Leaving::Temporarily => (LeaveReason::Asked, true),
             Leaving::Stuck => (LeaveReason::ProcessingTimeout, false),
         };
+
         // `joined` is not needed here, because the session check in `beat` has confirmed that this
         // stream belongs to the current membership.
         let leave = Leave { member: self.member.clone(), reason, temporary, joined: None };
@@ -368,9 +383,11 @@ impl Membership {
                     && member.resolved() == resolved
             })
         });
+
         if is_same {
             return Ok(());
         }
+
         let TopicSelection { topics, patterns } = wanted;
         let subscribed = Subscribed { member: self.member.clone(), topics, patterns, resolved };
         self.coordinator.change_group(&self.shard, &self.group, Change::Subscribe(subscribed)).await
@@ -383,6 +400,7 @@ impl Membership {
             let indexes = held.get(&id.topic);
             indexes.is_some_and(|indexes| indexes.binary_search(&id.index.get()).is_ok())
         };
+
         let has_released = self.shard.groups().read(|groups| {
             let group = groups.group(&self.group)?;
             let assignment = group.assignment(&self.member)?;
@@ -394,17 +412,17 @@ impl Membership {
             };
             Some(assignment.revoking.iter().any(|id| !is_held(id) && is_told(id)))
         });
-        match has_released {
-            Some(true) => {
-                let member = self.member.clone();
-                let epoch = GroupEpoch::new(epoch);
-                let confirmation = Confirmation { member, epoch, owned: held.clone() };
-                let change = Change::Confirm(confirmation);
-                self.coordinator.change_group(&self.shard, &self.group, change).await
-            }
-            Some(false) => Ok(()),
-            None => Err(self.unknown()),
+
+        let Some(has_released) = has_released else { return Err(self.unknown()) };
+        if !has_released {
+            return Ok(());
         }
+
+        let member = self.member.clone();
+        let epoch = GroupEpoch::new(epoch);
+        let confirmation = Confirmation { member, epoch, owned: held.clone() };
+        let change = Change::Confirm(confirmation);
+        self.coordinator.change_group(&self.shard, &self.group, change).await
     }
 
     fn unknown(&self) -> GroupError {
@@ -425,6 +443,7 @@ impl Membership {
             self.raft_status.borrow_and_update();
             let image = Arc::clone(&self.images.borrow_and_update());
             self.check_leads()?;
+
             let now = self.shard.groups().read(|groups| {
                 groups.group(&self.group).and_then(|group| group.assignment(&self.member))
             });
@@ -433,10 +452,12 @@ impl Membership {
             // read them.
             let is_known = |id: &PartitionId| image.topic_by_id(&id.topic).is_some();
             assignment.assigned.retain(is_known);
+
             if self.last_sent.as_ref() != Some(&assignment) {
                 self.last_sent = Some(assignment.clone());
                 return Ok(assignment);
             }
+
             tokio::select! {
                 _ = self.changes.changed() => {}
                 _ = self.raft_status.changed() => {}

@@ -179,6 +179,7 @@ impl Meter {
             self.counted_losses.extend(groups.map(|(name, meter)| (name, meter.counted_losses)));
             return;
         }
+
         let now = self.coordinator.node.clock.monotonic();
         let is_watched = now < self.coordinator.measurements.lock().watched_until;
         let is_due = |(at, took): (Duration, Duration)| {
@@ -194,23 +195,29 @@ impl Meter {
         let shard = self.shard.id();
         let term = Leadership::of(&self.shard).term;
         let before = self.coordinator.measurements.lock().shards.get(&shard).cloned();
+
         let mut measured = MeasuredGroups::new();
         let step = step_at(self.coordinator.node.cluster_time());
+
         let samples = self.samples();
         self.groups.retain(|name, _| samples.contains_key(name));
+
         let deadline = Deadline::after(&self.coordinator.node.clock, WAIT);
         let node = &self.coordinator.node;
         let ids: BTreeSet<_> = samples.values().flat_map(Sample::topics).collect();
         let known = node.image_with_topics(ids.iter().copied(), deadline).await;
+
         for (name, sample) in samples {
             let ids = sample.topics();
             let topics: Vec<_> = ids.iter().filter_map(|id| known.image.topic_by_id(id)).collect();
             let asked = sample.positions_in(&topics);
             let mut partition_lags = reader_lags(node, &known, asked, deadline).await;
+
             let now = node.cluster_time();
             let before = before.as_ref().and_then(|(_, groups)| groups.get(&name));
             let group = sample.measured(&topics, &partition_lags, before, now, step);
             measured.insert(name.clone(), group);
+
             // The metrics cover only the partitions with an owner or a position.
             partition_lags.retain(|partition, _| sample.positions.contains_key(partition));
             let meter = self.groups.entry(name);
@@ -221,6 +228,7 @@ impl Meter {
             });
             meter.show(&sample, &partition_lags, &known, now);
         }
+
         self.coordinator.measurements.lock().shards.insert(shard, (term, Arc::new(measured)));
     }
 
@@ -234,6 +242,7 @@ impl Meter {
             Some((name, sample))
         });
         let mut samples: BTreeMap<GroupName, Sample> = samples.collect();
+
         for name in self.coordinator.classic.names(Leadership::of(&self.shard)) {
             if let Some(classic) = self.coordinator.classic_view(&self.shard, &name) {
                 samples.entry(name).or_default().add(&classic);
@@ -338,10 +347,12 @@ impl GroupMeter {
         self.rebalances.increment(sample.rebalances.saturating_sub(self.counted_rebalances));
         self.counted_rebalances = sample.rebalances;
         self.count_losses(sample, partition_lags);
+
         let lags = by_topic(sample, partition_lags, now);
         // A topic keeps its previous values if no node could be queried about it.
         let is_read = |topic: &TopicId| sample.positions.keys().any(|id| id.topic == *topic);
         self.topics.retain(|topic, _| is_read(topic));
+
         for (topic, lag) in lags {
             let Some(named) = known.image.topic_by_id(&topic) else { continue };
             let name = named.name.as_str();

@@ -81,6 +81,7 @@ impl CommitPosition {
         if i64::try_from(self.offset).is_err() {
             return Err(invalid(format!("offset {} is above {}", self.offset, i64::MAX)));
         }
+
         let bytes = self.metadata.len();
         let limit = limits::OFFSET_METADATA_BYTES_MAX;
         if bytes > limit {
@@ -88,6 +89,7 @@ impl CommitPosition {
                 "metadata has {bytes} bytes; at most {limit} are allowed"
             )));
         }
+
         Ok(NewOffset {
             offset: Offset::new(self.offset),
             leader_epoch: self.leader_epoch,
@@ -132,6 +134,7 @@ impl Coordinator {
             let known = self.check_topics(&offsets, deadline).await?;
             self.check_ends(&offsets, &known, deadline).await?;
         }
+
         // Track the commit order only for a known member with a valid epoch. The state machine
         // rejects all other commits anyway. Tracking unknown members would create sessions without
         // bound, and tracking a future epoch would block the member's valid commits.
@@ -142,6 +145,7 @@ impl Coordinator {
             })
         };
         let ordered = member.clone().filter(|by| command.sequence != 0 && is_valid(by));
+
         let is_member = member.is_some();
         let leadership = Leadership::of(&shard);
         let advances = command.only_forward
@@ -157,6 +161,7 @@ impl Coordinator {
         } else {
             encode_in_term(&self.node, leadership.term, commit)?
         };
+
         quipu_failpoint::hit("broker.commit.propose.before");
         let propose = || shard.change_groups(commit, deadline);
         let proposed = match ordered {
@@ -170,6 +175,7 @@ impl Coordinator {
                 check_empty(&group, classic).map(|()| propose())
             })?,
         };
+
         let outcome = if quipu_failpoint::is_planted("plant.commit.before-replication") {
             // The planted bug does not wait for the outcome of the proposal.
             drop(tokio::time::timeout(Duration::ZERO, proposed).await);
@@ -178,6 +184,7 @@ impl Coordinator {
             decode_outcome(&proposed.await?)?
         };
         quipu_failpoint::hit("broker.commit.answer.before");
+
         match outcome {
             Outcome::Committed { mut refused } => Ok(command
                 .positions
@@ -237,6 +244,7 @@ impl Coordinator {
         let asked = offsets.iter().map(|(id, offset)| (*id, Some(*offset))).collect();
         let deadline = deadline.earlier(Deadline::after(&self.node.clock, END_WAIT));
         let found = reader_lags(&self.node, known, asked, deadline).await;
+
         for (partition, offset) in offsets {
             // This replica may be behind, so only a confirmed end causes a rejection.
             if found.get(&partition).is_some_and(|it| offset > it.progress.high_watermark())
@@ -305,6 +313,7 @@ impl Coordinator {
         deadline: Deadline,
     ) -> Result<Positions, GroupError> {
         let (group, shard) = self.coordinated(group)?;
+
         // A consumer that found no position before it is restored would skip events.
         let image = self.node.image();
         for topic in
@@ -312,6 +321,7 @@ impl Coordinator {
         {
             topic.check_not_restoring().map_err(RouteError::from)?;
         }
+
         let confirmed = shard.group().ensure_linearizable(deadline).await;
         confirmed.map_err(GroupError::Unconfirmed)?;
         Ok(shard.groups().read(|groups| {

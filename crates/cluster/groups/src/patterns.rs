@@ -88,6 +88,7 @@ impl Patterns {
         if let Some(topics) = self.found(patterns, image) {
             return Ok(topics);
         }
+
         let next = Arc::clone(&self.next).lock_owned().await;
         tokio::time::sleep(next.saturating_sub(clock.monotonic())).await;
         let permit = Permit { next, clock: clock.clone(), begun: clock.monotonic() };
@@ -114,6 +115,7 @@ impl Patterns {
         if let Some(topics) = self.found(patterns, image) {
             return Ok(topics);
         }
+
         let compiled = self.known().get(patterns).map(|known| known.compiled.clone());
         let texts = patterns.to_vec();
         let image = Arc::clone(image);
@@ -124,8 +126,10 @@ impl Patterns {
             let topics = matching(compiled.clone(), &image);
             Ok((texts, Known { compiled, image: image.version, topics }))
         };
+
         let stopping = |_| GroupError::Route(RouteError::Stopping);
         let (patterns, found) = run_blocking(work).await.map_err(stopping)??;
+
         let topics = Arc::clone(&found.topics);
         let mut known = self.known();
         if known.len() >= KEPT_MAX && !known.contains_key(&patterns) {
@@ -149,6 +153,7 @@ pub(crate) fn compile(patterns: &[String]) -> Result<RegexSet, GroupError> {
             return Err(invalid(format!("pattern {pattern:?}: {}", last_line(&error))));
         }
     }
+
     let whole = patterns.iter().map(|pattern| format!("^(?:{pattern})$"));
     let limit = limits::SUBSCRIPTION_COMPILED_BYTES_MAX;
     RegexSetBuilder::new(whole).size_limit(limit).build().map_err(|error| {

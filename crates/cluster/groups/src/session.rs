@@ -133,6 +133,7 @@ impl Session {
             self.left = self.left.map(|_| now);
             self.revoked = None;
         }
+
         let before = self.revoked;
         self.revoked = terms.revoked.map(|epoch| match before {
             Some((known, since)) if known == epoch => (epoch, since),
@@ -187,11 +188,13 @@ impl Sessions {
         let members = groups.entry(group.clone()).or_default();
         let fresh = Session { heard: now, ..Session::default() };
         let session = members.entry(member.clone()).or_insert(fresh);
+
         if session.last_commit.is_some_and(|last| order <= last) {
             let epoch = order.epoch.get();
             let sequence = order.sequence;
             return Err(GroupError::StaleCommit { member: member.to_string(), epoch, sequence });
         }
+
         session.last_commit = Some(order);
         if !session.has_connected {
             // The member is alive, and may still be waiting for the previous coordinator.
@@ -233,7 +236,8 @@ impl Sessions {
         let mut groups = self.lock();
         let session = groups.get_mut(group).and_then(|members| members.get_mut(member));
         if let Some(session) = session.filter(|session| session.stream == Some(stream)) {
-            (session.stream, session.left) = (None, left);
+            session.stream = None;
+            session.left = left;
         }
     }
 
@@ -288,21 +292,25 @@ impl Sessions {
         let mut groups = self.lock();
         let mut known = groups.remove(group).unwrap_or_default();
         let is_deserted = known.values().all(|session| session.stream.is_none());
+
         let mut kept = BTreeMap::new();
         let mut over = Vec::new();
         for (member, terms) in members {
             let fresh = Session { heard: now, ..Session::default() };
             let mut session = known.remove(&member).unwrap_or(fresh);
             session.follow(terms, now, grant);
+
             if !session.has_connected && !terms.is_static {
                 session.left = (!is_deserted).then(|| session.left.unwrap_or(now));
             }
+
             let end = session.end(now).filter(|end| !is_deserted || *end != Overdue::Gone);
             if let Some(why) = end.or_else(|| session.release_overdue(now, terms.release)) {
                 over.push((member.clone(), why));
             }
             kept.insert(member, session);
         }
+
         // Keep the sessions of streams whose join has not been applied yet.
         kept.extend(known.into_iter().filter(|(_, session)| !session.is_over(now)));
         if !kept.is_empty() {

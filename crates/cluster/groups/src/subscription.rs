@@ -35,6 +35,7 @@ impl TopicSelection {
                 "the subscription names {count} topics and patterns; at most {limit} are allowed"
             ));
         }
+
         let mut names = BTreeSet::new();
         for topic in topics {
             match TopicName::readable(topic) {
@@ -42,6 +43,7 @@ impl TopicSelection {
                 Err(error) => return invalid(format!("topic {topic:?}: {error}")),
             }
         }
+
         let count = patterns.len();
         let limit = limits::SUBSCRIPTION_PATTERNS_MAX;
         if count > limit {
@@ -49,6 +51,7 @@ impl TopicSelection {
                 "the subscription has {count} patterns; at most {limit} are allowed"
             ));
         }
+
         let bytes: usize = patterns.iter().map(String::len).sum();
         let limit = limits::SUBSCRIPTION_PATTERN_BYTES_MAX;
         if bytes > limit {
@@ -56,6 +59,7 @@ impl TopicSelection {
                 "the patterns of the subscription have {bytes} bytes; at most {limit} are allowed"
             ));
         }
+
         let patterns: BTreeSet<&String> = patterns.iter().collect();
         Ok(Self {
             topics: names.into_iter().collect(),
@@ -89,6 +93,7 @@ pub(crate) fn resolve(topics: &[TopicName], matched: &[TopicId], image: &Image) 
     let named = topics.iter().flat_map(|name| image.names.topics_of(name));
     let named = named.filter_map(|name| image.topic(name)).map(|topic| topic.id);
     let mut found: Vec<TopicId> = matched.iter().copied().chain(named).collect();
+
     // Members keep reading their other topics, and get this one with its restored positions.
     found.retain(|id| image.topic_by_id(id).is_none_or(|topic| topic.restoring.is_none()));
     found.sort();

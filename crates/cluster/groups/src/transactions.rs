@@ -97,10 +97,12 @@ impl Coordinator {
         deadline: Deadline,
     ) -> Result<Producer, GroupError> {
         let (id, shard) = self.coordinated_id(&init.id)?;
+
         let limit = limits::TRANSACTION_TIMEOUT_MS_MAX;
         let timeout_ms = u32::try_from(init.timeout_ms).ok().filter(|it| (1..=limit).contains(it));
         let timeout_ms =
             timeout_ms.ok_or(GroupError::TransactionTimeout { actual: init.timeout_ms, limit })?;
+
         let stored = shard.groups().read(|it| it.transactions().get(&id).map(|it| it.producer));
         let foreign = stored.filter(|stored| is_foreign(*stored));
         let command =
@@ -111,6 +113,7 @@ impl Coordinator {
         else {
             return Err(ControlError::Reply.into());
         };
+
         self.endings.wait_until_ended(&shard, &id, deadline).await?;
         if let Some(connection) = init.connection {
             self.connections.set((id, None), (term, connection), self.node.clock.monotonic());
@@ -132,6 +135,7 @@ impl Coordinator {
     ) -> Result<u64, GroupError> {
         let (id, shard) = self.coordinated_id(&sender.id)?;
         let group = group.map(GroupName::new).transpose()?;
+
         let add = || {
             let partitions = partitions.iter().copied().collect();
             let group = group.clone();
@@ -146,6 +150,7 @@ impl Coordinator {
             }
             added => added?,
         };
+
         let enlist = Enlistment { key, epoch: sender.epoch, coordinator: shard.id() };
         let added = Participant::all(partitions.iter().copied(), group);
         let deadline = deadline.earlier(Deadline::after(&self.node.clock, WAIT_MAX));
@@ -206,9 +211,11 @@ impl Coordinator {
         let key = TransactionKey { producer: sender.producer, number };
         let epoch = sender.epoch;
         let offsets = checked(&command.positions)?;
+
         if member.is_none() {
             self.check_topics(&offsets, deadline).await?;
         }
+
         let stage = Command::Stage { group, key, epoch, member, offsets };
         self.propose_group(&shard, &stage, deadline).await.map(drop)
     }
@@ -220,8 +227,9 @@ impl Coordinator {
         unfinished_only: bool,
     ) -> (Vec<(GroupName, TransactionalId)>, Vec<ShardId>) {
         let mut led = self.node.shards.all();
-        let mut ids = Vec::new();
         led.retain(Shard::is_ready_leader);
+
+        let mut ids = Vec::new();
         for shard in &led {
             shard.groups().read(|groups| {
                 let all = groups.transactions().all().iter();
@@ -244,6 +252,7 @@ impl Coordinator {
             let mut enlisted = groups.group(group)?.staged().map(|(enlisted, _)| enlisted);
             enlisted.find(|it| (it.key.producer, it.epoch) == (producer, epoch))
         });
+
         // No transaction has the number 0. Apply rejects it, because this leader may be deposed.
         let key = open.map_or(TransactionKey { producer, number: 0 }, |it| it.key);
         let connection =
@@ -279,11 +288,13 @@ impl Coordinator {
         let term = Leadership::of(shard).term;
         let command = Command::Transaction { id: id.clone(), command };
         let command = encode_in_term(&self.node, term, command)?;
+
         // A fenced producer must not disturb the current one. Apply rejects its command.
         let current = shard.groups().read(|it| it.transactions().get(id).map(|it| it.current()));
         let is_current = current == Some((sender.producer, sender.epoch));
         let connection =
             sender.connection.filter(|_| is_current).map(|it| ((id.clone(), None), it));
+
         let propose = |command| shard.change_groups(command, deadline);
         let now = self.node.clock.monotonic();
         let proposed = self.connections.if_same(connection, term, now, command, propose)?;

@@ -66,10 +66,12 @@ impl Coordinator {
     ) -> Result<(), GroupError> {
         let inbox = self.inboxes().get(&shard.id()).cloned();
         let inbox = inbox.ok_or(GroupError::NotCoordinator { leader: None })?;
+
         let (answer, answered) = oneshot::channel();
         let waiting = PendingChange { group: group.clone(), change, answer };
         let gone = |_| GroupError::Route(RouteError::Stopping);
         inbox.send(waiting).await.map_err(gone)?;
+
         // The change's command may have been proposed, so the outcome is unknown.
         let lost = |_| GroupError::Control(quipu_shard::ControlError::LeadershipLost);
         answered.await.map_err(lost)?
@@ -97,10 +99,12 @@ pub(crate) async fn run(
         if changes.recv_many(&mut taken, CHANGES_MAX).await == 0 {
             return;
         }
+
         let mut groups: BTreeMap<GroupName, Vec<PendingChange>> = BTreeMap::new();
         for waiting in taken {
             groups.entry(waiting.group.clone()).or_default().push(waiting);
         }
+
         join_all(
             groups.into_iter().map(|(group, waiting)| apply(&coordinator, &shard, group, waiting)),
         )
@@ -148,10 +152,12 @@ async fn halving<'a, T: Sync>(
         return Vec::new();
     }
     let result = propose(part).await;
+
     let is_divisible = matches!(result, Err(GroupError::Refused(_) | GroupError::TooLarge { .. }));
     if !is_divisible || part.len() == 1 {
         return vec![result; part.len()];
     }
+
     let (half, rest) = part.split_at(part.len() / 2);
     let mut results = Box::pin(halving(half, propose)).await;
     results.extend(Box::pin(halving(rest, propose)).await);
@@ -182,6 +188,7 @@ async fn command(
     let is_back = |leave: &Leave| {
         leave.reason == LeaveReason::SessionExpired && sessions.is_live(&group, &leave.member, now)
     };
+
     let mut joins = Vec::new();
     let mut leaves = Vec::new();
     let mut subscriptions = Vec::new();
@@ -196,9 +203,11 @@ async fn command(
             Change::Recount => {}
         }
     }
+
     if !confirmations.is_empty() {
         return Ok(Command::Confirm { group, confirmations });
     }
+
     // Resolve subscriptions here and not when they are queued, so that the whole command is based
     // on one image.
     let image = coordinator.node.image();
@@ -206,6 +215,7 @@ async fn command(
     let changed =
         subscriptions.iter_mut().map(|one| (&one.topics, &one.patterns, &mut one.resolved));
     let subscribed: Vec<_> = joined.chain(changed).collect();
+
     let mut bytes = 0;
     let limit = limits::GROUP_COMMAND_BYTES_MAX;
     for (topics, patterns, resolved) in subscribed {
@@ -221,6 +231,7 @@ async fn command(
             return Err(GroupError::TooLarge { actual: bytes, limit });
         }
     }
+
     // Collect the topics that the members subscribe to once the command is applied.
     let joined = joins.iter().map(|join| (&join.member, &join.resolved));
     let changed = subscriptions.iter().map(|one| (&one.member, &one.resolved));
@@ -235,6 +246,7 @@ async fn command(
         let lists: BTreeSet<&[TopicId]> = stay.map(Member::resolved).collect();
         topics.extend(lists.into_iter().flatten());
     });
+
     let topics = subscription::counted(&topics, &image);
     let remember = image.level >= FormatLevel::V0_1;
     let image = image.version;

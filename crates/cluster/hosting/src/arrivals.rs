@@ -56,9 +56,11 @@ pub(crate) async fn run(local: Arc<Node>, shard: Shard) {
     let mut in_flight = BTreeSet::new();
     let mut in_progress = IncomingMove::new();
     let mut last: Option<PartitionId> = None;
+
     loop {
         status_watch[0].borrow_and_update();
         let image = Arc::clone(&images.borrow_and_update());
+
         if shard.is_ready_leader() {
             let free = CONCURRENT_MAX.saturating_sub(in_flight.len());
             let waiting = image.arriving_at(shard.id()).filter(|(id, _)| !in_flight.contains(id));
@@ -73,6 +75,7 @@ pub(crate) async fn run(local: Arc<Node>, shard: Shard) {
             in_progress.clear();
             in_flight.clear();
         }
+
         let clock = &local.clock;
         let deadline = Deadline::after(clock, INTERVAL);
         let news =

@@ -78,11 +78,13 @@ impl Hosting {
         let Read { point, shard, partition, from, bytes_max } = read;
         let damages = &self.damages;
         let clock = &self.local.clock;
+
         let renew = || damages.views.renew(point, clock).ok_or_else(|| self.lost(DROPPED));
         let viewed = renew()?.shards.get(&shard).and_then(|it| it.partition(partition));
         let viewed = viewed
             .filter(|it| (it.progress.log_start()..=it.progress.high_watermark()).contains(&from))
             .ok_or(BackupError::NotInView { shard, partition, from })?;
+
         let range = (from, viewed.progress.high_watermark());
         let batches = damages.read_range(viewed.handle.clone(), range, bytes_max).await;
 
@@ -100,6 +102,7 @@ impl Hosting {
         if damages.is_replacing(partition) || renew()?.replaced.lock().contains(&partition) {
             return Err(unreadable("was damaged, and is replaced by another replica's copy"));
         }
+
         let batches = batches.map_err(|why| unreadable(&format!("cannot be read ({why})")))?;
         let bytes = batches.iter().map(Bytes::len).sum();
         let is_admitted = self.local.consensus.admit_bulk(bytes, deadline.remaining(clock)).await;

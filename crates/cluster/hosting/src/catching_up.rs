@@ -68,12 +68,14 @@ pub(crate) async fn run(local: Arc<Node>, opening: Arc<Opening>, catching_up: Ar
     while !opening.started_problems(&local).is_empty() {
         tokio::time::sleep(PAUSE).await;
     }
+
     let mut goals = Vec::new();
     for shard in local.shards.all() {
         if let Some(goal) = goal(&local, &shard).await {
             goals.push((shard, goal));
         }
     }
+
     loop {
         let left =
             goals.iter().filter_map(|(shard, goal)| Some((shard.id(), behind(shard, *goal)?)));

@@ -44,6 +44,7 @@ async fn reclaim_trimmed(local: &Node, damages: &Damages, shard: &Shard) {
         .filter_map(|(partition, _)| shard.partition(partition))
         .filter(PartitionHandle::has_trimmed_prefix)
         .collect();
+
     for handle in cut_through {
         let _turn = damages.compacting.lock().await;
         let partition = handle.id();
@@ -75,6 +76,7 @@ async fn pass(local: &Node, damages: &Damages, shard: &Shard, now: TimestampMs) 
             topic.config.cleanup.is_compacted() && !topic.moves.contains_key(&id.index)
         })
         .filter_map(|(partition, topic)| Some((shard.partition(partition)?, topic)));
+
     let mut has_more = false;
     for (handle, topic) in compacted {
         let rule = rule(&topic.config, now);
@@ -84,6 +86,7 @@ async fn pass(local: &Node, damages: &Damages, shard: &Shard, now: TimestampMs) 
         if damages.is_replacing(partition) {
             continue;
         }
+
         // Keep tombstones while another replica is copying the partition piece by piece, because an
         // older record of the same key may already have been copied.
         let is_lent = damages.leases.hold(partition, local.clock.monotonic());
@@ -92,6 +95,7 @@ async fn pass(local: &Node, damages: &Damages, shard: &Shard, now: TimestampMs) 
         let end = handle.last_stable();
         let until = damages.views.last_stable(shard.id(), partition).map_or(end, |it| it.min(end));
         let rule = CompactionRule { until, ..rule };
+
         let done = run_blocking(move || handle.compact(rule)).await;
         has_more |= matches!(&done, Ok(Ok(report)) if report.has_more);
         match done {

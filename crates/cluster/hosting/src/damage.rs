@@ -123,6 +123,7 @@ pub(crate) fn start(local: &Arc<Node>, damages: &Arc<Damages>, interval: Duratio
     local.on_partition_call(calls::COPY_LOG, move |local, payload| {
         copy_lease::answer_log(local, Arc::clone(&for_logs), payload)
     });
+
     local.tasks.spawn(
         "repair",
         OnExit::StopNode,

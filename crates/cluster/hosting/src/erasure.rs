@@ -55,10 +55,12 @@ impl Erasing {
     pub async fn search(&self, image: &Image, erasure: &Arc<Erasure>) -> Result<Vec<Searched>> {
         self.check_shards(image, erasure).await?;
         let mut replicas = self.replicas(image, erasure)?;
+
         // A checkpoint deletes the directories of partitions that have left.
         for shard in self.local.shards.all() {
             checkpoint(&shard).await?;
         }
+
         let count = replicas.len();
         for (replica, number) in replicas.iter_mut().zip(1..) {
             *self.status.lock() = format!("searching partition {number} of {count}");
@@ -79,6 +81,7 @@ impl Erasing {
                 return Err(format!("its replica of shard {id} is not opened or deleted yet"));
             }
         }
+
         for shard in self.local.shards.all() {
             self.catch_up(&shard).await?;
             let is_left = |id: &PartitionId| {
@@ -105,6 +108,7 @@ impl Erasing {
                 if handle.eraser().is_held() {
                     return Err(format!("a backup or another replica is copying {name}"));
                 }
+
                 let finding = Finding { partition, node, records: 0, range: None, undecodable: 0 };
                 replicas.push(Searched { handle, finding, name, shard, segments: Vec::new() });
             }
@@ -143,6 +147,7 @@ impl Erasing {
         let Searched { handle, finding, name, segments, .. } = replica;
         // After `quipu recover`, a log can end before the end that the erasure has stored.
         let end = erasure.end(handle.id()).min(handle.progress().high_watermark());
+
         let mut from = handle.first_offset();
         let mut segment_end = Offset::ZERO;
         while from < end {
@@ -153,6 +158,7 @@ impl Erasing {
                     self.damages.note(handle.id(), from);
                     format!("cannot read {name} at offset {from}: {why}")
                 })?;
+
             for at in found.offsets {
                 finding.records += 1;
                 finding.range = Some((finding.range.map_or(at, |(first, _)| first), at));
@@ -180,10 +186,12 @@ impl Erasing {
             }
             shards.insert(replica.shard.id(), replica.shard.clone());
         }
+
         for shard in shards.values() {
             self.catch_up(shard).await?;
             checkpoint(shard).await?;
         }
+
         for replica in replicas {
             // The oldest segment is first, so that no tombstone is erased before its value.
             for &at in &replica.segments {
@@ -198,6 +206,7 @@ impl Erasing {
         *self.status.lock() = format!("rewriting {name} at offset {at}");
         let eraser = handle.eraser();
         let is_match = matcher(erasure, handle);
+
         let needed = handle.bytes_between(at, at.plus(1));
         let spare = self.local.consensus.disk().spare();
         if needed > spare {
@@ -208,6 +217,7 @@ impl Erasing {
         if !eraser.is_rewritable(at) {
             return Err(format!("a segment of {name} is not sealed yet"));
         }
+
         self.alone(replica, move || eraser.erase(at, is_match)).await
     }
 
@@ -219,6 +229,7 @@ impl Erasing {
         "clearing its journal".clone_into(&mut self.status.lock());
         let metadata = self.local.consensus.group(ShardId::METADATA).ok_or("it is stopping")?;
         metadata.expire_journal();
+
         while !metadata.poll_journal_expired() {
             tokio::time::sleep(POLL_INTERVAL).await;
             let mut groups = vec![metadata.clone()];

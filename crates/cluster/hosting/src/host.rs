@@ -92,6 +92,7 @@ impl Host {
             self.form_new(&image).await;
             self.evict_strays().await;
             self.local.metrics.retain(&image);
+
             // If the channel is closed, the metadata group has stopped and the node is shutting
             // down.
             match tokio::time::timeout(INTERVAL, images.changed()).await {
@@ -122,7 +123,10 @@ impl Host {
                 if let Some(opened) = self.opened.remove(&shard.id()) {
                     opened.tasks.cancel();
                 }
-                self.duties.iter().for_each(|duty| duty.stop(shard.id()));
+                for duty in &self.duties {
+                    duty.stop(shard.id());
+                }
+
                 self.local.shards.remove(shard.id());
                 let hosted = shard.hosted().into_iter();
                 let partitions = hosted.map(|(id, hosted)| (id, hosted.ownership.arrived_by));
@@ -149,10 +153,12 @@ impl Host {
                 return;
             }
         };
+
         let deadline = Deadline::after(&self.local.clock, CONFIRM_WAIT);
         if !self.local.confirm_image(deadline).await {
             return;
         }
+
         let image = self.local.image();
         self.is_swept = true;
         for (shard, replica) in residents {
@@ -177,18 +183,23 @@ impl Host {
 
     async fn open_new(&mut self, image: &Image) {
         for (id, record) in &image.shards {
-            let is_open = *id == ShardId::METADATA || self.local.shards.get(*id).is_some();
-            let Some(replica) = self.own_replica(record).filter(|_| !is_open) else { continue };
+            if *id == ShardId::METADATA || self.local.shards.get(*id).is_some() {
+                continue;
+            }
+            let Some(replica) = self.own_replica(record) else { continue };
             if self.opening.has_ended(*id, replica) {
                 continue;
             }
+
             match self.opener.open(*id, replica).await {
                 Ok(shard) => {
                     tracing::info!(shard = %id, %replica, "opened a shard");
                     self.opening.set(*id, None);
                     self.local.shards.insert(shard.clone());
                     let tasks = self.local.tasks.child(&format!("shard-{id}"));
-                    self.duties.iter().for_each(|duty| Arc::clone(duty).start(&shard, &tasks));
+                    for duty in &self.duties {
+                        Arc::clone(duty).start(&shard, &tasks);
+                    }
                     let at = self.local.clock.monotonic();
                     self.opened.insert(*id, Opened { at, tasks });
                 }
@@ -221,6 +232,7 @@ impl Host {
     fn is_turn_to_form(&self, shard: &Shard, record: &ShardRecord) -> bool {
         let is_formed = shard.group().is_initialized()
             || self.local.consensus.leader_hint(shard.id()).is_some();
+
         // Only one of the shard's initial replicas may initialize the Raft group. A replica that
         // has since replaced an initial replica may not.
         let own = (shard.group().replica(), self.local.id);

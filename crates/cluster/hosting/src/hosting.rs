@@ -66,8 +66,11 @@ impl ShardDuty for PartitionDuty {
         let local = || Arc::clone(&self.local);
         let damages = Arc::clone(&self.damages);
         for handle in shard.partitions().into_iter().filter_map(|id| shard.partition(id)) {
-            handle.damaged_at_open().iter().for_each(|at| damages.note(handle.id(), *at));
+            for at in handle.damaged_at_open() {
+                damages.note(handle.id(), *at);
+            }
         }
+
         tasks.spawn("reconcile", OnExit::StopNode, reconcile::run(local(), shard.clone()));
         let compaction = compaction::run(local(), damages, shard.clone(), self.interval);
         tasks.spawn("compaction", OnExit::StopNode, compaction);
@@ -83,30 +86,37 @@ impl Hosting {
     pub fn start(node: &Arc<Node>, env: HostingEnv) -> Self {
         let HostingEnv { opener, retention_interval: interval, scrub_interval, mut duties } = env;
         let local = || Arc::clone(node);
-        let (opening, damages, catching_up) = Default::default();
+        let opening = Arc::<Opening>::default();
+        let damages = Arc::<Damages>::default();
+        let catching_up = Arc::<CatchingUp>::default();
+
         arrivals::serve(node, Arc::clone(&damages));
         crate::backup::serve(node, Arc::clone(&damages));
         node.on_call(calls::SHARD_APPLIED, |local, payload| {
             std::future::ready(catching_up::answer_applied(&local, payload))
         });
         damage::start(node, &damages, scrub_interval);
+
         duties.push(Arc::new(MemberDuty(local())));
         duties.push(Arc::new(PartitionDuty {
             local: local(),
             damages: Arc::clone(&damages),
             interval,
         }));
+
         let erasing = Erasing {
             local: local(),
             damages: Arc::clone(&damages),
             opener: Arc::downgrade(&opener),
             status: <_>::default(),
         };
+
         let host = Host::new(local(), opener, duties, Arc::clone(&opening));
         node.tasks.spawn("host", OnExit::StopNode, host.run());
         node.tasks.spawn("clocks", OnExit::StopNode, local().compare_clocks());
         let following = catching_up::run(local(), Arc::clone(&opening), Arc::clone(&catching_up));
         node.tasks.spawn("catching-up", OnExit::Log, following);
+
         Self {
             local: local(),
             opening,
@@ -164,6 +174,7 @@ impl Hosting {
         if self.local.is_stopping() {
             problems.push("this node is shutting down".to_owned());
         }
+
         for shard in self.local.shards.all() {
             let group = shard.group();
             if group.status().borrow().role == Role::Stopped && group.stopped_at().is_none() {
@@ -180,17 +191,20 @@ impl Hosting {
     /// of the topics in which this node exports the lag of a group.
     pub async fn refresh_topics(&self, image: &Image, read: &BTreeSet<String>) {
         crate::metrics::last_backup(image.last_backup_ms);
+
         let led = self.led_partitions();
         let mut sizes: BTreeMap<TopicId, u64> = BTreeMap::new();
         for handle in &led {
             *sizes.entry(handle.id().topic).or_default() += handle.size_bytes();
         }
+
         let written = self.oldest.look(led, self.local.clock.monotonic()).await;
         let mut oldest: BTreeMap<TopicId, TimestampMs> = BTreeMap::new();
         for (partition, written) in written {
             let of_topic = oldest.entry(partition.topic).or_insert(written);
             *of_topic = written.min(*of_topic);
         }
+
         let now = self.local.cluster_time();
         for (_, topic) in &image.topics {
             let config = image.effective(topic);

@@ -26,6 +26,7 @@ pub fn describe() {
         Unit::Seconds,
         "Time of the cluster's last complete backup, since 1970; 0 if there is none."
     );
+
     // Initializes counters, so that the rate of an event that never happened is 0 instead of
     // missing.
     for name in [MOVES, MOVED_BYTES, SCRUBS] {

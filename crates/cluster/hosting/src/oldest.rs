@@ -45,6 +45,7 @@ impl OldestRecords {
             due.into_iter().map(find).collect::<Vec<_>>()
         };
         let found = run_blocking(read).await.unwrap_or_default();
+
         let mut known = self.lock();
         known.extend(found);
         known.iter().filter_map(|(id, found)| Some((*id, found.written?))).collect()
@@ -54,6 +55,7 @@ impl OldestRecords {
         let mut known = self.lock();
         let mut kept = HashMap::with_capacity(led.len());
         let mut due = Vec::new();
+
         for handle in led {
             let progress = handle.progress();
             let found = known.get(&handle.id()).copied();
@@ -62,12 +64,14 @@ impl OldestRecords {
             if progress.log_start() == progress.high_watermark() {
                 continue;
             }
+
             let is_fresh = |found: &Found| now.saturating_sub(found.checked_at) < CACHE_TTL;
             if !found.as_ref().is_some_and(is_fresh) {
                 due.push((found.map(|found| found.checked_at), handle));
             }
             kept.extend(found.map(|found| (handle.id(), found)));
         }
+
         *known = kept;
         due.sort_by_key(|(checked_at, _)| *checked_at);
         due.into_iter().take(CHECKS_MAX).map(|(_, handle)| handle.clone()).collect()

@@ -31,7 +31,10 @@ impl Opening {
             Some((known, _)) if *known == replica => true,
             // The shard now has a new replica on this node, whose log starts without that entry, so
             // it may be opened.
-            Some(_) => ended.remove(&shard).is_none(),
+            Some(_) => {
+                ended.remove(&shard);
+                false
+            }
             None => false,
         }
     }
@@ -70,6 +73,7 @@ impl Opening {
         if image.shards.is_empty() {
             problems.push(NO_SHARDS.to_owned());
         }
+
         let ended = self.ended_shards(local);
         for (shard, record) in image.shards.iter().filter(|(shard, _)| !ended.contains_key(shard)) {
             let is_here = record.replica_on(local.id).is_some();

@@ -39,6 +39,7 @@ pub(crate) async fn run(local: Arc<Node>, shard: Shard) {
         if shard.is_ready_leader() {
             pass(&local, &image, &shard).await;
         }
+
         let clock = &local.clock;
         let deadline = Deadline::after(clock, INTERVAL);
         long_poll::wait(std::iter::once(&mut images), &mut status_watch, clock, deadline).await;
@@ -58,6 +59,7 @@ async fn pass(local: &Node, image: &Image, shard: &Shard) {
         let confirmed = Plan::make(&local.image(), id, &hosted);
         plan = if is_confirmed { confirmed } else { plan.without_what_must_be_confirmed() };
     }
+
     let commands = plan.commands();
     let done = carry_out(local, shard, commands).await;
     if !done.is_empty() {
@@ -76,6 +78,7 @@ pub(crate) async fn carry_out(
     let mut in_flight = FuturesUnordered::new();
     let mut done = Vec::new();
     let mut failures = 0_usize;
+
     loop {
         while in_flight.len() < COMMANDS_MAX && commands.peek().is_some() && failures == 0 {
             let Some(command) = commands.next() else { break };
@@ -84,6 +87,7 @@ pub(crate) async fn carry_out(
                 (command, outcome)
             });
         }
+
         let Some((command, outcome)) = in_flight.next().await else { break };
         match outcome {
             Ok(_) => done.push(command),

@@ -40,13 +40,17 @@ pub(crate) async fn run(local: Arc<Node>, shard: Shard) {
     loop {
         raft_state[0].borrow_and_update();
         let image = Arc::clone(&images.borrow_and_update());
+
         let members = shard.group().members();
         let record = image.shards.get(&shard.id());
         let record = record.filter(|record| step::is_due(record, &members));
         let is_moving = record.is_some();
-        if let Some(record) = record.filter(|_| shard.is_ready_leader()) {
+        if let Some(record) = record
+            && shard.is_ready_leader()
+        {
             advance(&local, &shard, record, image.version).await;
         }
+
         let clock = &local.clock;
         // Poll rarely while nothing is moving, because a new image announces the next move.
         let wait = if is_moving { INTERVAL } else { INTERVAL * 240 };
@@ -68,6 +72,7 @@ async fn advance(local: &Node, shard: &Shard, record: &ShardRecord, as_of: Metad
         last: group.positions().last.map_or(0, |last| last.index.get()),
         replication: group.replication(),
     };
+
     let is_alive = |node| local.consensus.is_alive(node);
     let step = if record.is_moving() {
         step::next(record, &raft_state, is_alive)
@@ -75,6 +80,7 @@ async fn advance(local: &Node, shard: &Shard, record: &ShardRecord, as_of: Metad
         step::tidy_up(record, &raft_state)
     };
     let Some(step) = step else { return };
+
     // Without a majority, Raft rejects every new membership change and logs an error each time.
     let is_new_change = !raft_state.is_halfway() && !matches!(step, Step::Settle(_));
     if is_new_change && !local.consensus.has_majority(group) {
@@ -83,6 +89,7 @@ async fn advance(local: &Node, shard: &Shard, record: &ShardRecord, as_of: Metad
     if !raft_state.is_halfway() && !is_confirmed(local, shard, record).await {
         return;
     }
+
     tracing::info!(shard = %shard.id(), ?step, "changing the members of a shard");
     quipu_failpoint::hit("broker.replicas.step.before");
     let done = match step {
@@ -100,6 +107,7 @@ async fn advance(local: &Node, shard: &Shard, record: &ShardRecord, as_of: Metad
         Step::Settle(replicas) => return settle(local, shard, leadership, replicas, as_of).await,
     };
     quipu_failpoint::hit("broker.replicas.step.after");
+
     match done {
         Ok(()) | Err(ChangeMembersError::NotLeader { .. } | ChangeMembersError::Stopped) => {}
         Err(error @ (ChangeMembersError::Refused(_) | ChangeMembersError::LeadershipLost)) => {
@@ -146,6 +154,7 @@ async fn settle(
         tracing::info!(shard = %shard.id(), %error, "cannot confirm yet that a replica move is complete");
         return;
     }
+
     let command = Command::SettleShard { shard: shard.id(), replicas, as_of: Some(as_of) };
     match local.metadata.propose(command, deadline).await {
         Ok(_) => tracing::info!(shard = %shard.id(), "the replicas of a shard have moved"),

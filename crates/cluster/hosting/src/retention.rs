@@ -63,10 +63,12 @@ async fn pass(local: &Node, shard: &Shard, now: TimestampMs, idle_since: &mut Id
     if kept.is_empty() {
         return;
     }
+
     let since: BTreeMap<_, _> = idle_since.iter().map(|(id, (_, since))| (*id, *since)).collect();
     // Determining the age of an active segment may require a disk read.
     let looked = run_blocking(move || retention_actions(kept, now, &since)).await;
     let Ok(actions) = looked else { return };
+
     let commands = actions.iter().map(|(partition, action)| {
         let partition = *partition;
         match action {
@@ -81,6 +83,7 @@ async fn pass(local: &Node, shard: &Shard, now: TimestampMs, idle_since: &mut Id
         else {
             continue;
         };
+
         tracing::info!(topic = %topic.name, %partition, ?cut, "deleted old records");
         let metrics = local.metrics.topic(topic);
         metrics.deleted(DeletionReason::Age, cut.records_by_age, cut.bytes_by_age);
@@ -124,6 +127,7 @@ fn rules(config: &TopicConfig) -> Rules {
         // A future timestamp must not delay compaction, which merges the small segments again.
         Limits { ahead_ms: TIMESTAMP_AHEAD_MS_MAX.unsigned_abs(), ..Limits::default() }
     };
+
     let is_compacted = config.cleanup.is_compacted();
     let age_ms = (is_compacted || limits.age_ms.is_some()).then(|| segment_age_ms(config));
     // Without a retention limit, sealing frees nothing except manually trimmed records.
@@ -160,6 +164,7 @@ fn retention_actions(
                 .map(|wants| wants.then_some(RetentionAction::Seal)),
             Err(error) => Err(error),
         };
+
         match action {
             Ok(action) => Some((partition, action?)),
             Err(error) => {

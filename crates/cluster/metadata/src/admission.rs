@@ -52,6 +52,7 @@ impl Admission {
         if self.images.image().is_shut_out(node) {
             return Err(refused(&Refusal::NodeRemoved { node }));
         }
+
         match self.known_directory(node) {
             Some(known) if known != given => {
                 Err(refused(&Refusal::NodeIdTaken { node, known, given }))
@@ -74,6 +75,7 @@ impl Admission {
         let given = sender.incarnation;
         let image = self.images.image();
         let registered = image.nodes.get(&node).map(|record| (record.incarnation, record.start));
+
         let mut latest_starts = self.latest_starts.lock();
         // Ignore a later start that was seen but never registered, if the sender is the registered
         // process or the later start was made from a copy of its directory. That copy only happened
@@ -90,6 +92,7 @@ impl Admission {
         if let Some((known, _)) = missing {
             return Err(refused(&Refusal::OldDirectory { node, known, given }));
         }
+
         // A sender can claim any node id, so only ids of cluster members are remembered.
         if self.is_known(node) {
             latest_starts.insert(node, sender.clone());

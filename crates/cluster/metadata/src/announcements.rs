@@ -62,6 +62,7 @@ impl Announcements {
             of_topic.sort_by_key(|(_, day)| Reverse(*day));
             ranked.extend(of_topic.iter().cloned().enumerate());
         }
+
         ranked.sort_by_cached_key(|(rank, (it, day))| (!exists(&it.topic), *rank, Reverse(*day)));
         for (_, (announcement, _)) in ranked.iter().skip(STORED_MAX) {
             self.0.remove(announcement);

@@ -110,7 +110,11 @@ pub(crate) fn required(
     name: &TopicName,
     requested_by: Option<Principal>,
 ) -> Option<Arc<Approval>> {
-    let requested_by = requested_by.filter(|_| image.policies.requires_ticket(name.as_str()))?;
+    let requested_by = requested_by?;
+    if !image.policies.requires_ticket(name.as_str()) {
+        return None;
+    }
+
     // A worker creates its dead-letter topic when it needs it, and would stop if it had to wait.
     let source = name.as_str().strip_suffix(TOPIC_SUFFIX).filter(|it| !it.ends_with(TOPIC_SUFFIX));
     let source = source.and_then(|source| image.topic(&TopicName::new(source).ok()?));
@@ -138,8 +142,10 @@ pub(crate) fn approve(
     if approval.requested_by == ticket.approved_by {
         return Err(ApprovalRefusal::SamePrincipal(name, ticket.approved_by).into());
     }
+
     let topic = topic.approved(ticket.clone());
     image.insert_topic(Arc::new(topic.clone()));
+
     let dead_letters = TopicName::new(&format!("{name}{TOPIC_SUFFIX}")).ok();
     let dead_letters = dead_letters.and_then(|name| image.topic(&name));
     if let Some(waiting) = dead_letters.filter(|it| it.awaits_approval()) {

@@ -17,6 +17,7 @@ pub(crate) fn record(heads: &mut Arc<AuditHeads>, head: Head) {
     if heads.get(&head.chain).is_some_and(|known| known.seq >= head.seq) {
         return;
     }
+
     let heads = Arc::make_mut(heads);
     heads.insert(head.chain, head);
     let of_node: Vec<ChainId> =

@@ -31,6 +31,7 @@ pub(crate) fn is_uneven(image: &Image, is_reachable: impl Fn(NodeId) -> bool) ->
     };
     let loads: Vec<u64> =
         sites(image, is_reachable).into_iter().map(|site| load(site.node)).collect();
+
     let count = u64::try_from(loads.len()).unwrap_or(u64::MAX).max(1);
     let average = loads.iter().sum::<u64>() / count;
     loads.iter().any(|load| load.abs_diff(average) * 100 > average * TOLERANCE)

@@ -109,6 +109,7 @@ impl Bootstrap {
     pub async fn run(self, progress: impl Fn(&str) + Sync) -> Result<Metadata, BootstrapError> {
         let mut phase = Phase::new(&progress);
         let Self { identity, consensus, journal, machine, images, clock, tasks, settings } = self;
+
         let admission = Admission::new(identity.clone(), images.clone());
         consensus.set_hello_policy(Arc::new(admission));
         calls::serve_transfers(&consensus);
@@ -116,6 +117,7 @@ impl Bootstrap {
         let metadata = Metadata::new(images.clone(), Arc::clone(&consensus), clock.clone());
         rebuild::answer(&consensus, &metadata, &clock);
         introduction::answer(&consensus, &identity, &metadata, &clock, &settings);
+
         let rejected = BTreeMap::new();
         let mut node = Node { identity, consensus, clock, settings, rejected };
         node.connect(&images);
@@ -124,6 +126,7 @@ impl Bootstrap {
         } else {
             node.find_cluster(&mut phase).await?;
         }
+
         let group = node.open_group(journal, machine).await?;
         node.form_group(&group).await?;
         let controller = Controller {
@@ -137,18 +140,22 @@ impl Bootstrap {
             dns_cache_time: node.settings.dns_cache_time,
         };
         tasks.spawn("controller", OnExit::StopNode, controller.run());
+
         node.register(&metadata, &mut phase).await?;
         node.warn_about_ignored_settings(&images.image());
         if node.identity.is_rebuilt() {
             phase.enter("waiting for the metadata of the cluster".to_owned());
             node.wait_for_own_replicas(&images).await;
         }
+
         let watch =
             rebuild::watch(node.identity.node(), metadata.clone(), Arc::clone(&node.consensus));
         tasks.spawn("rebuild-watch", OnExit::StopNode, watch);
+
         let identity = node.identity.clone();
         let noted = tokio::task::spawn_blocking(move || identity.note_registered());
         noted.await.map_err(|_| BootstrapError::Stopping)??;
+
         level::keeper::spawn_level_recorder(node.identity.clone(), &metadata, &tasks);
         let fatal = tasks.fatal().clone();
         tasks.spawn("rejections", OnExit::StopNode, async move {
@@ -183,6 +190,7 @@ impl Node {
     /// Joins an existing cluster, or forms one.
     async fn find_cluster(&mut self, phase: &mut Phase<'_>) -> Result<(), BootstrapError> {
         let (cluster, founders) = self.discover(phase).await?;
+
         let identity = self.identity.clone();
         let adopted =
             tokio::task::spawn_blocking(move || identity.adopt_cluster(cluster, founders));
@@ -226,6 +234,7 @@ impl Node {
     ) -> Result<(), BootstrapError> {
         let registration = self.settings.registration(&self.identity);
         phase.enter(NO_MAJORITY.to_owned());
+
         loop {
             let deadline = Deadline::after(&self.clock, REGISTER_WAIT);
             match metadata.register_node(registration.clone(), deadline).await {
@@ -270,16 +279,19 @@ impl Node {
         let others = self.others(image);
         let rejection = |peer: PeerStatus| Some((peer.node, peer.rejected_by?));
         let mut peers = self.consensus.peers();
+
         peers.retain(|peer| {
             others.contains(&peer.node)
                 && peer.rejected_by.as_ref().is_some_and(|why| !why.contains(TRY_AGAIN))
         });
         let is_removed = peers.iter().all(PeerStatus::reports_removal);
         let rejections: Vec<(NodeId, String)> = peers.into_iter().filter_map(rejection).collect();
+
         let since = |node: &NodeId| self.rejected.get(node).copied().unwrap_or(now);
         self.rejected = rejections.iter().map(|(node, _)| (*node, since(node))).collect();
         let is_permanent =
             |node: &NodeId| now.saturating_sub(self.rejected[node]) >= PERMANENT_REJECTION_AFTER;
+
         // This process may be running on a copy of the data directory. Peers may have admitted this
         // process at first, and have started to reject it since the legitimate process connected.
         let is_copy = |(node, why): &&(NodeId, String)| {
@@ -288,6 +300,7 @@ impl Node {
         if let Some((_, why)) = rejections.iter().find(is_copy) {
             return Err(BootstrapError::Duplicate { why: why.clone() });
         }
+
         let permanent_rejections = rejections.iter().filter(|(node, _)| is_permanent(node)).count();
         let stage = if is_removed { NodeStage::Removed } else { stage };
         match rejections.into_iter().next() {

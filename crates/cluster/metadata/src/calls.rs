@@ -62,6 +62,7 @@ async fn confirm(
     let consensus = consensus.upgrade().ok_or("the node is shutting down")?;
     let group = consensus.group(shard);
     let group = group.ok_or_else(|| format!("shard {shard} has no replica here"))?;
+
     let deadline = Deadline::after(&clock, CONFIRM_WAIT);
     let confirmed = group.ensure_linearizable(deadline).await;
     confirmed.map(|()| Bytes::new()).map_err(|error| error.to_string())
@@ -82,6 +83,7 @@ pub(crate) async fn confirm_majority(
              other nodes that host it"
         )
     };
+
     let leader = consensus.leader_hint(shard).map(|hint| hint.node);
     let leader = leader.filter(|leader| *leader != without).ok_or_else(|| none("no leader"))?;
     let wait = deadline.earlier(Deadline::after(clock, CONFIRM_WAIT));

@@ -61,14 +61,17 @@ impl Controller {
         let mut preferred_leaders = PreferredLeaderTransfers::default();
         let mut drain = Drain::default();
         let mut rebalance = Rebalance::default();
+
         loop {
             let image = Arc::clone(&images.borrow_and_update());
             self.observe(&image, &mut liveness);
+
             // This node is the leader and has applied everything committed in earlier terms.
             let is_controller =
                 raft_status.borrow_and_update().role == Role::Leader { is_ready: true };
             let can_decide = is_controller && self.consensus.has_majority(&self.group);
             metrics::controller_is_leader(can_decide);
+
             if is_controller {
                 self.act(&image).await;
                 drain.step(&self, &image, &liveness).await;
@@ -80,6 +83,7 @@ impl Controller {
                 preferred_leaders = PreferredLeaderTransfers::default();
                 rebalance = Rebalance::default();
             }
+
             // A change made during the steps above wakes the loop immediately. All three arms are
             // cancel-safe.
             tokio::select! {
@@ -95,6 +99,7 @@ impl Controller {
         for node in image.nodes.keys() {
             self.consensus.connect_peer(*node);
         }
+
         let consensus = &self.consensus;
         let now = self.clock.monotonic();
         let nodes = image.nodes.iter().map(|(node, record)| (*node, record.start));
@@ -136,6 +141,7 @@ impl Controller {
         let replicas =
             image.nodes.keys().filter_map(|node| Some((image.metadata_replica(*node)?, *node)));
         let missing = replicas.filter(|(replica, _)| !members.contains(replica));
+
         for (replica, node) in missing.filter(|(_, node)| self.consensus.is_alive(*node)) {
             match self.group.add_learner(leadership, replica, node).await {
                 Ok(()) => tracing::info!(%node, "added node to the metadata group as a learner"),
@@ -174,6 +180,7 @@ fn class_to_grow(image: &Image) -> Option<u8> {
     classes.push(image.default_replication());
     classes.sort_unstable();
     classes.dedup();
+
     // Leaderships are balanced by weight, so some nodes may permanently lead fewer than
     // `shards_per_node` shards. Cap the total number of shards. Otherwise new shards would be
     // created for those nodes indefinitely.

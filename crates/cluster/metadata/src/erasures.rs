@@ -105,6 +105,7 @@ impl Erasures {
     fn start(&mut self, erasure: Erasure) {
         let id = self.kept.last().map_or(0, |it| it.id).saturating_add(1);
         self.kept.push(Arc::new(Erasure { id, completed: None, findings: Vec::new(), ..erasure }));
+
         let items = |it: &Arc<Erasure>| {
             let partitions: usize = it.topics.values().map(|topic| topic.ends.len()).sum();
             it.keys.count() + partitions + it.findings.len()
@@ -119,6 +120,7 @@ impl Erasures {
     fn add_findings(&mut self, id: u64, findings: Vec<Finding>) {
         let open = self.kept.last_mut().filter(|it| it.id == id && !it.is_complete());
         let Some(Erasure { findings: all, .. }) = open.map(Arc::make_mut) else { return };
+
         self.has_found |= findings.iter().any(|it| it.records > 0);
         all.extend(findings);
         all.sort_by_key(|it| (it.partition, it.node));

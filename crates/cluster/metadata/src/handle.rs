@@ -162,6 +162,7 @@ impl Metadata {
         // A node of an earlier release stops at a name that it cannot decode.
         state_machine::levels::require_names(&self.image(), &command)
             .map_err(|refusal| Failed::new(refusal.into(), false))?;
+
         let bytes = command.encode();
         // Whether an earlier attempt may have taken effect.
         let mut may_have_applied = false;
@@ -191,6 +192,7 @@ impl Metadata {
                     }
                 }
             }
+
             if deadline.is_past(&self.inner.clock) {
                 return Err(Failed::new(self.deadline_error(may_have_applied), may_have_applied));
             }
@@ -224,7 +226,7 @@ impl Metadata {
     /// the leader does not know its address yet. Some attempts therefore go to the other nodes in
     /// turn, which redirect the request to the leader.
     fn candidate(&self, attempt: usize) -> Option<NodeId> {
-        let last_known = self.controller().filter(|_| attempt % 4 != 3);
+        let last_known = if attempt % 4 == 3 { None } else { self.controller() };
         last_known.or_else(|| {
             let peers = self.inner.consensus.peers();
             let connected: Vec<NodeId> =
@@ -343,6 +345,7 @@ impl Metadata {
         if let Some(last) = state.image.shards.keys().max() {
             state.next_shard = last.get() + 1;
         }
+
         let outcome = state_machine::apply(&mut state, version, command)?;
         Ok((state, outcome))
     }
@@ -361,10 +364,11 @@ impl Metadata {
     ) -> Result<(), MetadataError> {
         let node = registration.node;
         let incarnation = registration.incarnation;
-        if self.propose(Command::RegisterNode(registration), deadline).await? != Outcome::Registered
-        {
+        let outcome = self.propose(Command::RegisterNode(registration), deadline).await?;
+        if outcome != Outcome::Registered {
             return Err(replies::unexpected());
         }
+
         let is_applied =
             self.image().nodes.get(&node).is_some_and(|it| it.incarnation >= incarnation);
         if is_applied { Ok(()) } else { Err(MetadataError::Deadline) }

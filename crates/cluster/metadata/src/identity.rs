@@ -98,9 +98,11 @@ impl Identity {
         if let Some(node) = node.filter(|node| !(1..=NODE_ID_MAX).contains(&node.get())) {
             return Err(IdentityError::InvalidNodeId { node, max: NODE_ID_MAX });
         }
+
         let refused = |error| IdentityError::Io { path: dir.to_owned(), error };
         disk.create_dir_all(dir).map_err(refused)?;
         let lock = lock(&*disk, dir)?;
+
         let path = dir.join(VERSION_FILE);
         let start = StartId::new(Uuid::new_v4());
         let file = match file::read(&*disk, &path)? {
@@ -121,6 +123,7 @@ impl Identity {
                 VersionFile::new(node, DirectoryId::new(Uuid::new_v4()), start)
             }
         };
+
         let identity =
             Self { inner: Arc::new(Inner { disk, path, file: Mutex::new(file), _lock: lock }) };
         identity.write(&identity.file())?;
@@ -156,7 +159,8 @@ impl Identity {
         self.change(|file| {
             // Count a new start, so that any copy of the still empty directory is an old copy.
             *file = file.clone().with_start(StartId::new(Uuid::new_v4()));
-            (file.node, file.address) = (node, Some(address));
+            file.node = node;
+            file.address = Some(address);
         })?;
         quipu_failpoint::hit("metadata.enrol.noted");
         Ok(())
@@ -274,6 +278,7 @@ impl Identity {
                 expected: cluster,
             });
         }
+
         let mut member = file.clone();
         member.cluster = cluster;
         member.founders = founders;

@@ -485,6 +485,7 @@ impl Image {
                 self.remove_hosted(partition, from);
             }
         }
+
         for (partition, moving) in topic.moving() {
             Arc::make_mut(self.arriving.entry(moving.to).or_default()).insert(partition, moving);
         }
@@ -494,6 +495,7 @@ impl Image {
                 Arc::make_mut(hosted).insert(partition, ());
             }
         }
+
         self.topic_ids.insert(topic.id, Arc::clone(&topic));
         self.topics.insert(topic.name.clone(), topic);
         debug_assert_eq!(
@@ -512,6 +514,7 @@ impl Image {
             self.topic_ids.len(),
             "a topic has one name and one id"
         );
+
         self.forget_moves(&topic);
         for (partition, shard) in topic.placed() {
             self.remove_hosted(partition, shard);

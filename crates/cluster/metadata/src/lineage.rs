@@ -44,9 +44,10 @@ impl Lineage {
         if seen < 0 || seen == self.epoch {
             return None;
         }
+
         // Nothing is known about other restores, so their readers start again.
         let is_parent = self.parent.map_or(seen < EPOCH_MIN, |parent| seen == parent);
-        let end = self.ends.get(partition.get() as usize).filter(|_| is_parent);
+        let end = if is_parent { self.ends.get(partition.get() as usize) } else { None };
         Some(Offset::new(end.copied().unwrap_or(0)))
     }
 }

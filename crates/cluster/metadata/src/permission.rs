@@ -32,6 +32,7 @@ pub(crate) fn check(
         // The node was removed after its stream was opened.
         return Err(Rejection::WrongNode(Refusal::NodeRemoved { node }.to_string()));
     }
+
     let what = match request {
         PeerRequest::Raft { shard: ShardId::METADATA, .. }
         | PeerRequest::Call { kind: calls::BOOTSTRAP_STATUS } => return Ok(()),

@@ -66,6 +66,7 @@ pub fn shards(
             if sites.len() < usize::from(class) || class == 0 {
                 return Vec::new();
             }
+
             let mut load = Load::of(sites, existing, class);
             let mut made = Vec::new();
             while let Some(leader) = load.next_leader(leaders_per_node) {
@@ -73,6 +74,7 @@ pub fn shards(
                 load.add(&set, true);
                 made.push(set);
             }
+
             load.even_out(&mut made);
             debug_assert!(
                 made.iter().all(|set| BTreeSet::from_iter(set).len() == usize::from(class)),
@@ -104,6 +106,7 @@ pub fn replace(
         let of_class = existing.iter().filter(|placed| placed.class == class);
         of_class.filter(|placed| placed.nodes.first() == Some(&node)).count()
     };
+
     let mut to = set.to_vec();
     for place in 0..to.len() {
         if !gone.contains(&to[place]) {
@@ -118,6 +121,7 @@ pub fn replace(
         let free = racks.iter().filter(|(node, _)| !to.contains(*node) && stays(node));
         to[place] = free.map(cost).min()?.2;
     }
+
     if set.first() != to.first()
         && let Some(first) = (0..to.len()).min_by_key(|place| (leads(to[*place]), to[*place]))
     {
@@ -213,6 +217,7 @@ impl<'a> Load<'a> {
         if most < least + 2 || !self.racks.contains_key(&emptiest) {
             return None;
         }
+
         let is_fullest = |node: &NodeId| self.replicas.get(node) == Some(&most);
         made.iter().enumerate().find_map(|(at, set)| {
             let place = 1 + set[1..].iter().position(is_fullest)?;

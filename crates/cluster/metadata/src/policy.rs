@@ -131,6 +131,7 @@ impl Policies {
         if name == quipu_types::TopicName::AUDIT {
             return BTreeMap::new();
         }
+
         let mut matching: Vec<(&TopicPattern, &Vec<Setting>)> =
             self.by_pattern.iter().filter(|(pattern, _)| pattern.is_match(name)).collect();
         matching.sort_by(|a, b| a.0.specificity().cmp(&b.0.specificity()));
@@ -161,10 +162,12 @@ impl Policy {
         if let Some(key) = by_key.keys().find(|key| !POLICY_KEYS.contains(key)) {
             return Err(InvalidConfig::NotByPolicy { key: *key });
         }
+
         let Creation { replication, min_insync, .. } = Creation::of(by_key.values());
         if let Some((replication, min_insync)) = replication.zip(min_insync) {
             TopicConfig { min_insync, ..TopicConfig::default() }.check(replication)?;
         }
+
         Ok(Self { pattern, settings: by_key.into_values().collect() })
     }
 }

@@ -46,13 +46,16 @@ impl Recovery {
     pub fn apply(&self, state: &State, version: MetadataVersion) -> State {
         let mut next = state.clone();
         next.next_replica = next.next_replica.saturating_add(REPLICAS_SKIPPED);
+
         let image = &mut next.image;
-        (image.cluster, image.version) = (self.cluster, version);
+        image.cluster = self.cluster;
+        image.version = version;
         image.planned = PlannedMoves::default();
         if image.level >= FormatLevel::SCHEMAS {
             let registry = Arc::make_mut(&mut image.schemas);
             registry.last_id = registry.last_id.saturating_add(SCHEMAS_SKIPPED).min(NUMBER_MAX);
         }
+
         let is_left = |node: &NodeId| self.survivors.contains(node);
         let lost = image.nodes.iter().filter(|(node, _)| !is_left(node));
         image.removed.extend(lost.map(|(node, record)| (*node, record.directory)));
@@ -60,6 +63,7 @@ impl Recovery {
         image.kafka.retain(|node, _| is_left(node));
         image.founders =
             image.nodes.iter().map(|(node, record)| (*node, record.directory)).collect();
+
         let mut emptied = BTreeSet::new();
         let new_hosts = self.survivors.iter().cycle();
         for ((shard, record), new_host) in image.shards.iter_mut().zip(new_hosts) {
@@ -75,10 +79,12 @@ impl Recovery {
                 }
             };
         }
+
         let topics: Vec<Arc<TopicRecord>> = image.topics.values().cloned().collect();
-        topics.iter().for_each(|topic| {
-            image.insert_topic(Arc::new(with_single_replica(topic, &emptied, image.level)))
-        });
+        for topic in &topics {
+            let recovered = with_single_replica(topic, &emptied, image.level);
+            image.insert_topic(Arc::new(recovered));
+        }
         next
     }
 }

@@ -421,6 +421,7 @@ fn too_few_nodes_message(node: NodeId, left: usize, topics: &[TopicName], total:
     if left == 0 {
         return format!("node {node} is the only one that holds events: add a node first");
     }
+
     let named = topics.iter().map(TopicName::as_str).collect::<Vec<_>>().join(", ");
     let more = match total.saturating_sub(topics.len()) {
         0 => String::new(),

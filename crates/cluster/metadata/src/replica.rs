@@ -71,6 +71,7 @@ impl MetadataStateMachine {
             }
             None => (AppliedState::default(), first),
         };
+
         let images = Images::new(state.image.clone());
         let stored = state.image.clone();
         let machine = Self { kv, state, images: images.clone(), durable, stored };
@@ -88,17 +89,21 @@ impl MetadataStateMachine {
                 batch.put(&Key::MetadataTopic(topic.id), stored::encode_topic(topic));
             }
         }
+
         let gone = |topic: &&Arc<TopicRecord>| image.topic_by_id(&topic.id).is_none();
         for topic in self.stored.topics.values().filter(gone) {
             batch.delete(&Key::MetadataTopic(topic.id));
         }
+
         stored::registry::write_changes(&mut batch, &self.stored.schemas, &image.schemas);
         batch.put(&Key::Metadata, RootRow::new(&applied, &self.state).encode());
+
         quipu_failpoint::hit("metadata.checkpoint.before");
         self.kv.write(batch).map_err(failed)?;
         quipu_failpoint::hit("metadata.checkpoint.rows-written");
         self.kv.flush().map_err(failed)?;
         quipu_failpoint::hit("metadata.checkpoint.after");
+
         self.stored = self.state.image.clone();
         self.durable = applied;
         Ok(())
@@ -129,11 +134,13 @@ impl StateMachine for MetadataStateMachine {
                 .map_err(|unknown| StateMachineError::undecodable(unknown.to_string()))?,
             Payload::Blank | Payload::Membership(_) => return Ok(Reply::default()),
         };
+
         tracing::debug!(entry = %id, ?command, "apply");
         let version = MetadataVersion::new(id.index.get());
         quipu_failpoint::hit("metadata.apply.before");
         let result = state_machine::apply(&mut self.state, version, command);
         quipu_failpoint::hit("metadata.apply.after");
+
         let response = CommandResponse { version: self.state.image.version, result };
         Ok(Reply(response.encode()))
     }
@@ -168,6 +175,7 @@ impl StateMachine for MetadataStateMachine {
     ) -> Result<(), StateMachineError> {
         let receiver = received.into_any().downcast::<Receiver>();
         let receiver = receiver.map_err(|_| StateMachineError::new("not a metadata snapshot"))?;
+
         quipu_failpoint::hit("metadata.install.before");
         self.state = receiver.into_state()?;
         self.store(applied)?;

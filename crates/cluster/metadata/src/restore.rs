@@ -129,6 +129,7 @@ fn entries(image: &Image) -> Vec<Entry> {
     ) -> Vec<Entry> {
         pairs.into_iter().map(|(key, value)| entry(key.clone(), value.clone())).collect()
     }
+
     let Image { schemas, access, names, .. } = image;
     let mut all = vec![Entry::Registry { settings: schemas.settings, last_id: schemas.last_id }];
     all.extend(each(schemas.schemas(), Entry::Schema));
@@ -141,6 +142,7 @@ fn entries(image: &Image) -> Vec<Entry> {
     all.extend(
         image.announcements.iter().map(|(it, day)| Entry::Announcement(Arc::clone(it), day)),
     );
+
     all.extend(each(&access.roles, Entry::Role));
     all.extend(each(&access.issuers, Entry::Issuer));
     all.extend(each(&access.groups, Entry::UserGroup));

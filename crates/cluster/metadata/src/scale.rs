@@ -93,10 +93,12 @@ impl Target {
                 plan.missing.push(address.clone());
             }
         }
+
         if staying.is_empty() {
             let members = named("member", image.nodes.values().map(|record| &record.address_peer));
             return Err(ScaleError::NoMember { members });
         }
+
         for (node, record) in &image.nodes {
             let address = &record.address_peer;
             let stays = staying.contains(node);
@@ -111,6 +113,7 @@ impl Target {
                 plan.pending.push(format!("node {node} has yet to leave, with {shards} shard(s)"));
             }
         }
+
         let down: Vec<NodeId> = staying.iter().copied().filter(|node| !is_alive(*node)).collect();
         if !plan.remove.is_empty() {
             self.check_fits(image, staying.len() + plan.missing.len(), &down)?;
@@ -118,6 +121,7 @@ impl Target {
         if !(plan.remove.is_empty() && plan.keep.is_empty()) {
             state_machine::levels::require(image, FormatLevel::V0_1)?;
         }
+
         plan.warnings.extend(down.iter().map(|node| format!("node {node} does not respond")));
         if !self.remove_only {
             let is_available = staying.iter().all(|it| image.nodes[it].state.may_lead());
@@ -137,6 +141,7 @@ impl Target {
         if !(wide.is_empty() || self.lower_replication) {
             return Err(ScaleError::TooFewNodes { left, topics: named("topic", wide) });
         }
+
         let used = image.shards.iter().filter(|(shard, _)| !image.is_idle(**shard));
         let needed = used.map(|(_, it)| it.class.into()).fold(voters_wanted(left), usize::max);
         if left - down.len() < needed.min(left) {
@@ -148,8 +153,11 @@ impl Target {
     /// The part of a plan that can start now. No node leaves until all new nodes have joined.
     #[must_use]
     pub fn command(&self, plan: &Plan) -> Option<Command> {
-        let remove: BTreeSet<NodeId> =
-            plan.remove.keys().copied().filter(|_| plan.missing.is_empty()).collect();
+        let remove: BTreeSet<NodeId> = if plan.missing.is_empty() {
+            plan.remove.keys().copied().collect()
+        } else {
+            BTreeSet::new()
+        };
         (remove.len() + plan.keep.len() > 0).then(|| Command::Scale {
             remove,
             keep: plan.keep.keys().copied().collect(),
@@ -171,6 +179,7 @@ impl Plan {
         } else {
             wanted = wanted.min(REPLICATION_DEFAULT.into());
         }
+
         let is_narrow = |shard: &ShardId| {
             image.shards.get(shard).is_some_and(|record| record.class < REPLICATION_DEFAULT)
         };
@@ -184,6 +193,7 @@ impl Plan {
         ];
         let counts = counts.iter().filter(|(count, _)| *count > 0);
         self.pending.extend(counts.map(|(count, what)| format!("{count} {what}")));
+
         let chosen = image.listed_topics().filter(|it| it.replication < REPLICATION_DEFAULT);
         let chosen: Vec<_> = chosen.filter(|it| !it.lacks_nodes).map(|it| &it.name).collect();
         if has_three_nodes(image) && !chosen.is_empty() {

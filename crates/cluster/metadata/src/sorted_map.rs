@@ -70,6 +70,7 @@ impl<K: Ord + Clone, V: Clone> SortedMap<K, V> {
             self.len = 1;
             return None;
         }
+
         let place = self.chunk_of(&key);
         let chunk = Arc::make_mut(&mut self.chunks[place]);
         match chunk.binary_search_by(|(found, _)| found.cmp(&key)) {

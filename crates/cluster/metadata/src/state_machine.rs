@@ -78,6 +78,7 @@ fn execute(
 ) -> Result<Outcome, Refusal> {
     levels::require_names(&state.image, &command)?;
     restore::check_command(&state.image, &command)?;
+
     let outcome = match command {
         Command::FormCluster { cluster, founders, shards_per_node, level } => {
             let known = state.image.cluster;
@@ -88,6 +89,7 @@ fn execute(
                     Err(Refusal::WrongCluster { known, given: cluster })
                 };
             }
+
             state.image.cluster = cluster;
             state.image.shards_per_node = shards_per_node;
             state.image.level = level;
@@ -227,6 +229,7 @@ fn execute(
             return levels::finalize(&mut state.image, version, level);
         }
     };
+
     state.image.version = version;
     Ok(outcome)
 }
@@ -247,14 +250,17 @@ fn join(
     if let Some(node) = image.owner_of(new.directory) {
         return register(image, NodeRegistration { node, ..new }).map(|_| Outcome::Joined(node));
     }
+
     let is_confirmed = |old: NodeId| {
         replaces.contains(&old) && image.used_shards_on(old).all(|it| confirmed.contains(&it))
     };
     if let Some(node) = image.hosts_at(&new.address_peer).find(|it| !is_confirmed(*it)) {
         return Err(Refusal::ShardsChanged { node });
     }
+
     let is_unused = |it: &NodeId| image.known_directory(*it).is_none() && !image.is_shut_out(*it);
     let node = (1..u64::MAX).map(NodeId::new).find(is_unused).expect("few ids are in use");
+
     let mut next = state.clone();
     register(&mut next.image, NodeRegistration { node, ..new })?;
     for old in replaces {
@@ -277,6 +283,7 @@ fn register(image: &mut Image, new: NodeRegistration) -> Result<Outcome, Refusal
     }
     check_directory(image, &new)?;
     levels::check(image, &new)?;
+
     let known = image.nodes.get(&node);
     let state = known.map(|known| known.state).unwrap_or_default();
     let rebuilt = known.and_then(|known| known.rebuilt);
@@ -304,6 +311,7 @@ fn check_directory(image: &Image, new: &NodeRegistration) -> Result<(), Refusal>
     if let Some(known) = image.known_directory(node).filter(|known| *known != given) {
         return Err(Refusal::NodeIdTaken { node, known, given });
     }
+
     let latest = image.nodes.get(&node);
     let is_ahead = |latest: &&NodeRecord| !new.starts.follows(latest.incarnation, latest.start);
     if let Some(latest) = latest.filter(is_ahead) {
@@ -311,6 +319,7 @@ fn check_directory(image: &Image, new: &NodeRegistration) -> Result<(), Refusal>
         let given = new.incarnation;
         return Err(Refusal::OldDirectory { node, known, given });
     }
+
     match image.owner_of(given).filter(|owner| *owner != node) {
         Some(known) => Err(Refusal::DirectoryTaken { directory: given, known, given: node }),
         None => Ok(()),
@@ -328,6 +337,11 @@ fn check_replication(image: &Image, given: u8) -> Result<(), Refusal> {
 
 /// Creates the missing shards of a class (a replication factor).
 fn create_shards(state: &mut State, class: u8, rule: Rule) -> Vec<ShardId> {
+    debug_assert!(
+        check_replication(&state.image, class).is_ok(),
+        "there are enough nodes for the class"
+    );
+
     let sets = missing_shards(&state.image, class, rule);
     let created = sets.into_iter().map(|set| add_shard(state, class, &set)).collect();
     place_slices(&mut state.image);
@@ -395,12 +409,14 @@ fn create_topic(
             Err(Refusal::TopicExists { name: new.name })
         };
     }
+
     if !new.name.is_internal() {
         names::check_new(&state.image.names, &new.name, name_rule)?;
     }
     if state.image.topic_by_id(&new.id).is_some() {
         return Err(Refusal::TopicIdTaken { id: new.id });
     }
+
     let policy = state.image.policies.creation(new.name.as_str());
     let count = match new.partitions {
         0 if new.config.contains(&Setting::Streams(true)) => {
@@ -413,6 +429,7 @@ fn create_topic(
     if state.image.shards.is_empty() {
         return Err(Refusal::NotFormed);
     }
+
     let chosen = new.replication.or(policy.replication);
     let replication = chosen.unwrap_or_else(|| state.image.default_replication());
     check_replication(&state.image, replication)?;
@@ -421,13 +438,17 @@ fn create_topic(
     if new.requested_by.is_some() {
         levels::require(&state.image, FormatLevel::AUDIT)?;
     }
+
     let mut config = TopicConfig::for_replication(replication);
     config.min_insync = policy.min_insync(replication);
-    new.config.iter().for_each(|setting| config.set(setting));
+    for setting in &new.config {
+        config.set(setting);
+    }
     let mut own = new.config.iter().map(Setting::key).collect();
     config.derive_defaults(&mut own, state.image.level);
     config.check(replication)?;
     config.check_name(&new.name)?;
+
     // All checks have passed, so the state may be modified from here on.
     let partitions = place(state, replication, count, rule);
     let topic = TopicRecord {
@@ -466,6 +487,7 @@ fn add_partitions(
     let known = Arc::clone(known);
     let before = u32::try_from(known.partitions.len())
         .expect("the partition count is limited to TOPIC_PARTITIONS_MAX");
+
     check_partitions(&state.image, total, before)?;
     if known.config.is_store && total != before {
         return Err(Refusal::StorePartitions { name: known.name.clone(), existing: before });
@@ -474,6 +496,7 @@ fn add_partitions(
         let name = known.name.clone();
         return Err(Refusal::FewerPartitions { name, given: total, existing: before });
     }
+
     let mut topic = TopicRecord::clone(&known);
     // A retry, or a request for the current count, leaves the version unchanged.
     if total > before {
@@ -495,6 +518,7 @@ fn check_partitions(image: &Image, total: u32, present: u32) -> Result<(), Refus
     if !(1..=limits::TOPIC_PARTITIONS_MAX).contains(&total) {
         return Err(Refusal::InvalidPartitions { given: total });
     }
+
     let existing = image.partitions_total();
     let max = usize::try_from(limits::CLUSTER_PARTITIONS_MAX).expect("32 bits fit in a usize");
     let given = total.saturating_sub(present);
@@ -511,6 +535,7 @@ fn place(state: &mut State, class: u8, count: u32, rule: Rule) -> Vec<ShardId> {
     if state.image.shards_of_class(class).next().is_none() {
         create_shards(state, class, rule);
     }
+
     let image = &state.image;
     let shards = image.shards_of_class(class).map(|(id, _)| id);
     let loads: Vec<(ShardId, usize)> =
@@ -528,23 +553,31 @@ fn altered(
         return Err(InvalidConfig::SetAndReset { key: twice.key() }.into());
     }
     Setting::check_for_topic(set)?;
+
     let mut config = topic.config.clone();
     let defaults = TopicConfig::for_replication(topic.replication);
-    reset.iter().for_each(|key| config.set(&defaults.get(*key)));
-    set.iter().for_each(|setting| config.set(setting));
+    for key in reset {
+        config.set(&defaults.get(*key));
+    }
+    for setting in set {
+        config.set(setting);
+    }
     if config.is_store != topic.config.is_store {
         let rule = "it is fixed when a topic is created: create another topic";
         return Err(config.refuse(ConfigKey::Streams, rule.to_owned()).into());
     }
+
     let mut own = topic.own_keys();
     own.retain(|key| !reset.contains(key));
     own.extend(set.iter().map(Setting::key));
     config.derive_defaults(&mut own, level);
+
     config.check(topic.replication)?;
     config.check_name(&topic.name)?;
     if config.cleanup.is_compacted() && !topic.queues.is_empty() {
         return Err(QueueError::Compacted { topic: topic.name.to_string() }.into());
     }
+
     let was_compacted = topic.was_compacted || config.cleanup.is_compacted();
     Ok(TopicRecord { config, own: Some(own), was_compacted, ..topic.clone() })
 }
@@ -560,6 +593,7 @@ fn set_policy(image: &mut Image, policy: Policy) -> Result<Policy, Refusal> {
     if image.policies.get(&policy.pattern).is_none() && image.policies.len() >= POLICIES_MAX {
         return Err(Refusal::TooManyPolicies);
     }
+
     Arc::make_mut(&mut image.policies).insert(policy.clone());
     Ok(policy)
 }
@@ -567,11 +601,11 @@ fn set_policy(image: &mut Image, policy: Policy) -> Result<Policy, Refusal> {
 fn allocate_producer_ids(state: &mut State, count: u64) -> Result<Outcome, Refusal> {
     let first = state.next_producer;
     let next = i64::try_from(count).ok().and_then(|count| first.checked_add(count));
-    match next.filter(|_| (1..=PRODUCER_IDS_MAX).contains(&count)) {
-        Some(next) => {
+    match next {
+        Some(next) if (1..=PRODUCER_IDS_MAX).contains(&count) => {
             state.next_producer = next;
             Ok(Outcome::ProducerIds { first: ProducerId::new(first), count })
         }
-        None => Err(Refusal::InvalidBlock { given: count, max: PRODUCER_IDS_MAX }),
+        Some(_) | None => Err(Refusal::InvalidBlock { given: count, max: PRODUCER_IDS_MAX }),
     }
 }

@@ -181,7 +181,11 @@ impl TopicConfig {
         if self.is_store {
             // A store always sets its own retention, so that no policy deletes its events.
             own.extend([ConfigKey::RetentionTime, ConfigKey::RetentionBytes]);
-            STORE_FIXED.iter().filter(|it| own.insert(it.key())).for_each(|it| self.set(it));
+            for fixed in &STORE_FIXED {
+                if own.insert(fixed.key()) {
+                    self.set(fixed);
+                }
+            }
         }
         if level >= FormatLevel::V0_1 && !own.contains(&ConfigKey::CompactionLagMax) {
             let default = Self::default().compaction_lag_max_ms;
@@ -257,11 +261,13 @@ impl TopicConfig {
             );
             return Err(self.refuse(ConfigKey::MinInsync, rule));
         }
+
         if self.compaction_lag_min_ms > self.compaction_lag_max_ms {
             let most = self.get(ConfigKey::CompactionLagMax).value();
             let rule = format!("expected at most compaction-lag-max, which is {most}");
             return Err(self.refuse(ConfigKey::CompactionLagMin, rule));
         }
+
         self.check_kafka_texts()?;
         if self.is_store { self.check_store() } else { Ok(()) }
     }
@@ -329,6 +335,7 @@ impl From<TopicConfig> for BTreeMap<String, String> {
                 );
             !is_optional || config.get(*key) != defaults.get(*key)
         };
+
         let keys = ConfigKey::all().chain([ConfigKey::KafkaTexts]).filter(is_stored);
         keys.map(|key| (key.name().to_owned(), config.get(key).value())).collect()
     }

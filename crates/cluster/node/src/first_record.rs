@@ -29,6 +29,7 @@ pub fn first_record(
             from = header.end_offset();
         }
     }
+
     // Readers that wait for an open transaction fall behind like any others.
     let waiting = handle.read(from, 1).unwrap_or_default();
     (from, waiting.first().and_then(|it| BatchHeader::decode(it)).map(|it| it.base_timestamp))

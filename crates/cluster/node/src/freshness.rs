@@ -106,7 +106,8 @@ impl Node {
         let led = deadline.earlier(Deadline::after(clock, READER_WAIT_MAX_WITH_CONTROLLER));
         while !self.confirm_image(led).await {
             let has_controller = self.leader_of(ShardId::METADATA).is_some();
-            if (if has_controller { led } else { alone }).is_past(clock) {
+            let until = if has_controller { led } else { alone };
+            if until.is_past(clock) {
                 return;
             }
             tokio::time::sleep(INTERVAL_MIN).await;
@@ -130,6 +131,7 @@ impl Node {
         if self.metadata.catch_up_with_simulator() {
             return true;
         }
+
         let clock = &self.clock;
         let deadline = deadline.earlier(Deadline::after(clock, WAIT_MAX));
         // This future is large and rarely needed. Box it so that it does not enlarge every
@@ -145,10 +147,14 @@ impl Node {
         if last.is_some_and(|requested_at| requested_at >= called_at) {
             return true;
         }
-        if let Some(requested_at) = last.filter(|_| freshness.is_paced) {
+
+        if freshness.is_paced
+            && let Some(requested_at) = last
+        {
             let since = self.clock.monotonic().saturating_sub(requested_at);
             tokio::time::sleep(INTERVAL_MIN.saturating_sub(since)).await;
         }
+
         let requested_at = self.clock.monotonic();
         let Some(version) = self.controller_version(deadline).await else {
             return false;

@@ -33,6 +33,7 @@ impl History {
         changes.truncate(changes.partition_point(|(first, _)| *first < step));
         let old = changes.partition_point(|(first, _)| (step - first) as usize >= SUMMARY_POINTS);
         changes.drain(..old.saturating_sub(1));
+
         if !changes.is_empty() && step.saturating_sub(self.last_step) > 1 {
             changes.push((self.last_step + 1, f32::NAN));
         }
@@ -92,6 +93,7 @@ impl RateMeter {
         if at < self.last.at + READING_INTERVAL_MIN {
             return;
         }
+
         if step != self.history.last_step {
             self.step_start = self.last;
         }
@@ -99,6 +101,7 @@ impl RateMeter {
         if at >= self.windows[1].at + RATE_WINDOW {
             self.windows = [self.windows[1], self.last];
         }
+
         self.history.record(step, self.last.rate_since(self.step_start).unwrap_or(f32::NAN));
     }
 

@@ -33,6 +33,7 @@ where
     } else {
         select_all(changes).map(drop).boxed()
     };
+
     match deadline.timeout(clock, any).await {
         Ok(()) => Woken::Changed,
         Err(_) => Woken::Deadline,

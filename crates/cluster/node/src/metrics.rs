@@ -145,10 +145,12 @@ impl NodeMetrics {
         }
         let is_below_limit = known.len() < TOPICS_MAX;
         drop(known);
+
         if !is_below_limit {
             let others = || TopicMetrics::new(OTHER, Arc::clone(&self.all));
             return self.others.get_or_init(others).clone();
         }
+
         let metrics = TopicMetrics::new(name, Arc::clone(&self.all));
         let mut known = self.topics.write();
         known.insert(id, metrics.clone());
@@ -178,6 +180,7 @@ impl NodeMetrics {
         if self.topics.read().contains_key(&id) {
             return Gauges::All;
         }
+
         let mut gauged = self.gauged.lock();
         if census.bytes_led > 0.0 || census.has_group {
             gauged.insert(id);

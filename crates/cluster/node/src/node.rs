@@ -82,6 +82,7 @@ impl Node {
             unpaced_freshness: Freshness::unpaced(),
             elections: Elections::default(),
         });
+
         node.on_call(calls::METADATA_VERSION, |node, _| async move {
             let deadline = Deadline::after(&node.clock, calls::WAIT_MAX);
             let version = node.own_confirmed_version(deadline).await;
@@ -123,6 +124,7 @@ impl Node {
                 "node {from} has no replica of partition {partition}, as far as this node knows"
             ))
         };
+
         self.on_checked_call(kind, check, answer);
     }
 

@@ -24,7 +24,8 @@ pub trait Payload: Sized {
 
     /// Reads a whole payload; `None` also if bytes are left over.
     fn decode(mut bytes: Bytes) -> Option<Self> {
-        Self::take(&mut bytes).filter(|_| bytes.is_empty())
+        let value = Self::take(&mut bytes)?;
+        bytes.is_empty().then_some(value)
     }
 }
 
@@ -128,7 +129,9 @@ impl Payload for Bytes {
 /// A list takes up the rest of the payload, item by item.
 impl<T: Payload> Payload for Vec<T> {
     fn put(&self, bytes: &mut BytesMut) {
-        self.iter().for_each(|item| item.put(bytes));
+        for item in self {
+            item.put(bytes);
+        }
     }
 
     fn take(bytes: &mut Bytes) -> Option<Self> {

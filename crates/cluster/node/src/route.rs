@@ -153,6 +153,7 @@ impl Node {
         if shard.is_ready_leader() {
             return Ok(shard);
         }
+
         let role = shard.group().status().borrow().role;
         Err(match role {
             Role::Leader { .. } => RouteError::NotReady,

@@ -32,6 +32,7 @@ impl SteadyClock {
         let (then, trusted_ms) = *self.anchor.get_or_insert((monotonic, wall_ms));
         let expected = trusted_ms.saturating_add(millis(monotonic.saturating_sub(then)));
         let has_strayed = u128::from(wall_ms.abs_diff(expected)) > DRIFT_MAX.as_millis();
+
         let since = *self.strayed_since.get_or_insert(monotonic);
         if has_strayed && monotonic.saturating_sub(since) < JUMP_TRUSTED_AFTER {
             if since == monotonic {
@@ -40,6 +41,7 @@ impl SteadyClock {
             }
             return TimestampMs::new(expected);
         }
+
         self.strayed_since = None;
         self.anchor = Some((monotonic, wall_ms));
         TimestampMs::new(wall_ms)

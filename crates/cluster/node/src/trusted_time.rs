@@ -112,6 +112,7 @@ impl TrustedTime {
             was_alone: false,
             behind_since: None,
         };
+
         let origin_ms = now.saturating_sub(millis(began));
         clock.set_cluster_origin_ms(origin_ms);
         Self {
@@ -172,7 +173,8 @@ impl TrustedTime {
     /// Records that this is the only node of its cluster, so that it follows its own clock.
     fn note_alone(&self) {
         let mut state = self.state();
-        (state.compared_with, state.was_alone) = (0, true);
+        state.compared_with = 0;
+        state.was_alone = true;
     }
 
     /// Records the readings of other nodes' clocks.
@@ -180,12 +182,12 @@ impl TrustedTime {
         let mut state = self.state();
         let seen = clock.monotonic();
         let wall_ms = clock.wall_ms();
+
         state.others.retain(|_, other| seen.saturating_sub(other.seen) < READING_TTL);
-        state.others.extend(
-            found
-                .iter()
-                .map(|(node, reading)| (*node, Other { origin_ms: reading.origin_ms, seen })),
-        );
+        for (node, reading) in &found {
+            state.others.insert(*node, Other { origin_ms: reading.origin_ms, seen });
+        }
+
         let clocks =
             state.others.values().map(|other| other.origin_ms.saturating_add(millis(seen)));
         let clocks: Vec<i64> = clocks.chain([wall_ms]).collect();
@@ -201,6 +203,7 @@ impl TrustedTime {
         } else {
             median(clocks, Some(previous_ms)).unwrap_or(wall_ms)
         };
+
         let origin_ms = majority_ms.saturating_sub(millis(seen));
         let behind_ms = clock.cluster_ms().saturating_sub(majority_ms);
         // Before the first comparison, timestamps follow this node's clock, which may be wrong.
@@ -210,6 +213,7 @@ impl TrustedTime {
             state.behind_since = None;
             clock.set_cluster_origin_ms(origin_ms);
         }
+
         state.compared_with = state.compared_with.max(found.len());
         self.follow(seen, wall_ms, majority_ms);
     }
@@ -234,6 +238,7 @@ impl TrustedTime {
         let trusted = trusted.map(|origin_ms| origin_ms.saturating_add(millis(seen))).collect();
         let trusted = median(trusted, noted);
         let reference = trusted.or(noted);
+
         let (_, later_ms) = middle(clocks.clone())?;
         let majority_ms = median(clocks, reference)?;
         if reference.is_none() && later_ms.saturating_sub(majority_ms) > millis(DRIFT_MAX) {
@@ -244,6 +249,7 @@ impl TrustedTime {
             clock.set_cluster_origin_ms(origin_ms);
             return None;
         }
+
         if !found.is_empty() {
             let first = trusted.unwrap_or_else(|| at_start(noted, majority_ms));
             state.steady = SteadyClock::starting(seen, first);
@@ -316,6 +322,7 @@ impl Node {
         if self.is_alone() {
             self.trusted_time.note_alone();
         }
+
         loop {
             let found = join_all(others.iter().map(|node| self.query_clock(*node))).await;
             self.trusted_time.note(&self.clock, found.into_iter().flatten().collect());
@@ -378,6 +385,7 @@ impl Node {
         let reading = self.consensus.call(node, calls::CLOCK, Bytes::new(), deadline).await;
         let reading = reading.ok()?;
         let (their_wall_ms, trusted_value) = <(i64, i64)>::decode(reading)?;
+
         let here = read_at(clock, asked, their_wall_ms);
         let reading = ClockReading {
             origin_ms: their_wall_ms.saturating_sub(here),

@@ -36,9 +36,12 @@ pub(crate) async fn run(reader: &Reader, led: &LedPartition, mut share: EntrySha
     let mut in_flight = FuturesUnordered::new();
     let mut busy = BTreeSet::new();
     let mut reserved = None;
+
     loop {
         let entries = state.borrow_and_update().entry_count();
-        drop((std::mem::replace(&mut share, led.share(entries)), reserved.take()));
+        drop(std::mem::replace(&mut share, led.share(entries)));
+        drop(reserved.take());
+
         progress.mark_unchanged();
         let end = led.end();
         let mut is_short = led.shard_capacity() == 0;
@@ -51,6 +54,7 @@ pub(crate) async fn run(reader: &Reader, led: &LedPartition, mut share: EntrySha
             }
         }
         is_short |= led.shard_capacity() == 0;
+
         tokio::select! {
             biased;
             Some((queue, entries)) = in_flight.next() => {
@@ -85,6 +89,7 @@ impl Step<'_> {
             self.note_scanned(Offset::new(u64::MAX));
             tokio::time::sleep(RETRY_LATER).await;
         }
+
         self.led.scanned.send_if_modified(|scanned| scanned.remove(&self.queue.id).is_some());
         (self.queue, admitted.ok().flatten())
     }
@@ -95,6 +100,7 @@ impl Step<'_> {
         let idle = Deadline::after(clock, IDLE_INTERVAL);
         let mut progress = led.handle.watch();
         let mut skipped_until = Offset::ZERO;
+
         loop {
             progress.mark_unchanged();
             let end = led.end();
@@ -103,12 +109,14 @@ impl Step<'_> {
             if let Some(last) = skipped_until.get().checked_sub(1) {
                 admission.skip(Offset::new(last));
             }
+
             let from = admission.next_offset();
             // The records before an unreadable one are admitted, and the next step fails.
             let scanned = self.scan(&mut admission, idle).await;
             if admission.next_offset() == from {
                 scanned.clone()?;
             }
+
             if admission.entry_count() == 0 && scanned.is_ok() && !idle.is_past(clock) {
                 skipped_until = admission.next_offset();
                 self.note_scanned(skipped_until);
@@ -131,14 +139,18 @@ impl Step<'_> {
         let found = Deadline::after(clock, SCAN_TIME_MAX);
         let mut records = 0;
         let mut bytes = 0;
+
         while !admission.is_complete() {
             if records >= STEP_RECORDS || bytes >= STEP_BYTES {
-                if (if admission.entry_count() > 0 { found } else { idle }).is_past(clock) {
+                let until = if admission.entry_count() > 0 { found } else { idle };
+                if until.is_past(clock) {
                     break;
                 }
-                (records, bytes) = (0, 0);
+                records = 0;
+                bytes = 0;
                 tokio::task::yield_now().await;
             }
+
             let mut offset = admission.next_offset();
             let batch = self.reader.batch(&self.led.handle, offset, STEP_BYTES).await?;
             bytes += batch.size_bytes();
@@ -147,6 +159,7 @@ impl Step<'_> {
                 admission.skip(Offset::new(batch.offsets().end.get() - 1));
                 continue;
             }
+
             while offset < batch.offsets().end && records < STEP_RECORDS && !admission.is_complete()
             {
                 match batch.get(offset) {
@@ -156,7 +169,8 @@ impl Step<'_> {
                     None if batch.is_gap(offset) => _ = admission.skip(offset),
                     None => admission.push_undecodable(offset),
                 }
-                (offset, records) = (offset.plus(1), records + 1);
+                offset = offset.plus(1);
+                records += 1;
             }
         }
         Ok(())

@@ -43,20 +43,25 @@ impl Queues {
         } else {
             activity.called_at.lock().map(|at| self.node.clock.monotonic().saturating_sub(at))
         };
+
         let described = topic.placed().filter_map(|(partition, shard)| {
             let shard = self.node.shards.get(shard).filter(|shard| shard.is_ready_leader())?;
             let handle = shard.partition(partition)?;
             let led = self.led.read().get(&partition).cloned();
             let capacity = led.as_ref().map_or(usize::MAX, |led| led.shard_capacity());
-            let (holders, log) = (led.as_ref().map(|led| led.holders.lock()), handle.progress());
+            let holders = led.as_ref().map(|led| led.holders.lock());
+            let log = handle.progress();
             let stable = handle.last_stable();
-            let (state, now) = (handle.queues().borrow(), self.node.cluster_time());
+            let state = handle.queues().borrow();
+            let now = self.node.cluster_time();
+
             let end = log.high_watermark();
             // A new queue is described as it will start.
             let summary = state.describe(id, now, end, capacity).unwrap_or_else(|| {
                 let cursor = queue.start(partition.index).clamp(log.log_start(), end);
                 Summary { cursor, backlog: end.get() - cursor.get(), ..Summary::default() }
             });
+
             let with_holder = |entry: EntryView| {
                 let holders = holders.as_ref().filter(|_| entry.state == EntryState::Locked);
                 (entry, holders.and_then(|it| it.by_lock.get(&(id, entry.lock)).cloned()))
@@ -64,6 +69,7 @@ impl Queues {
             let entries = state.get(id).filter(|_| with_oldest).map(|queue| queue.entries(now));
             let oldest =
                 entries.into_iter().flatten().take(OLDEST_SHOWN).map(with_holder).collect();
+
             Some(DescribedPartition {
                 queue: id,
                 partition: partition.index,

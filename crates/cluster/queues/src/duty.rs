@@ -24,9 +24,13 @@ const CLOCK_WAIT: Duration = Duration::from_secs(5);
 
 impl ShardDuty for Queues {
     fn start(self: Arc<Self>, shard: &Shard, tasks: &TaskGroup) {
-        let (entries, running) = Default::default();
-        let duty =
-            Duty { queues: self, shard: shard.clone(), tasks: tasks.clone(), entries, running };
+        let duty = Duty {
+            queues: self,
+            shard: shard.clone(),
+            tasks: tasks.clone(),
+            entries: Arc::default(),
+            running: BTreeMap::new(),
+        };
         tasks.spawn("queues", OnExit::StopNode, duty.run());
     }
 }
@@ -52,11 +56,13 @@ impl Duty {
         let mut images = self.queues.node.metadata.watch();
         let mut status = self.shard.group().status();
         let mut pause = Duration::ZERO;
+
         loop {
             status.mark_unchanged();
             let image = Arc::clone(&images.borrow_and_update());
             let poll = self.reconcile(&image);
             drop(image);
+
             pause = poll.map_or(Duration::ZERO, |least| (pause * 2).clamp(least, OPEN_POLL_MAX));
             tokio::select! {
                 biased;
@@ -74,6 +80,7 @@ impl Duty {
         if !self.shard.is_ready_leader() {
             return None;
         }
+
         let shard = self.shard.id();
         let mut poll = None;
         let mut new = Vec::new();
@@ -86,9 +93,11 @@ impl Duty {
                 poll = if is_urgent { Some(CATCH_UP_POLL) } else { poll.or(Some(OPEN_POLL_MAX)) };
                 continue;
             };
+
             if topic.queues.is_empty() && handle.queues().borrow().ids().next().is_none() {
                 continue;
             }
+
             let is_same = |it: &Running| it.led.handle.queues().same_channel(handle.queues());
             let running = before.remove(&partition).filter(is_same).unwrap_or_else(|| {
                 let running = self.register(handle, topic);
@@ -96,12 +105,16 @@ impl Duty {
                 running
             });
             running.topic.send_if_modified(|known| {
-                !Arc::ptr_eq(&std::mem::replace(known, route.topic), topic)
+                let previous = std::mem::replace(known, route.topic);
+                !Arc::ptr_eq(&previous, topic)
             });
             self.running.insert(partition, running);
         }
+
         // No partition admits before the entries of all are counted.
-        new.into_iter().for_each(|(tasks, task)| tasks.spawn("queues", OnExit::StopNode, task));
+        for (tasks, task) in new {
+            tasks.spawn("queues", OnExit::StopNode, task);
+        }
         poll
     }
 
@@ -145,12 +158,15 @@ impl Running {
 impl Drop for Running {
     fn drop(&mut self) {
         self.tasks.cancel();
-        let (partition, mut led) = (self.led.handle.id(), self.queues.led.write());
+
+        let partition = self.led.handle.id();
+        let mut led = self.queues.led.write();
         // The partition may have moved to another shard that this node leads.
         if led.get(&partition).is_some_and(|current| Arc::ptr_eq(current, &self.led)) {
             led.remove(&partition);
         }
         drop(led);
+
         for queue in self.topic.borrow().queues.values() {
             self.queues.activity(queue.id).wake.notify_waiters();
         }

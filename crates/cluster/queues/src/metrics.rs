@@ -60,6 +60,7 @@ impl Queues {
             let _ =
                 writeln!(families.entry(name).or_insert_with(head), "{name}{{{labels}}} {value}");
         };
+
         for topic in self.node.image().topics.values() {
             for (name, queue) in &topic.queues {
                 let partitions = self.describe(topic, queue, false);
@@ -67,9 +68,11 @@ impl Queues {
                 let Some(oldest_ms) = summaries().map(|it| it.oldest_ready_ms).max() else {
                     continue;
                 };
+
                 let sum = |count: fn(&Summary) -> u64| summaries().map(count).sum::<u64>() as f64;
                 let name = name.replace('\\', "\\\\").replace('"', "\\\"");
                 let labels = format!("topic=\"{}\",queue=\"{name}\"", topic.name);
+
                 for (state, records) in [
                     ("backlog", sum(|it| it.backlog)),
                     ("ready", sum(|it| it.ready)),
@@ -86,6 +89,7 @@ impl Queues {
                 add(LOST, &labels, self.activity(queue.id).lost.load(Ordering::Relaxed) as f64);
             }
         }
+
         families.into_values().collect()
     }
 }
@@ -97,14 +101,18 @@ pub(crate) async fn count_losses(queues: &Queues, led: &LedPartition) {
         let state = led.state();
         state.ids().filter_map(|id| Some((id, state.get(id)?.lost()))).collect()
     };
+
     let mut progress = led.handle.watch();
     let mut start = led.handle.progress().log_start();
     let mut before = totals();
+
     while progress.wait_for(|log| log.log_start() > start).await.is_ok() {
         start = led.handle.progress().log_start();
-        let (after, topic) = (totals(), led.topic.borrow());
+        let after = totals();
+        let topic = led.topic.borrow();
         for (name, queue) in &topic.queues {
-            let [old, new] = [&before, &after].map(|it| it.get(&queue.id).copied().unwrap_or(0));
+            let old = before.get(&queue.id).copied().unwrap_or(0);
+            let new = after.get(&queue.id).copied().unwrap_or(0);
             if new > old {
                 queues.activity(queue.id).lost.fetch_add(new - old, Ordering::Relaxed);
                 tracing::warn!(

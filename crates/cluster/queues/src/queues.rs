@@ -64,7 +64,8 @@ impl Drop for Activity {
 impl Queues {
     #[must_use]
     pub fn new(node: &Arc<Node>) -> Arc<Self> {
-        let (node, reader) = (Arc::clone(node), Reader::new(node.clock.clone()));
+        let node = Arc::clone(node);
+        let reader = Reader::new(node.clock.clone());
         Arc::new(Self { node, reader, led: RwLock::default(), activities: Arc::default() })
     }
 
@@ -85,9 +86,14 @@ impl Queues {
     pub(crate) fn activity(&self, id: QueueId) -> Arc<Activity> {
         let mut all = self.activities.lock();
         all.get(&id).and_then(Weak::upgrade).unwrap_or_else(|| {
-            let (wake, waiters, called_at, lost) = Default::default();
-            let shared = Arc::clone(&self.activities);
-            let activity = Arc::new(Activity { id, all: shared, wake, waiters, called_at, lost });
+            let activity = Arc::new(Activity {
+                id,
+                all: Arc::clone(&self.activities),
+                wake: Notify::default(),
+                waiters: AtomicUsize::default(),
+                called_at: Mutex::default(),
+                lost: AtomicU64::default(),
+            });
             all.insert(id, Arc::downgrade(&activity));
             activity
         })
@@ -121,7 +127,8 @@ impl Queues {
     ) -> Result<(Arc<LedPartition>, Arc<QueueRecord>), QueueError> {
         let find = |known: &Known| Ok((queue.find(known)?, known.route(queue.topic, index)?));
         let (record, route) = self.look_up(deadline, find).await?;
-        Ok((self.led_with(route.partition, &[queue.id], deadline).await?, record))
+        let led = self.led_with(route.partition, &[queue.id], deadline).await?;
+        Ok((led, record))
     }
 
     /// Returns a partition that this node leads, as soon as these queues exist in it.
@@ -135,6 +142,7 @@ impl Queues {
         loop {
             let shard = self.node.image().shard_of(partition).ok_or(RouteError::NotReady)?;
             self.node.led_shard(shard)?;
+
             let led = self.led.read().get(&partition).cloned();
             let has_all = |led: &Arc<LedPartition>| {
                 led.shard.id() == shard && queues.iter().all(|id| led.state().get(*id).is_some())
@@ -142,6 +150,7 @@ impl Queues {
             if let Some(led) = led.filter(|led| has_all(led) && led.knows_time()) {
                 return Ok(led);
             }
+
             if deadline.is_past(&self.node.clock) {
                 return Err(RouteError::NotReady);
             }

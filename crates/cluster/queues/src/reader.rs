@@ -40,14 +40,13 @@ pub(crate) struct Reader {
 
 impl Reader {
     pub(crate) fn new(clock: Clock) -> Self {
-        let (cache, failure, log, repair) = Default::default();
         Self {
             clock,
-            cache,
+            cache: Mutex::default(),
             reads: Arc::new(Semaphore::new(BATCH_CHECKS_MAX)),
-            failure,
-            log,
-            repair,
+            failure: Mutex::default(),
+            log: LogLimiter::default(),
+            repair: OnceLock::new(),
         }
     }
 
@@ -75,21 +74,26 @@ impl Reader {
         if let Some(batch) = self.cached(partition, offset) {
             return Ok(batch);
         }
+
         let tail = handle.read_in_memory(offset, 0).ok().flatten().unwrap_or_default();
         if let Some(batch) = tail.first().and_then(|stored| decode(stored, INLINE_BYTES_MAX)) {
             return Ok(self.cache.lock().insert(partition, batch));
         }
         drop(tail);
+
         let permit = Arc::clone(&self.reads).acquire_owned().await;
         if let Some(batch) = self.cached(partition, offset) {
             return Ok(batch);
         }
+
         let log = handle.clone();
         let job = move || {
-            (log.read_committed(offset, ahead_bytes).map(|it| decode_run(&it, ahead_bytes)), permit)
+            let read = log.read_committed(offset, ahead_bytes);
+            (read.map(|it| decode_run(&it, ahead_bytes)), permit)
         };
         let (read, _permit) = run_blocking(job).await.map_err(|_| RouteError::Stopping)?;
         let batches = read.map_err(|error| self.report(partition, offset, &error))?;
+
         let mut cache = self.cache.lock();
         let batches: Vec<_> = batches.into_iter().map(|it| cache.insert(partition, it)).collect();
         batches.into_iter().next().ok_or_else(|| {
@@ -118,6 +122,7 @@ impl Reader {
             }
             ReadError::Io(_) => QueueError::Io { offset, reason },
         };
+
         if let Some(suppressed) = self.log.admit(&self.clock) {
             tracing::warn!(%partition, %offset, %error, suppressed, "a queue cannot read a record; retrying");
         }

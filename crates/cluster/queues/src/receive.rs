@@ -107,9 +107,11 @@ impl Queues {
         check_bounds("max_bytes", command.bytes_max, 0..=QUEUE_RECEIVE_BYTES_MAX)?;
         let name_bytes = command.receiver.len();
         check_bounds("the length of receiver", name_bytes, 0..=QUEUE_RECEIVER_BYTES_MAX)?;
+
         let (led, queue) = self.route(&command.queue, command.partition, deadline).await?;
         let clock = &self.node.clock;
         *self.activity(queue.id).called_at.lock() = Some(clock.monotonic());
+
         let mut records = Vec::new();
         if becomes_ready(&led, queue.id, deadline).await {
             let locks = self.lock(&led, &command, Rules::from(&queue.settings));
@@ -117,9 +119,11 @@ impl Queues {
                 async { self.read(locks.await.map_err(|_| ControlError::LeadershipLost)??).await };
             records = deadline.timeout(clock, read).await.map_err(|_| ControlError::Deadline)??;
         }
+
         if let Some((first, _)) = records.first() {
             led.note_holder(queue.id, first.lock, &command.receiver);
         }
+
         let bytes = records.iter().map(|(_, record)| quipu_delivery::size(record) as usize).sum();
         self.node.metrics.topic(&led.topic.borrow()).fetched(bytes);
         let has_more = led.has_ready(queue.id) || led.is_admitting(queue.id, led.end());
@@ -143,9 +147,12 @@ impl Queues {
         let records_max = command.records_max;
         let limit = u32::try_from(QUEUE_RECEIVE_BYTES_MAX).expect("it is 8 MiB");
         let bytes_max = if command.bytes_max == 0 { limit } else { command.bytes_max };
+
         let command = Command::Receive { queue, now, rules, records_max, bytes_max };
         let applied = led.propose(command, led.command_deadline());
-        let (led, (respond, response)) = (Arc::clone(led), oneshot::channel());
+
+        let led = Arc::clone(led);
+        let (respond, response) = oneshot::channel();
         self.node.tasks.spawn("queue-receive", OnExit::Log, async move {
             let _ = respond.send(applied.await.and_then(|reply| {
                 let Reply::Received(locked) = reply else { return Err(ControlError::Reply.into()) };
@@ -162,6 +169,7 @@ impl Queues {
         let partition = locks.led.handle.id();
         let mut until = None::<Deadline>;
         let mut failure = None;
+
         while let Some(offset) = locks.unread.front().map(|it| it.offset) {
             let batch = match self.reader.cached(partition, offset) {
                 Some(batch) => Ok(batch),
@@ -174,6 +182,7 @@ impl Queues {
                     self.reader.batch(&locks.led.handle, offset, ahead).await
                 }
             };
+
             match batch {
                 Ok(batch) => {
                     let count = locks.unread.partition_point(|it| it.offset < batch.offsets().end);
@@ -190,14 +199,22 @@ impl Queues {
                 Err(error) => {
                     locks.unreadable.extend(locks.unread.pop_front());
                     let is_trimmed = matches!(error, QueueError::OffsetOutOfRange { .. });
-                    failure = failure.or_else(|| (!is_trimmed).then_some(error));
+                    if failure.is_none() && !is_trimmed {
+                        failure = Some(error);
+                    }
                 }
             }
         }
+
         locks.settle(&locks.unread, Verdict::Defer, None);
         locks.unread.clear();
         let records = std::mem::take(&mut locks.read);
-        failure.filter(|_| records.is_empty()).map_or(Ok(records), Err)
+        if records.is_empty()
+            && let Some(error) = failure
+        {
+            return Err(error);
+        }
+        Ok(records)
     }
 
     fn reject_undecodable(&self, locks: &Locks, delivery: Delivery) -> (Delivery, Record) {
@@ -218,6 +235,7 @@ async fn becomes_ready(led: &LedPartition, queue: QueueId, deadline: Deadline) -
     let deadline = deadline.earlier(Deadline::after(clock, ADMISSION_WAIT));
     let mut state = led.handle.queues().clone();
     let mut scanned = [led.scanned.subscribe()];
+
     while !led.has_ready(queue) && led.is_admitting(queue, end) && state.has_changed().is_ok() {
         let changed = long_poll::wait(std::iter::once(&mut state), &mut scanned, clock, deadline);
         if changed.await == Woken::Deadline {

@@ -25,10 +25,12 @@ impl Queues {
     ) -> Result<Vec<SettleOutcome>, QueueError> {
         check_bounds("the number of settlements", settlements.len(), 1..=QUEUE_CALL_ITEMS_MAX)?;
         checked_pause(settlements.iter().filter_map(|it| it.pause_ms).max().unwrap_or(0))?;
+
         let (led, queue) = self.route(queue, partition, deadline).await?;
         let now = self.node.cluster_time();
         let rules = Rules::from(&queue.settings);
         let command = Command::Settle { queue: queue.id, now, rules, settlements };
+
         let Reply::Settled(outcomes) = led.propose(command, deadline).await? else {
             return Err(ControlError::Reply.into());
         };
@@ -52,8 +54,10 @@ impl Queues {
         if offset < handle.progress().log_start() {
             return Err(QueueError::TooLate { offset });
         }
+
         let record = self.reader.batch(&handle, offset, 0).await?.get(offset).unwrap_or_default();
         let due = quipu_delivery::due(&record).ok_or(QueueError::NotDelayed { offset })?;
+
         let queues = route.topic.queues.iter();
         let queues =
             queues.filter(|(name, it)| quipu_delivery::delivers(&record, name, &it.settings));
@@ -62,6 +66,7 @@ impl Queues {
         if queues.is_empty() {
             return Ok(());
         }
+
         let led = self.led_with(partition, &queues, deadline).await?;
         if due <= self.node.cluster_time() {
             return Err(QueueError::TooLate { offset });
@@ -70,6 +75,7 @@ impl Queues {
         if led.shard_capacity() == 0 && queues.iter().copied().any(needs_entry) {
             return Err(QueueError::Full { offset });
         }
+
         match led.propose(Command::Cancel { queues, offset, due }, deadline).await? {
             Reply::Done => Ok(()),
             Reply::TooLate => Err(QueueError::TooLate { offset }),

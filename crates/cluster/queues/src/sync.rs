@@ -14,6 +14,7 @@ use crate::led::LedPartition;
 pub(crate) async fn run(led: &LedPartition) {
     let mut topic = led.topic.clone();
     let mut state = led.handle.queues().clone();
+
     loop {
         topic.mark_unchanged();
         let counter = led.state().counter();
@@ -25,6 +26,7 @@ pub(crate) async fn run(led: &LedPartition) {
             }
             continue;
         }
+
         tokio::select! {
             biased;
             Ok(()) = topic.changed() => {}
@@ -52,6 +54,7 @@ async fn sync(led: &LedPartition, counter: u64) -> Result<(), QueueError> {
     {
         return Err(RouteError::MetadataUnavailable.into());
     }
+
     let Some(queues) = wanted(led) else { return Ok(()) };
     let reply = led.propose(Command::Sync { counter, queues }, deadline).await?;
     if reply == Reply::Done { Ok(()) } else { Err(RouteError::NotReady.into()) }

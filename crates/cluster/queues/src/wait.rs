@@ -55,21 +55,25 @@ impl Queues {
         let clock = &self.node.clock;
         let until = self.end_of(wait)?;
         let catch_up = Deadline::after(clock, CATCH_UP_WAIT);
+
         let topics: BTreeMap<_, _> = queues.iter().map(|queue| (queue.id, queue.topic)).collect();
         let waiters: Vec<_> =
             topics.keys().map(|id| Waiter::new(self.activity(*id), clock)).collect();
         let mut images = self.node.metadata.watch();
         let mut led_before = 0;
         let mut ends = BTreeMap::new();
+
         loop {
             images.mark_unchanged();
             let find = |known: &Known| queues.iter().try_for_each(|it| it.find(known).map(drop));
             self.look_up(Deadline::after(clock, CATCH_UP_WAIT), find).await?;
+
             let mut woken: Vec<_> =
                 waiters.iter().map(|it| Box::pin(it.0.wake.notified())).collect();
             for notified in &mut woken {
                 notified.as_mut().enable();
             }
+
             let is_over = until.is_past(clock)
                 && (catch_up.is_past(clock) || !self.is_catching_up(&topics, &mut ends));
             let (ready, led) = self.ready(&topics);
@@ -77,6 +81,7 @@ impl Queues {
                 return Ok(ready);
             }
             led_before = led;
+
             tokio::select! {
                 biased;
                 _ = select_all(woken) => {}
@@ -91,11 +96,15 @@ impl Queues {
         &self,
         topics: &BTreeMap<QueueId, TopicId>,
     ) -> (Vec<(QueueId, PartitionIndex)>, usize) {
-        let (all, mut ready, mut checked) = (self.led.read(), Vec::new(), 0);
+        let all = self.led.read();
+        let mut ready = Vec::new();
+        let mut checked = 0;
         for (&queue, &topic) in topics {
             let at = |index| PartitionId::new(topic, PartitionIndex::new(index));
             for (partition, led) in all.range(at(0)..=at(u32::MAX)) {
-                ready.extend(led.has_ready(queue).then_some((queue, partition.index)));
+                if led.has_ready(queue) {
+                    ready.push((queue, partition.index));
+                }
                 checked += 1;
             }
         }
@@ -108,12 +117,14 @@ impl Queues {
         topics: &BTreeMap<QueueId, TopicId>,
         ends: &mut BTreeMap<PartitionId, Offset>,
     ) -> bool {
-        let (image, all) = (self.node.image(), self.led.read());
+        let image = self.node.image();
+        let all = self.led.read();
         topics.iter().any(|(queue, topic)| {
             let mut placed = image.topic_by_id(topic).into_iter().flat_map(|topic| topic.placed());
             placed.any(|(partition, shard)| match all.get(&partition) {
                 Some(led) => {
-                    led.is_admitting(*queue, *ends.entry(partition).or_insert_with(|| led.end()))
+                    let end = *ends.entry(partition).or_insert_with(|| led.end());
+                    led.is_admitting(*queue, end)
                 }
                 None => self.node.shards.get(shard).is_some_and(|shard| shard.is_ready_leader()),
             })
@@ -136,6 +147,7 @@ impl Queues {
         loop {
             let (led, _) =
                 self.route(queue, partition, Deadline::after(clock, CATCH_UP_WAIT)).await?;
+
             let mut state = led.handle.queues().clone();
             let mut topic = led.topic.clone();
             let handling =
@@ -145,6 +157,7 @@ impl Queues {
                     state.wait_for(|state| handling(state) != Some(Handling::Pending)).await;
                 state.map(|state| handling(&state))
             };
+
             tokio::select! {
                 biased;
                 left = left => if let Some(handling) = left.map_err(|_| RouteError::NotReady)? {
@@ -168,6 +181,7 @@ pub(crate) async fn wake_receivers(queues: &Queues, led: &LedPartition) {
     let mut changes = led.handle.queues().clone();
     let mut counter = None;
     let mut activities = Vec::new();
+
     loop {
         let sleep = {
             let state = changes.borrow_and_update();
@@ -175,10 +189,14 @@ pub(crate) async fn wake_receivers(queues: &Queues, led: &LedPartition) {
             if counter.replace(state.counter()) != Some(state.counter()) {
                 activities = state.ids().map(|id| (id, queues.activity(id), None)).collect();
             }
+
             let sleeps = activities.iter_mut().filter_map(|(id, activity, wake_all)| {
                 let queue = state.get(*id)?;
                 let ready = queue.ready(now, activity.waiters.load(Ordering::SeqCst));
-                (0..ready).for_each(|_| activity.wake.notify_one());
+                for _ in 0..ready {
+                    activity.wake.notify_one();
+                }
+
                 *wake_all = match *wake_all {
                     _ if ready == 0 => None,
                     None => Some(Deadline::after(clock, WAKE_ALL_AFTER)),
@@ -187,12 +205,14 @@ pub(crate) async fn wake_receivers(queues: &Queues, led: &LedPartition) {
                 if wake_all.take_if(|at| at.is_past(clock)).is_some() {
                     activity.wake.notify_waiters();
                 }
+
                 let due_ms = queue.next_ready_at(now).map(|at| at.get().abs_diff(now.get()));
                 let others = wake_all.map(|at| at.remaining(clock));
                 due_ms.map(Duration::from_millis).into_iter().chain(others).min()
             });
             sleeps.min()
         };
+
         tokio::select! {
             biased;
             changed = changes.changed() => if changed.is_err() {

@@ -319,10 +319,12 @@ impl Command {
             Self::Queue { .. } => tag::QUEUE,
             Self::Transaction { .. } => tag::TRANSACTION,
         };
+
         let body = self.encoded_bytes() - COMMAND_HEADER_BYTES;
         into.put_slice(&[tag, 0, 0, 0]);
         into.put_u32(u32::try_from(body).expect("a batch is below 4 GiB"));
         put_partition(into, self.partition());
+
         match self {
             Self::Append { batch, .. } => into.extend_from_slice(batch.bytes()),
             Self::AppendIf { check, batch, .. } => {
@@ -348,10 +350,12 @@ impl Command {
         if bytes.get_u8() != 0 || bytes.get_u16() != 0 {
             return Err(InvalidBundle::Reserved);
         }
+
         let length = usize::try_from(bytes.get_u32()).unwrap_or(usize::MAX);
         let partition = get_partition(bytes);
         need(bytes, length)?;
         let mut body = bytes.split_to(length);
+
         match tag {
             tag::APPEND => ValidatedBatch::parse(body)
                 .map(|batch| Self::Append { partition, batch })
@@ -534,12 +538,12 @@ impl Bundle {
 
     /// Appends what [`Self::encode`] returns.
     pub(crate) fn put(&self, bytes: &mut BytesMut) {
+        let count = u16::try_from(self.commands.len()).expect("BUNDLE_COMMANDS_MAX fits in a u16");
         bytes.put_u8(VERSION);
         bytes.put_u8(0);
-        bytes.put_u16(
-            u16::try_from(self.commands.len()).expect("BUNDLE_COMMANDS_MAX fits in a u16"),
-        );
+        bytes.put_u16(count);
         bytes.put_i64(self.proposed_at.get());
+
         for command in &self.commands {
             command.encode(bytes);
         }
@@ -559,13 +563,16 @@ impl Bundle {
         if bytes.get_u8() != 0 {
             return Err(InvalidBundle::Reserved);
         }
+
         let count = usize::from(bytes.get_u16());
         let proposed_at = TimestampMs::new(bytes.get_i64());
+
         // The count is untrusted, so bound the allocation by the number of bytes.
         let mut commands = Vec::with_capacity(count.min(bytes.len() / COMMAND_HEADER_BYTES));
         for _ in 0..count {
             commands.push(Command::decode(&mut bytes)?);
         }
+
         match bytes.len() {
             0 => Ok(Self { proposed_at, commands }),
             extra => Err(InvalidBundle::Trailing { extra }),

@@ -117,6 +117,7 @@ impl<R: Replication> Bundler<R> {
         let mut in_flight = InFlight::new();
         let mut holding = Holding::new();
         let mut becoming_ready: Option<BoxFuture<'static, ()>> = None;
+
         loop {
             debug_assert!(
                 in_flight.len() <= BUNDLES_IN_FLIGHT_MAX,
@@ -144,9 +145,11 @@ impl<R: Replication> Bundler<R> {
                 }
             }
         }
+
         for waiting in self.queue.close() {
             refuse(waiting.waiter, &AppendError::Stopping, ControlError::Stopping);
         }
+
         let drain = async {
             while let Some((bundle, applied)) = in_flight.next().await {
                 self.settle(bundle, applied, &mut holding);
@@ -171,6 +174,7 @@ impl<R: Replication> Bundler<R> {
     ) -> Option<BoxFuture<'static, (Proposed, Applied)>> {
         let waiting = self.queue.take(BUNDLE_COMMANDS_MAX, BUNDLE_BYTES_MAX);
         self.update_queue_bytes();
+
         let live = self.replication.live();
         let mut waiters = Vec::with_capacity(waiting.len());
         let mut commands = Vec::with_capacity(waiting.len());
@@ -192,22 +196,27 @@ impl<R: Replication> Bundler<R> {
                 }
             }
         }
+
         if commands.is_empty() {
             return None;
         }
+
         debug_assert!(commands.len() <= BUNDLE_COMMANDS_MAX, "every replica can decode the bundle");
         debug_assert_eq!(
             commands.len(),
             waiters.len(),
             "outcomes are matched to callers by position"
         );
+
         let proposed_at = TimestampMs::new(self.clock.cluster_ms());
         let appends = self.appends(&commands, &waiters);
         let entry = Bundle { proposed_at, commands };
         let bytes = entry.encoded_bytes();
+
         self.metrics.bundles.increment(1);
         self.metrics.bundle_commands.record(waiters.len() as f64);
         self.metrics.bundle_bytes.record(bytes as f64);
+
         let bundle = Proposed {
             bytes,
             waiters,
@@ -253,6 +262,7 @@ impl<R: Replication> Bundler<R> {
         let now = self.clock.monotonic();
         // A quorum of followers may be faster than the leader's own disk.
         let flushed = appends.flushed.get().copied().unwrap_or(now);
+
         let phases = &self.metrics.phases;
         phases.append.record_many(flushed.saturating_sub(appends.proposed), appends.count);
         phases.replicate.record_many(now.saturating_sub(flushed), appends.count);
@@ -333,6 +343,7 @@ impl<R: Replication> Bundler<R> {
             refuse_unproposed(waiters, 0, Unproposed::Lost);
             return Vec::new();
         }
+
         let majority = self.replication.live().majority();
         let mut held = Vec::new();
         for (waiter, outcome) in waiters.into_iter().zip(outcomes) {

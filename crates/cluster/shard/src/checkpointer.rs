@@ -79,12 +79,15 @@ impl Checkpointer {
         due.retain(|shard| {
             let last = self.last.entry(shard.id()).or_insert(Last { at: now, is_first: true });
             let holds_back = shard.group().pins_journal_files();
-            let work = match (shard.is_dirty(), holds_back || last.is_first) {
-                (true, true) => Work::Soon,
-                (true, false) => Work::Any,
-                (false, _) if holds_back => Work::Soon,
-                (false, _) => Work::None,
+            let is_dirty = shard.is_dirty();
+            let work = if holds_back || (is_dirty && last.is_first) {
+                Work::Soon
+            } else if is_dirty {
+                Work::Any
+            } else {
+                Work::None
             };
+
             // Skip a shard that is installing a snapshot. Installing takes a long time, and the
             // checkpoints of the other shards must not wait for it.
             is_due(&self.config, shard.debt_bytes(), work, now.saturating_sub(last.at))

@@ -68,6 +68,7 @@ pub async fn control_at(
     let now = TimestampMs::new(clock.cluster_ms());
     let bytes = Bundle::single(now, Command::Control(command)).encode();
     let reply = consensus.forward(node, shard, bytes, deadline).await.map_err(from_propose)?;
+
     let outcomes = reply::decode(&reply.0).map_err(|_| ControlError::Reply)?;
     match outcomes.as_slice() {
         [Outcome::Appended(_) | Outcome::Refused(_) | Outcome::Group(_) | Outcome::Queue(_)] => {

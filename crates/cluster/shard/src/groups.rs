@@ -48,10 +48,13 @@ impl GroupTable {
     pub(crate) fn apply(&self, term: Term, proposed_at: TimestampMs, command: Command) -> Answer {
         let group = command.reassigns().cloned();
         let answer = self.write(|groups| groups.apply_in_term(term, proposed_at, command));
+
         let mut watched = self.watched();
-        let is_watched = |group: &GroupName| watched.groups.contains_key(group);
-        let changed = group.filter(is_watched);
-        watched.changed.extend(changed);
+        if let Some(group) = group
+            && watched.groups.contains_key(&group)
+        {
+            watched.changed.insert(group);
+        }
         answer
     }
 

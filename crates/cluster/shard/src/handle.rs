@@ -93,6 +93,7 @@ impl Shard {
         if bytes > BATCH_BYTES_MAX {
             return Err(AppendError::TooLarge { bytes, limit: BATCH_BYTES_MAX });
         }
+
         let progress = self.inner.table.progress(partition);
         match self.inner.replication.proposer_role() {
             ProposerRole::Follower { leader } => {
@@ -104,6 +105,7 @@ impl Shard {
             }
             ProposerRole::Leader(_) | ProposerRole::LeaderNotReady => {}
         }
+
         let is_log_append = batch.header().timestamp_type() == TimestampType::LogAppend;
         let log_append_time = is_log_append.then_some(batch.header().max_timestamp);
         let (answer, answered) = oneshot::channel();
@@ -113,10 +115,12 @@ impl Shard {
             Some(check) => Command::AppendIf { partition, check, batch },
             None => Command::Append { partition, batch },
         };
+
         self.push(command, Responder::Append(waiter), permit).map_err(|full| match full {
             Full::Closed => AppendError::Stopping,
             Full::Bytes => AppendError::Overloaded,
         })?;
+
         if acks == Acks::None {
             let log_start = progress.unwrap_or_default().log_start();
             let appended =
@@ -147,12 +151,8 @@ impl Shard {
         let units = bytes.min(SHARD_QUEUE_BYTES_MAX).div_ceil(PERMIT_UNIT);
         let units = u32::try_from(units).expect("SHARD_QUEUE_BYTES_MAX in KiB fits in a u32");
         let capacity = Arc::clone(&self.inner.capacity);
-        Permit {
-            _capacity: capacity
-                .acquire_many_owned(units)
-                .await
-                .expect("the semaphore is never closed"),
-        }
+        let acquired = capacity.acquire_many_owned(units).await;
+        Permit { _capacity: acquired.expect("the semaphore is never closed") }
     }
 
     /// Submits a control command, which changes what the shard hosts. A follower forwards the
@@ -263,6 +263,7 @@ impl Shard {
                 })
             }
         };
+
         let clock = self.inner.clock.clone();
         async move {
             pushed?;

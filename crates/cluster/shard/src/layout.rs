@@ -34,6 +34,7 @@ pub(crate) fn clear_stages(disk: &dyn Disk, root: &Path, shard: ShardId) -> io::
     if !disk.exists(root) {
         return Ok(());
     }
+
     let prefix = format!("{shard}-");
     for entry in disk.read_dir(root)? {
         if entry.is_dir && entry.name.starts_with(&prefix) {

@@ -104,6 +104,7 @@ impl LocalReplicas {
         if replica < self.first {
             return Err(LocalReplicasError::ReplicaLost { shard, replica, first: self.first });
         }
+
         let known = self.kv.get(&Key::ShardReplica(shard))?;
         match known.map(|bytes| decode(&bytes)).transpose()? {
             Some(known) if known == replica => return Ok(()),
@@ -130,6 +131,7 @@ impl LocalReplicas {
         quipu_failpoint::hit("shard.evict.noted");
         self.remove_journal(shard)?;
         quipu_failpoint::hit("shard.evict.journal-removed");
+
         let mut batch = WriteBatch::new();
         let first = |(id, by): &(_, _)| (*id, Ownership::first_generation(*by));
         let unknown = partitions.iter().map(first);
@@ -142,14 +144,17 @@ impl LocalReplicas {
             dirs.push((partition, PartitionRow::decode(&bytes)?.generation));
             batch.delete(&key);
         }
+
         for (key, _) in self.kv.scan(KeyPrefix::ConsumerGroups(shard))? {
             batch.delete(&key);
         }
         batch.delete(&Key::ShardCheckpoint(shard));
         batch.delete(&Key::ShardReplica(shard));
+
         clear_stages(&*self.partitions.disk, &self.snapshot_dir, shard)?;
         self.remove_dirs(shard, &dirs)?;
         quipu_failpoint::hit("shard.evict.dirs-removed");
+
         self.kv.write(batch)?;
         self.kv.flush()?;
         Ok(())
@@ -185,6 +190,7 @@ impl LocalReplicas {
             }
             parents.insert(parent);
         }
+
         // Also flush the parents of directories that were already deleted, because an earlier
         // attempt may have crashed between the deletion and the flush.
         parents.insert(self.snapshot_dir.clone());

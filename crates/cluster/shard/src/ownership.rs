@@ -104,6 +104,7 @@ impl Ownership {
             self.stage != Stage::Receiving || self.arrived_by.is_some(),
             "only a move makes a partition incomplete"
         );
+
         let arrived = if self.arrived_by.is_some() { flag::ARRIVED } else { 0 };
         let stage = match self.stage {
             Stage::Open => 0,
@@ -129,8 +130,9 @@ impl Ownership {
             let is_there = bytes.remaining() >= 8;
             if is_there { Ok(MoveId::new(bytes.get_u64())) } else { Err(InvalidRow) }
         };
+
         let has_arrived = flags & flag::ARRIVED != 0;
-        let arrived_by = has_arrived.then(&mut next).transpose()?;
+        let arrived_by = if has_arrived { Some(next()?) } else { None };
         let stage = match flags & !flag::ARRIVED {
             0 => Stage::Open,
             flag::RECEIVING if has_arrived => Stage::Receiving,

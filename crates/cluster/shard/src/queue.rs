@@ -70,6 +70,7 @@ impl<T> FairQueue<T> {
                 self.lanes.get_mut(&partition).expect("every partition in the ring has a lane");
             let (bytes, _) = lane.items.front().expect("an empty lane is removed");
             let bytes = *bytes;
+
             if bytes > lane.credit {
                 lane.credit += QUANTUM;
                 self.ring.rotate_left(1);
@@ -78,6 +79,7 @@ impl<T> FairQueue<T> {
             if bytes > bytes_left {
                 return None;
             }
+
             lane.credit -= bytes;
             let (_, item) =
                 lane.items.pop_front().expect("the lane was just checked to be non-empty");
@@ -85,8 +87,10 @@ impl<T> FairQueue<T> {
                 self.lanes.remove(&partition);
                 self.ring.pop_front();
             }
+
             self.bytes -= bytes;
             self.len -= 1;
+
             debug_assert_eq!(self.ring.len(), self.lanes.len(), "every lane gets its turn");
             debug_assert_eq!(self.is_empty(), self.lanes.is_empty(), "every item is counted");
             debug_assert!(!self.is_empty() || self.bytes == 0, "an empty queue has no bytes");
@@ -145,6 +149,7 @@ impl<T> Queue<T> {
         if !state.waiting.is_empty() && state.waiting.bytes() + bytes > bytes_max {
             return Err(Full::Bytes);
         }
+
         state.waiting.push(partition, bytes, item);
         drop(state);
         self.filled.notify_one();

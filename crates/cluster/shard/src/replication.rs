@@ -147,6 +147,7 @@ impl Replication for RaftReplication {
         self.group.leadership()?;
         let members = self.group.members();
         let votes = |replica| members.iter().any(|one| one.is_voter && one.replica == replica);
+
         let flushed = self.group.replication().into_iter();
         let has_it = |matched: Option<LogIndex>| matched >= Some(index);
         Some(flushed.filter(|(replica, _, matched)| has_it(*matched) && votes(*replica)).count())

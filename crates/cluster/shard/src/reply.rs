@@ -127,6 +127,7 @@ pub fn encode(outcomes: &[Outcome]) -> Bytes {
     bytes.put_u8(VERSION);
     bytes.put_u8(0);
     bytes.put_u16(u16::try_from(outcomes.len()).expect("BUNDLE_COMMANDS_MAX fits in a u16"));
+
     for outcome in outcomes {
         let (kind, reason, flag, values) = to_fields(outcome);
         bytes.put_slice(&[kind, reason, u8::from(flag), 0, 0, 0, 0, 0]);
@@ -134,6 +135,7 @@ pub fn encode(outcomes: &[Outcome]) -> Bytes {
             bytes.put_u64(value);
         }
     }
+
     // Variable-length payloads follow the outcomes, in the same order.
     for outcome in outcomes {
         if let Outcome::Group(answer)
@@ -154,12 +156,14 @@ pub fn decode(mut bytes: &[u8]) -> Result<Vec<Outcome>, InvalidReply> {
     if bytes.len() < HEADER_BYTES || bytes.get_u8() != VERSION {
         return Err(InvalidReply::Version);
     }
+
     let _ = bytes.get_u8();
     let count = usize::from(bytes.get_u16());
     let fixed = count * OUTCOME_BYTES;
     let (outcomes, mut answers) = bytes
         .split_at_checked(fixed)
         .ok_or(InvalidReply::Length { expected: fixed, found: bytes.len() })?;
+
     let decoded: Result<Vec<Outcome>, InvalidReply> =
         outcomes.chunks_exact(OUTCOME_BYTES).map(|one| decode_one(one, &mut answers)).collect();
     match (decoded, answers.len()) {
@@ -176,9 +180,12 @@ fn decode_one(mut bytes: &[u8], answers: &mut &[u8]) -> Result<Outcome, InvalidR
     let flag = bytes.get_u8() != 0;
     bytes.advance(5);
     let [a, b, c, d] = std::array::from_fn(|_| bytes.get_u64());
+
     let progress = || {
-        let progress = (a <= b).then(|| Progress::new(Offset::new(a), Offset::new(b)));
-        progress.ok_or(InvalidReply::Fields)
+        if a > b {
+            return Err(InvalidReply::Fields);
+        }
+        Ok(Progress::new(Offset::new(a), Offset::new(b)))
     };
     let mut answer = || {
         let expected = usize::try_from(a).unwrap_or(usize::MAX);
@@ -186,6 +193,7 @@ fn decode_one(mut bytes: &[u8], answers: &mut &[u8]) -> Result<Outcome, InvalidR
         let answer = answers.split_off(..expected).ok_or(InvalidReply::Length { expected, found });
         answer.map(Bytes::copy_from_slice)
     };
+
     Ok(match (kind, reason) {
         (kind::APPENDED, _) => Outcome::Appended(Appended {
             base_offset: Offset::new(a),
@@ -233,6 +241,7 @@ fn to_fields(outcome: &Outcome) -> Fields {
     let bounds = |kind, it: &Progress| pair(kind, it.log_start().get(), it.high_watermark().get());
     let refused = |reason, a, b| (kind::REFUSED, reason, false, [widen(a), widen(b), 0, 0]);
     let length = |bytes: &Bytes| u64::try_from(bytes.len()).unwrap_or(u64::MAX);
+
     match outcome {
         Outcome::Appended(appended) => {
             let values = [

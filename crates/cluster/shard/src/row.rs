@@ -88,6 +88,7 @@ impl ShardRow {
         bytes.put_u64(applied.term.get());
         bytes.put_u64(applied.index.get());
         bytes.put_u32(length(self.garbage.len()));
+
         for (partition, generation) in &self.garbage {
             put_partition(&mut bytes, *partition);
             bytes.put_u32(*generation);
@@ -103,6 +104,7 @@ impl ShardRow {
         if bytes.len() / 24 < count {
             return Err(InvalidRow);
         }
+
         let garbage = (0..count).map(|_| (get_partition(&mut bytes), bytes.get_u32())).collect();
         Ok(Self { applied: (is_some != 0).then_some(applied), membership: bytes, garbage })
     }
@@ -129,6 +131,7 @@ pub(crate) fn seal(mut bytes: BytesMut) -> Bytes {
 pub(crate) fn unseal(bytes: &Bytes, least: usize) -> Result<(u8, Bytes), InvalidRow> {
     let body = bytes.len().checked_sub(CRC_BYTES).filter(|body| *body >= HEADER_BYTES + least);
     let body = body.ok_or(InvalidRow)?;
+
     let mut crc = &bytes[body..];
     if crc.get_u32() != crc32c::crc32c(&bytes[..body]) || bytes[0] != VERSION {
         return Err(InvalidRow);

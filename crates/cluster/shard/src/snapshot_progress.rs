@@ -73,6 +73,7 @@ impl SnapshotProgressReporter {
         if state.transfers != self.transfer {
             return;
         }
+
         if let Some((_, progress)) = &mut state.now {
             if bytes > 0 {
                 progress.records += progress.missing.saturating_sub(missing);

@@ -121,6 +121,7 @@ impl ShardStateMachine {
             None => ShardRow::default(),
         };
         clear_stages(&*env.partitions.disk, &env.snapshot_dir, shard)?;
+
         let mut machine = Self {
             shard,
             env,
@@ -135,6 +136,7 @@ impl ShardStateMachine {
             next_stage: AtomicU64::new(0),
             staging_slot: StagingSlot::default(),
         };
+
         machine.removal(&machine.garbage).run();
         machine.forget_removed();
         machine.open_partitions()?;
@@ -150,6 +152,7 @@ impl ShardStateMachine {
             let key = RowKey::new(&name).map_err(|_| InvalidRow)?;
             rows.push((key, bytes));
         }
+
         let groups = Groups::open(rows)?;
         self.env.groups.write(|table| *table = groups);
         Ok(())
@@ -202,6 +205,7 @@ impl ShardStateMachine {
         let generation = self.free_generation(id, ownership);
         let checkpoint = Bytes::new();
         let row = PartitionRow { opened, epoch_base, config, generation, ownership, checkpoint };
+
         let hosted = self
             .open_hosted(id, &row, PartitionCheckpoint::default())
             .map_err(|reason| failed("open partition", id, reason))?;
@@ -249,11 +253,13 @@ impl ShardStateMachine {
 
     fn apply_bundle(&mut self, id: EntryId, bytes: Bytes) -> Result<Reply, StateMachineError> {
         self.env.debt.add(bytes.len());
+
         let undecodable = |why: String| StateMachineError::undecodable(why);
         let bundle = Bundle::decode(bytes).map_err(|error| undecodable(error.to_string()))?;
         // Decode everything before changing anything, because a skipped entry must have no effect.
         let groups = decode_groups(&bundle).map_err(|error| undecodable(error.to_string()))?;
         let mut groups = groups.into_iter();
+
         let mut outcomes = Vec::with_capacity(bundle.commands.len());
         for command in &bundle.commands {
             let before = cfg!(debug_assertions).then(|| self.summary(command.partition()));
@@ -263,6 +269,7 @@ impl ShardStateMachine {
             }
             outcomes.push(outcome);
         }
+
         debug_assert_eq!(groups.len(), 0, "every group command is applied");
         Ok(Reply(reply::encode(&outcomes)))
     }
@@ -279,6 +286,7 @@ impl ShardStateMachine {
                 let Some(hosted) = self.open_mut(*partition) else {
                     return Ok(Outcome::UnknownPartition);
                 };
+
                 let epoch = leader_epoch(hosted.epoch_base, id.term);
                 let applied = if let Command::AppendIf { check, .. } = command {
                     hosted.partition.apply_append_if(epoch, *check, batch)
@@ -287,6 +295,7 @@ impl ShardStateMachine {
                 };
                 let applied =
                     applied.map_err(|error| failed("append to partition", partition, error))?;
+
                 self.touched.insert(*partition);
                 Ok(applied.map_or_else(Outcome::Refused, Outcome::Appended))
             }
@@ -294,20 +303,23 @@ impl ShardStateMachine {
                 self.apply_import(*partition, *by, *log_start, batch)
             }
             Command::Control(control) => self.apply_control(id, control),
-            Command::Queue { partition, command } => Ok(match self.open_mut(*partition) {
-                Some(hosted) => {
-                    Outcome::Queue(hosted.partition.apply_to_queues(command).encode().into())
-                }
-                None => Outcome::UnknownPartition,
-            }),
+            Command::Queue { partition, command } => {
+                let Some(hosted) = self.open_mut(*partition) else {
+                    return Ok(Outcome::UnknownPartition);
+                };
+                let reply = hosted.partition.apply_to_queues(command);
+                Ok(Outcome::Queue(reply.encode().into()))
+            }
             Command::Transaction { partition, command } => {
                 let Some(hosted) = self.open_mut(*partition) else {
                     return Ok(Outcome::UnknownPartition);
                 };
+
                 let epoch = leader_epoch(hosted.epoch_base, id.term);
                 let applied = hosted.partition.apply_to_transactions(epoch, proposed_at, *command);
                 let is_accepted =
                     applied.map_err(|error| failed("append a marker to", partition, error))?;
+
                 self.touched.insert(*partition);
                 Ok(Outcome::Transaction { is_accepted })
             }
@@ -316,6 +328,7 @@ impl ShardStateMachine {
                     groups.next().expect("every group command of the bundle was decoded above");
                 // Offset commits change no assignment, so no watcher needs to be woken.
                 self.is_group_touched |= command.reassigns().is_some();
+
                 quipu_failpoint::hit("shard.group.apply.before");
                 let answer = self.env.groups.apply(id.term, proposed_at, command);
                 quipu_failpoint::hit("shard.group.apply.after");
@@ -395,6 +408,7 @@ impl ShardStateMachine {
             hosted.is_row_stale = true;
             return Ok(Outcome::Opened { is_new: false });
         }
+
         let hosted =
             self.open_new(partition, id.index, epoch_base, Ownership::default(), config)?;
         self.host(partition, hosted);
@@ -405,6 +419,7 @@ impl ShardStateMachine {
     /// Makes the changes of this round visible to readers. No other function writes the table.
     fn publish(&mut self) {
         let controlled = std::mem::take(&mut self.controlled);
+
         // Publish the offsets before the table rows, because a reader that sees a partition as
         // sealed must also see its final offsets.
         for partition in std::mem::take(&mut self.touched).union(&controlled) {
@@ -412,11 +427,13 @@ impl ShardStateMachine {
                 hosted.partition.publish();
             }
         }
+
         if !controlled.is_empty() {
             let row = |id| (id, self.hosted.get(&id).map(PartitionEntry::table_row));
             self.env.table.update(controlled.into_iter().map(row));
             self.env.metrics.partitions.set(self.hosted.len() as f64);
         }
+
         if std::mem::take(&mut self.is_group_touched) {
             self.env.groups.publish();
         }
@@ -459,7 +476,9 @@ impl StateMachine for ShardStateMachine {
             Payload::Command(bytes) => self.apply_bundle(id, bytes),
             Payload::Blank | Payload::Membership(_) => {
                 if quipu_failpoint::is_planted("plant.dedupe.lost-at-leader-change") {
-                    self.hosted.values_mut().for_each(|it| it.partition.forget_producers());
+                    for hosted in self.hosted.values_mut() {
+                        hosted.partition.forget_producers();
+                    }
                 }
                 self.env.debt.add(0);
                 Ok(Reply(Bytes::new()))
@@ -499,10 +518,12 @@ impl StateMachine for ShardStateMachine {
         self.publish();
         let stage = self.next_stage.fetch_add(1, Ordering::Relaxed);
         let have = self.have();
+
         let disk = Arc::clone(&self.env.partitions.disk);
         let dir = stage_dir(&self.env.snapshot_dir, self.shard, stage);
         let lease = self.staging_slot.begin(|| Staged::create(disk, dir));
         let lease = lease.map_err(|error| failed("stage snapshot of shard", self.shard, error))?;
+
         let reporter = self.env.metrics.progress_tracker.begin();
         let receiver = Receiver::create(lease, reporter, &manifest, have)
             .map_err(|error| failed("stage snapshot of shard", self.shard, error))?;

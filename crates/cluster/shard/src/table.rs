@@ -129,9 +129,10 @@ impl CheckpointDebt {
 
     /// The current totals.
     pub(crate) fn now(&self) -> Applied {
-        let entries = &self.entries;
-        let bytes = &self.bytes;
-        Applied { entries: entries.load(Ordering::Relaxed), bytes: bytes.load(Ordering::Relaxed) }
+        Applied {
+            entries: self.entries.load(Ordering::Relaxed),
+            bytes: self.bytes.load(Ordering::Relaxed),
+        }
     }
 
     /// Subtracts the totals that a durable checkpoint covers.

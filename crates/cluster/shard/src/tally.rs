@@ -20,7 +20,9 @@ pub fn checkpoints(kv: &Store) -> Result<BTreeMap<ShardId, EntryId>, LocalReplic
     let mut found = BTreeMap::new();
     for (key, bytes) in kv.scan(KeyPrefix::ShardCheckpoints)? {
         let Key::ShardCheckpoint(shard) = key else { return Err(InvalidRow.into()) };
-        found.extend(ShardRow::decode(&bytes)?.applied.map(|applied| (shard, applied)));
+        if let Some(applied) = ShardRow::decode(&bytes)?.applied {
+            found.insert(shard, applied);
+        }
     }
     Ok(found)
 }
@@ -74,7 +76,9 @@ impl Tally {
                     self.0.remove(&partition);
                 }
                 Command::Control(PartitionControl::Adopt { partition, state, .. }) => {
-                    self.0.extend(PartitionCheckpoint::decode(&state).map(|it| (partition, it)));
+                    if let Ok(state) = PartitionCheckpoint::decode(&state) {
+                        self.0.insert(partition, state);
+                    }
                 }
                 // These commands change no end offset that readers see.
                 Command::Import { .. }

@@ -58,9 +58,11 @@ impl Shard {
     pub async fn hold(&self) -> Option<(WriteHold, ShardView)> {
         let paused = Some(self.proposing().write_owned().await);
         let leadership = self.group().leadership().filter(|_| self.is_ready_leader())?;
+
         let (applied, source) = self.group().view().await?;
         let source: Arc<dyn Any + Send + Sync> = source;
         let view = ShardView { source: source.downcast().ok()?, term: leadership.term() };
+
         let paused = paused.filter(|_| !quipu_failpoint::is_planted("plant.backup.without-hold"));
         Some((WriteHold { shard: self.clone(), leadership, applied, paused }, view))
     }
@@ -90,7 +92,8 @@ impl ShardView {
     #[must_use]
     pub fn partition(&self, id: PartitionId) -> Option<ViewedPartition> {
         let all = &self.source.partitions;
-        self.viewed(&all[all.binary_search_by_key(&id, |it| it.row.partition).ok()?])
+        let place = all.binary_search_by_key(&id, |it| it.row.partition).ok()?;
+        self.viewed(&all[place])
     }
 
     fn viewed(
@@ -120,7 +123,10 @@ impl ShardView {
                     staged_by,
                 });
             };
-            group.offsets().for_each(|(partition, it)| add(partition, it.clone(), None));
+
+            for (partition, committed) in group.offsets() {
+                add(partition, committed.clone(), None);
+            }
             for (enlisted, staged) in group.staged() {
                 for (partition, NewOffset { offset, leader_epoch, metadata }) in staged.clone() {
                     let committed_at = TimestampMs::default();
@@ -129,6 +135,7 @@ impl ShardView {
                 }
             }
         }
+
         let unfinished = groups.transactions().unfinished().map(|(_, _, it)| it);
         let committed =
             unfinished.filter(|it| it.state == TransactionState::Ending(TransactionResult::Commit));

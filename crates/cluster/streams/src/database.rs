@@ -49,6 +49,7 @@ impl Database {
         if let Some(failure) = state.failure.get() {
             return Err(failure.clone());
         }
+
         let table = state.table.get_or_init(|| Ok(Arc::new(self.open()?))).clone();
         let result = table.and_then(|table| job(&state, &table));
         if let Err(error @ StreamsError::Index { .. }) = &result {

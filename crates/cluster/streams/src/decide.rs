@@ -44,6 +44,7 @@ impl Streams {
                 Arc::clone(self.callers(route.partition).slots.lock().entry(slot).or_default());
             let lock = deadline.timeout(clock, lock.lock_owned()).await.ok();
             let lock = lock.filter(|_| !deadline.is_past(clock)).ok_or(StreamsError::Deadline)?;
+
             match self.compare(route, write, deadline).await {
                 Ok((Some(earlier), ..)) => return Ok(Decision::Duplicate(earlier)),
                 Ok((None, head, checked_at)) => {
@@ -56,6 +57,7 @@ impl Streams {
                 Err(StreamsError::Rejected(_)) => drop(lock),
                 Err(error) => return Err(error),
             }
+
             // A deposed leader lacks the newest events, which may overturn a rejection. The second
             // comparison takes no lock, so that it does not wait for all other writers again.
             self.confirm(route.shard, deadline).await?;

@@ -23,6 +23,7 @@ impl Streams {
     ) -> Result<(), StreamsError> {
         let id = handle.id();
         let log = handle.progress();
+
         let mut at = first.max(log.log_start());
         let mut erased = Vec::<Range<Offset>>::new();
         while at <= last && at < log.high_watermark() {
@@ -30,9 +31,12 @@ impl Streams {
             for (header, _) in read_batches(handle, at, READ_BYTES)? {
                 at = header.end_offset();
                 // The events of a batch belong to one stream, so all or none of them are erased.
-                erased.extend(header.is_empty().then_some(header.base_offset..at));
+                if header.is_empty() {
+                    erased.push(header.base_offset..at);
+                }
             }
         }
+
         let is_erased = |at| {
             erased.get(erased.partition_point(|it| it.end <= at)).is_some_and(|it| it.contains(&at))
         };

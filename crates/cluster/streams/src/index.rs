@@ -49,6 +49,7 @@ impl Index {
         if !self.verify(handle, is_leader)? {
             return Ok(0);
         }
+
         if self.end() < self.log.log_start() {
             self.clear()?;
         }
@@ -73,7 +74,9 @@ impl Index {
         if self.verified.as_ref().is_some_and(|it| it.same_channel(&copy)) {
             return Ok(true);
         }
-        (self.verified, self.pruning) = (None, None);
+
+        self.verified = None;
+        self.pruning = None;
         self.coverage = self.get(&row::coverage_key(self.id))?;
         if let Some(Coverage { start, end, checksum }) = self.coverage {
             let is_behind = self.log.high_watermark() < end || self.log.log_start() < start;
@@ -85,6 +88,7 @@ impl Index {
                 self.clear()?;
             }
         }
+
         self.verified = Some(copy);
         Ok(true)
     }
@@ -94,11 +98,13 @@ impl Index {
         let mut rows = WriteBatch::new();
         let mut coverage =
             self.coverage.unwrap_or(Coverage { start: from, end: from, checksum: 0 });
+
         let batches = read_batches(handle, from, STEP_BYTES)?;
         for (header, section) in
             batches.take_while(|it| it.0.base_offset < self.log.high_watermark())
         {
-            (coverage.end, coverage.checksum) = (header.end_offset(), header.crc);
+            coverage.end = header.end_offset();
+            coverage.checksum = header.crc;
             // A store's leader compresses nothing, so such a batch has only redriven copies.
             if header.codec() != Some(Codec::None) {
                 continue;
@@ -114,6 +120,7 @@ impl Index {
                 }
             }
         }
+
         self.write(rows, Some(coverage))
     }
 
@@ -123,17 +130,20 @@ impl Index {
         let Some(mut coverage) = self.coverage.filter(|_| self.verified.is_some()) else {
             return Ok(false);
         };
+
         let log_start = self.log.log_start();
         let trimmed = log_start.get().saturating_sub(coverage.start.get());
         if self.pruning.is_none() && trimmed <= (coverage.end.get() - coverage.start.get()) / 4 {
             return Ok(false);
         }
+
         let keys = row::event_keys(self.id);
         let mut rows = WriteBatch::new();
         let from = self.pruning.take().unwrap_or_else(|| {
             coverage.start = log_start;
             keys.start
         });
+
         let found = self.table.range(&from, keys.end, STEP_ROWS)?;
         self.pruning = found.get(STEP_ROWS - 1).map(|(key, _)| key.to_vec());
         for (key, value) in found {
@@ -141,6 +151,7 @@ impl Index {
                 rows.push(Change::Delete(key.into()));
             }
         }
+
         self.write(rows, Some(coverage))?;
         Ok(self.pruning.is_some())
     }
@@ -153,12 +164,14 @@ impl Index {
     ) -> Result<Option<Vec<u8>>> {
         let found = self.table.range(from, row::event_keys(self.id).end, STEP_ROWS)?;
         let next = found.get(STEP_ROWS - 1).map(|(key, _)| key.to_vec());
+
         let mut rows = WriteBatch::new();
         for (key, value) in found {
             if is_erased(decode::<EventRow>(value)?.offset) {
                 rows.push(Change::Delete(key.into()));
             }
         }
+
         self.table.write(rows)?;
         Ok(next)
     }
@@ -205,12 +218,16 @@ impl Index {
         if let Some(row) = at(revision)? {
             return Ok(row.offset);
         }
+
         let mut missing = revision;
         let mut first = self.head(stream)?.revision;
         while missing + 1 < first {
             let middle = missing.midpoint(first);
-            (missing, first) =
-                if at(middle)?.is_some() { (missing, middle) } else { (middle, first) };
+            if at(middle)?.is_some() {
+                first = middle;
+            } else {
+                missing = middle;
+            }
         }
         Err(StreamError::Truncated { stream: stream.to_owned(), first }.into())
     }
@@ -229,6 +246,7 @@ pub(crate) fn read_batches(
     let stored =
         handle.read(from, bytes_max).map_err(|error| StreamsError::of_log(from, &error))?;
     Ok(stored.into_iter().map(|batch| {
-        (BatchHeader::decode(&batch).expect("the log has verified it"), batch.slice(HEADER_BYTES..))
+        let header = BatchHeader::decode(&batch).expect("the log has verified it");
+        (header, batch.slice(HEADER_BYTES..))
     }))
 }

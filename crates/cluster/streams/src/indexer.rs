@@ -32,6 +32,7 @@ impl Streams {
     #[must_use]
     pub fn start(node: &Arc<Node>, location: IndexLocation) -> Arc<Self> {
         let streams = Arc::new(Self::new(Arc::clone(node), location));
+
         let weak = Arc::downgrade(&streams);
         let confirm = move |payload| {
             let shard = Payload::decode(payload).ok_or("the payload is not a shard")?;
@@ -39,6 +40,7 @@ impl Streams {
             Ok(is_indexed.then(Bytes::new).ok_or("the node is still indexing streams")?)
         };
         node.on_call(CONFIRM_INDEXED, move |_, payload| std::future::ready(confirm(payload)));
+
         let indexer = Indexer {
             streams: Arc::clone(&streams),
             flush_at: Deadline::after(&node.clock, FLUSH_INTERVAL),
@@ -50,7 +52,8 @@ impl Streams {
     }
 
     fn is_indexed(&self, shard: ShardId) -> bool {
-        let (image, health) = (self.node.image(), self.health.lock());
+        let image = self.node.image();
+        let health = self.health.lock();
         let mut stores = image.partitions_of(shard).filter(|(_, topic)| topic.config.is_store);
         stores.all(|(partition, _)| health.get(&partition).is_some_and(Result::is_ok))
     }
@@ -94,6 +97,7 @@ impl Indexer {
     fn pass(&mut self) -> bool {
         let Streams { node, database, health, .. } = &*self.streams;
         let copies = local_copies(node);
+
         let mut has_more = false;
         let mut total_lag = 0;
         for (&id, (shard, handle)) in copies.iter().take_while(|_| !node.is_stopping()) {
@@ -107,6 +111,7 @@ impl Indexer {
                 has_more |= lag > 0 || index.prune()?;
                 if lag > LAG_MAX { Err(StreamsError::Indexing { lag }) } else { Ok(()) }
             });
+
             match &stepped {
                 Err(StreamsError::Route(_)) => continue,
                 Ok(()) | Err(StreamsError::Indexing { .. }) => {}
@@ -117,6 +122,7 @@ impl Indexer {
             }
             health.lock().insert(id, stepped);
         }
+
         health.lock().retain(|id, _| copies.contains_key(id));
         metrics::index_lag(total_lag);
         if let Err(error) = self.maintain(!copies.is_empty()) {
@@ -128,6 +134,7 @@ impl Indexer {
     fn maintain(&mut self, has_copies: bool) -> Result<(), StreamsError> {
         let Streams { node, database, callers, .. } = &*self.streams;
         database.restore()?;
+
         if self.cleanup_at.is_past(&node.clock) {
             self.cleanup_at = Deadline::after(&node.clock, CLEANUP_INTERVAL);
             // The image also has the partitions of shards that are not open yet.
@@ -136,12 +143,14 @@ impl Indexer {
             let shards = image.shards.iter().filter(|(_, it)| it.replica_on(node.id).is_some());
             let assigned = shards.flat_map(|(shard, _)| image.partitions_of(*shard));
             kept.extend(assigned.filter(|(_, topic)| topic.config.is_store).map(|(id, _)| id));
+
             callers.lock().retain(|id, _| kept.contains(id));
             if kept.is_empty() {
                 return database.delete();
             }
             database.retain(|id| kept.contains(&id))?;
         }
+
         if has_copies && self.flush_at.is_past(&node.clock) {
             self.flush_at = Deadline::after(&node.clock, FLUSH_INTERVAL);
             database.flush()?;
@@ -171,7 +180,9 @@ fn local_copies(node: &Node) -> BTreeMap<PartitionId, (Shard, PartitionHandle)> 
             let best = hosted.max_by_key(|(it, _)| {
                 (it.ownership.is_open(), it.handle.progress().high_watermark())
             });
-            copies.extend(best.map(|(it, shard)| (id, (shard, it.handle))));
+            if let Some((copy, shard)) = best {
+                copies.insert(id, (shard, copy.handle));
+            }
         }
     }
     copies

@@ -83,6 +83,7 @@ impl Streams {
             if batch.as_ref().is_some_and(|it| it.is_gap(offset)) {
                 return Err(StreamError::Deleted { stream: located.stream.clone() }.into());
             }
+
             let wanted = Some((located.stream.as_bytes(), revision));
             let is_wanted =
                 |it: &Record| Entry::of(it).map(|it| (it.stream, it.head.revision)) == wanted;
@@ -92,6 +93,7 @@ impl Streams {
                 let damage = StreamsError::damaged_index("a row does not match the log");
                 return self.database.with(located.handle.id(), |_| Err(damage));
             };
+
             let with_record = bytes + size_bytes(&record);
             if with_record > bytes_max && !events.is_empty() {
                 break;
@@ -99,6 +101,7 @@ impl Streams {
             bytes = with_record;
             events.push((offset, record));
         }
+
         Ok((Page { events, head: located.head, now: self.node.cluster_time() }, bytes))
     }
 }

@@ -33,7 +33,8 @@ impl Payload for Coverage {
     }
 
     fn take(bytes: &mut Bytes) -> Option<Self> {
-        let ((start, end), checksum) = (Payload::take(bytes)?, bytes.try_get_u32().ok()?);
+        let (start, end) = Payload::take(bytes)?;
+        let checksum = bytes.try_get_u32().ok()?;
         Some(Self { start, end, checksum }).filter(|it| it.start <= it.end)
     }
 }
@@ -63,7 +64,9 @@ fn key(kind: u8, partition: PartitionId, rest: &[&[u8]]) -> Vec<u8> {
     key.push(kind);
     key.put_slice(&partition.topic.to_bytes());
     key.put_u32(partition.index.get());
-    rest.iter().for_each(|part| key.put_slice(part));
+    for part in rest {
+        key.put_slice(part);
+    }
     key
 }
 

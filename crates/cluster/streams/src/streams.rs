@@ -54,10 +54,15 @@ struct Confirmations {
 
 impl Streams {
     pub(crate) fn new(node: Arc<Node>, location: IndexLocation) -> Self {
-        let (callers, health, confirmations, repair) = Default::default();
-        let database = Database::new(location);
-        let threads = Arc::new(Semaphore::new(THREADS_MAX));
-        Self { node, database, callers, health, confirmations, threads, repair }
+        Self {
+            node,
+            database: Database::new(location),
+            callers: Mutex::default(),
+            health: Mutex::default(),
+            confirmations: Mutex::default(),
+            threads: Arc::new(Semaphore::new(THREADS_MAX)),
+            repair: OnceLock::new(),
+        }
     }
 
     /// Sets the function that has damaged records repaired. Only the first call has an effect.
@@ -89,10 +94,12 @@ impl Streams {
         if quipu_failpoint::is_planted("plant.streams.read-unconfirmed") {
             return Ok(());
         }
+
         let shared = Arc::clone(self.confirmations.lock().entry(shard).or_default());
         let number = shared.requested.fetch_add(1, Ordering::SeqCst) + 1;
         let served = deadline.timeout(&self.node.clock, shared.served.lock()).await;
         let mut served = served.map_err(|_| StreamsError::Unconfirmed)?;
+
         if *served < number {
             let requested = shared.requested.load(Ordering::SeqCst);
             if self.node.led_shard(shard)?.group().ensure_linearizable(deadline).await.is_err() {
@@ -124,6 +131,7 @@ impl Streams {
                 }
             })
         });
+
         // The wait ends before the deadline, so that the caller learns the cause.
         let wait = Deadline::after(clock, INDEXING_WAIT.min(deadline.remaining(clock) / 2));
         loop {
@@ -153,6 +161,7 @@ impl Streams {
             };
             run_blocking(job).await.map_err(|_| RouteError::Stopping)?
         };
+
         let result = deadline.timeout(&self.node.clock, running).await;
         result
             .map_err(|_| StreamsError::Deadline)?

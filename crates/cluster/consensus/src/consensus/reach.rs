@@ -39,10 +39,12 @@ impl Consensus {
             let answer = deadline.timeout(clock, handler.call(node, payload)).await;
             return answer.map_err(|_| CallError::Deadline)?.map_err(CallError::Refused);
         }
+
         let link = self.peers.peer(node).and_then(|peer| peer.link());
         let carrier = link.ok_or(CallError::Unreachable { node })?.carrier();
         let hello = Some(wire::to_hello(&self.peers.hello(node)));
         let request = proto::CallRequest { hello, kind, payload };
+
         let mut client = transport::client(carrier);
         let reply = deadline.timeout(clock, client.call(self.peers.request(request))).await;
         match reply.map_err(|_| CallError::Deadline)? {
@@ -73,10 +75,12 @@ impl Consensus {
         let request = proto::CallRequest { hello: None, kind: CALL_BY_ADDRESS, payload };
         let mut client = transport::client(carrier);
         let reply = deadline.timeout(self.peers.clock(), client.call(request)).await;
+
         let reply = reply.map_err(|_| "no response in time")?.map_err(|status| {
             let cause = std::iter::successors(status.source(), |it| (*it).source()).last();
             cause.map_or_else(|| status.message().to_owned(), ToString::to_string)
         })?;
+
         match reply.into_inner().result.ok_or("the response is empty")? {
             proto::call_reply::Result::Payload(payload) => Ok(payload),
             proto::call_reply::Result::Refused(why) => Err(why),
@@ -116,6 +120,7 @@ impl Consensus {
         if command.len() > COMMAND_BYTES_MAX {
             return Err(ProposeError::TooLarge { bytes: command.len(), max: COMMAND_BYTES_MAX });
         }
+
         let mut term = self.leader_hint(shard).map_or(0, |hint| hint.term.get());
         for _ in 0..FENCE_ATTEMPTS {
             let fence = self.fences.current(term);
@@ -125,10 +130,12 @@ impl Consensus {
                     self.fences.abandon(fence);
                 }
             })?;
+
             let Some(accepted) = accepted_fence(&reply) else { return from_forwarded(reply) };
             term = accepted.term;
             self.fences.catch_up(accepted.epoch);
         }
+
         Err(ProposeError::NotLeader { leader: None })
     }
 
@@ -142,6 +149,7 @@ impl Consensus {
     ) -> Result<proto::ForwardReply, ProposeError> {
         let link = self.peers.peer(node).and_then(|peer| peer.link());
         let carrier = link.ok_or(ProposeError::NotLeader { leader: None })?.carrier();
+
         let clock = self.peers.clock();
         let timeout_ms = u32::try_from(deadline.remaining(clock).as_millis()).unwrap_or(u32::MAX);
         let request = proto::ForwardRequest {
@@ -151,6 +159,7 @@ impl Consensus {
             timeout_ms,
             fence: Some(fence),
         };
+
         let mut client = transport::client(carrier);
         let reply = deadline.timeout(clock, client.forward(self.peers.request(request))).await;
         match reply.map_err(|_| ProposeError::Deadline)? {
@@ -175,6 +184,7 @@ impl Consensus {
             let leader = hint.filter(|node| *node != own);
             return Err(to_failure(ProposeError::NotLeader { leader }));
         };
+
         let leadership = group.check_forwarded(&command).map_err(to_failure)?;
         let propose = || group.propose(leadership, command, None);
         let proposed = match from {
@@ -183,6 +193,7 @@ impl Consensus {
             }
             None => propose(),
         };
+
         let proposed = deadline.timeout(self.peers.clock(), proposed).await;
         Ok(proposed.unwrap_or(Err(ProposeError::Deadline)).map_err(to_failure)?.reply)
     }

@@ -77,6 +77,7 @@ impl<R: AsyncRead + Unpin> Reader<R> {
                 Some(whole) => whole - self.read.len(),
                 None => READ_BYTES,
             };
+
             self.read.reserve(missing);
             if self.source.read_buf(&mut self.read).await? == 0 {
                 return if self.read.is_empty() {
@@ -96,6 +97,7 @@ impl<R: AsyncRead + Unpin> Reader<R> {
                 return Err(damaged("the greeting is missing"));
             }
         }
+
         let found = self.read.split_to(bytes.len());
         if found == bytes { Ok(()) } else { Err(damaged("the greeting is invalid")) }
     }
@@ -109,16 +111,21 @@ fn encode(mut frame: proto::Frame) -> Pieces {
             pieces.push_back(std::mem::take(&mut entry.payload));
         }
     }
+
     let payload_bytes: usize = pieces.iter().map(Bytes::len).sum();
     let message_bytes = frame.encoded_len();
     let mut head = BytesMut::with_capacity(HEADER_BYTES + 4 * pieces.len() + message_bytes);
     for length in [message_bytes, pieces.len(), payload_bytes, 0] {
         head.put_u32(wire_length(length));
     }
-    pieces.iter().for_each(|payload| head.put_u32(wire_length(payload.len())));
+    for payload in &pieces {
+        head.put_u32(wire_length(payload.len()));
+    }
+
     frame.encode(&mut head).expect("the buffer has capacity for the message");
     let crc = crc32c::crc32c(&head[HEADER_BYTES..]);
     head[CRC_AT..HEADER_BYTES].copy_from_slice(&crc.to_be_bytes());
+
     let bytes = head.len() + payload_bytes;
     pieces.push_front(head.freeze());
     Pieces { pieces, bytes }
@@ -136,6 +143,7 @@ fn frame_bytes(read: &[u8]) -> io::Result<Option<usize>> {
     let message = next();
     let payloads = next();
     let payload_bytes = next();
+
     let whole = payloads.checked_mul(4).and_then(|lengths| {
         HEADER_BYTES.checked_add(lengths)?.checked_add(message)?.checked_add(payload_bytes)
     });
@@ -152,14 +160,17 @@ fn decode(mut bytes: Bytes) -> io::Result<proto::Frame> {
     if crc32c::crc32c(&bytes[..payloads * 4 + message_bytes]) != header.get_u32() {
         return Err(damaged("its checksum does not match"));
     }
+
     let mut lengths = bytes.split_to(payloads * 4);
     let message = bytes.split_to(message_bytes);
     let mut frame = proto::Frame::decode(message).map_err(|error| damaged(&error.to_string()))?;
+
     for entry in entries(&mut frame).filter(|entry| entry.payload.is_empty()) {
         let length = lengths.try_get_u32().ok().and_then(|length| usize::try_from(length).ok());
         let length = length.filter(|length| (1..=bytes.len()).contains(length));
         entry.payload = bytes.split_to(length.ok_or_else(|| damaged("a payload is missing"))?);
     }
+
     if lengths.has_remaining() || bytes.has_remaining() {
         return Err(damaged("a payload belongs to no entry"));
     }

@@ -56,6 +56,7 @@ impl RaftGroup {
     /// As [`Self::checkpoint`].
     pub async fn purge_log_start(&self) -> Result<(), CheckpointError> {
         self.checkpoint().await?;
+
         let _one_at_a_time = self.inner.checkpointing.lock().await;
         if self.positions().purged.is_none() {
             self.purge(BEGINNING).await?;
@@ -63,6 +64,7 @@ impl RaftGroup {
             let waited = self.inner.raft.wait(Some(ANNOUNCE_WAIT)).metrics(purged, "purged").await;
             waited.map_err(|_| CheckpointError::Stopped)?;
         }
+
         machine::flushed(&self.inner.journal).await
     }
 
@@ -112,9 +114,11 @@ impl RaftGroup {
         let many = covered.get().saturating_sub(self.inner.config.entries_kept);
         let newest =
             covered.get().saturating_sub(ENTRIES_KEPT_MIN.min(self.inner.config.entries_kept));
+
         // Purge all entries that are in old journal files, because one remaining entry pins a whole
         // file, including data that other shards deleted.
         let old = self.last_pinning_entry().map_or(0, LogIndex::get).min(covered.get());
+
         // Entries up to and including this index may be purged.
         let upto = many.max(heavy.saturating_sub(1)).min(newest).max(old);
         if upto <= self.purged() { Ok(()) } else { self.purge(LogIndex::new(upto)).await }
@@ -134,6 +138,7 @@ impl RaftGroup {
         if covers(&progress.get()) {
             return Ok(());
         }
+
         self.inner.raft.trigger().snapshot().await.map_err(|_| CheckpointError::Stopped)?;
         let announced = tokio::time::timeout(ANNOUNCE_WAIT, progress.wait_until(covers));
         match announced.await {

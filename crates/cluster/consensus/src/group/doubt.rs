@@ -41,12 +41,14 @@ impl RaftGroup {
             "this replica may have lost its newest entry: it neither votes for a leader without \
              the entry nor campaigns, until it has the entry again"
         );
+
         self.inner.raft.runtime_config().elect(false);
         let clock = self.inner.peers.clock();
         let end = clock.monotonic() + config.election_timeout_max * TIMEOUTS;
         while !self.may_campaign() && clock.monotonic() < end {
             tokio::time::sleep(config.heartbeat_interval).await;
         }
+
         if !self.may_campaign() {
             tracing::warn!(%shard, %doubted, "no leader has sent the entry: this replica votes again");
             self.inner.journal.clear_possibly_lost();

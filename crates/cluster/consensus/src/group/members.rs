@@ -40,6 +40,7 @@ impl RaftGroup {
         if *members.log_id() > metrics.local_committed {
             return MembersChange::Uncommitted;
         }
+
         match members.membership().get_joint_config().as_slice() {
             [_, .., target] => {
                 MembersChange::Joint(target.iter().copied().map(ReplicaId::new).collect())
@@ -78,6 +79,7 @@ impl RaftGroup {
             .into_iter()
             .map(|(replica, node)| (replica.get(), ReplicaLocation { node }))
             .collect();
+
         let formed = self.inner.raft.initialize(places).await;
         formed.map_err(|error| match error {
             RaftError::APIError(openraft::errors::InitializeError::NotAllowed(_)) => {
@@ -152,6 +154,7 @@ impl RaftGroup {
         keep_removed: bool,
     ) -> Result<(), ChangeMembersError> {
         assert_eq!(leadership.shard(), self.inner.shard, "the leadership belongs to another shard");
+
         // The Raft core checks the term as it writes the entry. A check made here could be stale by
         // then.
         let in_term = Precondition::CommittedLeaderId {
@@ -159,6 +162,7 @@ impl RaftGroup {
         };
         let is_planted = quipu_failpoint::is_planted("plant.members.any-term");
         let in_term = (!is_planted).then_some(in_term);
+
         let changed = self.inner.raft.change_membership_if(change, keep_removed, in_term).await;
         changed.map(drop).map_err(|error| self.membership_error(error))
     }

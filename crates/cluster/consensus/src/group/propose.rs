@@ -77,6 +77,7 @@ impl RaftGroup {
         if bytes > COMMAND_BYTES_MAX {
             return Err(ProposeError::TooLarge { bytes, max: COMMAND_BYTES_MAX });
         }
+
         let (responder, answer) = QuietResponder::pair();
         let write = self
             .inner
@@ -84,6 +85,7 @@ impl RaftGroup {
             .write(Command::propose(command, on_flushed))
             .with_leader(LeaderOfTerm::new(leadership.term().get()))
             .responder(responder);
+
         // The queue holds far more than can be in flight, so a single poll submits the command. The
         // future is unconstrained so that tokio's cooperative budget cannot make that poll return
         // pending.
@@ -131,6 +133,7 @@ impl RaftGroup {
         if command.len() > COMMAND_BYTES_MAX {
             return Err(ProposeError::TooLarge { bytes: command.len(), max: COMMAND_BYTES_MAX });
         }
+
         let checked = self.inner.machine.check_command(command.clone());
         checked.map_err(|invalid| ProposeError::Invalid { why: invalid.to_string() })?;
         Ok(leadership)
@@ -177,6 +180,7 @@ impl RaftGroup {
             let ready = ready.map_err(|_| ReadIndexError::Stopped)?;
             Ok(*ready.read_log_id().committed_leader_id())
         };
+
         deadline.timeout(clock, read).await.unwrap_or(Err(ReadIndexError::Deadline))
     }
 

@@ -31,6 +31,7 @@ pub(crate) async fn supervise(group: RaftGroup, peers: Arc<Peers>, fatal: Fatal)
         if let Some(end) = ended(&metrics) {
             return report(&group, &fatal, &end);
         }
+
         let is_unready_leader = publish(&group, &metrics, &peers);
         if !reports.changed(&metrics, is_unready_leader).await {
             let end = ended(&reports.take()).unwrap_or_else(|| CORE_PANICKED.to_owned());
@@ -120,6 +121,7 @@ fn publish(group: &RaftGroup, metrics: &RaftMetrics<TypeConfig>, peers: &Arc<Pee
     let now = status::status(metrics);
     keep_connected(group, &now, peers);
     let is_unready_leader = now.role == Role::Leader { is_ready: false };
+
     let mut has_new_leader = false;
     group.inner.status.send_if_modified(|before| {
         if before.role == Role::Stopped {
@@ -127,6 +129,7 @@ fn publish(group: &RaftGroup, metrics: &RaftMetrics<TypeConfig>, peers: &Arc<Pee
         }
         let changes = !before.is_same_ignoring_positions(&now);
         has_new_leader = changes && now.leader.is_some() && now.leader != before.leader;
+
         let leads = matches!(now.role, Role::Leader { .. });
         if has_new_leader || leads && now.term != before.term {
             tracing::info!(
@@ -137,9 +140,11 @@ fn publish(group: &RaftGroup, metrics: &RaftMetrics<TypeConfig>, peers: &Arc<Pee
                 "shard has a leader"
             );
         }
+
         *before = now;
         changes
     });
+
     if has_new_leader {
         group.inner.metrics.leadership_changes.increment(1);
         peers.beat_now();
@@ -152,7 +157,9 @@ fn publish(group: &RaftGroup, metrics: &RaftMetrics<TypeConfig>, peers: &Arc<Pee
 fn keep_connected(group: &RaftGroup, now: &RaftGroupStatus, peers: &Arc<Peers>) {
     if now.members_since != group.inner.status.borrow().members_since {
         let members = group.members();
-        members.iter().for_each(|member| drop(peers.keep(member.node)));
+        for member in &members {
+            drop(peers.keep(member.node));
+        }
         let newcomers = members.iter().filter(|member| !member.is_voter);
         peers.set_learners(group.shard(), newcomers.map(|member| member.replica));
     }

@@ -20,8 +20,10 @@ impl RaftGroup {
             return Ok(());
         }
         self.may_succeed(to)?;
+
         let trigger = self.inner.raft.trigger();
         trigger.transfer_leader(to.get()).await.map_err(|_| TransferError::Stopped)?;
+
         let mut status = self.status();
         let taken = status.wait_for(|status| {
             status.leader.is_some_and(|(leader, _)| leader == to) || status.role == Role::Stopped
@@ -42,6 +44,7 @@ impl RaftGroup {
         if self.leadership().is_none() {
             return Err(TransferError::NotLeader { leader: self.other_leader() });
         }
+
         let members = self.members();
         let member = members.iter().find(|member| member.replica == to && member.is_voter);
         let member = member.ok_or(TransferError::NotVoter(to))?;
@@ -49,6 +52,7 @@ impl RaftGroup {
         if !self.inner.peers.is_mutual(member.node) {
             return Err(TransferError::NotAlive(to));
         }
+
         let last = self.positions().last.map_or(0, |last| last.index.get() + 1);
         let matched = self.replication().into_iter().find(|(replica, _, _)| *replica == to);
         let matched = matched.and_then(|(_, _, matched)| matched).map_or(0, |at| at.get() + 1);

@@ -41,16 +41,19 @@ pub(super) async fn send(
 ) -> Result<RaftVote, String> {
     let address = peers.answering_address(node).ok_or("there is no connection to the node")?;
     let carrier = peers.connect(node, address).await?;
+
     let manifest = offer.source.manifest();
     let begin = Part::Begin(begin(peers, node, target, &offer, manifest.len()));
     let opening = std::iter::once(begin).chain(pieces(manifest).map(Part::Manifest));
     let (parts, queue) = mpsc::channel(CHUNKS_AHEAD);
     let all = futures::stream::iter(opening.map(part)).chain(ReceiverStream::new(queue));
+
     let answers = transport::client(carrier).install_snapshot(peers.request(all)).await;
     let mut answers = answers.map_err(|status| status.message().to_owned())?.into_inner();
     let Answer::Have(have) = next(&mut answers).await? else {
         return Err("the receiver did not report the data that it already has".to_owned());
     };
+
     // Send chunks and wait for a response concurrently. A response that arrives before the last
     // chunk was sent is a rejection, and stops the transfer.
     let installed = tokio::select! {
@@ -61,6 +64,7 @@ pub(super) async fn send(
             next(&mut answers).await?
         }
     };
+
     match installed {
         Answer::Installed(vote) => Ok(wire::from_ballot(&vote)),
         Answer::Have(_) => Err("the receiver restarted the transfer".to_owned()),
@@ -113,12 +117,14 @@ async fn push_chunks(
         let (chunk, next) = read.map_err(|error| error.to_string())?;
         cursor = next;
         let Some(chunk) = chunk else { break };
+
         peers.pace.admit(peers.clock(), chunk.len()).await;
         sent.increment(u64::try_from(chunk.len()).expect("a length fits in u64"));
         quipu_failpoint::hit("consensus.snapshot.send.before");
         push(parts, Part::Chunk(chunk)).await?;
         quipu_failpoint::hit("consensus.snapshot.send.after");
     }
+
     push(parts, Part::End(proto::SnapshotEnd {})).await
 }
 

@@ -115,11 +115,13 @@ impl<S> Session<S> {
         self.sent += 1;
         self.acked.lock().lead(&request.vote);
         let (append, bytes) = wire::to_append(request, self.target, self.session, self.sent);
+
         let overdue_at = Instant::now() + self.request_timeout;
         let last = request.entries.last().map(|entry| &entry.log_id);
         let last = last.or(request.prev_log_id.as_ref()).map(|id| id.index);
         self.in_flight.push_back(InFlight { number: self.sent, last, bytes, overdue_at });
         self.in_flight_bytes += bytes;
+
         self.pause = self.pause_after(bytes).map(|pause| Box::pin(tokio::time::sleep(pause)));
         let body = Body::Append(append);
         if self.is_urgent { self.link.send_urgent(body) } else { self.link.send(body) }
@@ -145,6 +147,7 @@ impl<S> Session<S> {
             self.held = None;
             return self.send(&request);
         }
+
         if self.held.is_none() {
             self.hold.as_mut().reset(Instant::now() + COMMIT_DELAY);
         }
@@ -174,12 +177,14 @@ impl<S> Session<S> {
             self.responded_up_to = self.responded_up_to.max(first.last);
             self.in_flight.pop_front();
         }
+
         let result = wire::from_outcome(answer.result);
         self.is_over = !matches!(result, Ok(Ok(_)));
         let result = result.map_err(unreachable)?;
         if let Err(why) = self.check(&result) {
             return Err(self.fail(why));
         }
+
         if let Some(lost) = self.acked.lock().note(&result) {
             tracing::error!(shard = self.target.shard, replica = self.target.replica, %lost);
         }
@@ -199,6 +204,7 @@ impl<S> Session<S> {
                 return checked.map_err(|why| why.to_string());
             }
         };
+
         let last = self.responded_up_to;
         let replica = self.target.replica;
         if named <= last {
@@ -241,6 +247,7 @@ where
         if this.is_over {
             return Poll::Ready(None);
         }
+
         loop {
             match this.answers.poll_recv(cx) {
                 Poll::Ready(Some(answer)) => return Poll::Ready(Some(this.settle(answer))),
@@ -249,9 +256,11 @@ where
                 }
                 Poll::Pending => {}
             }
+
             if let Err(gone) = this.poll_held(cx) {
                 return Poll::Ready(Some(Err(this.fail(gone))));
             }
+
             if !this.has_capacity() {
                 break;
             }
@@ -261,6 +270,7 @@ where
                 }
                 this.pause = None;
             }
+
             let Some(input) = this.input.as_mut() else { break };
             match Pin::new(input).poll_next(cx) {
                 Poll::Ready(Some(request)) => {
@@ -278,6 +288,7 @@ where
                 Poll::Pending => break,
             }
         }
+
         if this.input.is_none() && this.in_flight.is_empty() {
             this.is_over = true;
             return Poll::Ready(None);

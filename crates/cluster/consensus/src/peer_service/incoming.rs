@@ -55,10 +55,12 @@ impl Incoming {
         // Responses are small and need only one priority, so they all use the urgent queue.
         let (answers, queue) = mpsc::channel(UNANSWERED_MAX);
         let (_, no_bulk) = mpsc::channel(1);
+
         let peers = consensus.peer_table();
         peer.record_identity(&sender, peers.clock().monotonic());
         peer.opened();
         peers.note_change();
+
         let allowed = BTreeSet::new();
         let work = FuturesUnordered::new();
         let incoming = Self { consensus, peer, sender, allowed, frames, answers, work };
@@ -67,8 +69,13 @@ impl Incoming {
 
     /// Records from where the peer has connected, if it advertises a host name.
     pub(crate) fn note_source(&self, from: SocketAddr) {
-        let name = Some(&self.sender.address).filter(|it| it.parse::<SocketAddr>().is_err());
-        let port = name.and_then(|name| name.rsplit_once(':')?.1.parse().ok());
+        let address = &self.sender.address;
+        let is_name = address.parse::<SocketAddr>().is_err();
+        let port = if is_name {
+            address.rsplit_once(':').and_then(|(_, port)| port.parse().ok())
+        } else {
+            None
+        };
         self.peer.set_source(port.map(|port| SocketAddr::new(from.ip().to_canonical(), port)));
     }
 
@@ -84,6 +91,7 @@ impl Incoming {
                 }
                 frame = self.frames.next(&config), if self.work.len() < UNANSWERED_MAX => {
                     let Some(frame) = frame else { break };
+
                     let now = self.consensus.peer_table().clock().monotonic();
                     if !self.peer.heard(self.sender.starts.current(), now) {
                         tracing::warn!(node = %self.peer.node(), "closing the stream of a peer process that has been replaced by \
@@ -93,6 +101,7 @@ impl Incoming {
                     if self.consensus.peer_table().policy().is_shut_out(self.sender.node) {
                         break;
                     }
+
                     self.take(frame);
                 }
             }
@@ -146,6 +155,7 @@ impl Incoming {
         if self.allowed.contains(&(target.shard, ballot.replica)) {
             return self.consensus.addressed(&target);
         }
+
         let group = self.consensus.addressed_by(&self.sender, &target, &ballot)?;
         self.allowed.insert((target.shard, ballot.replica));
         Ok(group)
@@ -158,6 +168,7 @@ impl Incoming {
         if !self.peer.is_guest() {
             return;
         }
+
         if let Some(peer) = peers.guest(self.sender.node).filter(|peer| !peer.is_guest()) {
             peer.record_identity(&self.sender, peers.clock().monotonic());
             peer.set_source(self.peer.source());
@@ -200,9 +211,12 @@ fn append_to(
     let bytes: usize = append.entries.iter().map(|entry| entry.payload.len()).sum();
     // Heartbeats and commit notifications need no disk space.
     let has_room = bytes == 0 || disk.admit_entries(bytes).is_ok();
-    let group =
-        group.and_then(|it| has_room.then_some(it).ok_or_else(|| "the disk is full".to_owned()));
+    let group = match group {
+        Ok(_) if !has_room => Err("the disk is full".to_owned()),
+        group => group,
+    };
     let request = wire::from_append(append).map_err(|error| error.to_string());
+
     async move {
         let result = match (group, request) {
             (Ok(group), Ok(request)) => append_entries(&group, request).await,
@@ -217,6 +231,7 @@ async fn append_entries(group: &RaftGroup, request: AppendEntriesRequest<TypeCon
     if let Err(why) = checked.and_then(|()| bounds::check_append(&request)) {
         return Outcome::Unavailable(why.to_string());
     }
+
     let previous = request.prev_log_id;
     let last = last_id(&request);
     match group.raft().append_entries(request).await {
@@ -251,9 +266,11 @@ async fn poll_group(
     let mut request = wire::from_vote(vote).ok_or("a vote without a candidate")?;
     group.check_ballot(&request.vote, false).map_err(|why| why.to_string())?;
     group.check_candidate(request.last_log_id.as_ref())?;
+
     // The lease protects a live leader from being deposed. If the leader's node is dead, mark the
     // request as a transfer so that openraft ignores the lease.
     request.leadership_transfer |= consensus.has_lost_leader(group).await;
+
     let response = if vote.is_pre_vote {
         group.raft().pre_vote(request).await
     } else {
@@ -278,6 +295,7 @@ async fn take_over(group: &RaftGroup, transfer: &proto::Transfer) -> Result<(), 
     let leader = transfer.leader.as_ref().ok_or("a transfer without a leader")?;
     let leader = wire::from_ballot(leader);
     group.check_ballot(&leader, true).map_err(|why| why.to_string())?;
+
     let request = openraft::raft::TransferLeaderRequest::new(
         leader,
         transfer.successor,

@@ -42,9 +42,10 @@ pub(super) async fn begin(
     parts: &mut Streaming<proto::SnapshotPart>,
 ) -> Result<proto::SnapshotBegin, Status> {
     let first = tokio::time::timeout(super::HELLO_WAIT, parts.message()).await;
-    match first.map_err(|_| {
+    let first = first.map_err(|_| {
         Status::deadline_exceeded("timed out waiting for the start of the snapshot")
-    })?? {
+    })??;
+    match first {
         Some(proto::SnapshotPart { part: Some(Part::Begin(begin)) }) => Ok(begin),
         Some(_) | None => {
             Err(Status::invalid_argument("the first part is not the start of a snapshot"))
@@ -75,6 +76,7 @@ async fn manifest(
             "the manifest has {announced} bytes, the limit is {MANIFEST_BYTES_MAX}"
         )));
     }
+
     let announced = usize::try_from(announced).expect("the bound fits in usize");
     // The buffer grows with the bytes received, not with the announced size.
     let mut manifest = BytesMut::new();
@@ -88,6 +90,7 @@ async fn manifest(
             Some(_) | None => return Err(Status::invalid_argument("the manifest is truncated")),
         }
     }
+
     if manifest.len() > announced {
         return Err(Status::invalid_argument("the manifest is longer than announced"));
     }
@@ -118,10 +121,12 @@ impl Transfer {
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
         let last_log_id = begin.last.as_ref().map(wire::from_id);
         check(&group, &vote, last_log_id).await?;
+
         let meta = SnapshotMeta { last_log_id, last_membership };
         let manifest = manifest(parts, begin.manifest_bytes).await?;
         let receiver = group.machine().receiver(manifest).await;
         let receiver = receiver.map_err(|error| Status::aborted(error.to_string()))?;
+
         tracing::info!(shard = %group.shard(), %meta, "receiving a snapshot");
         let room = Reservation::new(disk, receiver.staged_bytes());
         Ok(Self { group, vote, meta, receiver, room, _slot: snapshot_slot })
@@ -165,6 +170,7 @@ impl Transfer {
                 }
             }
         }
+
         self.receiver = snapshot::finish(self.receiver).await.map_err(refused)?;
         self.install().await
     }
@@ -186,6 +192,7 @@ impl Transfer {
         if let Some(answer) = from_log(&self.group, self.vote, self.meta.last_log_id).await? {
             return Ok(answer);
         }
+
         let data = SnapshotData::Received(self.receiver);
         let snapshot: SnapshotOf<TypeConfig, SnapshotData> =
             openraft::Snapshot { meta: self.meta, snapshot: data };
@@ -201,12 +208,12 @@ async fn check(group: &RaftGroup, vote: &RaftVote, end: Option<LogId>) -> Result
     let committed = group.committed().await;
     let committed = committed.map_err(|error| Status::unavailable(error.to_string()))?;
     let checked = group.check_ballot(vote, true);
-    checked.and_then(|()| bounds::check_snapshot(vote, end.as_ref(), committed.as_ref())).map_err(
-        |why| {
-            tracing::warn!(shard = %group.shard(), %why);
-            Status::failed_precondition(why.to_string())
-        },
-    )
+    let checked =
+        checked.and_then(|()| bounds::check_snapshot(vote, end.as_ref(), committed.as_ref()));
+    checked.map_err(|why| {
+        tracing::warn!(shard = %group.shard(), %why);
+        Status::failed_precondition(why.to_string())
+    })
 }
 
 /// Checks whether the replica's log reached the snapshot's end while the snapshot was in flight. If

@@ -176,6 +176,7 @@ impl Peer {
         if present.is_some_and(|present| present != start) {
             return false;
         }
+
         health.last_heard = Some(at);
         health.one_way_since = is_one_way.then_some(health.one_way_since.unwrap_or(at));
         true
@@ -190,6 +191,7 @@ impl Peer {
             // rejected as a duplicate while the connection of the old one was still closing.
             health.duplicate = None;
         }
+
         health.identity = Some(identity.clone());
         health.last_heard = Some(at);
         health.rejected = None;

@@ -14,9 +14,11 @@ impl Peers {
         let nodes = |ids: &[u64]| BTreeSet::from_iter(ids.iter().copied().map(NodeId::new));
         let is_news = {
             let mut health = peer.health();
-            (health.heard, health.is_short_of_disk) = (nodes(&beat.heard), beat.is_short_of_disk);
+            health.heard = nodes(&beat.heard);
+            health.is_short_of_disk = beat.is_short_of_disk;
             std::mem::replace(&mut health.lost, nodes(&beat.lost)) != health.lost
         };
+
         let own = beat.leads.iter().map(|it| (it.shard, it.term, peer.node()));
         let relayed = beat.relayed.iter().map(|it| (it.shard, it.term, NodeId::new(it.node)));
         let mut hints = self.hints.lock();
@@ -28,6 +30,7 @@ impl Peers {
             }
         }
         drop(hints);
+
         if is_news {
             self.changed.notify_one();
         }
@@ -38,10 +41,12 @@ impl Peers {
         let mut peers = self.all();
         peers.retain(|peer| self.hears(peer));
         let heard = Vec::from_iter(peers.iter().map(|peer| peer.node()));
+
         let is_missed = |node: &&NodeId| {
             peers.iter().any(|peer| peer.node() != **node && !peer.health().heard.contains(node))
         };
         let missed = BTreeSet::from_iter(heard.iter().filter(is_missed));
+
         let hints = self.hints.lock();
         let relayed = hints.iter().filter(|(_, hint)| missed.contains(&hint.node));
         let relayed = relayed.map(|(shard, hint)| proto::RelayedHint {
@@ -58,6 +63,7 @@ impl Peers {
         if self.is_heard(node) {
             return true;
         }
+
         let last = self.peer(node).and_then(|peer| peer.health().last_heard);
         let is_settled =
             |at| self.clock.monotonic().saturating_sub(at) > 2 * self.config.silence_max;

@@ -30,10 +30,12 @@ impl Coordinator {
         if known.image.level < FormatLevel::KAFKA {
             return Err(GroupError::LevelRequired { required: FormatLevel::KAFKA });
         }
+
         self.wait_for_members(&shard, &name, deadline).await?;
         let native: BTreeSet<TopicId> = shard.groups().read(|groups| {
             groups.group(&name).into_iter().flat_map(|it| it.topics().keys().copied()).collect()
         });
+
         let leadership = Leadership::of(&shard);
         let (results, has_members, proposed) =
             self.classic.update((leadership, &name), |group| {
@@ -42,6 +44,7 @@ impl Coordinator {
                     check_empty(&name, group)?;
                 }
                 let classic = classic.unwrap_or_default();
+
                 let mut deleted = BTreeMap::<_, BTreeSet<_>>::new();
                 let check = |id: &PartitionId| {
                     known.route(id.topic, id.index)?;
@@ -54,11 +57,13 @@ impl Coordinator {
                     Ok(())
                 };
                 let results: Vec<_> = partitions.iter().map(check).collect();
+
                 let command = Command::DeleteOffsets { group: name.clone(), partitions: deleted };
                 let command = encode_in_term(&self.node, leadership.term, command)?;
                 let proposed = shard.change_groups(command, deadline);
                 Ok((results, group.member_count() > 0, proposed))
             })?;
+
         match decode_outcome(&proposed.await?) {
             // A classic group has no positions before its first offset commit.
             Err(GroupError::Refused(Refusal::UnknownGroup { .. })) if has_members => Ok(results),

@@ -68,24 +68,31 @@ impl Coordinator {
         transaction: Option<&Sender>,
         deadline: Deadline,
     ) -> Result<Vec<Result<(), GroupError>>, GroupError> {
-        transaction.map(|sender| self.transactional_id(&sender.id)).transpose()?;
+        if let Some(sender) = transaction {
+            self.transactional_id(&sender.id)?;
+        }
         // Other nodes name a new coordinator before it is ready, and librdkafka retries only once.
         self.wait_for_election(&commit.group).await;
         let (name, shard) = self.coordinated_with_quorum(&commit.group)?;
+
         let member = match &commit.member {
             Some((ids, generation)) => {
                 Some((member_id(&ids.member)?, ids.instance.as_deref(), *generation))
             }
             None => None,
         };
+
         let partitions = commit.positions.iter().map(|it| it.partition).collect::<Vec<_>>();
         let known = self.node.image_with_partitions(partitions.into_iter(), deadline).await;
         let bounds = self.reset_bounds(&shard, &name, &commit.positions, &known, deadline).await;
+
         let mut offsets = BTreeMap::new();
         let check = |position: ClassicPosition| {
             let partition = position.partition;
             known.route(partition.topic, partition.index)?;
-            offsets.extend(position.check(&bounds)?.map(|new| (partition, new)));
+            if let Some(new) = position.check(&bounds)? {
+                offsets.insert(partition, new);
+            }
             Ok(())
         };
         let results = commit.positions.into_iter().map(check).collect();
@@ -98,6 +105,7 @@ impl Coordinator {
             None => (Command::Commit { group: name.clone(), member: None, offsets }, None),
         };
         let command = encode_in_term(&self.node, leadership.term, command)?;
+
         let now = self.node.clock.monotonic();
         let proposed = self.classic.update((leadership, &name), |group| {
             match &member {
@@ -112,9 +120,11 @@ impl Coordinator {
                 None if group.member_count() > 0 => return Err(Rejection::UnknownMember.into()),
                 None => {}
             }
+
             let propose = |command| is_needed.then(|| shard.change_groups(command, deadline));
             self.connections.if_same(connection, leadership.term, now, command, propose)
         })?;
+
         let Some(proposed) = proposed else { return Ok(results) };
         match decode_outcome(&proposed.await?) {
             // The group has native members, and this client is not one of them.
@@ -140,6 +150,7 @@ impl Coordinator {
             let resets = resets.filter(|it| is_stored(it.partition));
             resets.map(|it| (it.partition, None)).collect()
         });
+
         if !bounds.is_empty() {
             let asked = bounds.keys().map(|partition| (*partition, None)).collect();
             for (partition, found) in reader_lags(&self.node, known, asked, deadline).await {
@@ -167,6 +178,7 @@ impl ClassicPosition {
             (_, Some(None)) => return Err(RouteError::NotReady.into()),
             (_, None | Some(Some(_))) => return Ok(None),
         };
+
         // The Kafka port reports no leader epochs, so an epoch from a client has no meaning here.
         let leader_epoch = LeaderEpoch::new(-1);
         CommitPosition { partition, offset, leader_epoch, metadata }.check().map(Some)

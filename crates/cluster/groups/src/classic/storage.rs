@@ -56,7 +56,9 @@ impl Storage for ShardStorage {
 
     fn read(&self, visit: &mut dyn FnMut(&GroupName, &SavedGroup)) {
         self.shard.groups().read(|groups| {
-            groups.classic().iter().for_each(|(name, saved)| visit(name, saved));
+            for (name, saved) in groups.classic() {
+                visit(name, saved);
+            }
         });
     }
 
@@ -64,10 +66,12 @@ impl Storage for ShardStorage {
         if !saves_members(&self.node) {
             return None;
         }
+
         let command = Command::SaveClassic { group: name.clone(), saved: group.save() };
         let deadline = Deadline::after(&self.node.clock, SAVE_WAIT);
         let proposed = encode_in_term(&self.node, term, command)
             .map(|command| self.shard.change_groups(command, deadline));
+
         let name = name.clone();
         let saving = async move {
             let saved = async { decode_outcome(&proposed?.await?) }.await;

@@ -139,12 +139,14 @@ impl Table {
     pub(crate) fn delete_unused(&self, leadership: Leadership) {
         let mut state = self.lock();
         let Ok(shard) = state.shard(leadership) else { return };
+
         let mut unused = Vec::new();
         shard.storage.read(&mut |name, _| {
             if !shard.groups.contains_key(name) {
                 unused.push(name.clone());
             }
         });
+
         for name in unused {
             drop(shard.storage.save(leadership.term, &name, &Group::default()));
         }
@@ -178,6 +180,7 @@ impl Table {
         if has_native_members() {
             return Err(GroupError::OtherProtocol { group: name.clone(), members: "Quipu" });
         }
+
         let bytes_max = self.group_bytes_max(&mut state, (leadership, name), &join.host)?;
         state.shard(leadership)?.update(name, |entry| {
             if entry.group.bytes() == 0 {
@@ -185,6 +188,7 @@ impl Table {
             }
             let request = entry.next_request();
             entry.group.join(now, request, join, bytes_max).map_err(rejected)?;
+
             let (sender, receiver) = oneshot::channel();
             entry.joins.insert(request, sender);
             Ok(response(receiver))
@@ -218,6 +222,7 @@ impl Table {
         creator: &str,
     ) -> Result<usize, GroupError> {
         state.shard(leadership)?;
+
         let entry = state.shards.get(&leadership.shard).and_then(|shard| shard.groups.get(name));
         let (host, bytes) = entry.map_or((creator, 0), |it| (it.host.as_str(), it.group.bytes()));
         let of_host = state.shards.values().filter_map(|shard| shard.host_bytes.get(host)).sum();
@@ -262,9 +267,11 @@ impl Table {
     ) {
         let mut state = self.lock();
         let Ok(shard) = state.shard(leadership) else { return };
+
         for (name, entry) in shard.groups.iter_mut().filter(|(_, entry)| entry.is_unsaved()) {
             entry.saving = shard.storage.save(leadership.term, name, &entry.group);
         }
+
         for name in shard.groups.keys().cloned().collect::<Vec<_>>() {
             shard.update(&name, |Entry { group, .. }| {
                 if has_native_members(&name) {
@@ -329,7 +336,8 @@ impl ShardGroups {
     fn clear(&mut self) {
         self.groups.clear();
         self.host_bytes.clear();
-        (self.term, self.bytes) = (None, 0);
+        self.term = None;
+        self.bytes = 0;
     }
 
     /// Replaces the groups with the saved ones. They may exceed the node's memory for groups, which
@@ -338,6 +346,7 @@ impl ShardGroups {
         self.clear();
         self.term = Some(term);
         let now = self.clock.monotonic();
+
         self.storage.read(&mut |name, saved| {
             let Some(host) = saved.host().map(str::to_owned) else { return };
             let group = Group::load(saved, now);
@@ -352,25 +361,29 @@ impl ShardGroups {
     fn update<T>(&mut self, name: &GroupName, change: impl FnOnce(&mut Entry) -> T) -> T {
         debug_assert!(self.term.is_some(), "the saved groups are loaded before one changes");
         let entry = self.groups.entry(name.clone()).or_default();
+
         let bytes = entry.group.bytes();
         let generation = entry.group.generation();
         let phase = entry.group.phase();
         let changed = change(entry);
         let outputs = entry.group.take_outputs();
+
         // During a rebalance, the new id of a static member is saved with the next generation.
         let is_replaced = phase == Phase::Stable
             && outputs.iter().any(|it| matches!(it, Output::Removed(_, Removal::Replaced)));
+        let has_advanced = (phase, generation) != (entry.group.phase(), entry.group.generation());
         if let Some(term) = self.term
-            && (is_replaced
-                || (phase, generation) != (entry.group.phase(), entry.group.generation()))
+            && (is_replaced || has_advanced)
         {
             entry.saving = self.storage.save(term, name, &entry.group);
         }
         entry.deliver(name, outputs);
+
         debug_assert!(
             entry.joins.len() + entry.syncs.len() <= entry.group.member_count(),
             "a request waits only for a member, and at most one for each"
         );
+
         if entry.group.generation() != generation {
             let generation = entry.group.generation().get();
             let members = entry.group.member_count();
@@ -381,6 +394,7 @@ impl ShardGroups {
                 "a classic group rebalanced"
             );
         }
+
         if entry.group.bytes() != bytes {
             self.bytes = self.bytes - bytes + entry.group.bytes();
             let of_host = self.host_bytes.remove(&entry.host).unwrap_or(0);
@@ -393,6 +407,7 @@ impl ShardGroups {
                 "the memory of every group counts for a host"
             );
         }
+
         if entry.group.bytes() == 0 {
             self.groups.remove(name);
         }
@@ -424,7 +439,9 @@ impl Entry {
                 }
                 Output::Synced(request, synced) => {
                     let response = (synced, self.saving.clone());
-                    drop(self.syncs.remove(&request).map(|sender| sender.send(response)));
+                    if let Some(sender) = self.syncs.remove(&request) {
+                        drop(sender.send(response));
+                    }
                 }
                 Output::Removed(member, why) => {
                     let group = name.as_str();

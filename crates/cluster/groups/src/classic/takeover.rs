@@ -106,6 +106,7 @@ impl Coordinator {
                     && !self.node.image().kafka.is_empty()
                     && !has_native_members(shard, group)
             });
+
             if !is_unknown {
                 return Ok(());
             }

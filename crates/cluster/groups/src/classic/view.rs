@@ -44,6 +44,7 @@ impl ClassicView {
             epoch: u64::from(group.generation.get().unsigned_abs()),
             ..stored.summary
         };
+
         DescribedGroup {
             summary,
             assignor: group.protocol,
@@ -91,10 +92,12 @@ impl Coordinator {
         let Some(group) = shard.groups().read(|groups| groups.group(&name).cloned()) else {
             return Ok(None);
         };
+
         let image = self.node.image();
         let members = group.members().map(|member| self.as_classic(&name, &group, member, &image));
         let members: Vec<MemberDescription> = members.collect();
         let unchanged_ms = self.node.clock.cluster_ms().saturating_sub(group.changed_at().get());
+
         Ok(Some(Description {
             phase: group.state().into(),
             generation: Generation::new(i32::try_from(group.epoch().get()).unwrap_or(i32::MAX)),
@@ -116,12 +119,14 @@ impl Coordinator {
         let described = self.describe(name, group, member);
         let topic_name = |topic| image.topic_by_id(topic).map(|topic| topic.name.clone());
         let topics: Vec<_> = member.resolved().iter().filter_map(topic_name).collect();
+
         let mut partitions = Partitions::new();
         for partition in described.assigned.iter().chain(&described.revoking) {
             if let Some(topic) = topic_name(&partition.topic) {
                 partitions.entry(topic).or_default().push(partition.index);
             }
         }
+
         MemberDescription {
             id: described.id,
             instance: described.instance,

@@ -67,13 +67,16 @@ impl Connections {
         let Some((key, connection)) = request else { return Ok(queue(command)) };
         let connection = (term, connection);
         let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(&command);
+
         let mut known = self.0.lock();
         let last = known.remove(&key).filter(|last| last.connection == connection);
         let passes =
             last.as_ref().is_some_and(|it| it.rejected.is_empty() || it.rejected.contains(&hash))
                 || quipu_failpoint::is_planted("plant.transaction.connection-unchecked");
-        let mut rejected = last.filter(|_| !passes).map(|it| it.rejected).unwrap_or_default();
+
+        let mut rejected = Vec::new();
         if !passes {
+            rejected = last.map(|it| it.rejected).unwrap_or_default();
             // Java repeats its oldest request, and librdkafka its newest.
             rejected.truncate(REJECTED_MAX - 1);
             rejected.push(hash);

@@ -65,6 +65,7 @@ impl Endings {
         let Some(mut task) = self.finish(shard, id, None) else { return Ok(()) };
         let deadline = deadline.earlier(Deadline::after(&self.node.clock, WAIT_MAX));
         let _exited = deadline.timeout(&self.node.clock, task.changed()).await;
+
         // The task also exits if this node stops leading.
         if shard.groups().read(|groups| ending(groups, id).is_some()) {
             return Err(Refusal::TransactionEnding { id: id.clone() }.into());
@@ -87,8 +88,10 @@ impl Endings {
             if let Some(task) = running.get(&ending.key).filter(|it| it.has_changed().is_ok()) {
                 return Some(task.clone());
             }
+
             let (alive, task) = watch::channel(());
             running.insert(ending.key, task.clone());
+
             let node = Arc::clone(&self.node);
             let log = Arc::clone(&self.log);
             let shard = shard.clone();
@@ -133,6 +136,7 @@ async fn send_result(
             tracing::warn!(id, participant, suppressed, "a transaction cannot end yet; retrying");
         }
     }
+
     let ended = Command::Transaction { id, command: TransactionCommand::Ended { key } };
     shard.change_groups(ended.encode(), step()?).await.ok().map(drop)
 }

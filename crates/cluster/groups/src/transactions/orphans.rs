@@ -44,11 +44,13 @@ fn open_in(shard: &Shard) -> Open {
     let mut add = |it: Enlistment, participant| {
         open.entry(it.coordinator).or_default().entry(it.key).or_default().push(participant);
     };
+
     for handle in shard.partitions().into_iter().filter_map(|it| shard.partition(it)) {
         for (enlisted, _) in handle.open_transactions() {
             add(enlisted, Participant::Partition(handle.id()));
         }
     }
+
     shard.groups().read(|groups| {
         for name in groups.names() {
             for (enlisted, _) in groups.group(name).into_iter().flat_map(|it| it.staged()) {
@@ -69,8 +71,10 @@ async fn abort_unknown(
     if open.is_empty() {
         return;
     }
+
     let deadline = Deadline::after(&node.clock, INTERVAL);
     let Some(unfinished) = unfinished(node, coordinator, deadline).await else { return };
+
     let orphans = open.into_iter().filter(|(key, _)| !unfinished.contains(key));
     let aborts = orphans.map(|(key, participants)| {
         tracing::info!(?key, %coordinator, "ending a transaction that its coordinator has ended");
@@ -97,6 +101,7 @@ pub(crate) async fn serve(node: Arc<Node>, request: Bytes) -> Result<Bytes, Stri
     let shard = node.led_shard(shard).map_err(|error| error.to_string())?;
     let confirmed = shard.group().ensure_linearizable(Deadline::after(&node.clock, INTERVAL)).await;
     confirmed.map_err(|error| error.to_string())?;
+
     let keys: Vec<TransactionKey> =
         shard.groups().read(|it| it.transactions().unfinished().map(|(.., it)| it.key).collect());
     Ok(keys.encode())

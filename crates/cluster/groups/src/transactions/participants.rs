@@ -58,8 +58,8 @@ impl Payload for Participant {
         match self {
             Self::Partition(id) => ([0], *id).put(bytes),
             Self::Group(group) => {
-                bytes
-                    .put_u8(u8::try_from(group.as_str().len()).expect("a name has 1 to 255 bytes"));
+                let length = u8::try_from(group.as_str().len()).expect("a name has 1 to 255 bytes");
+                bytes.put_u8(length);
                 bytes.put_slice(group.as_str().as_bytes());
             }
         }
@@ -70,7 +70,12 @@ impl Payload for Participant {
         if length == 0 {
             return PartitionId::take(bytes).map(Self::Partition);
         }
-        let name = (bytes.len() >= length.into()).then(|| bytes.split_to(length.into()))?;
+
+        let length = usize::from(length);
+        if bytes.len() < length {
+            return None;
+        }
+        let name = bytes.split_to(length);
         GroupName::new(str::from_utf8(&name).ok()?).ok().map(Self::Group)
     }
 }
@@ -92,6 +97,7 @@ pub(super) async fn send(
             }
         }
         let known = node.image_with_partitions(partitions.into_iter(), attempt).await;
+
         let mut by_shard: BTreeMap<Option<ShardId>, Vec<Participant>> = BTreeMap::new();
         for participant in left {
             let shard = match &participant {
@@ -107,9 +113,11 @@ pub(super) async fn send(
             };
             by_shard.entry(shard).or_default().push(participant);
         }
+
         let calls =
             by_shard.into_iter().map(|(shard, all)| call(node, shard, command, all, attempt));
         left = join_all(calls).await.concat();
+
         if left.is_empty() || deadline.remaining(&node.clock) <= RETRY_SOON {
             return left;
         }
@@ -128,6 +136,7 @@ async fn call(
     let Some((shard, leader)) = shard.zip(shard.and_then(|it| node.known_leader_of(it))) else {
         return all;
     };
+
     let request: Request = ((shard, command), all);
     let response =
         node.consensus.call(leader, calls::PARTICIPATE, request.encode(), deadline).await;
@@ -149,6 +158,7 @@ async fn serve(
     let ((shard, command), all) =
         Request::decode(request).ok_or("payload is not a command of a transaction")?;
     let shard = node.led_shard(shard).map_err(|error| error.to_string())?;
+
     let deadline = Deadline::after(&node.clock, CALL_TIMEOUT);
     let submit = |participant| match participant {
         Participant::Partition(partition) => {
@@ -163,6 +173,7 @@ async fn serve(
             shard.submit(Command::Group(command.encode()), deadline)
         }
     };
+
     let is_accepted = |outcome: Outcome| {
         outcome == Outcome::Transaction { is_accepted: true }
             || matches!(outcome, Outcome::Group(answer) if decode_outcome(&answer).is_ok())

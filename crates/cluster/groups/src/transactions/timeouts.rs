@@ -31,15 +31,20 @@ pub(super) async fn run(coordinator: Arc<Coordinator>, shard: Shard) {
     let mut sweep = Deadline::after(clock, SWEEP_INTERVAL);
     loop {
         tokio::time::sleep(TICK).await;
+
         let now = clock.monotonic();
         let term = Leadership::of(&shard).term;
         let before = std::mem::take(&mut seen);
+
         let mut ending = Vec::new();
         let mut overdue = Vec::new();
         let mut oldest_ms = 0;
         let is_leader = shard.is_ready_leader();
         shard.groups().read(|groups| {
-            for (id, row, it) in groups.transactions().unfinished().filter(|_| is_leader) {
+            if !is_leader {
+                return;
+            }
+            for (id, row, it) in groups.transactions().unfinished() {
                 oldest_ms = oldest_ms.max(clock.cluster_ms().saturating_sub(it.began_at.get()));
                 let since = before.get(&(term, it.key)).copied().unwrap_or(now);
                 seen.insert((term, it.key), since);
@@ -50,11 +55,13 @@ pub(super) async fn run(coordinator: Arc<Coordinator>, shard: Shard) {
                 }
             }
         });
+
         metrics::set_oldest(shard.id(), oldest_ms);
         coordinator.endings.forget_exited(shard.id());
         for id in ending {
             coordinator.endings.finish(&shard, &id, None);
         }
+
         let aborts = overdue.into_iter().map(async |(id, key)| {
             let command = TransactionCommand::Abort { key: Some(key) };
             let abort = Command::Transaction { id: id.clone(), command };
@@ -65,6 +72,7 @@ pub(super) async fn run(coordinator: Arc<Coordinator>, shard: Shard) {
             }
         });
         join_all(aborts).await;
+
         if sweep.is_past(clock) {
             sweep = Deadline::after(clock, SWEEP_INTERVAL);
             coordinator.connections.forget_idle(now);

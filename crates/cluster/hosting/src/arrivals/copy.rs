@@ -92,6 +92,7 @@ pub(super) async fn copy_in(
         next: Offset::ZERO,
         sealed_at: None,
     };
+
     own.receive(false).await?;
     if own.stage() == Some(Stage::Receiving) {
         own.next = own.copied_until();
@@ -101,15 +102,18 @@ pub(super) async fn copy_in(
             own.receive(true).await?;
             own.next = Offset::ZERO;
         }
+
         if own.next == Offset::ZERO {
             own.next = own.take_over().await?;
         }
         while own.copy().await? {}
+
         own.sealed_at = Some(local.clock.monotonic());
         let sealed = own.seal().await?;
         own.copy_to(sealed.end).await?;
         own.adopt(sealed).await?;
     }
+
     match own.stage() {
         Some(Stage::Open) => own.finish().await,
         Some(Stage::Receiving | Stage::Sealed(_)) | None => Err(MoveError::Over),
@@ -151,6 +155,7 @@ impl IncomingMove<'_> {
         let partition = self.partition;
         let by = self.moving.id;
         let command = PartitionControl::Receive { partition, by, is_restart, config };
+
         quipu_failpoint::hold("broker.move.receive.before");
         let outcome = self.control(command).await?;
         let is_taken = matches!(outcome, Outcome::Opened { .. });
@@ -166,8 +171,10 @@ impl IncomingMove<'_> {
         if self.local.consensus.disk().full().is_some() {
             return Err(MoveError::DiskFull);
         }
+
         let Piece { progress, batches } = self.ask().await?;
         let before = self.next;
+
         quipu_failpoint::hold("broker.move.import.before");
         let partition = self.partition;
         let by = self.moving.id;
@@ -180,9 +187,11 @@ impl IncomingMove<'_> {
             let Outcome::Imported(progress) = outcome else { return Err(MoveError::Over) };
             self.next = progress.high_watermark();
         }
+
         metrics::moved(bytes);
         // Skip records that the source has already deleted.
         self.next = self.next.max(progress.log_start());
+
         let is_last = self.next >= progress.high_watermark();
         if !is_last && self.next == before {
             return Err(MoveError::Rest { has: self.next, end: progress.high_watermark() });
@@ -212,6 +221,7 @@ impl IncomingMove<'_> {
             return Err(MoveError::SourceChanged);
         }
         self.source = Some(node);
+
         let question =
             PieceRequest { partition: self.partition, shard: self.from, from: self.next }.encode();
         let consensus = &self.local.consensus;
@@ -227,6 +237,7 @@ impl IncomingMove<'_> {
         quipu_failpoint::hold("broker.move.seal.before");
         let outcome = self.control_source(PartitionControl::Seal { partition, by }).await?;
         quipu_failpoint::hold("broker.move.seal.after");
+
         let Outcome::Sealed { epoch, state } = outcome else {
             return Err(MoveError::Occupied);
         };
@@ -252,6 +263,7 @@ impl IncomingMove<'_> {
         let partition = self.partition;
         let by = self.moving.id;
         let command = PartitionControl::Adopt { partition, by, epoch_after: epoch, state };
+
         quipu_failpoint::hold("broker.move.adopt.before");
         let outcome = self.control(command).await?;
         let is_taken = matches!(outcome, Outcome::Opened { .. });
@@ -264,6 +276,7 @@ impl IncomingMove<'_> {
         let deadline = self.deadline();
         metadata.finish_partition_move(self.partition, self.moving.id, deadline).await?;
         quipu_failpoint::hold("broker.move.finish.after");
+
         metrics::partition_moved();
         let partition = self.partition;
         let from = self.from;

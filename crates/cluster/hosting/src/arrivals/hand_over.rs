@@ -51,6 +51,7 @@ impl IncomingMove<'_> {
         let leadership = group.leadership().ok_or(MoveError::Over)?;
         let members = group.members();
         let nodes: BTreeSet<NodeId> = members.iter().map(|member| member.node).collect();
+
         let sources = self.local.image().replica_nodes(self.from);
         let consensus = &self.local.consensus;
         let can_give = |node: &NodeId| sources.contains(node) && consensus.is_alive(*node);
@@ -59,13 +60,16 @@ impl IncomingMove<'_> {
         if !is_worth || !nodes.iter().all(can_give) || consensus.disk().full().is_some() {
             return Ok(Offset::ZERO);
         }
+
         let partition = self.partition;
         let by = self.moving.id;
         let target = self.shard.hosted_partition(partition);
         let target = target.filter(|it| it.ownership.is_receiving(by)).ok_or(MoveError::Over)?;
+
         let cut = self.control_source(PartitionControl::Cut { partition }).await?;
         let Outcome::Cut(cut) = cut else { return Err(MoveError::Over) };
         let until = cut.high_watermark();
+
         let from = self.from;
         let to = self.shard.id();
         let question =
@@ -79,6 +83,7 @@ impl IncomingMove<'_> {
                 return Ok(Offset::ZERO);
             }
         };
+
         // Prevent new replicas from joining the shard during the takeover. A replica that joins
         // later starts from a snapshot that includes these files.
         let _joins_blocked = self.shard.joining().await;
@@ -88,9 +93,11 @@ impl IncomingMove<'_> {
         if !is_as_asked {
             return Ok(Offset::ZERO);
         }
+
         quipu_failpoint::hold("broker.move.take-over.before");
         let progress = Progress::new(log_start, until);
         let command = PartitionControl::TakeOver { partition, by, progress };
+
         let mut may_happen = false;
         let outcome = loop {
             match self.control(command.clone()).await {
@@ -105,6 +112,7 @@ impl IncomingMove<'_> {
                 outcome => break outcome?,
             }
         };
+
         let Outcome::Imported(progress) = outcome else { return Err(MoveError::Over) };
         tracing::info!(%partition, %from, %to, %until, "handed over the files of a partition");
         Ok(progress.high_watermark())
@@ -131,6 +139,7 @@ pub(super) async fn answer_hand_over(
     let HandOverRequest { partition, by, opened, until, .. } = asked;
     let from = own_shard(&local, asked.from)?;
     let to = own_shard(&local, asked.to)?;
+
     let deadline = Deadline::after(&local.clock, CATCH_UP_WAIT);
     let (source, target) = loop {
         let source = from.hosted_partition(partition).filter(|it| is_cut(it, until));
@@ -144,6 +153,7 @@ pub(super) async fn answer_hand_over(
         }
         tokio::time::sleep(POLL_PAUSE).await;
     };
+
     // Checkpoint both shards, so that a restart neither truncates the source's files nor recreates
     // the target's directory. Also purge the start of the target shard's Raft log. That log does
     // not contain the handed-over records, so a replica that joins later must start from a
@@ -153,6 +163,7 @@ pub(super) async fn answer_hand_over(
     if to.hosted_partition(partition).is_none_or(|it| it.opened != opened) {
         return Err("the partition's move was restarted".to_owned());
     }
+
     // Two concurrent handovers would create the same directory. The lock is held until the I/O
     // completes, even if the caller stops waiting.
     let turn = turn.lock_owned().await;

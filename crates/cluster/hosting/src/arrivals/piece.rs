@@ -59,11 +59,13 @@ pub(super) async fn answer_piece(
     let hosted = shard.hosted_partition(partition);
     let HostedPartition { handle, ownership, .. } =
         hosted.ok_or("the shard does not host the partition")?;
+
     let progress = handle.progress();
     let from = from.max(progress.log_start());
     let until = progress.high_watermark();
     let batches = damages.read_range(handle, (from, until), PIECE_BYTES).await?;
     let answer = (progress, batches).encode();
+
     // Share the node's rate limit with snapshots, to leave capacity for live traffic. Once the
     // partition is sealed, its remaining pieces bypass the limit, because the partition is
     // unavailable until they arrive.

@@ -72,11 +72,13 @@ fn of_image(image: &Image) -> Vec<Item> {
     for erasure in image.erasures.all() {
         items.push(Item::Erasure(serde_json::to_string(&**erasure).expect("it is stored as JSON")));
     }
+
     for topic in image.topics.values() {
         let config = Box::new(image.effective(topic));
         let saved = topic.restoring.is_none().then(|| restore::saved_topic(topic));
         items.push(Item::Topic(Arc::clone(topic), config, saved.unwrap_or_default()));
     }
+
     for (id, schema) in image.schemas.schemas() {
         items.push(Item::Schema(*id, Arc::clone(schema)));
     }
@@ -90,6 +92,7 @@ pub(super) fn page(all: &[Item], from: usize) -> Page {
         bytes += item.bytes();
         has_room
     });
+
     let items = Vec::from_iter(fitting.cloned());
     let end = from + items.len();
     Page { items, next: (end < all.len()).then_some(end as u64) }

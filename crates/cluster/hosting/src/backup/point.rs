@@ -55,6 +55,7 @@ impl Hosting {
         if before.topics.values().flat_map(|it| &it.restoring).any(|it| it.is_whole_cluster) {
             return Err(BackupError::Restoring);
         }
+
         let id = uuid::Uuid::new_v4().as_u64_pair().0;
         let taken = self.attempt(id, &before, hold, deadline).await;
         if taken.is_err() {
@@ -82,6 +83,7 @@ impl Hosting {
         let local = &self.local;
         let shards = used_shards(before).collect();
         local.wait_for_leaders(&shards).await;
+
         let mut led = BTreeMap::from([(local.id, Vec::new())]);
         for &shard in &shards {
             let leader =
@@ -96,11 +98,13 @@ impl Hosting {
             self.ask(*node, calls::BACKUP_HOLD, payload, held_by)
         });
         try_join_all(holds).await?;
+
         let image = self.current_image(held_by).await?;
         let taken_at = local.cluster_time();
         if let Some(shard) = used_shards(&image).find(|shard| !shards.contains(shard)) {
             return Err(format!("shard {shard} came into use during the attempt"));
         }
+
         let releases =
             led.keys().map(|it| self.ask(*it, calls::BACKUP_RELEASE, id.encode(), deadline));
         let pauses = try_join_all(releases).await?.into_iter().filter_map(u64::decode);
@@ -113,8 +117,10 @@ impl Hosting {
     }
 
     async fn current_image(&self, deadline: Deadline) -> Result<Arc<Image>, &'static str> {
-        let is_current = self.local.confirm_image_unpaced(deadline).await;
-        is_current.then(|| self.local.image()).ok_or("the metadata group did not respond in time")
+        if !self.local.confirm_image_unpaced(deadline).await {
+            return Err("the metadata group did not respond in time");
+        }
+        Ok(self.local.image())
     }
 
     async fn ask(
@@ -174,15 +180,15 @@ impl Leader {
         let ((point, hold_us), shards): ((u64, u64), Vec<ShardId>) =
             Payload::decode(payload).ok_or("the payload is not a hold")?;
         if quipu_failpoint::is_planted("plant.backup.without-hold") {
-            tokio::time::sleep(Duration::from_millis(
-                30 * (point.wrapping_add(local.id.get()) % 3),
-            ))
-            .await;
+            let delay_ms = 30 * (point.wrapping_add(local.id.get()) % 3);
+            tokio::time::sleep(Duration::from_millis(delay_ms)).await;
         }
+
         // Two attempts that waited for each other would both pause writes for their whole time.
         if !self.pauses.lock().is_empty() {
             return Err("another backup is beginning".to_owned());
         }
+
         let node = &*local;
         let hold = Duration::from_micros(hold_us).min(HOLD_MAX);
         let begun = node.clock.monotonic();
@@ -194,6 +200,7 @@ impl Leader {
                 held.map_err(|_| format!("shard {id} did not finish its writes within {hold:?}"))?;
             held.map(|(hold, view)| ((id, hold), (id, view))).ok_or_else(|| not_led(id))
         });
+
         let (holds, shards) = try_join_all(held).await?.into_iter().unzip();
         self.damages.views.insert(point, View { shards, ..View::default() }, &node.clock);
         self.pauses.lock().insert(point, Pause { begun, end, holds });
@@ -208,9 +215,11 @@ impl Leader {
         if self.pauses.lock().remove(&point).is_some() {
             views.remove(point);
         }
+
         while views.review(point, &local.clock, local.consensus.disk().full().is_some()) {
             tokio::time::sleep(REVIEW_INTERVAL).await;
         }
+
         for shard in local.shards.all() {
             reclaim(&local, &shard).await;
         }
@@ -221,6 +230,7 @@ impl Leader {
         const LATE: &str = "the pause of writes ended before all nodes had responded";
         let point = u64::decode(payload).ok_or("the payload is not a backup point")?;
         let Pause { begun, end, holds } = self.pauses.lock().remove(&point).ok_or(LATE)?;
+
         let clock = &local.clock;
         let deadline = Deadline::after(&local.clock, CONFIRM_WAIT);
         let released = holds.into_iter().map(|(id, mut hold)| async move {
@@ -243,6 +253,7 @@ async fn reclaim(local: &Node, shard: &Shard) {
         let to = handle.progress().log_start();
         (first.next <= to).then_some(PartitionControl::Trim { partition, to })
     });
+
     if let Some(trim) = trim {
         // If this fails, an election follows, which also adds an entry.
         let _ = shard.control(trim, Deadline::after(&local.clock, CONFIRM_WAIT)).await;

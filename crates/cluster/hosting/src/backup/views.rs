@@ -67,6 +67,7 @@ impl Views {
         } else {
             return true;
         };
+
         tracing::warn!(point, why, "dropped the view of a backup");
         self.remove(point);
         false

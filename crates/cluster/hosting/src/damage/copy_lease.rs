@@ -48,8 +48,10 @@ impl CopyLeases {
     fn open(&self, partition: PartitionId, now: Duration) -> Option<u64> {
         let id = uuid::Uuid::new_v4().as_u64_pair().0.max(1);
         self.with(now, |open| {
-            let has_room = open.len() < LEASES_MAX;
-            has_room.then(|| open.insert(id, CopyLease { partition, used_at: now }))?;
+            if open.len() >= LEASES_MAX {
+                return None;
+            }
+            open.insert(id, CopyLease { partition, used_at: now });
             Some(id)
         })
     }
@@ -113,6 +115,7 @@ pub(super) async fn answer_log(
     let CopyRequest { partition, until, .. } = asked;
     let handle =
         local.own_partition(partition).ok_or("this node has no replica of the partition")?;
+
     let leases = &damages.leases;
     let clock = &local.clock;
     let (lease, from) = match asked.lease {
@@ -123,11 +126,13 @@ pub(super) async fn answer_log(
         }
         lease => (lease, asked.from),
     };
+
     let bytes_left = handle.bytes_between(from, until);
     let batches = damages.read_range(handle.clone(), (from, until), PIECE_BYTES).await?;
     if !leases.renew(lease, partition, clock.monotonic()) {
         return Err("the copy was interrupted for too long: restart it".to_owned());
     }
+
     let high_watermark = handle.progress().high_watermark();
     let count = u32::try_from(batches.len()).map_err(|error| error.to_string())?;
     let batches = batches.concat().into();

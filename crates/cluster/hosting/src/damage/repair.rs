@@ -58,6 +58,7 @@ pub(super) async fn run(local: Arc<Node>, damages: Arc<Damages>) {
                 damages.keep(*place, why.to_string());
             }
         }
+
         let found = damages.found.notified();
         if damages.all().is_empty() {
             found.await;
@@ -82,9 +83,11 @@ async fn repair_location(
         damages.forget(partition, everything);
         return Ok(());
     };
+
     if let Some(page) = handle.take_damaged_page() {
         damages.note(partition, page);
     }
+
     let reader = handle.clone();
     let read = run_blocking(move || reader.read(at, 1)).await;
     let is_damaged = matches!(read, Ok(Err(ReadError::Corrupt(_))));
@@ -96,6 +99,7 @@ async fn repair_location(
     if local.consensus.disk().full().is_some() {
         return Err(RepairFailure::DiskFull);
     }
+
     let is_elsewhere = |node: &NodeId| *node != local.id && local.consensus.is_alive(*node);
     let peers = image.replica_nodes(shard.id()).into_iter().filter(is_elsewhere);
     if image.topic_by_id(&partition.topic).is_none_or(|topic| topic.was_compacted) {
@@ -111,6 +115,7 @@ async fn repair_location(
         }
         return repaired;
     }
+
     // Only one task at a time may rewrite segments.
     let _turn = damages.compacting.lock().await;
     let mut failure = RepairFailure::NoPeer;
@@ -141,6 +146,7 @@ async fn seal(local: &Node, shard: ShardId, handle: &PartitionHandle, at: Offset
         tracing::debug!(partition = %handle.id(), %error, "a damaged segment is not sealed yet");
         return;
     }
+
     if let Some(group) = local.consensus.group(shard)
         && let Err(error) = group.checkpoint().await
     {
@@ -160,6 +166,7 @@ async fn repair_compacted(
     let _alone = CompactionPause::with(damages, partition);
     // Wait for any compaction round that is already running.
     drop(damages.compacting.lock().await);
+
     let mut failure = RepairFailure::NoPeer;
     for node in nodes {
         match replace_with(local, handle, at, node).await {
@@ -194,6 +201,7 @@ async fn repair_from(
         if piece.is_empty() {
             return Err(refused(format!("it has no records at or after offset {}", range.0)));
         }
+
         let batches = split(piece).map_err(refused)?;
         repair = blocking(move || put(repair, batches)).await?;
     }
@@ -215,9 +223,9 @@ fn put(mut repair: Repair, batches: Vec<ValidatedBatch>) -> Result<Repair, Repai
 pub(crate) fn split(mut piece: Bytes) -> Result<Vec<ValidatedBatch>, String> {
     let mut batches = Vec::new();
     while !piece.is_empty() {
-        let batch = ValidatedBatch::split_first(&mut piece);
-        batches
-            .push(batch.map_err(|error| format!("a batch in the response is corrupt: {error}"))?);
+        let batch = ValidatedBatch::split_first(&mut piece)
+            .map_err(|error| format!("a batch in the response is corrupt: {error}"))?;
+        batches.push(batch);
     }
     Ok(batches)
 }

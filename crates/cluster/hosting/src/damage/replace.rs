@@ -39,6 +39,7 @@ pub(super) async fn replace_with(
             return Ok(None);
         }
     };
+
     let refused = |why: String| RepairFailure::Peer { node, why };
     let mut lease = 0;
     let mut reached = Offset::ZERO;
@@ -50,6 +51,7 @@ pub(super) async fn replace_with(
         let answer = answer.map_err(|error| refused(error.to_string()))?;
         let piece =
             Piece::decode(answer).ok_or_else(|| refused("its response is malformed".into()))?;
+
         if lease == 0 {
             has_room(local, piece.bytes_left)?;
             copy = begin(handle, copy, &piece).await?.map_err(refused)?;
@@ -59,7 +61,9 @@ pub(super) async fn replace_with(
         if local.consensus.disk().full().is_some() {
             return Err(RepairFailure::DiskFull);
         }
-        (lease, reached) = (piece.lease, reached.max(piece.high_watermark));
+
+        lease = piece.lease;
+        reached = reached.max(piece.high_watermark);
         let batches = checked(&asked, piece).map_err(refused)?;
         copy = blocking(move || {
             batches.iter().try_for_each(|batch| copy.put(batch))?;
@@ -67,6 +71,7 @@ pub(super) async fn replace_with(
         })
         .await?;
     }
+
     let mut progress = handle.watch();
     let is_there = progress.wait_for(|progress| progress.high_watermark() >= reached);
     let deadline = Deadline::after(&local.clock, CATCH_UP_WAIT);
@@ -74,6 +79,7 @@ pub(super) async fn replace_with(
         Ok(Ok(_)) => {}
         Ok(Err(_)) | Err(_) => return Err(refused("it is ahead of this replica".to_owned())),
     }
+
     let end = copy.end();
     blocking(move || copy.finish()).await?;
     Ok(Some(end))

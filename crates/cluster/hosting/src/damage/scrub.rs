@@ -40,6 +40,7 @@ impl Pacer {
         // interval.
         let slowest = Duration::from_secs_f64(f64::from(bytes) / (4.0 * 1024.0 * 1024.0));
         let due = Duration::from_secs_f64(f64::from(bytes) * self.per_byte / 1e9);
+
         self.owed += due.min(slowest);
         if self.owed >= PAUSE_MIN {
             tokio::time::sleep(std::mem::take(&mut self.owed)).await;
@@ -66,8 +67,10 @@ async fn pass(local: &Node, damages: &Damages, interval: Duration) {
             partitions.filter_map(move |partition| shard.partition(partition))
         })
     };
+
     let bytes: u64 = handles().map(|handle| handle.size_bytes()).sum();
     let mut pacer = Pacer::new(bytes, interval / PART_OF_INTERVAL);
+
     let handles: Vec<PartitionHandle> = handles().filter(|it| it.size_bytes() > 0).collect();
     for handle in handles {
         walk(damages, handle, &mut pacer).await;
@@ -84,6 +87,7 @@ async fn walk(damages: &Damages, handle: PartitionHandle, pacer: &mut Pacer) {
         if at >= progress.high_watermark() {
             return;
         }
+
         let reader = handle.clone();
         let read = run_blocking(move || step(&reader, at, progress)).await;
         match read.expect("a scrub read does not panic") {

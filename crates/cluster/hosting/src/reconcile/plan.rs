@@ -46,12 +46,14 @@ impl Plan {
             .partitions_of(shard)
             .map(|(partition, topic)| (partition, config(&image.effective(topic))))
             .collect();
+
+        let is_restoring = |id: &PartitionId| {
+            image.topic_by_id(&id.topic).is_some_and(|it| it.restoring.is_some())
+        };
         let mut plan = Self::default();
         for (partition, config) in &wanted {
             match hosted.get(partition) {
-                None if image
-                    .topic_by_id(&partition.topic)
-                    .is_some_and(|it| it.restoring.is_some()) => {}
+                None if is_restoring(partition) => {}
                 None => plan.open.push((*partition, *config)),
                 Some((applied, _)) if applied != config => {
                     plan.configure.push((*partition, *config));
@@ -59,6 +61,7 @@ impl Plan {
                 Some(_) => {}
             }
         }
+
         // An incomplete copy that an earlier move left behind need not be closed, because the new
         // move replaces it when it starts.
         let is_arriving = |id: &PartitionId, ownership: &Ownership| {
@@ -69,11 +72,13 @@ impl Plan {
             .iter()
             .filter(|(id, (_, ownership))| !wanted.contains_key(id) && !is_arriving(id, ownership))
             .map(|(partition, (_, ownership))| (*partition, ownership.arrived_by));
+
         let unseal = hosted.iter().filter_map(|(partition, (_, ownership))| {
             let Stage::Sealed(by) = ownership.stage else { return None };
             let is_going = image.move_of(*partition).is_some_and(|moving| moving.id == by);
             (wanted.contains_key(partition) && !is_going).then_some((*partition, by))
         });
+
         plan.close.extend(close);
         plan.unseal.extend(unseal);
         plan
@@ -97,6 +102,7 @@ impl Plan {
             epoch_base: 0,
             config,
         });
+
         let close = self.close.into_iter();
         let close =
             close.map(|(partition, arrived_by)| PartitionControl::Close { partition, arrived_by });

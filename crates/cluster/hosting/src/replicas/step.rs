@@ -93,6 +93,7 @@ pub(super) fn next(
         MembersChange::Uncommitted => return None,
         MembersChange::Joint(target) => return Some(Step::SetVoters(target.clone())),
     }
+
     let wanted: BTreeSet<ReplicaId> = record.replicas.iter().map(|(id, _)| *id).collect();
     let missing = record.replicas.iter().find(|(id, _)| !view.is_member(*id));
     if let Some((replica, node)) = missing {
@@ -100,6 +101,7 @@ pub(super) fn next(
         // log from being purged.
         return is_alive(*node).then_some(Step::AddLearner { replica: *replica, node: *node });
     }
+
     let voters = view.voters();
     if record.class_before.is_some() && !wanted.is_subset(&voters) {
         // The shard's replication factor is changing, so promote all new replicas together. Going
@@ -109,6 +111,7 @@ pub(super) fn next(
         let mut newcomers = newcomers.map(|(id, node)| view.has_caught_up(*id) && is_alive(*node));
         return newcomers.all(|is_ready| is_ready).then(|| Step::SetVoters(&voters | &wanted));
     }
+
     let mut without_vote = wanted.difference(&voters).copied();
     if let Some(joins) = without_vote.find(|replica| view.has_caught_up(*replica)) {
         // In the same step, remove the voters that are permanently lost, because they cannot
@@ -121,11 +124,13 @@ pub(super) fn next(
     if !wanted.is_subset(&voters) {
         return None;
     }
+
     if !wanted.contains(&view.own) {
         let nodes = record.replicas.iter().filter(|(_, node)| is_alive(*node));
         let ready = nodes.filter(|(id, _)| view.has_caught_up(*id));
         return Some(Step::HandOver(ready.map(|(id, _)| *id).collect()));
     }
+
     if voters != wanted {
         let live = record.replicas.iter().filter(|(_, node)| is_alive(*node));
         let ready = live.filter(|(id, _)| view.has_caught_up(*id)).count();
@@ -138,6 +143,7 @@ pub(super) fn next(
         // The remaining replicas must be able to form a quorum on their own.
         return (2 * ready > wanted.len() && !is_needed).then_some(Step::SetVoters(wanted));
     }
+
     let rest = view.unwanted_members(&wanted);
     Some(if rest.is_empty() { Step::Settle(wanted) } else { Step::RemoveLearners(rest) })
 }

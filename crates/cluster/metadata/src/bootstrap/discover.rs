@@ -53,6 +53,7 @@ impl Node {
                 }
                 DiscoveryResult::Form(_) | DiscoveryResult::Wait => {}
             }
+
             phase.wait_for_nodes("waiting for the other nodes of the cluster", &self.consensus);
             self.check_rejections(NodeStage::Starting, &Image::default())?;
             tokio::time::sleep(PAUSE).await;
@@ -108,6 +109,7 @@ fn decide(
         }
         return Ok(DiscoveryResult::Join(status.cluster, status.founders.clone()));
     }
+
     let ours = sorted(list);
     let differs = responses.iter().find(|(_, status)| sorted(&status.bootstrap) != ours);
     if let Some((node, status)) = differs {
@@ -117,21 +119,23 @@ fn decide(
             theirs: shown(&sorted(&status.bootstrap)),
         });
     }
+
     let alone = vec![(own.node, String::new())];
     let list = if list.is_empty() { &alone } else { list };
     let is_first = list.iter().map(|(node, _)| *node).min() == Some(own.node);
     let founder = |node: NodeId| {
-        let directory = match node == own.node {
-            true => Some(own.directory),
-            false => responses.get(&node).map(|status| status.directory),
+        let directory = if node == own.node {
+            Some(own.directory)
+        } else {
+            responses.get(&node).map(|status| status.directory)
         };
         directory.map(|directory| Founder { node, directory })
     };
     let founders: Option<Vec<Founder>> =
         sorted(list).iter().map(|(node, _)| founder(*node)).collect();
-    Ok(match founders.filter(|_| is_first) {
-        Some(founders) => DiscoveryResult::Form(founders),
-        None => DiscoveryResult::Wait,
+    Ok(match founders {
+        Some(founders) if is_first => DiscoveryResult::Form(founders),
+        Some(_) | None => DiscoveryResult::Wait,
     })
 }
 

@@ -37,6 +37,7 @@ impl Node {
         {
             tokio::time::sleep(PAUSE / 10).await;
         }
+
         while let Some(duplicate) = self.find_duplicate(images).await {
             match duplicate {
                 DuplicateProcess::Responding(why) if passed() >= PERMANENT_REJECTION_AFTER => {
@@ -62,6 +63,7 @@ impl Node {
         if let Some(why) = rejections.find(|why| why.starts_with(DUPLICATE_NODE)) {
             return Some(DuplicateProcess::Responding(why));
         }
+
         let own = self.identity.node();
         let registered = images.image().nodes.get(&own).map(|record| record.address_peer.clone());
         let configured = self.settings.bootstrap.iter().filter(|(node, _)| *node == own);
@@ -72,6 +74,7 @@ impl Node {
             .chain([self.settings.address_peer.clone()])
             .filter(|address| !address.is_empty())
             .collect();
+
         for address in addresses {
             match self.consensus.probe_own_address(address.clone()).await {
                 ProbeResult::NoRival => {}

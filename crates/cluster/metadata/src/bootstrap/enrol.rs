@@ -79,14 +79,19 @@ impl Enrolment {
         if settings.bootstrap.is_empty() && settings.join.is_empty() {
             settings.bootstrap.push((NodeId::new(1), settings.address_peer.clone()));
         }
+
         let contact = Arc::new(Contact::default());
         consensus.set_hello_policy(contact.clone());
-        let owned = (Arc::clone(&contact), identity.clone(), settings.clone());
-        let handler = move |_: NodeId, _: Bytes| {
-            let (contact, identity, settings) = &owned;
-            std::future::ready(Ok(encode(&contact.introduce(identity, settings))))
+        let handler = {
+            let contact = Arc::clone(&contact);
+            let identity = identity.clone();
+            let settings = settings.clone();
+            move |_: NodeId, _: Bytes| {
+                std::future::ready(Ok(encode(&contact.introduce(&identity, &settings))))
+            }
         };
         consensus.on_call(CALL_BY_ADDRESS, Arc::new(handler));
+
         Self { identity, consensus, clock, settings, contact }
     }
 
@@ -164,6 +169,7 @@ impl Enrolment {
         let now = self.clock.monotonic();
         let since = agreed_since.take().unwrap_or(now);
         let own = self.contact.introduce(&self.identity, &self.settings);
+
         let (node, member) = match decide(&own, responses)? {
             Step::Form(_) if now.saturating_sub(since) < self.settings.form_after => {
                 *agreed_since = Some(since);
@@ -203,6 +209,7 @@ impl Enrolment {
         let reported = members().flat_map(|it| &it.members);
         let responding = members().filter_map(|it| it.members.last());
         let own = (self.identity.node(), self.settings.address_peer.clone());
+
         let mut peers: Vec<(NodeId, String)> = Vec::new();
         for (node, address) in listed.chain(reported).chain(responding).chain([&own]) {
             peers.retain(|(other, at)| other != node && !at.eq_ignore_ascii_case(address));
@@ -221,9 +228,12 @@ impl Enrolment {
             let found = tokio::time::timeout(RESPONSE_WAIT, tokio::net::lookup_host(name)).await;
             match found.unwrap_or_else(|elapsed| Err(elapsed.into())) {
                 Ok(found) => addresses.extend(found.map(|address| address.to_string())),
-                Err(error) => responses.extend([(name.clone(), Err(error.to_string()))]),
+                Err(error) => {
+                    responses.insert(name.clone(), Err(error.to_string()));
+                }
             }
         }
+
         let request = &Request::Introduce(self.identity.directory());
         let send = |address: String| async move {
             let deadline = Deadline::after(&self.clock, RESPONSE_WAIT);
@@ -231,6 +241,7 @@ impl Enrolment {
             (address, response.and_then(|it| check_related(&self.settings, it)))
         };
         let mut pending: FuturesUnordered<_> = addresses.into_iter().map(send).collect();
+
         while let Some((address, response)) = pending.next().await {
             if let Ok(Introduction { cluster: Some(cluster), has_majority, .. }) = &response {
                 self.contact.0.store(true, Ordering::Relaxed);
@@ -266,6 +277,7 @@ fn decide<'a>(own: &Introduction, responses: &'a Responses) -> Result<Step<'a>, 
     let Some((first, _)) = members.first().copied() else {
         return agreed_founders(own, responses).map(Step::Form);
     };
+
     for (_, member) in members.iter().copied() {
         if let Some(founder) = member.founders.iter().find(|it| it.directory == own.directory) {
             let listed = own.bootstrap.iter().find(|(node, _)| *node == founder.node);
@@ -275,6 +287,7 @@ fn decide<'a>(own: &Introduction, responses: &'a Responses) -> Result<Step<'a>, 
             };
         }
     }
+
     members.retain(|(_, member)| member.has_majority);
     let Some((one, member)) = members.first().copied() else {
         return Err(format!(
@@ -299,6 +312,7 @@ fn agreed_founders(own: &Introduction, responses: &Responses) -> Result<Vec<Foun
     if !missing.is_empty() {
         return Err(format!("waiting for the other nodes; missing: {}", missing.join(", ")));
     }
+
     let all = || std::iter::once(own).chain(responses.values().flatten());
     if let Some(Introduction { address, .. }) = all().find(|it| it.has_seen_cluster) {
         return Err(format!(
@@ -306,6 +320,7 @@ fn agreed_founders(own: &Introduction, responses: &Responses) -> Result<Vec<Foun
              running member to cluster.join, or restart that node if the cluster no longer exists"
         ));
     }
+
     let mut founders: Vec<Founder> = Vec::new();
     for (node, address) in &own.bootstrap {
         let Some(other) = all().find(|it| it.address.eq_ignore_ascii_case(address)) else {
@@ -322,6 +337,7 @@ fn agreed_founders(own: &Introduction, responses: &Responses) -> Result<Vec<Foun
         }
         founders.push(Founder { node: *node, directory: other.directory });
     }
+
     match own.bootstrap.first() {
         Some((_, first)) if first.eq_ignore_ascii_case(&own.address) => Ok(founders),
         Some((_, first)) => Err(format!("waiting for {first} to form the cluster")),

@@ -97,11 +97,17 @@ pub(super) fn answer(
     settings: &Settings,
 ) {
     // Use weak references, because `Consensus` owns the handler.
-    let weak = (Arc::downgrade(consensus), metadata.downgrade());
-    let owned = (identity.clone(), clock.clone(), settings.clone());
+    let consensus_weak = Arc::downgrade(consensus);
+    let metadata_weak = metadata.downgrade();
+    let identity = identity.clone();
+    let clock = clock.clone();
+    let settings = settings.clone();
+
     let handler = move |_: NodeId, payload: Bytes| {
-        let running = weak.0.upgrade().zip(weak.1.upgrade());
-        let (identity, clock, settings) = owned.clone();
+        let running = consensus_weak.upgrade().zip(metadata_weak.upgrade());
+        let identity = identity.clone();
+        let clock = clock.clone();
+        let settings = settings.clone();
         async move {
             let (consensus, metadata) = running.ok_or("the node is shutting down")?;
             let handler = Handler { consensus, metadata, clock, settings };
@@ -129,6 +135,7 @@ impl Handler {
         let members = present.map(|(node, record)| (*node, record.address_peer.clone()));
         let group = self.consensus.group(ShardId::METADATA).filter(|_| image.is_formed());
         let removed = image.owner_of(caller).filter(|node| image.is_shut_out(*node));
+
         Introduction {
             members: members.chain(own.members).collect(),
             has_majority: group.is_some_and(|group| self.consensus.has_majority(&group)),
@@ -159,6 +166,7 @@ impl Handler {
         let deadline = Deadline::after(&self.clock, JOIN_WAIT);
         // A node of an earlier release stops at a command that it cannot decode.
         levels::require(&image, FormatLevel::V0_1).map_err(|refusal| refusal.to_string())?;
+
         let mut replaces = BTreeSet::new();
         if image.owner_of(registration.directory).is_none() {
             let address = &registration.address_peer;
@@ -167,6 +175,7 @@ impl Handler {
             replaces.extend(listed.filter(|node| !image.nodes.contains_key(node)));
             replaces.extend(image.hosts_at(address));
         }
+
         if let Some(old) = replaces.iter().find(|old| self.consensus.is_up(**old)) {
             return Err(format!(
                 "node {old} has the same peer address and still responds: stop it, or correct \
@@ -176,6 +185,7 @@ impl Handler {
         if !replaces.is_empty() {
             self.check_address(&registration, deadline).await?;
         }
+
         let mut confirmed = BTreeSet::new();
         for old in replaces.iter().copied() {
             for shard in image.used_shards_on(old).filter(|shard| confirmed.insert(*shard)) {
@@ -190,6 +200,7 @@ impl Handler {
                 })?;
             }
         }
+
         let command = Command::JoinNode { registration, replaces, confirmed };
         match self.metadata.propose(command, deadline).await {
             Ok(Outcome::Joined(node)) => Ok(node),

@@ -47,10 +47,12 @@ impl Drain {
                 Err(error) => tracing::warn!(%node, %error, "cannot end the drain yet"),
             }
         }
+
         let leader_of = |shard| controller.consensus.leader_hint(shard).map(|hint| hint.node);
         let is_short = |node| controller.consensus.is_short_of_disk(node);
         let due = due(image, liveness, leader_of, is_short);
         let is_last = due.is_empty();
+
         let now = controller.clock.monotonic();
         let may_try = |due: &Handover| self.not_before.get(&due.shard).is_none_or(|at| now >= *at);
         for handover in due.into_iter().filter(may_try).collect::<Vec<_>>() {
@@ -58,6 +60,7 @@ impl Drain {
                 self.not_before.insert(handover.shard, controller.clock.monotonic() + PAUSE);
             }
         }
+
         if is_last {
             hand_over_metadata(controller, image, liveness).await;
         }
@@ -93,6 +96,7 @@ async fn hand_over_metadata(controller: &Controller, image: &Image, liveness: &L
     if !image.nodes.contains_key(&own) || may_lead(own) {
         return;
     }
+
     let members = controller.group.members();
     let may_take = |node: NodeId| may_lead(node) && liveness.is_resolvable(node);
     for member in members.iter().filter(|member| member.is_voter && may_take(member.node)) {

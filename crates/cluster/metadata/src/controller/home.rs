@@ -49,6 +49,7 @@ impl PreferredLeaderTransfers {
         let is_short = |node| controller.consensus.is_short_of_disk(node);
         let due = self.due(image, liveness, leader_of, now).find(|due| !is_short(due.home));
         let Some(due) = due else { return };
+
         let payload = calls::encode_transfer(due.shard, due.target);
         let deadline = Deadline::after(&controller.clock, STEP_WAIT);
         let call = async {
@@ -61,6 +62,7 @@ impl PreferredLeaderTransfers {
             }
             controller.consensus.call(due.source, calls::TRANSFER_LEADER, payload, deadline).await
         };
+
         match call.await {
             Ok(_) => {
                 tracing::info!(shard = %due.shard, source = %due.source, home = %due.home, "leadership moved back to the preferred leader");
@@ -69,6 +71,7 @@ impl PreferredLeaderTransfers {
                 tracing::info!(shard = %due.shard, home = %due.home, %error, "cannot move leadership back to the preferred leader yet");
             }
         }
+
         // Back off after a success too, because the leader hint may take a moment to update.
         self.not_before.insert(due.shard, controller.clock.monotonic() + PAUSE);
     }

@@ -33,7 +33,8 @@ impl Liveness {
             let known = self.since.get(&node).filter(|(known, _)| *known == start);
             since.insert(node, known.copied().unwrap_or((start, now)));
         }
-        (self.since, self.observed_at) = (since, now);
+        self.since = since;
+        self.observed_at = now;
         self.since.len()
     }
 

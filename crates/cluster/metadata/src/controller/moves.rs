@@ -32,6 +32,7 @@ pub(super) async fn step(controller: &Controller, image: &Image, liveness: &Live
         // Continue with the next image, which reflects the removals.
         return;
     }
+
     let moves = next(image, |node| liveness.is_alive(node));
     for due in moves.into_iter().filter(|due| !waits_for_dns(image, due, liveness)) {
         let shard = due.shard;
@@ -41,8 +42,10 @@ pub(super) async fn step(controller: &Controller, image: &Image, liveness: &Live
             return;
         }
     }
+
     raise_replication(image, |node| liveness.is_resolvable(node), |it| controller.propose(it))
         .await;
+
     let voters = controller.group.members();
     for node in empty(image) {
         // The node remains a voter of the metadata group until another node has replaced it.
@@ -76,6 +79,7 @@ async fn raise_replication<T, F: Future<Output = Result<T, MetadataError>>>(
     if live < replication.into() || !scale::growing_shards(image).is_empty() {
         return;
     }
+
     for topic in scale::growing_topics(image).filter(|topic| topic.restoring.is_none()) {
         let command =
             Command::SetReplication { topic: topic.id, replication, rule: Rule::LeastLoaded };
@@ -125,6 +129,7 @@ fn next(image: &Image, is_alive: impl Fn(NodeId) -> bool) -> Vec<ReplicaMove> {
         0 => DEFAULT_MAX_CONCURRENT_MOVES,
         planned => usize::try_from(planned).unwrap_or(usize::MAX),
     };
+
     let can_begin = |due: &&ReplicaMove| {
         image.shards.get(&due.shard).is_some_and(|record| {
             let is_reachable =
@@ -137,6 +142,7 @@ fn next(image: &Image, is_alive: impl Fn(NodeId) -> bool) -> Vec<ReplicaMove> {
     let planned = image.planned.moves.iter().filter(can_begin).cloned();
     let due =
         planned.chain(evacuations(image, &is_alive)).chain(replication_increases(image, &is_alive));
+
     let mut begun = BTreeSet::new();
     let due = due.filter(|due| begun.insert(due.shard));
     due.take(at_once.saturating_sub(in_progress)).collect()
@@ -159,12 +165,14 @@ fn evacuations(image: &Image, is_alive: impl Fn(NodeId) -> bool) -> Vec<ReplicaM
     for (shard, record) in &image.shards {
         places.insert(*shard, Placed { class: record.class, nodes: record.nodes() });
     }
+
     // A planned move to a node that has since gone down must not block the evacuation.
     let is_planned = |shard: &ShardId| {
         let planned = image.planned.moves.iter().find(|planned| planned.shard == *shard);
         planned.is_some_and(|planned| planned.to.iter().all(|node| is_alive(*node)))
     };
     let can_move = |shard: &ShardId| image.shards[shard].has_majority_on(&is_alive);
+
     let mut moves = Vec::new();
     for shard in image.shards.keys().copied().filter(|it| !is_planned(it) && can_move(it)) {
         let Placed { class, nodes } = places[&shard].clone();
@@ -172,6 +180,7 @@ fn evacuations(image: &Image, is_alive: impl Fn(NodeId) -> bool) -> Vec<ReplicaM
         if gone.is_empty() {
             continue;
         }
+
         let existing: Vec<Placed> = places.values().cloned().collect();
         let Some(to) = placement::replace(&sites, &existing, class, &nodes, &gone) else {
             continue;
@@ -192,6 +201,7 @@ fn replication_increases(image: &Image, is_alive: impl Fn(NodeId) -> bool) -> Ve
     let class = image.default_replication();
     let sites = live_sites(image, &is_alive);
     let existing = state_machine::placed(image);
+
     let narrow = image.slices.iter().collect::<BTreeSet<_>>().into_iter().filter_map(|shard| {
         let record = image.shards.get(shard)?;
         let may_host = |node: &NodeId| sites.iter().any(|site| site.node == *node);
@@ -199,6 +209,7 @@ fn replication_increases(image: &Image, is_alive: impl Fn(NodeId) -> bool) -> Ve
             record.class < class && !record.is_moving() && record.nodes().iter().all(may_host);
         (is_narrow && class > 2 && record.has_majority_on(&is_alive)).then_some((*shard, record))
     });
+
     let wide = narrow.filter_map(|(shard, record)| {
         let mut set = record.nodes();
         set.resize(class.into(), UNASSIGNED_NODE);

@@ -31,6 +31,7 @@ impl Rebalance {
         if moves.is_empty() {
             return;
         }
+
         let count = moves.len();
         let planned = PlannedMoves { moves, at_once: DEFAULT_CONCURRENT_MOVES };
         match controller.propose(Command::PlanMoves(planned)).await {
@@ -51,10 +52,12 @@ impl Rebalance {
             self.stable_since = None;
             return Vec::new();
         }
+
         let since = *self.stable_since.get_or_insert(now);
         if now.saturating_sub(since) < after {
             return Vec::new();
         }
+
         // Restart the timer whatever the result, so that the next attempt does not follow
         // immediately.
         self.stable_since = Some(now);

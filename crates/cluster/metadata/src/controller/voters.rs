@@ -55,6 +55,7 @@ pub(super) async fn step(controller: &Controller, image: &Image, liveness: &Live
         }
     };
     let Some(step) = step else { return };
+
     tracing::info!(?step, "changing the members of the metadata group");
     let done = match step {
         Step::Vote(voters) => {
@@ -63,6 +64,7 @@ pub(super) async fn step(controller: &Controller, image: &Image, liveness: &Live
         Step::Forget(replicas) => group.remove_learners(leadership, replicas).await,
         Step::HandOver(successors) => return hand_over(group, successors).await,
     };
+
     match done {
         Ok(()) | Err(ChangeMembersError::NotLeader { .. } | ChangeMembersError::Stopped) => {}
         Err(error @ (ChangeMembersError::Refused(_) | ChangeMembersError::LeadershipLost)) => {
@@ -109,6 +111,7 @@ fn next(
         let state = image.nodes.get(&member.node).map(|record| record.state);
         is_lost(member) || is_removed(member.node) || state == Some(NodeState::Decommissioning)
     };
+
     let voters: BTreeSet<ReplicaId> =
         members.iter().filter(|member| member.is_voter).map(|member| member.replica).collect();
     // Founders that have not registered yet still count as voters.
@@ -119,6 +122,7 @@ fn next(
     let leaving: Vec<&Member> =
         members.iter().filter(|member| member.is_voter && is_leaving(member)).collect();
     let staying = voters.len() - leaving.len();
+
     let may_join = |member: &&Member| {
         !member.is_voter
             && !is_lost(member)
@@ -126,6 +130,7 @@ fn next(
             && is_ready(member.replica)
     };
     let mut joining = members.iter().filter(may_join).map(|member| member.replica);
+
     if staying < wanted
         && let Some(joins) = joining.next()
     {
@@ -143,6 +148,7 @@ fn next(
         }
         return Some(Step::Vote(voters));
     }
+
     if wanted == 1 && staying > 0 && voters.len() > 1 {
         let is_staying = |replica: &ReplicaId| !leaving.iter().any(|it| it.replica == *replica);
         if is_staying(&own) {
@@ -150,6 +156,7 @@ fn next(
         }
         return Some(Step::HandOver(voters.iter().copied().filter(is_staying).collect()));
     }
+
     // Demote a leaving voter once enough voters remain. The leader is demoted last, after it has
     // transferred its leadership.
     let mut leaves = leaving.iter().filter(|member| member.replica != own);
@@ -164,14 +171,16 @@ fn next(
         voters.remove(&leaves.replica);
         return Some(Step::Vote(voters));
     }
+
     let is_gone = |member: &&Member| is_removed(member.node) || is_lost(member);
     let gone = members.iter().filter(|member| !member.is_voter).filter(is_gone);
     let gone: Vec<ReplicaId> = gone.map(|member| member.replica).collect();
     if !gone.is_empty() {
         return Some(Step::Forget(gone));
     }
+
     let learners = members.iter().filter(may_join).map(|member| member.node).collect();
-    (leaving.is_empty() && coming == 0).then(|| spread(image, members, own, learners)).flatten()
+    if leaving.is_empty() && coming == 0 { spread(image, members, own, learners) } else { None }
 }
 
 /// Replaces a voter other than the leader by one of `learners` from a rack with fewer voters.

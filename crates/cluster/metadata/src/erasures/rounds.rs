@@ -13,16 +13,24 @@ pub fn current(image: &Image) -> Option<Round> {
     let mut placement = 0;
     let mut add = |number: u64| placement = crc32c::crc32c_append(placement, &number.to_be_bytes());
     // The removal of the last node that has not reported must also cause new reports.
-    image.nodes.keys().for_each(|node| add(node.get()));
+    for node in image.nodes.keys() {
+        add(node.get());
+    }
+
     for topic in image.erasures.open()?.topics.keys().filter_map(|id| image.topic_by_id(id)) {
-        topic.arrived.values().for_each(|by| add(by.get()));
+        for by in topic.arrived.values() {
+            add(by.get());
+        }
         for shard in topic.partitions.iter().filter_map(|id| image.shards.get(id)) {
             if shard.is_moving() || !topic.moves.is_empty() {
                 return None;
             }
-            shard.replicas.iter().for_each(|(replica, _)| add(replica.get()));
+            for (replica, _) in &shard.replicas {
+                add(replica.get());
+            }
         }
     }
+
     Some(Round { number: image.erasures.round, placement })
 }
 

@@ -17,12 +17,13 @@ impl Metadata {
     /// Keeps the recorded Kafka addresses of `node` equal to `addresses`, from the moment when the
     /// cluster is finalized at format level 3. Returns when the metadata group has stopped.
     pub async fn advertise_kafka(self, node: NodeId, addresses: KafkaAddresses, clock: Clock) {
-        let wanted = Some(&addresses).filter(|addresses| !addresses.is_empty());
+        let wanted = if addresses.is_empty() { None } else { Some(&addresses) };
         let is_outdated = |image: &Arc<Image>| {
             image.level >= FormatLevel::KAFKA
                 && image.nodes.contains_key(&node)
                 && image.kafka.get(&node) != wanted
         };
+
         let mut images = self.watch();
         while images.wait_for(is_outdated).await.is_ok() {
             let command = Command::AdvertiseKafka { node, addresses: addresses.clone() };

@@ -24,6 +24,7 @@ impl Metadata {
         // A node of an earlier release cannot decode the command.
         levels::require(&self.image(), FormatLevel::SCHEMAS)?;
         change.check_size().map_err(Refusal::from)?;
+
         let Err(failed) = self.settle(Command::ChangeNames(change), deadline).await else {
             return Ok(());
         };

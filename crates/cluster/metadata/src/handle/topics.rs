@@ -176,6 +176,7 @@ impl Metadata {
                 MetadataError::Refused(Refusal::UnknownTopic { .. } | Refusal::StaleTopicId { .. })
             )
         };
+
         match (self.settle(command, deadline).await, known) {
             (Ok(outcome), _) => outcome.try_into(),
             // The topic no longer exists or was recreated, so an earlier attempt deleted it.

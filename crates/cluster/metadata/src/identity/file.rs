@@ -93,12 +93,14 @@ impl VersionFile {
         if self.node == NodeId::UNASSIGNED && self.cluster == ClusterId::default() {
             self.node = node;
         }
+
         if self.node != node {
             return Err(IdentityError::OtherNode { dir, found: self.node, expected: node });
         }
         if self.recovering.is_some() {
             return Err(IdentityError::HalfRecovered { dir });
         }
+
         let is_member = self.cluster != ClusterId::default();
         match cluster.filter(|cluster| is_member && *cluster != self.cluster) {
             Some(expected) => {
@@ -129,11 +131,13 @@ impl VersionFile {
             .trim_end_matches('\n')
             .rsplit_once('\n')
             .ok_or_else(|| damaged("it has no line with a checksum".to_owned()))?;
+
         let body = format!("{body}\n");
         let expected = format!("{CHECKSUM}{:08x}", crc32c::crc32c(body.as_bytes()));
         if line != expected {
             return Err(damaged(format!("its last line is {line:?}, not {expected:?}")));
         }
+
         let any: AnyFormat =
             serde_json::from_str(&body).map_err(|error| damaged(error.to_string()))?;
         if any.format > FORMAT {
@@ -145,6 +149,7 @@ impl VersionFile {
             let path = path.to_owned();
             return Err(IdentityError::OtherLevel { path, found: any.level, known: levels });
         }
+
         let file: Self = serde_json::from_str(&body).map_err(|error| damaged(error.to_string()))?;
         if file.incarnation == Incarnation::new(u64::MAX) {
             return Err(damaged("its incarnation cannot be incremented".to_owned()));
@@ -161,11 +166,13 @@ pub(super) fn read(disk: &dyn Disk, path: &Path) -> Result<Option<VersionFile>, 
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(refused(error)),
     };
+
     let length = file.len().map_err(refused)?;
     if length > BYTES_MAX {
         let reason = format!("it has {length} bytes");
         return Err(IdentityError::Damaged { path: path.to_owned(), reason });
     }
+
     let mut bytes = vec![0; usize::try_from(length).expect("the length is at most BYTES_MAX")];
     file.read_exact_at(&mut bytes, 0).map_err(refused)?;
     VersionFile::decode(path, &bytes).map(Some)

@@ -38,6 +38,7 @@ pub fn inspect(disk: &dyn Disk, dir: &Path) -> Result<IdentityReport, IdentityEr
         }
         return Err(IdentityError::NotADataDirectory { dir: dir.to_owned() });
     };
+
     if file.recovering.is_some() {
         return Err(IdentityError::HalfRecovered { dir: dir.to_owned() });
     }
@@ -46,6 +47,7 @@ pub fn inspect(disk: &dyn Disk, dir: &Path) -> Result<IdentityReport, IdentityEr
         return Err(IdentityError::NoJournal { dir: dir.to_owned() });
     }
     super::owner::check(disk, dir, &file)?;
+
     Ok(IdentityReport {
         node: file.node,
         directory: file.directory,

@@ -27,6 +27,7 @@ impl Identity {
         let mut bytes = self.directory().to_bytes().to_vec();
         bytes.extend(self.incarnation().get().to_le_bytes());
         bytes.extend(crc32c::crc32c(&bytes).to_le_bytes());
+
         OWNED.into_iter().try_for_each(|(name, _)| {
             let path = self.dir().join(name);
             write(&*self.inner.disk, &path, &bytes)
@@ -41,11 +42,13 @@ pub(super) fn check(disk: &dyn Disk, dir: &Path, file: &VersionFile) -> Result<(
     if file.cluster == ClusterId::default() || file.rebuild.is_some() {
         return Ok(());
     }
+
     let registered = file.starts.since().get();
     for (name, must_be_current) in OWNED {
         let path = dir.join(name).join(OWNER_FILE);
         let found = read(disk, &path).map_err(|error| IdentityError::Io { path, error })?;
         let Some((directory, start)) = found else { continue };
+
         // Below this level, a release that does not write the file may have run in between.
         let is_old = start < registered && file.level >= FormatLevel::V0_1;
         let reason = if directory != file.directory {
@@ -76,11 +79,13 @@ fn read(disk: &dyn Disk, path: &Path) -> io::Result<Option<(DirectoryId, u64)>> 
     if !disk.exists(path) {
         return Ok(None);
     }
+
     let file = disk.open(path, OpenMode::Read)?;
     let mut bytes = [0_u8; BYTES];
     if file.len()? >= BYTES as u64 {
         file.read_exact_at(&mut bytes, 0)?;
     }
+
     let (body, checksum) = bytes.split_at(BYTES - 4);
     if checksum != crc32c::crc32c(body).to_le_bytes() {
         tracing::warn!(path = %path.display(), "the file is invalid: the owner is not checked");

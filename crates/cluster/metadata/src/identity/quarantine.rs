@@ -94,9 +94,11 @@ impl Identity {
         let disk = &*self.inner.disk;
         let target = self.quarantine().join(&folder);
         disk.create_dir_all(&target).map_err(|error| io(&target, error))?;
+
         let reason = target.join(REASON_FILE);
         let text = format!("{why}\n");
         write_atomic(disk, &reason, text.as_bytes()).map_err(|error| io(&reason, error))?;
+
         self.change(|file| {
             file.replica = Some(replica);
             file.rebuild = Some(Rebuild::Moving { folder });
@@ -117,6 +119,7 @@ impl Identity {
                 own if own == removed_by => REMOVED_FOLDER.to_owned(),
                 own => format!("{REMOVED_FOLDER}-{own}"),
             };
+
             for mounted in CONTENTS.into_iter().chain([""]) {
                 let parent = self.dir().join(mounted).join(QUARANTINE);
                 let earlier = parent.join(&folder);
@@ -125,10 +128,12 @@ impl Identity {
                     deleted.and_then(|()| disk.sync_dir(&parent)).map_err(|it| io(&earlier, it))?;
                 }
             }
+
             let previous = self.file().encode();
             self.keep(&folder, VERSION_FILE, &previous)?;
             rebuild = Some(Rebuild::Moving { folder });
         }
+
         self.change(|file| {
             let directory = DirectoryId::new(Uuid::new_v4());
             *file = VersionFile::new(NodeId::UNASSIGNED, directory, file.starts.current());
@@ -146,6 +151,7 @@ impl Identity {
         let disk = &*self.inner.disk;
         let target = self.quarantine().join(&folder);
         disk.create_dir_all(&target).map_err(|error| io(&target, error))?;
+
         // Move every subdirectory. The identity and the saved clock state are plain files, so they
         // stay.
         let entries = disk.read_dir(self.dir()).map_err(|error| io(self.dir(), error))?;
@@ -159,6 +165,7 @@ impl Identity {
             self.move_dir(entry, &folder)?;
             quipu_failpoint::hit("metadata.rebuild.moved");
         }
+
         disk.sync_dir(&target).map_err(|error| io(&target, error))?;
         disk.sync_dir(self.dir()).map_err(|error| io(self.dir(), error))?;
         quipu_failpoint::hit("metadata.rebuild.aside");
@@ -178,22 +185,24 @@ impl Identity {
             JOURNAL => IdentityError::NoJournal { dir: self.dir().to_owned() },
             _ => io(&from, io::Error::other("its disk is missing: mount it")),
         };
+
         if disk.exists(&note) {
             return if disk.exists(&aside) { Ok(()) } else { Err(missing()) };
         }
         if name == JOURNAL && disk.read_dir(&from).map_err(|error| io(&from, error))?.is_empty() {
             return Err(missing());
         }
+
         // Treat a symbolic link like a mount point: leave it in place, so that the new data is
         // stored on the disk that the link points to.
         // A mount point that belongs to root fails the permission check before it is found busy.
         let mounted = [io::ErrorKind::ResourceBusy, io::ErrorKind::PermissionDenied];
-        match entry.is_dir.then(|| disk.rename(&from, &target.join(name))) {
+        let moved = match entry.is_dir.then(|| disk.rename(&from, &target.join(name))) {
             Some(Err(error)) if !mounted.contains(&error.kind()) => Err(error),
             Some(Ok(())) => Ok(()),
             Some(Err(_)) | None => empty_mounted(disk, &from, &aside, &note),
-        }
-        .map_err(|error| io(&from, error))
+        };
+        moved.map_err(|error| io(&from, error))
     }
 
     /// Ends the rebuild once a new journal is on disk. The node then starts like any other. Blocks.

@@ -31,6 +31,7 @@ impl Identity {
         if !disk.exists(&path) {
             return Err(nothing());
         }
+
         let lock = lock(&*disk, dir)?;
         let file = file::read(&*disk, &path)?.ok_or_else(nothing)?;
         if file.cluster == ClusterId::default() {
@@ -40,6 +41,7 @@ impl Identity {
             return Err(IdentityError::Rebuilding { dir: dir.to_owned() });
         }
         super::owner::check(&*disk, dir, &file)?;
+
         let identity =
             Self { inner: Arc::new(Inner { disk, path, file: Mutex::new(file), _lock: lock }) };
         if !without_journal && !identity.has_journal()? {
@@ -80,7 +82,9 @@ impl Identity {
         founders: Vec<Founder>,
     ) -> Result<(), IdentityError> {
         self.change(|file| {
-            (file.cluster, file.founders, file.recovering) = (cluster, founders, None);
+            file.cluster = cluster;
+            file.founders = founders;
+            file.recovering = None;
         })
     }
 

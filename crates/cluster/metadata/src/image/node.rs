@@ -120,7 +120,10 @@ impl super::Image {
     #[must_use]
     pub fn successor(&self, node: NodeId) -> Option<NodeId> {
         let record = self.nodes.get(&node).filter(|record| !record.state.may_host())?;
-        self.hosts_at(&record.address_peer).next().filter(|_| !record.address_peer.is_empty())
+        if record.address_peer.is_empty() {
+            return None;
+        }
+        self.hosts_at(&record.address_peer).next()
     }
 
     /// The number of founding nodes that have never registered.

@@ -27,6 +27,7 @@ async fn note(identity: &Identity, level: FormatLevel) -> Result<(), String> {
     if level <= identity.level() {
         return Ok(());
     }
+
     let identity = identity.clone();
     let noted = tokio::task::spawn_blocking(move || identity.note_level(level)).await;
     match noted {

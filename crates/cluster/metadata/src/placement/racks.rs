@@ -46,6 +46,7 @@ impl<'a> Racks<'a> {
         if before == 0 || self.0.values().any(|rack| rack.is_empty()) {
             return None;
         }
+
         let targets = targets.filter(|node| !set.contains(node));
         let replaced = |from: NodeId, to: NodeId| -> Vec<NodeId> {
             set.iter().map(|node| if *node == from { to } else { *node }).collect()

@@ -25,9 +25,11 @@ pub struct WeightedShard {
 #[must_use]
 pub fn rebalance(sites: &[Site], shards: &[WeightedShard]) -> Vec<ReplicaMove> {
     let mut balance = Balance { racks: Racks::of(sites), shards: shards.to_vec() };
+
     while balance.spread_replica() {}
     while balance.move_replica() {}
     while balance.move_leader() {}
+
     let before = shards.iter().map(|shard| &shard.nodes);
     let after = balance.shards.iter();
     let moved = after.zip(before).filter(|(after, before)| after.nodes != **before);
@@ -100,6 +102,7 @@ impl Balance<'_> {
                 }
             }
         }
+
         let mut loads: Vec<(u64, NodeId)> =
             loads.into_iter().map(|(node, load)| (load, node)).collect();
         loads.sort_unstable();
@@ -117,8 +120,10 @@ impl Balance<'_> {
                 let changes = self.shards.iter().enumerate().filter_map(|(at, shard)| {
                     // The weight must be less than the gap; otherwise the two nodes would merely
                     // swap loads.
-                    let helps = (1..gap).contains(&shard.weight);
-                    let nodes = helps.then(|| change(shard, *from, *to)).flatten()?;
+                    if !(1..gap).contains(&shard.weight) {
+                        return None;
+                    }
+                    let nodes = change(shard, *from, *to)?;
                     Some(((2 * shard.weight).abs_diff(gap), at, nodes))
                 });
                 if let Some((_, at, nodes)) = changes.min() {

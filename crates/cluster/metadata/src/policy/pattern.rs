@@ -49,6 +49,7 @@ impl TopicPattern {
         if pattern.len() > TOPIC_NAME_BYTES_MAX {
             return Err(InvalidPattern::TooLong { actual: pattern.len() });
         }
+
         let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-' | ANY);
         if let Some((at, found)) = pattern.char_indices().find(|(_, c)| !is_allowed(*c)) {
             return Err(InvalidPattern::Character { pattern: pattern.to_owned(), found, at });

@@ -21,6 +21,7 @@ pub(super) const HANDLER_TIMEOUT: Duration = Duration::from_secs(8);
 /// Registers the handler for rebuild requests.
 pub(crate) fn answer(consensus: &Arc<Consensus>, metadata: &Metadata, clock: &Clock) {
     calls::serve_confirmations(consensus, clock);
+
     // Use weak references, because `Consensus` owns the handler.
     let weak = Arc::downgrade(consensus);
     let metadata = metadata.downgrade();
@@ -64,6 +65,7 @@ impl RebuildHandler {
         // Start with a dry run in the metadata group. The local image may be stale, but it is
         // current once the dry run has returned.
         self.propose(None, deadline).await?;
+
         let image = self.metadata.image();
         let held: BTreeSet<ShardId> = image.shards_on(self.from).map(|(shard, _)| shard).collect();
         if !quipu_failpoint::is_planted("plant.rebuild.without-majority") {
@@ -78,6 +80,7 @@ impl RebuildHandler {
         if !self.rebuild_request.is_in_earnest {
             return Ok(None);
         }
+
         quipu_failpoint::hit("metadata.rebuild.grant.before");
         let granted = self.propose(Some(held), deadline).await?;
         quipu_failpoint::hit("metadata.rebuild.grant.after");

@@ -66,7 +66,10 @@ impl RebuildClient {
         if peers.is_empty() {
             return Err(NotRebuilt::Alone);
         }
-        peers.iter().for_each(|peer| consensus.connect_peer(*peer));
+
+        for peer in &peers {
+            consensus.connect_peer(*peer);
+        }
         Ok(Self { identity, consensus, clock, peers })
     }
 
@@ -113,6 +116,7 @@ impl RebuildClient {
                     }
                 }
             }
+
             if until.is_past(&self.clock) {
                 return Err(NotRebuilt::NoAnswer { why: last, wait: RETRY_WAIT });
             }
@@ -128,6 +132,7 @@ impl RebuildClient {
         let directory = self.identity.directory();
         let rebuild_request =
             RebuildRequest { directory, incarnation: self.identity.incarnation(), is_in_earnest };
+
         let deadline = Deadline::after(&self.clock, REQUEST_TIMEOUT);
         let call = self.consensus.call(peer, calls::REBUILD, rebuild_request.encode(), deadline);
         let answer = RebuildResponse::decode(&call.await?);

@@ -42,6 +42,7 @@ pub(crate) async fn watch(node: NodeId, metadata: Metadata, consensus: Arc<Conse
         let group = consensus.group(ShardId::METADATA);
         let members = group.map(|group| group.members()).unwrap_or_default();
         let left = replicas_left(&image, &members, node);
+
         metrics::rebuilding(left);
         match (was_left, left) {
             (0, 1..) => tracing::info!(replicas = left, "this node is being rebuilt"),
@@ -49,6 +50,7 @@ pub(crate) async fn watch(node: NodeId, metadata: Metadata, consensus: Arc<Conse
             _ => {}
         }
         was_left = left;
+
         tokio::select! {
             Ok(()) = images.changed() => {}
             () = tokio::time::sleep(INTERVAL) => {}

@@ -67,6 +67,7 @@ impl Receiver {
         if manifest.len() != MANIFEST_BYTES {
             return Err(StateMachineError::new("the manifest has the wrong length"));
         }
+
         let mut manifest = manifest.clone();
         let bytes = manifest.get_u64();
         let crc = manifest.get_u32();

@@ -125,6 +125,7 @@ impl Core {
             let reason = format!("version {}, this release reads {VERSION}", self.v);
             return Err(InvalidRow(reason));
         }
+
         let mut image = Image::default();
         image.version = self.version;
         image.cluster = self.cluster;
@@ -144,6 +145,7 @@ impl Core {
         image.nodes = self.nodes;
         image.removed = self.removed;
         image.planned = self.planned;
+
         for (id, shard) in self.shards {
             let mut nodes = shard.replicas.iter().chain(&shard.leaving).map(|(_, node)| node);
             if let Some(node) = nodes.find(|node| !image.nodes.contains_key(node)) {
@@ -153,6 +155,7 @@ impl Core {
             }
             image.insert_shard(id, shard);
         }
+
         for topic in topics {
             let topic = topic?;
             if let Some(shard) = topic.partitions.iter().find(|id| !image.shards.contains_key(id)) {
@@ -166,6 +169,7 @@ impl Core {
             }
             image.insert_topic(Arc::new(topic));
         }
+
         if image.topics.len() != self.topics {
             let found = image.topics.len();
             return Err(InvalidRow(format!("found {found} topics, expected {}", self.topics)));

@@ -93,6 +93,7 @@ impl Registry {
         } else {
             settings.compatibility
         };
+
         let guid = |reference: &SchemaReference| {
             let at = VersionAt::Number(reference.version);
             Some(self.schema(self.version(&reference.subject, at, false).ok()?.id)?.guid)
@@ -130,6 +131,7 @@ impl Registry {
         if let Some(version) = self.versions(new.subject.as_str(), false).rev().find(is_same) {
             return Ok(Registered { version, is_new: false });
         }
+
         match (self.effective_settings(Some(&new.subject)).mode, new.id) {
             (SchemaMode::ReadWrite, None) | (SchemaMode::Import, Some(_)) => {}
             (SchemaMode::ReadOnly, _) => {
@@ -137,6 +139,7 @@ impl Registry {
             }
             (mode, _) => return Err(SchemaRefusal::WrongMode { subject: subject(), mode }),
         }
+
         let references = &new.schema.references;
         if self.basis(&new.subject, references) != new.basis {
             return Err(SchemaRefusal::Stale { subject: subject() });
@@ -147,6 +150,7 @@ impl Registry {
             let version = missing.version;
             return Err(SchemaRefusal::UnknownReference { subject, version });
         }
+
         let version = Version { number: self.number(new)?, id: self.id(new)?, is_deleted: false };
         self.check_limits(new, version.id)?;
         Ok(Registered { version, is_new: true })
@@ -192,6 +196,7 @@ impl Registry {
             }
             at_most(self.bytes + new.schema.bytes(), REGISTRY_BYTES_MAX, "bytes of schemas")?;
         }
+
         let versions = self.versions(new.subject.as_str(), true).count();
         at_most(versions + 1, SUBJECT_VERSIONS_MAX, "versions in one subject")?;
         at_most(self.versions + 1, REGISTRY_VERSIONS_MAX, "versions in all subjects")?;
@@ -225,6 +230,7 @@ impl Registry {
                 }
             };
         };
+
         let Version { number: version, is_deleted, .. } =
             self.version(subject, at, is_permanent || at != VersionAt::Latest)?;
         match (is_permanent, is_deleted) {
@@ -260,6 +266,7 @@ impl Registry {
         if !is_new {
             return Ok(registered);
         }
+
         let mut subject = self.copy_of(&new.subject);
         if subject.versions.iter().all(|it| it.is_deleted) {
             subject.settings = subject.settings.or(new.initial);
@@ -267,6 +274,7 @@ impl Registry {
         let at = subject.versions.partition_point(|it| it.number < version.number);
         subject.versions.insert(at, version);
         self.put_subject(new.subject, Arc::new(subject));
+
         if self.schema(version.id).is_none() {
             self.insert_schema(version.id, new.schema);
         }
@@ -285,25 +293,28 @@ impl Registry {
             return Ok(());
         }
         self.check_deletion(&name, &selected, is_permanent)?;
+
         let mut subject = self.copy_of(&name);
         if is_permanent {
             subject.versions.retain(|it| !numbers.contains(&it.number));
         } else {
-            subject
-                .versions
-                .iter_mut()
-                .for_each(|it| it.is_deleted |= numbers.contains(&it.number));
+            for version in &mut subject.versions {
+                version.is_deleted |= numbers.contains(&version.number);
+            }
             // As in Confluent's registry, a subject that is used again starts without settings.
             if subject.versions.iter().all(|it| it.is_deleted) {
                 subject.settings = SchemaSettings::default();
             }
         }
         self.put_subject(name, Arc::new(subject));
+
         let mut unused: BTreeSet<SchemaId> = selected.iter().map(|it| it.id).collect();
         for (_, version) in self.all_versions() {
             unused.remove(&version.id);
         }
-        unused.into_iter().for_each(|id| self.remove_schema(id));
+        for id in unused {
+            self.remove_schema(id);
+        }
         Ok(())
     }
 
@@ -320,6 +331,7 @@ impl Registry {
         if let Some(live) = selected.iter().find(|it| is_permanent && !it.is_deleted) {
             return Err(SchemaRefusal::VersionNotDeleted { subject, version: live.number });
         }
+
         let numbers: Vec<u32> = selected.iter().map(|it| it.number).collect();
         // A soft-deleted schema can still be read by id, so its references must stay readable too.
         let blocks = |(of, version): &(&Subject, Version)| {
@@ -354,6 +366,7 @@ impl Registry {
         if is_read_only && own.mode == before.mode && own != before {
             return Err(SchemaRefusal::ReadOnly { subject });
         }
+
         let Some(name) = subject else {
             self.settings = own;
             return Ok(());
@@ -394,6 +407,7 @@ impl Registry {
         self.check_subjects(&name).map_err(invalid)?;
         at_most(saved.versions.len(), SUBJECT_VERSIONS_MAX, "versions in one subject")
             .map_err(invalid)?;
+
         let mut subject = self.copy_of(&name);
         subject.settings = subject.settings.or(saved.settings);
         for version in &saved.versions {
@@ -407,6 +421,7 @@ impl Registry {
                 Err(at) => subject.versions.insert(at, *version),
             }
         }
+
         self.put_subject(name, Arc::new(subject));
         Ok(())
     }

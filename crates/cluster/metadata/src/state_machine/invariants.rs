@@ -62,6 +62,7 @@ impl Summary {
     pub(super) fn check_transition(self, after: Self, version: MetadataVersion, is_refused: bool) {
         let old = self.visible;
         let new = after.visible;
+
         if is_refused {
             debug_assert_eq!(after, self, "a refusal has no effect");
         }
@@ -73,6 +74,7 @@ impl Summary {
             debug_assert_eq!(new.cluster, old.cluster, "a cluster is formed once");
             debug_assert!(new.level >= old.level, "the format level never falls");
         }
+
         debug_assert!(after.next_shard >= self.next_shard, "shard ids are never reused");
         debug_assert!(
             after.shards <= self.shards || after.next_shard > self.next_shard,
@@ -81,6 +83,7 @@ impl Summary {
         debug_assert!(after.next_replica >= self.next_replica, "replica ids are never reused");
         debug_assert!(after.next_producer >= self.next_producer, "producer ids are never reused");
         debug_assert!(after.last_schema >= self.last_schema, "schema ids are never reused");
+
         debug_assert!(new.removed >= old.removed, "a removed node stays removed");
         debug_assert!(new.expelled >= old.expelled, "an expelled node stays expelled");
         debug_assert!(

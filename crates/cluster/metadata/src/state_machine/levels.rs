@@ -59,18 +59,17 @@ pub(crate) fn require_settings(
     reset: &[ConfigKey],
 ) -> Result<(), Refusal> {
     let mut keys = set.iter().map(Setting::key).chain(reset.iter().copied());
-    if set.contains(&Setting::CleanupPolicy(Cleanup::None))
-        || keys.clone().any(|key| {
-            matches!(
-                key,
-                ConfigKey::TimestampAheadMax
-                    | ConfigKey::Streams
-                    | ConfigKey::Compression
-                    | ConfigKey::KafkaTexts
-            )
-        })
-        || keys.clone().any(|key| key.is_of_creation() && key != ConfigKey::MinInsync)
-    {
+    let is_new_in_v0_1 = |key: ConfigKey| {
+        matches!(
+            key,
+            ConfigKey::TimestampAheadMax
+                | ConfigKey::Streams
+                | ConfigKey::Compression
+                | ConfigKey::KafkaTexts
+        ) || (key.is_of_creation() && key != ConfigKey::MinInsync)
+    };
+
+    if set.contains(&Setting::CleanupPolicy(Cleanup::None)) || keys.clone().any(is_new_in_v0_1) {
         return require(image, FormatLevel::V0_1);
     }
     if keys.clone().any(|key| key == ConfigKey::RequireTicket) {
@@ -102,11 +101,13 @@ pub(super) fn finalize(
     if level < before {
         return Err(Refusal::LevelFalls { given: level, known: before });
     }
+
     let behind = image.nodes.iter().filter(|(_, record)| !record.levels.contains(level));
     let behind: Vec<_> = behind.map(|(node, record)| (*node, record.levels)).collect();
     if !behind.is_empty() {
         return Err(Refusal::LevelNotEverywhere { given: level, behind });
     }
+
     // A repeated request leaves the version unchanged.
     if level > before {
         image.level = level;

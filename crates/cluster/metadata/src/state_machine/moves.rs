@@ -23,12 +23,18 @@ pub(super) fn begin(state: &mut State, to: &ReplicaMove) -> Result<Outcome, Refu
 /// Like `begin`, but without validation. The shard must exist, and the nodes must be allowed to
 /// host it.
 pub(super) fn redirect(state: &mut State, to: &ReplicaMove) -> ShardRecord {
+    debug_assert!(
+        to.to.iter().all(|node| state.image.nodes.contains_key(node)),
+        "replicas move only to registered nodes"
+    );
+
     let shard = to.shard;
     let mut record = state.image.shards[&shard].clone();
     state.image.planned.moves.retain(|planned| planned.shard != shard);
     if record.nodes() == to.to {
         return record;
     }
+
     let before: Vec<(ReplicaId, NodeId)> =
         record.replicas.iter().chain(&record.leaving).copied().collect();
     record.replicas = to
@@ -38,6 +44,7 @@ pub(super) fn redirect(state: &mut State, to: &ReplicaMove) -> ShardRecord {
         .collect();
     let stays = |replica: &(ReplicaId, NodeId)| record.replicas.contains(replica);
     record.leaving = before.into_iter().filter(|replica| !stays(replica)).collect();
+
     debug_assert_eq!(record.nodes(), to.to, "the first node of a move is the preferred leader");
     debug_assert!(
         state.image.shards[&shard]
@@ -46,6 +53,7 @@ pub(super) fn redirect(state: &mut State, to: &ReplicaMove) -> ShardRecord {
             .all(|old| record.replicas.contains(old) != record.leaving.contains(old)),
         "a replica stays or is outgoing until the shard is settled"
     );
+
     let class = u8::try_from(to.to.len()).expect("the replica count was validated");
     if class != record.class {
         record.class_before.get_or_insert(record.class);
@@ -68,6 +76,7 @@ pub(super) fn settle(
     // Equal sets are not enough. While the command was delayed, the shard may have moved away and
     // started to move back, so that an outgoing replica is a voter now.
     let is_outdated = as_of.zip(record.moved_after).is_some_and(|(read, moved)| read <= moved);
+
     if wanted == *replicas && !is_outdated {
         record.leaving.clear();
         record.founding.clear();
@@ -97,6 +106,7 @@ pub(super) fn plan(image: &mut Image, planned: PlannedMoves) -> Result<Outcome, 
             return Err(Refusal::InvalidPlacement { shard: planned.shard, reason });
         }
     }
+
     image.planned = planned;
     Ok(Outcome::MovesPlanned)
 }
@@ -111,6 +121,7 @@ fn check(image: &Image, to: &ReplicaMove) -> Result<(), Refusal> {
     let shard = to.shard;
     let record = image.shards.get(&shard).ok_or(Refusal::UnknownShard { shard })?;
     let invalid = |reason: String| Refusal::InvalidPlacement { shard, reason };
+
     let given = to.to.len();
     // Consumer groups cannot move to another shard, so their shard may grow to the default
     // replication factor.
@@ -120,6 +131,7 @@ fn check(image: &Image, to: &ReplicaMove) -> Result<(), Refusal> {
     if given != usize::from(record.class) && !may_widen {
         return Err(invalid(format!("it has {} replicas, not {given}", record.class)));
     }
+
     for (place, node) in to.to.iter().enumerate() {
         let Some(known) = image.nodes.get(node) else {
             return Err(Refusal::UnknownNode { node: *node });

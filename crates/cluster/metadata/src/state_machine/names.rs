@@ -12,6 +12,7 @@ use crate::refusal::Refusal;
 pub(super) fn change(image: &mut Image, change: NameChange) -> Result<(), Refusal> {
     levels::require(image, FormatLevel::SCHEMAS)?;
     change.check_size()?;
+
     match change {
         NameChange::SetRule(rule) => Arc::make_mut(&mut image.names).rule = rule,
         NameChange::SetAlias { name, topics } => {
@@ -28,12 +29,15 @@ pub(super) fn change(image: &mut Image, change: NameChange) -> Result<(), Refusa
 }
 
 fn check_alias(image: &Image, name: &TopicName, topics: &[TopicName]) -> Result<(), Refusal> {
+    debug_assert!(!topics.is_empty(), "the size of an alias is checked first");
+
     if topics.contains(name) {
         return Err(NameRefusal::ListsItself { name: name.clone() }.into());
     }
     if image.topic(name).is_some() {
         return Err(NameRefusal::TakenByTopic { name: name.clone() }.into());
     }
+
     for (at, topic) in topics.iter().enumerate() {
         if find(image, topic)?.config.is_store {
             return Err(NameRefusal::ListsStore { name: topic.clone() }.into());
@@ -42,6 +46,7 @@ fn check_alias(image: &Image, name: &TopicName, topics: &[TopicName]) -> Result<
             return Err(NameRefusal::ListedTwice { name: topic.clone() }.into());
         }
     }
+
     let aliases = &image.names.aliases;
     if aliases.len() >= ALIASES_MAX && !aliases.contains_key(name) {
         return Err(NameRefusal::TooManyAliases.into());

@@ -21,6 +21,7 @@ pub(super) fn set_state(
     if to != NodeState::Decommissioning && state.image.expelled.contains(&node) {
         return Err(Refusal::NodeRemoved { node });
     }
+
     if to == NodeState::Decommissioning {
         let left = others(&state.image, node);
         let (internal, wide): (Vec<_>, Vec<_>) =
@@ -28,12 +29,12 @@ pub(super) fn set_state(
         if left.is_empty() || !wide.is_empty() {
             return Err(too_few(node, left.len(), &wide));
         }
+
         // The replication factor of an internal topic follows the cluster.
         for topic in internal {
             let replication = u8::try_from(left.len()).expect("it is below the topic's factor");
-            state
-                .image
-                .insert_topic(Arc::new(topic.with_replication(replication, state.image.level)));
+            let lowered = topic.with_replication(replication, state.image.level);
+            state.image.insert_topic(Arc::new(lowered));
         }
         debug_assert!(
             wider_than(&state.image, left.len()).is_empty(),
@@ -41,6 +42,7 @@ pub(super) fn set_state(
         );
         fit_shards(state, &left);
     }
+
     let image = &mut state.image;
     if let Some(record) = image.nodes.get_mut(&node) {
         record.state = to;
@@ -59,6 +61,7 @@ pub(super) fn drain(
     counted: &[(NodeId, StartId)],
 ) -> Result<Outcome, Refusal> {
     super::levels::require(&state.image, quipu_types::FormatLevel::V0_1)?;
+
     let nodes = &state.image.nodes;
     let stays = |(other, start): &(NodeId, StartId)| {
         nodes.get(other).is_some_and(|it| it.start == *start && !it.may_stop())
@@ -77,9 +80,8 @@ pub(super) fn shrink(state: &mut State, node: NodeId) -> Result<Outcome, Refusal
     // If no node would remain, `set_state` rejects the command below.
     if let Some(replication) = u8::try_from(left).ok().filter(|left| *left > 0) {
         for topic in wider_than(&state.image, left) {
-            state
-                .image
-                .insert_topic(Arc::new(topic.with_replication(replication, state.image.level)));
+            let lowered = topic.with_replication(replication, state.image.level);
+            state.image.insert_topic(Arc::new(lowered));
         }
     }
     set_state(state, node, NodeState::Decommissioning)
@@ -96,10 +98,12 @@ pub(super) fn scale(
     for node in keep {
         set_state(&mut next, *node, NodeState::Active)?;
     }
+
     // Mark all of them first, so that the steps below count none of them as a remaining node.
     for (_, record) in next.image.nodes.iter_mut().filter(|(node, _)| remove.contains(node)) {
         record.state = NodeState::Decommissioning;
     }
+
     for node in remove.iter().filter(|node| !state.image.removed.contains_key(node)) {
         if lower_replication {
             shrink(&mut next, *node)?;
@@ -107,6 +111,7 @@ pub(super) fn scale(
             set_state(&mut next, *node, NodeState::Decommissioning)?;
         }
     }
+
     *state = next;
     Ok(Outcome::NodeStateSet)
 }
@@ -123,12 +128,14 @@ pub(super) fn remove(image: &mut Image, node: NodeId) -> Result<Outcome, Refusal
     if image.removed.contains_key(&node) {
         return Ok(Outcome::NodeRemoved);
     }
+
     check_known(image, node)?;
     let shards = image.shards_on(node).count();
     let is_leaving = image.nodes.get(&node).is_some_and(|record| !record.state.may_host());
     if shards > 0 || !is_leaving {
         return Err(Refusal::NodeInUse { node, shards });
     }
+
     if let Some(record) = image.nodes.remove(&node) {
         image.removed.insert(node, record.directory);
     }
@@ -194,6 +201,8 @@ fn too_few(node: NodeId, left: usize, wide: &[Arc<TopicRecord>]) -> Refusal {
 /// removing such a shard is not an option, because the positions of consumer groups cannot move to
 /// another shard.
 fn fit_shards(state: &mut State, left: &[NodeId]) {
+    debug_assert!(!left.is_empty(), "the last node is never decommissioned");
+
     let image = &state.image;
     let is_wide = |shard: &ShardId| usize::from(image.shards[shard].class) > left.len();
     let wide = image.shards.keys().copied().filter(|it| is_wide(it) && !image.is_idle(*it));

@@ -49,10 +49,12 @@ pub(super) fn finish(
     if topic.arrived.get(&index) == Some(&by) && !topic.moves.contains_key(&index) {
         return Ok(Outcome::PartitionArrived);
     }
+
     let moving = topic.moves.remove(&index).filter(|moving| moving.id == by);
     let Some(moving) = moving else {
         return Err(Refusal::MoveCalledOff { name: known.name.clone(), partition: index, by });
     };
+
     let at = usize::try_from(index.get()).expect("32 bits fit in a usize");
     topic.partitions[at] = moving.to;
     topic.arrived.insert(index, by);
@@ -71,6 +73,7 @@ pub(super) fn replicate(
 ) -> Result<Outcome, Refusal> {
     let known = find(&state.image, id)?;
     check_replication(&state.image, replication)?;
+
     let mut topic = TopicRecord::clone(&known);
     topic.replication = replication;
     topic.config = known.config.with_replication(replication, &known.own_keys());
@@ -80,6 +83,7 @@ pub(super) fn replicate(
     }
     topic.lacks_nodes = false;
     topic.config.check(replication)?;
+
     let image = &state.image;
     let is_right =
         |shard: &ShardId| image.shards.get(shard).is_some_and(|record| record.class == replication);
@@ -97,6 +101,7 @@ pub(super) fn replicate(
     }
     let count = u32::try_from(moving.len())
         .expect("the partition count is limited to TOPIC_PARTITIONS_MAX");
+
     // All checks have passed, so the state may be modified from here on.
     for (index, shard) in moving.into_iter().zip(place(state, replication, count, rule)) {
         send(&mut topic, index, shard, version);

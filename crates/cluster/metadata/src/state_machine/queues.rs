@@ -25,12 +25,14 @@ pub(super) fn change(
         // The replicas still differ after compaction is turned off.
         is_compacted: old.was_compacted,
     };
+
     let mut topic = TopicRecord::clone(old);
     change.apply(facts, &mut topic.queues, name)?;
     let total = || image.topics.values().map(|topic| topic.queues.len()).sum::<usize>();
     if topic.queues.len() > old.queues.len() && total() >= CLUSTER_QUEUES_MAX {
         return Err(QueueError::TooManyInCluster.into());
     }
+
     let queue = topic.queues.get(name).cloned();
     image.insert_topic(Arc::new(topic));
     Ok(queue)

@@ -18,6 +18,7 @@ use crate::refusal::Refusal;
 pub(super) fn rebuild(state: &mut State, request: &NodeRebuild) -> Result<Outcome, Refusal> {
     let node = request.node;
     check(&state.image, request)?;
+
     let known = state.image.nodes.get(&node).and_then(|record| record.rebuilt);
     let Some(confirmed) = &request.shards else {
         return Ok(Outcome::NodeRebuilding { replica: None });
@@ -25,10 +26,12 @@ pub(super) fn rebuild(state: &mut State, request: &NodeRebuild) -> Result<Outcom
     if let Some(known) = known.filter(|known| known.incarnation == request.incarnation) {
         return Ok(Outcome::NodeRebuilding { replica: Some(known.replica) });
     }
+
     let held: BTreeSet<ShardId> = state.image.shards_on(node).map(|(shard, _)| shard).collect();
     if !held.is_subset(confirmed) {
         return Err(Refusal::ShardsChanged { node });
     }
+
     let replica = next_replica(state);
     for shard in held {
         let Some(record) = state.image.shards.get(&shard) else { continue };
@@ -41,6 +44,7 @@ pub(super) fn rebuild(state: &mut State, request: &NodeRebuild) -> Result<Outcom
         );
         state.image.shards.insert(shard, record);
     }
+
     if let Some(record) = state.image.nodes.get_mut(&node) {
         record.rebuilt = Some(Rebuilt { replica, incarnation: request.incarnation });
     }
@@ -69,12 +73,14 @@ fn check(image: &Image, request: &NodeRebuild) -> Result<(), Refusal> {
     if record.directory != given {
         return Err(Refusal::NodeIdTaken { node, known: record.directory, given });
     }
+
     let latest = record.rebuilt.map_or(record.incarnation, |it| it.incarnation);
     let known = latest.max(record.incarnation);
     if request.incarnation < known {
         let given = request.incarnation;
         return Err(Refusal::OldDirectory { node, known, given });
     }
+
     // Report permanent obstacles before temporary ones.
     let shards = || image.shards_on(node);
     if let Some((shard, record)) = shards().find(|(_, record)| record.class <= 2) {

@@ -109,6 +109,7 @@ fn place_topic(
             return Err(RestoreRefusal::NotEmpty(format!("the subject {subject}")).into());
         }
     }
+
     if let Some(known) = image.topic(&topic.name) {
         if known.restoring == topic.restoring {
             return altered(known, set, &[], image.level);
@@ -116,11 +117,13 @@ fn place_topic(
         let exists = Refusal::TopicExists { name: topic.name };
         return Err(other_restore(known).map_or(exists, Refusal::from));
     }
+
     // The topic may be older than the naming rule. The proposer checks a new name.
     names::check_new(&image.names, &topic.name, image.names.rule.as_deref())?;
     if image.topic_by_id(&topic.id).is_some() {
         return Err(Refusal::TopicIdTaken { id: topic.id });
     }
+
     let count = u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX);
     check_partitions(image, count, 0)?;
     if image.shards.is_empty() {
@@ -130,6 +133,7 @@ fn place_topic(
     if !topic.queues.is_empty() && queues() + topic.queues.len() > CLUSTER_QUEUES_MAX {
         return Err(QueueError::TooManyInCluster.into());
     }
+
     let wanted = if topic.lacks_nodes { image.default_replication() } else { topic.replication };
     let replication = wanted.min(hosts(image));
     check_replication(image, replication)?;
@@ -137,6 +141,7 @@ fn place_topic(
         topic = topic.with_replication(replication, image.level);
     }
     topic = altered(&topic, set, &[], image.level)?;
+
     // All checks have passed, so the state may be modified from here on.
     topic.partitions = place(state, replication, count, Rule::LeastLoaded);
     // For its shard, a partition arrives by a move.
@@ -175,6 +180,7 @@ fn add_entries(image: &mut Image, entries: Vec<Entry>) -> Result<Vec<String>, Re
     let mut changes = Vec::new();
     let access = Arc::clone(&image.access);
     let quotas: BTreeMap<_, _> = access.quotas.iter().collect();
+
     for entry in entries {
         match entry {
             Entry::Registry { settings, last_id } => {
@@ -247,6 +253,7 @@ fn add_entries(image: &mut Image, entries: Vec<Entry>) -> Result<Vec<String>, Re
             }
         }
     }
+
     image.access = Arc::new(access.changed(changes)?);
     Ok(kept.0)
 }

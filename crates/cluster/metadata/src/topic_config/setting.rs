@@ -358,6 +358,7 @@ fn parse_size(value: &str, bounds: &RangeInclusive<u64>) -> Result<u64, String> 
     if bounds.contains(&size) {
         return Ok(size);
     }
+
     let least = ByteCount::new(*bounds.start());
     Err(match *bounds.end() {
         u64::MAX => format!("expected {least} or more"),
@@ -403,6 +404,7 @@ impl TryFrom<Written> for Setting {
 
     fn try_from(written: Written) -> Result<Self, Self::Error> {
         let setting = Self::parse(&written.key, &written.value)?;
+
         // Releases may accept more spellings from users, but must agree on which commands decode.
         let is_duration = matches!(
             setting,

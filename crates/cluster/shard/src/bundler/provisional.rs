@@ -25,6 +25,7 @@ impl Provisional {
         if append.acks == Acks::None || append.acks == Acks::Quorum && waits {
             return;
         }
+
         let log_append_time = append.log_append_time;
         let appended =
             Appended { base_offset: None, log_start, is_duplicate: false, log_append_time };

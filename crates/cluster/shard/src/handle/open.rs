@@ -114,6 +114,7 @@ impl Shard {
                 .await
                 .expect("the task that opens the state machine is not cancelled and does not panic")
                 .map_err(|source| OpenError::StateMachine { shard, source })?;
+
         let group = env
             .consensus
             .open_group(shard, replica, env.journal, Box::new(machine))
@@ -138,6 +139,7 @@ impl Shard {
             consensus,
             table: Arc::clone(&table),
         });
+
         let own = Self {
             inner: Arc::new(Inner {
                 shard,
@@ -167,6 +169,7 @@ impl Shard {
             clock: self.inner.clock.clone(),
             metrics: self.inner.metrics.clone(),
         };
+
         let token = self.inner.tasks.token();
         let run = async move { bundler.run(token.cancelled()).await };
         // The bundler exits on its own when its Raft group is closed.

@@ -63,6 +63,7 @@ pub(crate) fn sections(chunk: &Bytes) -> Result<Vec<Section>, InvalidChunk> {
         if bytes.len() < SECTION_BYTES {
             return Err(InvalidChunk::new("section header is truncated"));
         }
+
         let place = bytes.get_u32();
         let length = usize::try_from(bytes.get_u32()).unwrap_or(usize::MAX);
         if bytes.len() < length {

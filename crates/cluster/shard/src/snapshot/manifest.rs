@@ -40,6 +40,7 @@ impl Manifest {
         let has_moved = self.rows.iter().any(|row| row.ownership != Ownership::default());
         let mut bytes = header(u8::from(has_moved));
         bytes.put_u32(length(self.rows.len()));
+
         for row in &self.rows {
             if has_moved {
                 bytes.put_u8(row.ownership.flags());
@@ -54,6 +55,7 @@ impl Manifest {
             bytes.put_u32(length(row.state.len()));
             bytes.extend_from_slice(&row.state);
         }
+
         bytes.extend_from_slice(&self.groups);
         seal(bytes)
     }
@@ -62,6 +64,7 @@ impl Manifest {
         let (has_moved, mut bytes) = unseal(bytes, 4)?;
         let count = usize::try_from(bytes.get_u32()).map_err(|_| InvalidRow)?;
         let mut rows: Vec<ManifestRow> = Vec::with_capacity(count.min(bytes.len() / ROW_BYTES));
+
         for _ in 0..count {
             let ownership =
                 if has_moved != 0 { get_ownership(&mut bytes)? } else { Ownership::default() };

@@ -60,14 +60,17 @@ impl Receiver {
     ) -> Result<Self, String> {
         let manifest = Manifest::decode(manifest).map_err(|error| error.to_string())?;
         let superseded = |error: Superseded| error.to_string();
+
         let whole = lease.with(|staged| staged.whole().clone()).map_err(superseded)?;
         let have: Vec<HaveRow> =
             have.into_iter().filter(|row| !whole.contains(&row.partition)).collect();
         let own = Have::open(&Have::encode(&have)).expect("the rows were just encoded");
+
         let is_kept = |partition, staged: &StagedPartition| {
             manifest.row(partition).is_some_and(|row| is_reusable(row, &own, staged))
         };
         lease.with(|staged| staged.retain(is_kept)).map_err(superseded)?;
+
         let mut have: BTreeMap<PartitionId, HaveRow> =
             have.into_iter().map(|row| (row.partition, row)).collect();
         let mut bounds = Vec::with_capacity(manifest.rows.len());
@@ -85,10 +88,12 @@ impl Receiver {
             }
             bounds.push(Bounds { first, next, is_continued: next > row.log_start });
         }
+
         let rows: Vec<HaveRow> = have.into_values().collect();
         let have_bytes = Have::encode(&rows);
         let finished = None;
         let receiver = Self { manifest, lease, finished, have_bytes, reporter, place: 0, bounds };
+
         let missing = receiver.report_progress(0);
         tracing::info!(resumed, missing, "starting to receive a snapshot");
         Ok(receiver)
@@ -122,11 +127,13 @@ impl Receiver {
         }
         self.check_complete(place)?;
         self.place = place;
+
         let end_of_view = self.manifest.rows[place].high_watermark;
         let mut batches = section.batches.clone();
         while !batches.is_empty() {
             let batch = ValidatedBatch::split_first(&mut batches)
                 .map_err(|error| InvalidChunk::new(error.to_string()))?;
+
             if batch.header().has_gaps() && self.bounds[place].is_continued {
                 let partition = self.manifest.rows[place].partition;
                 // Ignore the error: if a newer transfer has taken over the stage, it will detect
@@ -137,6 +144,7 @@ impl Receiver {
                      transferred whole"
                 )));
             }
+
             let base = batch.header().base_offset;
             let end = batch.header().end_offset();
             let next = &mut self.bounds[place].next;
@@ -185,6 +193,7 @@ impl SnapshotReceiver for Receiver {
             let partition = self.manifest.rows[place].partition;
             let opened = self.manifest.rows[place].opened;
             let begin = StagedPartition::new(opened, first);
+
             self.lease
                 .with(|staged| staged.push(partition, begin, &section.batches, next))
                 .map_err(|error| failed("stage", "snapshot", error))?
@@ -197,10 +206,12 @@ impl SnapshotReceiver for Receiver {
     fn finish(&mut self) -> Result<(), StateMachineError> {
         self.check_complete(self.manifest.rows.len())
             .map_err(|error| failed("receive", "snapshot", error))?;
+
         self.lease
             .with(|staged| staged.flush())
             .map_err(|error| failed("flush", "staged snapshot", error))?
             .map_err(|error| failed("flush", "staged snapshot", error))?;
+
         let staged = self.lease.take_staged();
         self.finished = Some(staged.map_err(|error| failed("finish", "snapshot", error))?);
         Ok(())

@@ -54,6 +54,7 @@ impl SnapshotSource for Source {
     ) -> Result<Option<Bytes>, StateMachineError> {
         let have =
             Have::open(have).map_err(|error| failed("read", "the follower's progress", error))?;
+
         let mut chunk = ChunkBuilder::new();
         while chunk.len() < CHUNK_BYTES {
             let place = usize::try_from(cursor.0).unwrap_or(usize::MAX);
@@ -62,6 +63,7 @@ impl SnapshotSource for Source {
                 0 => first_missing(&partition.row, &have),
                 next => Offset::new(next - 1),
             };
+
             let batches = partition.read(from, CHUNK_BYTES - chunk.len())?;
             match batches.last() {
                 Some(last) => {
@@ -83,6 +85,7 @@ impl SourcePartition {
         if from >= end {
             return Ok(Vec::new());
         }
+
         let mut batches = self
             .handle
             .copy_range(from, end, bytes_max)

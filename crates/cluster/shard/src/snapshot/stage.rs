@@ -73,6 +73,7 @@ impl Staged {
         let length = u32::try_from(batches.len()).map_err(io::Error::other)?;
         self.file.write_all_at(batches, self.end)?;
         quipu_failpoint::hit("shard.stage.write.after");
+
         let staged = self.partitions.entry(partition).or_insert(begin);
         staged.pieces.push((self.end, length));
         staged.end = end;
@@ -196,8 +197,10 @@ impl SlotLease {
     /// Runs `act` on the stage, unless this transfer was superseded.
     pub(crate) fn with<T>(&self, act: impl FnOnce(&mut Staged) -> T) -> Result<T, Superseded> {
         let mut state = self.staging_slot.lock();
-        let is_newest = state.newest == self.number;
-        state.staged.as_mut().filter(|_| is_newest).map(act).ok_or(Superseded)
+        if state.newest != self.number {
+            return Err(Superseded);
+        }
+        state.staged.as_mut().map(act).ok_or(Superseded)
     }
 
     /// Takes the stage out of the slot for installation.
@@ -248,8 +251,10 @@ impl StageReader<'_> {
                 self.batches.is_empty(),
                 "a partition is read to its end before the next one is read"
             );
-            (self.partition, self.next) = (Some(partition), 0);
+            self.partition = Some(partition);
+            self.next = 0;
         }
+
         while self.batches.is_empty() {
             let staged = self.staged.partition(partition);
             let Some(&(at, length)) = staged.and_then(|it| it.pieces.get(self.next)) else {
@@ -261,6 +266,7 @@ impl StageReader<'_> {
             self.next += 1;
             self.read += 1;
         }
+
         let batch = ValidatedBatch::split_first(&mut self.batches)
             .map_err(|error| InvalidChunk::new(error.to_string()))?;
         Ok(Some(batch))

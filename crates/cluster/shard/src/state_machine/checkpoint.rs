@@ -56,6 +56,7 @@ impl Job {
         in_parallel(self.flushes, |(partition, flush)| {
             flush.run().map_err(|error| not_flushed(partition, &error))
         })?;
+
         quipu_failpoint::hit("shard.checkpoint.segments-flushed");
         self.kv.write(self.rows)?;
         quipu_failpoint::hit("shard.checkpoint.rows-written");
@@ -68,7 +69,8 @@ impl Job {
 impl ShardStateMachine {
     /// Makes the applied state durable synchronously.
     pub(super) fn make_durable(&mut self, state: &AppliedState) -> Result<(), CheckpointError> {
-        self.begin_durable(state)?()?;
+        let job = self.begin_durable(state)?;
+        job()?;
         if let Some(removal) = self.end_durable() {
             removal.run();
         }
@@ -84,6 +86,7 @@ impl ShardStateMachine {
         quipu_failpoint::hit("shard.checkpoint.before");
         self.forget_removed();
         let flushes = self.begin_flushes()?;
+
         let mut rows = WriteBatch::new();
         let mut partitions = Vec::new();
         for (partition, hosted) in self.hosted.iter_mut().filter(|(_, hosted)| hosted.is_changed())
@@ -93,15 +96,18 @@ impl ShardStateMachine {
             hosted.is_row_stale = false;
             partitions.push((*partition, hosted.generation));
         }
+
         debug_assert!(
             !self.hosted.values().any(PartitionEntry::is_changed),
             "a checkpoint has the row of every changed partition"
         );
+
         for (partition, _) in &self.garbage {
             if !self.hosted.contains_key(partition) {
                 rows.delete(&Key::PartitionCheckpoint(self.shard, *partition));
             }
         }
+
         self.env.groups.write(|groups| {
             for (group, row) in groups.stale_rows() {
                 let key = Key::ConsumerGroup(self.shard, group.text().into());
@@ -114,8 +120,10 @@ impl ShardStateMachine {
             // state machine stops if the flush fails.
             groups.note_durable();
         });
+
         let row = ShardRow::new(state, self.garbage.iter().copied().collect());
         rows.put(&Key::ShardCheckpoint(self.shard), row.encode());
+
         let garbage = self.garbage.clone();
         let covered = self.env.debt.now();
         self.begun = Some(PendingCheckpoint { state: state.clone(), partitions, garbage, covered });
@@ -133,6 +141,7 @@ impl ShardStateMachine {
                 hosted.partition.checkpoint_is_durable();
             }
         }
+
         self.durable = begun.state;
         self.env.debt.settle(begun.covered);
         self.env.metrics.checkpoint_partitions.record(begun.partitions.len() as f64);
@@ -160,6 +169,7 @@ impl ShardStateMachine {
                 .is_none_or(|hosted| hosted.generation != *generation)),
             "a directory in use is never removed"
         );
+
         Removal {
             disk: Arc::clone(&self.env.partitions.disk),
             root: self.env.partitions.root_dir.clone(),
@@ -208,6 +218,7 @@ impl Removal {
             }
             gone.push((partition, generation));
         }
+
         for (parent, gone) in parents {
             // The next checkpoint no longer lists the removed directories as garbage, so their
             // removal must be durable before that checkpoint is written.
@@ -231,6 +242,7 @@ fn in_parallel<T: Send, U: Send>(
     if all.len() <= FLUSH_SHARE_MIN {
         return one_share(all);
     }
+
     let length = all.len().div_ceil(FLUSH_THREADS).max(FLUSH_SHARE_MIN);
     let one_share = &one_share;
     std::thread::scope(|scope| {
@@ -239,6 +251,7 @@ fn in_parallel<T: Send, U: Send>(
             let share = all.split_off(all.len().saturating_sub(length));
             threads.push(scope.spawn(move || one_share(share)));
         }
+
         let mut done = Vec::new();
         for thread in threads {
             done.extend(thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?);
@@ -270,6 +283,7 @@ impl PartitionEntry {
         if self.state.is_some() && !self.partition.is_dirty() {
             return Ok(None);
         }
+
         let (state, flush) = self.partition.begin_checkpoint()?;
         // The partition now considers itself clean, but its row still has to be written.
         self.is_row_stale = true;

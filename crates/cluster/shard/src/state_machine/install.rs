@@ -58,15 +58,20 @@ impl ShardStateMachine {
         if quipu_failpoint::is_planted("plant.groups.not-in-snapshot") {
             groups = Groups::default();
         }
-        staged.whole().iter().for_each(|partition| self.unhost(*partition));
+
+        for partition in staged.whole() {
+            self.unhost(*partition);
+        }
         self.drop_closed_partitions(&manifest);
         // Publish now, so that readers stop using the dropped partitions. The remaining steps are
         // slow, and they remove the directories of those partitions.
         self.publish();
+
         let mut reader = staged.reader();
         for row in &manifest.rows {
             self.install_partition(row, &mut reader)?;
         }
+
         assert!(
             reader.is_at_end(),
             "the receiver accepted only batches of partitions in the manifest"
@@ -76,13 +81,16 @@ impl ShardStateMachine {
             "the replica has exactly the partitions of the snapshot"
         );
         quipu_failpoint::hit("shard.install.partitions-filled");
+
         self.env.groups.replace(groups);
         self.is_group_touched = true;
         self.make_durable(state)
             .map_err(|error| failed("install snapshot of", self.shard, error))?;
         quipu_failpoint::hit("shard.install.after");
+
         self.publish();
         self.env.metrics.snapshots_installed.increment(1);
+
         let partitions = manifest.rows.len();
         let applied = state.applied.map(|id| id.to_string());
         tracing::info!(shard = %self.shard, partitions, applied, "snapshot is installed");
@@ -114,10 +122,12 @@ impl ShardStateMachine {
             None => self.open_new(id, row.opened, row.epoch_base, row.ownership, row.config)?,
         };
         debug_assert_eq!(hosted.opened, row.opened, "data of an earlier instance is not continued");
+
         hosted.epoch_base = row.epoch_base;
         hosted.ownership = row.ownership;
         hosted.reconfigure(&self.env.partitions.segment, row.config);
         hosted.is_row_stale = true;
+
         let state = PartitionCheckpoint::decode(&row.state)
             .map_err(|error| failed("install partition", id, error))?;
         let has = hosted.partition.progress().high_watermark();
@@ -126,6 +136,7 @@ impl ShardStateMachine {
             .partition
             .install(state, &mut batches)
             .map_err(|error| failed("install partition", id, error))?;
+
         self.host(id, hosted);
         Ok(())
     }
@@ -167,6 +178,7 @@ fn source_partition(partition: PartitionId, hosted: &PartitionEntry) -> SourcePa
         ownership: hosted.ownership,
         state: hosted.partition.handover().encode(),
     };
+
     let handle = hosted.partition.handle();
     debug_assert_eq!(handle.progress(), progress, "every applied change was published");
     SourcePartition { row, _hold: handle.hold(), handle }

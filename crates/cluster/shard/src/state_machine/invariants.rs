@@ -38,12 +38,14 @@ impl ShardStateMachine {
         if matches!(outcome, Outcome::UnknownPartition | Outcome::Misplaced | Outcome::Refused(_)) {
             debug_assert_eq!(after, before, "a rejected command has no effect");
         }
+
         let Some(before) = before else { return };
         let Some(after) = after else {
             let is_close = matches!(command, Command::Control(PartitionControl::Close { .. }));
             debug_assert!(is_close, "only a close removes a partition");
             return;
         };
+
         if after.generation == before.generation {
             check_same_partition(before, after, outcome);
         } else {
@@ -66,6 +68,7 @@ fn check_same_partition(before: Summary, after: Summary, outcome: &Outcome) {
         after.ownership.arrived_by, before.ownership.arrived_by,
         "a partition arrives once"
     );
+
     match (before.ownership.stage, after.ownership.stage) {
         (Stage::Open | Stage::Sealed(_), Stage::Receiving) => {
             unreachable!("a complete partition never becomes incomplete")
@@ -74,6 +77,7 @@ fn check_same_partition(before: Summary, after: Summary, outcome: &Outcome) {
         (Stage::Sealed(_), _) => debug_assert_eq!(new, old, "a sealed partition does not change"),
         (Stage::Open | Stage::Receiving, _) => {}
     }
+
     if let Outcome::Appended(appended) = outcome {
         debug_assert!(before.ownership.is_open(), "only the owning shard appends");
         if appended.is_duplicate {
@@ -97,6 +101,7 @@ fn check_same_partition(before: Summary, after: Summary, outcome: &Outcome) {
             "only an append assigns offsets"
         );
     }
+
     if matches!(outcome, Outcome::Sealed { .. })
         && !quipu_failpoint::is_planted("plant.move.not-sealed")
     {

@@ -35,6 +35,7 @@ impl ShardStateMachine {
                 Claim::Replaces => self.unhost(partition),
             }
         }
+
         let hosted = self.open_new(partition, id.index, 0, Ownership::receiving(by), config)?;
         self.host(partition, hosted);
         quipu_failpoint::hit("shard.move.receive.after");
@@ -67,6 +68,7 @@ impl ShardStateMachine {
         let Some(hosted) = found.filter(|hosted| hosted.ownership.is_receiving(by)) else {
             return Ok(Outcome::Misplaced);
         };
+
         let has = hosted.partition.progress();
         if has.high_watermark() >= progress.high_watermark() {
             return Ok(Outcome::Imported(has));
@@ -74,6 +76,7 @@ impl ShardStateMachine {
         if has.high_watermark() > Offset::ZERO {
             return Ok(Outcome::Misplaced);
         }
+
         let env = self.partition_env(hosted.generation, hosted.config);
         let taken = Partition::take_over(&env, partition, progress)
             .map_err(|error| failed("take over the files of", partition, error))?;
@@ -95,6 +98,7 @@ impl ShardStateMachine {
         let Some(hosted) = found.filter(|hosted| hosted.ownership.is_receiving(by)) else {
             return Ok(Outcome::Misplaced);
         };
+
         let progress = hosted.partition.progress();
         let base = batch.header().base_offset;
         let has = progress.high_watermark();
@@ -102,24 +106,28 @@ impl ShardStateMachine {
         if end <= has {
             return Ok(Outcome::Imported(progress));
         }
+
         // A batch may start beyond the local end if the source trimmed the offsets in between
         // during the move.
         let is_behind_a_hole = has < base && base <= log_start;
         if base != has && !is_behind_a_hole {
             return Ok(Outcome::Misplaced);
         }
+
         let start = progress.log_start().max(log_start.min(end));
         let state = PartitionCheckpoint::bare(Progress::new(start, end));
         hosted
             .partition
             .install(state, &mut std::iter::once(Ok::<_, Infallible>(batch.clone())))
             .map_err(|error| failed("import into partition", partition, error))?;
+
         let progress = hosted.partition.progress();
         debug_assert_eq!(
             progress,
             Progress::new(start, end),
             "an imported batch keeps its offsets"
         );
+
         self.touched.insert(partition);
         quipu_failpoint::hit("shard.move.import.after");
         Ok(Outcome::Imported(progress))
@@ -136,6 +144,7 @@ impl ShardStateMachine {
         let Some(hosted) = self.hosted.get_mut(&partition) else {
             return Outcome::UnknownPartition;
         };
+
         let is_old = hosted.ownership.arrived_by.is_some_and(|arrived| arrived >= by);
         match hosted.ownership.stage {
             Stage::Open if quipu_failpoint::is_planted("plant.move.not-sealed") => {}
@@ -147,6 +156,7 @@ impl ShardStateMachine {
             Stage::Sealed(known) if known == by => {}
             Stage::Open | Stage::Receiving | Stage::Sealed(_) => return Outcome::Misplaced,
         }
+
         Outcome::Sealed {
             epoch: leader_epoch(hosted.epoch_base, id.term),
             state: hosted.partition.handover().encode(),
@@ -186,6 +196,7 @@ impl ShardStateMachine {
         if hosted.ownership.stage != Stage::Receiving {
             return Ok(Outcome::Opened { is_new: false });
         }
+
         let Ok(state) = PartitionCheckpoint::decode(state) else { return Ok(Outcome::Misplaced) };
         let has = hosted.partition.progress();
         let whole = state.progress();
@@ -195,6 +206,7 @@ impl ShardStateMachine {
         if !is_whole || has.log_start() > whole.log_start() {
             return Ok(Outcome::Misplaced);
         }
+
         hosted
             .partition
             .install(state, &mut std::iter::empty::<Result<ValidatedBatch, Infallible>>())
@@ -202,6 +214,7 @@ impl ShardStateMachine {
         if quipu_failpoint::is_planted("plant.move.producers-lost") {
             hosted.partition.forget_producers();
         }
+
         let term = leader_epoch(0, id.term);
         let base = epoch_after.get().saturating_add(1).saturating_sub(term.get());
         hosted.epoch_base = hosted.epoch_base.max(base);
@@ -209,6 +222,7 @@ impl ShardStateMachine {
             leader_epoch(hosted.epoch_base, id.term).get() >= epoch_after.get().saturating_add(1),
             "the target shard continues with a higher leader epoch"
         );
+
         hosted.ownership.stage = Stage::Open;
         hosted.is_row_stale = true;
         quipu_failpoint::hit("shard.move.adopt.after");

@@ -48,13 +48,16 @@ impl Head {
         subjects: Vec<SubjectRow>,
     ) -> Result<Arc<Registry>, InvalidRow> {
         let mut registry = Registry::default();
-        (registry.settings, registry.last_id) = (self.settings, self.last_id);
+        registry.settings = self.settings;
+        registry.last_id = self.last_id;
+
         for (id, schema) in schemas {
             if registry.schema(id).is_some() {
                 return Err(InvalidRow(format!("schema {id} is stored twice")));
             }
             registry.insert_schema(id, schema);
         }
+
         for (name, subject) in subjects {
             if let Some(it) = subject.versions.iter().find(|it| registry.schema(it.id).is_none()) {
                 let id = it.id;
@@ -67,6 +70,7 @@ impl Head {
             }
             registry.put_subject(name, subject);
         }
+
         let found = Self::new(&registry);
         if (found.schemas, found.subjects) != (self.schemas, self.subjects) {
             return Err(InvalidRow(format!(
