@@ -41,14 +41,19 @@ impl Advertised {
 
     /// Records why the node cannot connect. Returns whether the address is still unconfirmed.
     pub fn note_failure(&self, listener: &str, why: String) -> bool {
-        self.unconfirmed.write().get_mut(listener).map(|it| it.failure = Some(why)).is_some()
+        let mut unconfirmed = self.unconfirmed.write();
+        let Some(watched) = unconfirmed.get_mut(listener) else { return false };
+        watched.failure = Some(why);
+        true
     }
 
     /// Records why the node cannot connect to a target of `http.node-addresses`, or clears that.
     pub fn note_mapped(&self, address: &str, failure: Option<String>) {
         let mut mapped = self.mapped.write();
         mapped.remove(address);
-        mapped.extend(failure.map(|why| (address.to_owned(), why)));
+        if let Some(why) = failure {
+            mapped.insert(address.to_owned(), why);
+        }
     }
 
     pub(crate) fn problems(&self) -> Vec<String> {
@@ -65,6 +70,7 @@ impl Advertised {
                 failure.as_ref()?
             ))
         };
+
         let mut problems = Vec::from_iter(self.unconfirmed.read().iter().filter_map(problem));
         problems.extend(self.mapped.read().iter().map(|(address, why)| {
             format!(

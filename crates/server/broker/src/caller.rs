@@ -173,12 +173,14 @@ impl Caller {
             let left = ends_ms.saturating_sub(node.cluster_time().get());
             Deadline::after(&node.clock, Duration::from_millis(left.try_into().unwrap_or(0)))
         });
+
         let actor = gate.broker().audit().map(|_| {
             let principal = login.principal.clone();
             let mut credential = login.credential.to_string();
             credential.extend(login.serial.iter().flat_map(|serial| [" ", &**serial]));
             Arc::new(Actor { principal, credential, address, claimed_address: None })
         });
+
         Self { gate, login, address, ends, actor, trace: None, claimed_address: None }
     }
 
@@ -280,6 +282,7 @@ impl Caller {
         if self.why_ended(&known.image).is_some() {
             return Err(AccessError::Ended);
         }
+
         let access = &known.image.access;
         let token = if let Credential::Token(id) = self.credential() {
             access.tokens.get(&id)
@@ -289,6 +292,7 @@ impl Caller {
         let Login { principal, claims, jwt, .. } = &self.login;
         let scopes = token.map(|it| &it.scopes).or_else(|| jwt.as_ref().map(|it| &it.jwt.scopes));
         let scopes = scopes.cloned().unwrap_or_default();
+
         let grants =
             Some(access.grants_with(principal, self.is_admin(), scopes, claims.as_deref()));
         Ok(Rights { caller: self, known, grants })
@@ -304,6 +308,7 @@ impl Caller {
         if !rights.is_enforced() || suffice(&rights) {
             return Ok(rights);
         }
+
         let deadline = Deadline::after(self.clock(), CONFIRM_WAIT);
         let is_confirmed = self.broker().node.confirm_image(deadline).await;
         let mut rights = self.rights()?;
@@ -339,12 +344,17 @@ impl Caller {
     ) -> Vec<Result<(), RouteError>> {
         let suffice = |rights: &Rights<'_>| rights.allow_topics(action, ids.clone());
         let rights = self.rights_for(suffice).await;
+
         // A request lists the partitions of a topic together, so each topic is judged once.
         let mut last: Option<(TopicId, Result<(), RouteError>)> = None;
         let check = |id| match (&rights, &last) {
             (Err(error), _) => Err(error.clone().into()),
             (_, Some((same, result))) if *same == id => result.clone(),
-            (Ok(rights), _) => last.insert((id, rights.check_topic(action, id))).1.clone(),
+            (Ok(rights), _) => {
+                let result = rights.check_topic(action, id);
+                last = Some((id, result.clone()));
+                result
+            }
         };
         ids.map(check).collect()
     }
@@ -354,6 +364,7 @@ impl Caller {
         if self.credential() == Credential::None {
             return std::future::pending().await;
         }
+
         let mut images = self.broker().node.metadata.watch();
         let watching = async {
             loop {
@@ -364,6 +375,7 @@ impl Caller {
                 if let Err(error) = self.rights().and_then(|rights| check(&rights)) {
                     return error;
                 }
+
                 let has_changed = |image: &Arc<Image>| {
                     !Arc::ptr_eq(&image.access, &access) || image.expelled.len() != expelled
                 };
@@ -372,6 +384,7 @@ impl Caller {
                 }
             }
         };
+
         match self.ends {
             Some(ends) => ends.timeout(self.clock(), watching).await.unwrap_or(AccessError::Ended),
             None => watching.await,
@@ -453,12 +466,14 @@ impl Rights<'_> {
         if verdict.is_allowed() {
             return Ok(());
         }
+
         // The name may be as long as the request, and one error is built per partition.
         let permission = Permission { action, name: format!("{name:.300}") };
         if !self.enforces(action) {
             self.caller.list_denial(&permission);
             return Ok(());
         }
+
         self.caller.record_denial(&permission, verdict, &grants.explain(verdict, &permission));
         Err(grants.denial(verdict, permission))
     }

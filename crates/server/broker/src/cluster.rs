@@ -208,6 +208,7 @@ impl Broker {
                     Err(error) => Err(TopicMissing::Name { name: name.clone(), error }),
                 });
             }
+
             let known = self.node.image_with_topics(filter.ids.iter().copied(), deadline).await;
             for id in &filter.ids {
                 let topic = *id;
@@ -221,6 +222,7 @@ impl Broker {
                 });
             }
         }
+
         let image = self.image();
         ClusterMetadata {
             cluster: image.cluster,
@@ -238,11 +240,13 @@ impl Broker {
         let partitions = metadata.topics.iter().flatten().flat_map(|topic| &topic.partitions);
         let shards: BTreeSet<ShardId> = partitions.map(|partition| partition.shard).collect();
         self.node.wait_for_leaders(&shards).await;
+
         let leaders: BTreeMap<_, _> =
             shards.into_iter().map(|shard| (shard, self.node.leader_for_clients(shard))).collect();
         for partition in metadata.topics.iter_mut().flatten().flat_map(|it| &mut it.partitions) {
             partition.leader = leaders[&partition.shard];
         }
+
         metadata.controller = self.node.leader_for_clients(ShardId::METADATA);
         metadata.nodes = self.node_views(&self.image(), Consensus::is_up);
     }
@@ -340,10 +344,12 @@ impl Broker {
         let own_term = group.as_ref().map(|group| group.status().borrow().term);
         let heard = self.node.consensus.leader_hint(shard).map(|hint| hint.term);
         let positions = group.as_ref().map(|group| group.positions()).unwrap_or_default();
+
         let mut replicas = image.replica_nodes(shard);
         if let Some(group) = group.filter(|_| replicas.is_empty()) {
             replicas = group.members().into_iter().map(|member| member.node).collect();
         }
+
         let record = image.shards.get(&shard);
         let leaving = record.into_iter().flat_map(|it| &it.leaving).map(|(_, node)| *node);
         ShardView {

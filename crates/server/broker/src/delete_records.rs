@@ -93,6 +93,7 @@ impl Broker {
         check_changeable(topic)?;
         let place = self.partition_named::<DeleteRecordsError>(topic, index, deadline).await?;
         let Route { partition, shard, .. } = place;
+
         // To delete everything, use the highest offset: apply caps it at the current high
         // watermark.
         let to = target.before.unwrap_or(Offset::new(u64::MAX));
@@ -102,6 +103,7 @@ impl Broker {
         if let Some(asked) = target.before.filter(|asked| *asked > high_watermark) {
             return Err(DeleteRecordsError::OffsetOutOfRange { asked, log_start, high_watermark });
         }
+
         let command = PartitionControl::Trim { partition, to };
         let outcome = self.node.control(shard, command, deadline).await;
         match outcome.map_err(DeleteRecordsError::Control)? {

@@ -107,7 +107,10 @@ pub(crate) fn check_count(
     actual: usize,
     limit: usize,
 ) -> Result<(), ErasureError> {
-    (1..=limit).contains(&actual).then_some(()).ok_or(ErasureError::Count { what, actual, limit })
+    if !(1..=limit).contains(&actual) {
+        return Err(ErasureError::Count { what, actual, limit });
+    }
+    Ok(())
 }
 
 type Topics = BTreeMap<TopicName, Arc<TopicRecord>>;
@@ -115,11 +118,9 @@ type Topics = BTreeMap<TopicName, Arc<TopicRecord>>;
 /// The topics that these names stand for, and those that have copies of their records.
 pub(crate) fn select(image: &Image, names: &[String]) -> Result<Topics, ErasureError> {
     check_count("topics", names.len(), PARTITIONS_MAX)?;
-    check_count(
-        "patterns",
-        names.iter().filter(|it| it.contains('*')).count().max(1),
-        PATTERNS_MAX,
-    )?;
+    let patterns = names.iter().filter(|it| it.contains('*')).count();
+    check_count("patterns", patterns.max(1), PATTERNS_MAX)?;
+
     let mut pending = Vec::new();
     for name in names {
         let before = pending.len();
@@ -138,11 +139,13 @@ pub(crate) fn select(image: &Image, names: &[String]) -> Result<Topics, ErasureE
             return Err(ErasureError::NoTopic { topic });
         }
     }
+
     let mut topics = Topics::new();
     while let Some(topic) = pending.pop() {
         if topics.insert(topic.name.clone(), Arc::clone(topic)).is_some() {
             continue;
         }
+
         let name = topic.name.as_str();
         let suffixes =
             [TOPIC_SUFFIX].into_iter().chain(topic.config.is_store.then_some(SNAPSHOTS_SUFFIX));
@@ -153,7 +156,9 @@ pub(crate) fn select(image: &Image, names: &[String]) -> Result<Topics, ErasureE
             pending.extend(image.names.topics_of(&copy).iter().filter_map(|it| image.topic(it)));
         }
     }
-    check_count("partitions", topics.values().map(|it| it.partitions.len()).sum(), PARTITIONS_MAX)?;
+
+    let partitions: usize = topics.values().map(|it| it.partitions.len()).sum();
+    check_count("partitions", partitions, PARTITIONS_MAX)?;
     Ok(topics)
 }
 
@@ -172,6 +177,7 @@ impl Broker {
             let ends = stream::iter(partitions).map(|id| self.end_of(name, id, deadline));
             let ends = ends.buffered(CALLS_IN_FLIGHT_MAX).try_collect().await?;
             erased.insert(topic.id, ErasedTopic { name: name.clone(), ends });
+
             let source = name.as_str().strip_suffix(SNAPSHOTS_SUFFIX);
             let source = source.and_then(|it| topics.get(&TopicName::new(it).ok()?));
             if topic.config.is_store && source.is_none_or(|it| !it.config.is_store) {
@@ -207,6 +213,7 @@ impl Broker {
         let Some(name) = str::from_utf8(key).ok().filter(|it| check_name(it).is_ok()) else {
             return Ok(());
         };
+
         let call = (calls::STREAM_HEAD, (id, key.clone()).encode());
         let own = self.live_head(id, name, deadline);
         match self.query_leader(&store.name, id, call, own, deadline).await? {
@@ -265,12 +272,8 @@ impl Broker {
             if node == self.node.id {
                 return (node, self.erasure_status());
             }
-            match self
-                .node
-                .consensus
-                .call(node, calls::ERASURE_STATUS, Bytes::new(), deadline)
-                .await
-            {
+            let consensus = &self.node.consensus;
+            match consensus.call(node, calls::ERASURE_STATUS, Bytes::new(), deadline).await {
                 Ok(status) => (node, String::from_utf8_lossy(&status).into_owned()),
                 Err(_) => {
                     (node, "it does not respond: start it, or replace or remove it".to_owned())
@@ -285,6 +288,7 @@ impl Broker {
         let image = self.image();
         let node = &self.node;
         let open = image.erasures.open().filter(|_| node.metadata.controller() == Some(node.id))?;
+
         let minutes = self.cluster_time().get().saturating_sub(open.started.get()) / 60_000;
         let id = open.id;
         let mut nodes = rounds::awaited(&image);

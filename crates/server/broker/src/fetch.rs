@@ -122,11 +122,13 @@ impl Broker {
         let confirm_by = command.deadline.max(Deadline::after(self.clock(), CONFIRM_WAIT));
         // Boxed, so that a waiting fetch does not keep the memory of this large future.
         let known = Box::pin(self.node.image_with_partitions(partitions, confirm_by)).await;
+
         let open = |position| self.open(&known, position, command.isolation);
         let positions: Vec<_> = command.positions.iter().map(open).collect();
         let mut fetch = Fetch::new(&command, look_back(&command, positions).await);
         let mut status_watches = self.leadership_watches(&fetch);
         let mut permit = FetchPermit::default();
+
         loop {
             fetch.survey();
             if fetch.has_work() {
@@ -140,12 +142,14 @@ impl Broker {
                     permit.grow(room, fetch.bytes());
                 }
             }
+
             if !fetch.is_done() && !command.deadline.is_past(self.clock()) && self.is_isolated() {
                 self.end_without_majority(&mut fetch);
             }
             if fetch.is_done() {
                 break;
             }
+
             let watches = fetch.positions.iter_mut().filter_map(Position::watch);
             let woken =
                 long_poll::wait(watches, &mut status_watches, self.clock(), command.deadline);
@@ -156,6 +160,7 @@ impl Broker {
             }
             self.recheck(&mut fetch, &mut status_watches);
         }
+
         let mut fetched = Fetched { partitions: fetch.finish(), permit };
         self.note_damage(&known, &mut fetched.partitions);
         self.confirm_ends(&mut fetched.partitions).await;
@@ -178,6 +183,7 @@ impl Broker {
                 }
                 _ => continue,
             };
+
             let id = PartitionId::new(partition.topic, partition.partition);
             partition.result = Err(match Box::pin(own_bounds(&self.node, id, deadline)).await {
                 Ok(now) if asked > now.high_watermark() => FetchError::OffsetOutOfRange {
@@ -273,7 +279,9 @@ impl Broker {
         for partition in &fetched.partitions {
             let Ok(FetchedBatches { batches, .. }) = &partition.result else { continue };
             let bytes: usize = batches.iter().map(Bytes::len).sum();
-            if let Some(topic) = known.image.topic_by_id(&partition.topic).filter(|_| bytes > 0) {
+            if let Some(topic) = known.image.topic_by_id(&partition.topic)
+                && bytes > 0
+            {
                 self.node.metrics.topic(topic).fetched(bytes);
             }
         }
@@ -290,6 +298,7 @@ async fn look_back(
     if wanted.is_empty() {
         return positions;
     }
+
     let read = run_blocking(move || {
         for at in wanted {
             let state = &mut positions[at].state;

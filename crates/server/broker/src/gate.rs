@@ -187,6 +187,7 @@ impl Gate {
                 ("none", Err(invalid("missing", "no token and no client certificate")))
             }
         };
+
         let login = login.and_then(|login| if_of_user(login, user));
         let principal = login.as_ref().ok().map(|login| login.principal.clone());
         let caller = login.and_then(|login| self.if_current(login, address));
@@ -202,6 +203,7 @@ impl Gate {
             }
             error
         })?;
+
         caller.record_login(claimed_address)
     }
 
@@ -221,10 +223,12 @@ impl Gate {
         if !(is_encrypted || config.is_insecure || address.is_some_and(|it| it.is_loopback())) {
             return Err(invalid("plain-text", "a token was sent without TLS: revoke it"));
         }
+
         if config.admin_token.as_ref().is_some_and(|digest| *digest == Digest::of(text)) {
             let principal = Principal::user(ADMIN).expect("the name is valid");
             return Ok(Login::new(principal, Credential::AdminToken, None));
         }
+
         if Jwt::has_form(text) {
             let login = Box::pin(self.jwt_login(text, address)).await?;
             if login.is_for_console() && !is_login_call {
@@ -233,6 +237,7 @@ impl Gate {
             }
             return Ok(login);
         }
+
         let malformed = || invalid("malformed", "the token is incomplete or mistyped");
         let Token { id, digest } = Token::parse(text).ok_or_else(malformed)?;
         // The token may have been created a moment ago through another node.
@@ -245,6 +250,7 @@ impl Gate {
                 AccessError::Unconfirmed,
             ));
         }
+
         let image = broker.image();
         let record = image.access.tokens.get(&id).filter(|record| record.digest == digest);
         let record = record.ok_or_else(|| {
@@ -256,6 +262,7 @@ impl Gate {
             let why = format!("token {id} was created with another auth.admin-token");
             return Err(Failure("revoked", why, AccessError::Revoked));
         }
+
         let login = Login::new(record.user.clone(), Credential::Token(id), record.expires_ms);
         Ok(Login { claims: record.claims().cloned(), ..login })
     }
@@ -264,6 +271,7 @@ impl Gate {
         let AuthConfig { user_names, node_names, .. } = &self.0.config;
         let Certificate { common_name, uris, dns_names, subject, not_after, .. } = certificate;
         let names = Names { common_name: common_name.as_deref(), uris, dns_names };
+
         // A mapping of users may also match the certificates of nodes.
         let node = node_names.node(certificate).ok().map(Principal::node);
         let principal = node.or_else(|| user_names.user(names));
@@ -274,6 +282,7 @@ impl Gate {
             );
             invalid("unknown", why)
         })?;
+
         let login =
             Login::new(principal, Credential::Certificate, Some(not_after.as_millisecond()));
         Ok(Login {
@@ -287,6 +296,7 @@ impl Gate {
         let identity = login.identity.clone();
         let caller = Caller::new(self.clone(), login, address);
         let Some(reason) = caller.why_ended(&self.broker().image()) else { return Ok(caller) };
+
         let principal = caller.principal();
         let credential = caller.credential();
         // A certificate is presented once per connection, so the client may already have a newer one.

@@ -112,6 +112,7 @@ impl HealthSnapshot {
         if matches!(self.isolation, Some(Isolation::Removed { .. })) {
             return problems;
         }
+
         if !self.has_controller {
             problems.push(match &self.missing_voters {
                 Some(missing) => {
@@ -126,6 +127,7 @@ impl HealthSnapshot {
         if self.shards.is_empty() {
             problems.push(NO_SHARDS.to_owned());
         }
+
         for node in &self.unregistered {
             problems.push(format!("node {node}, one of the first nodes, has not registered yet"));
         }
@@ -136,12 +138,14 @@ impl HealthSnapshot {
             });
         }
         problems.extend(self.rejections.iter().cloned());
+
         problems.extend(self.shards.iter().filter_map(|(id, shard)| self.outage(*id, shard)));
         match self.under_replicated_partitions() {
             0 => {}
             1 => problems.push(format!("1 partition has {FEWER_REPLICAS} it should")),
             count => problems.push(format!("{count} partitions have {FEWER_REPLICAS} they should")),
         }
+
         for (node, left) in &self.rebuilding {
             problems.push(format!(
                 "node {node} lost its journal and is being rebuilt: {left} of its lost replicas \
@@ -194,6 +198,7 @@ impl Broker {
             peers.filter(|peer| !image.removed.contains_key(&peer.node)).collect();
         let reason = |peer: &PeerStatus| Some((peer.node, peer.unreachable.clone()?));
         let reasons = peers.iter().filter_map(reason).collect();
+
         let describe_rejection = |peer: PeerStatus| {
             let by =
                 peer.rejected_by.map(|why| format!("node {} rejects this node: {why}", peer.node));
@@ -211,6 +216,7 @@ impl Broker {
             let own = own.or(duplicate);
             by.or_else(|| Some(format!("this node rejects node {}: {}", peer.node, own?)))
         };
+
         let alive = image.nodes.keys().filter(|node| consensus.is_alive(**node));
         let returned = alive.filter_map(|old| {
             let new = image.successor(*old).filter(|new| !consensus.is_up(*new))?;
@@ -219,10 +225,12 @@ impl Broker {
                  keep it, run `quipu node undrain {old}` and `quipu node replace {new}`"
             ))
         });
+
         let is_known =
             |node: &NodeId| image.nodes.contains_key(node) || image.removed.contains_key(node);
         let unregistered = image.founders.keys().filter(|node| !is_known(node));
         let shards = image.shards.keys().filter(|shard| **shard != ShardId::METADATA);
+
         HealthSnapshot {
             isolation: self.check_isolation(image).err(),
             down: down.map(|(node, record)| (*node, record.address_peer.clone())).collect(),
@@ -288,6 +296,7 @@ impl Broker {
         let silent = silent
             .into_iter()
             .filter(|(_, node, matched)| matched.is_none() && *node != self.node.id);
+
         let voters = self.voters(image, shard);
         let live = voters.iter().filter(|node| self.node.consensus.is_alive(**node)).count();
         let below_min_insync = if live < voters.len() {
@@ -298,6 +307,7 @@ impl Broker {
         } else {
             0
         };
+
         ShardHealth {
             // A leader counts even if this node cannot reach it, as long as other nodes can.
             has_leader: self.node.leader_for_clients(shard).is_some(),
@@ -329,7 +339,10 @@ impl Broker {
         let image = self.image();
         let survey = self.survey(&image);
         let shards = self.node.shards.all();
-        shards.iter().for_each(Shard::refresh_metrics);
+        for shard in &shards {
+            Shard::refresh_metrics(shard);
+        }
+
         metrics::set(&[
             (metrics::LEADERLESS, survey.leaderless_partitions()),
             (metrics::UNDER_REPLICATED, survey.under_replicated_partitions()),
@@ -342,6 +355,7 @@ impl Broker {
             (metrics::SHARDS_OPEN, shards.len()),
             (metrics::STORAGE_FULL, usize::from(survey.full.is_some())),
         ]);
+
         self.inner.hosting.refresh_topics(&image, &self.groups().live().topics()).await;
         let groups = self.node.consensus.groups();
         let roles: Vec<Role> = groups.iter().map(|group| group.status().borrow().role).collect();

@@ -38,6 +38,7 @@ fn warnings(image: &Image, node: NodeId, own: &KafkaAddresses) -> Vec<NodeWarnin
         advice: advice.to_owned(),
         is_accepted: false,
     };
+
     if !own.is_empty() && !can_route(image) {
         let required = FormatLevel::KAFKA;
         let level = image.level;
@@ -49,40 +50,43 @@ fn warnings(image: &Image, node: NodeId, own: &KafkaAddresses) -> Vec<NodeWarnin
             "upgrade all nodes, then run `quipu cluster upgrade finalize`",
         )];
     }
+
     let others = image.kafka.iter().filter(|(other, _)| **other != node);
     let theirs = others.flat_map(|(other, all)| all.iter().map(move |it| (other, it)));
     let mut warnings = Vec::new();
     let lacking = theirs.clone().find(|(_, (listener, _))| !own.contains_key(*listener));
-    warnings.extend(lacking.map(|(other, (listener, _))| {
-        warning(
+    if let Some((other, (listener, _))) = lacking {
+        warnings.push(warning(
             format!(
                 "listeners.{listener} is set on node {other} but not here, so its Kafka clients \
                  cannot use the partitions and groups that this node leads"
             ),
             "open the same Kafka listeners on all nodes",
-        )
-    }));
+        ));
+    }
+
     let same = theirs.clone().find(|(_, (listener, address))| own.get(*listener) == Some(*address));
-    warnings.extend(same.map(|(other, (listener, address))| {
-        warning(
+    if let Some((other, (listener, address))) = same {
+        warnings.push(warning(
             format!("this node and node {other} both advertise {address} to Kafka clients"),
             &format!(
                 "set listeners.{listener}-advertise to an address that reaches only this node, \
                  not to that of a load balancer"
             ),
-        )
-    }));
+        ));
+    }
+
     for (listener, address) in own {
         let mut nodes = image.nodes.iter();
         let taken = nodes.find(|(_, it)| [&it.address_client, &it.address_peer].contains(&address));
-        warnings.extend(taken.map(|(other, _)| {
-            warning(
+        if let Some((other, _)) = taken {
+            warnings.push(warning(
                 format!(
                     "Kafka clients are sent to {address}, which is another port of node {other}"
                 ),
                 &format!("set listeners.{listener}-advertise to the address of the Kafka port"),
-            )
-        }));
+            ));
+        }
     }
     warnings
 }

@@ -103,6 +103,7 @@ impl Broker {
         let asked = queries.iter().map(|query| PartitionId::new(query.topic, query.partition));
         let known = self.node.image_with_partitions(asked, deadline).await;
         let confirmed = self.confirm_leadership(&known, queries, deadline).await;
+
         let mut answers = Vec::with_capacity(queries.len());
         for query in queries {
             answers.push(self.find_offset(&known, query, &confirmed).await);
@@ -138,6 +139,7 @@ impl Broker {
         let route = known.route(query.topic, query.partition)?;
         let shard = self.node.led_shard(route.shard)?;
         let handle = route.find(&shard)?;
+
         let at = |offset| FoundOffset { offset: Some(offset), timestamp: None };
         let end = match query.isolation {
             Isolation::Committed => handle.last_stable(),

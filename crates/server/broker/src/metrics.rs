@@ -61,6 +61,7 @@ pub fn describe() {
         Unit::Count,
         "Permissions that were denied, by operation, such as publish."
     );
+
     for (mechanism, reason) in
         [("none", "missing"), ("token", "unknown"), ("certificate", "unknown")]
     {
@@ -69,6 +70,7 @@ pub fn describe() {
     for action in Action::all() {
         metrics::counter!(DENIED, "operation" => action.name()).increment(0);
     }
+
     describe_counter!(
         REQUESTS,
         Unit::Count,
@@ -129,6 +131,7 @@ pub fn describe() {
         Unit::Count,
         "Requests that failed because of a bug in the server (a panic), by api."
     );
+
     describe_node();
     quipu_security::metrics::describe();
     begin_at_zero();

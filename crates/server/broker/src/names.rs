@@ -59,6 +59,7 @@ impl Broker {
             Some(text) => self.mismatched_topics(text).await?,
             None => Vec::new(),
         };
+
         let metadata = &self.node.metadata;
         let change = NameChange::SetRule(rule);
         if is_validate_only {

@@ -199,12 +199,17 @@ impl Broker {
             if !self.node.confirm_image(deadline).await {
                 return Err(MetadataError::ControllerUnavailable.into());
             }
+
             let image = self.image();
             let record = image.member(node).map_err(MetadataError::from)?;
             let verdict = self.judge_stop(&image, node).await;
             self.check_isolation(&image)?;
+
             let may_retry = !retry_until.is_past(self.clock());
-            if let Some(why) = verdict.objection().filter(|_| !force && !was_forced(record)) {
+            if let Some(why) = verdict.objection()
+                && !force
+                && !was_forced(record)
+            {
                 if may_retry && verdict.may_pass() {
                     tokio::time::sleep(CHECK_PAUSE).await;
                     continue;
@@ -212,6 +217,7 @@ impl Broker {
                 tracing::info!(%node, why, "the node may not stop now");
                 return Err(ClusterChangeError::Needed { node, why });
             }
+
             let Some(state) = drained(record) else { return Ok(verdict.warnings()) };
             match self.node.metadata.propose(drain_command(&image, node, state), deadline).await {
                 Err(MetadataError::Refused(Refusal::DrainOutdated { .. })) if may_retry => {}
@@ -235,10 +241,12 @@ impl Broker {
         if !self.node.confirm_image(deadline).await {
             return Err(MetadataError::ControllerUnavailable.into());
         }
+
         let image = self.image();
         let consensus = &self.node.consensus;
         let voters = self.voters(&image, ShardId::METADATA);
         let mut plan = target.plan(&image, &voters, |node| consensus.is_up(node))?;
+
         let leaving = plan.remove.keys().flat_map(|node| image.used_shards_on(*node));
         self.check_majorities(&image, leaving)?;
         let used = image.shards.keys().copied().filter(|shard| !image.is_idle(*shard));
@@ -247,7 +255,10 @@ impl Broker {
         {
             plan.warnings.push(lost.to_string());
         }
-        if let Some(command) = target.command(&plan).filter(|_| !is_validate_only) {
+
+        if let Some(command) = target.command(&plan)
+            && !is_validate_only
+        {
             self.node.metadata.propose(command, deadline).await?;
         }
         Ok(plan)
@@ -284,10 +295,12 @@ impl Broker {
         let image = self.image();
         self.check_isolation(&image)?;
         self.check_majorities(&image, image.shards.contains_key(&shard).then_some(shard))?;
+
         let nodes = self.down_targets(&image, shard, &to);
         if !nodes.is_empty() {
             return Err(TargetDown(nodes).into());
         }
+
         let to = ReplicaMove { shard, to };
         self.node.metadata.propose(Command::MoveReplicas(to), deadline).await?;
         Ok(())
@@ -319,11 +332,13 @@ impl Broker {
         if at_once > AT_ONCE_MAX {
             return Err(ClusterChangeError::InvalidAtOnce { given: at_once });
         }
+
         let views = self.preview_rebalance()?;
         let moves = views
             .iter()
             .map(|view| ReplicaMove { shard: view.shard, to: view.to.clone() })
             .collect();
+
         let planned = PlannedMoves { moves, at_once };
         self.node.metadata.propose(Command::PlanMoves(planned), deadline).await?;
         Ok(views)
@@ -361,7 +376,8 @@ fn state_after_drain(record: &NodeRecord, mut drained: NodeState) -> Option<Node
             && start.is_some()
             && longer >= *until_ms
         {
-            (*until_ms, *start) = (longer, None);
+            *until_ms = longer;
+            *start = None;
         }
     }
     record.state.may_host().then_some(drained)

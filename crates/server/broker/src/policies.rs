@@ -54,6 +54,7 @@ impl Broker {
             let shortened_topics = shortened.count();
             return Ok(PolicyDescription { shortened_topics, ..describe(&image, policy) });
         }
+
         let policy = metadata.set_policy(policy, deadline).await?;
         Ok(describe(&self.image(), policy))
     }

@@ -155,6 +155,7 @@ impl Broker {
         let deadline = command.deadline;
         let known = Known { image: self.image(), is_confirmed: false };
         let mut inspected = self.inspect(&command.entries, &known, deadline).await?;
+
         let mut bytes: BTreeMap<ShardId, usize> = BTreeMap::new();
         let mut unvalidated = VecDeque::new();
         let mut newer: Option<Known> = None;
@@ -174,6 +175,7 @@ impl Broker {
                     continue;
                 }
             }
+
             *bytes.entry(shard).or_default() += entry.batch.bytes().len();
             if topic.config.validation != Validation::Off && inspected[at].is_ok() {
                 // A follower must reject the batch here, because it may be the leader when it appends.
@@ -185,6 +187,7 @@ impl Broker {
                 }
             }
         }
+
         if !unvalidated.is_empty() {
             // Boxed, so that it does not enlarge the future of every request.
             let validation =
@@ -193,6 +196,7 @@ impl Broker {
                 inspected[at] = Err(error);
             }
         }
+
         let mut room = BTreeMap::new();
         for (id, bytes) in bytes {
             if let Some(shard) = self.node.shards.get(id) {
@@ -215,6 +219,7 @@ impl Broker {
         let Admitted { command, known, inspected, mut room, is_of_node, check } = admitted;
         let ProduceCommand { acks, deadline, begun, entries } = command;
         let terms = ProduceParams { acks, deadline, begun, check };
+
         let entries = entries.into_iter().zip(inspected);
         let check = |(entry, found): (ProduceEntry, _)| {
             let place = (entry.topic, entry.partition);
@@ -222,6 +227,7 @@ impl Broker {
             (place, checked.and_then(|it| if is_of_node { Ok(it) } else { it.unless_internal() }))
         };
         let checked: Vec<_> = entries.map(check).collect();
+
         // The last batch of each shard holds the permit for all of that shard's batches, because it
         // completes last.
         let last: BTreeMap<ShardId, usize> = checked
@@ -229,6 +235,7 @@ impl Broker {
             .enumerate()
             .filter_map(|(at, (_, checked))| checked.as_ref().ok().map(|it| (it.shard, at)))
             .collect();
+
         let mut newer = None;
         let append = |(at, ((topic, partition), checked))| match checked {
             Ok(checked) => {
@@ -281,12 +288,14 @@ impl Broker {
         if entry.batch.header().is_transactional() && known.image.level < FormatLevel::V0_1 {
             return Err(ProduceError::Invalid(InvalidBatch::NotAllowed));
         }
+
         if let Err(full) = self.node.consensus.disk().admit(entry.batch.bytes().len()) {
             // If this node is not the leader, redirect instead of reporting a full disk. The leader
             // may have space.
             self.node.led_shard(route.shard)?;
             return Err(ProduceError::StorageFull(full));
         }
+
         // Use the time that a majority of the nodes agrees on. If the local clock is slow, a record
         // with its timestamp would be deleted too early.
         let now = self.node.cluster_time();
@@ -315,6 +324,7 @@ impl Broker {
         {
             return false;
         }
+
         let metrics = self.node.metrics.topic(topic);
         if metrics.expired(batch.record_count(), self.node.clock.monotonic()) {
             tracing::warn!(
@@ -353,6 +363,7 @@ impl Broker {
         if shard.ownership(partition).is_some_and(|ownership| ownership.arrived_by != arrived_by) {
             return ProduceFuture::refused(RouteError::NotReady.into());
         }
+
         let counted = self.node.metrics.topic(&topic).appending(&batch, sent_bytes);
         let min_insync = self.min_insync(&topic, shard.id());
         // A moving partition is about to be sealed, and a batch that only the leader has might then
@@ -360,12 +371,14 @@ impl Broker {
         let is_moving = topic.moves.contains_key(&partition.index);
         let (acks, min_insync) =
             if is_moving && acks == Acks::Leader { (Acks::Quorum, 1) } else { (acks, min_insync) };
+
         let sent = batch.header().is_idempotent().then(|| SentBatch {
             broker: self.clone(),
             shard: shard.id(),
             partition,
             batch: batch.clone(),
         });
+
         let request = AppendRequest { partition, batch, acks, min_insync, deadline, begun, check };
         ProduceFuture::waiting(shard.append_admitted(request, permit), sent, counted, is_expired)
     }

@@ -51,6 +51,7 @@ impl Broker {
         let topic = self.topic_named(topic, deadline).await?;
         let metadata = &self.node.metadata;
         let named = |record| NamedQueue { topic: Arc::clone(&topic), name: name.clone(), record };
+
         let mut record = metadata.preview_queue(topic.id, name, change.clone())?;
         if let QueueChange::Declare { id, starts, .. } | QueueChange::Reset { id, starts } = change
         {
@@ -61,6 +62,7 @@ impl Broker {
             }
             self.check_starts(&topic, starts, deadline).await?;
         }
+
         if !is_validate_only {
             record = metadata.change_queue(topic.id, name, change.clone(), deadline).await?;
         }
@@ -79,6 +81,7 @@ impl Broker {
         let known = Known { image: self.image(), is_confirmed: true };
         let found = self.groups().first_beyond_end(starts, &known, deadline).await;
         let Some((partition, offset, end)) = found else { return Ok(()) };
+
         let topic = topic.name.to_string();
         let partition = partition.index.get();
         Err(QueueError::StartBeyondEnd { topic, partition, offset: offset.get(), end: end.get() })

@@ -94,7 +94,9 @@ impl Broker {
         }
         // If this node is not a voter, use the metadata instead. Its replica may still be replaying
         // the membership changes of earlier moves.
-        if let Some(record) = record.filter(|_| !voters.contains(&self.node.id)) {
+        if let Some(record) = record
+            && !voters.contains(&self.node.id)
+        {
             voters = record.voter_nodes().collect();
         }
         voters.into_iter().collect()
@@ -108,12 +110,14 @@ impl Broker {
         if image.is_shut_out(node) {
             return Err(Isolation::Removed { node });
         }
+
         let voters = self.voters(image, ShardId::METADATA);
         let missing: BTreeSet<NodeId> =
             voters.iter().copied().filter(|voter| !consensus.is_mutual(*voter)).collect();
         if missing.is_empty() || 2 * missing.len() < voters.len() {
             return Ok(());
         }
+
         // A node usually loses its connections before it has applied its own removal.
         if consensus.peers().iter().any(PeerStatus::reports_removal) {
             return Err(Isolation::Removed { node });
@@ -152,11 +156,13 @@ impl Broker {
                 awaited.entry(what).or_default().extend(down);
             }
         };
+
         let moving = image.shards.iter().filter(|(_, record)| record.is_moving());
         let planned = image.planned.moves.iter().map(|it| (it.shard, it.to.clone()));
         for (shard, to) in moving.map(|(shard, record)| (*shard, record.nodes())).chain(planned) {
             note(format!("shard {shard}"), &[shard], self.down_targets(image, shard, &to));
         }
+
         let arriving = image.shards.keys().flat_map(|shard| image.arriving_at(*shard));
         let routes = arriving.filter_map(|(it, moving)| {
             Some((&image.topic_by_id(&it.topic)?.name, [image.shard_of(it)?, moving.to]))
@@ -164,6 +170,7 @@ impl Broker {
         for (topic, shards) in BTreeSet::from_iter(routes) {
             note(format!("partitions of {topic}"), &shards, BTreeSet::new());
         }
+
         Vec::from_iter(awaited.iter().map(|(what, down)| {
             let nodes = named("node", down);
             format!("{what} {MOVE_WAITS} {nodes}{ADVICE}start {nodes}, and the move continues")
@@ -189,6 +196,7 @@ impl Broker {
     ) -> Result<(), LostMajority> {
         let is_down =
             |node: &NodeId| without == Some(*node) || !self.node.consensus.is_alive(*node);
+
         let mut lost = BTreeSet::new();
         let mut down = BTreeSet::new();
         for shard in shards {
@@ -202,6 +210,7 @@ impl Broker {
         if lost.is_empty() {
             return Ok(());
         }
+
         let mut topics = BTreeSet::new();
         if !lost.iter().any(|shard| image.slices.contains(shard)) {
             let partitions = lost.iter().flat_map(|shard| image.partitions_of(*shard));

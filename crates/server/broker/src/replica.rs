@@ -88,6 +88,7 @@ impl Broker {
         let (Some(shard), Some(group)) = (shard, group) else {
             return Err(ReplicaError::NoReplica { nodes: self.node.nodes_to_ask(id)? });
         };
+
         let role = group.status().borrow().role;
         Ok(ReplicaView {
             shard: id,
@@ -117,6 +118,7 @@ impl Broker {
         };
         let handle = shard.partition(partition);
         let handle = handle.ok_or(RouteError::NotReady)?;
+
         let image = self.image();
         let topic = image.topic_by_id(&partition.topic);
         let is_compacted = topic.is_some_and(|topic| topic.was_compacted);
@@ -124,6 +126,7 @@ impl Broker {
             if is_compacted { handle.key_checksum(KEYS_MAX) } else { handle.checksum() }
         };
         let read = run_blocking(read).await.expect("the blocking read does not panic");
+
         read.map_err(|error| {
             let cause = error.to_string();
             match error {

@@ -150,6 +150,7 @@ impl Target {
         let mut batches = Vec::new();
         while !bytes.is_empty() {
             let batch = ValidatedBatch::split_first(&mut bytes).map_err(|it| self.invalid(it))?;
+
             let end = batch.header().end_offset();
             let size = batch.bytes().len();
             if size > IMPORT_BYTES_MAX || i64::try_from(end.get()).is_err() {
@@ -164,11 +165,13 @@ impl Target {
         if saved.is_empty() {
             return Ok(PartitionCheckpoint::default());
         }
+
         let mut state = PartitionCheckpoint::decode(saved).map_err(|it| self.invalid(it))?;
         // Their coordinators are not restored, so only the backup knows their results.
         if !state.open_transactions().is_empty() {
             return Err(self.invalid("its checkpoint has open transactions"));
         }
+
         state.rename_queues(|old| restore::queue_id(old, self.route.partition.topic));
         // Running producers begin a new topic at sequence 0, which would look like a retry.
         if !self.is_whole_cluster {
@@ -189,8 +192,10 @@ fn empty_batch(
     let record_count = i32::try_from(count).ok().filter(|count| *count > 0)?;
     let mut builder = BatchBuilder::new(now);
     builder.push(&Record { timestamp: now, ..Record::default() }).ok()?;
+
     let one = builder.finish_plain();
     let empty = *one.with_gaps(&one.section(), |_, _| false).ok()??.header();
+
     let last_offset_delta = record_count - 1;
     let mut bytes = vec![0; HEADER_BYTES];
     let header =
@@ -246,6 +251,7 @@ impl Broker {
             let why = format!("topic {} has {partitions} partitions, not {given}", record.name);
             return Err(RestoreRefusal::Invalid(why).into());
         }
+
         let image = self.confirmed_for_restore(deadline).await?.image;
         if !name.is_empty() && name != record.name.as_str() {
             record.name = TopicName::new(&name).map_err(AdminError::from)?;
@@ -254,10 +260,13 @@ impl Broker {
             }
             record.queues.clear();
         }
+
         let source = std::mem::replace(&mut record.id, TopicId::new(uuid::Uuid::new_v4()));
         let mark = Restoring { backup: backup.to_owned(), source, is_whole_cluster };
         let lineage = Lineage::new(self.cluster_time(), record.lineage.as_deref(), ends);
-        (record.restoring, record.lineage) = (Some(Arc::new(mark)), Some(Arc::new(lineage)));
+        record.restoring = Some(Arc::new(mark));
+        record.lineage = Some(Arc::new(lineage));
+
         let set = parse_settings(&request.config).map_err(AdminError::from)?;
         let change = RestoreChange::Topic { record, set };
         let outcome = if request.is_validate_only {
@@ -295,6 +304,7 @@ impl Broker {
         let target = Target::find(&known, backup, partition)?;
         let shard = self.node.led_shard(target.route.shard)?;
         let by = target.by;
+
         let batches = target.batches(request.batches)?;
         let state = request.checkpoint.map(|saved| target.checkpoint(&saved)).transpose()?;
         let mut end = match target.progress(&shard) {
@@ -309,9 +319,11 @@ impl Broker {
                 Offset::ZERO
             }
         };
+
         self.node.consensus.disk().admit(bytes).map_err(RestoreError::StorageFull)?;
         let admitted = deadline.timeout(self.clock(), shard.admit(bytes)).await;
         let _permit = admitted.map_err(|_| ControlError::Overloaded)?;
+
         let mut imports = Vec::new();
         for batch in batches {
             let base = batch.header().base_offset;
@@ -324,11 +336,11 @@ impl Broker {
                 // An earlier attempt has just completed the partition, which a retry reports.
                 return Err(RouteError::NotReady.into());
             } else {
-                return Err(target
-                    .invalid(format!("a batch begins at offset {base}, not at {end}"))
-                    .into());
+                let why = format!("a batch begins at offset {base}, not at {end}");
+                return Err(target.invalid(why).into());
             }
         }
+
         let Some(mut state) = state else { return Ok(Restored { end, is_complete: false }) };
         // An earlier attempt may have stored a part of the gap.
         let from = end.max(state.progress().high_watermark());
@@ -338,16 +350,16 @@ impl Broker {
             // If batches are missing, this has no effect, and the adoption fails.
             shard.import(partition, by, request.log_start, gap, deadline).await?;
         }
+
         let adopt = target.adopt(request.leader_epoch, state.encode());
         let whole = state.progress();
         let Outcome::Opened { .. } = shard.control_as_leader(adopt, deadline).await? else {
             let start = whole.log_start();
             let expected = whole.high_watermark();
-            return Err(target
-                .invalid(format!(
-                    "its batches end at offset {end}, but it had the offsets {start} to {expected}"
-                ))
-                .into());
+            let why = format!(
+                "its batches end at offset {end}, but it had the offsets {start} to {expected}"
+            );
+            return Err(target.invalid(why).into());
         };
         Ok(Restored { end: whole.high_watermark(), is_complete: true })
     }
@@ -357,6 +369,7 @@ impl Broker {
         if shard.and_then(|it| target.progress(&it)).is_some_and(|it| it.is_complete) {
             return Ok(true);
         }
+
         // Without a state, the command changes nothing, and succeeds only as a repetition.
         let probe = target.adopt(LeaderEpoch::new(0), Bytes::new());
         let outcome = self.node.control(target.route.shard, probe, deadline).await?;
@@ -384,6 +397,7 @@ impl Broker {
         deadline: Deadline,
     ) -> Result<(), RestoreError> {
         let known = self.confirmed_for_restore(deadline).await?;
+
         let mut targets = Vec::new();
         for id in &topics {
             let topic = known.image.topic_by_id(id).ok_or_else(|| known.missing(*id))?;
@@ -391,13 +405,17 @@ impl Broker {
                 targets.push(Target::find(&known, backup, partition)?);
             }
         }
+
         let check = |target: Target| async move {
             let is_restored = self.is_restored(&target, deadline).await?;
-            is_restored
-                .then_some(())
-                .ok_or_else(|| RestoreError::from(target.invalid("it is incomplete")))
+            if is_restored {
+                Ok(())
+            } else {
+                Err(RestoreError::from(target.invalid("it is incomplete")))
+            }
         };
         stream::iter(targets).map(Ok).try_for_each_concurrent(CHECKS_MAX, check).await?;
+
         let change = RestoreChange::Finish(topics.into_iter().collect());
         self.node.metadata.restore(change, deadline).await?;
         tracing::info!(backup, "finished a restore");

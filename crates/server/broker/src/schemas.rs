@@ -143,11 +143,13 @@ impl Broker {
         } else {
             Arc::clone(&candidate.record)
         };
+
         if request.is_automatic && !registry.effective_settings(Some(subject)).auto_register {
             let version = registry.find(subject.as_str(), record.guid, false);
             let version = version.ok_or_else(|| SchemaError::NotAutomatic(subject.clone()))?;
             return Ok(((version, stored(&registry, version.id)?), false));
         }
+
         let basis = registry.basis(subject, &record.references);
         let compatibility = request.initial_compatibility;
         let policy = request.initial_policy;
@@ -159,10 +161,12 @@ impl Broker {
             initial: SchemaSettings { compatibility, policy, ..SchemaSettings::default() },
             basis: basis.clone(),
         };
+
         let preview = registry.preview(&registration)?;
         if !preview.is_new {
             return Ok(((preview.version, stored(&registry, preview.version.id)?), false));
         }
+
         self.within(deadline, self.check_names(&registry, subject, &candidate.schema)).await?;
         let compatibility = basis.compatibility;
         let policy = basis.policy;
@@ -173,6 +177,7 @@ impl Broker {
             let subject = subject.clone();
             return Err(SchemaError::Incompatible { subject, compatibility, findings });
         }
+
         let done = self.node.metadata.register_schema(registration, deadline).await?;
         // Another subject may already have the schema, with another text.
         let record = stored(&self.image().schemas, done.version.id).unwrap_or(record);
@@ -205,6 +210,7 @@ impl Broker {
     ) -> Result<Checked, SchemaError> {
         let subject = &request.subject;
         let registry = self.current_registry(deadline).await?;
+
         let settings = registry.effective_settings(Some(subject));
         let compatibility = request.compatibility.unwrap_or(settings.compatibility);
         let policy = request.policy.unwrap_or(settings.policy);
@@ -219,6 +225,7 @@ impl Broker {
                 vec![registry.version(subject, at, false).map_err(unknown)?]
             }
         };
+
         let candidate = self.compile(&registry, &request.source, deadline).await?;
         self.within(deadline, self.check_names(&registry, subject, &candidate.schema)).await?;
         let comparing =
@@ -238,6 +245,7 @@ impl Broker {
             SchemaKey::Id(id) => stored(registry, id).map(|_| id),
             SchemaKey::Guid(guid) => registry.id_of(guid).ok_or(SchemaError::UnknownGuid(guid)),
         };
+
         let mut registry = Arc::clone(&self.image().schemas);
         if find(&registry).is_err() {
             registry = self.current_registry(deadline).await?;
@@ -271,6 +279,7 @@ impl Broker {
         if !options.is_serialized || record.format != SchemaFormat::Protobuf {
             return Ok(record);
         }
+
         let compiling = self.inner.compiler.compiled(Purpose::Registry, registry, id);
         let text =
             self.within(deadline, compiling).await?.protobuf_serialized().unwrap_or_default();
@@ -305,6 +314,7 @@ impl Broker {
         {
             return Ok(Arc::clone(new));
         }
+
         for Version { id, .. } in Vec::from_iter(registry.versions(subject, include_deleted).rev())
         {
             let old = stored(registry, id)?;
@@ -355,6 +365,7 @@ impl Broker {
         };
         let directions =
             [(Direction::Backward, level.is_backward()), (Direction::Forward, level.is_forward())];
+
         let mut findings = Vec::new();
         for version in versions {
             for (direction, is_checked) in directions {
@@ -371,6 +382,7 @@ impl Broker {
                 findings.extend(found.into_iter().map(of_version));
             }
         }
+
         findings.truncate(FINDINGS_MAX);
         Ok(findings)
     }

@@ -138,10 +138,12 @@ impl Broker {
         let route = known.route(partition.topic, partition.index)?;
         let handle = route.find(&self.node.led_shard(route.shard)?)?;
         let end = command.end.unwrap_or(confirmed).min(confirmed).min(handle.last_stable());
+
         let queued = Arc::clone(&self.inner.search_index).lock_owned();
         let index = deadline.timeout(&self.node.clock, queued).await;
         // The job owns the lock, so a client that cancels its calls cannot run several jobs.
         let mut index = index.map_err(|_| SearchError::Busy)?;
+
         let search = run_blocking(move || {
             let start = start_of(&handle, &command, end)?;
             let scan = Scan::new(
@@ -154,6 +156,7 @@ impl Broker {
             scan.run(&mut index, |from, bytes| handle.read_committed(from, bytes))
         });
         let mut page = search.await.expect("the blocking search does not panic");
+
         if let Err(FetchError::Corrupt { asked, is_repairing, .. }) = &mut page {
             *is_repairing = self.inner.hosting.note_damage(&known.image, partition, *asked);
         }

@@ -43,6 +43,7 @@ impl Broker {
             let transferred = transfer_own(&local, shard, node).await;
             transferred.map(|()| Bytes::new()).map_err(|error| error.to_string())
         });
+
         let inner = Arc::new(Inner {
             hosting,
             groups,
@@ -66,6 +67,7 @@ impl Broker {
             isolated: Notify::new(),
             counting_since_ms: node.clock.wall_ms(),
         });
+
         let weak = Arc::downgrade(&inner);
         let local = Arc::clone(&node);
         let repair = move |partition, at| {
@@ -75,6 +77,7 @@ impl Broker {
         };
         inner.queues.on_damage(repair.clone());
         inner.streams.on_damage(repair);
+
         let broker = Self { node, inner };
         crate::audit::serve_peers(&broker);
         crate::stopping::serve_peers(&broker);

@@ -142,10 +142,12 @@ impl Reports {
         if running.clone().all(|(voter, _)| *voter != node) {
             return;
         }
+
         let others = voters.iter().copied().filter(|(voter, _)| *voter != node);
         let present = others.clone().filter(|it| self.absence(shard, *it).is_none());
         let present: BTreeSet<NodeId> = present.map(|(voter, _)| voter).collect();
         let reach = |leader: &NodeId| self.of[leader].connected.intersection(&present).count();
+
         if running.count() < required {
             verdict.lost.insert(shard);
         } else if required == voters.len() {
@@ -181,6 +183,7 @@ impl Broker {
             connected: image.nodes.keys().copied().filter(|it| consensus.is_mutual(*it)).collect(),
             ..Report::default()
         };
+
         for group in consensus.groups() {
             if group.status().borrow().role != Role::Stopped {
                 report.running.insert(group.shard());
@@ -199,6 +202,7 @@ impl Broker {
         let deadline = Deadline::after(self.clock(), REPORT_WAIT);
         let ask = |node: &NodeId| consensus.call(*node, calls::STOP_REPORT, Bytes::new(), deadline);
         let responses = join_all(image.nodes.keys().map(ask)).await;
+
         let mut reports = Reports::default();
         for ((&node, record), response) in image.nodes.iter().zip(responses) {
             let report = match response {
@@ -214,8 +218,12 @@ impl Broker {
                 }
                 Err(_) => None,
             };
-            reports.silent.extend((report.is_none() && consensus.is_up(node)).then_some(node));
-            reports.of.extend(report.map(|report| (node, report)));
+
+            if let Some(report) = report {
+                reports.of.insert(node, report);
+            } else if consensus.is_up(node) {
+                reports.silent.insert(node);
+            }
             if record.may_stop() {
                 let why = if record.state.may_host() { Absence::Drained } else { Absence::Leaving };
                 reports.stopping.insert(node, why);
@@ -230,6 +238,7 @@ impl Broker {
         let expired = reports.of.iter().filter(|(_, it)| it.has_expired_certificate);
         let mut verdict =
             Verdict { expired: expired.map(|(node, _)| *node).collect(), ..Verdict::default() };
+
         let unmeasured = |nodes: Vec<NodeId>| nodes.into_iter().map(|it| (it, true)).collect();
         let shards = image.shards.keys().copied().filter(|shard| !image.is_idle(*shard));
         for shard in shards.chain([ShardId::METADATA]) {
@@ -238,9 +247,13 @@ impl Broker {
             if sets.is_empty() {
                 sets.push(unmeasured(self.voters(image, shard)));
             }
+
             // A move may complete before the node stops.
             let moving = image.shards.get(&shard).filter(|record| record.is_moving());
-            sets.extend(moving.map(|record| unmeasured(record.nodes())));
+            if let Some(record) = moving {
+                sets.push(unmeasured(record.nodes()));
+            }
+
             let topics = image.partitions_of(shard).map(|(_, topic)| self.min_insync(topic, shard));
             let min_insyncs: BTreeSet<u8> = topics.chain([1]).collect();
             for voters in &sets {

@@ -92,6 +92,7 @@ impl Broker {
         let mut budget = YieldBudget::default();
         let image = &sampler.image;
         let measured = self.groups().measured(sampler.led.values());
+
         let mut groups = Vec::new();
         let mut settled = None;
         let mut readers = 0;
@@ -106,12 +107,15 @@ impl Broker {
                 if name == dead_letters::GROUP {
                     settled = Some(group);
                 } else if (selection.is_all || is_named || is_reader) && sees_group(name) {
-                    readers += usize::from(is_reader);
+                    if is_reader {
+                        readers += 1;
+                    }
                     let has_series = is_named || is_reader && readers <= SUMMARY_NAMES_MAX;
                     groups.push(sampler.group(name, group, has_series, &sees_topic));
                 }
             }
         }
+
         let selected = if selection.is_all { image.listed_topics().collect() } else { named };
         let mut topics = Vec::new();
         for topic in selected {
@@ -122,6 +126,7 @@ impl Broker {
                 topics.push(TopicLoad { dead_letters, ..load });
             }
         }
+
         let reported = (0..).zip(&image.slices).filter(|(_, shard)| measured.contains_key(*shard));
         Summary {
             topics,
@@ -177,6 +182,7 @@ impl<'a> Sampler<'a> {
             bytes += handle.size_bytes();
         }
         let led_partitions = led.len();
+
         let meters = &mut self.broker.inner.meters.lock().topics;
         // Sums over different partitions cannot be compared.
         if meters.get(&topic.id).is_some_and(|(before, _)| *before != led) {
@@ -186,6 +192,7 @@ impl<'a> Sampler<'a> {
             let new = || (led, RateMeter::new(self.now, written));
             self.rate(&mut meters.entry(topic.id).or_insert_with(new).1, written, has_series)
         });
+
         let topic = Arc::clone(topic);
         TopicLoad { topic, led_partitions, records, bytes, rate, dead_letters: None }
     }
@@ -219,7 +226,9 @@ impl<'a> Sampler<'a> {
             topics.push(TopicLag { topic, records: lag.records, age_ms: lag.age_ms });
             if has_series {
                 let parts = lag.history.series(self.step);
-                lag_series.iter_mut().zip(parts).for_each(|(sum, part)| *sum += part);
+                for (sum, part) in lag_series.iter_mut().zip(parts) {
+                    *sum += part;
+                }
             }
         }
         GroupLoad { name: name.to_owned(), members: group.members, topics, lag_series }

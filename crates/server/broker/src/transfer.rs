@@ -102,6 +102,7 @@ impl Broker {
         if !self.node.confirm_image(deadline).await {
             return Err(MetadataError::ControllerUnavailable.into());
         }
+
         let image = self.image();
         if shard != ShardId::METADATA && !image.shards.contains_key(&shard) {
             return Err(TransferLeaderError::UnknownShard { shard });
@@ -112,6 +113,7 @@ impl Broker {
         if let Some(why) = self.objection(&image, shard, node) {
             return Err(TransferLeaderError::WouldBeUndone { shard, node, why });
         }
+
         self.transfer_now(shard, node, deadline).await?;
         let mut to = self.image().replica_nodes(shard);
         if let Some(place @ 1..) = to.iter().position(|it| *it == node) {
@@ -135,6 +137,7 @@ impl Broker {
         if self.node.consensus.is_short_of_disk(node) {
             return Some("it is low on disk space: free some first");
         }
+
         let record = image.shards.get(&shard).filter(|it| it.nodes().first() != Some(&node))?;
         let moves = record.is_moving()
             || image.planned.moves.iter().any(|it| it.shard == shard)
@@ -196,6 +199,7 @@ pub(crate) async fn transfer_own(
     if node == local.id {
         return Ok(());
     }
+
     let members = group.members();
     let successor = members.iter().find(|member| member.node == node && member.is_voter);
     let successor = successor.ok_or(TransferLeaderError::NoReplica { shard, node })?;

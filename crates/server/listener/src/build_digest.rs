@@ -19,6 +19,7 @@ pub fn build_digest() -> io::Result<String> {
     if let Some(digest) = &*known {
         return Ok(digest.clone());
     }
+
     let path =
         if cfg!(target_os = "linux") { "/proc/self/exe".into() } else { std::env::current_exe()? };
     let mut hash = Sha256::new();

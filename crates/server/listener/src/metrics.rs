@@ -25,6 +25,7 @@ pub fn describe() {
     );
     gauge!(MEMORY).set(0.0);
     gauge!(MEMORY_RATIO).set(0.0);
+
     describe_counter!(MALFORMED, Unit::Count, "Requests refused as a whole, by error.");
     for api in ["produce", "fetch", "join"] {
         gauge!(STREAMS, "api" => api).set(0.0);
@@ -32,6 +33,7 @@ pub fn describe() {
     for error in Refusal::CODES {
         counter!(MALFORMED, "error" => error.name()).increment(0);
     }
+
     describe_counter!(
         KAFKA_CLOSED,
         Unit::Count,
@@ -43,12 +45,14 @@ pub fn describe() {
     for reason in Closed::REASONS {
         counter!(KAFKA_CLOSED, "reason" => reason).increment(0);
     }
+
     describe_counter!(
         KAFKA_REPAIRED,
         Unit::Count,
         "Batches from Kafka clients whose header was corrected before they were stored."
     );
     counter!(KAFKA_REPAIRED).increment(0);
+
     describe_counter!(
         KAFKA_TRAILING,
         Unit::Count,

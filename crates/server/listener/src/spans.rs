@@ -124,24 +124,31 @@ mod collected {
                 Some(topic) => format!("{} {topic}", operation.name),
                 None => operation.name.to_owned(),
             };
+
             let mut attributes = vec![
                 KeyValue::new("messaging.system", "quipu"),
                 KeyValue::new("messaging.operation.name", operation.name),
             ];
-            let kind = operation.kind.map(|kind| KeyValue::new("messaging.operation.type", kind));
-            attributes.extend(kind);
-            attributes
-                .extend(topic.map(|topic| KeyValue::new("messaging.destination.name", topic)));
-            attributes.extend(partition.map(|partition| {
-                KeyValue::new("messaging.destination.partition.id", partition.to_string())
-            }));
-            attributes.extend(
-                answered.records.map(|records| {
-                    KeyValue::new("messaging.batch.message_count", i64::from(records))
-                }),
-            );
+            if let Some(kind) = operation.kind {
+                attributes.push(KeyValue::new("messaging.operation.type", kind));
+            }
+            if let Some(topic) = topic {
+                attributes.push(KeyValue::new("messaging.destination.name", topic));
+            }
+            if let Some(partition) = partition {
+                attributes.push(KeyValue::new(
+                    "messaging.destination.partition.id",
+                    partition.to_string(),
+                ));
+            }
+            if let Some(records) = answered.records {
+                attributes.push(KeyValue::new("messaging.batch.message_count", i64::from(records)));
+            }
             let error = answered.code.map(ErrorCode::name);
-            attributes.extend(error.map(|error| KeyValue::new("error.type", error)));
+            if let Some(error) = error {
+                attributes.push(KeyValue::new("error.type", error));
+            }
+
             let mut span = self
                 .tracer
                 .span_builder(name)

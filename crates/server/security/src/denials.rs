@@ -52,6 +52,7 @@ impl Denials {
                     .or_default()
                     .push((seen.last_ms, known));
             }
+
             let mut most = callers.into_values().max_by_key(Vec::len).unwrap_or_default();
             most.sort_unstable();
             let older = most.iter().take(most.len().div_ceil(2));
@@ -59,6 +60,7 @@ impl Denials {
                 entries.remove(&old);
             }
         }
+
         let seen = entries.entry(denial).or_default();
         *seen = Occurrences { count: seen.count + 1, last_ms: now_ms };
     }

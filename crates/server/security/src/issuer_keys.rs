@@ -56,6 +56,7 @@ impl IssuerKeys {
         if let Some(keys) = all.iter().find(|keys| keys.name == *name && keys.issuer == *issuer) {
             return Arc::clone(keys);
         }
+
         let keys = Arc::new(Keys::new(Arc::clone(name), Arc::clone(issuer), clock));
         all.push(Arc::clone(&keys));
         keys
@@ -76,6 +77,7 @@ impl IssuerKeys {
                     keepers.push(self.keep_one(keys, clock, &fetch));
                 }
             }
+
             let changed = async {
                 if images.wait_for(|it| it.access.issuers != directory.issuers).await.is_err() {
                     std::future::pending::<()>().await;
@@ -120,6 +122,7 @@ impl IssuerKeys {
             let next_fetch = states.borrow().next_fetch;
             let requested = async { states.wait_for(|state| state.is_fetching).await.is_ok() };
             let _ = next_fetch.timeout(clock, requested).await;
+
             keys.state.send_modify(|state| state.is_fetching = true);
             let fetching = fetch(Arc::clone(&keys.issuer));
             let fetched = Deadline::after(clock, FETCH_WAIT).timeout(clock, fetching).await;
@@ -157,10 +160,12 @@ impl Keys {
             let is_due =
                 self.issuer.keys.is_empty() && !state.is_fetching && state.pause_end.is_past(clock);
             if is_due {
-                (state.is_fetching, state.pause_end) = (true, Deadline::after(clock, PAUSE));
+                state.is_fetching = true;
+                state.pause_end = Deadline::after(clock, PAUSE);
             }
             is_due
         });
+
         let mut states = self.state.subscribe();
         let done = async {
             states.wait_for(|state| !state.is_fetching).await.is_ok_and(|it| it.error.is_none())
@@ -173,7 +178,8 @@ impl Keys {
         metrics::issuer_keys_fetched(fetched.is_ok());
         self.state.send_modify(|state| {
             let pause = if fetched.is_ok() { REFRESH_INTERVAL } else { PAUSE };
-            (state.is_fetching, state.next_fetch) = (false, Deadline::after(clock, pause));
+            state.is_fetching = false;
+            state.next_fetch = Deadline::after(clock, pause);
             match fetched {
                 Ok(new) => {
                     let same = state.set.take().map(|(old, _)| old).filter(|old| **old == new);

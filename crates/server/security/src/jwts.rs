@@ -71,7 +71,8 @@ impl Cache {
 
     fn insert(&mut self, digest: Digest, bytes: usize, accepted: Arc<Accepted>) {
         if self.newer_bytes + bytes > GENERATION_BYTES {
-            (self.older, self.newer_bytes) = (std::mem::take(&mut self.newer), 0);
+            self.older = std::mem::take(&mut self.newer);
+            self.newer_bytes = 0;
         }
         self.newer_bytes += bytes;
         self.newer.insert(digest, accepted);
@@ -118,12 +119,14 @@ impl Jwts {
         {
             return Ok(accepted);
         }
+
         let jwt = Arc::new(Jwt::parse(text).map_err(|it| JwtFailure::Malformed(it.to_string()))?);
         let Some((name, issuer)) = directory.issuers.iter().find(|(_, it)| it.iss == jwt.iss())
         else {
             let iss = format!("{:.300}", jwt.iss());
             return Err(JwtFailure::UnknownIssuer(format!("no issuer has the iss {iss:?}")));
         };
+
         let keys = self.keys.of(name, issuer, clock);
         let mut checked = self.check(&jwt, &keys, address, clock).await;
         if let Err(error @ (InvalidJwt::UnknownKey | InvalidJwt::WrongKey)) = &checked {
@@ -133,6 +136,7 @@ impl Jwts {
                 return Err(JwtFailure::NoKeys(format!("the keys of issuer {name} are missing")));
             }
         }
+
         let invalid = |error| JwtFailure::Invalid(format!("issuer {name}: {error}"));
         let accepted = Arc::new(checked.map_err(invalid)?);
         let mut cache = self.cache.lock();
@@ -150,6 +154,7 @@ impl Jwts {
         let queue = usize::try_from(self.hasher.hash_one(address) % QUEUES).unwrap_or(0);
         let _first_of_address = self.queues[queue].acquire().await;
         let thread = Arc::clone(&self.thread).acquire_owned().await;
+
         let set = keys.current(clock).ok_or(InvalidJwt::UnknownKey)?;
         let jwt = Arc::clone(jwt);
         let name = Arc::clone(&keys.name);

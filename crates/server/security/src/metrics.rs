@@ -69,6 +69,7 @@ fn describe_audit() {
         Unit::Seconds,
         "For how long the node has failed to append its audit records to the topic __audit."
     );
+
     counter!(AUDIT_RECORDS, "kind" => "admin").increment(0);
     audit_lost(0);
     audit_file(0, false);
@@ -110,6 +111,7 @@ fn describe_jwts() {
         Unit::Count,
         "Issuers of JWTs whose keys this node could not fetch at its last attempt."
     );
+
     counter!(JWT_CHECKS).increment(0);
     for result in ["ok", "failed"] {
         counter!(KEY_FETCHES, "result" => result).increment(0);

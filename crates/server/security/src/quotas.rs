@@ -136,6 +136,7 @@ impl Accounts {
         if let Some(account) = table.accounts.get(target) {
             return Arc::clone(account);
         }
+
         if table.accounts.len() >= table.sweep_at {
             table.accounts.retain(|_, account| {
                 Arc::strong_count(account) > 1
@@ -144,6 +145,7 @@ impl Accounts {
             });
             table.sweep_at = SWEEP_MIN.max(2 * table.accounts.len());
         }
+
         let account = Arc::new(Account {
             target: target.clone(),
             queues: Default::default(),
@@ -183,6 +185,7 @@ impl<F: Fn(&QuotaTarget) -> Option<u64>> Meter<'_, F> {
                 Err(_) => return Err(self.reject(account, *value, self.debt(account))),
             }
         }
+
         self.charge(amount);
         Ok(())
     }
@@ -213,6 +216,7 @@ impl<F: Fn(&QuotaTarget) -> Option<u64>> Meter<'_, F> {
             if counted.iter().any(|it| it.0.target == *target) {
                 continue;
             }
+
             let account = self.accounts.get(target, self.clock.monotonic());
             let most = (self.value_of)(target).unwrap_or(u64::MAX);
             let before = account.connections.fetch_add(1, Ordering::Relaxed);
@@ -222,6 +226,7 @@ impl<F: Fn(&QuotaTarget) -> Option<u64>> Meter<'_, F> {
             }
             added.push(new);
         }
+
         counted.extend(added);
         let surplus = counted.len().saturating_sub(CONNECTION_ACCOUNTS_MAX);
         counted.drain(..surplus);

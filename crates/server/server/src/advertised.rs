@@ -21,12 +21,14 @@ pub(crate) fn check(config: &Config, broker: &Broker, tasks: &TaskGroup) {
     let kafka = listeners.kafka.iter().find(|it| it.name == "kafka");
     let kafka =
         kafka.and_then(|it| Some((it.name, it.address, it.advertise.as_ref()?.to_string())));
+
     for (listener, bound, address) in client.into_iter().chain(kafka) {
         if address != bound.to_string() {
             broker.advertised().watch(listener, &address);
             tasks.spawn("advertised", OnExit::Log, connect(broker.clone(), listener, address));
         }
     }
+
     if listeners.http.is_some() {
         for (advertised, address) in config.http.node_addresses.clone() {
             let connecting = connect_mapped(broker.clone(), advertised, address);
@@ -45,6 +47,7 @@ async fn connect_mapped(broker: Broker, advertised: String, address: String) {
             let Err(error) = quipu_tls::tcp(&address, INTERVAL).await else { break };
             failure = Some(anyhow::Error::from(error).root_cause().to_string());
         }
+
         failures = if failure.is_some() { failures.saturating_add(1) } else { 0 };
         broker.advertised().note_mapped(&address, failure.filter(|_| failures > FAILURES_EXPECTED));
         tokio::time::sleep(INTERVAL).await;

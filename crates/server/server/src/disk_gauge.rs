@@ -74,11 +74,13 @@ impl DiskGauge {
                 }
                 Ok::<_, std::io::Error>(space)
             };
+
             match run_blocking(look).await {
                 Ok(Ok(space)) => self.publish_space(space),
                 Ok(Err(error)) => tracing::warn!(%error, "the disk cannot be measured"),
                 Err(_) => return,
             }
+
             tokio::time::sleep(INTERVAL_DUE).await;
             let due = self.consensus.disk().measurement_due();
             let _ = tokio::time::timeout(INTERVAL.saturating_sub(INTERVAL_DUE), due).await;
@@ -91,6 +93,7 @@ impl DiskGauge {
         gauge!(FREE).set(free as f64);
         gauge!(REQUIRED).set(required as f64);
         gauge!(TOTAL).set(space.whole as f64);
+
         let news = self.consensus.disk_measured(free, required);
         gauge!(STATE).set(state(space.free, required, self.consensus.disk().full().is_some()));
         match news {

@@ -53,6 +53,7 @@ pub(crate) async fn serve(
     let listener = TcpListener::bind(address)
         .await
         .with_context(|| format!("cannot listen on listeners.metrics {address}"))?;
+
     let upkeep = routes.metrics.clone();
     let hosts = routes.hosts.clone();
     let mut app = Router::new();
@@ -69,12 +70,14 @@ pub(crate) async fn serve(
         .with_state(routes)
         .layer(middleware::from_fn_with_state(hosts, answer_once))
         .into_make_service_with_connect_info::<Caller>();
+
     let port = MetricsPort(Port::new(listener, "metrics", limits, clock));
     tasks.spawn("http", OnExit::StopNode, async move {
         if let Err(error) = axum::serve(port, app).await {
             tracing::error!(%error, "metrics listener failed");
         }
     });
+
     tasks.spawn("metrics-upkeep", OnExit::StopNode, async move {
         loop {
             tokio::time::sleep(telemetry::UPKEEP_INTERVAL).await;
@@ -126,6 +129,7 @@ async fn answer_once(
         Ok(()) => next.run(request).await,
         Err(why) => (StatusCode::MISDIRECTED_REQUEST, why).into_response(),
     };
+
     response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
     response.map(|body| Body::new(ResponseBody::new(body, Some(visitor), None)))
 }

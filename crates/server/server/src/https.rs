@@ -46,13 +46,16 @@ async fn send(mut request: Request<String>, ca: String) -> anyhow::Result<(Statu
     };
     let host = authority.host();
     let port = authority.port_u16().unwrap_or(443);
+
     *request.uri_mut() = uri.path_and_query().map_or("/", |it| it.as_str()).parse()?;
     request.headers_mut().insert(HOST, authority.as_str().parse()?);
     request.headers_mut().insert(USER_AGENT, HeaderValue::from_static("quipu"));
+
     let https = run_blocking(move || Https::trusting(&ca)).await??;
     let socket = quipu_tls::tcp(&format!("{host}:{port}"), CONNECT_WAIT).await?;
     let stream = TokioIo::new(https.connect(socket, host).await?);
     let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await?;
+
     let exchange = pin!(async move {
         let (head, body) = sender.send_request(request).await?.into_parts();
         let body = to_bytes(Body::new(body), RESPONSE_BYTES_MAX).await;

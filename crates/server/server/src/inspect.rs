@@ -35,6 +35,7 @@ pub fn tables(disk: &dyn Disk, dir: &Path) -> anyhow::Result<Vec<(PathBuf, Progr
     ensure!(!holds_nothing(disk, &meta), "the tables are missing");
     let kv = Store::open_read_only(&meta)?;
     kv.verify()?;
+
     // A node that starts without tables creates empty ones, so empty tables can also mean that the
     // tables were lost.
     let (metadata, _) = MetadataStateMachine::open(kv.clone())?;
@@ -44,6 +45,7 @@ pub fn tables(disk: &dyn Disk, dir: &Path) -> anyhow::Result<Vec<(PathBuf, Progr
         !is_new || holds_nothing(disk, &partitions),
         "the tables are empty, but partitions exist"
     );
+
     Ok(quipu_shard::checkpointed_logs(&kv, &partitions)?)
 }
 

@@ -40,6 +40,7 @@ async fn fetch(issuer: Arc<Issuer>) -> anyhow::Result<KeySet> {
     } else {
         issuer.keys_url.clone()
     };
+
     let body = client.get(&url).await.with_context(|| url.clone())?;
     run_blocking(move || KeySet::parse(&body)).await?.map_err(anyhow::Error::msg).context(url)
 }
@@ -74,6 +75,7 @@ impl Client {
         if let Some(value) = &self.authorization {
             request.headers_mut().insert(AUTHORIZATION, value.clone());
         }
+
         let response = https::request(request, Some(&self.ca)).await;
         let (status, body) = response.map_err(anyhow::Error::msg)?;
         check_status(status).map(|()| body)
@@ -98,6 +100,7 @@ fn read_token(path: &str) -> anyhow::Result<HeaderValue> {
     let mut text = String::new();
     File::open(path)?.take(u64::try_from(Jwt::BYTES_MAX)?).read_to_string(&mut text)?;
     ensure!(Jwt::has_form(text.trim()), "it does not contain a JWT");
+
     let mut value = HeaderValue::try_from(format!("Bearer {}", text.trim()))?;
     value.set_sensitive(true);
     Ok(value)

@@ -77,12 +77,14 @@ pub fn run(config: Config, on_ready: impl FnOnce(Ready) + Send + 'static) -> any
     if let Some(armed) = std::env::var_os(quipu_failpoint::VARIABLE) {
         tracing::warn!(?armed, "failpoints are armed: this node is for tests only");
     }
+
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(config.node.worker_threads)
         .thread_name("quipu")
         .enable_all()
         .build()
         .context("start the runtime")?;
+
     let outcome = runtime.block_on(node(config, on_ready));
     // Remaining blocking work must not delay the exit.
     runtime.shutdown_timeout(Duration::from_secs(1));
@@ -97,6 +99,7 @@ async fn node(config: Config, on_ready: impl FnOnce(Ready) + Send + 'static) -> 
     let tasks = TaskGroup::root("node", fatal);
     let mut signals = signal::Signals::new(&config).context("listen for signals")?;
     let progress = StartProgress::new();
+
     let starting = startup::start(&config, &clock, &tasks, &probes, &progress);
     let mut node = tokio::select! {
         started = starting => started?,
@@ -106,6 +109,7 @@ async fn node(config: Config, on_ready: impl FnOnce(Ready) + Send + 'static) -> 
             return Ok(());
         }
     };
+
     tokio::select! {
         ready = node.wait_ready() => ready?,
         reason = reason.wait() => bail!("{reason}"),
@@ -114,6 +118,7 @@ async fn node(config: Config, on_ready: impl FnOnce(Ready) + Send + 'static) -> 
             return shutdown::stop(node, &config, &tasks).await;
         }
     }
+
     let [schema_registry, http] = std::mem::take(&mut node.http_ports);
     on_ready(Ready {
         elapsed: clock.monotonic(),
@@ -125,6 +130,7 @@ async fn node(config: Config, on_ready: impl FnOnce(Ready) + Send + 'static) -> 
         listeners: node.listeners.clone(),
         clients: clients.clone(),
     });
+
     tokio::select! {
         reason = reason.wait() => {
             ensure!(config.cluster.rejoins && reason.contains(REMOVED), "{reason}");
@@ -138,6 +144,7 @@ async fn node(config: Config, on_ready: impl FnOnce(Ready) + Send + 'static) -> 
         }
         name = signals.wait() => tracing::info!(signal = name, "stopping"),
     }
+
     let stopping = async {
         clients.stop(CLIENTS_WAIT).await;
         shutdown::stop(node, &config, &tasks).await

@@ -41,6 +41,7 @@ pub(crate) fn serve(broker: &Broker, configured: String, tasks: &TaskGroup) {
         sender.send_replace((!filter.is_empty()).then(|| (whole.clone(), duration)));
         Ok(whole)
     });
+
     // Only this task applies filters, so the end of one cannot remove a later one.
     tasks.spawn("log-filter", OnExit::Log, async move {
         while wanted.changed().await.is_ok() {
@@ -54,6 +55,7 @@ pub(crate) fn serve(broker: &Broker, configured: String, tasks: &TaskGroup) {
                     Ok(Err(_)) | Err(_) => None,
                 };
             }
+
             apply(&configured);
             tracing::info!(target: LOG_ALWAYS, filter = configured, "the log filter is restored");
         }

@@ -33,15 +33,14 @@ impl OpenShard for Opener {
         replica: ReplicaId,
     ) -> BoxFuture<'static, Result<Shard, OpenError>> {
         let residence = self.residence();
-        let consensus = &self.consensus;
+        let consensus = Arc::clone(&self.consensus);
         let journal = Arc::clone(&self.journal);
-        let kv = &self.kv;
-        let consensus = Arc::clone(consensus);
-        let kv = kv.clone();
+        let kv = self.kv.clone();
         let partitions = self.partitions.clone();
         let snapshot_dir = self.snapshot_dir.clone();
         let clock = self.clock.clone();
         let tasks = self.tasks.clone();
+
         Box::pin(async move {
             let claimed = run_residence_blocking(move || residence.claim(shard, replica)).await;
             claimed.map_err(|source| OpenError::LocalReplicas { shard, source })?;

@@ -31,6 +31,7 @@ impl Pages {
         if last.number > before {
             return last.text.clone();
         }
+
         let number = self.begun.fetch_add(1, Ordering::AcqRel) + 1;
         let made = run_blocking(move || {
             *last = Page { number, text: make().into() };

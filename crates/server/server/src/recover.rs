@@ -63,6 +63,7 @@ impl Survivors {
             ensure!(opened.insert(whole), "{} is named twice: name it once", dir.display());
             disks.push(Disk::open(dir, without_journal)?);
         }
+
         disks.sort_by_key(|disk| disk.node);
         let twice = disks.windows(2).find(|pair| pair[0].node == pair[1].node);
         if let Some([first, second]) = twice {
@@ -74,6 +75,7 @@ impl Survivors {
                  original"
             );
         }
+
         let (cluster, target) = clusters(&disks)?;
         let mut lasts = Vec::new();
         for disk in &mut disks {
@@ -82,6 +84,7 @@ impl Survivors {
                 disk.local.machine.as_mut().context("the metadata state machine is open")?;
             lasts.push(machine.catch_up(&log)?);
         }
+
         let newest = (0..disks.len()).max_by_key(|at| lasts[*at]).context("name a directory")?;
         let image = disks[newest].local.images.image();
         for Disk { node, dir, local, .. } in &disks {
@@ -92,6 +95,7 @@ impl Survivors {
                 dir.display()
             );
         }
+
         let holders = holders(&disks, &image);
         let lost_nodes: Vec<NodeId> =
             image.nodes.keys().copied().filter(|it| !is_left(&disks, *it)).collect();
@@ -103,17 +107,20 @@ impl Survivors {
             lost_nodes,
             shards: report::shards(&disks, newest, &image, &holders)?,
         };
+
         ensure!(
             target.is_some() || !can_start(&disks, newest, &image)?,
             "a majority of every shard is left on these nodes, so nothing is lost and nothing is \
              changed: start them, and replace the others with `quipu node replace NODE`"
         );
+
         let mut term = Term::new(lasts[newest].map_or(0, |last| last.term.get()) + 1);
         for disk in &disks {
             term = term.max(disk.log(ShardId::METADATA).next_term()?);
         }
         let last = lasts[newest].map_or(0, |last| last.index.get());
         let begins_at = EntryId::new(term, LogIndex::new(last + VERSIONS_SKIPPED));
+
         let cluster = target.unwrap_or_else(|| ClusterId::new(uuid::Uuid::new_v4()));
         let survivors = disks.iter().map(|disk| disk.node).collect();
         let recovery = Recovery { cluster, survivors, holders };
@@ -159,12 +166,14 @@ impl Survivors {
         let cluster = self.recovery.cluster;
         let folder = format!("recovered-{cluster}");
         self.save_previous_state(&folder)?;
+
         for disk in &self.disks {
             disk.local.identity.begin_recovery(cluster)?;
         }
         for disk in &mut self.disks {
             disk.repair_journal(&folder)?;
         }
+
         for (shard, (replica, node)) in &self.recovery.holders {
             let disk = self.disks.iter().find(|disk| disk.node == *node);
             disk.context("the node with the newest replica is a survivor")?
@@ -174,6 +183,7 @@ impl Survivors {
         for disk in &self.disks {
             disk.local.journal.flush()?;
         }
+
         let version = MetadataVersion::new(self.begins_at.index.get());
         let base = self.disks[self.newest]
             .local
@@ -188,6 +198,7 @@ impl Survivors {
             applied: Some(self.begins_at),
             membership: membership_since(self.begins_at, voter, &learners),
         };
+
         for disk in &mut self.disks {
             let machine =
                 disk.local.machine.as_mut().context("the metadata state machine is open")?;
@@ -195,6 +206,7 @@ impl Survivors {
             disk.log(ShardId::METADATA).reset_to_checkpoint(self.begins_at, voter.0);
             disk.local.journal.flush()?;
         }
+
         let founders = state.image.founders.iter();
         let founders =
             founders.map(|(node, directory)| Founder { node: *node, directory: *directory });
@@ -216,6 +228,7 @@ impl Survivors {
         let metadata = base.state().to_json();
         let why = "quipu recover: this was cluster ";
         let why = format!("{why}{}, which could not start any more\n", self.report.cluster);
+
         for Disk { local, .. } in &self.disks {
             // Keep the files of the first run. A resumed run would save the half-recovered state.
             if !self.report.is_resumed {
@@ -272,6 +285,7 @@ fn clusters(disks: &[Disk]) -> anyhow::Result<(ClusterId, Option<ClusterId>)> {
         if Some(cluster) == target {
             continue;
         }
+
         let known = *old.get_or_insert(cluster);
         ensure!(known == cluster, "{dir} belongs to cluster {cluster}, the others to {known}");
         let recovering = disk.local.identity.recovering();

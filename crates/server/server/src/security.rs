@@ -98,6 +98,7 @@ impl Security {
             }));
             Ok(if *is_required { Encryption::Require(tls) } else { Encryption::Accept(tls) })
         };
+
         let advertised = config.listeners.client_advertise.rsplit_once(':');
         let kafka = config
             .listeners
@@ -107,10 +108,14 @@ impl Security {
         let hosts = advertised.map(|(host, _)| host.to_owned()).into_iter().chain(kafka).collect();
         let usage = Usage::Clients { hosts, requires_certificate: settings.requires_certificate };
         let client = load("client", &settings.client, usage)?;
+
         let node = config.node.id.unwrap_or(NodeId::UNASSIGNED);
         let usage = Usage::Peers { node, names: settings.auth.node_names.clone() };
         let peer = load("peer", &settings.peer, usage)?;
-        config.http.oidc.iter().try_for_each(check_oidc)?;
+
+        if let Some(oidc) = &config.http.oidc {
+            check_oidc(oidc)?;
+        }
         let token = settings.admin_token.as_ref().map(|it| it.read_admin_token()).transpose()?;
         let admin_token = token.map(|token| Digest::of(token.expose()));
         Ok(Self { client, peer, auth: AuthConfig { admin_token, ..settings.auth.clone() }, ports })
@@ -121,7 +126,10 @@ impl Security {
         if self.ports.is_empty() {
             return;
         }
-        self.ports.iter().for_each(|port| port.show());
+        for port in &self.ports {
+            port.show();
+        }
+
         let ports = self.ports.clone();
         let clock = clock.clone();
         let interval = config.security.reload_interval;
@@ -153,6 +161,7 @@ impl Security {
         let ports = self.ports.clone();
         let broker = broker.clone();
         broker.set_tls_ports(ports.iter().map(|port| (port.name, Arc::clone(&port.tls))).collect());
+
         Gate::new(broker.clone(), self.auth.clone(), move || {
             let of_files = ports.iter().flat_map(|port| port.findings(now(broker.clock())));
             of_settings
@@ -214,6 +223,7 @@ impl Watched {
                 "fix the file before the node restarts, because it would not start",
             )
         }));
+
         let certificate = self.tls.certificate();
         // A short-lived certificate is renewed automatically, after two thirds of its lifetime.
         let lead =
@@ -227,6 +237,7 @@ impl Watched {
                 RENEW,
             ));
         }
+
         let renew = "replace it in the certificate's file; the node reloads it without a restart";
         let change = "change the CA, or remove it from the CA file if no certificate depends on it: \
                       docs/how-to/certificates.md";
@@ -242,6 +253,7 @@ impl Watched {
                 findings.push(warning(problem, advice));
             }
         }
+
         if let Some(due) = self.tls.crl_next_update().filter(|due| *due < now) {
             let problem =
                 format!("the revocation list of the {name} port was due for renewal at {due}");
@@ -278,12 +290,14 @@ fn unprotected(config: &Config) -> Option<String> {
         ("client", listeners.client, protects_clients),
         ("peer", listeners.peer, security.peer.as_ref().is_some_and(|port| port.is_required)),
     ];
+
     let kafka = listeners.kafka.iter().map(|port| (port.name, port.address, protects_clients));
     let http = listeners.schema_registry.iter().chain(&listeners.http);
     let http = http.map(|port| (port.name, port.address, protects_clients));
     let is_open = |(_, address, is_protected): &(_, SocketAddr, bool)| {
         !is_protected && !address.ip().to_canonical().is_loopback()
     };
+
     let open = ports.into_iter().chain(kafka).chain(http).filter(is_open);
     let open: Vec<String> =
         open.map(|(name, address, _)| format!("listeners.{name} ({address})")).collect();
@@ -310,6 +324,7 @@ fn findings(config: &Config) -> Vec<NodeWarning> {
              new, set require and restart the nodes one at a time",
         )];
     }
+
     Vec::from_iter(unprotected(config).map(|problem| NodeWarning {
         kind: "security",
         problem,
@@ -346,6 +361,7 @@ pub(crate) fn check_exposure(config: &Config) -> anyhow::Result<()> {
         tracing::warn!("{problem}: see {GUIDE}, or accept the risk with listeners.insecure = true");
         return Ok(());
     }
+
     let node = config.node.id.map_or_else(|| "--shared".to_owned(), |node| node.to_string());
     let advertised = &config.listeners.client_advertise;
     let host = advertised.rsplit_once(':').map_or(advertised.as_str(), |(host, _)| host);

@@ -30,19 +30,23 @@ pub(crate) async fn close(node: Node, config: &Config, tasks: &TaskGroup) -> any
     let _ = tokio::time::timeout(TRANSFER_WAIT, hand_over(&node)).await;
     node.listeners.cancel();
     tracing::info!("clients are no longer accepted");
+
     node.broker.stop_audit().await;
     // The first attempt may have timed out, or the controller may have moved a leadership back.
     hand_over(&node).await;
     node.broker.close_audit().await;
+
     let Node { consensus, journal, checkpointing, spans, .. } = node;
     checkpointing.cancel();
     log_filter::stopping(&config.log.filter);
     tracing::info!("groups are stopping");
     consensus.shutdown().await;
     tracing::info!("groups are stopped");
+
     if !tasks.stop(TASKS_WAIT).await {
         tracing::warn!("some tasks did not end in time");
     }
+
     // A task that did not exit still holds the journal, in which case the journal cannot be closed.
     // Acknowledged data is on disk regardless.
     let closing = std::sync::Arc::into_inner(journal);
@@ -62,6 +66,7 @@ async fn hand_over(node: &Node) {
         if group.leadership().is_none() {
             continue;
         }
+
         let own = group.replica();
         let members = group.members().into_iter();
         let voters: BTreeSet<ReplicaId> =
@@ -73,6 +78,7 @@ async fn hand_over(node: &Node) {
             .filter(|(replica, _, _)| voters.contains(replica))
             .max_by_key(|(_, _, matched)| *matched);
         let Some((replica, to, _)) = target else { continue };
+
         let transfer = tokio::time::timeout(TRANSFER_WAIT, group.transfer_leadership(replica));
         match transfer.await {
             Ok(Ok(())) => tracing::info!(shard = %group.shard(), %to, "leadership handed over"),

@@ -37,6 +37,7 @@ pub(crate) fn start(config: &TracingConfig, node: NodeId) -> anyhow::Result<(Spa
     };
     let exporter = SpanExporter::builder().with_tonic().with_endpoint(endpoint).build();
     let exporter = exporter.with_context(|| format!("tracing.endpoint {endpoint}"))?;
+
     let roots = match config.one_in {
         0 => Sampler::AlwaysOff,
         one_in => Sampler::TraceIdRatioBased(1.0 / one_in as f64),
@@ -46,11 +47,13 @@ pub(crate) fn start(config: &TracingConfig, node: NodeId) -> anyhow::Result<(Spa
         KeyValue::new("service.instance.id", node.to_string()),
     ];
     let resource = Resource::builder().with_service_name("quipu").with_attributes(about).build();
+
     let provider = SdkTracerProvider::builder()
         .with_batch_exporter(exporter)
         .with_sampler(Sampler::ParentBased(Box::new(roots)))
         .with_resource(resource)
         .build();
+
     let tracer = BoxedTracer::new(Box::new(provider.tracer("quipu")));
     let spans = Spans::collected_by(tracer, Arc::new(TraceContextPropagator::new()));
     Ok((spans, Exporter { provider: Some(provider) }))

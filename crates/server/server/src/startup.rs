@@ -89,10 +89,12 @@ pub(crate) async fn start(
     security::check_exposure(config)?;
     let security = Security::load(config, clock)?;
     security.watch(config, clock, tasks);
+
     let hosts = config.listeners.http_hosts.clone();
     let routes = Routes { metrics, pages: Pages::default(), progress: progress.clone(), hosts };
     let mut shares = Shares::new(descriptors::raise(), config.limits.connections);
     http::serve(config.listeners.metrics, shares.metrics, routes, clock, probes).await?;
+
     let listener = bind("listeners.client", config.listeners.client)?;
     let http_ports = HttpPort::bind(config, &mut shares, &security.client, clock)?;
     let client_limits = shares.per_client_port(1 + config.listeners.kafka.len());
@@ -100,6 +102,7 @@ pub(crate) async fn start(
     let kafka_ports = kafka::bind(config, client_limits, clock)?;
     let listener = bind("listeners.peer", config.listeners.peer)?;
     let mut peer_port = Port::new(listener, "peer", shares.peer, clock);
+
     let mut ports = vec![client_port.state(), peer_port.state()];
     ports.extend(kafka_ports.iter().map(|(port, _)| port.state()));
     ports.extend(http_ports.iter().flatten().map(|http| http.port.state()));
@@ -110,10 +113,12 @@ pub(crate) async fn start(
     let config = &config;
     let id = local.identity.node();
     let own = local.identity.peer_identity();
+
     progress.enter("joining the peers");
     let consensus = consensus(config, &security, clock, tasks, own, &local.images);
     serve_peers(&consensus, peer_port, tasks);
     service_manager::up();
+
     let gauge = DiskGauge {
         dir: config.node.data_dir.clone(),
         journal_dir: local::journal_dir(config),
@@ -121,6 +126,7 @@ pub(crate) async fn start(
         consensus: Arc::clone(&consensus),
     };
     tasks.spawn("disk-gauge", OnExit::StopNode, gauge.run());
+
     progress.enter("waiting for the metadata group");
     let machine = local.machine.take().context("the state machine is opened once")?;
     let bootstrap = Bootstrap {
@@ -143,6 +149,7 @@ pub(crate) async fn start(
     let checkpointing = tasks.child("checkpoints");
     let shards = Shards::new();
     let noted = SavedClock::new(quipu_disk::real(), &config.node.data_dir);
+
     let node = quipu_node::Node::new(NodeEnv {
         id,
         consensus: Arc::clone(&consensus),
@@ -152,6 +159,7 @@ pub(crate) async fn start(
         noted_time: noted.read(),
         tasks: tasks.clone(),
     });
+
     let queues = Queues::new(&node);
     let groups = Coordinator::new(&node, config.storage.group_retention);
     let env = HostingEnv {
@@ -164,6 +172,7 @@ pub(crate) async fn start(
     let broker =
         Broker::start(Arc::clone(&node), Hosting::start(&node, env), groups, queues, index);
     tasks.spawn("noted-time", OnExit::StopNode, noted.run(node));
+
     let when = CheckpointConfig {
         journal_bytes_max: config.storage.checkpoint_bytes,
         interval: config.storage.checkpoint_interval,
@@ -181,10 +190,12 @@ pub(crate) async fn start(
     let memory = RequestMemory::new(usize::try_from(config.limits.request_memory_bytes)?);
     broker.add_health_check(move || ports.iter().filter_map(PortState::problem).collect());
     crate::advertised::check(config, &broker, &listeners);
+
     let (requests, spans) = spans::start(&config.tracing, id)?;
     let kafka = kafka_ports.iter().map(|(_, config)| config.advertised.clone()).collect();
     let gate = security.gate(config, &broker, addresses, Arc::downgrade(&local.journal));
     crate::issuer_keys::keep(gate.clone(), &listeners);
+
     for (port, config) in kafka_ports {
         let gate = gate.clone();
         let memory = memory.clone();
@@ -193,6 +204,7 @@ pub(crate) async fn start(
         quipu_listener::kafka::serve(port, env, &listeners);
     }
     quipu_listener::serve(client_port, security.client, gate, memory, requests, &listeners)?;
+
     progress.finish(broker.clone());
     let journal = local.journal;
     Ok(Node { broker, consensus, journal, listeners, checkpointing, spans, kafka, http_ports })
@@ -234,6 +246,7 @@ async fn open(
 ) -> anyhow::Result<(Local, Config)> {
     let identity = local::identify(config).await?;
     security::note_checked(config)?;
+
     let mut config = config.clone();
     let mut adopted = None;
     if config.node.id.is_none() {
@@ -244,6 +257,7 @@ async fn open(
         adopted = Some((enrolled.cluster, enrolled.founders));
         progress.enter("opening the journal");
     }
+
     let local = loop {
         let config = &config;
         let (why, has_tables) = match local::open(config, &identity, tasks).await? {
@@ -255,6 +269,7 @@ async fn open(
             Lost { config, security, clock, tasks, identity: &identity, why: &why, has_tables };
         node.rebuild(progress).await?;
     };
+
     // Adopt the cluster only now, because a member without a journal refuses to start.
     if let Some((cluster, founders)) = adopted {
         tokio::task::spawn_blocking(move || identity.adopt_cluster(cluster, founders)).await??;
@@ -278,6 +293,7 @@ async fn enrol(
         service_manager::up();
         progress.enter(phase);
     };
+
     // The clients of a single node have no other node to try, and it waits for none.
     let is_alone = config.cluster.bootstrap.is_empty() && config.cluster.join.is_empty();
     let mut enrolling = pin!(enrolment.run(report));
@@ -289,6 +305,7 @@ async fn enrol(
             client = client_port.accept(), if !is_alone => drop(client),
         }
     };
+
     consensus.shutdown().await;
     Ok(enrolled)
 }
@@ -313,6 +330,7 @@ fn consensus(
         encryption: security.peer.clone(),
         ..quipu_consensus::Config::default()
     };
+
     let addresses = Addresses::new(&config.cluster.bootstrap, images.clone());
     let address = config.listeners.peer_advertise.clone();
     let own = PeerIdentity { address, ..own };

@@ -30,6 +30,7 @@ pub(crate) const UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
 pub(crate) fn start_logging(config: &LogConfig) -> anyhow::Result<()> {
     let filter = log_filter::layer(&config.filter)
         .map_err(|reason| anyhow::anyhow!("log.filter {:?}: {reason}", config.filter))?;
+
     // The process that reads the log may exit, or the log's disk may be full. By default the
     // subscriber reports a failed write on stderr, and if that fails too, the task that is logging
     // panics. Turn that report off.
@@ -138,6 +139,7 @@ pub(crate) mod process {
         let fields: Vec<&str> =
             stat.rsplit(')').next().unwrap_or_default().split_whitespace().collect();
         let number = |at: usize| fields.get(at).and_then(|text| text.parse::<f64>().ok());
+
         if let Some(threads) = number(17) {
             gauge!("process_threads").set(threads);
         }
@@ -151,6 +153,7 @@ pub(crate) mod process {
             let count = u32::try_from(fds.count()).unwrap_or(u32::MAX);
             gauge!("process_open_fds").set(f64::from(count));
         }
+
         let user = number(11).unwrap_or_default();
         let system = number(12).unwrap_or_default();
         cpu_text((user + system) / TICKS)

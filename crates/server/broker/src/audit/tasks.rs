@@ -44,15 +44,17 @@ pub(crate) fn serve_peers(broker: &Broker) {
     let inner = Arc::downgrade(&broker.inner);
     let upgrade = move |node| inner.upgrade().map(|inner| Broker { node, inner });
     let upgrade_too = upgrade.clone();
+
     broker.node.on_call(calls::AUDIT_APPEND, move |node, payload| {
         let broker = upgrade(node).ok_or("the node is shutting down");
         async move { Box::pin(topic::append_here(broker?, payload)).await }
     });
+
     broker.node.on_call(calls::AUDIT_FLUSH, move |node, _| {
         let broker = upgrade_too(node).ok_or("the node is shutting down");
         async move {
             let is_flushed = broker?.flush_audit(FLUSH_WAIT).await;
-            is_flushed.then(Bytes::new).ok_or_else(|| "the flush did not complete".to_owned())
+            if is_flushed { Ok(Bytes::new()) } else { Err("the flush did not complete".to_owned()) }
         }
     });
 }
@@ -67,20 +69,24 @@ impl Broker {
         let started = TimestampMs::new(self.clock().wall_ms());
         let random = [a, b, c, d];
         let chain = ChainId { node: self.node.id, started, random: u32::from_le_bytes(random) };
+
         let keeps_admitted = config.when_full == WhenFull::Refuse;
         let limit = Limit { bytes: config.file_bytes, keeps_admitted };
         let dir = config.dir.clone();
         let heads = self.image().audit.values().copied().collect();
         let opening = move || Spool::open(quipu_disk::real(), &dir, limit, chain, heads);
         let (spool, problem) = run_blocking(opening).await.map_err(io::Error::other)??;
+
         let recorder = Arc::new(Recorder::new(Arc::clone(&self.node), config, spool));
         if let Some(problem) = problem {
             tracing::error!(problem, "audit records may be lost; this node starts a new chain");
             let lost = recorder.describe(None, Kind::Lost, Outcome::Unknown);
             recorder.add(Record { detail: Some(problem), ..lost });
         }
+
         record_event(&recorder, Record::START);
         let _ = self.inner.audit.set(Arc::clone(&recorder));
+
         let tasks = &self.node.tasks;
         tasks.spawn("audit-file", OnExit::StopNode, write(self.clone(), Arc::clone(&recorder)));
         tasks.spawn("audit-topic", OnExit::StopNode, ship(self.clone(), Arc::clone(&recorder)));
@@ -122,9 +128,11 @@ impl Broker {
                 && consensus.call(node, calls::AUDIT_FLUSH, Bytes::new(), until).await.is_ok();
             (!is_flushed).then_some(node)
         };
+
         let nodes: Vec<NodeId> = image.nodes.keys().copied().collect();
         let nodes = if flush && image.level >= FormatLevel::AUDIT { nodes } else { Vec::new() };
         let unflushed = futures::future::join_all(nodes.into_iter().map(flush_one)).await;
+
         if !self.node.confirm_image(deadline).await {
             return Err(MetadataError::ControllerUnavailable);
         }
@@ -140,11 +148,13 @@ impl Broker {
     async fn flush_audit(&self, wait: Duration) -> bool {
         let Some(recorder) = self.audit() else { return true };
         recorder.write(true).await;
+
         let deadline = Deadline::after(self.clock(), wait);
         let mut status = recorder.status.subscribe();
         let written = status.borrow().written;
         let shipped = async { status.wait_for(|status| status.shipped >= written).await.is_ok() };
         let is_shipped = deadline.timeout(self.clock(), shipped).await.unwrap_or(false);
+
         self.report_heads(recorder, deadline).await && is_shipped
     }
 
@@ -156,6 +166,7 @@ impl Broker {
             if self.image().audit.get(&head.chain).is_some_and(|known| known.seq >= head.seq) {
                 continue;
             }
+
             tracing::info!(target: LOG_ALWAYS, head = %head.anchor(), "the audit chain has a new head");
             if let Err(error) = self.node.metadata.record_audit_head(head, deadline).await {
                 tracing::debug!(%error, "the metadata group has not stored the audit head yet");
@@ -193,6 +204,7 @@ async fn ship(broker: Broker, recorder: Arc<Recorder>) {
             // The file cannot be read, or was changed by another process.
             return;
         }
+
         let since = broker.clock().monotonic();
         let mut pause = RETRY_PAUSE;
         let mut is_logged = false;
@@ -206,6 +218,7 @@ async fn ship(broker: Broker, recorder: Arc<Recorder>) {
             tokio::time::sleep(pause).await;
             pause = RETRY_PAUSE_MAX.min(2 * pause);
         }
+
         metrics::audit_stalled(Duration::ZERO);
         recorder.stall.send_replace(None);
         recorder.with_spool(move |spool| spool.mark_shipped(&lines)).await;

@@ -39,11 +39,13 @@ impl Appender {
         if broker.image().audit_topic().is_none() {
             create(broker, deadline).await?;
         }
+
         let image = broker.image();
         let topic = image.audit_topic().ok_or("the topic does not exist yet")?;
         let index = usize::try_from(node.id.get()).unwrap_or(0) % topic.partitions.len();
         let (partition, shard) = topic.placed().nth(index).expect("the index is a remainder");
         let leader = node.leader_of(shard).ok_or_else(|| format!("shard {shard} has no leader"))?;
+
         let new_producer = || (producer_id::issue(None), ProducerEpoch::new(0), 0);
         let (id, epoch, sequence) = *self.producer.get_or_insert_with(new_producer);
         let timestamp = node.cluster_time();
@@ -54,10 +56,12 @@ impl Appender {
         }
         let mut batch = builder.finish_plain();
         batch.set_producer(id, epoch, Sequence::new(sequence)).map_err(|it| it.to_string())?;
+
         let payload = (partition.index, batch.bytes().clone()).encode();
         let response = node.consensus.call(leader, calls::AUDIT_APPEND, payload, deadline).await;
         let response = response.map_err(|error| format!("node {leader}: {error}"))?;
         let (code, message) = <(u32, Bytes)>::decode(response).ok_or("the response is invalid")?;
+
         let is = |expected: ErrorCode| code == u32::from(expected.number());
         if code == STORED || is(ErrorCode::DuplicateSequence) {
             let next = i32::try_from(lines.len()).ok().and_then(|it| sequence.checked_add(it));
@@ -65,6 +69,7 @@ impl Appender {
             self.producer = next.filter(|next| *next < i32::MAX / 2).map(|next| (id, epoch, next));
             return Ok(());
         }
+
         let codes =
             [ErrorCode::UnknownProducer, ErrorCode::OutOfOrderSequence, ErrorCode::ProducerFenced];
         if codes.into_iter().any(is) {
@@ -80,6 +85,7 @@ pub(super) async fn append_here(broker: Broker, payload: Bytes) -> Result<Bytes,
         <(PartitionIndex, Bytes)>::decode(payload).ok_or("the payload names no partition")?;
     let batch = ValidatedBatch::parse(batch).map_err(|error| error.to_string())?;
     let topic = broker.image().audit_topic().ok_or("the topic is not known here yet")?.id;
+
     let command = ProduceCommand {
         acks: Acks::Quorum,
         deadline: Deadline::after(broker.clock(), ATTEMPT_WAIT),
@@ -90,6 +96,7 @@ pub(super) async fn append_here(broker: Broker, payload: Bytes) -> Result<Bytes,
         Ok(admitted) => broker.produce(admitted.of_node()).swap_remove(0).await,
         Err(error) => Err(error),
     };
+
     Ok(match stored {
         Ok(_) => (STORED, Bytes::new()).encode(),
         Err(error) => (u32::from(error.code().number()), Bytes::from(error.to_string())).encode(),
@@ -102,6 +109,7 @@ async fn create(broker: &Broker, deadline: Deadline) -> Result<(), String> {
     if image.slices.is_empty() {
         return Err("the cluster has no shards yet".to_owned());
     }
+
     let topic = NewTopic {
         name: TopicName::readable(TopicName::AUDIT).expect("the name is readable"),
         id: TopicId::new(uuid::Uuid::new_v4()),
@@ -110,6 +118,7 @@ async fn create(broker: &Broker, deadline: Deadline) -> Result<(), String> {
         config: vec![Setting::RetentionTime(Some(RETENTION_MS))],
         requested_by: None,
     };
+
     match broker.node.metadata.create_topic(topic, None, deadline).await {
         Err(error) if error.code() != ErrorCode::TopicExists => {
             Err(format!("the topic cannot be created: {error}"))

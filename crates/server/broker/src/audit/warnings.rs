@@ -12,6 +12,7 @@ impl Broker {
         let Some(recorder) = self.audit() else { return Vec::new() };
         let stall = recorder.stall.borrow().clone();
         let stall = stall.map(|(since, why)| (self.clock().monotonic().saturating_sub(since), why));
+
         let (problem, advice) = if !recorder.is_active() {
             let problem = format!(
                 "nothing is audited: the audit log requires format level {}, but the cluster is \
@@ -37,6 +38,7 @@ impl Broker {
         } else {
             return Vec::new();
         };
+
         vec![NodeWarning { kind: "audit", problem, advice: advice.to_owned(), is_accepted: false }]
     }
 }

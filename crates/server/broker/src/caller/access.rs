@@ -99,6 +99,7 @@ impl Caller {
         self.audited(act, async {
             let directory = self.directory(deadline).await?;
             self.deny_browser_token()?;
+
             // The metadata group accepts the deletion of what does not exist, so that it can be retried.
             for change in &changes {
                 if let Change::DeleteRole(name) = change
@@ -151,6 +152,7 @@ impl Caller {
                 .into());
                 }
             }
+
             let changes = directory.reviewed(changes, |it| self.gate.0.config.reserves(it))?;
             self.propose(changes, is_validate_only, deadline).await
         })
@@ -177,6 +179,7 @@ impl Caller {
             created_ms.saturating_add(lasts.as_millis().try_into().unwrap_or(i64::MAX))
         };
         let mut expires_ms = lasts.map(end);
+
         let rights = self.rights()?;
         let is_own = user == *self.principal();
         if !is_own || self.credential() != Credential::Certificate {
@@ -186,13 +189,17 @@ impl Caller {
         if is_own {
             expires_ms = expires_ms.into_iter().chain(self.login.expires_ms).min();
         }
+
         // Nodes and anonymous callers are not users.
         let user = Principal::user(user.as_str())?;
         // The admins in the settings are users even if they were never created.
         let is_implied =
             self.gate.0.config.admins.contains(&user) && !directory.users.contains_key(&user);
-        let mut changes =
-            Vec::from_iter(is_implied.then(|| Change::SetUser(user.clone(), [].into())));
+        let mut changes = Vec::new();
+        if is_implied {
+            changes.push(Change::SetUser(user.clone(), [].into()));
+        }
+
         let mut random = [0; Token::RANDOM_BYTES];
         getrandom::fill(&mut random).expect("the operating system provides random bytes");
         let (Token { id, digest }, text) = Token::generate(&random);
@@ -208,6 +215,7 @@ impl Caller {
             creator: (self.broker().image().level >= FormatLevel::V0_1)
                 .then(|| Creator { principal: self.principal().to_string(), token }),
         };
+
         changes.push(Change::AddToken(id, record.clone()));
         self.change_tokens("CreateToken", changes, deadline).await?;
         Ok((id, Arc::new(record), text))
@@ -264,6 +272,7 @@ impl Caller {
     ) -> Result<(bool, String), AccessError> {
         let directory = self.current_directory(deadline).await;
         let rights = self.rights()?;
+
         let grants = match (user, &rights.grants) {
             (None, Some(own)) => own.clone(),
             (user, _) => {
@@ -277,13 +286,13 @@ impl Caller {
                 directory.grants_with(&user, is_admin, Arc::default(), Some(&claims))
             }
         };
+
         if permission.is_any_create() {
             let has_any = grants.has_any(permission.action);
-            return Ok((
-                has_any,
-                format!("{} rule allows creating some name", if has_any { "a" } else { "no" }),
-            ));
+            let article = if has_any { "a" } else { "no" };
+            return Ok((has_any, format!("{article} rule allows creating some name")));
         }
+
         let verdict = grants.judge(permission.action, &permission.name);
         Ok((verdict.is_allowed(), grants.explain(verdict, permission)))
     }
@@ -338,6 +347,7 @@ impl Caller {
         if is_validate_only {
             return metadata.preview_access(changes).map_err(Guarded::Failed);
         }
+
         let described = format!(
             "{:.2000}",
             changes.iter().map(Change::to_string).collect::<Vec<_>>().join("; ")

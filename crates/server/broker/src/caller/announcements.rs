@@ -51,9 +51,11 @@ impl Caller {
         let rights = self.rights_for(suffice).await?;
         let checks: Vec<_> =
             announcements.iter().map(|it| rights.check(action_of(it), it.topic.as_str())).collect();
+
         let node = &self.broker().node;
         let today = u32::try_from(node.cluster_time().get() / DAY_MS).unwrap_or(0);
         let stored = node.metadata.announce(passed(announcements, &checks), today, deadline).await;
+
         checks.into_iter().collect::<Result<(), AccessError>>()?;
         stored.map_err(|error| Guarded::Failed(error.into()))
     }

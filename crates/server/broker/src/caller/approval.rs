@@ -49,6 +49,7 @@ impl Caller {
         if self.principal().is_node() || self.rights()?.allow(Action::Approve, topic) {
             return Ok(None);
         }
+
         let has_level = || self.broker().image().level >= FormatLevel::AUDIT;
         if !has_level() {
             self.refresh_metadata(deadline).await;
@@ -68,6 +69,7 @@ impl Caller {
         if self.enforcement() == Enforcement::Off {
             return false;
         }
+
         self.refresh_metadata(deadline).await;
         let image = self.broker().image();
         let key = ConfigKey::RequireTicket;

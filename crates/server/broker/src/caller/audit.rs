@@ -168,6 +168,7 @@ impl Caller {
                 return operation.await;
             };
             recorder.admit().map_err(E::refused)?;
+
             // A caller without the permission could otherwise fill the log.
             let Permission { action, name } = &act.permission;
             let is_allowed =
@@ -176,10 +177,12 @@ impl Caller {
             if is_allowed {
                 Box::pin(recorder.announce(&record)).await.map_err(E::refused)?;
             }
+
             let mut in_progress = InProgress(recorder, Some(record));
             let result = operation.await;
             let mut record = in_progress.1.take().expect("it was set above");
             record.time = recorder.now();
+
             match &result {
                 Ok(_) => add_in_parts(recorder, Record { outcome: Outcome::Ok, ..record }),
                 // The check of the permission has recorded it.
@@ -207,8 +210,8 @@ impl Caller {
         act: Act,
         operation: impl Future<Output = Result<T, E>>,
     ) -> impl Future<Output = Result<T, Guarded<E>>> {
-        let (Permission { action, name }, operation) =
-            (act.permission.clone(), Box::pin(operation));
+        let Permission { action, name } = act.permission.clone();
+        let operation = Box::pin(operation);
         self.audited(act, async move { self.guard(action, &name, operation).await })
     }
 
@@ -216,6 +219,7 @@ impl Caller {
         let Act { operation, permission, detail, ticket, .. } = act;
         let grants = self.rights().ok().and_then(|rights| rights.grants);
         let kind = if permission.action == Action::Govern { Kind::Access } else { Kind::Admin };
+
         Record {
             rule: grants.and_then(|grants| {
                 let verdict = if permission.action == Action::Create {
@@ -271,10 +275,12 @@ impl Caller {
     /// Queues batches, each of which is recorded when its future completes or is dropped.
     pub(super) fn produce_audited(&self, admitted: produce::Admitted) -> Vec<ProduceFuture> {
         let Some((recorder, actor)) = self.audit() else { return self.broker().produce(admitted) };
+
         let batch = |it: &ProduceEntry| {
             (PartitionId::new(it.topic, it.partition), u64::from(it.batch.record_count()))
         };
         let batches: Vec<_> = admitted.entries().iter().map(batch).collect();
+
         let mut futures = self.broker().produce(admitted);
         for (future, (partition, count)) in futures.iter_mut().zip(batches) {
             if let Some(name) = future.protected_topic() {

@@ -44,10 +44,14 @@ impl Caller {
             let Ok(Some(Admitted { room, bytes_max })) = admitted else {
                 return Err(BackupError::Busy);
             };
+
             let bytes_max = self.fetch_bytes_max(read.bytes_max.min(bytes_max));
             let batches = inner.hosting.read_view(Read { bytes_max, ..read }, deadline).await?;
             let bytes: usize = batches.iter().map(Bytes::len).sum();
-            room.into_iter().for_each(|room| permit.grow(room, bytes));
+
+            if let Some(room) = room {
+                permit.grow(room, bytes);
+            }
             self.charge_read([bytes as u64]);
             self.record_batches(read.partition, &batches);
             Ok((batches, permit))

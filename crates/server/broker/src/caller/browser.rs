@@ -28,9 +28,11 @@ impl Caller {
     ) -> Result<(TokenId, Arc<TokenRecord>, Secret), AccessChangeError> {
         let directory = self.current_directory(deadline).await;
         let scopes = self.rights()?.grants.map(|it| it.scopes().into()).unwrap_or_default();
+
         let mut random = [0; Token::RANDOM_BYTES];
         getrandom::fill(&mut random).expect("the operating system provides random bytes");
         let (Token { id, digest }, text) = Token::generate(&random);
+
         let is_api_token = |id| directory.tokens.get(&id).is_some_and(|it| it.parent.is_none());
         let parent = match self.credential() {
             Credential::None => None,
@@ -50,6 +52,7 @@ impl Caller {
                        token, and only if auth.client is not off";
             return Err(InvalidAccess::Invalid(why.to_owned()).into());
         }
+
         let created_ms = self.broker().node.cluster_time().get();
         let end = if self.login.is_for_console() {
             created_ms.saturating_add(CONSOLE_LASTS_MS)
@@ -66,6 +69,7 @@ impl Caller {
             parent,
             creator: None,
         };
+
         self.change_tokens("Login", vec![Change::AddToken(id, record.clone())], deadline).await?;
         Ok((id, Arc::new(record), text))
     }
@@ -76,6 +80,7 @@ impl Caller {
         if self.broker().image().access.tokens.get(&id).is_some_and(|it| it.parent.is_none()) {
             return Ok(());
         }
+
         let permission = Permission { action: Action::Govern, name: String::new() };
         let reason = "a browser token cannot create tokens or change access, even with govern: use \
                       a certificate, an API token or a JWT";

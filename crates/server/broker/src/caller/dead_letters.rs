@@ -39,6 +39,7 @@ impl Caller {
         if is_chain || request.config.iter().any(|(key, value)| config.get(key) != Some(value)) {
             return None;
         }
+
         let suffice = |rights: &Rights<'_>| {
             rights.allow(Action::Create, name) || rights.creates_as_reader(name, source)
         };
@@ -46,6 +47,7 @@ impl Caller {
         if !rights.creates_as_reader(name, source) {
             return None;
         }
+
         let chosen = CreateTopic { partitions: 1, replication: 0, config, ..request.clone() };
         Some(if rights.is_enforced() { chosen } else { request.clone() })
     }

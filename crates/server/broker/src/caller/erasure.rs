@@ -38,31 +38,37 @@ impl Caller {
             rights.check(Action::Delete, name)?;
         }
         rights.check_any(Action::Delete)?;
+
         let topics = select(&image, &request.topics);
         let names: Vec<_> =
             topics.iter().flat_map(|it| it.keys()).map(ToString::to_string).collect();
         names.iter().try_for_each(|name| rights.check_unnamed(Action::Delete, name))?;
+
         let first = names.iter().chain(&request.topics).next().map_or("", String::as_str);
         let mut act = Act::new("StartErasure", Action::Delete, first).dry_run(request.is_dry_run);
         act = act.detail(format!("keys={} topics={}", request.keys.len(), names.join(",")));
         if let Some(ticket) = &request.ticket {
             act = act.ticket(ticket);
         }
+
         let broker = self.broker();
         let ticket = request.ticket.clone();
         let starting = async {
             check_count("keys", request.keys.len(), KEYS_MAX)?;
             ticket.clone().map(TicketId::try_from).transpose().map_err(ErasureError::invalid)?;
             let topics = topics?;
+
             let keys = KeyHashes::new(request.salt, &request.keys);
             if let Some(earlier) = image.erasures.admit(&keys)? {
                 let is_same = earlier.topics.values().all(|it| topics.contains_key(&it.name))
                     && earlier.topics.len() == topics.len();
                 let reason = "an erasure of other topics has this salt: use a new one";
-                return is_same
-                    .then(|| Arc::clone(earlier))
-                    .ok_or_else(|| ErasureError::invalid(reason));
+                if !is_same {
+                    return Err(ErasureError::invalid(reason));
+                }
+                return Ok(Arc::clone(earlier));
             }
+
             let erasure = Erasure {
                 requested_by: self.principal().to_string(),
                 ticket,
@@ -74,6 +80,7 @@ impl Caller {
             if request.is_dry_run {
                 return Ok(Arc::new(erasure));
             }
+
             let id = broker.node.metadata.start_erasure(erasure.clone(), deadline).await?;
             Ok(Arc::new(Erasure { id, ..erasure }))
         };
@@ -95,6 +102,7 @@ impl Caller {
         if !rights.grants.as_ref().is_some_and(|grants| grants.has_any(Action::Delete)) {
             rights.check_any(Action::Describe)?;
         }
+
         let shown: Vec<_> = if let Some(id) = id {
             let erasure = image.erasures.get(id).ok_or(ErasureError::Unknown { id })?;
             erasure
@@ -108,6 +116,7 @@ impl Caller {
             };
             image.erasures.all().filter(|it| is_shown(it)).cloned().collect()
         };
+
         let mut described = Vec::new();
         for erasure in shown {
             let nodes = if erasure.is_complete() {
@@ -121,7 +130,9 @@ impl Caller {
     }
 
     async fn confirmed_for_erasure(&self, deadline: Deadline) -> Result<Arc<Image>, RouteError> {
-        let is_confirmed = self.broker().node.confirm_image(deadline).await;
-        is_confirmed.then(|| self.broker().image()).ok_or(RouteError::MetadataUnavailable)
+        if !self.broker().node.confirm_image(deadline).await {
+            return Err(RouteError::MetadataUnavailable);
+        }
+        Ok(self.broker().image())
     }
 }

@@ -28,10 +28,13 @@ impl Rights<'_> {
             member.assigned.retain(|partition| self.sees_partition(*partition));
             member.revoking.retain(|partition| self.sees_partition(*partition));
         }
+
         if listed(&group) < before {
             // These texts may name a topic that was removed.
             group.last_change.clear();
-            group.members.iter_mut().for_each(|member| member.patterns.clear());
+            for member in &mut group.members {
+                member.patterns.clear();
+            }
         }
         group
     }

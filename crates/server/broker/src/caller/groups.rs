@@ -92,11 +92,13 @@ impl Caller {
         let wanted = command.subscription.wanted.clone();
         let limited_at = self.broker().image().version;
         command.subscription.wanted = self.allowed_selection(&group, &wanted).await?;
+
         // While this group had a member, no worker could store its first dead letter.
         if group == dead_letters::GROUP {
             return Err(GroupError::Reserved { group: dead_letters::GROUP });
         }
         self.check_owner(&group, &command.member, command.subscription.instance.as_deref())?;
+
         self.add_owner(&mut command.subscription.host);
         let membership = self.groups().join_group(command).await?;
         Ok(Member { caller: self.clone(), membership, group, wanted, limited_at })
@@ -117,6 +119,7 @@ impl Caller {
         {
             return self.register_dead_letters(command, topics, deadline).await;
         }
+
         self.check_commit(&command).await?;
         let positions = command.positions.iter().map(|it| (it.partition, it.offset));
         let committing = self.committing(&command.group, positions);
@@ -130,6 +133,7 @@ impl Caller {
         if let Some((member, _)) = &command.member {
             self.check_owner(&command.group, member, None)?;
         }
+
         let topics: Vec<_> = command.positions.iter().map(|it| it.partition.topic).collect();
         for check in self.check_topics(Action::Subscribe, topics.into_iter()).await {
             // A member commits only what it owns, and may do so for a topic that was just deleted.
@@ -155,6 +159,7 @@ impl Caller {
         if !topics.iter().all(|id| rights.name_of(*id).is_some_and(is_named_for_dead_letters)) {
             self.require(Action::Join, dead_letters::GROUP).await.map_err(refused)?;
         }
+
         let stored = self.groups().fetch_offsets(&command.group, None, deadline).await?;
         command.positions.retain(|new| stored.iter().all(|old| old.partition != new.partition));
         if !command.positions.is_empty() {
@@ -189,6 +194,7 @@ impl Caller {
         if group != dead_letters::GROUP {
             self.require_to_see(group).await?;
         }
+
         if let Some(partitions) = partitions {
             // Omitting a position would make a consumer start again. A topic may have been deleted.
             let topics: Vec<_> = partitions.iter().map(|it| it.topic).collect();
@@ -199,12 +205,14 @@ impl Caller {
             }
             return self.groups().fetch_positions(group, Some(partitions), deadline).await;
         }
+
         let Positions { mut stored, mut staged } =
             self.groups().fetch_positions(group, None, deadline).await?;
         let is_known = |rights: &Rights<'_>| {
             stored.iter().all(|it| rights.name_of(it.partition.topic).is_some())
         };
         let rights = self.rights_for(is_known).await.map_err(refused)?;
+
         let is_visible =
             |it: &PartitionId| rights.allow_topics(Action::Describe, std::iter::once(it.topic));
         stored.retain(|it| is_visible(&it.partition));
@@ -215,7 +223,8 @@ impl Caller {
     /// The groups that this node coordinates and the caller may see, and the shards that it leads.
     #[must_use]
     pub fn list_groups(&self) -> (Vec<GroupSummary>, Vec<ShardId>) {
-        let ((mut groups, shards), rights) = (self.groups().list_groups(), self.rights());
+        let (mut groups, shards) = self.groups().list_groups();
+        let rights = self.rights();
         groups.retain(|group| {
             rights.as_ref().is_ok_and(|rights| rights.may_see(group.name.as_str()))
         });
@@ -242,11 +251,8 @@ impl Caller {
             Act::new("ResetOffsets", Action::Reset, group).detail(self.partitions_text(named));
         self.audited(act, async {
             self.require(Action::Reset, group).await.map_err(refused)?;
-            self.require_topics(
-                Action::Subscribe,
-                positions.iter().map(|it| it.partition.topic).collect(),
-            )
-            .await?;
+            let topics = positions.iter().map(|it| it.partition.topic).collect();
+            self.require_topics(Action::Subscribe, topics).await?;
             self.groups().reset_offsets(group, positions, fence, deadline).await
         })
         .await
@@ -315,8 +321,7 @@ impl Caller {
     pub async fn describe_as_classic(&self, group: &str) -> Result<Option<Description>> {
         self.require_to_see(group).await?;
         let described = self.groups().describe_as_classic(group)?;
-        let rights = self.rights();
-        let rights = rights.map_err(refused)?;
+        let rights = self.rights().map_err(refused)?;
         Ok(described.map(|it| rights.visible_classic_group(it)))
     }
 
@@ -384,9 +389,11 @@ impl Caller {
         if let Some((ids, _)) = &commit.member {
             self.check_owner(&commit.group, &ids.member, None)?;
         }
+
         let topics: Vec<_> = commit.positions.iter().map(|it| it.partition.topic).collect();
         let checks = self.check_topics(Action::Subscribe, topics.into_iter()).await;
         commit.positions = passed(commit.positions, &checks);
+
         let positions = commit.positions.iter();
         let positions = positions.map(|it| (it.partition, it.offset.try_into().unwrap_or(0)));
         let committing = self.committing(&commit.group, positions);
@@ -401,11 +408,8 @@ impl Caller {
     }
 
     pub(super) async fn require_topics(&self, action: Action, topics: Vec<TopicId>) -> Result<()> {
-        Ok(self
-            .check_topics(action, topics.into_iter())
-            .await
-            .into_iter()
-            .collect::<Result<(), _>>()?)
+        let checks = self.check_topics(action, topics.into_iter()).await;
+        Ok(checks.into_iter().collect::<Result<(), _>>()?)
     }
 
     /// The host of an authenticated member is stored as `principal@address`
@@ -426,6 +430,7 @@ impl Caller {
         {
             return Ok(());
         }
+
         let permission = Box::new(Permission { action: Action::Join, name: group.into() });
         let name = instance.unwrap_or(member);
         let reason =
@@ -448,11 +453,13 @@ impl Caller {
         };
         let rights = self.rights_for(suffice).await.map_err(refused)?;
         rights.check_member(group, wanted).map_err(refused)?;
+
         if wanted.patterns.is_empty()
             || rights.holds(|it| it.judge_prefix(Action::Subscribe, "").is_allowed())
         {
             return Ok(wanted.clone());
         }
+
         let mut topics = self.groups().topics_matching(&wanted.patterns).await?;
         topics.retain(|topic| rights.allow(Action::Subscribe, topic.as_str()));
         topics.extend(wanted.topics.iter().cloned());
@@ -475,7 +482,8 @@ impl Member {
         if beat.leaving.is_none() && (beat.wanted.is_some() || may_match_others) {
             let wanted = beat.wanted.take().unwrap_or_else(|| self.wanted.clone());
             beat.wanted = Some(self.caller.allowed_selection(&self.group, &wanted).await?);
-            (self.wanted, self.limited_at) = (wanted, version);
+            self.wanted = wanted;
+            self.limited_at = version;
         }
         self.membership.beat(beat).await
     }

@@ -64,7 +64,12 @@ impl Caller {
         let mut aliases = Vec::new();
         let mut resolved = filter.clone();
         let Ok(rights) = self.rights() else { return (aliases, resolved) };
-        resolved.names.retain(|name| rights.alias(name).map(|it| aliases.push(it)).is_none());
+
+        resolved.names.retain(|name| {
+            let Some(alias) = rights.alias(name) else { return true };
+            aliases.push(alias);
+            false
+        });
         for last in aliases.iter().filter_map(|alias| alias.topics.last()).map(|it| &**it) {
             if rights.allow(Action::Describe, last) && resolved.names.iter().all(|it| it != last) {
                 resolved.names.push(last.to_owned());

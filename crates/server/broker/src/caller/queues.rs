@@ -56,6 +56,7 @@ impl Rights<'_> {
         let all = &self.known.image.topics;
         let topics: Vec<&Arc<TopicRecord>> =
             if topic.is_empty() { all.values().collect() } else { Vec::from_iter(all.get(topic)) };
+
         let mut found = Vec::new();
         for topic in topics {
             for (name, record) in topic.queues.iter().filter(|it| name.is_empty() || it.0 == name) {
@@ -84,12 +85,14 @@ impl Caller {
             QueueChange::Reset { .. } => ("ResetQueue", Action::Reset, Action::Subscribe),
             QueueChange::Delete => ("DeleteQueue", Action::Forget, Action::Describe),
         };
+
         let changing = async {
             self.require(on_queue, &request.name).await?;
             self.require(on_topic, &request.topic).await?;
             self.refresh_metadata(deadline).await;
             self.broker().change_queue(request, deadline).await.map_err(Guarded::Failed)
         };
+
         let act = Act::new(operation, on_queue, &request.name).detail(detail(request));
         self.audited(act.dry_run(request.is_validate_only), changing).await
     }
@@ -106,6 +109,7 @@ impl Caller {
         if topic.is_empty() || name.is_empty() || self.rights()?.queues(topic, name).is_empty() {
             self.refresh_metadata(deadline).await;
         }
+
         let mut delay_max = Duration::ZERO;
         if !topic.is_empty() {
             let record = self.topics_named(vec![topic], deadline).await.swap_remove(0)?;
@@ -113,6 +117,7 @@ impl Caller {
             let time = retention.retention_ms.filter(|_| retention.cleanup.is_deleted());
             delay_max = queue::delay_max(time.map(Duration::from_millis));
         }
+
         Ok((self.rights()?.queues(topic, name), delay_max))
     }
 
@@ -133,6 +138,7 @@ impl Caller {
         if !name.is_empty() {
             self.rights_for(|rights| rights.may_see(name)).await?.check_sees(name)?;
         }
+
         let (queues, _) = self.list_queues(topic, name, deadline).await?;
         let rights = self.rights()?;
         let with_oldest = !topic.is_empty() && !name.is_empty();
@@ -167,6 +173,7 @@ impl Caller {
         deadline: Deadline,
     ) -> Result<(Received, FetchPermit), QueueError> {
         self.require_receiver(slice::from_ref(&command.queue)).await?;
+
         let partition = PartitionId::new(command.queue.topic, command.partition);
         let reserved = (command.records_max as usize).saturating_mul(RESERVED_RECORD_BYTES);
         let reserved = reserved.clamp(RESERVED_BYTES_MIN, QUEUE_RECEIVE_BYTES_MAX);
@@ -176,15 +183,19 @@ impl Caller {
         let Ok(Some(Admitted { room, bytes_max })) = admitted.await else {
             return Err(QueueError::NoResponseMemory);
         };
+
         let allowed = self.fetch_bytes_max(reserved.min(bytes_max)).max(1);
         // A size above the limit stays as it is, and is rejected.
         let requested = command.bytes_max as usize;
         if requested == 0 || (allowed..=QUEUE_RECEIVE_BYTES_MAX).contains(&requested) {
             command.bytes_max = allowed.try_into().expect("it is at most 8 MiB");
         }
+
         let received = self.broker().queues().receive(command, deadline).await?;
         let excess = received.bytes.checked_sub(reserved).and_then(|it| memory.take(share, it));
-        room.into_iter().chain(excess).for_each(|room| permit.grow(room, received.bytes));
+        for room in room.into_iter().chain(excess) {
+            permit.grow(room, received.bytes);
+        }
         self.charge_read([received.bytes as u64]);
         self.record_offsets(None, partition, received.records.iter().map(|it| it.0.offset));
         Ok((received, permit))
@@ -199,11 +210,13 @@ impl Caller {
         deadline: Deadline,
     ) -> Result<Vec<SettleOutcome>, QueueError> {
         self.require_receiver(slice::from_ref(queue)).await?;
+
         let acks: Vec<_> = settlements
             .iter()
             .map(|it| (it.verdict == Verdict::Ack).then_some(it.offset))
             .collect();
         let outcomes = self.broker().queues().settle(queue, index, settlements, deadline).await?;
+
         let done = acks.into_iter().zip(&outcomes).filter(|it| *it.1 == SettleOutcome::Done);
         let partition = PartitionId::new(queue.topic, index);
         self.record_offsets(Some(&queue.name), partition, done.filter_map(|(ack, _)| ack));
@@ -246,6 +259,7 @@ impl Caller {
                 rights.check_topic(Action::Publish, queue.topic)
             }
         };
+
         check(&self.rights_for(suffice).await.map_err(RouteError::from)?)?;
         let waiting = Box::pin(self.broker().queues().wait_settled(queue, index, offset, wait));
         self.while_allowed(check, waiting).await

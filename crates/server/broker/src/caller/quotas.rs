@@ -113,6 +113,7 @@ impl Caller {
         let broker = self.broker();
         let mut targets = vec![QuotaTarget::User(self.principal().clone())];
         targets.extend(self.tenant().map(|tenant| QuotaTarget::Tenant(tenant.into())));
+
         let governs = move || self.rights().is_ok_and(|rights| rights.allow(Action::Govern, ""));
         let value_of = move |target: &QuotaTarget| {
             let value = broker.image().access.quotas.limit(target, limit);

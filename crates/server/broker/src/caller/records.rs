@@ -35,6 +35,7 @@ impl Caller {
                 check.map_err(Into::into).and_then(|()| self.check_producer_id(entry))
             })
             .collect();
+
         let command = ProduceCommand { entries: passed(command.entries, &checks), ..command };
         Ok(Admitted { allowed: self.broker().admit(command).await?, checks })
     }
@@ -48,6 +49,7 @@ impl Caller {
         {
             return Ok(());
         }
+
         let error = ProduceError::ForeignProducer(producer);
         let image = self.broker().image();
         let name =
@@ -89,23 +91,24 @@ impl Caller {
             let topics: Vec<_> = command.positions.iter().map(|at| at.topic).collect();
             let checks = self.check_topics(Action::Subscribe, topics.iter().copied()).await;
             let topics = passed(topics, &checks);
+
             let mut allowed = command.clone();
             allowed.bytes_max = self.fetch_bytes_max(command.bytes_max);
             if topics.len() < checks.len() {
                 allowed.positions = passed(allowed.positions, &checks);
                 allowed.deadline = Deadline::after(self.clock(), Duration::ZERO);
             }
+
             // A topic that was deleted has no name. The fetch reports that itself.
             let still_allowed = |rights: &Rights<'_>| {
                 let mut last = None;
                 let topics = topics.iter().filter(|id| last.replace(**id) != Some(**id));
                 let mut names = topics.filter_map(|id| rights.name_of(*id));
                 // The error is not shown: the next round reports each position.
-                names
-                    .all(|name| rights.allow(Action::Subscribe, name))
-                    .then_some(())
-                    .ok_or(AccessError::Ended)
+                let is_allowed = names.all(|name| rights.allow(Action::Subscribe, name));
+                if is_allowed { Ok(()) } else { Err(AccessError::Ended) }
             };
+
             let fetched = tokio::select! {
                 biased;
                 fetched = self.broker().fetch(allowed) => fetched,
@@ -146,6 +149,7 @@ impl Caller {
     ) -> Result<SearchPage, SearchError> {
         let topic = std::iter::once(command.partition.topic);
         self.check_topics(Action::Subscribe, topic).await.into_iter().try_for_each(|it| it)?;
+
         let partition = command.partition;
         let bytes_max = self.fetch_bytes_max(usize::MAX).div_ceil(SEARCH_CALLS_MAX);
         let page = self.broker().search(command, bytes_max, deadline).await?;

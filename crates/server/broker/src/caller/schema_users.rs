@@ -41,7 +41,8 @@ impl Caller {
                 report.message = format!(
                     "the value does not match schema {id}: the details need describe on its subject"
                 );
-                (report.event_type, report.path) = (None, None);
+                report.event_type = None;
+                report.path = None;
             }
         }
     }
@@ -67,6 +68,7 @@ impl Caller {
         if let Some(Setting::EventTypes(Some(types))) = setting(ConfigKey::EventTypes) {
             subjects.extend(types.split(',').map(|name| format!("{PREFIX}{name}")));
         }
+
         for subject in subjects {
             self.require(Action::Describe, &subject).await?;
         }
@@ -78,10 +80,12 @@ fn reads_schema(grants: &Grants, image: &Image, id: SchemaId) -> bool {
     if grants.judge_prefix(Action::Describe, PREFIX).is_allowed() {
         return true;
     }
+
     let sees = |topic: &str| {
         grants.judge(Action::Describe, topic).is_allowed()
             || grants.judge(Action::Subscribe, &format!("{topic}{TOPIC_SUFFIX}")).is_allowed()
     };
+
     let record = image.schemas.schema(id).and_then(|schema| schema.name.as_deref());
     let mut subjects = BTreeSet::new();
     for (subject, _) in image.schemas.all_versions().filter(|(_, version)| version.id == id) {
@@ -96,6 +100,7 @@ fn reads_schema(grants: &Grants, image: &Image, id: SchemaId) -> bool {
         }
         subjects.insert(subject.as_str());
     }
+
     let types: BTreeSet<&str> = subjects.iter().flat_map(|it| [*it, event_type_of(it)]).collect();
     image.topics.values().any(|topic| {
         let mut listed = topic.config.event_types.iter().flat_map(|list| list.split(','));

@@ -89,6 +89,7 @@ impl Caller {
         let RegisterSchema { subject, source, id, version, .. } = request;
         let name = name_of(subject);
         let rights = self.rights_for(|rights| rights.allow(Action::Create, &name)).await?;
+
         // Serializers register their schema at every start, even if CI has already done so.
         let is_plain = id.is_none() && version.is_none();
         if is_plain && !rights.allow(Action::Create, &name) && rights.may_see_subject(subject) {
@@ -98,6 +99,7 @@ impl Caller {
                 found => return Ok((found?, false)),
             }
         }
+
         self.audited(Act::new("RegisterSchema", Action::Create, &name), async {
             rights.check(Action::Create, &name)?;
             if request.initial_compatibility.is_some() || request.initial_policy.is_some() {
@@ -192,6 +194,7 @@ impl Caller {
         if let VersionsOf::Subject(subject) | VersionsOf::ReferringTo(subject, _) = of {
             self.require(Action::Describe, &name_of(subject)).await?;
         }
+
         let registry = self.broker().current_registry(deadline).await?;
         let found: Vec<(&Subject, Version)> = match of {
             VersionsOf::Subject(subject) => {
@@ -210,6 +213,7 @@ impl Caller {
                 registry.referrers(subject, &[target.number]).collect()
             }
         };
+
         let rights = self.rights()?;
         let found = found.into_iter().filter(|(subject, version)| {
             (include_deleted || !version.is_deleted) && rights.may_see_subject(subject)
@@ -230,6 +234,7 @@ impl Caller {
         let registry = self.broker().current_registry(deadline).await?;
         let rights = self.rights()?;
         let subjects = registry.subjects().keys().filter(|it| it.as_str().starts_with(prefix));
+
         // Without its topic's subject, a publisher would store JSON that the readers cannot decode.
         let topic = prefix.strip_suffix("-value").or_else(|| prefix.strip_suffix("-key"));
         let is_published = |it: &Subject| {
@@ -240,6 +245,7 @@ impl Caller {
                     .as_ref()
                     .is_none_or(|grants| !grants.denies(Action::Describe, &name_of(it)))
         };
+
         let subjects = subjects.filter(|it| rights.may_see_subject(it) || is_published(it));
         Ok(subjects.filter_map(|subject| summary(&registry, subject, include_deleted)).collect())
     }
@@ -306,6 +312,7 @@ impl Caller {
             serde_json::json!(set),
             serde_json::json!(reset)
         ));
+
         self.audited(act, async {
             match &subject {
                 Some(subject) => self.require(Action::Alter, &name_of(subject)).await?,
@@ -324,11 +331,13 @@ impl Caller {
             if set.mode == Some(SchemaMode::Import) {
                 self.require(Action::Operate, "").await?;
             }
+
             let broker = self.broker();
             // The format level may have just been finalized through another node.
             broker.current_registry(deadline).await?;
             let change = SchemaChange::Configure { subject: subject.clone(), set, reset, force };
             Box::pin(broker.node.metadata.change_schemas(change, deadline)).await?;
+
             let image = broker.image();
             let subject = subject.as_ref();
             Ok((image.schemas.own_settings(subject), image.schemas.effective_settings(subject)))

@@ -35,11 +35,13 @@ impl Caller {
         let action = if write.is_deletion() { Action::Delete } else { Action::Publish };
         let allowed = self.check_topics(action, once(partition.topic)).await.swap_remove(0);
         allowed.map_err(StreamsError::from)?;
+
         let write = Arc::new(write);
         let writing = Box::pin(self.decide_and_append(partition, &write, deadline));
         if !write.is_deletion() {
             return writing.await;
         }
+
         let store = self.broker().topic_name(&partition.topic);
         let act = Act::new("DeleteStream", action, store.as_ref().map_or("", |it| it.as_str()));
         self.audited(act.detail(write.stream().to_owned()), writing).await
@@ -55,6 +57,7 @@ impl Caller {
         let broker = self.broker();
         let begun = self.clock().monotonic();
         let PartitionId { topic, index: partition } = at;
+
         loop {
             let route = broker.route_stream(at, write.stream(), deadline).await?;
             let (head, check, _lock) =
@@ -62,6 +65,7 @@ impl Caller {
                     Decision::Duplicate(earlier) => return Ok(earlier),
                     Decision::Propose { head, check, lock } => (head, check, lock),
                 };
+
             let batch =
                 write.batch(head, broker.node.cluster_time()).map_err(StreamsError::from)?;
             let entries =
@@ -69,6 +73,7 @@ impl Caller {
             let command = ProduceCommand { acks: Acks::Quorum, deadline, begun, entries };
             let mut admitted = broker.admit(command).await?.only_if(check);
             self.hide_schemas(admitted.invalid_records());
+
             match self.produce_audited(admitted).swap_remove(0).await {
                 Err(ProduceError::Append(AppendError::Refused(AppendRefused::SlotChanged))) => {}
                 result => {
@@ -87,10 +92,12 @@ impl Caller {
         share: &FetchQuota,
         deadline: Deadline,
     ) -> Result<(Page, FetchPermit), StreamsError> {
-        let (broker, &ReadStream { partition, ref stream, from, max }) = (self.broker(), request);
+        let broker = self.broker();
+        let &ReadStream { partition, ref stream, from, max } = request;
         self.check_topics(Action::Subscribe, once(partition.topic)).await.swap_remove(0)?;
         let route = broker.route_stream(partition, stream, deadline).await?;
         let located = broker.streams().locate(&route, stream, from, max, deadline).await?;
+
         let reserved = page_bytes_max(located.event_count());
         // The first event is returned whatever its size.
         let largest = reserved.max(route.topic.config.max_batch_bytes);
@@ -100,9 +107,12 @@ impl Caller {
         let Ok(Some(Admitted { room, bytes_max })) = admitted.await else {
             return Err(StreamsError::NoResponseMemory);
         };
+
         let bytes_max = self.fetch_bytes_max(reserved.min(bytes_max));
         let (page, bytes) = broker.streams().load(located, bytes_max, deadline).await?;
-        room.into_iter().for_each(|room| permit.grow(room, bytes));
+        if let Some(room) = room {
+            permit.grow(room, bytes);
+        }
         self.charge_read([bytes as u64]);
         self.record_offsets(None, partition, page.events.iter().map(|(offset, _)| *offset));
         Ok((page, permit))

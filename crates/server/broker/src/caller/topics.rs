@@ -33,6 +33,7 @@ impl Caller {
     ) -> Result<TopicDescription, Guarded<AdminError>> {
         let of_reader = self.dead_letter_topic(request).await;
         let request = of_reader.as_ref().unwrap_or(request);
+
         let CreateTopic { partitions, replication, config, .. } = request;
         let [partitions, replication] = [partitions, replication]
             .map(|count| if *count == 0 { "default".into() } else { count.to_string() });
@@ -41,6 +42,7 @@ impl Caller {
                 "partitions {partitions}, replication {replication}, settings {config:?}"
             ))
             .dry_run(request.is_validate_only);
+
         self.audited(act, async {
             if request.assumed_name_rule.is_some() {
                 self.require(Action::Operate, "").await?;
@@ -49,6 +51,7 @@ impl Caller {
                 self.require(Action::Create, &request.name).await?;
             }
             self.require_subjects(config).await?;
+
             let requester = self.requester(&request.name, deadline).await?;
             let creating = self.broker().create_topic(request, requester, deadline);
             Box::pin(creating).await.map_err(Guarded::Failed)
@@ -124,12 +127,13 @@ impl Caller {
             let name = request.name.as_str();
             self.require(Action::Alter, name).await?;
             self.require_subjects(&request.set).await?;
+
             let rights = self.rights_for(|rights| rights.allow(Action::Delete, name)).await?;
-            if rights
+            let lacks_delete = rights
                 .grants
                 .as_ref()
-                .is_some_and(|grants| !grants.judge(Action::Delete, name).is_allowed())
-            {
+                .is_some_and(|grants| !grants.judge(Action::Delete, name).is_allowed());
+            if lacks_delete {
                 let dry_run = AlterTopic { is_validate_only: true, ..request.clone() };
                 let after =
                     broker.alter_topic(&dry_run, deadline).await.map_err(Guarded::Failed)?.topic;
@@ -137,6 +141,7 @@ impl Caller {
                     rights.check(Action::Delete, name)?;
                 }
             }
+
             broker.alter_topic(request, deadline).await.map_err(Guarded::Failed)
         })
         .await
@@ -193,6 +198,7 @@ impl Caller {
             });
             return all;
         }
+
         let checks = self.check_names(names).await;
         let allowed = passed(names.iter().cloned(), &checks);
         // An empty list would select all topics.
@@ -219,11 +225,13 @@ impl Caller {
             });
             return metadata;
         }
+
         let by_name = self.check_names(&filter.names).await;
         let by_id = self.check_topics(Action::Describe, filter.ids.clone().into_iter()).await;
         let names = passed(filter.names.iter().cloned(), &by_name);
         let allowed =
             TopicFilter { names, ids: passed(filter.ids.iter().copied(), &by_id), is_all: false };
+
         let mut metadata = self.broker().cluster_metadata(&allowed, deadline).await;
         let with_ids = metadata.topics.split_off(allowed.names.len());
         metadata.topics = merged(by_name, metadata.topics, |at, error| {
@@ -320,6 +328,7 @@ impl Caller {
             {
                 break;
             }
+
             let Some((prefix, _)) = pattern.split_once('*') else {
                 self.require(action, pattern).await?;
                 continue;

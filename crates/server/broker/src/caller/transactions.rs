@@ -47,6 +47,7 @@ impl Caller {
         let checks = self.check_topics(Action::Publish, topics.into_iter()).await;
         let node = &self.broker().node;
         let known = node.image_with_partitions(partitions.iter().copied(), deadline).await;
+
         let check = |(allowed, id): (Result<(), RouteError>, &PartitionId)| {
             let topic = allowed.and_then(|()| known.route(id.topic, id.index))?.topic;
             if topic.config.is_store { Err(GroupError::Store(topic.name.clone())) } else { Ok(()) }
@@ -70,6 +71,7 @@ impl Caller {
                 return Err(GroupError::Reserved { group: dead_letters::GROUP });
             }
         }
+
         self.check_participants(partitions, deadline).await.into_iter().collect::<Result<()>>()?;
         self.groups().add_to_transaction(sender, partitions, group, deadline).await
     }
@@ -107,6 +109,7 @@ impl Caller {
     ) -> Result<()> {
         self.check_stager(sender, &command.group).await?;
         self.check_commit(&command).await?;
+
         let results = vec![Ok::<(), Refusal>(()); command.positions.len()];
         let positions = command.positions.iter().map(|it| (it.partition, it.offset));
         let committing = self.committing(&command.group, positions);
@@ -125,6 +128,7 @@ impl Caller {
         let (mut ids, shards) = self.groups().list_transactions(unfinished_only);
         let Ok(rights) = self.rights() else { return (Vec::new(), shards) };
         ids.retain(|(id, _)| rights.may_see(id.as_str()));
+
         for latest in ids.iter_mut().filter_map(|(_, row)| row.latest.as_mut()) {
             let topic = |it: &PartitionId| std::iter::once(it.topic);
             latest.partitions.retain(|it| rights.allow_topics(Action::Describe, topic(it)));
@@ -150,6 +154,7 @@ impl Caller {
     ) -> Result<Vec<OpenTransaction>, RouteError> {
         let topic = std::iter::once(partition.topic);
         self.check_topics(Action::Subscribe, topic).await.into_iter().try_for_each(|it| it)?;
+
         let node = &self.broker().node;
         let known = node.image_with_partitions(std::iter::once(partition), deadline).await;
         let route = known.route(partition.topic, partition.index)?;

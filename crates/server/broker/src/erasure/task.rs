@@ -29,10 +29,12 @@ pub(crate) fn start(broker: &Broker) {
         weak.upgrade().map(|inner| Broker { node, inner }).ok_or("the node is shutting down")
     };
     let for_status = upgrade.clone();
+
     broker.node.on_call(calls::ERASURE_STATUS, move |node, _| {
         let broker = for_status(node);
         async move { Ok(broker?.erasure_status().into()) }
     });
+
     broker.node.on_call(calls::STREAM_HEAD, move |node, payload| {
         let deadline = Deadline::after(&node.clock, calls::WAIT_MAX);
         let broker = upgrade(node);
@@ -42,6 +44,7 @@ pub(crate) fn start(broker: &Broker) {
             Ok(broker?.live_head(id, &String::from_utf8_lossy(&name), deadline).await?.encode())
         }
     });
+
     let task = Task { broker: broker.clone(), cleared: None, log: LogLimiter::default() };
     broker.node.tasks.spawn("erasure", OnExit::StopNode, task.run());
 }
@@ -76,6 +79,7 @@ impl Task {
             if erasure.is_complete() {
                 return self.audit(erasure);
             }
+
             let mut pause = POLL_INTERVAL;
             if rounds::awaited(&image).contains(&self.broker.node())
                 && let Err(why) = Box::pin(self.round(&image, erasure)).await
@@ -95,6 +99,7 @@ impl Task {
         let id = erasure.id;
         let erasing = &broker.inner.hosting.erasing;
         let round = rounds::current(image).ok_or("a partition or a replica is moving")?;
+
         let replicas = erasing.search(image, erasure).await?;
         let findings: Vec<_> = replicas
             .iter()
@@ -104,8 +109,10 @@ impl Task {
         for part in findings.chunks(REPORTED_MAX) {
             self.report(ErasureChange::Found { id, findings: part.to_vec() }).await?;
         }
+
         erasing.erase(erasure, &replicas).await?;
         broker.queues().forget_erased();
+
         let latest = broker.image();
         for replica in replicas {
             let handle = replica.handle;
@@ -118,10 +125,12 @@ impl Task {
                 done.map_err(|it| it.to_string())?.map_err(|it| it.to_string())?;
             }
         }
+
         if self.cleared != Some((id, round.placement)) {
             erasing.clear_journal().await?;
             self.cleared = Some((id, round.placement));
         }
+
         self.set_status("starting the next search");
         self.report(ErasureChange::Done { node: broker.node(), round, now: broker.cluster_time() })
             .await
@@ -143,6 +152,7 @@ impl Task {
         let Erasure { id, requested_by, ticket, topics, findings, .. } = erasure;
         tracing::info!(erasure = id, "an erasure is complete");
         let Some(recorder) = self.broker.audit() else { return };
+
         let own = findings.iter().filter(|it| it.node == self.broker.node()).filter_map(|it| {
             let name = &topics.get(&it.partition.topic)?.name;
             let index = it.partition.index;
@@ -155,6 +165,7 @@ impl Task {
                 it.records, it.undecodable
             ))
         });
+
         let mut lines: Vec<_> = own.collect();
         if lines.is_empty() {
             lines.push("nothing found".to_owned());

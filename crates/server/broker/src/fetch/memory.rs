@@ -194,6 +194,7 @@ impl FetchMemory {
         if !permit.is_empty() {
             return None;
         }
+
         // Both futures are cancel-safe: the future that is dropped releases what it has reserved.
         tokio::select! {
             biased;

@@ -180,12 +180,14 @@ impl<R: Readable> Reader<R> {
             self.is_full = true;
             return Ok(0);
         }
+
         let second = self.next.plus(1);
         if second < self.seen.high_watermark()
             && quipu_failpoint::is_planted("plant.fetch.one-late")
         {
             self.next = second;
         }
+
         let mut read = 0;
         // KafkaJS does not advance past a response that has only batches without records, so these do
         // not count as the first batch.
@@ -204,6 +206,7 @@ impl<R: Readable> Reader<R> {
                 break;
             }
         }
+
         self.bytes += read;
         self.is_full = self.next < self.end;
         if self.next > self.end {

@@ -47,6 +47,7 @@ impl Gate {
                 is_accepted: false,
             }
         };
+
         let image = self.broker().image();
         let clashes = image.access.issuers.keys().filter(|name| self.0.config.reserves(name));
         let clashes = clashes.map(|name| NodeWarning {
@@ -57,6 +58,7 @@ impl Gate {
                 .to_owned(),
             is_accepted: false,
         });
+
         let failures = self.0.jwts.keys.failures(self.broker().clock());
         failures.into_iter().map(warning).chain(clashes).collect()
     }
@@ -93,6 +95,7 @@ impl Gate {
         let jwts = &self.0.jwts;
         let known = Arc::clone(&broker.image().access);
         let mut verified = jwts.verify(text, address, &known, broker.clock()).await;
+
         // The issuer may have been added or changed a moment ago through another node.
         if let Err(JwtFailure::UnknownIssuer(why) | JwtFailure::Invalid(why)) = &verified {
             let deadline = Deadline::after(broker.clock(), CONFIRM_WAIT);
@@ -104,6 +107,7 @@ impl Gate {
                 return Err(Failure("unconfirmed", why.clone(), AccessError::Unconfirmed));
             }
         }
+
         verified.map_err(|failure| match failure {
             JwtFailure::Malformed(why) => invalid("malformed", why),
             JwtFailure::UnknownIssuer(why) => invalid("unknown", why),

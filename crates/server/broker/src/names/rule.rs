@@ -28,6 +28,7 @@ impl Rule {
                 "it has {actual} bytes; at most {NAME_RULE_BYTES_MAX} are allowed"
             ));
         }
+
         // Names are ASCII, and without Unicode a class such as `\w` is small.
         let compile = |text: &str| {
             let built =
@@ -38,6 +39,7 @@ impl Rule {
                 last.trim_start_matches("error: ").trim_end_matches('.').to_owned()
             })
         };
+
         // The text is first compiled alone, so that a stray parenthesis cannot close the group.
         compile(text)?;
         compile(&format!("^(?:{text})$")).map(Self)
@@ -62,10 +64,12 @@ impl Rule {
             .thompson(thompson::Config::new().utf8(false))
             .build(self.0.as_str())
             .ok()?;
+
         let mut cache = dfa.create_cache();
         let start = start::Config::new().anchored(Anchored::Yes);
         let mut states = vec![dfa.start_state(&mut cache, &start).ok()?];
         let mut visited = HashSet::new();
+
         for _ in 0..TOPIC_NAME_BYTES_MAX {
             for state in std::mem::take(&mut states) {
                 for byte in ALPHABET {

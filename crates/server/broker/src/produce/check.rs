@@ -24,11 +24,13 @@ pub(super) fn batch(
     if batch.header().is_idempotent() && strength(acks) < strength(Acks::Quorum) {
         return Err(ProduceError::WeakAcks { found: acks, required: Acks::Quorum });
     }
+
     let actual = batch.bytes().len();
     let limit = config.max_batch_bytes;
     if dead_letters::is_above_limit(&batch, limit) {
         return Err(ProduceError::RecordTooLarge { actual, limit });
     }
+
     let batch = inspected.as_mut().ok().and_then(Findings::take_replacement).unwrap_or(batch);
     let checked = batch.check_from_producer(now, config.timestamp_ahead_max_ms);
     let batch = match (checked, config.timestamp_type) {
@@ -41,6 +43,7 @@ pub(super) fn batch(
             return Err(ProduceError::Invalid(refused));
         }
     };
+
     match inspected?.first_without_key {
         Some(index) if config.cleanup.is_compacted() => Err(ProduceError::NoKey { index }),
         _ => Ok(batch),

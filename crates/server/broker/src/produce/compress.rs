@@ -55,6 +55,7 @@ impl Sampler {
         if batch.codec() != Codec::None || !sizes.contains(&batch.bytes().len()) {
             return None;
         }
+
         let mut misses = self.misses.lock();
         let Some(count) = misses.get_mut(&topic).filter(|count| **count >= MISSES_MAX) else {
             return Some(codec);
@@ -74,11 +75,13 @@ impl Sampler {
                  and report a bug if it is sound"
             );
         }
+
         let mut misses = self.misses.lock();
         if matches!(attempt, Attempt::Smaller(_)) {
             misses.remove(&topic);
             return;
         }
+
         if misses.len() > TOPICS_MAX {
             misses.clear();
         }
@@ -102,6 +105,7 @@ pub(super) fn attempt(
         Ok(smaller) => smaller,
         Err(error) => return Attempt::Failed(error.to_string()),
     };
+
     let sent = batch.bytes().len();
     let plain = batch.section();
     if smaller.bytes().len() > sent - sent / 8 {

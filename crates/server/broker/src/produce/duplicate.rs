@@ -46,6 +46,7 @@ fn compare(
     if offset >= progress.high_watermark() {
         return Err(UNKNOWN);
     }
+
     let last = offset.plus(u64::from(sent.record_count()) - 1);
     let stored = match log.read(last, 0) {
         Ok(mut batches) => batches.pop().and_then(|bytes| ValidatedBatch::parse(bytes).ok()),
@@ -56,6 +57,7 @@ fn compare(
     if stored.is_none_or(|stored| quipu_compression::is_retry_of(sent, &stored)) {
         return Ok(());
     }
+
     let header = sent.header();
     let producer = header.producer_id;
     let sequence = header.base_sequence;

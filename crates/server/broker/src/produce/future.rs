@@ -109,6 +109,7 @@ impl Future for ProduceFuture {
                         (answer, _) => break answer.map_err(ProduceError::Append),
                     }
                 };
+
                 if let Ok(appended) = &answer {
                     counted.done(appended.is_duplicate);
                 }

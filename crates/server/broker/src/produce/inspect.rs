@@ -100,10 +100,12 @@ impl Broker {
                 compression,
             }
         };
+
         let mut found = Vec::with_capacity(entries.len());
         let mut uninspected: Vec<UninspectedBatch> = entries.iter().map(uninspected).collect();
         inspect_inline(&uninspected, &mut found).await;
         uninspected.drain(..found.len());
+
         while !uninspected.is_empty() {
             let turn = deadline.timeout(&self.node.clock, self.inner.inspecting.acquire()).await;
             let _turn = turn.map_err(|_| ProduceError::Append(AppendError::Overloaded))?;
@@ -117,6 +119,7 @@ impl Broker {
             found.extend(more);
             uninspected = rest;
         }
+
         for (entry, inspected) in entries.iter().zip(&found) {
             if let Ok(Findings { compression: Some(attempt), .. }) = inspected {
                 self.inner.compression.record(entry.topic, attempt, &self.node.clock);
@@ -136,12 +139,14 @@ async fn inspect_inline(uninspected: &[UninspectedBatch], found: &mut Vec<Inspec
             tokio::task::yield_now().await;
             since_yield = 0;
         }
+
         let (inspected, cost) = inspect(uninspected, room.min(INLINE_BYTES));
         // The batch exceeds only the inline budget. It may still be valid, so leave it to the
         // blocking pool.
         if matches!(inspected, Err(ProduceError::Decompress(DecompressError::TooLarge { .. }))) {
             return;
         }
+
         found.push(inspected);
         room = room.saturating_sub(cost);
         since_yield += cost.max(BATCH_COST);
@@ -171,6 +176,7 @@ fn inspect(uninspected: &UninspectedBatch, limit: usize) -> (Inspected, usize) {
     if quipu_failpoint::is_emulated("emulate.batches.unseen") {
         return (Ok(Findings::default()), 0);
     }
+
     let check = |section: &[u8]| {
         let mut inspected = check_records(uninspected, section).map_err(ProduceError::Record);
         let mut cost = section.len();
@@ -181,6 +187,7 @@ fn inspect(uninspected: &UninspectedBatch, limit: usize) -> (Inspected, usize) {
         }
         (inspected, cost + BATCH_COST)
     };
+
     match with_decompressed(uninspected.batch.codec(), &uninspected.batch.section(), limit, check) {
         Ok(checked) => checked,
         // Charge the full limit, because decompression may have come close to it before it failed.
@@ -221,6 +228,7 @@ fn correct_max_timestamp(batch: &ValidatedBatch, section: &[u8]) -> Result<Findi
             first_without_key.get_or_insert(index);
         }
     }
+
     let mut bytes = BytesMut::from(&batch.bytes()[..]);
     header.seal(&mut bytes);
     let corrected = ValidatedBatch::parse(bytes.freeze());

@@ -87,6 +87,7 @@ impl Broker {
         loop {
             let turn = Arc::clone(&self.inner.validating).acquire_owned();
             let turn = deadline.timeout(clock, turn).await.map_err(|_| OVERLOADED)?;
+
             let slice = run_blocking(move || {
                 let _turn = turn;
                 (validator.run(), validator)
@@ -94,13 +95,15 @@ impl Broker {
             let ended;
             (ended, validator) =
                 slice.await.map_err(|_| ProduceError::Append(AppendError::Stopping))?;
+
             match ended {
                 Ok(()) => return Ok(validator.rejected),
                 Err(_) if deadline.is_past(clock) => return Err(OVERLOADED),
                 Err(Pause::Yield) => {}
                 Err(Pause::Confirm) => {
                     if std::mem::take(&mut may_confirm) && self.node.confirm_image(deadline).await {
-                        (validator.image, validator.is_confirmed) = (self.image(), true);
+                        validator.image = self.image();
+                        validator.is_confirmed = true;
                     } else {
                         // The client retries, and gets the result once the controller responds.
                         validator.finish_batch(Some(RouteError::NotReady.into()));
@@ -163,12 +166,14 @@ impl Validator {
         if topic.config.validation == Validation::Off {
             return Ok(None);
         }
+
         let rules = Rules::new(topic, &image.schemas);
         for (record, index) in records.zip(0..).skip(self.checked) {
             let record = match record {
                 Ok((_, record)) => record,
                 Err(error) => return Ok(Some(ProduceError::Record(error))),
             };
+
             // The time starts with the first record, so that every slice makes progress.
             let clock = &self.broker.node.clock;
             match slice_end {
@@ -176,12 +181,14 @@ impl Validator {
                 Some(_) => {}
                 None => *slice_end = Some(Deadline::after(clock, SLICE)),
             }
+
             self.check_record(index, &record, &rules, topic)?;
             self.checked += 1;
             if self.reports_left == 0 && !self.invalid.is_empty() {
                 break;
             }
         }
+
         let invalid = std::mem::take(&mut self.invalid);
         Ok((!invalid.is_empty()).then_some(ProduceError::InvalidRecords(invalid)))
     }
@@ -195,6 +202,7 @@ impl Validator {
         topic: &TopicRecord,
     ) -> Result<(), Pause> {
         let Some(value) = &record.value else { return Ok(()) };
+
         let named = rules.named(record, value);
         let problem = match &named {
             Ok(named) => match rules.allow(record, named.id) {
@@ -207,6 +215,7 @@ impl Validator {
         if problem.depends_on_metadata() && !self.is_confirmed {
             return Err(Pause::Confirm);
         }
+
         metrics::invalid_record(problem.label());
         let report = rules::report(index, record, named.as_ref().ok(), &problem);
         // Clients based on librdkafka do not show the reason. The message may quote the value.
@@ -217,6 +226,7 @@ impl Validator {
                 "rejected a record that failed the topic's schema validation"
             );
         }
+
         self.invalid.push(report);
         self.reports_left = self.reports_left.saturating_sub(1);
         Ok(())

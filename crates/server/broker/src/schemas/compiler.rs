@@ -73,6 +73,7 @@ impl Compiler {
             }
         };
         let turn = Arc::clone(turn).acquire_owned().await.expect("the semaphore is never closed");
+
         let (done, result) = oneshot::channel();
         let thread = std::thread::Builder::new().name("schemas".to_owned()).stack_size(STACK_BYTES);
         let started = thread.spawn(move || {
@@ -164,6 +165,7 @@ impl Cache {
             let Some(oldest) = oldest.map(|(guid, _)| *guid) else { break };
             evicted.extend(self.remove(oldest));
         }
+
         self.now += 1;
         self.weight += weight;
         self.entries.insert(guid, Entry { compiled, weight, used_at: self.now });

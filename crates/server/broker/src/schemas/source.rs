@@ -54,6 +54,7 @@ impl Source {
             let rule = format!("the name of a reference must have 1 to {SUBJECT_BYTES_MAX} bytes");
             return Err(SchemaError::malformed(rule));
         }
+
         references.sort_by(|a, b| a.name.cmp(&b.name));
         if let Some(pair) = references.windows(2).find(|pair| pair[0].name == pair[1].name) {
             let name = &pair[0].name;
@@ -73,6 +74,7 @@ impl Source {
         let references = references.collect::<Result<Vec<_>, _>>()?;
         let texts = texts(registry, format, &references)?;
         let schema = Schema::parse(library_format(format), &self.text, &texts)?;
+
         // This form is stored, so that a read needs no compilation.
         let text = schema.portable_text().unwrap_or(&self.text).to_owned();
         let record = SchemaRecord {
@@ -159,6 +161,7 @@ impl<'a> Walk<'a> {
                 }
                 None => {}
             }
+
             if record.format != self.format {
                 let found = record.format;
                 let expected = self.format;
@@ -166,10 +169,12 @@ impl<'a> Walk<'a> {
                     format!("the reference {name:?} has the format {found}, not {expected}");
                 return Err(InvalidSchema::Malformed { reason });
             }
+
             self.bytes += record.text.len();
             if self.bytes > TOTAL_BYTES_MAX {
                 return Err(InvalidSchema::TooLarge { bytes: self.bytes });
             }
+
             self.visit(&record.references)?;
             self.texts.push(Reference { name: name.clone(), text: record.text.clone() });
         }

@@ -66,7 +66,9 @@ impl Filter {
         }
         for (_, id) in ids {
             self.bits.resize(FILTER_BYTES, 0);
-            id.bits().for_each(|(byte, mask)| self.bits[byte] |= mask);
+            for (byte, mask) in id.bits() {
+                self.bits[byte] |= mask;
+            }
         }
         self.covered = self.covered.start.min(part.start)..self.covered.end.max(part.end);
     }
@@ -120,6 +122,7 @@ impl Index {
         if offsets.end - offsets.start > u64::from(BATCH_RECORDS_MAX) {
             return;
         }
+
         let mut at = offsets.start;
         while at < offsets.end {
             let range = at / RANGE_OFFSETS;
@@ -130,11 +133,14 @@ impl Index {
                 self.bytes += ENTRY_BYTES;
                 Filter { covered: at..at, bits: Vec::new() }
             });
+
             let before = filter.bits.len();
             filter.add(at..end, own);
             self.bytes += filter.bits.len() - before;
-            (at, ids) = (end, later);
+            at = end;
+            ids = later;
         }
+
         while self.bytes > self.bytes_max
             && let Some(oldest) = self.by_age.pop_front()
         {

@@ -84,6 +84,7 @@ impl<'a> Scan<'a> {
                 }
                 Err(error) => return Err(FetchError::from_read(&error, from)),
             };
+
             for batch in batches {
                 self.work_bytes += batch.len();
                 self.page.bytes_read += batch.len() as u64;
@@ -93,6 +94,7 @@ impl<'a> Scan<'a> {
                     break;
                 }
             }
+
             if self.page.next == from {
                 return Err(FetchError::Io { cause: format!("no batch contains offset {from}") });
             }
@@ -136,10 +138,12 @@ impl<'a> Scan<'a> {
         if batch.header().is_control() {
             return Some(Vec::new());
         }
+
         let stored = batch.section();
         let section = quipu_compression::decompress(batch.codec(), &stored, DECOMPRESSED_BYTES_MAX);
         let section = section.ok()?;
         self.work_bytes += section.len().saturating_sub(stored.len());
+
         let mut ids = Vec::new();
         for record in batch.records_of(section) {
             let (offset, record) = record.ok()?;
@@ -149,11 +153,13 @@ impl<'a> Scan<'a> {
             } else if offset < start {
                 continue;
             }
+
             self.page.records_read += 1;
             let value = record.value.as_deref().unwrap_or_default();
             let attributes = Attributes::of(&record.headers, value);
             let stated = [&attributes.id, &attributes.correlation_id].into_iter().flatten();
             ids.extend(stated.map(|id| (offset.get(), IdHash::of(id))));
+
             if self.matches(offset, &attributes) {
                 self.add_event(offset, &record, attributes);
                 if self.found_bytes >= PAGE_FOUND_BYTES {
@@ -188,6 +194,7 @@ impl<'a> Scan<'a> {
             event_type: attributes.event_type.map(Cow::into_owned).or_else(type_in_value),
             headers: attributes::own_headers(&record.headers),
         };
+
         let optional = [&event.causation_id, &event.source, &event.event_type];
         let texts = optional.into_iter().flatten().chain([&event.id, &event.correlation_id]);
         let texts = texts.chain(event.headers.keys()).chain(event.headers.values());

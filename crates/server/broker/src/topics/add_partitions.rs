@@ -55,6 +55,7 @@ impl Broker {
         // Use the id, so that a topic that is recreated under the same name in the meantime is not
         // affected.
         let id = self.topic_named(&request.name, deadline).await?.id;
+
         let metadata = &self.node.metadata;
         let (record, before) = if request.is_validate_only {
             metadata.preview_add_partitions(id, request.total)?

@@ -37,6 +37,7 @@ impl Broker {
         let name = TopicName::new(&request.name)?;
         let set = parse_settings(&request.set)?;
         let reset = parse_keys(&request.reset)?;
+
         let metadata = &self.node.metadata;
         let altered = if request.is_validate_only {
             // The lookup refreshes the image if the topic was just created through another node.

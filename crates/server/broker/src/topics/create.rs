@@ -53,6 +53,7 @@ impl Broker {
                 self.node.metadata.preview_create_topic(self.new_topic(request, requester)?)?;
             return Ok(self.describe_record(&Arc::new(preview)));
         }
+
         let created = self.propose_topic(request, requester, deadline).await?;
         let waited = self.wait_served(created.placed().collect(), deadline).await;
         waited.map_err(|waiting| AdminError::CreatedNotServed {
@@ -91,6 +92,7 @@ impl Broker {
         if check_name(name, &rule).await.is_ok() {
             return Ok(Some(rule));
         }
+
         // The rule may have just been changed through another node.
         self.node.confirm_for_reader(deadline).await;
         let image = self.image();
@@ -99,6 +101,7 @@ impl Broker {
             let name = topic.name.clone();
             return Err(MetadataError::from(Refusal::TopicExists { name }).into());
         }
+
         if let Some(rule) = &image.names.rule {
             check_name(name, rule).await?;
         }
@@ -114,6 +117,7 @@ impl Broker {
         let replication =
             u8::try_from(given).ok().filter(|count| *count <= limits::REPLICATION_MAX);
         let replication = replication.ok_or(AdminError::Replication { given })?;
+
         // The metadata group reads the policies, because this node's copy may be old.
         let accepts_zero = self.image().level >= FormatLevel::V0_1;
         Ok(NewTopic {

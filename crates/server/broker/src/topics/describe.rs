@@ -53,6 +53,7 @@ impl Broker {
             }
             return described;
         }
+
         let mut described = Vec::with_capacity(names.len());
         for name in names {
             let topic = self.topic_named(name, deadline).await;
@@ -76,6 +77,7 @@ impl Broker {
                 size_bytes: own.map(|(_, bytes)| bytes),
             }
         });
+
         let partitions = partitions.collect();
         let config = image.explained(topic);
         TopicDescription { topic: Arc::clone(topic), partitions, config }

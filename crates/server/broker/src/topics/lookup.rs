@@ -81,6 +81,7 @@ impl Broker {
         let image = self.image();
         let is_confirmed = names.iter().flatten().all(|name| image.topic(name).is_some())
             || self.node.confirm_image(deadline).await;
+
         let image = self.image();
         let found = names.into_iter().map(|name| {
             let name = name?;

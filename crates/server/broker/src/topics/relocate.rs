@@ -53,6 +53,7 @@ impl Broker {
         // affected.
         let before = self.topic_named(&request.name, deadline).await?;
         self.check_isolation(&self.image())?;
+
         let id = before.id;
         let metadata = &self.node.metadata;
         let preview = match request.to.clone() {
@@ -63,6 +64,7 @@ impl Broker {
         if let Ok((image, after)) = &preview {
             self.check_can_move(image, &before, after)?;
         }
+
         let record = match request.to.clone() {
             _ if request.is_validate_only => preview?.1,
             Destination::Shards(to) => metadata.move_partitions(id, to, deadline).await?,

@@ -30,6 +30,7 @@ impl Broker {
                     && self.node.leader_of(shard.id()) == Some(self.node.id)
             })
         };
+
         let deadline = Deadline::after(self.clock(), OPEN_WAIT);
         while !deadline.is_past(self.clock()) {
             let known = Known { image: self.image(), is_confirmed: false };
@@ -73,6 +74,7 @@ impl Broker {
             let is_led = leader != self.node.id || shard.is_ready_leader();
             return is_led && shard.partition(partition).is_some();
         }
+
         let deadline = deadline.earlier(Deadline::after(self.clock(), QUERY_TIMEOUT));
         let payload = partition.encode();
         let consensus = &self.node.consensus;

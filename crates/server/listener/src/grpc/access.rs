@@ -61,6 +61,7 @@ async fn list_access(call: Call, _: v1::ListAccessRequest) -> Handled<v1::ListAc
     let groups = directory.groups.iter();
     let groups = groups
         .map(|(name, roles)| v1::UserGroup { name: name.to_string(), roles: texts(&**roles) });
+
     Ok(v1::ListAccessResponse {
         roles: roles.collect(),
         users: users.collect(),
@@ -213,6 +214,7 @@ fn tested_user(
         tenant: (!tenant.is_empty()).then(|| Claims::parse_tenant(tenant)).transpose()?,
         ..Claims::default()
     };
+
     if user.is_empty() && claims != Claims::default() {
         let why = "user groups and a tenant can be tested only for a named user";
         return Err(InvalidAccess::Invalid(why.to_owned()));

@@ -25,6 +25,7 @@ async fn begin(call: Call, it: v1::BeginBackupRequest) -> Handled<v1::BeginBacku
     if hold.is_zero() || hold > HOLD_MAX {
         return Err(Refusal::malformed("hold_ms", "it must be from 1 to 2000").into());
     }
+
     let point = call.caller.begin_backup(hold, call.deadline).await?;
     Ok(v1::BeginBackupResponse {
         point: point.id,
@@ -44,7 +45,9 @@ async fn describe(
     let page = call.caller.describe_backup(it.point, it.from).await?;
     let mut response = v1::DescribeBackupResponse { next: page.next, ..<_>::default() };
     let node = call.caller.broker().node();
-    page.items.into_iter().for_each(|item| add(&mut response, node, item));
+    for item in page.items {
+        add(&mut response, node, item);
+    }
     Ok(response)
 }
 
@@ -54,6 +57,7 @@ fn add(page: &mut v1::DescribeBackupResponse, node: NodeId, item: Item) {
         producer_id: key.producer.get(),
         number: key.number,
     };
+
     match item {
         Item::Settings(part) => page.settings.push(part),
         Item::Token(token) => page.valid_tokens.push(token),
@@ -115,6 +119,7 @@ async fn read(call: Call, it: v1::ReadBackupRequest) -> Handled<v1::ReadBackupRe
             bytes => READ_BYTES_MAX.min(bytes as usize),
         },
     };
+
     let share = call.share.unwrap_or_default();
     let (batches, permit) = call.caller.read_backup(read, &share, call.deadline).await?;
     call.reservation.get_or_init(|| permit);

@@ -30,6 +30,7 @@ async fn describe(
         is_accepted,
     };
     let build_digest = if request.with_build_digest { build_digest().await } else { None };
+
     Ok(v1::DescribeClusterResponse {
         build_digest: build_digest.unwrap_or_default(),
         cluster_id: cluster.cluster.to_string(),

@@ -67,6 +67,7 @@ fn receipt(erasure: &Erasure) -> v1::ErasureReceipt {
     });
     let mut replicas: Vec<_> = replicas.collect();
     replicas.sort_by(|a, b| a.topic.cmp(&b.topic));
+
     v1::ErasureReceipt {
         replicas,
         not_covered: NOT_COVERED.map(str::to_owned).into(),

@@ -88,6 +88,7 @@ async fn settle(context: &Context, share: FetchQuota, request: v1::FetchRequest)
         Ok(command) => guarded(API, context.caller.fetch(command)).await,
         Err(refusal) => Err(refusal),
     };
+
     let (response, permit) = match answered {
         Ok(Fetched { partitions, permit }) => {
             let partitions = partitions.into_iter().map(partition).collect();
@@ -99,6 +100,7 @@ async fn settle(context: &Context, share: FetchQuota, request: v1::FetchRequest)
             (response, FetchPermit::default())
         }
     };
+
     let took = context.caller.clock().monotonic().saturating_sub(begun);
     let code = first_error(&response);
     let partitions = response.partitions.iter();
@@ -193,6 +195,7 @@ fn concatenate(mut batches: Vec<Bytes>) -> Bytes {
     if batches.len() < 2 {
         return batches.pop().unwrap_or_default();
     }
+
     let mut whole = BytesMut::with_capacity(batches.iter().map(Bytes::len).sum());
     for batch in &batches {
         whole.extend_from_slice(batch);

@@ -35,6 +35,7 @@ async fn commit_offsets(
         positions,
         only_forward: request.only_forward,
     };
+
     let results = call.caller.commit_offsets(command, call.deadline).await?;
     let results = request.offsets.into_iter().zip(results);
     let results = results.map(|(offset, result)| v1::CommitResult {
@@ -234,6 +235,7 @@ pub(super) fn partitions(
 ) -> Result<Vec<PartitionId>, Refusal> {
     let count = topics.iter().map(|topic| topic.partitions.len()).sum();
     validate::at_most(count, limit, field)?;
+
     let mut found = Vec::with_capacity(count);
     for (at, topic) in topics.iter().enumerate() {
         let id = validate::topic_id(&topic.topic_id, || format!("{field}[{at}].topic_id"))?;

@@ -20,10 +20,8 @@ pub(super) async fn publish(broker: Broker, reporter: HealthReporter) {
         v1::cluster_server::SERVICE_NAME,
     ];
     loop {
-        let status = match broker.ready_problems().is_empty() {
-            true => ServingStatus::Serving,
-            false => ServingStatus::NotServing,
-        };
+        let is_ready = broker.ready_problems().is_empty();
+        let status = if is_ready { ServingStatus::Serving } else { ServingStatus::NotServing };
         for service in services {
             reporter.set_service_status(service, status).await;
         }

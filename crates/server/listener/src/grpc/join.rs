@@ -41,6 +41,7 @@ pub(super) fn start(
     let requests = request.into_inner();
     let stopping = context.tasks.token();
     let context = context.clone();
+
     context.tasks.clone().spawn_graceful(API, OnExit::Log, async move {
         let _count = StreamCount::new(API);
         let host = host.unwrap_or_default();
@@ -81,13 +82,16 @@ impl MemberStream {
             first = self.requests.message() => first.unwrap_or_default(),
         };
         let Some(first) = first else { return Ok(()) };
+
         let begun = self.context.caller.clock().monotonic();
         let command = command(first, host)?;
         let joined = self.context.caller.join_group(command).await;
+
         let took = self.context.caller.clock().monotonic().saturating_sub(begun);
         let code = joined.as_ref().err().map(quipu_broker::OperationError::code);
         let answered = CompletedRequest { api: API, code, took, traceparent: "", records: None };
         self.context.answered(answered, iter::empty());
+
         let mut membership = joined?;
         let ended = self.serve(&mut membership).await;
         if self.connection.as_ref().is_some_and(ConnectionHandle::is_closed_by_client) {
@@ -163,6 +167,7 @@ pub(super) fn command(request: v1::JoinRequest, host: String) -> Result<JoinComm
         session_timeout_ms: requested.session_timeout_ms,
         processing_timeout_ms: requested.processing_timeout_ms,
     };
+
     Ok(JoinCommand {
         group: request.group,
         member: request.member_id,

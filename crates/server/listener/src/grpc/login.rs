@@ -52,12 +52,14 @@ where
         let (mut head, body) = request.into_parts();
         let is_used = |address: &str| head.uri.authority().is_some_and(|it| it == address);
         gate.broker().advertised().confirm(Advertised::CLIENT, is_used);
+
         Box::pin(async move {
             // The header is removed, so that nothing can log it later.
             let values: Vec<HeaderValue> = match head.headers.entry(AUTHORIZATION) {
                 Entry::Occupied(entry) => entry.remove_entry_mult().1.collect(),
                 Entry::Vacant(_) => Vec::new(),
             };
+
             let session = head.extensions.get::<Arc<Session>>();
             let address =
                 head.extensions.get::<TcpConnectInfo>().and_then(TcpConnectInfo::remote_addr);
@@ -72,6 +74,7 @@ where
                 claimed_address: claimed.map(|address| address.to_canonical()),
                 is_login_call: head.uri.path() == v1::LoginRequest::PATH,
             };
+
             match gate.authenticate(presented).await {
                 Ok(caller) => {
                     // A connection above the quota stays subject to the limits of new connections.
@@ -80,10 +83,12 @@ where
                     {
                         return Ok(error_map::status(&throttled).into_http());
                     }
+
                     quipu_connections::mark_valid();
                     let left = caller.expires_in().filter(|_| !values.is_empty());
                     let ends = left.map(|left| Deadline::after(caller.clock(), left));
                     head.extensions.insert(caller);
+
                     let mut response = service.call(Request::from_parts(head, body)).await?;
                     if let Some(ends) = ends {
                         let left_ms = ends.remaining(gate.broker().clock()).as_millis();
@@ -105,9 +110,6 @@ fn token(values: &[HeaderValue]) -> Option<Result<&str, &'static str>> {
     };
     let parts = value.to_str().ok().and_then(|text| text.split_once(' '));
     let bearer = parts.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
-    Some(
-        bearer
-            .map(|(_, token)| token.trim())
-            .ok_or("the authorization header is not \"Bearer TOKEN\""),
-    )
+    let token = bearer.map(|(_, token)| token.trim());
+    Some(token.ok_or("the authorization header is not \"Bearer TOKEN\""))
 }

@@ -21,12 +21,14 @@ pub(super) async fn handle(
     let filter = filter(request)?;
     let (metadata, aliases) =
         call.caller.cluster_metadata_with_aliases(&filter, call.deadline).await;
+
     let mut yield_budget = YieldBudget::default();
     let mut topics = Vec::with_capacity(metadata.topics.len());
     for found in metadata.topics {
         yield_budget.after(found.as_ref().map_or(1, |topic| topic.partitions.len())).await;
         topics.push(topic(found));
     }
+
     Ok(v1::MetadataResponse {
         cluster_id: metadata.cluster.to_string(),
         controller_node: metadata.controller.map(NodeId::get),

@@ -38,6 +38,7 @@ async fn change(call: Call, request: v1::ChangeNodeRequest) -> Handled<v1::Chang
         Some(Change::Shrink(_)) => NodeChange::Shrink,
         None => return Err(Refusal::malformed("change", "no change is specified").into()),
     };
+
     let node = NodeId::new(request.node_id);
     let warnings = call.caller.change_node(node, change, call.deadline).await?;
     Ok(v1::ChangeNodeResponse { warnings, error: None })
@@ -72,9 +73,11 @@ async fn scale(call: Call, request: v1::ScaleRequest) -> Handled<v1::ScaleRespon
         let why = format!("\"{invalid:.100}\" is not of the form host:port");
         return Err(Refusal::malformed("addresses", why).into());
     }
+
     let addresses = addresses.iter().map(|address| address.to_ascii_lowercase()).collect();
     let target = Target { addresses, remove_only, lower_replication };
     let plan = call.caller.scale(&target, request.validate_only, call.deadline).await?;
+
     let numbered = |(node, address): (NodeId, String)| (node.get(), address);
     Ok(v1::ScaleResponse {
         remove: plan.remove.into_iter().map(numbered).collect(),

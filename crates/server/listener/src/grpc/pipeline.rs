@@ -65,6 +65,7 @@ pub(crate) async fn run<P: Pipeline>(
     let mut settled: VecDeque<(Duration, Result<P::Answer, Status>)> = VecDeque::new();
     let mut has_ended = false;
     let mut failure = None;
+
     loop {
         let unanswered = settling.len() + settled.len();
         let may_read = !has_ended && taking.is_none() && unanswered < P::UNANSWERED_MAX;
@@ -75,6 +76,7 @@ pub(crate) async fn run<P: Pipeline>(
             }
             break;
         }
+
         // Every arm is cancel-safe: reserving a channel slot, polling a future that is stored
         // outside the arm, and reading from a decoder that keeps its buffer.
         tokio::select! {

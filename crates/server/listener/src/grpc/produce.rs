@@ -76,6 +76,7 @@ impl Pipeline for ProducePipeline {
                     |refusal| refused(request_id, &refusal),
                     |results| v1::ProduceResponse { request_id, results, error: None },
                 );
+
                 let took = context.caller.clock().monotonic().saturating_sub(begun);
                 let code = first_error(&response);
                 let traceparent = traceparent.as_str();
@@ -133,9 +134,11 @@ async fn take(
     let bytes = request.encoded_len();
     let timeout = timeout(request.timeout_ms);
     let (mut slots, entries) = check(request.batches)?;
+
     // Tolerate any record count here. Batches with invalid counts are rejected later.
     let counts = entries.iter().map(|entry| entry.batch.header().record_count.unsigned_abs());
     let records = counts.fold(0, u32::saturating_add);
+
     let permit = context.memory.take(bytes).await;
     let deadline = Deadline::after(context.caller.clock(), timeout);
     let command = ProduceCommand { acks, deadline, begun, entries };
@@ -167,10 +170,12 @@ pub(super) fn check(
     validate::count(batches.len(), "batches")?;
     let bytes = batches.iter().map(|batch| batch.records.len()).sum();
     validate::at_most(bytes, limits::PRODUCE_REQUEST_BYTES_MAX, "batches.records")?;
+
     let mut topics = Vec::with_capacity(batches.len());
     for (at, batch) in batches.iter().enumerate() {
         topics.push(validate::topic_id(&batch.topic_id, || format!("batches[{at}].topic_id"))?);
     }
+
     let mut slots = Vec::with_capacity(batches.len());
     let mut entries = Vec::with_capacity(batches.len());
     for (v1::ProduceBatch { topic_id, partition, records }, topic) in

@@ -101,6 +101,7 @@ async fn receive(call: Call, it: v1::ReceiveRequest) -> Handled<v1::ReceiveRespo
         bytes_max: it.max_bytes,
         receiver: it.receiver,
     };
+
     let share = call.share.unwrap_or_default();
     let (received, permit) = call.caller.receive(command, &share, call.deadline).await?;
     call.reservation.get_or_init(|| permit);

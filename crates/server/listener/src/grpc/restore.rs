@@ -21,6 +21,7 @@ pub(super) async fn handle(
     let deadline = call.deadline;
     let backup = request.backup.as_str();
     validate::at_most(backup.len(), BACKUP_BYTES_MAX, "backup")?;
+
     let mut response = v1::RestoreResponse::default();
     match request.step.ok_or_else(|| Refusal::malformed("step", "it must be set"))? {
         Step::Status(_) => {
@@ -51,7 +52,8 @@ pub(super) async fn handle(
                 offset_gap: it.offset_gap,
             };
             let restored = caller.restore_partition(backup, piece, deadline).await?;
-            (response.end, response.is_complete) = (restored.end.get(), restored.is_complete);
+            response.end = restored.end.get();
+            response.is_complete = restored.is_complete;
         }
         Step::Positions(it) => {
             let positions = groups::positions(&it.offsets)?;
@@ -63,6 +65,7 @@ pub(super) async fn handle(
             caller.finish_restore(backup, topics, deadline).await?;
         }
     }
+
     Ok(response)
 }
 

@@ -43,6 +43,7 @@ async fn register_schema(
         initial_policy: parsed(request.initial_policy)?,
         is_automatic: request.is_automatic,
     };
+
     let ((found, record), is_new) = call.caller.register_schema(&request, call.deadline).await?;
     let version = Some(version(&request.subject, found));
     let schema = Some(schema(found.id, &record));
@@ -90,6 +91,7 @@ async fn get_schema(call: Call, request: v1::GetSchemaRequest) -> Handled<v1::Ge
         Key::Id(id) => SchemaKey::Id(SchemaId::new(id)),
         Key::Guid(guid) => SchemaKey::Guid(guid.parse().map_err(malformed)?),
     };
+
     let options = ReadOptions { include_deleted: true, is_serialized: request.serialized };
     let (id, record, max_id) = call.caller.schema(key, options, call.deadline).await?;
     Ok(v1::GetSchemaResponse { schema: Some(schema(id, &record)), max_id, error: None })
@@ -121,6 +123,7 @@ async fn list_schema_versions(
             VersionsOf::ReferringTo(subject(&target.subject)?, version_at(target.version)?)
         }
     };
+
     let found = call.caller.schema_versions(&of, request.include_deleted, call.deadline).await?;
     let versions = found.iter().map(|(subject, found)| version(subject, *found)).collect();
     Ok(v1::ListSchemaVersionsResponse { versions, error: None })
@@ -146,8 +149,7 @@ async fn delete_schema_versions(
     request: v1::DeleteSchemaVersionsRequest,
 ) -> Handled<v1::DeleteSchemaVersionsResponse> {
     let subject = subject(&request.subject)?;
-    let at = request.version.map(version_at);
-    let at = at.transpose()?;
+    let at = request.version.map(version_at).transpose()?;
     let deleting =
         call.caller.delete_schema_versions(subject, at, request.permanent, call.deadline);
     Ok(v1::DeleteSchemaVersionsResponse { versions: deleting.await?, error: None })
@@ -181,6 +183,7 @@ async fn change_schema_settings(
         reset: reset.map_err(SchemaError::from)?,
         force: request.force,
     };
+
     let (own, all) = call.caller.change_schema_settings(change, call.deadline).await?;
     let own = Some(settings(own));
     let effective = Some(effective(all));

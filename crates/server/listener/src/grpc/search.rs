@@ -34,6 +34,7 @@ fn command(request: v1::SearchRequest) -> Result<SearchCommand, Refusal> {
         return Err(Refusal::malformed(field, format!("an id has 1 to {ID_BYTES_MAX} bytes")));
     }
     validate::at_most(key.text().len(), ID_BYTES_MAX, field)?;
+
     Ok(SearchCommand {
         partition: PartitionId::new(topic, validate::partition(request.partition)),
         key,

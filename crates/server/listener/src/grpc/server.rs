@@ -61,6 +61,7 @@ pub fn serve(
     let reflection = tonic_reflection::server::Builder::configure()
         .register_encoded_file_descriptor_set(quipu_proto::DESCRIPTORS)
         .build_v1()?;
+
     // If logins are required, only an authenticated call lifts the limits of a new connection.
     let is_open = !gate.requires_login();
     let router = builder()
@@ -70,6 +71,7 @@ pub fn serve(
             tonic_health::server::HealthService::from_health_reporter(reporter.clone()),
         ))
         .add_service(Authenticated(gate.clone(), reflection));
+
     let token = tasks.token();
     tasks.spawn("health", OnExit::StopNode, health::publish(gate.broker().clone(), reporter));
     tasks.spawn_graceful("server", OnExit::StopNode, async move {
@@ -95,6 +97,7 @@ pub fn routes(gate: &Gate, memory: RequestMemory, spans: Spans, tasks: &TaskGrou
     let backup = WithMessages(Named::<BackupServer<()>>::new(&methods, &shared));
     let restore = WithMessages(Named::<RestoreServer<()>>::new(&methods, &shared));
     let transactions = Named::<TransactionsServer<()>>::new(&methods, &shared);
+
     Routes::default()
         .add_service(Authenticated(gate.clone(), log))
         .add_service(Authenticated(gate.clone(), queues))

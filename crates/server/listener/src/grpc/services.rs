@@ -32,6 +32,7 @@ pub(super) fn methods() -> Methods {
     methods.streaming(produce).streaming(fetch).streaming(join);
     methods.unary(init_producer::handle).unary(list_offsets::handle).unary(restore::handle);
     methods.unary(metadata::handle).unary(search::handle).unary(summary::handle);
+
     access::register(&mut methods);
     backup::register(&mut methods);
     cluster::register(&mut methods);
@@ -62,11 +63,13 @@ where
     let (answers, receiver) = mpsc::channel(STREAM_ANSWERS_MAX);
     let stopping = context.tasks.token();
     let caller = context.caller.clone();
+
     // When the credential ends, the stream responds to the requests that it has read, and then fails.
     let ended = stream::once(async move { Err(error_map::status(&caller.ended().await)) }).boxed();
     let requests = quotas::throttled(context.clone(), requests, usage);
     let requests = requests.map(Some).chain(stream::iter([None]));
     let requests = stream::select(ended.map(Some), requests).take_while(|it| ready(it.is_some()));
+
     context.tasks.spawn_graceful(api, OnExit::Log, async move {
         let _count = StreamCount::new(api);
         pipeline::run(pipeline, requests.filter_map(ready), answers, stopping).await;
@@ -93,6 +96,7 @@ fn fetch(
     let answers = start("fetch", context, pipeline, request.into_inner(), |_| Usage::Fetch);
     let answers =
         answers.map(|answer| answer.map(|FetchAnswer { response, permit }| (response, permit)));
+
     let mut response = Response::new(stream::empty());
     response.extensions_mut().insert(Messages::new(answers));
     response

@@ -19,6 +19,7 @@ pub(super) async fn handle(
         topics: request.topics.into_iter().collect(),
         groups: request.groups.into_iter().collect(),
     };
+
     let summary = call.caller.summary(&selection).await?;
     let (bytes_in, bytes_out) = summary.traffic.unzip();
     Ok(v1::SummaryResponse {

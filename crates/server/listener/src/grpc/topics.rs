@@ -110,6 +110,7 @@ async fn move_partitions(
         // A count that does not fit is saturated to the maximum value, which is then rejected.
         Some(count) => Destination::Replication(u8::try_from(count).unwrap_or(u8::MAX)),
     };
+
     let asked = MovePartitions { name: request.name, to, is_validate_only: request.validate_only };
     let topic = call.caller.move_partitions(&asked, call.deadline).await?;
     Ok(v1::MovePartitionsResponse { topic: Some(description(&topic)), error: None })
@@ -122,6 +123,7 @@ async fn describe(
 ) -> Handled<v1::DescribeTopicsResponse> {
     let names = validate::deduplicate(request.names, "names")?;
     let described = call.caller.describe_topics(&names, call.deadline).await;
+
     let mut yield_budget = YieldBudget::default();
     let mut topics = Vec::with_capacity(described.len());
     for (name, topic) in described {
@@ -149,6 +151,7 @@ async fn delete_records(
         partition: validate::partition(target.partition),
         before: target.before_offset.map(Offset::new),
     });
+
     let deletions = targets.map(async |target| {
         let (log_start, error) = match call.caller.delete_records(&target, call.deadline).await {
             Ok(log_start) => (log_start.get(), None),
@@ -171,6 +174,7 @@ fn description(topic: &TopicDescription) -> v1::TopicDescription {
             Origin::Default | Origin::Topic => None,
         },
     });
+
     v1::TopicDescription {
         name: topic.topic.name.to_string(),
         topic_id: Bytes::copy_from_slice(&topic.topic.id.to_bytes()),

@@ -72,6 +72,7 @@ async fn list(call: Call, _: v1::ListTransactionsRequest) -> Handled<v1::ListTra
     let name = |id: &TopicId| {
         call.caller.broker().topic_name(id).map_or_else(|| id.to_string(), |it| it.to_string())
     };
+
     let transactions = ids.into_iter().filter_map(|(id, row)| {
         let latest = row.latest?;
         let state = match latest.state {
@@ -80,6 +81,7 @@ async fn list(call: Call, _: v1::ListTransactionsRequest) -> Handled<v1::ListTra
             TransactionState::Ending(TransactionResult::Abort) => "aborting",
             TransactionState::Ended(_) => return None,
         };
+
         let topics = by_topic(&Vec::from_iter(latest.partitions), name).into_iter();
         let topics =
             topics.map(|it| v1::TransactionTopic { topic: it.topic, partitions: it.partitions });
@@ -96,6 +98,7 @@ async fn list(call: Call, _: v1::ListTransactionsRequest) -> Handled<v1::ListTra
             number: latest.key.number,
         })
     });
+
     Ok(v1::ListTransactionsResponse {
         transactions: transactions.collect(),
         coordinator_shards: call.caller.coordinator_shards().map(ShardId::get).collect(),

@@ -36,6 +36,7 @@ impl FromStr for Address {
         let (host, port) = text.rsplit_once(':').ok_or_else(syntax)?;
         let port = port.parse().ok().filter(|port| *port > 0).ok_or_else(syntax)?;
         let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
+
         // A list of addresses is not a name, and resolvers read a number as an IP address.
         let is_name = host.chars().all(|it| it.is_ascii_alphanumeric() || "._-".contains(it))
             && !host.chars().all(|it| it.is_ascii_digit());
@@ -45,6 +46,7 @@ impl FromStr for Address {
         if host.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified()) {
             return Err(InvalidAddress::Wildcard(text.to_owned()));
         }
+
         let host = if host == "localhost" { "127.0.0.1" } else { host };
         Ok(Self { host: host.to_owned(), port })
     }

@@ -37,6 +37,7 @@ pub(super) async fn replace(call: &Call<'_>, request: AlterConfigsRequest) -> Al
         configs: resource.configs.into_iter().map(set).collect(),
     };
     let resources = request.resources.into_iter().map(incremental).collect();
+
     let options = Options { resets_unlisted: true, is_validate_only: request.validate_only };
     let responses = alter_all(call, resources, options).await;
     AlterConfigsResponse { responses, ..Default::default() }
@@ -62,6 +63,7 @@ async fn alter_all(
     // Appending and subtracting start from the current value.
     call.caller.refresh_metadata(deadline).await;
     let topics = look_up(call, &resources, deadline).await;
+
     let results = resources.into_iter().zip(topics).map(|(resource, topic)| async move {
         let altered = match topic {
             Ok(topic) => alter(call, &topic, &resource.configs, options, deadline).await,
@@ -87,6 +89,7 @@ async fn look_up(
     let names: Vec<&str> = names.map(|it| it.resource_name.as_str()).collect();
     let twice = repeated(names.iter().copied());
     let mut topics = call.caller.topics_named(names, deadline).await.into_iter();
+
     let topic = |resource: &IncrementalAlterConfigsResource| match resource.resource_type {
         TOPIC => {
             let found = topics.next().expect("one result per name");
@@ -132,6 +135,7 @@ fn convert(
     if let Some(name) = repeated(configs.iter().map(|it| it.name.as_str())).into_iter().min() {
         return Err(malformed(format!("the request lists {name:?} more than once")));
     }
+
     let mut changes = Vec::with_capacity(configs.len());
     for IncrementalAlterableConfig { name, config_operation, value } in configs {
         let operation = Operation::from_code(*config_operation).ok_or_else(|| {
@@ -144,6 +148,7 @@ fn convert(
         let unlisted = names.filter(|name| configs.iter().all(|it| it.name != *name));
         changes.extend(unlisted.map(|name| (name, Operation::Delete, None)));
     }
+
     let current = call.caller.settings_of(topic);
     let level = call.caller.broker().finalized_level();
     let (set, reset) = config_map::changes(&changes, TopicFacts::of(topic, &current), level)

@@ -165,6 +165,7 @@ pub(super) fn changes(
         if meaning == Meaning::Setting(ConfigKey::Compression) && level < FormatLevel::V0_1 {
             meaning = Meaning::Ignored("producer");
         }
+
         texts.insert(name.to_owned(), None);
         let value = match (operation, value) {
             (Operation::Delete, _) => {
@@ -186,13 +187,17 @@ pub(super) fn changes(
             }
             (_, Some(_)) => return Err(format!("{name} is not a list: set or delete it")),
         };
+
         let (text, setting) = convert(values, meaning, &value, topic.replication)
             .map_err(|rule| format!("{name} = {value:?}: {rule}"))?;
         if setting.as_ref().is_none_or(|setting| to_kafka(setting) != text) {
             texts.insert(name.to_owned(), Some(text));
         }
-        set.extend(setting.map(|it| (it.key().name().to_owned(), it.value())));
+        if let Some(setting) = setting {
+            set.insert(setting.key().name().to_owned(), setting.value());
+        }
     }
+
     texts.retain(|name, text| text.is_some() || topic.stored.kafka_text(name).is_some());
     if !texts.is_empty() && level >= FormatLevel::V0_1 {
         set.insert(ConfigKey::KafkaTexts.name().to_owned(), Setting::KafkaTexts(texts).value());
@@ -255,6 +260,7 @@ fn unknown(name: &str) -> String {
         let prefix = known.bytes().zip(name.bytes()).take_while(is_same).count();
         prefix + known.bytes().rev().zip(name.bytes().rev()).take_while(is_same).count()
     };
+
     let nearest = TOPIC_SETTINGS.iter().map(|(known, ..)| *known).max_by_key(common);
     match nearest.filter(|known| 2 * common(known) > name.len()) {
         Some(known) => format!("there is no topic setting {name:?}; did you mean {known:?}?"),
@@ -380,6 +386,7 @@ pub(super) fn describe_topic(topic: TopicFacts<'_>) -> impl Iterator<Item = Entr
                 (value.to_owned(), None, None, Some("It has no effect in Quipu.".to_owned()))
             }
         };
+
         // A text is outdated if the setting was changed or reset through another API.
         if let Some(text) = topic.stored.kafka_text(name)
             && let Ok((text, meant)) = convert(values, meaning, text, topic.replication)
@@ -387,8 +394,10 @@ pub(super) fn describe_topic(topic: TopicFacts<'_>) -> impl Iterator<Item = Entr
             && matches!(origin, None | Some(Origin::Topic))
         {
             note = note.or_else(|| Some(format!("The value in effect is {value}.")));
-            (value, origin) = (text, Some(&Origin::Topic));
+            value = text;
+            origin = Some(&Origin::Topic);
         }
+
         let source = match origin {
             Some(Origin::Topic) => Source::Topic,
             Some(Origin::Policy(_)) => Source::Cluster,
@@ -443,6 +452,7 @@ pub(super) fn describe_node(
         ("num.partitions", Kind::Int, config.default_partitions.to_string()),
         ("transaction.max.timeout.ms", Kind::Int, limits::TRANSACTION_TIMEOUT_MS_MAX.to_string()),
     ];
+
     let entry = |(name, kind, value)| Entry {
         name,
         value,

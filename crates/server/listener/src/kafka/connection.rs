@@ -56,10 +56,12 @@ pub(super) async fn serve(
         }
         Box::pin(close_after_reply(stream, &[])).await;
     };
+
     let overdue = async {
         stopping.cancelled().await;
         tokio::time::sleep(STOP_WAIT).await;
     };
+
     // Dropping `serving` in the middle of a request is safe, because the connection ends with it.
     tokio::select! {
         () = serving => {}
@@ -80,11 +82,13 @@ async fn exchange(
     if !env.gate.broker().can_route_kafka() {
         return Closed::NotFinalized;
     }
+
     let (input, output) = tokio::io::split(stream);
     let slots = Semaphore::new(IN_FLIGHT_MAX as usize);
     let (replies, queue) = mpsc::channel(IN_FLIGHT_MAX as usize);
     let socket = BufReader::new(input);
     let mut reader = Reader { socket, handle: &handle, session, memory, slots: &slots };
+
     let reading = async move {
         loop {
             match reader.next(stopping).await {
@@ -93,6 +97,7 @@ async fn exchange(
             }
         }
     };
+
     let serving = async { tokio::try_join!(reading, write(output, &handle, env, queue)) };
     tokio::select! {
         ended = serving => match ended { Ok((closed, ())) | Err(closed) => closed },
@@ -123,6 +128,7 @@ impl<'a> Reader<'a, '_, '_> {
         if self.session.login.awaits_raw_message() {
             return self.log_in_without_header().await;
         }
+
         let started = tokio::select! {
             biased;
             () = stopping.cancelled() => return Err(Closed::Ended),
@@ -130,10 +136,12 @@ impl<'a> Reader<'a, '_, '_> {
             () = changed(self.session.stand_ins_ended.as_mut()) => return Err(Closed::Ended),
             started = frame::start(&mut self.socket) => started?,
         };
+
         self.session.login.admit(started.api()).await?;
         self.lift_limits()?;
         let admission = quotas::admit(self.session.login.caller(), &started);
         let throttled = stopping.run_until_cancelled(admission).await.ok_or(Closed::Ended)??;
+
         let (bytes, memory) = started.finish(&mut self.socket, &self.memory).await?;
         let (header, request, trailing) = match Request::decode_prefix(bytes) {
             Ok(decoded) => decoded,
@@ -145,11 +153,13 @@ impl<'a> Reader<'a, '_, '_> {
         if trailing > 0 {
             metrics::kafka_trailing_bytes();
         }
+
         let slots = self.take(slots_of(&request)).await;
         if let Some(empty) = throttled {
             let reply = Reply::Ready(Response::from(empty).encode(&header), FetchPermit::default());
             return Ok(Queued { reply, _slots: slots, _memory: None });
         }
+
         // These requests can wait for minutes. The group coordinator has its own memory budget.
         let awaits_group = matches!(header.api, ApiKey::JoinGroup | ApiKey::SyncGroup);
         let memory = memory.filter(|_| !awaits_group);
@@ -162,6 +172,7 @@ impl<'a> Reader<'a, '_, '_> {
             reply = handling => reply?,
             () = disconnected(&mut self.socket), if is_long_poll => return Err(Closed::Ended),
         };
+
         self.lift_limits()?;
         Ok(Queued { reply, _slots: slots, _memory: memory })
     }

@@ -20,6 +20,7 @@ pub(super) async fn handle(
     let CreatePartitionsRequest { topics, timeout_ms, validate_only } = request;
     let deadline = call.deadline(timeout_ms);
     call.caller.refresh_metadata(deadline).await;
+
     let twice = &repeated(topics.iter().map(|topic| topic.name.clone()));
     let results = topics.into_iter().map(|topic| async move {
         let added = if twice.contains(&topic.name) {
@@ -33,6 +34,7 @@ pub(super) async fn handle(
         };
         CreatePartitionsTopicResult { name: topic.name, error_code, error_message }
     });
+
     let results = in_order(results).await;
     CreatePartitionsResponse { results, ..Default::default() }
 }
@@ -47,6 +49,7 @@ async fn add(
     let CreatePartitionsTopic { name, count, assignments } = topic;
     let found = call.caller.topics_named(vec![name.as_str()], deadline).await.swap_remove(0);
     let found = found.map_err(|error| call.failure(&error))?;
+
     let existing = found.partitions.len();
     let replication = usize::from(found.replication);
     let added = usize::try_from(*count).unwrap_or(0).saturating_sub(existing);
@@ -55,6 +58,7 @@ async fn add(
             format!("topic {name} has {existing} partitions: specify a higher count, not {count}");
         return Err(call.reject(ErrorCode::InvalidPartitions, message));
     }
+
     // Quipu places replicas itself, so an assignment only has to agree with the counts.
     let assignments = assignments.as_deref().unwrap_or_default();
     let agrees = assignments.len() == added
@@ -66,6 +70,7 @@ async fn add(
         );
         return Err(call.reject(ErrorCode::InvalidPlacement, message));
     }
+
     let request =
         AddPartitions { name: name.clone(), total: count.cast_unsigned(), is_validate_only };
     // The result may report no change if the command was retried, so that is not an error.

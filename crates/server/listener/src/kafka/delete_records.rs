@@ -25,6 +25,7 @@ pub(super) async fn handle(
     let deadline = call.deadline(request.timeout_ms);
     let names: Vec<&str> = request.topics.iter().map(|topic| topic.name.as_str()).collect();
     let topics = call.caller.topics_named(names, deadline).await;
+
     let mut deletions = Vec::new();
     for (topic, found) in request.topics.iter().zip(topics) {
         let found = found.map_err(|error| call.fail(&error));
@@ -41,12 +42,14 @@ pub(super) async fn handle(
             }));
         }
     }
+
     let results = deletions.into_iter().map(|deletion| async move {
         let (id, target) = deletion?;
         delete(call, id, &target, deadline).await
     });
     let results = in_order(results).await;
     let mut results = results.into_iter();
+
     let topics = request.topics.into_iter().map(|topic| {
         let partitions = topic.partitions.iter().zip(&mut results);
         let partitions = partitions.map(|(partition, result)| DeleteRecordsPartitionResult {
@@ -77,5 +80,6 @@ async fn delete(
     }];
     let listed = call.caller.list_offsets(&query, deadline).await.swap_remove(0);
     listed.map_err(|error| call.fail(&error))?;
+
     call.caller.delete_records(target, deadline).await.map_err(|error| call.fail(&error))
 }

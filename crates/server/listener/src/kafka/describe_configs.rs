@@ -26,12 +26,14 @@ pub(super) async fn handle(
     resources.retain(|it| seen.insert((it.resource_type, it.resource_name.clone())));
     let names = resources.iter().filter(|it| it.resource_type == TOPIC);
     let names: Vec<&str> = names.map(|it| it.resource_name.as_str()).collect();
+
     let deadline = call.deadline(0);
     // A tool that writes back outdated values would undo a change made through another node.
     if !names.is_empty() {
         call.caller.refresh_metadata(deadline).await;
     }
     let mut topics = call.caller.topics_named(names, deadline).await.into_iter();
+
     let mut budget = YieldBudget::default();
     let mut results = Vec::with_capacity(resources.len());
     for resource in resources {
@@ -67,6 +69,7 @@ async fn node_entries(call: &Call<'_>, name: &str) -> Result<Vec<Entry>, Failure
         let message = format!("this is node {node}: send the request to the node that it names");
         return Err(call.reject(ErrorCode::Malformed, message));
     }
+
     let replication = call.caller.broker().default_replication();
     Ok(config_map::describe_node(&NodeFacts { node, replication, config: call.config }))
 }

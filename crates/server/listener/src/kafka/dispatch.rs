@@ -134,10 +134,12 @@ impl<'a> Session<'a> {
         let peer = self.peer;
         let caller = self.login.caller().clone();
         let begun = caller.clock().monotonic();
+
         // Other requests may arrive through a bootstrap address.
         if matches!(header.api, ApiKey::Produce | ApiKey::Fetch) {
             env.gate.broker().advertised().confirm(env.config.listener, |_| true);
         }
+
         let call = Call::new(&caller, &env.config, &header, peer);
         let mut permit = FetchPermit::default();
         let handled = AssertUnwindSafe(self.route(&call, request, &mut permit)).catch_unwind();
@@ -148,6 +150,7 @@ impl<'a> Session<'a> {
         });
         let first_error = call.first_error();
         drop(call);
+
         let response = match routed {
             Ok(Routed::Submitted(submitted)) => {
                 let pending =
@@ -157,6 +160,7 @@ impl<'a> Session<'a> {
             Ok(Routed::Response(response)) => Ok(response),
             Err(closed) => Err(closed),
         };
+
         record(env, header.api, first_error, begun);
         let response = quotas::with_pause(&caller, header.api, response?);
         Ok(Reply::Ready(response.encode(&header), permit))
@@ -193,10 +197,12 @@ impl<'a> Session<'a> {
             Request::ListOffsets(request) => list_offsets::handle(call, request).await.into(),
             Request::OffsetForLeaderEpoch(request) => epochs::handle(call, request).await.into(),
             Request::Metadata(request) => {
+                let workarounds = metadata::Workarounds {
+                    needs_stand_ins: self.stand_ins_ended.is_some(),
+                    is_librdkafka: self.is_librdkafka,
+                };
                 let response;
-                let needs_stand_ins = self.stand_ins_ended.is_some();
-                (response, self.closing) =
-                    metadata::handle(call, request, needs_stand_ins, self.is_librdkafka).await;
+                (response, self.closing) = metadata::handle(call, request, workarounds).await;
                 response.into()
             }
             Request::DescribeCluster(_) => metadata::describe_cluster(call).await.into(),
@@ -312,6 +318,7 @@ fn check_entries(call: &Call<'_>, request: &Request) -> Result<(), Closed> {
         | Request::OffsetDelete(_)
         | Request::ListGroups(_) => 0,
     };
+
     let limit = limits::REQUEST_PARTITIONS_MAX;
     if actual <= limit {
         return Ok(());

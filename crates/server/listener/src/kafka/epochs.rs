@@ -39,6 +39,7 @@ pub(super) async fn handle(
     let deadline = call.deadline(0);
     let names = request.topics.iter().map(|it| it.topic.as_str()).collect();
     let records = call.caller.topics_named(names, deadline).await;
+
     let mut queries = Vec::new();
     for (topic, record) in request.topics.iter().zip(&records) {
         let Ok(record) = record else { continue };
@@ -52,6 +53,7 @@ pub(super) async fn handle(
         }));
     }
     let mut found = call.caller.list_offsets(&queries, deadline).await.into_iter();
+
     let topics = request.topics.into_iter().zip(records).map(|(topic, record)| {
         let lineage = record.as_ref().map(|it| it.lineage.as_deref()).map_err(|it| call.fail(it));
         let partitions = topic.partitions.iter().map(|it| {

@@ -17,6 +17,7 @@ pub(super) fn kafka_error(
     if api == ApiKey::Produce && effect == Effect::Unknown && code != ErrorCode::DuplicateSequence {
         return KafkaError::RequestTimedOut;
     }
+
     // After any other code, a client could report a commit as failed although it has happened.
     let is_of_transaction = matches!(
         api,
@@ -29,6 +30,7 @@ pub(super) fn kafka_error(
     if is_of_transaction && effect == Effect::Unknown && code != ErrorCode::TransactionBusy {
         return KafkaError::NotCoordinator;
     }
+
     let mut candidates = candidates(api, version, code).iter().copied();
     candidates.find(|error| api.errors().contains(error)).unwrap_or(KafkaError::UnknownServerError)
 }
@@ -44,6 +46,7 @@ fn candidates(api: ApiKey, version: i16, code: ErrorCode) -> &'static [KafkaErro
     );
     // Likewise (KIP-588).
     let has_producer_fenced = version >= if api == ApiKey::InitProducerId { 4 } else { 2 };
+
     #[expect(clippy::wildcard_enum_match_arm, reason = "the enum is non-exhaustive")]
     match code {
         E::PartitionNotReady if api == ApiKey::ListOffsets => match version {

@@ -51,8 +51,10 @@ pub(super) async fn handle(
         let error_code = KafkaError::FetchSessionIdNotFound;
         return (FetchResponse { error_code, ..Default::default() }, FetchPermit::default());
     }
+
     deduplicate(&mut request.topics);
     let ids = topic_ids(call, &request.topics).await;
+
     // A client must learn of an error immediately.
     let may_wait = request.min_bytes > 0 && ids.iter().all(Result::is_ok);
     let wait_ms = if may_wait { request.max_wait_ms } else { 0 };
@@ -70,6 +72,7 @@ pub(super) async fn handle(
         isolation: isolation(request.isolation_level),
     };
     let Fetched { partitions, permit } = call.caller.fetch(command).await;
+
     // Without an error, a consumer would keep waiting here while a new leader has records.
     let is_isolated = call.caller.broker().is_isolated();
     let results = partitions.into_iter().map(|partition| match partition.result {
@@ -79,6 +82,7 @@ pub(super) async fn handle(
         result => result.map_err(|error| call.fail(&error)),
     });
     let mut results = without_gaps(call, results.collect()).await.into_iter();
+
     let responses = request.topics.into_iter().zip(ids).map(|(topic, id)| {
         let lineage = id.ok().and_then(|id| call.caller.broker().lineage(&id));
         let partitions = topic.partitions.iter().map(|partition| {
@@ -107,8 +111,11 @@ fn of_restored(
     if moves_consumer && epochs::is_fenced(lineage, partition, sends_epochs) {
         return Err(call.fail_with(ErrorCode::FencedEpoch));
     }
+
     let mut fetched = result?;
-    fetched.batches.iter_mut().for_each(|it| *it = with_epoch(it, lineage.epoch()));
+    for batch in &mut fetched.batches {
+        *batch = with_epoch(batch, lineage.epoch());
+    }
     Ok(fetched)
 }
 
@@ -182,6 +189,7 @@ async fn without_gaps(call: &Call<'_>, mut results: Vec<Batches>) -> Vec<Batches
     if !results.iter().flatten().any(|fetched| has_gaps(&fetched.batches)) {
         return results;
     }
+
     let count = results.len();
     let turn = REWRITES.acquire().await.expect("it is never closed");
     let rewriting = run_blocking(move || {
@@ -200,6 +208,7 @@ async fn without_gaps(call: &Call<'_>, mut results: Vec<Batches>) -> Vec<Batches
         }
         results
     });
+
     let stopping = |_| (0..count).map(|_| Err(call.fail_with(ErrorCode::Stopping))).collect();
     rewriting.await.unwrap_or_else(stopping)
 }

@@ -81,11 +81,13 @@ impl FrameMemory {
         if length <= START_BYTES_MAX {
             return None;
         }
+
         // A Produce request consists of batches, which stay in the frame. Other large requests are
         // long lists, which grow when they are decoded.
         let decoded = if api == ApiKey::Produce { 0 } else { length * EXPANSION_MAX };
         let bytes = length + decoded.min(DECODED_BYTES_MAX);
         let permits = u32::try_from(bytes).unwrap_or(u32::MAX).min(address_bytes_max(&self.node));
+
         // The quota comes first, so that a frame that waits for it holds nothing that other
         // addresses need.
         let quota = Arc::clone(&self.address).acquire_many_owned(permits).await;
@@ -113,6 +115,7 @@ pub(super) async fn start(
         Ok(Ok([]) | Err(_)) => return Err(Closed::Ended),
         Ok(Ok(_)) => {}
     }
+
     in_time(async {
         let mut prefix = [0; 4];
         let mut key = [0; 2];
@@ -136,6 +139,7 @@ pub(super) async fn sasl_message(
         if length > limit {
             return Err(FrameError::TooLong { length, limit }.into());
         }
+
         let mut message = vec![0; length];
         socket.read_exact(&mut message).await.map_err(|_| Closed::Incomplete)?;
         Ok(message)
@@ -180,10 +184,8 @@ impl StartedFrame {
         self.bytes.reserve_exact(end - self.bytes.len());
         while self.bytes.len() < end {
             let missing = end - self.bytes.len();
-            if matches!(
-                socket.read_buf(&mut (&mut self.bytes).limit(missing)).await,
-                Ok(0) | Err(_)
-            ) {
+            let read = socket.read_buf(&mut (&mut self.bytes).limit(missing)).await;
+            if matches!(read, Ok(0) | Err(_)) {
                 return Err(Closed::Incomplete);
             }
         }

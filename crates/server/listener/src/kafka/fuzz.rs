@@ -34,6 +34,7 @@ pub fn read_frames(sent: &[u8], piece_bytes: usize) -> (Vec<Bytes>, Option<&'sta
             }
         }
     };
+
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
     let runtime = runtime.expect("a runtime without I/O needs no resources");
     runtime.block_on(futures::future::join(writing, reading)).1

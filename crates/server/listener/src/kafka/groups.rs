@@ -37,6 +37,7 @@ pub(super) fn error_code(call: &Call<'_>, error: &GroupError) -> KafkaError {
         GroupError::Subscribed { .. } => Some(KafkaError::GroupSubscribedToTopic),
         _ => None,
     };
+
     // Most group responses have no field for the message.
     tracing::debug!(api = call.api.name(), client = call.client_id, %error, "rejected a request");
     let general = call.fail(error);

@@ -36,6 +36,7 @@ pub(super) async fn handle(
             })
         }
     };
+
     match issued {
         Ok((id, epoch)) => InitProducerIdResponse {
             producer_id: id.get(),

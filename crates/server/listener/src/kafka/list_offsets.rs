@@ -19,24 +19,28 @@ pub(super) async fn handle(call: &Call<'_>, request: ListOffsetsRequest) -> List
     let deadline = call.deadline(0);
     let names: Vec<&str> = request.topics.iter().map(|topic| topic.name.as_str()).collect();
     let topics = call.caller.topics_named(names, deadline).await;
+
     let mut queries = Vec::new();
     let isolation = isolation(request.isolation_level);
     for (topic, found) in request.topics.iter().zip(topics) {
         let id = found.map(|topic| topic.id).map_err(|error| call.fail(&error));
         queries.extend(topic.partitions.iter().map(|it| query(call, id?, it, isolation)));
     }
+
     let twice = repeated(queries.iter().flatten().map(|query| (query.topic, query.partition)));
     for query in &mut queries {
         if query.is_ok_and(|query| twice.contains(&(query.topic, query.partition))) {
             *query = Err(call.fail_with(ErrorCode::Malformed));
         }
     }
+
     let valid: Vec<OffsetQuery> = queries.iter().flatten().copied().collect();
     let mut found = call.caller.list_offsets(&valid, deadline).await.into_iter();
     let mut results = queries.into_iter().map(|query| {
         query?;
         found.next().expect("one result per query").map_err(|error| call.fail(&error))
     });
+
     let topics = request.topics.into_iter().map(|topic| {
         let partitions = topic.partitions.iter().zip(&mut results);
         let partitions = partitions.map(|(query, result)| response(query.partition_index, result));

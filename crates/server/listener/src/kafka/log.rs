@@ -46,6 +46,7 @@ impl ClientLog {
         if name.is_empty() {
             return;
         }
+
         let software = format!("{name:.64} {version:.64}");
         let mut seen = self.software.lock();
         if seen.len() < SOFTWARE_MAX && seen.insert(software.clone()) {

@@ -15,6 +15,7 @@ pub(super) async fn handle(
     if let Err(error) = call.caller.require_inspect().await {
         return DescribeLogDirsResponse { error_code: call.fail(&error), ..Default::default() };
     }
+
     let requested =
         request.topics.map(|all| listed(all.into_iter().map(|it| (it.topic, it.partitions))));
     let mut topics = Vec::new();
@@ -33,6 +34,7 @@ pub(super) async fn handle(
             topics.push(DescribeLogDirsTopic { name, partitions });
         }
     }
+
     let log_dir = call.config.data_dir.clone();
     let result = DescribeLogDirsResult { log_dir, topics, ..Default::default() };
     DescribeLogDirsResponse { results: vec![result], ..Default::default() }

@@ -97,6 +97,7 @@ impl<'a> Login<'a> {
             let violation = "chose a SASL mechanism other than PLAIN and OAUTHBEARER";
             (KafkaError::UnsupportedSaslMechanism, Some(violation))
         };
+
         let mechanisms = Mechanism::ALL.map(|known| known.name().to_owned()).into();
         (SaslHandshakeResponse { error_code, mechanisms }, violation.map(Closed::SaslViolation))
     }
@@ -119,6 +120,7 @@ impl<'a> Login<'a> {
             let response = failed(KafkaError::IllegalSaslState, "send SaslHandshake first");
             return Ok((response, Some(Closed::SaslViolation("did not choose a SASL mechanism"))));
         };
+
         // The text is the same for all invalid tokens, so that it does not help an attacker.
         let message = match self.sasl(message).await {
             Ok(()) => {
@@ -141,6 +143,7 @@ impl<'a> Login<'a> {
         let (Step::Chosen(mechanism) | Step::ChosenWithoutHeader(mechanism)) = self.step else {
             return Err(AccessError::Unauthenticated);
         };
+
         let mut message = mechanism.parse(message);
         if let Ok(Message { user, .. }) = &mut message
             && self.caller.credential() != Credential::None
@@ -166,6 +169,7 @@ impl<'a> Login<'a> {
             address: Some(self.address),
             ..Presented::default()
         };
+
         self.caller = Box::pin(self.gate.authenticate(presented)).await?;
         self.step = Step::LoggedIn(mechanism);
         Ok(())

@@ -27,13 +27,19 @@ pub(super) const CREATED_TOPICS_MAX: usize = 100;
 /// How long a request waits for the topics that it creates. The client retries after that.
 const CREATE_WAIT_MS: i32 = 1_000;
 
+/// The workarounds that the client of a connection needs.
+#[derive(Clone, Copy)]
+pub(super) struct Workarounds {
+    pub(super) needs_stand_ins: bool,
+    pub(super) is_librdkafka: bool,
+}
+
 /// Handles a request. A topic that is listed more than once is described once. Also returns the
 /// reason to close the connection after the response. It waits briefly for elections.
 pub(super) async fn handle(
     call: &Call<'_>,
     request: MetadataRequest,
-    needs_stand_ins: bool,
-    is_librdkafka: bool,
+    Workarounds { needs_stand_ins, is_librdkafka }: Workarounds,
 ) -> (MetadataResponse, Option<Closed>) {
     let may_create = request.allow_auto_topic_creation;
     // The admin client takes the addresses of nodes only from responses without topics.
@@ -41,6 +47,7 @@ pub(super) async fn handle(
     // From 2.10 on, librdkafka waits forever for a group's coordinator that is omitted while it sends
     // the offsets of a transaction. Its requests to every node follow metadata without named topics.
     let lists_absent = is_librdkafka && request.topics.as_ref().is_some_and(|it| !it.is_empty());
+
     let filter = filter(request.topics, call.version);
     let mut metadata = call.caller.cluster_metadata(&filter, call.deadline(0)).await;
     let created = if may_create { create(call, &metadata.topics).await } else { HashMap::new() };
@@ -48,6 +55,7 @@ pub(super) async fn handle(
         metadata = call.caller.cluster_metadata(&filter, call.deadline(0)).await;
     }
     call.caller.broker().wait_for_leaders(&mut metadata).await;
+
     let alive: Vec<NodeId> =
         metadata.nodes.iter().filter(|node| node.is_alive).map(|node| node.node).collect();
     let (mut brokers, controller_id) = brokers(call, &metadata, lists_absent);
@@ -55,6 +63,7 @@ pub(super) async fn handle(
         add_stand_ins(call, &mut brokers);
     }
     let closing = call.caller.broker().is_isolated().then_some(Closed::Isolated);
+
     let mut budget = YieldBudget::default();
     let mut topics = Vec::with_capacity(metadata.topics.len());
     for found in metadata.topics {
@@ -78,6 +87,7 @@ pub(super) async fn handle(
             },
         });
     }
+
     let cluster_id = Some(metadata.cluster.to_string());
     (MetadataResponse { brokers, cluster_id, controller_id, topics, ..Default::default() }, closing)
 }
@@ -149,6 +159,7 @@ fn filter(topics: Option<Vec<MetadataRequestTopic>>, version: i16) -> TopicFilte
     let Some(topics) = topics.filter(|topics| version > 0 || !topics.is_empty()) else {
         return TopicFilter { is_all: true, ..TopicFilter::default() };
     };
+
     let mut filter = TopicFilter::default();
     let mut names = HashSet::new();
     let mut ids = HashSet::new();
@@ -224,6 +235,7 @@ fn topic(call: &Call<'_>, view: &TopicView, alive: &[NodeId]) -> MetadataRespons
             offline_replicas: replicas(&|node| !alive.contains(node)),
         }
     };
+
     MetadataResponseTopic {
         name: Some(view.topic.name.to_string()),
         topic_id: view.topic.id.get(),

@@ -35,9 +35,11 @@ pub(super) async fn elect(call: &Call<'_>, request: ElectLeadersRequest) -> Elec
         let message = format!("election type {election_type} is unknown: use 0 or 1");
         return rejected(requested, &call.reject(ErrorCode::Malformed, message));
     }
+
     let deadline = call.deadline(timeout_ms);
     call.caller.refresh_metadata(deadline).await;
     let metadata = call.caller.cluster_metadata(&filter(requested.as_ref()), deadline).await;
+
     // One transfer at a time, because each briefly blocks the writes of its shard.
     let mut outcomes = BTreeMap::new();
     let mut replica_election_results = Vec::new();
@@ -51,6 +53,7 @@ pub(super) async fn elect(call: &Call<'_>, request: ElectLeadersRequest) -> Elec
             Some(requested) => requested.get(&topic).into_iter().flatten().copied().collect(),
             None => (0..).take(partitions.len()).collect(),
         };
+
         let mut partition_result = Vec::new();
         for index in indexes {
             let Some(partition) = usize::try_from(index).ok().and_then(|at| partitions.get(at))
@@ -61,11 +64,13 @@ pub(super) async fn elect(call: &Call<'_>, request: ElectLeadersRequest) -> Elec
                     .push(PartitionElectionResult { error_code, ..result(index, None) });
                 continue;
             };
+
             if let Entry::Vacant(entry) = outcomes.entry(partition.shard) {
                 entry.insert(transfer(call, election_type, partition, deadline).await.err());
             }
             partition_result.push(result(index, outcomes[&partition.shard].as_ref()));
         }
+
         partition_result
             .retain(|it| requested.is_some() || it.error_code != KafkaError::ElectionNotNeeded);
         replica_election_results.push(ReplicaElectionResult { topic, partition_result });
@@ -91,6 +96,7 @@ async fn transfer(
             "only a majority of the replicas can elect a leader: run `quipu doctor`".to_owned();
         return Err(Failure { code: KafkaError::EligibleLeadersNotAvailable, message });
     }
+
     let target = preferred
         .ok_or_else(|| call.reject(ErrorCode::LeaderUnknown, "the partition is moving: retry"))?;
     check_deadline(call, deadline)?;
@@ -136,14 +142,17 @@ pub(super) async fn list_moves(
     let mut response = ListPartitionReassignmentsResponse::default();
     if let Err(error) = call.caller.require_inspect().await {
         let Failure { code, message } = call.failure(&error);
-        (response.error_code, response.error_message) = (code, Some(message));
+        response.error_code = code;
+        response.error_message = Some(message);
         return response;
     }
+
     let requested =
         request.topics.map(|all| listed(all.into_iter().map(|it| (it.name, it.partition_indexes))));
     let deadline = call.deadline(request.timeout_ms);
     call.caller.refresh_metadata(deadline).await;
     let metadata = call.caller.cluster_metadata(&filter(requested.as_ref()), deadline).await;
+
     let mut budget = YieldBudget::default();
     for view in metadata.topics {
         let Ok(view) = view else { continue };

@@ -46,6 +46,7 @@ pub(super) async fn submit(call: &Call<'_>, request: ProduceRequest) -> Submitte
     let deadline = call.deadline(request.timeout_ms);
     let names: Vec<&str> = request.topic_data.iter().map(|topic| topic.name.as_str()).collect();
     let topics = call.caller.topics_named(names, deadline).await;
+
     let mut responses = Vec::new();
     let mut sequences = Vec::new();
     let mut entries = Vec::new();
@@ -78,6 +79,7 @@ pub(super) async fn submit(call: &Call<'_>, request: ProduceRequest) -> Submitte
             });
         responses.push(TopicProduceResponse { partition_responses: partitions.collect(), name });
     }
+
     // Not `Acks::Leader` for `acks=1`, because the response must contain the offset, which is
     // assigned when a quorum has the batch.
     let acks = if request.acks == 0 { Acks::None } else { Acks::Quorum };
@@ -101,6 +103,7 @@ impl Submitted {
             Ok(appends) => Ok(join_all(appends).await.into_iter()),
             Err(error) => Err(error),
         };
+
         let partitions = responses.iter_mut().flat_map(|topic| &mut topic.partition_responses);
         for (response, sequence) in partitions.zip(sequences) {
             let mut is_gap = false;
@@ -120,9 +123,11 @@ impl Submitted {
                     rejections.report(stream, sequence, response.error_code, is_gap);
             }
         }
+
         if acks != Acks::None {
             return Ok(Some(ProduceResponse { responses, ..Default::default() }));
         }
+
         let mut partitions = responses.into_iter().flat_map(|topic| topic.partition_responses);
         match partitions.find(|response| response.error_code != KafkaError::None) {
             Some(failed) => Err(Closed::Unacknowledged {

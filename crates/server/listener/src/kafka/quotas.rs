@@ -77,6 +77,7 @@ pub(super) async fn admit(
         let timeout = if frame.is_unacknowledged() { Duration::MAX } else { MUTE_MAX };
         return caller.throttle(usage, timeout).await.map(|()| None);
     }
+
     let empty = |Throttled { pause, .. }| FetchResponse {
         throttle_time_ms: millis(pause),
         ..Default::default()
@@ -94,6 +95,7 @@ pub(super) fn with_pause(caller: &Caller, api: ApiKey, mut response: Response) -
             })+
         };
     }
+
     if !pause.is_zero() {
         set! {
             Produce Fetch ListOffsets InitProducerId CreateTopics DeleteTopics CreatePartitions

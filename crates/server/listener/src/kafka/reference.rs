@@ -90,6 +90,7 @@ fn topic_settings() -> String {
             Meaning::Ignored(_) => ignored.push(format!("`{name}`")),
         }
     }
+
     format!(
         "## Topic settings\n\nCreateTopics, DescribeConfigs, AlterConfigs and \
          IncrementalAlterConfigs use Kafka's names and units. If Kafka accepts a value outside the \
@@ -128,6 +129,7 @@ fn node_settings() -> String {
     let facts = NodeFacts { node: NodeId::new(1), replication: 1, config: &config };
     let entries = config_map::describe_node(&facts);
     let names: Vec<String> = entries.iter().map(|entry| format!("`{}`", entry.name)).collect();
+
     format!(
         "## Broker settings\n\nDescribeConfigs reports these read-only settings for a broker: {}. \
          A request to change a broker's settings is rejected with error 42.\n",

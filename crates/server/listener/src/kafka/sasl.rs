@@ -65,6 +65,7 @@ fn bearer(text: &str) -> Option<Message<'_>> {
         "" => None,
         identity => Some(identity.strip_prefix("a=")?.replace("=3D", "=")),
     };
+
     let mut values = pairs.split('\x01').filter_map(|pair| pair.strip_prefix("auth="));
     let (scheme, token) = values.next()?.split_once(' ')?;
     let is_valid = scheme.eq_ignore_ascii_case("bearer") && values.next().is_none();

@@ -19,6 +19,7 @@ pub fn serve(mut port: Port, env: KafkaEnv, tasks: &TaskGroup) {
     let connections = tasks.clone();
     let env = Arc::new(env);
     let log = Arc::new(ClientLog::default());
+
     tasks.spawn("server", OnExit::StopNode, async move {
         let mut quotas = AddressQuotas::new(env.memory.clone());
         loop {

@@ -28,6 +28,7 @@ pub(super) async fn create(call: &Call<'_>, request: CreateTopicsRequest) -> Cre
         };
         creations.push((topic.name.clone(), new));
     }
+
     let results = creations.into_iter().map(|(name, new)| async move {
         match create_one(call, new, deadline).await {
             Ok(topic) => created(&topic),
@@ -65,15 +66,18 @@ fn new_topic(
         let message = format!("{partitions} partitions are not valid: use 1 or more, or -1");
         call.reject(ErrorCode::InvalidPartitions, message)
     })?;
+
     let default = policy.replication.unwrap_or_else(|| call.caller.broker().default_replication());
     let replication = positive(given, default.into()).ok_or_else(|| {
         let message = format!("replication factor {given} is not valid: use 1 or more, or -1");
         call.reject(ErrorCode::InvalidReplication, message)
     })?;
+
     let configs = topic.configs.iter().map(|it| (it.name.as_str(), it.value.as_deref()));
     let level = call.caller.broker().finalized_level();
     let config = config_map::settings(configs, u8::try_from(replication).unwrap_or(u8::MAX), level)
         .map_err(|message| call.reject(ErrorCode::InvalidConfig, message))?;
+
     // A topic without a factor of its own gets more replicas when a small cluster grows.
     let replication = if given < 0 { 0 } else { replication };
     let name = topic.name.clone();
@@ -91,11 +95,13 @@ fn counts(call: &Call<'_>, topic: &CreatableTopic) -> Result<(i32, i32), Failure
                        replication factor";
         return Err(call.reject(ErrorCode::Malformed, message));
     }
+
     let replicas = first.broker_ids.len();
     if replicas == 0 || topic.assignments.iter().any(|it| it.broker_ids.len() != replicas) {
         let message = "all partitions must have the same number of replicas, and at least one";
         return Err(call.reject(ErrorCode::InvalidPlacement, message));
     }
+
     let count = |count: usize| i32::try_from(count).unwrap_or(i32::MAX);
     Ok((count(topic.assignments.len()), count(replicas)))
 }
@@ -131,6 +137,7 @@ pub(super) async fn delete(call: &Call<'_>, request: DeleteTopicsRequest) -> Del
     let mut topics = request.topics;
     topics.extend(request.topic_names.into_iter().map(by_name));
     let twice = &repeated(topics.iter().map(|topic| (topic.name.clone(), topic.topic_id)));
+
     let results = topics.into_iter().map(|DeleteTopicState { name, topic_id }| async move {
         let deleted = if twice.contains(&(name.clone(), topic_id)) {
             Err(call.reject(ErrorCode::Malformed, LISTED_TWICE))
@@ -149,6 +156,7 @@ pub(super) async fn delete(call: &Call<'_>, request: DeleteTopicsRequest) -> Del
             },
         }
     });
+
     let responses = in_order(results).await;
     DeleteTopicsResponse { responses, ..Default::default() }
 }
@@ -167,6 +175,7 @@ async fn delete_one(
             return Err(call.reject(ErrorCode::Malformed, "set either the topic's name or its id"));
         }
     };
+
     let deleted = call.caller.delete_topic(&name, deadline).await;
     deleted.map(|id| (name, id)).map_err(|error| call.failure(&error))
 }

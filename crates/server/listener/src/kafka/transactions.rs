@@ -45,6 +45,7 @@ pub(super) async fn add_partitions(
         },
         Err(code) => (Vec::new(), code),
     };
+
     let mut own = own.into_iter();
     let topics = topics.into_iter().map(|AddPartitionsToTxnTopic { name, partitions }| {
         let results = partitions.into_iter().map(|partition_index| {
@@ -67,6 +68,7 @@ async fn check(
     for (topic, id) in topics.iter().zip(groups::topic_ids(call, names, deadline).await?) {
         found.extend(topic.partitions.iter().map(|it| groups::existing_partition(call, id, *it)));
     }
+
     let named: Vec<_> = found.iter().flatten().copied().collect();
     let checks = call.caller.check_participants(&named, deadline).await;
     for (partition, check) in found.iter_mut().filter(|it| it.is_ok()).zip(checks) {

@@ -35,9 +35,11 @@ impl Failures {
             repeat(known, &record);
             return None;
         }
+
         if self.second.0 != now.as_secs() {
             self.second = (now.as_secs(), 0);
         }
+
         let caller = (record.principal.clone(), record.address.clone());
         let is_caller_full = self.callers.get(&caller).is_some_and(|it| *it >= PER_CALLER_MAX);
         if !is_caller_full && self.second.1 < PER_SECOND_MAX && self.entries.len() < ENTRIES_MAX {
@@ -46,6 +48,7 @@ impl Failures {
             self.entries.insert(key, Record { trace: None, ..record.clone() });
             return Some(record);
         }
+
         let (principal, address) = if is_caller_full { caller } else { (None, None) };
         let bare = Record::new(record.time, record.kind, record.outcome);
         let bare = Record { principal, address, detail: Some(COUNT_ONLY.to_owned()), ..bare };

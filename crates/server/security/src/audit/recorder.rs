@@ -91,7 +91,9 @@ struct Seen {
 /// Adds a value unless the list has it or is full. Returns whether it was added.
 fn insert<T: PartialEq>(list: &mut Vec<T>, value: T) -> bool {
     let is_added = list.len() < LOGIN_VARIANTS_MAX && !list.contains(&value);
-    list.extend(is_added.then_some(value));
+    if is_added {
+        list.push(value);
+    }
     is_added
 }
 
@@ -162,6 +164,7 @@ impl Recorder {
         if !self.is_active() {
             return;
         }
+
         let mut queue = self.queue.lock();
         if queue.records.len() < QUEUE_MAX {
             queue.records.push(record);
@@ -174,8 +177,14 @@ impl Recorder {
     /// Records a failure, merged with its repetitions. Returns whether a record was queued.
     pub fn add_failure(&self, record: Record) -> bool {
         let now = self.node.clock.monotonic();
-        let first = self.is_active().then(|| self.failures.lock().add(record, now)).flatten();
-        first.map(|record| self.add(record)).is_some()
+        if !self.is_active() {
+            return false;
+        }
+
+        let first = self.failures.lock().add(record, now);
+        let Some(record) = first else { return false };
+        self.add(record);
+        true
     }
 
     /// Records a rejected login. `principal` is known if the credential is genuine but no longer valid.
@@ -211,6 +220,7 @@ impl Recorder {
         if self.config.when_full != WhenFull::Refuse || !self.is_active() {
             return Ok(());
         }
+
         let detail = format!("started: {:.8000}", act.detail.as_deref().unwrap_or_default());
         let record = Record { detail: Some(detail), ..act.clone() };
         let now = self.now();
@@ -234,6 +244,7 @@ impl Recorder {
             Some(_) => Arc::new(Actor { claimed_address, ..Actor::clone(actor) }),
             None => Arc::clone(actor),
         };
+
         let now = self.node.clock.monotonic();
         let mut logins = self.logins.lock();
         let hash = logins.hasher().hash_one(identity);
@@ -243,6 +254,7 @@ impl Recorder {
             claims: vec![claimed_address],
             identities: vec![hash],
         };
+
         let mut is_new = true;
         let mut is_claim_kept = true;
         if let Some(seen) = logins.get_mut(actor) {
@@ -267,6 +279,7 @@ impl Recorder {
         } else {
             return Ok(Arc::clone(actor));
         }
+
         if is_new {
             let record = self.describe(Some(&claiming), Kind::Login, Outcome::Ok);
             self.add(Record { detail: identity.map(str::to_owned), ..record });
@@ -285,6 +298,7 @@ impl Recorder {
         if offsets.is_empty() {
             return;
         }
+
         let key = TrafficKey {
             actor: Arc::clone(actor),
             kind: if group.is_some() { Kind::Commit } else { Kind::Read },
@@ -300,6 +314,7 @@ impl Recorder {
         if key.actor.principal.is_node() {
             return;
         }
+
         let TrafficKey { kind, outcome, topic, .. } = key;
         let actor = Arc::clone(&key.actor);
         let group = key.group.clone();
@@ -315,6 +330,7 @@ impl Recorder {
                 ..self.describe(Some(&actor), kind, outcome)
             }
         };
+
         let mut traffic = self.traffic.lock();
         traffic.add(key, events, describe);
         if traffic.is_large() {
@@ -329,6 +345,7 @@ impl Recorder {
         self.with_spool(move |spool| {
             let Queue { mut records, lost } = std::mem::take(&mut *this.queue.lock());
             spool.count_lost(lost);
+
             let now = this.now();
             if ends_interval {
                 let monotonic = this.node.clock.monotonic();
@@ -343,6 +360,7 @@ impl Recorder {
                     spool.count_lost(lost);
                 }
             }
+
             spool.append(records, now)
         })
         .await;
@@ -361,6 +379,7 @@ impl Recorder {
                 let dir = this.config.dir.display();
                 this.node.tasks.fatal().stop_node(format!("the audit file in {dir}: {error}"));
             });
+
             let status = spool.status();
             let is_full = status.is_full;
             metrics::audit_file(status.written - status.shipped, is_full);
@@ -408,6 +427,7 @@ impl Drop for Publishing {
             Some(base) => (Outcome::Ok, Events::At(partition.index.get(), base..base + count)),
             None => (Outcome::Unknown, Events::Counted(count)),
         };
+
         let actor = Arc::clone(&self.actor);
         let topic = partition.topic;
         let key = TrafficKey { actor, kind: Kind::Publish, outcome, topic, group: None };

@@ -80,6 +80,7 @@ impl Spool {
         let file = open(&*disk, &path)?;
         let marker = open(&*disk, &dir.join(SHIPPED))?;
         reported.extend(serde_json::from_slice::<Head>(&read_all(&*marker)?).ok());
+
         let bytes = read_all(&*file)?;
         let mut last = None::<Head>;
         let mut end = 0;
@@ -97,6 +98,7 @@ impl Spool {
             }
             last = Some(line.head());
         }
+
         let is_ahead = |it: &Head| last.is_some_and(|at| it.chain == at.chain && it.seq > at.seq);
         let problem = if bytes[end..].contains(&b'\n') {
             write_atomic(&*disk, &dir.join(DAMAGED), &bytes[end..])?;
@@ -106,11 +108,13 @@ impl Spool {
         } else {
             None
         };
+
         // The last process may have exited between a write and its flush.
         file.set_len(wide(end))?;
         file.sync_data()?;
         disk.sync_dir(dir)?;
         disk.sync_dir(dir.parent().unwrap_or(dir))?;
+
         let chain = last.filter(|_| problem.is_none()).map(Chain::resume);
         let spool = Self {
             disk,
@@ -163,8 +167,11 @@ impl Spool {
         let mut text = String::new();
         let mut kinds = Vec::new();
         let mut add = |text: &mut String, record| {
-            chain.append(record).into_iter().for_each(|line| text.extend([line.as_str(), "\n"]));
+            for line in chain.append(record) {
+                text.extend([line.as_str(), "\n"]);
+            }
         };
+
         for record in records {
             let is_admitted = matches!(record.kind, Kind::Login | Kind::Admin | Kind::Access)
                 && record.outcome != Outcome::Failed;
@@ -178,6 +185,7 @@ impl Spool {
                 self.count_lost(1);
             }
         }
+
         // The first loss is recorded immediately, because a crash would erase the count.
         let has_space = self.has_space(text.len());
         let records_loss =
@@ -190,6 +198,7 @@ impl Spool {
         if text.is_empty() {
             return Ok(());
         }
+
         if let Err(error) = self.file.write_all_at(text.as_bytes(), wide(self.end)) {
             if !std::mem::replace(&mut self.has_write_failed, true) {
                 tracing::error!(path = %self.path.display(), %error, "cannot write audit records");
@@ -200,8 +209,12 @@ impl Spool {
             return Ok(());
         }
         self.file.sync_data()?;
-        kinds.into_iter().for_each(metrics::audit_recorded);
-        (self.chain, self.has_write_failed) = (chain, false);
+
+        for kind in kinds {
+            metrics::audit_recorded(kind);
+        }
+        self.chain = chain;
+        self.has_write_failed = false;
         self.end += text.len();
         self.is_loss_recorded = !has_space && (self.is_loss_recorded || records_loss);
         if records_loss {
@@ -227,6 +240,7 @@ impl Spool {
     pub fn mark_shipped(&mut self, lines: &[Bytes]) -> io::Result<()> {
         let Some(last) = lines.last() else { return Ok(()) };
         self.shipped += lines.iter().map(|line| line.len() + 1).sum::<usize>();
+
         let heads: Vec<Head> =
             lines.iter().filter_map(|it| Some(Line::parse(it).ok()?.head())).collect();
         if let Some(head) = heads.last() {
@@ -236,18 +250,21 @@ impl Spool {
             drop(written.and_then(|()| self.marker.set_len(wide(json.len()))));
         }
         self.heads.extend(heads.into_iter().map(|head| (head.chain, head)));
+
         // The last shipped line stays, because the chain continues from it.
         let obsolete = self.shipped - last.len() - 1;
         if obsolete < (self.limit.bytes / 16).max(self.end - obsolete) {
             return Ok(());
         }
+
         let mut rest = vec![0; self.end - obsolete];
         self.file.read_exact_at(&mut rest, wide(obsolete))?;
         let replaced = write_atomic(&*self.disk, &self.path, &rest);
         self.file = self.disk.open(&self.path, OpenMode::ReadWrite)?;
         match replaced {
             Ok(()) => {
-                (self.end, self.shipped) = (rest.len(), self.shipped - obsolete);
+                self.end = rest.len();
+                self.shipped -= obsolete;
                 self.removed += obsolete;
                 Ok(())
             }

@@ -46,6 +46,7 @@ impl<K: Eq + Hash> Traffic<K> {
             self.lost += 1;
             return;
         }
+
         let entry = self.entries.entry(key).or_insert_with(|| {
             self.weight += ENTRY_WEIGHT;
             Entry { record: describe(), partitions: BTreeMap::new() }

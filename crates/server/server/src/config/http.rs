@@ -97,15 +97,19 @@ fn issuer(text: &str) -> Result<String, String> {
     let is_allowed = |it: u8| it.is_ascii_graphic() && !b"?#".contains(&it);
     let is_url =
         text.starts_with("https://") && text.bytes().all(is_allowed) && split(text).is_some();
-    (is_url || text.is_empty()).then(|| text.to_owned()).ok_or_else(|| {
-        "not https://HOST[:PORT][/PATH]: use the claim iss of the provider's tokens".to_owned()
-    })
+    if is_url || text.is_empty() {
+        Ok(text.to_owned())
+    } else {
+        Err("not https://HOST[:PORT][/PATH]: use the claim iss of the provider's tokens".to_owned())
+    }
 }
 
 fn scopes(list: &str) -> Result<String, String> {
     let scopes = Vec::from_iter(items(list));
-    let joined = scopes.contains(&"openid").then(|| scopes.join(" "));
-    joined.ok_or_else(|| "add the scope openid, without which there is no ID token".to_owned())
+    if !scopes.contains(&"openid") {
+        return Err("add the scope openid, without which there is no ID token".to_owned());
+    }
+    Ok(scopes.join(" "))
 }
 
 fn url(text: &str) -> Result<String, String> {
@@ -113,10 +117,12 @@ fn url(text: &str) -> Result<String, String> {
         .ok_or("not http(s)://HOST[:PORT][/PATH], for example https://quipu.example.org")?;
     // The path begins every link, and browsers would read a link that begins with `//` as a host.
     let is_plain = |segment: &str| is_unreserved(segment) && segment != "." && segment != "..";
-    path.split('/').skip(1).all(is_plain).then(|| origin + path).ok_or_else(|| {
-        "each segment of the path must consist of A-Z a-z 0-9 - . _ ~, and not be . or .."
-            .to_owned()
-    })
+    if !path.split('/').skip(1).all(is_plain) {
+        let rule =
+            "each segment of the path must consist of A-Z a-z 0-9 - . _ ~, and not be . or ..";
+        return Err(rule.to_owned());
+    }
+    Ok(origin + path)
 }
 
 fn origin(text: &str) -> Result<String, String> {
@@ -131,6 +137,7 @@ fn split(url: &str) -> Option<(String, &str)> {
     let (scheme, rest) = url.split_once("://")?;
     let (scheme, default_port) =
         [("http", 80), ("https", 443)].into_iter().find(|it| it.0.eq_ignore_ascii_case(scheme))?;
+
     let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
     let (host, port) = match authority.rsplit_once(':').filter(|_| !authority.ends_with(']')) {
         Some((host, port)) => (host, port.parse::<u16>().ok().filter(|port| *port > 0)?),
@@ -138,8 +145,10 @@ fn split(url: &str) -> Option<(String, &str)> {
     };
     let host = match host.strip_prefix('[') {
         Some(rest) => format!("[{}]", rest.strip_suffix(']')?.parse::<Ipv6Addr>().ok()?),
-        None => is_unreserved(host).then(|| host.to_ascii_lowercase())?,
+        None if is_unreserved(host) => host.to_ascii_lowercase(),
+        None => return None,
     };
+
     let port = if port == default_port { String::new() } else { format!(":{port}") };
     Some((format!("{scheme}://{host}{port}"), path.trim_end_matches('/')))
 }

@@ -166,6 +166,7 @@ impl Layers {
                 reason: error.message().to_owned(),
             }
         })?;
+
         let at = |span: std::ops::Range<usize>| Origin::File {
             path: path.to_owned(),
             line: line_of(text, span.start),
@@ -273,6 +274,7 @@ impl Layers {
                 reason: reason.to_owned(),
             });
         }
+
         self.values.insert(setting.key, Resolved { text, origin });
         Ok(())
     }

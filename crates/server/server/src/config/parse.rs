@@ -45,9 +45,11 @@ impl Config {
             dns_cache_time: reader.duration("cluster.dns-cache-time")?,
             form_after: reader.duration("cluster.form-after")?,
         };
+
         let http = HttpConfig::parse(&reader)?;
         let listeners = reader.listeners(&node, &cluster, &http)?;
         reader.check_ports(&listeners)?;
+
         let config = Self {
             node,
             cluster,
@@ -102,6 +104,7 @@ impl Config {
             },
             canary: CanaryConfig { interval: reader.duration("canary.interval")? },
         };
+
         config.check()?;
         Ok(config)
     }
@@ -121,6 +124,7 @@ impl Config {
                 raft.election_max, raft.election_min
             ));
         }
+
         let ClusterConfig { bootstrap, join, rejoins, .. } = &self.cluster;
         let Some(node) = self.node.id else { return Ok(()) };
         if !bootstrap.is_empty() && !bootstrap.iter().any(|(id, _)| *id == node) {
@@ -152,6 +156,7 @@ impl Reader<'_> {
                 "not http://host:port; TLS is left to a collector on this machine".to_owned()
             })?;
             check_host_port(at.trim_end_matches('/'))?;
+
             if !cfg!(feature = "otel") {
                 return Err(
                     "this binary exports no spans: build it with --features otel".to_owned()
@@ -198,6 +203,7 @@ impl Reader<'_> {
             0 => Err("clients cannot find port 0; choose a port, for example 9192".to_owned()),
             _ => Ok(()),
         })?;
+
         let peer = self.address("listeners.peer")?;
         let own = cluster.bootstrap.iter().find(|(id, _)| Some(*id) == node.id).map(|(_, at)| at);
         let peer_advertise = self.advertise("listeners.peer-advertise", own, peer)?;
@@ -215,6 +221,7 @@ impl Reader<'_> {
             );
             return Err(ConfigError::Contradiction { reason });
         }
+
         let client_advertise = self.advertise("listeners.client-advertise", None, client)?;
         let hosts = self.parse("http.hosts", |list| Hosts::new(list, &client_advertise))?;
         Ok(ListenersConfig {
@@ -242,6 +249,7 @@ impl Reader<'_> {
             ("metrics", listeners.metrics),
         ];
         ports.extend(kafka.chain(http.map(|it| (it.name, it.address))).filter(is_set));
+
         for (at, (name, address)) in ports.iter().enumerate() {
             if let Some((other, _)) = ports[..at].iter().find(|(_, it)| collide(*it, *address)) {
                 let port = address.port();
@@ -271,6 +279,7 @@ impl Reader<'_> {
             if self.text(key)?.is_empty() {
                 continue;
             }
+
             let address = self.address(key)?;
             let advertise = self.parse(advertise_key, |text| match text {
                 "" if address.ip().is_unspecified() => Err(wildcard(address)),
@@ -293,16 +302,15 @@ impl Reader<'_> {
                 let (id, address) = match item.split_once('@') {
                     Some((id, address)) => {
                         let invalid = |_| format!("{id:?} in {item:?} is not a node id");
-                        (
-                            NodeId::new(id.parse::<NonZeroU32>().map_err(invalid)?.get().into()),
-                            address,
-                        )
+                        let number = id.parse::<NonZeroU32>().map_err(invalid)?;
+                        (NodeId::new(number.get().into()), address)
                     }
                     None if text.contains('@') => {
                         return Err(format!("{item:?} is not id@host:port like the other entries"));
                     }
                     None => (NodeId::new(position), item),
                 };
+
                 check_reachable(address)?;
                 if peers.iter().any(|(other, _)| *other == id) {
                     return Err(format!("node {id} is listed twice"));
@@ -380,7 +388,7 @@ fn check_host_port(text: &str) -> Result<(), String> {
         .rsplit_once(':')
         .filter(|(host, _)| !host.contains(['@', ' ', '/']))
         .is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok_and(|p| p > 0));
-    fits.then_some(()).ok_or_else(|| format!("{text:?} is not host:port"))
+    if fits { Ok(()) } else { Err(format!("{text:?} is not host:port")) }
 }
 
 #[cfg(test)]

@@ -38,10 +38,11 @@ impl Reader<'_> {
         else {
             unreachable!("{key} has no bounds");
         };
+
         self.parse(key, |text| {
             let value = parse(text)?;
             let fits = (min..=max).contains(&value);
-            fits.then_some(value).ok_or_else(|| format!("out of bounds; expected a {kind}"))
+            if fits { Ok(value) } else { Err(format!("out of bounds; expected a {kind}")) }
         })
     }
 

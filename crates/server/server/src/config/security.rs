@@ -96,13 +96,15 @@ impl SecurityConfig {
         let files = reader.files("tls.certificate", "tls.key", reader.path("tls.ca")?)?;
         let peer_ca = reader.path("tls.peer-ca")?.or(reader.path("tls.ca")?);
         let peer_files = reader.files("tls.peer-certificate", "tls.peer-key", peer_ca.clone())?;
+
         let with_files = if files.is_some() { Enforcement::Require } else { Enforcement::Off };
         let client = reader.enforcement("tls.client", with_files)?;
         let has_own_files = peer_files.is_some() && files.is_none();
-        let peer = reader
-            .enforcement("tls.peer", if has_own_files { Enforcement::Require } else { client })?;
+        let peer_auto = if has_own_files { Enforcement::Require } else { client };
+        let peer = reader.enforcement("tls.peer", peer_auto)?;
         let peer_files = peer_files.or_else(|| Some(Files { ca: peer_ca, ..files.clone()? }));
         let logins = reader.enforcement("auth.client", client)?;
+
         let config = Self {
             client: port("tls.client", client, files)?,
             peer: port("tls.peer", peer, peer_files)?,
@@ -190,6 +192,7 @@ fn auth(reader: &Reader<'_>, enforcement: Enforcement) -> Result<AuthConfig, Con
         let names = list.split(',').map(str::trim).filter(|name| !name.is_empty());
         names.map(|name| Principal::user(name).map_err(|error| error.to_string())).collect()
     })?;
+
     Ok(AuthConfig {
         enforcement,
         admins,
@@ -212,7 +215,7 @@ pub fn check_cluster_name(name: &str) -> Result<(), String> {
     let is_allowed =
         |it: u8| it.is_ascii_lowercase() || it.is_ascii_digit() || b"._-".contains(&it);
     let is_valid = (1..=255).contains(&name.len()) && name.bytes().all(is_allowed);
-    is_valid.then_some(()).ok_or_else(|| "use 1 to 255 of a-z 0-9 . _ -".to_owned())
+    if is_valid { Ok(()) } else { Err("use 1 to 255 of a-z 0-9 . _ -".to_owned()) }
 }
 
 impl Reader<'_> {

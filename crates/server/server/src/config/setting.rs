@@ -487,6 +487,7 @@ pub fn reference() -> String {
          are no months or years. Settings are rounded down to milliseconds.\n\n\
          | Key | Value | Default | Meaning |\n|---|---|---|---|\n",
     );
+
     for setting in all() {
         let default = match setting.default {
             None => "required".to_owned(),
@@ -497,6 +498,7 @@ pub fn reference() -> String {
             format!("| `{}` | {} | {default} | {} |\n", setting.key, setting.kind, setting.doc);
         page.push_str(&line);
     }
+
     page.push_str(
         "\n## Topic settings\n\nSet these with `--config KEY=VALUE` in `quipu topic create` and \
          `quipu topic alter`. `quipu topic describe` shows a topic's values, including the \

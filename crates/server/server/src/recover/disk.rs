@@ -43,13 +43,16 @@ impl Disk {
             }
             opened => opened?,
         };
+
         let node = identity.node();
         let time = SavedClock::new(quipu_disk::real(), dir).read();
         let time = time.and_then(|time| jiff::Timestamp::from_millisecond(time.get()).ok());
         let last_running = time.map(|time| time.strftime("%Y-%m-%dT%H:%MZ").to_string());
+
         let own = [format!("node.id={node}"), format!("node.data-dir={}", dir.display())];
         let layers = Layers::defaults().flags(own.iter().map(String::as_str))?;
         let config = Config::from_layers(&layers)?;
+
         let opened = if identity.has_journal()? {
             let (fatal, _reason) = Fatal::new();
             local::open_blocking(&config, identity.clone(), fatal)
@@ -71,6 +74,7 @@ impl Disk {
                 (local, Some(Damaged { why, remains }))
             }
         };
+
         let residents = local.residence().residents()?;
         let dir = dir.to_owned();
         Ok(Self { node, dir, local, residents, config, last_running, damaged })

@@ -123,6 +123,7 @@ pub(super) fn shards(
     let all = |shard: ShardId| -> anyhow::Result<Vec<Held>> {
         disks.iter().filter_map(|disk| disk.held(shard).transpose()).collect()
     };
+
     let newest = &disks[newest];
     let missing = find_missing(disks, ShardId::METADATA, newest, |is_such| {
         newest.has_metadata_majority(is_such)
@@ -137,6 +138,7 @@ pub(super) fn shards(
         missing,
         lost: lost_tail(image, ShardId::METADATA, newest, missing)?,
     }];
+
     for (shard, record) in &image.shards {
         let partitions = image.partitions_of(*shard);
         let partitions = partitions.map(|(id, topic)| format!("{}/{}", topic.name, id.index));
@@ -152,6 +154,7 @@ pub(super) fn shards(
                 (missing, lost_tail(image, *shard, holder, missing)?)
             }
         };
+
         reports.push(ShardReport {
             shard: *shard,
             partitions: partitions.collect(),
@@ -179,6 +182,7 @@ fn find_missing(
         disk.lost(shard).is_none_or(|lost| lost.last.is_some() && lost.last <= reached)
     };
     let is_whole = |node| disks.iter().any(|disk| disk.node == node && is_covered(disk));
+
     Ok(if has_majority_on(&is_whole)? {
         Missing::Nothing
     } else if has_majority_on(&|node| is_left(disks, node))? {
@@ -197,6 +201,7 @@ fn lost_tail(
     let Some(lost) = holder.lost(shard).filter(|_| missing != Missing::Nothing) else {
         return Ok(None);
     };
+
     let mut readable = BTreeMap::new();
     let mut partitions = Vec::new();
     if shard != ShardId::METADATA {
@@ -213,5 +218,6 @@ fn lost_tail(
             readable: readable.get(&id).copied().unwrap_or(0),
         }));
     }
+
     Ok(Some(LostTail { first_entry: lost.first, last_entry: lost.last, partitions }))
 }

@@ -96,6 +96,7 @@ pub(crate) fn open_blocking(
              the cluster";
         return Ok(Found::Lost(why.to_owned()));
     }
+
     let moved_to = identity.move_aside()?;
     let (journal, report) = match open_journal(config, fatal)? {
         Ok(opened) => opened,
@@ -108,6 +109,7 @@ pub(crate) fn open_blocking(
         let replica = identity.replica();
         tracing::warn!(%folder, %replica, "the old data is in quarantine/; this node restarts empty");
     }
+
     tracing::info!(
         files = report.files,
         entries = report.entries,
@@ -116,6 +118,7 @@ pub(crate) fn open_blocking(
         ambiguous = ?report.ambiguous,
         "journal recovered"
     );
+
     let kv = match open_tables(config) {
         Ok(kv) => kv,
         // The tables hold state that is not in the journal, and no other node can restore it for
@@ -137,6 +140,7 @@ pub(crate) fn open_damaged(
     let mut checkpoints = quipu_shard::checkpoints(&kv)?;
     let applied = metadata.0.applied_state().applied;
     checkpoints.extend(applied.map(|applied| (ShardId::METADATA, applied)));
+
     let opened = Journal::open_damaged(quipu_disk::real(), journal_dir(config), &checkpoints);
     let (journal, remains) = opened?;
     Ok((Local::new(config, identity, journal, (kv, metadata)), remains))
@@ -204,6 +208,7 @@ impl Local {
         let mut checkpoints = quipu_shard::checkpoints(&self.kv)?;
         let applied = self.machine.as_ref().and_then(|machine| machine.applied_state().applied);
         checkpoints.extend(applied.map(|applied| (ShardId::METADATA, applied)));
+
         let owners = BTreeMap::from_iter(self.residence().residents()?);
         let image = self.images.image();
         let node = self.identity.node();
@@ -214,6 +219,7 @@ impl Local {
             }
             None => **shard == ShardId::METADATA || applied.is_none(),
         };
+
         let journaled = self.journal.groups();
         for shard in journaled.iter().chain(checkpoints.keys()).filter(is_in_use) {
             let state = self.journal.group(*shard).state();
@@ -226,6 +232,7 @@ impl Local {
                 });
             }
         }
+
         // This check must run before any shard opens, because a shard would create directories
         // under the partitions' root.
         let disk = &*self.partitions.disk;

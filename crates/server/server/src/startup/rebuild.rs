@@ -40,11 +40,13 @@ impl Lost<'_> {
             return Err(self.refused("it belongs to no cluster yet"));
         }
         self.check_free_space().await?;
+
         progress.enter("requesting new replicas from the cluster: the journal is damaged");
         let tasks = self.tasks.child("rebuild");
         let replica = self.request_replicas(&tasks).await;
         tasks.cancel();
         let replica = replica?;
+
         tracing::warn!(%replica, "this node restarts with new replicas");
         let folder = self.folder()?;
         let why = self.why.to_owned();
@@ -59,6 +61,7 @@ impl Lost<'_> {
         let bootstrap = &self.config.cluster.bootstrap;
         let identity = self.identity.clone();
         let client = RebuildClient::new(identity, consensus.clone(), self.clock.clone(), bootstrap);
+
         let given = match client {
             Ok(client) => self.ask(&client).await,
             Err(refused) => Err(self.not_rebuilt(&refused)),
@@ -85,6 +88,7 @@ impl Lost<'_> {
         if free >= needed {
             return Ok(());
         }
+
         let needed = ByteCount::new(needed);
         let free = ByteCount::new(free);
         let why = format!(
@@ -125,6 +129,7 @@ impl Lost<'_> {
             "restore a backup: the tables cannot be recreated from this node's other files"
                 .to_owned()
         };
+
         anyhow!(
             "{lost}; this node is not rebuilt: {why}; nothing was moved: fix that and start it \
              again, restore this same directory, or, if the other nodes have all of its data, \

@@ -101,6 +101,7 @@ impl<'a> Rules<'a> {
             }
             return Ok(named);
         }
+
         match wire::read(key, value) {
             Ok((key, value)) => self.find(key, value),
             Err(InvalidPrefix::Missing) if key.is_none() => Err(Problem::NoSchema),
@@ -131,6 +132,7 @@ impl<'a> Rules<'a> {
         {
             return Err(Problem::Type(shorten(types, FIELD_BYTES_MAX)));
         }
+
         let version = text(record, "ce_eventversion").and_then(|text| text.parse().ok());
         let of_type = event_type.filter(|_| self.has_type_subjects);
         let of_type = of_type.map(|name| subject_of(name, version.unwrap_or(1)));
@@ -141,6 +143,7 @@ impl<'a> Rules<'a> {
         if subjects.clone().any(has) || listed.clone().any(has) {
             return Ok(());
         }
+
         let mut names = Vec::from_iter(subjects);
         for name in listed {
             names.push(name);
@@ -161,12 +164,14 @@ pub(super) fn report(
     let event_type = text(record, "ce_type").or_else(|| allowed?.schema.name.as_deref());
     let event_type = event_type.map(|name| shorten(name, FIELD_BYTES_MAX));
     let schema = named.map(|named| named.id);
+
     let message = match (&event_type, schema) {
         (Some(name), Some(id)) => format!("{name} (schema {id}): {problem}"),
         (Some(name), None) => format!("{name}: {problem}"),
         (None, Some(id)) => format!("schema {id}: {problem}"),
         (None, None) => problem.to_string(),
     };
+
     let path = if let Problem::Value(invalid) = problem { Some(&invalid.path) } else { None };
     let path = path.map(|path| shorten(path, FIELD_BYTES_MAX));
     InvalidRecord { index, message: shorten(message, MESSAGE_BYTES_MAX), event_type, schema, path }

@@ -42,6 +42,7 @@ async fn delete_offsets(
     let deadline = call.deadline(0);
     let names = request.topics.iter().map(|topic| topic.name.as_str()).collect();
     let ids = topic_ids(call, names, deadline).await?;
+
     // A partition that is passed to the coordinator has no error yet.
     let mut topics = Vec::new();
     let mut passed = Vec::new();
@@ -55,10 +56,14 @@ async fn delete_offsets(
         let partitions = partitions.collect();
         topics.push(OffsetDeleteResponseTopic { name: topic.name, partitions });
     }
+
     let results = call.caller.delete_offsets(&request.group_id, &passed, deadline).await;
     let results = results.map_err(|error| error_code(call, &error))?;
+
     let partitions = topics.iter_mut().flat_map(|topic| &mut topic.partitions);
     let passed = partitions.filter(|partition| partition.error_code == KafkaError::None);
-    passed.zip(results).for_each(|(it, result)| it.error_code = result_code(call, result));
+    for (partition, result) in passed.zip(results) {
+        partition.error_code = result_code(call, result);
+    }
     Ok(topics)
 }

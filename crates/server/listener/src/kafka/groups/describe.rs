@@ -27,10 +27,12 @@ pub(in crate::kafka) fn list_groups(
         let error_code = call.fail_with(ErrorCode::PartitionNotReady);
         return ListGroupsResponse { error_code, ..Default::default() };
     }
+
     let states = Filter::new(&request.states_filter);
     let types = Filter::new(&request.types_filter);
     let (mut groups, _) = call.caller.list_groups();
     groups.retain(|group| types.accepts(GROUP_TYPE) && states.accepts(state(group.phase)));
+
     let groups = groups.into_iter().map(|group| ListedGroup {
         group_id: group.name.into(),
         protocol_type: group.protocol_type,
@@ -61,6 +63,7 @@ pub(in crate::kafka) async fn describe_groups(
     let mut seen = BTreeSet::new();
     let mut names = request.groups;
     names.retain(|name| seen.insert(name.clone()));
+
     let groups = names.into_iter().map(async |group_id| {
         let group = match call.caller.describe_as_classic(&group_id).await {
             Ok(Some(group)) => described(group),
@@ -86,6 +89,7 @@ fn described(group: Description) -> DescribedGroup {
         member_metadata: if_stable(member.metadata),
         member_assignment: if_stable(member.assignment),
     });
+
     DescribedGroup {
         group_state: state(group.phase).to_owned(),
         protocol_type: group.protocol_type,

@@ -37,6 +37,7 @@ async fn find(call: &Call<'_>, key_type: i8, key: String) -> Coordinator {
             .map_err(|error| (transaction_error(call, &error), error.to_string())),
         _ => Err((call.fail_with(ErrorCode::Malformed), format!("unknown key type {key_type}"))),
     };
+
     match found {
         Ok(found) => Coordinator { key, ..found },
         Err((error_code, message)) => {

@@ -72,6 +72,7 @@ async fn join(call: &Call<'_>, request: JoinGroupRequest) -> Result<Joined, Grou
         "" => Identity::New(generated()),
         given => Identity::Known(classic::member_id(given)?),
     };
+
     let positive = |ms: i32| u64::try_from(ms).ok().filter(|ms| *ms > 0).map(Duration::from_millis);
     let session_timeout = positive(request.session_timeout_ms).unwrap_or_default();
     let protocols = request.protocols.into_iter();
@@ -154,6 +155,7 @@ pub(in crate::kafka) async fn leave_group(
         let result = results.and_then(|results| results.into_iter().collect());
         return LeaveGroupResponse { error_code: result_code(call, result), ..Default::default() };
     }
+
     let members = request.members.iter().cloned();
     let members: Vec<_> =
         members.map(|it| member_ids(it.member_id, it.group_instance_id)).collect();

@@ -52,6 +52,7 @@ pub(in crate::kafka) async fn commit_with(
     let deadline = call.deadline(0);
     let names = request.topics.iter().map(|topic| topic.name.as_str()).collect();
     let ids = topic_ids(call, names, deadline).await;
+
     // A partition that is passed to the coordinator has no error yet.
     let mut topics = Vec::new();
     let mut positions = Vec::new();
@@ -73,22 +74,30 @@ pub(in crate::kafka) async fn commit_with(
             };
             OffsetCommitResponsePartition { partition_index: given.partition_index, error_code }
         });
-        topics
-            .push(OffsetCommitResponseTopic { name: topic.name, partitions: partitions.collect() });
+        let partitions = partitions.collect();
+        topics.push(OffsetCommitResponseTopic { name: topic.name, partitions });
     }
+
     let generation = request.generation_id_or_member_epoch;
     let is_member = generation >= 0 || !request.member_id.is_empty();
     let sender = member_ids(request.member_id, request.group_instance_id);
     let member = is_member.then_some((sender, Generation::new(generation)));
     let commit = ClassicCommit { group: request.group_id, member, positions };
     let committed = store(commit, deadline).await;
+
     let partitions = topics.iter_mut().flat_map(|topic| &mut topic.partitions);
     match committed {
         Ok(results) => {
             let passed = partitions.filter(|partition| partition.error_code == KafkaError::None);
-            passed.zip(results).for_each(|(it, result)| it.error_code = result_code(call, result));
+            for (partition, result) in passed.zip(results) {
+                partition.error_code = result_code(call, result);
+            }
         }
-        Err(code) => partitions.for_each(|partition| partition.error_code = code),
+        Err(code) => {
+            for partition in partitions {
+                partition.error_code = code;
+            }
+        }
     }
     topics
 }
@@ -104,6 +113,7 @@ pub(in crate::kafka) async fn offset_fetch(
             fetch_group(call, request.group_id, request.topics, stable, deadline).await;
         return OffsetFetchResponse { topics, error_code, ..Default::default() };
     }
+
     let mut groups = Vec::new();
     let mut seen = BTreeSet::new();
     for group in request.groups {
@@ -130,12 +140,14 @@ async fn fetch_group(
         }
         requested
     });
+
     let fetched = match &requested {
         Some(requested) => fetch_requested(call, &group_id, requested, stable, deadline).await,
         None => {
             fetch_all(call, &group_id, stable, deadline).await.map_err(|it| error_code(call, &it))
         }
     };
+
     match fetched {
         Ok(topics) => OffsetFetchResponseGroup { group_id, topics, error_code: KafkaError::None },
         Err(error_code) => {
@@ -164,8 +176,10 @@ async fn fetch_requested(
     for (indexes, id) in requested.values().zip(&ids) {
         partitions.extend(indexes.iter().filter_map(|index| partition_id(*id, *index)));
     }
+
     let positions = call.caller.fetch_positions(group, Some(&partitions), deadline).await;
     let mut found = by_partition(positions.map_err(|error| error_code(call, &error))?, stable);
+
     let topics = requested.iter().zip(ids).map(|((name, indexes), id)| {
         let partitions = indexes.iter().map(|index| {
             let found = partition_id(id, *index).and_then(|it| found.remove(&it));
@@ -188,11 +202,10 @@ async fn fetch_all(
     for (partition, found) in by_partition(positions, stable) {
         let Some(topic) = call.caller.broker().topic_name(&partition.topic) else { continue };
         let Ok(index) = i32::try_from(partition.index.get()) else { continue };
-        topics
-            .entry(topic.to_string())
-            .or_default()
-            .push(fetched_partition(index, found.map(Some)));
+        let partitions = topics.entry(topic.to_string()).or_default();
+        partitions.push(fetched_partition(index, found.map(Some)));
     }
+
     let topics = topics.into_iter();
     Ok(topics.map(|(name, partitions)| OffsetFetchResponseTopic { name, partitions }).collect())
 }

@@ -71,6 +71,7 @@ impl Rejections {
                 | K::KafkaStorageError
         );
         let has_space = self.0.len() < limits::REQUEST_PARTITIONS_MAX;
+
         match self.0.get_mut(&stream) {
             Some(first) if is_gap && first.follower != Some(sequence) => {
                 first.follower.get_or_insert(sequence);

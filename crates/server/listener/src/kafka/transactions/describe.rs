@@ -41,6 +41,7 @@ pub(in crate::kafka) fn list_transactions(
         let error_code = call.fail_with(ErrorCode::PartitionNotReady);
         return ListTransactionsResponse { error_code, ..Default::default() };
     }
+
     let mut states = BTreeSet::from_iter(request.state_filters);
     let producers = BTreeSet::from_iter(request.producer_id_filters);
     let now = call.caller.broker().cluster_time().get();
@@ -52,6 +53,7 @@ pub(in crate::kafka) fn list_transactions(
             && (producers.is_empty() || producers.contains(&id.producer.get()))
             && (age_ms < 0 || age > Some(age_ms))
     });
+
     let listed = ids.into_iter().map(|(name, id)| TransactionState {
         transactional_id: name.into(),
         producer_id: id.producer.get(),
@@ -78,12 +80,13 @@ pub(in crate::kafka) async fn describe_producers(
     }
     let names = requested.keys().map(String::as_str).collect();
     let found = call.caller.topics_named(names, deadline).await;
+
     let mut topics = Vec::new();
     for ((name, indexes), topic) in requested.into_iter().zip(found) {
         let topic = topic.map(|topic| topic.id).map_err(|error| call.fail(&error));
         let partitions = indexes.into_iter().map(|index| partition(call, topic, index, deadline));
-        topics
-            .push(DescribeProducersTopicResponse { name, partitions: in_order(partitions).await });
+        let partitions = in_order(partitions).await;
+        topics.push(DescribeProducersTopicResponse { name, partitions });
     }
     DescribeProducersResponse { topics, ..Default::default() }
 }
@@ -99,6 +102,7 @@ async fn partition(
         call.caller.open_transactions(partition, deadline).await.map_err(|it| call.fail(&it))
     };
     let open = open.await;
+
     let producers = open.iter().flatten().map(|(enlisted, first)| ProducerState {
         producer_id: enlisted.key.producer.get(),
         producer_epoch: enlisted.epoch.get().into(),
