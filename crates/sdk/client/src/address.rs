@@ -48,6 +48,7 @@ impl FromStr for Bootstrap {
             Some((scheme, _)) => return Err(invalid(format!("scheme {scheme:?} is unknown"))),
             None => (None, text.trim()),
         };
+
         let addresses = list
             .split(',')
             .map(|item| address(item.trim()))
@@ -79,6 +80,7 @@ fn address(item: &str) -> Result<String, String> {
             None => format!("write the IPv6 address as [{item}]:{PORT_DEFAULT}"),
         });
     }
+
     let port_at = match item.rfind(':') {
         // The colons inside an IPv6 address do not separate a port.
         Some(at) if !item.ends_with(']') => Some(at),
@@ -92,6 +94,7 @@ fn address(item: &str) -> Result<String, String> {
         }
         None => (item, PORT_DEFAULT),
     };
+
     if host.is_empty() {
         return Err("a host is empty".to_owned());
     }
@@ -101,6 +104,7 @@ fn address(item: &str) -> Result<String, String> {
     {
         return Err(format!("{host:?} is not a host"));
     }
+
     Ok(format!("{host}:{port}"))
 }
 

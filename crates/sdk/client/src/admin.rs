@@ -93,6 +93,7 @@ impl Admin {
         let is_real = !topic.validate_only;
         let request = topic.into_proto();
         let response = self.shared.call(action, request).await?;
+
         let topic = described(response.topic)?;
         if is_real {
             self.shared.view.merge_topic(&topic);
@@ -224,7 +225,9 @@ impl Admin {
         let target =
             v1::DeleteRecordsTarget { topic: topic.to_owned(), partition, before_offset: before };
         let request = v1::DeleteRecordsRequest { targets: vec![target], ..<_>::default() };
+
         let (response, from) = self.shared.retry(&call, request).await?;
+
         let result = response.results.into_iter().next();
         let result = result
             .ok_or_else(|| Error::stream_ended("call", &from, "the response has no result"))?;

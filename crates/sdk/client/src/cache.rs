@@ -35,6 +35,7 @@ impl<K: Ord + Clone, V> Cache<K, V> {
         {
             return Ok(found);
         }
+
         let cell = Cell::default();
         self.0.lock().retain(|_, it| is_fresh(it) && !matches!(it.1.get(), Some(Err(_))));
         self.0.lock().insert(key.clone(), (Instant::now(), Arc::clone(&cell)));

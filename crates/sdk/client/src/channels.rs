@@ -131,6 +131,7 @@ impl Channels {
         if let Some(channel) = self.open.lock().get(&key).and_then(|it| it.get(&index)) {
             return Ok(channel.clone());
         }
+
         let channel = self.dial(address).await?;
         self.check_cluster(address, channel.clone()).await?;
         self.open.lock().entry(key).or_default().insert(index, channel.clone());
@@ -175,6 +176,7 @@ impl Channels {
         if known == found {
             return Ok(());
         }
+
         let foreign = std::io::Error::other(format!(
             "{FOREIGN} {found}, this client is connected to {known}; after `quipu backup restore` \
              or `quipu recover`, restart the client"

@@ -337,11 +337,13 @@ impl ClientBuilder {
         let (bootstrap, transport) = self.prepare().await?;
         let address = bootstrap.addresses().first().map_or("", String::as_str);
         let channels = Channels::new(self.settings.connect_timeout, transport, None);
+
         let calling = channels::send(channels.dial(address).await?, v1::LoginRequest {});
         let mut response = tokio::time::timeout(self.settings.request_timeout, calling)
             .await
             .unwrap_or_else(|_| Err(Status::deadline_exceeded("no response received")))
             .map_err(|status| Error::from_status(&status, "call", address))?;
+
         match response.error.take() {
             Some(error) => Err(Error::from_proto(error, address)),
             None => browser_token(response),
@@ -357,6 +359,7 @@ impl ClientBuilder {
         let bootstrap = Bootstrap::from_str(&self.servers)
             .map_err(|error| Error::invalid(error.to_string()))?;
         let transport = self.transport.ok_or_else(|| Error::invalid("no transport is set"))?;
+
         let channels = Channels::new(self.settings.connect_timeout, transport, self.cluster_id);
         let shared = Shared::new(self.service, self.settings, channels, &bootstrap);
         shared.view.merge(metadata, &self.servers)?;
@@ -373,6 +376,7 @@ impl ClientBuilder {
         if let Some(transport) = &self.transport {
             return Ok((bootstrap, Arc::clone(transport)));
         }
+
         let security = self.security.clone().unwrap_or_else(Security::from_env);
         let protection =
             Box::pin(Protection::new(security, &bootstrap)).await.map_err(Error::invalid)?;

@@ -260,11 +260,13 @@ impl ClusterView {
             let rotation = self.rotation.fetch_add(1, Ordering::Relaxed) % addresses.len();
             addresses.rotate_left(rotation);
         }
+
         for address in &self.bootstrap {
             if !addresses.contains(address) {
                 addresses.push(address.clone());
             }
         }
+
         let is_lost =
             |address: &str| view.node_at(address).is_some_and(|it| view.lost.contains(&it));
         let mut contacts = self.contacts();
@@ -276,7 +278,8 @@ impl ClusterView {
     /// A node for a request that any node can serve: the one that responded most recently, or the
     /// next in round-robin order after a failure.
     pub(crate) fn any_node(&self, has_failed: bool) -> Option<NodeId> {
-        let latest = self.contacts().latest.clone().filter(|_| !has_failed);
+        let latest = self.contacts().latest.clone();
+        let latest = if has_failed { None } else { latest };
         let view = self.view.load();
         latest.into_iter().chain(self.addresses()).find_map(|address| view.node_at(&address))
     }
@@ -293,9 +296,11 @@ impl ClusterView {
                 "{from} belongs to cluster {found}, this client is connected to {known}"
             )));
         }
+
         if let Some(time_ms) = response.time_ms {
             self.ahead_ms.get_or_init(|| time_ms.saturating_sub(crate::clock::wall().get()));
         }
+
         let alive: Vec<u64> =
             response.nodes.iter().filter(|node| node.is_alive).map(|node| node.node_id).collect();
         self.update(|view| {
@@ -307,8 +312,10 @@ impl ClusterView {
                 view.topics.retain(|name, _| response.topics.iter().all(|it| *it.name != **name));
             }
             if response.version != view.version {
-                (view.version, view.version_at) = (response.version, Some(Instant::now()));
+                view.version = response.version;
+                view.version_at = Some(Instant::now());
             }
+
             if !response.cluster_id.is_empty() {
                 view.cluster_id.clone_from(&response.cluster_id);
             }
@@ -321,6 +328,7 @@ impl ClusterView {
                 }
                 view.lost = lost(&response.nodes);
             }
+
             for topic in &response.topics {
                 merge_topic_metadata(view, topic, &alive);
             }
@@ -344,6 +352,7 @@ impl ClusterView {
             entry.map_or("", |entry| entry.value.as_str())
         };
         let limit = setting("max-batch-bytes").parse::<ByteCount>().ok();
+
         let topic = v1::TopicMetadata {
             name: topic.name.clone(),
             topic_id: topic.topic_id.clone(),
@@ -416,9 +425,11 @@ fn merge_topic_metadata(view: &mut View, topic: &v1::TopicMetadata, alive: &[u64
     const UNDECIDED: [ErrorCode; 2] =
         [ErrorCode::ControllerUnavailable, ErrorCode::CredentialExpired];
     // A node reports an alias only among the aliases, so an alias with this name was removed.
-    if topic.error.as_ref().is_none_or(|it| !UNDECIDED.iter().any(|code| it.name == code.name())) {
+    let is_undecided = |error: &v1::Error| UNDECIDED.iter().any(|code| error.name == code.name());
+    if !topic.error.as_ref().is_some_and(is_undecided) {
         view.aliases.remove(topic.name.as_str());
     }
+
     if topic.error.as_ref().is_some_and(|error| error.name == ErrorCode::UnknownTopic.name()) {
         let name = topic.name.as_str();
         match view.topics.get_mut(name) {
@@ -427,8 +438,12 @@ fn merge_topic_metadata(view: &mut View, topic: &v1::TopicMetadata, alive: &[u64
         }
         return;
     }
-    let id = TopicId::from_slice(&topic.topic_id).filter(|_| topic.error.is_none());
-    let Some(id) = id else { return };
+
+    if topic.error.is_some() {
+        return;
+    }
+    let Some(id) = TopicId::from_slice(&topic.topic_id) else { return };
+
     let name: Arc<str> = topic.name.as_str().into();
     let batch_bytes_max = usize::try_from(topic.max_batch_bytes)
         .ok()
@@ -439,6 +454,7 @@ fn merge_topic_metadata(view: &mut View, topic: &v1::TopicMetadata, alive: &[u64
     if let Some(before) = view.topics.get(&name).filter(|before| before.id == id) {
         leaders.extend(before.leaders.iter().skip(leaders.len()));
     }
+
     let known = Topic {
         name: name.clone(),
         id,

@@ -282,6 +282,7 @@ impl Consumer {
                 found.get(&partition).map_or(0, |found| found.start)
             }
         };
+
         if self.table.seek(id, offset) { Ok(()) } else { Err(not_assigned(&name)) }
     }
 
@@ -316,6 +317,7 @@ impl Consumer {
                 return Some(Ok(message.redelivered()));
             }
         }
+
         let cursor = self.current.as_mut()?;
         let id = cursor.chunk.id;
         let generation = cursor.chunk.generation;
@@ -349,6 +351,7 @@ impl Consumer {
         if let Some(listener) = &self.config.on_event {
             listener(ConsumerEvent::undecodable(&undecodable));
         }
+
         if !self.config.is_worker {
             return None;
         }
@@ -373,15 +376,18 @@ impl Stream for Consumer {
         if let Some(error) = self.stashed.take() {
             return Poll::Ready(Some(Err(error)));
         }
+
         if self.must_rejoin && self.commands.try_send(Command::Rejoin).is_ok() {
             self.must_rejoin = false;
         }
+
         ready!(self.table.lease.poll_unexpired(context));
         // Buffered messages may keep this stream ready for a long time. Yield, so that heartbeats
         // and commits on this thread can run.
         let turn = ready!(tokio::task::coop::poll_proceed(context));
         let this = &mut *self;
         this.turns.rotate(&mut this.current, &this.table.output);
+
         while !self.is_over {
             if let Some(item) = self.read() {
                 turn.made_progress();

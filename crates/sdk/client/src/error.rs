@@ -249,18 +249,19 @@ impl Error {
         match self {
             Self::Connect(_) | Self::Transport(_) | Self::Timeout(_) => true,
             Self::Server(error) => error.code.is_some_and(|code| {
-                let number = code.number();
-                (2001..3000).contains(&number)
-                    || matches!(
-                        code,
-                        ErrorCode::NotEnoughReplicas
-                            | ErrorCode::Overloaded
-                            | ErrorCode::Throttled
-                            | ErrorCode::DeadlineExceeded
-                            | ErrorCode::Stopping
-                    )
-                    || (matches!(code, ErrorCode::Unauthenticated | ErrorCode::CredentialExpired)
-                        && error.retry != Retry::Never)
+                let is_routing = (2001..3000).contains(&code.number());
+                let is_temporary = matches!(
+                    code,
+                    ErrorCode::NotEnoughReplicas
+                        | ErrorCode::Overloaded
+                        | ErrorCode::Throttled
+                        | ErrorCode::DeadlineExceeded
+                        | ErrorCode::Stopping
+                );
+                let awaits_token =
+                    matches!(code, ErrorCode::Unauthenticated | ErrorCode::CredentialExpired)
+                        && error.retry != Retry::Never;
+                is_routing || is_temporary || awaits_token
             }),
             Self::OffsetOutOfRange(_)
             | Self::NoPosition(_)

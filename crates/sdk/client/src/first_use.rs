@@ -30,6 +30,7 @@ impl Shared {
         if let Some(topic) = self.view.written_topic(name) {
             return Ok(topic);
         }
+
         let action = format!("create topic {name:?} on first use");
         let call = Call::new(action, Target::Any, true);
         // The topic may exist after an error, but no event was sent.
@@ -47,6 +48,7 @@ impl Shared {
             }
             Err(error) => return Err(error),
         }
+
         self.written_topic(name).await
     }
 }

@@ -92,6 +92,7 @@ pub async fn store_offsets(
         let topic_id = client.shared.topic(&topic).await?.id.to_bytes().to_vec().into();
         offsets.push(v1::CommitOffset { topic_id, partition, offset, leader_epoch: -1, metadata });
     }
+
     if offsets.is_empty() {
         Ok(())
     } else {

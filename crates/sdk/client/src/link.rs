@@ -177,6 +177,7 @@ impl<P: Protocol> Link<P> {
             // The owner may already have been dropped.
             let _ = events.send(down).await;
         };
+
         let task = match runtime {
             Some(runtime) => spawn_on(runtime, running),
             None => spawn_owned(running),
@@ -236,6 +237,7 @@ impl<P: Protocol> NodeLink<P> {
         if now < self.not_before {
             return Err(self.not_before);
         }
+
         self.generation += 1;
         let id = LinkId { node, generation: self.generation };
         self.link = Some(Link::open(client.clone(), id, events.clone()));
@@ -244,7 +246,9 @@ impl<P: Protocol> NodeLink<P> {
 
     /// Queues a request. A dead link drops it: the owner retries after [`LinkEvent::Down`].
     pub(crate) fn send(&self, request: P::Request) {
-        let _ = self.link.as_ref().map(|link| link.send(request));
+        if let Some(link) = &self.link {
+            let _ = link.send(request);
+        }
     }
 
     /// A response arrived: resets the backoff.
@@ -279,6 +283,7 @@ async fn run<P: Protocol>(
         Ok(connected) => connected,
         Err(error) => return LinkEvent::Down { link, error, has_sent: false, is_orderly: false },
     };
+
     let queue = Arc::new(Mutex::new(requests));
     let mut is_expiring;
     let ended = loop {
@@ -291,6 +296,7 @@ async fn run<P: Protocol>(
                 Ok(response) => response,
                 Err(status) => break Err(Error::from_status(&status, P::ACTION, &address)),
             };
+
         let renewal = response.extensions().get::<Renewal>().cloned();
         let renewing = async {
             if let Some(renewal) = renewal {
@@ -310,16 +316,19 @@ async fn run<P: Protocol>(
             ended = pass_on::<P>(link, &address, response.into_inner(), events) => ended,
             never = renewing => never,
         };
+
         if ended.is_err() || !is_expiring || P::HAS_STATE {
             break ended;
         }
     };
+
     let is_orderly = ended.is_ok();
     let orderly = || Error::stream_ended(P::ACTION, &address, "the server ended the stream");
     let error = ended.err().unwrap_or_else(orderly);
     if !(is_orderly && is_expiring || error.is_above_rate()) {
         client.channels.forget(&address, P::CLASS);
     }
+
     // A node checks the credential before it reads the first request. If the credential ends later,
     // or a quota ends the stream, the node first responds to all requests that it has read.
     let has_sent = !error.is_denied()

@@ -42,6 +42,7 @@ impl Publishing {
         let labels = [("service", service.clone()), ("topic", topic.clone())];
         let published = counter!(PUBLISHED, &labels);
         published.increment(0);
+
         let publishing =
             Self { published, seconds: histogram!(PUBLISH_SECONDS, &labels), service, topic };
         for error in INITIALIZED_ERRORS {

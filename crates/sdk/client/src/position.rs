@@ -160,12 +160,14 @@ impl Time {
             };
             return age.ok_or_else(|| why.to_owned());
         }
+
         if let Ok(ms) = text.parse::<i64>() {
             return Ok(Self::At(TimestampMs::new(ms.max(0))));
         }
         if let Ok(at) = text.parse::<Timestamp>() {
             return Ok(Self::At(TimestampMs::new(at.as_millisecond())));
         }
+
         let date = text.parse::<Date>().ok().filter(|_| !text.contains(['T', ' ']));
         match date.and_then(|date| date.to_zoned(TimeZone::UTC).ok()) {
             Some(midnight) => Ok(Self::At(TimestampMs::new(midnight.timestamp().as_millisecond()))),

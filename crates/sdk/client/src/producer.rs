@@ -150,6 +150,7 @@ impl Producer {
         if self.handle.inbox.is_closed() {
             return Err(Error::Closed);
         }
+
         let streams = Streams { shared: self.handle.client.clone() };
         let begun = Instant::now();
         let stored = Box::pin(streams.publish(record)).await;
@@ -187,6 +188,7 @@ impl Producer {
                 topic = handle.inbox.topic(found?, &handle.client.service);
             }
         }
+
         let reserved = handle.check(&topic, &record)?;
         if !handle.inbox.try_reserve(reserved) {
             let timeout = handle.config.delivery_timeout;
@@ -207,6 +209,7 @@ impl Producer {
         let Some(topic) = handle.prepared(&record.topic) else {
             return Err(TryEnqueueError::NotPrepared(Box::new(record)));
         };
+
         let reserved = handle.check(&topic, &record).map_err(TryEnqueueError::Refused)?;
         if !handle.inbox.try_reserve(reserved) {
             return Err(if handle.inbox.is_closed() {
@@ -246,6 +249,7 @@ impl Producer {
         if let Ok(outcome) = delivered {
             return outcome;
         }
+
         inbox.give_up(deadline);
         inbox.flush().await
     }
@@ -271,6 +275,7 @@ impl Producer {
             known =
                 Box::pin(self.handle.client.create_missing(NewTopic::new(name).into_proto())).await;
         }
+
         let known =
             known.inspect_err(|error| self.handle.count_rejected(metrics::NOT_FOUND, error))?;
         Ok(self.handle.inbox.topic(known, &self.handle.client.service))
@@ -293,6 +298,7 @@ impl Handle {
             self.count_rejected(&record.topic, &error);
             return Err(error);
         }
+
         let Config { event_bytes_max, buffer_bytes, .. } = self.config;
         let topic_bytes_max =
             dead_letters::limit_for_event(topic.batch_bytes_max(), &record.headers);
@@ -304,6 +310,7 @@ impl Handle {
         .into_iter()
         .min_by_key(|(limit, _)| *limit)
         .expect("the array has three limits");
+
         let estimate = bytes_at_most(record);
         let reserved = if estimate > limit { exact_bytes(record) } else { estimate };
         if reserved > limit {
@@ -315,6 +322,7 @@ impl Handle {
             self.count_rejected(&record.topic, &error);
             return Err(error);
         }
+
         Ok(reserved)
     }
 
@@ -339,6 +347,7 @@ impl Handle {
         // An unknown partition may have just been added.
         let refresh = |_: &Error| self.client.want_refresh();
         let buffer = topic.buffer_for(&record).inspect_err(refresh)?;
+
         let record = Record {
             timestamp: record.timestamp.unwrap_or_else(clock::wall),
             key: record.key,

@@ -201,10 +201,12 @@ impl ReaderBuilder {
     pub async fn open(self) -> Result<Reader> {
         self.config.validate()?;
         let topic = self.client.topic(&self.topic).await?;
+
         let mut search = Search::new(&self.client, &topic, self.requested(&topic)?);
         let found = search.first().await?.into_iter();
         let found = found.map(|(index, bounds)| Ok((index, Some(bounds?))));
         let mut bounds = found.collect::<Result<BTreeMap<_, _>>>()?;
+
         let rest = search.rest();
         bounds.extend(rest.keys().map(|index| (*index, None)));
         let is_growing = self.partitions.is_empty() && self.end == End::Never;
@@ -281,10 +283,12 @@ impl Reader {
             (id, PlannedPartition { topic: topic.name.clone(), generation: 0, bounds })
         });
         let plan = Arc::new(Plan::fixed(wanted.collect()));
+
         let mut fetcher = Fetcher::new(client.clone(), plan.clone(), config);
         if is_growing {
             fetcher = fetcher.growing_with(topic.name.clone());
         }
+
         let placing = place(plan.clone(), topic.clone(), rest);
         let fetching = fetcher.run(output.clone());
         let ended = output.clone();
@@ -357,6 +361,7 @@ impl Stream for Reader {
         let turn = ready!(tokio::task::coop::poll_proceed(context));
         let this = &mut *self;
         this.turns.rotate(&mut this.current, &this.output);
+
         while !self.is_over {
             if let Some(cursor) = &mut self.current {
                 match cursor.next() {
@@ -373,6 +378,7 @@ impl Stream for Reader {
                     None => self.current = None,
                 }
             }
+
             match ready!(self.output.poll_take(context)) {
                 Some(Ok(chunk)) => self.current = Some(Cursor::new(chunk)),
                 Some(Err(error)) => {

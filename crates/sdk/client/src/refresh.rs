@@ -36,6 +36,7 @@ pub(crate) async fn keep_fresh(client: Weak<Shared>, interval: Duration) {
         else {
             return;
         };
+
         let interval = if has_aliases { interval.min(ALIAS_INTERVAL) } else { interval };
         if tokio::time::timeout(interval, wanted.notified()).await.is_err()
             && let Some(changes) = &mut changes
@@ -45,6 +46,7 @@ pub(crate) async fn keep_fresh(client: Weak<Shared>, interval: Duration) {
                 () = wanted.notified() => {}
             }
         }
+
         let Some(client) = client.upgrade() else { return };
         match refresh(&client).await {
             Ok(()) => failures = 0,
@@ -54,6 +56,7 @@ pub(crate) async fn keep_fresh(client: Weak<Shared>, interval: Duration) {
                 client.view.wanted.notify_one();
             }
         }
+
         client.view.changed.send_modify(|count| *count += 1);
         drop(client);
         tokio::time::sleep(backoff::pause(failures, GAP)).await;
@@ -105,6 +108,7 @@ pub(crate) async fn lookup(client: &Shared, name: &str) -> Result<Arc<Topic>, Er
     let mut wait = FOREVER;
     let mut answers =
         HedgedMetadataRequest::new(client, vec![name.to_owned()], client.view.addresses());
+
     while let Ok(Some((from, answer))) = tokio::time::timeout(wait, answers.next()).await {
         match answer {
             Ok(answer) => {
@@ -118,6 +122,7 @@ pub(crate) async fn lookup(client: &Shared, name: &str) -> Result<Arc<Topic>, Er
                     client.want_refresh();
                     return Err(alias_error(name, &topics));
                 }
+
                 // The view ignores a response that is older than one it has seen.
                 is_listed |= answer.topics.iter().any(|it| it.name == name && it.error.is_none());
                 let error = answer.topics.into_iter().find_map(|topic| topic.error);
@@ -127,6 +132,7 @@ pub(crate) async fn lookup(client: &Shared, name: &str) -> Result<Arc<Topic>, Er
             Err(error) => refused = refused.or(Some(error)),
         }
     }
+
     Err(refused.unwrap_or_else(|| {
         if is_listed {
             let text = format!("only outdated metadata of topic {name:?} is available: retry");
@@ -156,6 +162,7 @@ pub(crate) async fn aliases_until_listed(client: &Shared, names: &[String], topi
     if aliases.is_empty() || names.iter().any(|name| name == topic || lists(name)) {
         return;
     }
+
     let mut wait = FOREVER;
     let mut answers = HedgedMetadataRequest::new(client, aliases, client.view.addresses());
     while let Ok(Some((from, answer))) = tokio::time::timeout(wait, answers.next()).await {

@@ -95,6 +95,7 @@ impl Schemas {
             initial_policy: new.initial_policy.map(|it| it.to_string()),
             is_automatic: new.is_automatic,
         };
+
         let response = self.shared.call(action, request).await?;
         let VersionedSchema { version, schema } =
             VersionedSchema::from_proto(response.version, response.schema)?;
@@ -132,6 +133,7 @@ impl Schemas {
             compatibility: check.compatibility.map(|it| it.to_string()),
             policy: check.policy.map(|it| it.to_string()),
         };
+
         let response = self.shared.call(action, request).await?;
         Ok(CheckedSchema {
             findings: response.findings,
@@ -313,6 +315,7 @@ impl Schemas {
             reset: reset.iter().map(|key| key.name().to_ascii_lowercase()).collect(),
             force,
         };
+
         let changed = self.shared.call(action, request).await?;
         DescribedSettings::from_proto(changed.own, changed.effective)
     }

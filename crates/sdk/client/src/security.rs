@@ -89,6 +89,7 @@ impl Protection {
                 return Err("a client certificate and its key belong together: set both".to_owned());
             }
         };
+
         let has_files = ca.is_some() || certificate.is_some();
         let uses_tls = bootstrap.uses_tls().unwrap_or(has_files);
         if has_files && !uses_tls {
@@ -97,8 +98,14 @@ impl Protection {
                  quipus:// for TLS, or unset them (QUIPU_TLS_CA, QUIPU_TLS_CERT, QUIPU_TLS_KEY)"
             ));
         }
-        let tls = uses_tls.then(|| ClientTls::load(ClientFiles { ca, trusts_system, certificate }));
-        let tls = tls.transpose().map_err(|error| error.to_string())?.map(Arc::new);
+
+        let tls = if uses_tls {
+            let loaded = ClientTls::load(ClientFiles { ca, trusts_system, certificate });
+            Some(Arc::new(loaded.map_err(|error| error.to_string())?))
+        } else {
+            None
+        };
+
         let token = match settings.token.clone() {
             Some(source) => Some(CurrentToken::new(source).await?),
             None => None,
@@ -133,6 +140,7 @@ impl Protection {
             }
             socket = quipu_tls::tcp(address, timeout).await?;
         }
+
         let is_local = socket.peer_addr()?.ip().to_canonical().is_loopback();
         if self.settings.token.is_some() && !is_local && !self.settings.is_insecure {
             return Err(io::Error::other(format!(

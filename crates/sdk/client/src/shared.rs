@@ -77,6 +77,7 @@ impl Shared {
                 Err(error) if error.throttle_pause().is_some() && begun.elapsed() < wait => error,
                 result => return result,
             };
+
             if stall.is_due(begun.elapsed()) {
                 let seconds = begun.elapsed().as_secs();
                 tracing::warn!("could not connect for {seconds} s; still retrying: {error}");
@@ -105,6 +106,7 @@ impl Shared {
                 .sort_by_key(|(address, _)| bootstrap.iter().position(|given| given == address));
             Error::Connect(Arc::new(ConnectError { attempts }))
         })?;
+
         self.view.merge(&answer, &address)?;
         self.keep_fresh();
         Ok(())
@@ -137,6 +139,7 @@ impl Shared {
         if let Some(topics) = self.view.alias(name) {
             return Err(refresh::alias_error(name, &topics));
         }
+
         let begun = Instant::now();
         let mut attempts = 0;
         loop {
@@ -145,6 +148,7 @@ impl Shared {
                 Err(error) if error.is_unavailable() => error,
                 found => return found,
             };
+
             let waited = begun.elapsed();
             let effect = Effect::None;
             if waited >= self.settings.request_timeout {
@@ -231,6 +235,7 @@ impl Shared {
             return connected;
         };
         self.view.failed(address);
+
         let is_advertised = |(_, known): &(&NodeId, &String)| *known == address;
         let view = self.view.load();
         let mapped = self.view.node_addresses.get();
@@ -250,6 +255,7 @@ impl Shared {
             }),
             None => error,
         };
+
         *self.unreached.lock() = Some((address.to_owned(), error.clone()));
         Err(error)
     }

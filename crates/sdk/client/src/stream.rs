@@ -98,6 +98,7 @@ impl Streams {
             );
             return Err(Error::local(ErrorCode::RecordTooLarge, text));
         }
+
         let request = |stream| v1::AppendStreamRequest {
             stream,
             expected: Some(expected.into()),
@@ -105,6 +106,7 @@ impl Streams {
             timeout_ms: 0,
         };
         let (response, partition) = self.call("append to", store, stream, request).await?;
+
         let v1::AppendStreamResponse { first_revision, last_revision, is_duplicate, .. } = response;
         let offset = Some(response.offset);
         let timestamp = self.shared.channels.now();
@@ -177,6 +179,7 @@ impl Streams {
     async fn page(&self, store: &str, stream: &str, from: Option<u64>, max: u32) -> Result<Page> {
         let request = |stream| v1::ReadStreamRequest { stream, from, max, timeout_ms: 0 };
         let (response, partition) = self.call("read a stream of", store, stream, request).await?;
+
         let topic = Arc::<str>::from(store);
         let key = Bytes::from(stream.to_owned());
         let events = response.events.into_iter().map(|event| Record {
@@ -212,6 +215,7 @@ impl Streams {
             if !topic.is_store || topic.partitions() == 0 {
                 return Err(rejected(StreamError::NotAStore { topic: store.to_owned() }));
             }
+
             let partition = partition_for_key(stream.as_bytes(), topic.partitions());
             let topic_id = topic.id.to_bytes().to_vec().into();
             let name = stream.to_owned();
@@ -241,6 +245,7 @@ fn encode(stream: &str, record: NewRecord) -> Result<v1::NewStreamEvent> {
     if record.partition.is_some() {
         return invalid("a partition: remove it, because the stream's name selects the partition");
     }
+
     let mut record = record.trace_context(&TraceContext::current());
     ensure_id(&mut record);
     let headers = record.headers.iter().map(Into::into).collect();

@@ -131,13 +131,15 @@ impl CurrentToken {
             is_due = now >= state.due;
             if is_due {
                 // This time passes only if the read panics or its runtime shuts down.
-                (state.reading, state.due) = (Some(now), now + READ_TIMEOUT + PAUSE_MAX);
+                state.reading = Some(now);
+                state.due = now + READ_TIMEOUT + PAUSE_MAX;
             }
             reading = state.reading;
             if state.rejected_at.is_some() || state.ends.is_some_and(|ends| now >= ends) {
                 wait = WAIT_WITHOUT_TOKEN;
             }
         });
+
         if is_due {
             spawn_detached(Arc::clone(self).read(now));
         }
@@ -155,9 +157,11 @@ impl CurrentToken {
             match read {
                 Ok(header) => {
                     if header != state.header {
-                        (state.header, state.ends) = (header, None);
+                        state.header = header;
+                        state.ends = None;
                     }
-                    (state.read_at, state.failure) = (started, None);
+                    state.read_at = started;
+                    state.failure = None;
                     // The next rejection of an expired token schedules the next read.
                     let ends = state.ends.filter(|ends| *ends > Instant::now());
                     state.due = next_read(&self.source, ends);
@@ -225,6 +229,7 @@ impl CurrentToken {
         let Some(mut error) = decoded.filter(|it| !it.code.is_empty() && it.retry.is_none()) else {
             return status;
         };
+
         let has_expired = error.fields.get(REASON_FIELD).is_some_and(|reason| reason == EXPIRED);
         let is_invalid = error.name == ErrorCode::Unauthenticated.name();
         let now = Instant::now();
@@ -233,22 +238,26 @@ impl CurrentToken {
         let mut note = has_expired.then(|| {
             "this client has a fixed token: use a token file or a token command to renew it".into()
         });
+
         if self.is_renewable() {
             self.update(|state| {
                 if state.header != *used {
-                    (may_retry, note) = (true, None);
+                    may_retry = true;
+                    note = None;
                     return;
                 }
                 let since = *state.rejected_at.get_or_insert(now);
                 if state.is_idle() {
                     state.due = state.due.min(state.retry_at(since));
                 }
+
                 // A revocation is final once the source has been read after it. A rejection of the
                 // first token is final, because it is most likely a mistake in the settings.
                 may_retry = state.has_logged_in
                     && (has_expired
                         || state.read_at < since
                         || (is_invalid && now < since + NEW_KEY_WAIT));
+
                 let slow = state.reading.map(|started| now.saturating_duration_since(started));
                 note = match (&state.failure, slow.filter(|slow| *slow >= WAIT_WITHOUT_TOKEN)) {
                     (Some((_, error)), _) => Some(error.clone()),
@@ -259,6 +268,7 @@ impl CurrentToken {
                 };
             });
         }
+
         if let Some(note) = note {
             error.message = format!("{}; {note}", error.message);
         }

@@ -116,6 +116,7 @@ impl FromStr for SpanContext {
         if dashes != [b'-'; 3] || version == 0xff || !is_end {
             return Err(InvalidTraceParent);
         }
+
         let [flags] = hex(&known[53..])?;
         let span = Self::new(hex(&known[3..35])?, hex(&known[36..52])?, flags & 1 == 1);
         span.ok_or(InvalidTraceParent)
@@ -129,6 +130,7 @@ fn hex<const N: usize>(digits: &[u8]) -> Result<[u8; N], InvalidTraceParent> {
         b'a'..=b'f' => Ok(byte - b'a' + 10),
         _ => Err(InvalidTraceParent),
     };
+
     let mut bytes = [0; N];
     if digits.len() != 2 * N {
         return Err(InvalidTraceParent);
@@ -254,15 +256,21 @@ impl TraceContext {
     /// Adds the context's headers without changing existing ones.
     pub(crate) fn add_to(&self, headers: &mut Vec<RecordHeader>) {
         let has = |headers: &[RecordHeader], key| headers.iter().any(|header| header.key() == key);
-        if let Some(span) = self.span.filter(|_| !has(headers, TRACEPARENT)) {
+        if let Some(span) = self.span
+            && !has(headers, TRACEPARENT)
+        {
             headers.push(RecordHeader::new(TRACEPARENT, Some(span.to_string().into())));
-            if let Some(state) = self.state().filter(|_| !has(headers, TRACESTATE)) {
+            if let Some(state) = self.state()
+                && !has(headers, TRACESTATE)
+            {
                 headers.push(RecordHeader::new(TRACESTATE, Some(state.to_owned().into())));
             }
         }
         let ids = [(CORRELATION_ID, self.correlation_id()), (CAUSATION_ID, self.causation_id())];
         for (key, id) in ids {
-            if let Some(id) = id.filter(|_| !has(headers, key)) {
+            if let Some(id) = id
+                && !has(headers, key)
+            {
                 headers.push(RecordHeader::new(key, Some(id.to_owned().into())));
             }
         }

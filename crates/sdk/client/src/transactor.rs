@@ -70,6 +70,7 @@ impl Transactor {
             timeout_ms: 0,
         };
         let number = call(client, coordinator, ("begin", id), add).await?.number;
+
         let stage = v1::StageOffsetsRequest {
             transactional_id: id.clone(),
             producer,
@@ -82,6 +83,7 @@ impl Transactor {
         };
         let staged = call(client, group_coordinator, ("stage the positions of", id), stage);
         futures::future::try_join(Box::pin(output.deliver()), Box::pin(staged)).await?;
+
         let end = v1::EndTransactionRequest {
             transactional_id: id.clone(),
             producer,
@@ -107,6 +109,7 @@ async fn init(
     };
     let action = format!("start a producer with the transactional id {id:?}");
     let (response, from) = client.call_on(Target::Any, action, request).await?;
+
     let invalid = || Error::stream_ended("call", &from, "the producer id or epoch is invalid");
     let given = response.producer.filter(|it| it.id >= 0 && it.epoch >= 0).ok_or_else(invalid)?;
     let epoch = ProducerEpoch::new(i16::try_from(given.epoch).map_err(|_| invalid())?);

@@ -118,6 +118,7 @@ impl Tcp {
             .max_frame_size(FRAME_BYTES_MAX)
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
+
         let dialer = Arc::clone(&protection);
         let connector = Connector::new(move || {
             let dialer = Arc::clone(&dialer);
@@ -126,6 +127,7 @@ impl Tcp {
         });
         let rejection = connector.rejection();
         let http2 = endpoint.connect_with_connector(connector).await?;
+
         Ok(Channel::new(move |mut request| {
             let mut http2 = http2.clone();
             let protection = Arc::clone(&protection);
@@ -137,6 +139,7 @@ impl Tcp {
                     request.headers_mut().insert(AUTHORIZATION, header.clone());
                     used = Some((token, header));
                 }
+
                 let calling = async {
                     poll_fn(|context| http2.poll_ready(context)).await?;
                     http2.call(request).await
@@ -146,6 +149,7 @@ impl Tcp {
                     Some(reason) if !is_connect_error(&error) => Status::unavailable(reason),
                     _ => Status::from_error(error.into()),
                 })?;
+
                 if let Some((token, header)) = used {
                     token.observe(header, &mut response)?;
                 }

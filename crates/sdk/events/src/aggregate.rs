@@ -95,6 +95,7 @@ impl<A: Aggregate> Folding<A> {
         let event_id = self.event_id.clone();
         let json = serde_json::to_vec(&Snapshot { tag, revision, event_id, state });
         let expected = options::count(state);
+
         Box::new(move || {
             let json = json?;
             let parsed: Snapshot<A> = serde_json::from_slice(&json)?;
@@ -169,6 +170,7 @@ impl<A: Aggregate> Aggregates<A> {
             if events.is_empty() {
                 return Ok(folding.loaded);
             }
+
             // This precedes the append, so that an event at which the fold panics is not stored.
             let revision = folding.loaded.revision;
             for Outgoing { event_type, envelope, data, .. } in &events {
@@ -177,12 +179,16 @@ impl<A: Aggregate> Aggregates<A> {
                 applied.map_err(|reason| self.not_accepted(event_type.name, reason))?;
                 folding.advance(envelope.id.as_str(), revision + events.len() as u64);
             }
+
             let written = Box::pin(self.write(id, Expected::Revision(revision), events)).await;
             let Err(error) = written else {
                 self.save_due(id, &mut folding);
                 return Ok(folding.loaded);
             };
-            let pause = pauses.next().filter(|_| error.actual_revision().is_some()).ok_or(error)?;
+
+            let is_conflict = error.actual_revision().is_some();
+            let pause = if is_conflict { pauses.next() } else { None };
+            let pause = pause.ok_or(error)?;
             tokio::time::sleep(with_jitter(pause)).await;
         }
     }
@@ -247,6 +253,7 @@ impl<A: Aggregate> Aggregates<A> {
                     let id = id.to_owned();
                     BusError::Fold { store, id, revision, reason }
                 };
+
                 let event = AnyEvent::read(record, None).map_err(|it| failed(it.to_string()))?;
                 let state = Some(&mut folding.loaded.state);
                 let meta = event.meta();
@@ -254,6 +261,7 @@ impl<A: Aggregate> Aggregates<A> {
                 applied.map_err(failed)?;
                 folding.advance(record.header_text(ID_HEADER).unwrap_or_default(), page.head);
             }
+
             if folding.loaded.revision >= page.head {
                 return Ok(folding);
             }
@@ -299,6 +307,7 @@ impl<A: Aggregate> Aggregates<A> {
                 let reason = format!("its topic is {:?}: make it the store", event_type.topic);
                 return Err(self.not_accepted(event_type.name, reason));
             }
+
             envelope.tenant =
                 self.tenant.clone().map(Into::into).or_else(|| envelope.tenant.take());
             envelope.user = self.user.clone().map(Into::into);
@@ -313,11 +322,13 @@ impl<A: Aggregate> Aggregates<A> {
         events: Vec<Outgoing>,
     ) -> Result<Appended, BusError> {
         self.bus.ensure_store(NewTopic::store(&*self.store)).await?;
+
         let mut records = Vec::with_capacity(events.len());
         for mut event in events {
             event.key.get_or_insert_with(|| id.to_owned().into());
             records.push(self.bus.record_of(event).await?.1);
         }
+
         Ok(self.bus.client().streams().append(&self.store, id, expected, records).await?)
     }
 

@@ -45,6 +45,7 @@ impl Announcer {
             is_handler,
             service: client.service().to_owned(),
         };
+
         self.announcements.send_if_modified(|all| all.insert(announcement));
         self.task
             .get_or_init(|| spawn_owned(repeat(client.schemas(), self.announcements.subscribe())));

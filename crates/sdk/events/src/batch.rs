@@ -137,17 +137,20 @@ impl BatchPublisher {
     async fn add_encoded(&self, event: Outgoing) -> Result<EventId, BatchError> {
         let producer = self.producer.as_ref().map_err(|error| BusError::from(error.clone()))?;
         let mut batch = self.batch.lock().await;
+
         // A batch is still full here if the call that filled it was cancelled.
         let is_due = batch.opened_at.is_some_and(|at| at.elapsed() >= self.interval);
         if is_due || self.is_full(&batch) {
             batch.send(producer).await;
         }
+
         let bytes = event.size_bytes();
         let delivery = self.bus.enqueue(producer, event).await?;
         let id = delivery.id.clone();
         batch.deliveries.push_back(delivery);
         batch.bytes += bytes;
         batch.opened_at.get_or_insert_with(Instant::now);
+
         if self.is_full(&batch) || handled::is_in_handler() {
             batch.send(producer).await;
         }
@@ -173,7 +176,9 @@ impl Batch {
             self.deliveries.pop_front();
             self.settled += 1;
         }
-        (self.opened_at, self.bytes) = (None, 0);
+
+        self.opened_at = None;
+        self.bytes = 0;
     }
 
     fn take_failures(&mut self) -> Result<(), BatchError> {

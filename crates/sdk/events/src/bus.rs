@@ -224,6 +224,7 @@ impl Bus {
 
     async fn ensure_with(&self, topic: &str, new: impl Fn() -> NewTopic) -> Result<(), BusError> {
         let Err(error) = framework::topic(&self.client, topic).await else { return Ok(()) };
+
         let reason = if error.code() != Some(ErrorCode::UnknownTopic) {
             return Err(error.into());
         } else if !self.creates_topics {
@@ -236,6 +237,7 @@ impl Bus {
                 created => return Ok(created?),
             }
         };
+
         let options =
             new().config.iter().map(|(key, value)| format!(" -c {key}={value}")).collect();
         Err(BusError::MissingTopic { topic: topic.to_owned(), reason, options })
@@ -267,6 +269,7 @@ impl Bus {
             );
             return Err(quipu_client::Error::local(ErrorCode::StreamsOnly, text).into());
         }
+
         Ok(Delivery { id, record: producer.enqueue(record).await? })
     }
 

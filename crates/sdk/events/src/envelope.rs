@@ -104,6 +104,7 @@ impl Meta {
         let text = |attribute| attributes.get(attribute).map(str::to_owned);
         let id = attributes.get(Attribute::Id);
         let id = id.map_or_else(|| EventId::of_position(record), EventId::of_text);
+
         Ok(Self {
             event_type: event_type.to_owned(),
             version,
@@ -148,17 +149,19 @@ impl AnyEvent {
         {
             return Self::read_structured(record, format, &value);
         }
+
         // Data in another format may start with the same bytes as a prefix, and must stay intact.
         let may_be_json = attributes.get(Attribute::ContentType).is_none_or(is_json);
         let schema_id = schema_id(&value);
         let mut data = value;
         let has_object = may_be_json && data.get(SCHEMA_PREFIX_BYTES) == Some(&b'{');
-        if let Some(id) = schema_id.filter(|_| has_object) {
+        if has_object && let Some(id) = schema_id {
             data = data.slice(SCHEMA_PREFIX_BYTES..);
             if attributes.get(Attribute::Schema).is_none() {
                 attributes.set(Attribute::Schema, schema_uri(id).into())?;
             }
         }
+
         if attributes.get(Attribute::Type).is_none()
             && let Some(tagged) = structured::read_tagged(&data)
         {
@@ -168,6 +171,7 @@ impl AnyEvent {
             attributes.set(Attribute::Type, tagged.event_type.into())?;
             data = tagged.data;
         }
+
         let is_deletion = record.value.is_none() && record.header(DELETED_HEADER).is_some();
         let implied_type = if is_deletion { Some(STREAM_DELETED) } else { only_type_of_topic };
         let Some(event_type) = attributes.get(Attribute::Type).or(implied_type) else {
@@ -186,6 +190,7 @@ impl AnyEvent {
             let content_type = shorten(format, QUOTED_CHARS_MAX);
             return Err(EnvelopeError::UnknownFormat { content_type });
         }
+
         let (attributes, data) = structured::read(value)?;
         let event_type = attributes.get(Attribute::Type).ok_or_else(|| {
             EnvelopeError::Malformed { reason: "it has no field \"type\"".to_owned() }
@@ -216,6 +221,7 @@ impl AnyEvent {
         if event_type != E::NAME {
             return Err(DecodeError::OtherType { name: E::NAME, found: quoted(event_type) });
         }
+
         if let Some(other) = content_type.as_deref().filter(|it| !is_json(it)) {
             return Err(DecodeError::ContentType { name: E::NAME, found: quoted(other) });
         }

@@ -146,6 +146,7 @@ impl Route {
                 replies.publish(&call).await
             })))
         };
+
         Self {
             signature: Signature { name: type_name::<H>(), states: A::states() },
             event_type: E::TYPE,
@@ -179,6 +180,7 @@ impl Layer {
             let rest = A::of(call)?;
             Ok(Next(Box::pin(async move { function.call(next, rest).await })))
         };
+
         let signature = Signature { name: type_name::<H>(), states: A::states() };
         Self { signature, prepare: Box::new(prepare) }
     }

@@ -66,6 +66,7 @@ impl Bus {
         if let Ok(Some(read)) = tokio::time::timeout(NEXT_WAIT, next).await {
             return read.unwrap_or_else(|error| panic!("cannot read the next {name}: {error}"));
         }
+
         let report = Box::pin(report(self.client())).await;
         let report = report.unwrap_or_else(|error| format!("the broker cannot be read: {error}"));
         let failures = self.members.failures();
@@ -78,6 +79,7 @@ async fn report(client: &Client) -> quipu_client::Result<String> {
     let admin = client.admin();
     let dead_letters = DeadLetters::new(client);
     let failed = dead_letters.topics().await?;
+
     let mut lines = Vec::new();
     for topic in admin.list_topics().await? {
         let name = &topic.name;
@@ -91,6 +93,7 @@ async fn report(client: &Client) -> quipu_client::Result<String> {
             }
             continue;
         }
+
         let count: u64 = topic.partitions.iter().filter_map(|it| it.high_watermark).sum();
         lines.push(format!("topic {name}: {count} event(s)"));
         let mut last = client.replay(name).from(Start::Last(LISTED_MAX as u64)).open().await?;
@@ -98,6 +101,7 @@ async fn report(client: &Client) -> quipu_client::Result<String> {
             lines.push(format!("  {}", describe(&record?)));
         }
     }
+
     let mut groups = admin.list_groups().await?;
     groups.retain(|it| it.group != quipu_types::dead_letters::GROUP);
     let queues = client.queues().describe(None, None).await?;
@@ -112,6 +116,7 @@ async fn report(client: &Client) -> quipu_client::Result<String> {
     if groups.is_empty() && queues.is_empty() {
         lines.push("there is no group: no service has started".to_owned());
     }
+
     for group in groups {
         let partitions = admin.describe_group(&group.group).await?.partitions;
         let lag: u64 = partitions.iter().filter_map(|it| it.lag).sum();

@@ -56,6 +56,7 @@ impl Publish {
         let topic = bus.prefixed(event.event_type.topic).into_owned();
         event.envelope.schema = bus.register(&event.event_type).await?;
         let (id, record) = event.into_record(&topic, bus.service_name())?;
+
         let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
         let headers = record.headers.iter().map(|it| (it.key(), it.value().map(text)));
         Ok(OutboxRow {

@@ -78,6 +78,7 @@ impl Bus {
         if (event_type.schema)().is_none() {
             return Some("it validates schemas, so the type needs #[event(schema)]".to_owned());
         }
+
         let config = self.client().admin().describe_topic(&topic.name).await.ok()?.config;
         let listed = config.into_iter().find(|entry| entry.key == "event-types")?.value;
         let is_accepted = listed.is_empty() || listed.split(',').any(|it| it == event_type.name);

@@ -53,6 +53,7 @@ impl Publish {
         let queues = bus.client().queues();
         let topic = bus.prefixed(event.event_type.topic);
         let found = Box::pin(queues.handler(&topic, queue, Some(event.event_type.name))).await?;
+
         event.headers.push(RecordHeader::new(HANDLED_BY, Some(queue.to_owned().into())));
         let receipt = bus.send(event).await?.receipt;
         Ok(Box::pin(queues.wait_settled(&found, &receipt, timeout)).await)

@@ -49,6 +49,7 @@ impl Registry {
         if let Some(uri) = registration.uri.get() {
             return Ok(uri.clone());
         }
+
         let earlier = registration.failure.lock().clone();
         let attempt = async {
             let latest = registration.failure.lock().clone();
@@ -57,6 +58,7 @@ impl Registry {
             if let Some(shared) = latest.filter(|latest| !is_earlier(latest)) {
                 return Err(BusError::clone(&shared));
             }
+
             let registered = Box::pin(register(client.schemas(), event_type)).await;
             match &registered {
                 Ok(_) => self.announcer.add(client, topic, event_type, false),
@@ -84,6 +86,7 @@ async fn register(schemas: Schemas, event_type: &EventType) -> Result<SchemaUri,
         is_automatic: true,
         ..NewSchema::new(subject.as_str(), SchemaSource::new(SchemaFormat::Json, text))
     };
+
     let failed = |error: Error| BusError::Schema { subject, error };
     let registered = schemas.register(new).await.map_err(failed)?;
     Ok(Some(schema_uri(registered.schema.id).into()))

@@ -46,9 +46,13 @@ impl Bus {
     /// Creates a stream of the events of type `E`. `start` is resolved when the stream is first
     /// polled. The stream waits for new events, unless [`EventStream::until`] sets an end.
     pub fn stream<E: Event>(&self, start: Start) -> EventStream<E> {
-        let end = End::Never;
-        let state = State::New;
-        EventStream { bus: self.clone(), start, end, state, event: PhantomData }
+        EventStream {
+            bus: self.clone(),
+            start,
+            end: End::Never,
+            state: State::New,
+            event: PhantomData,
+        }
     }
 }
 
@@ -120,6 +124,7 @@ fn decode<E: Event>(record: &Record) -> Result<Option<E>, StreamError> {
     if record.header(REDRIVE_TIMESTAMP).is_some() && is_from_here {
         return Ok(None);
     }
+
     let partition = record.partition;
     let offset = record.offset;
     let event = AnyEvent::read(record, Some(E::NAME)).map_err(|error| StreamError::Envelope {
@@ -131,6 +136,7 @@ fn decode<E: Event>(record: &Record) -> Result<Option<E>, StreamError> {
     if event.meta().event_type != E::NAME {
         return Ok(None);
     }
+
     event.decode().map(Some).map_err(|error| {
         let topic = record.topic.clone();
         let error = Box::new(error);

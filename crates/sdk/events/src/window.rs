@@ -118,6 +118,7 @@ impl<E: Event> Tumbling<E> {
             let error = StreamError::Read(Error::invalid(why).into());
             return Windows(stream::iter([Err(error)]).boxed());
         };
+
         let state = Aggregation {
             events,
             windows,
@@ -143,6 +144,7 @@ impl<E: Event, T: Default, F: FnMut(&mut T, E)> Aggregation<E, T, F> {
             if self.has_ended {
                 return self.windows.pop_oldest().map(Ok);
             }
+
             if let Err(error) = self.step().await {
                 if let StreamError::Read(cause) = &error
                     && !matches!(cause, BusError::Client(Error::Undecodable(_)))
@@ -162,12 +164,14 @@ impl<E: Event, T: Default, F: FnMut(&mut T, E)> Aggregation<E, T, F> {
             checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
             checks
         });
+
         // Both arms are cancel-safe.
         let event = tokio::select! {
             biased;
             _ = checks.tick(), if self.windows.has_due() => None,
             event = poll_fn(|context| self.events.poll_event(context)) => Some(event.transpose()?),
         };
+
         match event {
             Some(Some((event, record))) => {
                 if let Some(value) = self.windows.admit(record.partition, record.timestamp.get()) {
@@ -184,7 +188,9 @@ impl<E: Event, T: Default, F: FnMut(&mut T, E)> Aggregation<E, T, F> {
                 self.check().await?;
                 // A check that times out would otherwise be followed immediately by the next, and
                 // the reader would not be polled during an outage.
-                self.checks.iter_mut().for_each(Interval::reset);
+                if let Some(checks) = &mut self.checks {
+                    checks.reset();
+                }
             }
         }
         Ok(())
@@ -200,6 +206,7 @@ impl<E: Event, T: Default, F: FnMut(&mut T, E)> Aggregation<E, T, F> {
                 Err(error) => return Err(error.into()),
             },
         };
+
         if self.events.has_read(&ends) {
             self.windows.advance(time);
         } else {

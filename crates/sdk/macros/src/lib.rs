@@ -34,6 +34,7 @@ fn expand(input: &DeriveInput) -> Result<TokenStream> {
                    shape of data: use concrete, owned fields";
         return Err(Error::new_spanned(&input.generics, why));
     }
+
     let Options { topic, name, key, version, from, is_command, is_in_store, schema, owner } =
         Options::of(input)?;
     let kind = if is_command { quote!(Command) } else { quote!(Event) };
@@ -47,6 +48,7 @@ fn expand(input: &DeriveInput) -> Result<TokenStream> {
     };
     let checks = from.map(|old| check_previous(&old, &name, &quote!(#topic), version));
     let schema = schema.map(|schema| schema_method(ident, &schema, owner.as_ref()));
+
     Ok(quote! {
         #[automatically_derived]
         impl ::quipu_events::Event for #ident {
@@ -104,12 +106,14 @@ fn key_of(input: &DeriveInput, key: &Ident) -> Result<TokenStream> {
                    of the data into such a struct";
         return Err(Error::new_spanned(key, why));
     }
+
     let Some((_, field_type)) = fields.iter().find(|(name, _)| name.unraw() == key.unraw()) else {
         let names: Vec<String> = fields.iter().map(|(name, _)| format!("`{name}`")).collect();
         let why =
             format!("`{}` has no field `{key}`: use one of {}", input.ident, names.join(", "));
         return Err(Error::new_spanned(key, why));
     };
+
     // With the span of `key`, a field without `Display` is reported at the attribute.
     let text = quote_spanned!(key.span()=> ::std::string::ToString::to_string);
     Ok(if is_option(field_type) {
@@ -136,6 +140,7 @@ fn check_previous(old: &syn::Path, name: &str, topic: &TokenStream, version: u32
          topic: to move a type to another topic, use an alias"
     );
     let not_older = format!("`{shown}` must have a version below {version} to be named in `from`");
+
     quote_spanned! {old.span()=>
         const _: () = {
             let name = <#old as ::quipu_events::Event>::NAME;

@@ -47,6 +47,7 @@ impl Options {
             schema: None,
             owner: None,
         };
+
         let mut given = Vec::new();
         for attribute in input.attrs.iter().filter(|it| it.path().is_ident("event")) {
             attribute.parse_nested_meta(|meta| {
@@ -59,6 +60,7 @@ impl Options {
                 Ok(())
             })?;
         }
+
         if options.topic.is_empty() {
             let why = format!("`{ident}` has no topic: add #[event(topic = \"…\")]");
             return Err(Error::new_spanned(ident, why));

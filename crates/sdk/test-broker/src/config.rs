@@ -56,6 +56,7 @@ impl Config {
                 settings.entry(key.to_owned()).or_insert_with(|| value.to_owned());
             }
         }
+
         let mut config = Self {
             min_acks: v1::Acks::None,
             batch_bytes_max: limits::BATCH_BYTES_MAX_DEFAULT,
@@ -70,6 +71,7 @@ impl Config {
             })?;
             config.given.insert(key, shown);
         }
+
         if config.is_store && config.requires_keys {
             return Err(Refusal::new(ErrorCode::InvalidConfig, "a store cannot be compacted"));
         }
@@ -120,7 +122,10 @@ impl Config {
     /// The age at which a node would delete records.
     pub(crate) fn retention(&self) -> Option<Duration> {
         let deletes = self.given.get("cleanup-policy").is_none_or(|it| it.contains("delete"));
-        quipu_types::parse_duration(self.given.get("retention-time")?).filter(|_| deletes)
+        if !deletes {
+            return None;
+        }
+        quipu_types::parse_duration(self.given.get("retention-time")?)
     }
 
     pub(crate) fn entries(&self) -> Vec<v1::ConfigEntry> {

@@ -51,6 +51,7 @@ fn read_all(topics: &Topics, request: &v1::FetchRequest) -> Vec<v1::FetchedParti
         0 => RESPONSE_BYTES_DEFAULT,
         given => given.min(limits::FETCH_RESPONSE_BYTES_MAX),
     };
+
     let mut bytes = 0;
     let fetched = request.positions.iter().map(|position| {
         let fetched = read(topics, position, bytes, bytes_max).unwrap_or_else(|refusal| {
@@ -73,6 +74,7 @@ fn read(
 ) -> Result<v1::FetchedPartition> {
     let partition = topics.partition(parse_partition(&position.topic_id, position.partition)?)?;
     let own_max = if position.max_bytes == 0 { bytes_max } else { position.max_bytes as usize };
+
     let mut records = Vec::new();
     for batch in partition.read(position.offset)? {
         // A first batch is returned even if it is too large, or the reader could never pass it.
@@ -84,6 +86,7 @@ fn read(
         }
         records.extend_from_slice(batch.bytes());
     }
+
     Ok(v1::FetchedPartition {
         log_start: partition.log_start(),
         high_watermark: partition.high_watermark(),

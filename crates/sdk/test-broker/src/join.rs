@@ -64,6 +64,7 @@ impl MemberStream {
         let Some(membership) = membership.as_mut().filter(|it| !it.has_left) else {
             return Ok(None);
         };
+
         let mut changes = shared.changes();
         loop {
             if let Some(assignment) = shared.read(|state| membership.new_assignment(state))? {
@@ -111,12 +112,14 @@ impl Membership {
     fn heartbeat(&mut self, state: &mut State, request: &v1::JoinRequest) -> Result<()> {
         let session = self.session(state).ok_or_else(|| unknown_member(&self.key))?;
         session.last_heartbeat = Instant::now();
+
         let (reason, temporary) = match request.leaving() {
             v1::Leaving::Unspecified => return self.confirm(state, request),
             v1::Leaving::Now => (LeaveReason::Asked, false),
             v1::Leaving::Temporarily => (LeaveReason::Asked, true),
             v1::Leaving::Stuck => (LeaveReason::ProcessingTimeout, false),
         };
+
         self.has_left = true;
         state.members.leave(&state.topics, &self.key, reason, temporary)
     }
@@ -129,9 +132,11 @@ impl Membership {
                 self.held.entry(parse_id(&topic.topic_id)?).or_default().extend(&topic.partitions);
             }
         }
+
         if state.members.assignment(&self.key)?.revoking.is_empty() {
             return Ok(());
         }
+
         let (group, member) = self.key.clone();
         let epoch = GroupEpoch::new(request.epoch);
         let confirmations = vec![Confirmation { member, epoch, owned: self.held.clone() }];
@@ -144,6 +149,7 @@ impl Membership {
         if self.last_sent.as_ref() == Some(&assignment) {
             return Ok(None);
         }
+
         let assigned = state.topics.by_topic(&assignment.assigned);
         let revoking = state.topics.by_topic(&assignment.revoking);
         self.last_sent = Some(assignment);

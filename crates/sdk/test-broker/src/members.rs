@@ -65,6 +65,7 @@ impl Members {
         let mut join =
             parse_join(topics, &key.1, request.subscription.clone().unwrap_or_default())?;
         let timeout = Duration::from_millis(join.session_timeout_ms.into());
+
         let group = self.groups.group(&key.0);
         if request.epoch == 0 {
             let holder = group.zip(join.instance.as_ref()).and_then(|(group, instance)| {
@@ -78,6 +79,7 @@ impl Members {
         } else if group.and_then(|group| group.member(&key.1)).is_none_or(Member::is_away) {
             return Err(unknown_member(&key));
         }
+
         self.streams += 1;
         let stream = Some(self.streams);
         let session = Session { last_heartbeat: Instant::now(), timeout, stream };
@@ -113,6 +115,7 @@ impl Members {
             let Some(group) = self.groups.group(&name) else { continue };
             let stored = group.offsets().map(|(partition, _)| partition.topic);
             gone.extend(stored.filter(|topic| topics.get(*topic).is_err()));
+
             let changed = group.members().filter_map(|member| {
                 let resolved = resolve(topics, member.topics(), member.patterns()).ok()?;
                 (resolved != member.resolved()).then(|| Subscribed {
@@ -125,11 +128,13 @@ impl Members {
             let update = Update { subscriptions: changed.collect(), ..Update::default() };
             self.update(topics, &name, update).expect("the group and its members exist");
         }
+
         self.apply(Command::Sweep { retention_ms: u64::MAX, gone }).expect("a sweep cannot fail");
     }
 
     fn update(&mut self, topics: &Topics, group: &GroupName, update: Update) -> Result<()> {
         let Update { joins, leaves, subscriptions } = update;
+
         let mut resolved = BTreeMap::new();
         if let Some(group) = self.groups.group(group) {
             resolved.extend(group.members().map(|it| (it.id(), it.resolved())));
@@ -138,6 +143,7 @@ impl Members {
         resolved.extend(joins.iter().map(|it| (&it.member, it.resolved.as_slice())));
         resolved.extend(subscriptions.iter().map(|it| (&it.member, it.resolved.as_slice())));
         let read: BTreeSet<TopicId> = resolved.into_values().flatten().copied().collect();
+
         let image = MetadataVersion::new(topics.version());
         let topics = topics.iter().filter(|topic| read.contains(&topic.id));
         let topics = topics.map(|topic| TopicPartitions {
@@ -145,6 +151,7 @@ impl Members {
             name: topic.name.clone(),
             partitions: topic.partition_count(),
         });
+
         let group = group.clone();
         let topics = topics.collect();
         let remember = true;
@@ -176,6 +183,7 @@ fn parse_join(topics: &Topics, member: &MemberId, given: v1::Subscription) -> Re
             format!("the subscription names {count} topics and patterns: name 1 to {most}");
         return Err(Refusal::new(ErrorCode::InvalidSubscription, message));
     }
+
     let names = given.topics.iter().map(|name| {
         TopicName::new(name).map_err(|error| Refusal::new(ErrorCode::InvalidSubscription, error))
     });
@@ -184,6 +192,7 @@ fn parse_join(topics: &Topics, member: &MemberId, given: v1::Subscription) -> Re
     let is_range = given.assignor() == v1::Assignor::Range;
     let session = given.session_timeout_ms;
     let processing = given.processing_timeout_ms;
+
     Ok(Join {
         member: member.clone(),
         instance: instance.map(|id| member_id(id).map(String::from)).transpose()?,

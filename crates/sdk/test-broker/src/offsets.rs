@@ -35,11 +35,14 @@ pub(crate) fn commit(
         let epoch = GroupEpoch::new(request.epoch);
         Some(Committer { member: member_id(&request.member_id)?, epoch })
     };
-    let outcome = state.members.apply(match member {
+
+    let command = match member {
         None if request.only_forward => Command::Advance { group, offsets },
         member => Command::Commit { group, member, offsets },
-    })?;
+    };
+    let outcome = state.members.apply(command)?;
     let Outcome::Committed { mut refused } = outcome else { unreachable!("a commit has results") };
+
     let results =
         request.offsets.into_iter().map(|v1::CommitOffset { topic_id, partition, .. }| {
             let refusal =
@@ -74,6 +77,7 @@ fn parse_offsets(offsets: &[v1::CommitOffset]) -> Result<Vec<(PartitionId, NewOf
             let reason = format!("metadata has {bytes} bytes; at most {limit} are allowed");
             return Err(invalid_commit(id, &reason));
         }
+
         let new = NewOffset {
             offset: Offset::new(given.offset),
             leader_epoch: LeaderEpoch::new(given.leader_epoch),
@@ -98,6 +102,7 @@ pub(crate) fn fetch(
         let mut topics = request.partitions.iter().filter(|it| it.topic_id == id_bytes(id.topic));
         request.partitions.is_empty() || topics.any(|it| it.partitions.contains(&id.index.get()))
     };
+
     let group = state.members.groups.group(&group_name(&request.group)?);
     let stored = group.into_iter().flat_map(Group::offsets).filter(|(id, _)| is_requested(id));
     let offsets = stored.map(|(id, committed)| v1::StoredOffset {
@@ -116,7 +121,8 @@ pub(crate) fn delete(
     request: v1::DeleteOffsetsRequest,
 ) -> Result<v1::DeleteOffsetsResponse> {
     let group = deletable_group(&request.group)?;
-    let (mut partitions, mut results) = (BTreeMap::<_, BTreeSet<_>>::new(), Vec::new());
+    let mut partitions = BTreeMap::<_, BTreeSet<_>>::new();
+    let mut results = Vec::new();
     for v1::TopicPartitions { topic_id, partitions: indexes, .. } in request.partitions {
         for partition in indexes {
             let id = parse_partition(&topic_id, partition)?;
@@ -127,6 +133,7 @@ pub(crate) fn delete(
             results.push(v1::CommitResult { topic_id: topic_id.clone(), partition, error });
         }
     }
+
     state.members.apply(Command::DeleteOffsets { group, partitions })?;
     Ok(v1::DeleteOffsetsResponse { results, error: None })
 }
@@ -175,6 +182,7 @@ pub(crate) fn describe(
     let name = group_name(&request.group)?;
     let unknown = || quipu_group_state::Refusal::UnknownGroup { group: name.clone() };
     let group = state.members.groups.group(&name).ok_or_else(unknown)?;
+
     let owned = group.owners().map(|(id, _)| id);
     let read: BTreeSet<PartitionId> = owned.chain(group.offsets().map(|(id, _)| id)).collect();
     Ok(v1::DescribeGroupResponse {
@@ -227,6 +235,7 @@ fn describe_partition(state: &State, group: &Group, id: PartitionId) -> v1::Grou
     let age_ms = |(_, written): (u64, TimestampMs)| {
         u64::try_from(wall().get().saturating_sub(written.get())).unwrap_or(0)
     };
+
     v1::GroupPartition {
         topic_id: id_bytes(id.topic),
         topic: state.topics.name(id.topic),

@@ -55,10 +55,12 @@ impl Partition {
             }
             return Ok(Appended { header, is_duplicate: true });
         }
+
         let prefix = batch.stamped_prefix(Offset::new(self.high_watermark), LeaderEpoch::new(1));
         let stored = [&prefix[..], &batch.bytes()[prefix.len()..]].concat();
         let stored = ValidatedBatch::parse(stored.into()).expect("the checksum omits the prefix");
         let header = *stored.header();
+
         if header.is_idempotent() {
             let recent = self.producers.entry(header.producer_id).or_default();
             recent.retain(|earlier| earlier.producer_epoch == header.producer_epoch);
@@ -67,6 +69,7 @@ impl Partition {
             }
             recent.push_back(header);
         }
+
         self.high_watermark = header.end_offset().get();
         self.batches.push(stored);
         Ok(Appended { header, is_duplicate: false })
@@ -86,11 +89,13 @@ impl Partition {
             }
             return Ok(None);
         };
+
         let current = last.producer_epoch;
         if new.producer_epoch < current {
             let message = format!("producer is fenced: its current epoch is {current}");
             return Err(Refusal::new(ErrorCode::ProducerFenced, message).field("current", current));
         }
+
         let end = |it: &BatchHeader| it.base_sequence.advance(it.record_count.unsigned_abs());
         let is_same = |it: &&BatchHeader| it.base_sequence == found && end(it) == end(new);
         let expected = if new.producer_epoch == current {
@@ -101,6 +106,7 @@ impl Partition {
         } else {
             first
         };
+
         if found == expected {
             return Ok(None);
         }
@@ -160,6 +166,7 @@ impl Partition {
         if before > self.high_watermark {
             return Err(self.out_of_range(before));
         }
+
         self.log_start = self.log_start.max(before);
         self.batches.drain(..self.batches_below(before));
         self.queues.trim(Offset::new(self.log_start));

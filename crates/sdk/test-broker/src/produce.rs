@@ -55,6 +55,7 @@ fn append(
     if topic.config.is_store && !is_redriven(&batch) {
         return Err(StreamError::StreamsOnly { topic: topic.name.to_string() }.into());
     }
+
     let partition = topic.partition_mut(sent.partition)?;
     let Appended { header, is_duplicate } = partition.append(&batch)?;
     let has_leader_time = header.timestamp_type() == TimestampType::LogAppend;
@@ -77,6 +78,7 @@ pub(crate) fn check_limits(batch: &ValidatedBatch, config: &Config, acks: v1::Ac
         );
         return Err(Refusal::new(ErrorCode::InvalidAcks, message.to_lowercase()));
     }
+
     let actual = batch.bytes().len();
     let limit = config.batch_bytes_max;
     if dead_letters::is_above_limit(batch, limit) {
@@ -98,13 +100,17 @@ fn check_records(batch: ValidatedBatch, config: &Config) -> Result<ValidatedBatc
         Err(InvalidBatch::FutureTimestamp { .. }) if has_leader_time => {}
         checked => checked.map_err(invalid)?,
     }
+
     let codec = batch.codec();
     let section = batch.section();
     let plain = quipu_compression::decompress(codec, &section, limits::BATCH_PLAIN_BYTES_MAX)
         .map_err(|error| Refusal::new(error.code(), error))?;
     let inspected = batch.inspect(&plain, config.timestamps);
     let inspected = inspected.map_err(|error| Refusal::new(error.code(), error))?;
-    if let Some(index) = inspected.first_without_key.filter(|_| config.requires_keys) {
+
+    if config.requires_keys
+        && let Some(index) = inspected.first_without_key
+    {
         let message = format!(
             "record {index} of the batch has no key, but the topic is compacted: set a key"
         );

@@ -67,6 +67,7 @@ fn new_start(
             return Err(QueueError::StartBeyondEnd { topic, partition, offset, end }.into());
         }
     }
+
     state.queue_ids += 1;
     Ok((QueueId::new(state.queue_ids), starts.into_iter().collect()))
 }
@@ -81,8 +82,10 @@ fn change(
     let found = state.topics.named_mut(topic)?;
     let partitions = found.partition_count();
     let is_compacted = found.config.requires_keys;
+
     let mut queues = found.queues.clone();
     change.apply(QueueTopic { name: topic, partitions, is_compacted }, &mut queues, name)?;
+
     let changed = queues.get(name).map(|queue| definition((found, name, queue)));
     if !validate_only {
         found.queues = queues;
@@ -120,6 +123,7 @@ pub(crate) fn describe(
 ) -> Result<v1::DescribeQueuesResponse> {
     let oldest = if it.topic.is_empty() || it.name.is_empty() { 0 } else { OLDEST_MAX };
     let now = state.clock.now();
+
     let mut partitions = Vec::new();
     for (topic, _, queue) in select(state, &it.topic, &it.name)? {
         let indexed = (0..).zip(&topic.partitions);
@@ -144,6 +148,7 @@ fn describe_partition(
         is_exhausted: it.is_exhausted,
         holder: None,
     });
+
     Some(v1::QueuePartition {
         queue_id: id.get(),
         partition: index,

@@ -26,10 +26,12 @@ impl Registry {
         let subject = request.subject;
         let source = request.source.unwrap_or_default();
         Subject::new(&subject).map_err(|error| Refusal::new(ErrorCode::InvalidSubject, error))?;
+
         if !self.schemas.contains(&source) {
             self.schemas.push(source.clone());
         }
         let id = (1..).zip(&self.schemas).find(|(_, it)| **it == source).map_or(0, |(id, _)| id);
+
         let of_subject = || self.versions.iter().filter(|it| it.subject == subject);
         let known = of_subject().find(|it| it.id == id).cloned();
         let next = of_subject().next_back().map_or(1, |latest| latest.version + 1);
@@ -39,6 +41,7 @@ impl Registry {
         if is_new {
             self.versions.push(version.clone());
         }
+
         let guid = SchemaGuid::from_bytes(u128::from(id).to_be_bytes()).to_string();
         let schema = Some(v1::RegisteredSchema { id, guid, source: Some(source), name: None });
         Ok(v1::RegisterSchemaResponse { version: Some(version), schema, is_new, error: None })

@@ -60,6 +60,7 @@ impl Shared {
         let mut guard = self.lock();
         let state = &mut *guard;
         state.members.expire(&state.topics);
+
         let version = state.topics.version();
         let result = change(state);
         if state.topics.version() != version {
@@ -67,6 +68,7 @@ impl Shared {
             self.topics_changed.send_replace(());
         }
         state.topics.admit(state.clock.now());
+
         drop(guard);
         self.changed.send_replace(());
         result

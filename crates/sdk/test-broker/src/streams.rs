@@ -36,12 +36,14 @@ pub(crate) fn read(
     let stream = request.stream.unwrap_or_default();
     let now = state.clock.now();
     let events = store(state, &stream)?.partition_mut(stream.partition)?.stream(&stream.name);
+
     let first = head_at(events.first()).revision;
     let head = head_at(events.last());
     let wanted = head.to_read(&stream.name, request.from, request.max)?;
     if *wanted.start() < first {
         return Err(StreamError::Truncated { stream: stream.name, first }.into());
     }
+
     let bytes_max = page_bytes_max(wanted.clone().count());
     let mut page = Page { events: Vec::new(), head: head.revision, now };
     let mut bytes = 0;
@@ -59,6 +61,7 @@ fn write(state: &mut State, stream: &v1::StreamRef, write: &Write) -> Result<App
     let now = state.clock.now();
     let topic = store(state, stream)?;
     let events = topic.partition_mut(stream.partition)?.stream(&stream.name);
+
     let find = |id| {
         events.iter().find_map(|(offset, record)| {
             Entry::of(record).filter(|it| it.id == id).map(|it| (it.head.revision, *offset))
@@ -68,8 +71,10 @@ fn write(state: &mut State, stream: &v1::StreamRef, write: &Write) -> Result<App
     if let Some(earlier) = write.decide(head, &Vec::from_iter(write.ids().map(find)))? {
         return Ok(earlier);
     }
+
     let batch = write.batch(head.revision, now)?.with_log_append_time(now);
     check_limits(&batch, &topic.config, v1::Acks::Quorum)?;
+
     let partition = topic.partition_mut(stream.partition)?;
     let offset = partition.append(&batch)?.header.base_offset;
     let stored = Vec::from_iter(partition.records(offset));

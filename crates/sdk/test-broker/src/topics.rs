@@ -75,7 +75,9 @@ impl Topics {
     }
 
     pub(crate) fn admit(&mut self, now: TimestampMs) {
-        self.by_name.values_mut().for_each(|topic| topic.admit(now));
+        for topic in self.by_name.values_mut() {
+            topic.admit(now);
+        }
     }
 
     /// Lists sorted partitions by topic.
@@ -106,6 +108,7 @@ impl Topics {
                 ..Default::default()
             })
         });
+
         let address = ADDRESS.to_owned();
         v1::MetadataResponse {
             cluster_id: "memory".to_owned(),
@@ -128,6 +131,7 @@ impl Topics {
             given => given.max(1),
         };
         check_partitions(partitions_first, 1)?;
+
         let replication = request.replication;
         let most = limits::REPLICATION_MAX;
         if replication > most.into() {
@@ -138,11 +142,13 @@ impl Topics {
             let message = format!("topic {:?} already exists", request.name);
             return Err(Refusal::new(ErrorCode::TopicExists, message));
         }
+
         let id = TopicId::from_bytes(u128::from(self.version + 1).to_be_bytes());
         let partitions = (0..partitions_first).map(|_| Partition::default()).collect();
         let queues = Queues::new();
         let topic = Topic { id, name: name.clone(), config, partitions, queues, partitions_first };
         let response = v1::CreateTopicResponse { topic: Some(topic.description()), error: None };
+
         if !request.validate_only {
             self.by_name.insert(name, topic);
             self.version += 1;
@@ -176,6 +182,7 @@ impl Topics {
             let message = "the number of partitions of a store is fixed";
             return Err(Refusal::new(ErrorCode::InvalidPartitions, message));
         }
+
         topic.partitions.resize_with(total as usize, Partition::default);
         let description = topic.description();
         if request.validate_only {
@@ -228,6 +235,7 @@ impl Topic {
         for (index, partition) in (0..).map(PartitionIndex::new).zip(&mut self.partitions) {
             let queues = self.queues.values().map(|it| (it.id, it.start(index))).collect();
             partition.apply(&Command::Sync { counter: partition.queues.counter(), queues });
+
             let end = Offset::new(partition.high_watermark());
             for (name, queue) in &self.queues {
                 while let Some(mut admission) =

@@ -130,6 +130,15 @@ enum State {
     HalfOpen { trials: u32, successes: u32 },
 }
 
+/// How a call that the breaker permitted has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Outcome {
+    Succeeded,
+    Failed,
+    /// The call was dropped before its result was known.
+    Dropped,
+}
+
 /// A call in progress. If it is dropped before its result is known, it is not counted.
 struct Permit<'a> {
     inner: &'a Inner,
@@ -248,39 +257,46 @@ impl Inner {
                 circuit.state = State::HalfOpen { trials: trials + 1, successes };
             }
         }
+
         Ok(Permit { inner: self, changes: circuit.changes, is_over: false })
     }
 
-    /// Records the result of a call. `None` means that the call was dropped.
-    fn settle(&self, changes: u64, is_done: Option<bool>) {
+    /// Records the result of a call.
+    fn settle(&self, changes: u64, outcome: Outcome) {
         let mut circuit = self.lock();
         if circuit.changes != changes {
             return;
         }
+
         let Thresholds { failures: most, successes: enough, timeout, .. } = self.thresholds;
         let open = || State::Open { until: Instant::now() + timeout };
-        match (circuit.state, is_done) {
-            (State::Closed { .. }, Some(true)) => circuit.state = State::Closed { failures: 0 },
-            (State::Closed { failures }, Some(false)) if failures + 1 < most => {
+        match (circuit.state, outcome) {
+            (State::Closed { .. }, Outcome::Succeeded) => {
+                circuit.state = State::Closed { failures: 0 }
+            }
+            (State::Closed { failures }, Outcome::Failed) if failures + 1 < most => {
                 circuit.state = State::Closed { failures: failures + 1 };
             }
-            (State::Closed { .. } | State::HalfOpen { .. }, Some(false)) => {
+            (State::Closed { .. } | State::HalfOpen { .. }, Outcome::Failed) => {
                 self.change(&mut circuit, open());
             }
-            (State::HalfOpen { successes, .. }, Some(true)) if successes + 1 >= enough => {
+            (State::HalfOpen { successes, .. }, Outcome::Succeeded) if successes + 1 >= enough => {
                 self.change(&mut circuit, State::Closed { failures: 0 });
             }
-            (State::HalfOpen { trials, successes }, done) => {
-                let successes = successes + u32::from(done.is_some());
+            (State::HalfOpen { trials, successes }, Outcome::Succeeded) => {
+                circuit.state = State::HalfOpen { trials: trials - 1, successes: successes + 1 };
+            }
+            (State::HalfOpen { trials, successes }, Outcome::Dropped) => {
                 circuit.state = State::HalfOpen { trials: trials - 1, successes };
             }
-            (State::Closed { .. }, None) | (State::Open { .. }, _) => {}
+            (State::Closed { .. }, Outcome::Dropped) | (State::Open { .. }, _) => {}
         }
     }
 
     fn change(&self, circuit: &mut Circuit, state: State) {
         tracing::info!(breaker = &*self.name, from = ?circuit.state, to = ?state, "circuit breaker");
-        (circuit.state, circuit.changes) = (state, circuit.changes + 1);
+        circuit.state = state;
+        circuit.changes += 1;
         self.metrics.state(match state {
             State::Closed { .. } => 0,
             State::Open { .. } => 1,
@@ -297,14 +313,15 @@ impl Permit<'_> {
     fn settle(mut self, is_done: bool) {
         self.is_over = true;
         self.inner.metrics.called(is_done);
-        self.inner.settle(self.changes, Some(is_done));
+        let outcome = if is_done { Outcome::Succeeded } else { Outcome::Failed };
+        self.inner.settle(self.changes, outcome);
     }
 }
 
 impl Drop for Permit<'_> {
     fn drop(&mut self) {
         if !self.is_over {
-            self.inner.settle(self.changes, None);
+            self.inner.settle(self.changes, Outcome::Dropped);
         }
     }
 }

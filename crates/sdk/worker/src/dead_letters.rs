@@ -134,6 +134,7 @@ impl DeadLetters {
         for (name, stored) in stored(&admin).await? {
             topics.entry(name.topic).or_default().insert(name.partition, settled_by(&stored));
         }
+
         let mut found = Vec::new();
         for (topic, settled) in topics {
             let partitions = match Box::pin(bounds(&admin, &topic)).await {
@@ -141,6 +142,7 @@ impl DeadLetters {
                 Err(error) if error.is_not_found() => continue,
                 partitions => partitions?,
             };
+
             let mut open = 0;
             let mut kept = 0;
             for (index, Range { start, end }) in partitions {
@@ -203,6 +205,7 @@ impl DeadLetters {
         self.check_compacted(letters, audience).await.map_err(none)?;
         self.check_may_settle().await.map_err(none)?;
         self.with_settled(&letters.iter().collect::<Vec<_>>()).await.map_err(none)?;
+
         let (sent, failed) = self.send(letters, audience).await.map_err(none)?;
         self.settle(&sent).await.map_err(none)?;
         failed.map_or(Ok(()), |error| Err(RedriveError { settled: sent.len(), error }))
@@ -237,6 +240,7 @@ impl DeadLetters {
                 }
             }
         }
+
         let mut sent = Vec::new();
         for (letter, delivery) in deliveries {
             match delivery.await {
@@ -264,6 +268,7 @@ impl DeadLetters {
                  large for a dead letter, and the event is no longer there: discard it"
             )));
         };
+
         let enqueued = producer.enqueue(event).await;
         if let Err(Error::TooLarge(error)) = &enqueued {
             let text = format!(
@@ -301,6 +306,7 @@ impl DeadLetters {
         else {
             return Ok(None);
         };
+
         let event = async {
             if partition >= framework::topic(&self.client, topic).await?.partitions() {
                 return Ok(None);
@@ -345,6 +351,7 @@ impl DeadLetters {
                 if gaps.is_empty() {
                     continue;
                 }
+
                 let settled = self.settled(topic).await?.remove(&index);
                 let settled = with_gaps(&settled.unwrap_or_default(), &gaps);
                 Box::pin(self.store(BTreeMap::from([(place, settled)]))).await?;
@@ -365,17 +372,21 @@ impl DeadLetters {
         if next > last {
             return Ok(gaps);
         }
+
         let replay = self.client.replay(&place.topic).partitions([place.partition]);
         let replay = replay.from(Start::Offset(next)).fetch_bytes(64 << 10).buffer_bytes(1);
         let mut reader = Box::pin(replay.open()).await?;
         let end = reader.ends().into_values().flatten().next().unwrap_or(0);
+
         while next < end && next <= last {
             let offset = match reader.next().await {
                 Some(Err(Error::Undecodable(_))) => break,
                 Some(record) => record?.offset,
                 None => end,
             };
-            gaps.extend((next < offset).then_some(next..offset));
+            if next < offset {
+                gaps.push(next..offset);
+            }
             next = offset + 1;
         }
         Ok(gaps)
@@ -394,6 +405,7 @@ impl DeadLetters {
         if let Audience::Topic(_) = audience {
             return Ok(());
         }
+
         let topics: BTreeSet<&Arc<str>> =
             letters.iter().filter_map(|letter| letter.topic.as_ref()).collect();
         for topic in topics {
@@ -447,13 +459,21 @@ impl DeadLetters {
             let offsets = own.map(|it| it.offset);
             let first = offsets.clone().min().unwrap_or(0);
             let after = offsets.max().unwrap_or(0).saturating_add(1);
-            let open = Some(settled.first_open()).filter(|open| *open < first);
-            for (from, last) in open.map(|it| (it, it)).into_iter().chain([(first, after)]) {
+
+            let open = settled.first_open();
+            let mut spans = Vec::new();
+            if open < first {
+                spans.push((open, open));
+            }
+            spans.push((first, after));
+
+            for (from, last) in spans {
                 // A failure must not leave redriven dead letters open.
                 let gaps = Box::pin(self.gaps(place, from, last)).await.unwrap_or_default();
                 *settled = with_gaps(settled, &gaps);
             }
         }
+
         self.store(partitions).await
     }
 
@@ -480,6 +500,7 @@ impl DeadLetters {
         // Dead letters from other systems are in topics that are not registered as dead-letter
         // topics. Accept such a topic if any of the records names its source topic.
         let are_letters = letters.iter().any(|letter| letter.topic.is_some());
+
         let mut settled = BTreeMap::new();
         for DeadLetter { record, .. } in letters {
             let topic = &record.topic;
@@ -503,6 +524,7 @@ impl DeadLetters {
         // Retention may have removed the first of these dead letters.
         let reader = between.on_out_of_range(OutOfRange::Earliest).open().await?;
         let mut open = OpenLetters { reader, settled: BTreeMap::from([(partition, settled)]) };
+
         let producer = producer(&self.client)?;
         loop {
             let mut moved = Vec::new();

@@ -217,6 +217,7 @@ impl Worker {
                 "{option}() applies only to queues: remove it, or subscribe with queue()"
             )));
         }
+
         let client = builder.client();
         metrics::describe();
         for topic in builder.topics() {
@@ -227,6 +228,7 @@ impl Worker {
         for is_done in [true, false] {
             metrics::dead_letter_retries(client.service(), is_done, 0);
         }
+
         let named = builder.topics().to_vec();
         let handler = Arc::new(handler);
         let writer = Arc::new(DeadLetterWriter::new(&client)?);
@@ -238,6 +240,7 @@ impl Worker {
             stopping,
             processing_timeout,
         };
+
         if let Some(queue) = subscription {
             for topic in builder.topics() {
                 Box::pin(queue::declare(&client, topic, &queue, &settings)).await?;
@@ -246,6 +249,7 @@ impl Worker {
                 QueueWork::new(work(queue.name, queue.processing_timeout), queue.concurrency);
             return Box::pin(work.run(stop, handlers_wait, joined)).await;
         }
+
         let consumer = Box::pin(builder.for_worker().join()).await?;
         joined(consumer.state());
         let work = work(consumer.group().into(), consumer.processing_timeout());

@@ -110,6 +110,7 @@ impl Decision {
         let Some((scheduled, Known::Nothing)) = self.progress.tasks.get(&task).cloned() else {
             return false;
         };
+
         let is_wanted = self.progress.wanted().contains(&task);
         let step = scheduled.step.unwrap_or_default();
         match scheduled.purpose {
@@ -134,6 +135,7 @@ impl Decision {
                 self.abandon(index, Purpose::Undo);
             }
         }
+
         self.advance();
         false
     }
@@ -159,6 +161,7 @@ impl Decision {
             }
             Outcome::Unknown { error } => (unknown(step, shortened(error, ERROR_BYTES_MAX)), false),
         };
+
         self.conclude(event, is_final, pause);
         self.advance();
     }
@@ -175,6 +178,7 @@ impl Decision {
             let text = format!("cannot {name} {id}: it is {state}, and must be {allowed}");
             return Err(Error::local(ErrorCode::WrongFlowState, text));
         }
+
         if let Verb::Signal { name, data } = verb {
             self.check_signal(name, data)
                 .map_err(|why| invalid(format!("cannot signal {id}: {why}")))?;
@@ -186,11 +190,12 @@ impl Decision {
                 return Err(Error::local(ErrorCode::WrongFlowState, text));
             }
         }
+
         self.emit(event.clone());
         if let FlowEvent::FlowCancelled { reason } = event {
-            self.fail(
-                reason.map_or_else(|| "cancelled".to_owned(), |it| format!("cancelled: {it}")),
-            );
+            let error =
+                reason.map_or_else(|| "cancelled".to_owned(), |it| format!("cancelled: {it}"));
+            self.fail(error);
         } else if let (Verb::Retry, Some(index)) = (verb, stuck) {
             // The round and its key stay, because an earlier attempt may have had its effect.
             self.schedule(index, self.progress.steps[index].rounds.len(), 1, None);
@@ -219,10 +224,12 @@ impl Decision {
         else {
             return;
         };
+
         let (Scheduled { purpose, round, attempt, .. }, before) = self.progress.tasks[&task];
         if known <= before {
             return;
         }
+
         self.emit(event);
         if self.progress.steps[index].task != Some(task) {
             return;
@@ -230,6 +237,7 @@ impl Decision {
         if is_final || attempt >= self.progress.defined(index).attempts() {
             return self.abandon(index, purpose);
         }
+
         // The pauses of `Retries`. The time stands in for the random factor of 0.8 to 1.2.
         let seconds = 2_u64.saturating_pow(attempt.saturating_sub(1)).min(60);
         let usual_ms = seconds * (800 + self.now.get().unsigned_abs() % 401);
@@ -282,8 +290,11 @@ impl Decision {
         if self.progress.state == FlowState::Running {
             self.run_steps();
         }
+
         let next = self.progress.next_to_undo();
-        if let (FlowState::Compensated, Some(index)) = (self.progress.state, next) {
+        if self.progress.state == FlowState::Compensated
+            && let Some(index) = next
+        {
             self.fail(format!("step {} has a late result", self.progress.defined(index).id));
         }
         if self.progress.state == FlowState::Compensating && self.progress.wanted().is_empty() {
@@ -299,16 +310,15 @@ impl Decision {
         let mut first = 0;
         for outer in &definition.steps {
             let range = first..first + outer.branches().len();
-            if self
-                .progress
-                .steps
-                .get(first)
-                .is_some_and(|it| it.status.state == StepState::Pending)
-            {
+            let first_step = self.progress.steps.get(first);
+            if first_step.is_some_and(|it| it.status.state == StepState::Pending) {
                 // All branches see the same outputs.
                 let holds = Vec::from_iter(outer.branches().iter().map(|it| self.holds(outer, it)));
-                range.clone().zip(holds).for_each(|(index, holds)| self.begin(index, holds));
+                for (index, holds) in range.clone().zip(holds) {
+                    self.begin(index, holds);
+                }
             }
+
             for (index, step) in range.clone().zip(outer.branches()) {
                 let state = self.progress.steps[index].status.state;
                 let is_open = matches!(state, StepState::Pending | StepState::Running);
@@ -318,6 +328,7 @@ impl Decision {
                     self.set_timer(Purpose::Signal, Some(step.id.clone()), step.timeout_ms());
                 }
             }
+
             first = range.end;
             let steps = &self.progress.steps[range];
             if steps.iter().any(|it| it.task.is_some()) {
@@ -369,7 +380,8 @@ impl Decision {
         let Step { id, action, compensation, .. } = self.progress.defined(index);
         let (purpose, action) =
             if round == 0 { (Purpose::Run, action) } else { (Purpose::Undo, compensation) };
-        if let (Some(action), step) = (action.clone(), Some(id.clone())) {
+        if let Some(action) = action.clone() {
+            let step = Some(id.clone());
             self.emit(FlowEvent::Task(Scheduled { action, purpose, step, attempt, round, due }));
         }
     }

@@ -112,6 +112,7 @@ impl Definition {
         if definition.steps.is_empty() || count > STEPS_MAX {
             return Err(invalid(format!("the flow has {count} steps: use 1 to {STEPS_MAX}")));
         }
+
         let mut ids = BTreeSet::new();
         let steps = definition.steps.iter();
         let steps = steps.flat_map(|it| [it].into_iter().chain(it.parallel.iter().flatten()));
@@ -173,6 +174,7 @@ impl Step {
         if let Some(condition) = &self.condition {
             condition.check_variables(&["input", "outputs"]).map_err(|it| it.to_string())?;
         }
+
         let is_action = self.action.is_some();
         let is_signal = self.signal.is_some();
         let kinds = [is_action, is_signal, self.sleep.is_some(), self.parallel.is_some()];
@@ -210,6 +212,7 @@ fn line_of_step(text: &str, index: usize) -> Option<String> {
         #[serde(alias = "parallel")]
         steps: Option<Vec<Outline>>,
     }
+
     let steps = from_yaml::<Outline>(text).ok()?.steps?;
     let mut steps = steps.iter().flat_map(|it| [it].into_iter().chain(it.steps.iter().flatten()));
     Some(format!("line {}: ", steps.nth(index)?.id.referenced.line()))
@@ -224,6 +227,7 @@ pub(crate) fn from_yaml<T: DeserializeOwned>(text: &str) -> Result<T, String> {
             return Err(format!("line {number}: put a condition that starts with ! in quotes"));
         }
     }
+
     let text = quipu_client::framework::trim_yaml(text);
     serde_saphyr::from_str(text).map_err(|error| {
         let reason =

@@ -278,6 +278,7 @@ pub(crate) fn check_data(what: &str, data: &Value) -> Result<(), String> {
         let mut children = fields.chain(data.as_array().into_iter().flatten());
         children.try_for_each(|it| check(it, depth + 1))
     }
+
     check(data, 0).map_err(|why| format!("{what} {why}"))?;
     check_size(what, data.to_string().len())
         .map_err(|why| why + ": store it elsewhere and pass a reference")

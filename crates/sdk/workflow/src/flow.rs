@@ -125,8 +125,10 @@ impl Flow {
             let other = definition.flow;
             return Err(invalid(format!("the definition is that of {other}, not of {flow:.64}")));
         }
+
         Box::pin(self.create(NewTopic::store(self.store()))).await?;
         Box::pin(self.create(NewTopic::store(&self.0.definitions).partitions(1))).await?;
+
         loop {
             let versions = Box::pin(self.versions()).await?;
             Box::pin(self.declare(&definition, &versions)).await?;
@@ -134,6 +136,7 @@ impl Flow {
             if versions.all.get(&head) == Some(&definition) {
                 return Ok(Applied { flow, version: head, is_new: false, warnings: Vec::new() });
             }
+
             let record = NewRecord::new(&self.0.definitions, json!(definition).to_string());
             let events = vec![self.with_envelope(record, "FlowDefined")?];
             let streams = self.client().streams();
@@ -142,8 +145,11 @@ impl Flow {
                 Err(error) if error.actual_revision().is_some() => continue,
                 appended => appended?,
             };
+
             let warnings = versions.warnings(&definition);
-            warnings.iter().for_each(|warning| tracing::warn!(flow, "{warning}"));
+            for warning in &warnings {
+                tracing::warn!(flow, "{warning}");
+            }
             return Ok(Applied { flow, version: head + 1, is_new: true, warnings });
         }
     }
@@ -266,18 +272,20 @@ impl Flow {
         if let Some(cached) = self.0.cache.lock().get(id) {
             return Ok(Arc::clone(cached));
         }
+
         let store = &self.0.definitions;
         let page = self.call(self.client().streams().read(store, self.name(), version, 1)).await?;
         let record = page.events.first().filter(|it| it.header_text(ID_HEADER) == Some(id));
-        self.parsed(record.ok_or_else(|| {
+        let record = record.ok_or_else(|| {
             let text = format!("the instance's version {version} was deleted from {store}");
             Error::local(ErrorCode::HistoryTruncated, text)
-        })?)
+        })?;
+        self.parsed(record)
     }
 
     pub(crate) fn parsed(&self, record: &Record) -> Result<Arc<Definition>> {
-        let (id, mut cache) =
-            (record.header_text(ID_HEADER).unwrap_or_default(), self.0.cache.lock());
+        let id = record.header_text(ID_HEADER).unwrap_or_default();
+        let mut cache = self.0.cache.lock();
         if !cache.contains_key(id) {
             if cache.len() == CACHED_MAX {
                 cache.pop_first();
@@ -323,11 +331,8 @@ impl Flow {
         for action in definition.actions() {
             // An added action has no task yet, so its queue need not scan the store.
             let is_added = is_complete && !known.contains(action);
-            let queue = self.new_queue(action).start(if is_added {
-                Start::Latest
-            } else {
-                Start::Earliest
-            });
+            let start = if is_added { Start::Latest } else { Start::Earliest };
+            let queue = self.new_queue(action).start(start);
             self.client().queues().declare(queue).await?;
         }
         Ok(())

@@ -60,6 +60,7 @@ impl Flow {
             let text = format!("flow {} has no instance with the key {key:?}", self.name());
             return Err(Error::local(ErrorCode::UnknownInstance, text));
         };
+
         let found = self.version(version, &definition).await;
         let code = found.as_ref().err().and_then(Error::code);
         let definition = if let Some(
@@ -81,10 +82,12 @@ impl Flow {
         } else {
             found?
         };
+
         let mut progress = Progress::new(version, definition);
         for record in &records {
             progress.apply(&decode(record)?, record.timestamp);
         }
+
         let tenant = records[0].header_text(TENANT_HEADER).map(str::to_owned);
         let context = records[0].trace_context();
         Ok(History { key: key.to_owned(), tenant, context, records, progress, read_at })
@@ -104,11 +107,13 @@ impl Flow {
             if decision.events.is_empty() {
                 return Ok(decided);
             }
+
             let Err(error) = Box::pin(self.append(history, &decision, id)).await else {
                 metrics::count(self.name(), &history.progress, &decision);
                 Box::pin(self.withdraw(history, &decision)).await;
                 return Ok(decided);
             };
+
             // Only the first id is in use if a copy of this request was faster.
             if !matches!(error.code(), Some(ErrorCode::StreamConflict | ErrorCode::EventIdInUse)) {
                 return Err(error);
@@ -138,6 +143,7 @@ impl Flow {
             let record = record.trace_context(&history.context);
             records.push(self.with_envelope(record, &stored.event.name())?);
         }
+
         let streams = self.client().streams();
         let head = history.progress.revision;
         self.call(streams.append(self.store(), &history.key, expected(head), records))

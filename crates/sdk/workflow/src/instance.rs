@@ -105,6 +105,7 @@ impl Flow {
         if !matches!(code, Some(ErrorCode::HistoryTruncated | ErrorCode::UnknownFlow)) {
             return found;
         }
+
         let history = Box::pin(self.load_for(self.key(id), true)).await?;
         let mut instance = self.instance(history, Vec::new())?;
         instance.error = found.err().map(|it| it.to_string());
@@ -123,6 +124,7 @@ impl Flow {
         let mut revision = 0;
         let mut changed_at = Instant::now();
         let mut has_left = false;
+
         loop {
             let history = match self.load(self.key(id)).await {
                 Err(error) if error.is_unavailable() => {
@@ -132,9 +134,11 @@ impl Flow {
                 loaded => loaded?,
             };
             if revision != history.progress.revision {
-                (revision, changed_at, has_left) =
-                    (history.progress.revision, Instant::now(), false);
+                revision = history.progress.revision;
+                changed_at = Instant::now();
+                has_left = false;
             }
+
             // A step has a task exactly while the instance is running or compensating.
             let Some(task) = history.progress.steps.iter().find_map(|it| it.task) else {
                 let waits = self.waits(&history).await;
@@ -145,6 +149,7 @@ impl Flow {
                     Vec::from_iter(self.waits(&history).await.into_iter().map(|it| it.message));
                 return Err(Error::invalid(format!("{id} is stalled: {}", reasons.join("; "))));
             }
+
             // A verb can end the instance without settling its task, so the wait is limited.
             let longest = framework::long_poll(self.client()) / 6;
             let pause = changed_at.elapsed().clamp(Duration::from_secs(1), longest);
@@ -154,7 +159,11 @@ impl Flow {
             () = sleep(pause), if has_left => {}
                             _ = failure.wait_for(Option::is_some) => {}
                         }
-            self.0.failure.borrow().clone().map_or(Ok(()), Err)?;
+
+            let failed = self.0.failure.borrow().clone();
+            if let Some(error) = failed {
+                return Err(error);
+            }
         }
     }
 
@@ -181,6 +190,7 @@ impl Flow {
             let time = record.timestamp;
             history.push(Entry { revision, id, offset, time, state, event });
         }
+
         let failed = progress.find(StepState::CompensationFailed).or(progress.failed_step);
         let failed = failed.or_else(|| progress.find(StepState::Failed));
         Ok(Instance {

@@ -80,7 +80,9 @@ impl Flow {
             reader = reader.start_offsets(self.call(self.unsettled()).await.unwrap_or_default());
         }
         let mut reader = self.call(reader.open()).await?;
-        let (mut found, mut is_truncated) = (HashMap::<String, Summary>::new(), false);
+
+        let mut found = HashMap::<String, Summary>::new();
+        let mut is_truncated = false;
         while let Some(record) = reader.next().await.transpose()? {
             let key =
                 String::from_utf8_lossy(record.key.as_deref().unwrap_or_default()).into_owned();
@@ -93,23 +95,29 @@ impl Flow {
                 }
                 continue;
             };
+
             let earlier = found.remove(&key);
             if filter.state.is_some_and(|it| it != state)
                 || (filter.is_unfinished && state.is_finished())
             {
                 continue;
             }
+
             let step = step.or_else(|| earlier?.step).filter(|_| !state.is_finished());
             let tenant = record.header_text(TENANT_HEADER).map(str::to_owned);
             let id = self.id(&key);
             let updated_at = record.timestamp;
-            found
-                .insert(key.clone(), Summary { id, key, state, version, tenant, step, updated_at });
+            let summary =
+                Summary { id, key: key.clone(), state, version, tenant, step, updated_at };
+            found.insert(key, summary);
+
             if found.len() == CANDIDATES_MAX {
                 let kept = newest(found, CANDIDATES_MAX / 2).into_iter();
-                (found, is_truncated) = (kept.map(|it| (it.key.clone(), it)).collect(), true);
+                found = kept.map(|it| (it.key.clone(), it)).collect();
+                is_truncated = true;
             }
         }
+
         is_truncated |= found.len() > filter.limit;
         Ok(Listing { instances: newest(found, filter.limit), is_truncated })
     }
@@ -119,12 +127,14 @@ impl Flow {
         if Box::pin(self.is_hidden(None)).await? {
             return Ok(BTreeMap::new());
         }
+
         let queues = self.client().queues();
         let versions = self.versions().await?;
         // If one of these was deleted, its instances are found only by reading everything.
         let names = Vec::from_iter(versions.actions().into_iter().map(|it| self.queue(it)));
         let describing =
             Vec::from_iter(names.iter().map(|it| queues.describe(Some(self.store()), Some(it))));
+
         let mut lowest = BTreeMap::new();
         for queue in try_join_all(describing).await?.into_iter().flatten() {
             if !queue.unavailable.is_empty() {

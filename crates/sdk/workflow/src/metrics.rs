@@ -19,8 +19,12 @@ fn add(name: &'static str, flow: &str, label: &'static str, value: impl ToString
 /// Starts a flow's counters at 0, so that an alert sees their first increase.
 pub(crate) fn register(flow: &str) {
     describe();
-    FlowState::ALL.iter().for_each(|state| add(TRANSITIONS, flow, "state", state, 0));
-    ["ok", "failed", "skipped"].iter().for_each(|it| add(COMPENSATIONS, flow, "result", it, 0));
+    for state in FlowState::ALL {
+        add(TRANSITIONS, flow, "state", state, 0);
+    }
+    for result in ["ok", "failed", "skipped"] {
+        add(COMPENSATIONS, flow, "result", result, 0);
+    }
 }
 
 #[expect(clippy::wildcard_enum_match_arm, reason = "the other events end no compensation")]
@@ -40,6 +44,7 @@ pub(crate) fn count(flow: &str, before: &Progress, decision: &Decision) {
             add(TRANSITIONS, flow, "state", stored.state, 1);
         }
     }
+
     for (old, new) in before.steps.iter().zip(&decision.progress.steps) {
         let old = &old.status;
         let new = &new.status;

@@ -117,20 +117,19 @@ impl Progress {
                 steps.push(StepProgress { status, ..StepProgress::default() });
             }
         }
-        let (revision, input, error, failed_step, tasks, timer, signals) = Default::default();
-        let state = FlowState::Running;
+
         Self {
             definition,
             version,
-            revision,
-            state,
-            input,
-            error,
-            failed_step,
+            revision: 0,
+            state: FlowState::Running,
+            input: Value::Null,
+            error: None,
+            failed_step: None,
             steps,
-            tasks,
-            timer,
-            signals,
+            tasks: BTreeMap::new(),
+            timer: None,
+            signals: Vec::new(),
         }
     }
 
@@ -194,6 +193,7 @@ impl Progress {
             FlowEvent::FlowCompensated => self.enter(FlowState::Compensated),
             _ => {}
         }
+
         if let Some(index) = self.index(event.step()) {
             self.apply_to_step(index, event, time);
             let is_stuck = self.find(StepState::CompensationFailed).is_some();
@@ -212,11 +212,13 @@ impl Progress {
         if let Some((task, known)) = event.result()
             && let Some(task) = self.tasks.get_mut(&task)
         {
-            (task.1, round) = (known, task.0.round);
+            task.1 = known;
+            round = task.0.round;
             if task.0.purpose == Purpose::Run {
                 self.note_effect(index, known);
             }
         }
+
         let step = &mut self.steps[index];
         match event {
             FlowEvent::Task(task) => step.wait_for(self.revision, task, time),
@@ -239,7 +241,9 @@ impl Progress {
             FlowEvent::StepCompensated { .. } if round == step.rounds.len() => {
                 step.undone_at = step.undone_at.max(step.rounds.last().copied().unwrap_or(0));
                 // A step without output has failed, and keeps its error.
-                step.status.error.take_if(|_| step.status.output.is_some());
+                if step.status.output.is_some() {
+                    step.status.error = None;
+                }
                 step.end(StepState::Compensated, time);
             }
             FlowEvent::CompensationFailed { .. } => step.end(StepState::CompensationFailed, time),
@@ -279,7 +283,8 @@ impl Progress {
     }
 
     const fn enter(&mut self, state: FlowState) {
-        (self.state, self.timer) = (state, None);
+        self.state = state;
+        self.timer = None;
     }
 }
 
@@ -290,9 +295,12 @@ impl StepProgress {
         if task.purpose == Purpose::Undo {
             self.status.state = StepState::Compensating;
             self.status.undo_attempts += 1;
-            self.rounds.extend((task.round > self.rounds.len()).then_some(revision));
+            if task.round > self.rounds.len() {
+                self.rounds.push(revision);
+            }
         } else {
-            (self.status.state, self.status.attempts) = (StepState::Running, task.attempt);
+            self.status.state = StepState::Running;
+            self.status.attempts = task.attempt;
         }
     }
 
@@ -306,7 +314,8 @@ impl StepProgress {
     }
 
     fn end(&mut self, state: StepState, time: TimestampMs) {
-        (self.status.state, self.task) = (state, None);
+        self.status.state = state;
+        self.task = None;
         self.status.ended_at.get_or_insert(time);
     }
 }

@@ -69,6 +69,7 @@ impl Rules {
         else {
             return invalid("the file is empty: add a rule, or write [] to skip all events");
         };
+
         let mut ids = BTreeSet::new();
         for rule in &rules {
             if let Err(reason) = rule.value.check(&mut ids) {
@@ -98,6 +99,7 @@ impl Rule {
                 .check_variables(&["event.type", "event.data"])
                 .map_err(|it| it.to_string())?;
         }
+
         if self.then.is_empty() {
             return Err("`then` is empty: add a type, or remove the rule".to_owned());
         }
@@ -176,6 +178,7 @@ impl<'de> Visitor<'de> for ActionVisitor {
             topic: Option<String>,
             flow: Option<String>,
         }
+
         match Fields::deserialize(MapAccessDeserializer::new(map))? {
             Fields { emit: Some(event_type), topic, flow: None } => {
                 Ok(Action::Emit { topic: topic.unwrap_or_else(|| event_type.clone()), event_type })

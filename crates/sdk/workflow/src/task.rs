@@ -117,6 +117,7 @@ impl Flow {
                 Err(error) => Nack::dead_letter(error).into(),
             }
         };
+
         if locked.is_exhausted || settle(receipt.reject()).await? == SettleOutcome::Exhausted {
             Box::pin(writer.settle(locked, failure)).await?;
         }
@@ -142,8 +143,10 @@ impl Flow {
             history.find(task_id).filter(|it| tasks.get(it).is_some_and(|it| it.0.action != TIMER));
         let task =
             task.ok_or_else(|| invalid(format!("{} has no task \"{task_id:.64}\"", self.id(key))))?;
+
         let Record { partition, offset, .. } = *history.record(task);
         self.conclude(&mut history, task, &outcome, None).await?;
+
         // Any other record is a redriven copy, or a task that must not be lost by a caller's
         // mistake. Its next receiver finds out which.
         let is_own = (partition, offset) == (receipt.partition, receipt.offset);
@@ -165,11 +168,13 @@ impl Flow {
             Err(error) if error.code() == Some(ErrorCode::StreamDeleted) => return Ok(None),
             loaded => loaded?,
         };
+
         let task =
             record.header_text(ID_HEADER).and_then(|id| history.find(id)).ok_or_else(|| {
                 let text = format!("the task is not in the history of {}", self.id(&key));
                 Error::local(ErrorCode::HistoryTruncated, text)
             })?;
+
         let must_run =
             self.change(&mut history, None, |_, it| Ok(it.deliver(task, deliveries))).await?;
         let step = history.progress.tasks.get(&task).and_then(|it| it.0.step.as_deref());
@@ -199,6 +204,7 @@ impl Flow {
         let id = |revision| history.record(revision).header_text(ID_HEADER).unwrap_or_default();
         let of_step = format!("{}:{}", id(1), status.id);
         let steps = (0..progress.steps.len()).map(|it| progress.defined(it));
+
         Task {
             id: id(revision).to_owned(),
             instance: self.id(&history.key),

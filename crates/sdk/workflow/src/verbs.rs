@@ -45,13 +45,16 @@ impl StartFlow {
         let input = self.input?;
         let tenant = self.tenant;
         check_data("the input", &input).map_err(invalid)?;
+
         let started = Uuid::now_v7().to_string();
         let key = self.key.unwrap_or_else(|| started.clone());
         if flow.key(&key) != key {
             let start = flow.id("");
             return Err(invalid(format!("a key must not start with {start}, because an id does")));
         }
-        let (id, (defined, now)) = (flow.id(&key), flow.latest().await?);
+
+        let id = flow.id(&key);
+        let (defined, now) = flow.latest().await?;
         let mut context = TraceContext::current();
         if context.correlation_id().is_none() {
             context = context.with_correlation_id(&started);
@@ -64,6 +67,7 @@ impl StartFlow {
             progress: Progress::new(defined.revision().unwrap_or(0), flow.parsed(&defined)?),
             read_at: (now, Instant::now()),
         };
+
         let defined = defined.header_text(ID_HEADER).unwrap_or_default();
         let starting = flow.change(&mut history, Some(&started), |history, decision| {
             if history.records.is_empty() {
@@ -161,6 +165,7 @@ pub fn check_integers(json: &[u8]) -> Result<()> {
         is_escaped = byte == b'\\' && !is_escaped;
         is_text || !matches!(byte, b'0'..=b'9' | b'-' | b'+' | b'.' | b'e' | b'E')
     });
+
     for word in words.filter(|it| !it.is_empty()).map(String::from_utf8_lossy) {
         let is_integer = !word.contains(['.', 'e', 'E']);
         if is_integer && word.parse::<i64>().is_err() && word.parse::<u64>().is_err() {

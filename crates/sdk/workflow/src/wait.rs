@@ -89,13 +89,10 @@ impl Flow {
             Purpose::Sleep => (WaitReason::NotDue, "the step sleeps".to_owned()),
             Purpose::Deadline => (WaitReason::NotDue, "the deadline has not passed".to_owned()),
             Purpose::Signal => {
-                let name = progress
-                    .index(step.as_deref())
-                    .and_then(|it| progress.defined(it).signal.as_deref());
-                (
-                    WaitReason::Signal,
-                    format!("the signal {} has not arrived", name.unwrap_or_default()),
-                )
+                let index = progress.index(step.as_deref());
+                let name = index.and_then(|it| progress.defined(it).signal.as_deref());
+                let text = format!("the signal {} has not arrived", name.unwrap_or_default());
+                (WaitReason::Signal, text)
             }
         };
         Wait { step, action, reason, until, message }
@@ -117,6 +114,7 @@ impl Flow {
                 format!("{action} has no result yet; seeing why needs the permission join:{name}");
             return Ok((WaitReason::Unknown, text));
         }
+
         let described = match queues.describe(Some(store), Some(&name)).await {
             // A worker creates it again.
             Err(error) if error.is_not_found() => return Ok(self.without_worker(action).await),
@@ -126,6 +124,7 @@ impl Flow {
             let text = format!("the leader of {store}/{} does not respond", task.partition);
             return Ok((WaitReason::Unknown, text));
         }
+
         if queues.handling(&described.queue, task.partition, task.offset).await?
             != Handling::Pending
         {
@@ -135,6 +134,7 @@ impl Flow {
             );
             return Ok((WaitReason::Lost, text));
         }
+
         match with_worker(&described, action, task) {
             Some(found) => Ok(found),
             None => Ok(self.without_worker(action).await),
@@ -168,9 +168,11 @@ fn with_worker(
     let entry = part.oldest.iter().find(|it| it.offset == task.offset);
     let is =
         |state: &str, others: u64| entry.map_or(is_admitted && others == 0, |it| it.state == state);
+
     let is_polled = queue.partitions.iter().any(|it| it.idle_ms.is_some_and(|ms| ms < IDLE_MS_MAX));
     let locked = queue.sum(|it| it.locked);
     let waiting = queue.sum(|it| it.ready + it.retrying);
+
     Some(if is("locked", part.ready + part.retrying) {
         let holder = entry.and_then(|it| it.holder.as_deref()).unwrap_or("a worker");
         let text = format!(

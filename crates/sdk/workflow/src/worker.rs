@@ -149,7 +149,8 @@ impl FlowWorker {
     /// Runs the worker in the background. If it fails, the error is logged, and is returned by
     /// [`Running::stop`] and by [`Flow::finished`] of the same handle.
     pub fn start(self) -> Running {
-        let (flow, (stop, stopped)) = (self.flow.clone(), oneshot::channel());
+        let flow = self.flow.clone();
+        let (stop, stopped) = oneshot::channel();
         flow.0.failure.send_replace(None);
         let task = spawn_owned(async move {
             self.run_until(stopped).await.inspect_err(|error| {
@@ -185,6 +186,7 @@ impl FlowWorker {
     async fn work(self, stopping: &watch::Sender<bool>) -> Result<()> {
         let this = self.action(TIMER, |_: Task| async { Ok(()) });
         let Self { flow, states, actions, concurrency } = this;
+
         let stopped = || async { drop(stopping.subscribe().wait_for(|it| *it).await) };
         let versions = loop {
             let read = tokio::select! {
@@ -198,12 +200,14 @@ impl FlowWorker {
                 read => break read?,
             }
         };
+
         let mut names = BTreeSet::new();
         if let Some((name, _)) = actions.iter().find(|(name, _)| !names.insert(&**name)) {
             return Err(invalid(format!("the worker has the action {name} twice: remove one")));
         }
         flow.check_actions(&versions, &names)?;
         metrics::register(flow.name());
+
         let mut workers = Vec::new();
         for (name, bind) in actions {
             let flow = &flow;
@@ -212,6 +216,7 @@ impl FlowWorker {
             let queue =
                 queue.concurrency(concurrency).processing_timeout(Duration::from_millis(DAY_MS));
             let worker = Worker::new(queue).types([task_type(&name)]).retries(Retries::unlimited());
+
             workers.push(async move {
                 loop {
                     let handler = Arc::clone(&handler);
@@ -225,6 +230,7 @@ impl FlowWorker {
                 }
             });
         }
+
         join_all(workers).await.into_iter().collect()
     }
 }
@@ -253,6 +259,7 @@ impl Flow {
             Err(error) if is_orphaned(&error) => return Err(Nack::dead_letter(error)),
             Err(error) => return defer(error.to_string()),
         };
+
         let input = I::deserialize(&history.progress.input)
             .map_err(|error| format!("the input is not a {}: {error}", type_name::<I>()));
         let (outcome, pause) = match (input, history.progress.version) {
@@ -263,6 +270,7 @@ impl Flow {
             }
             (Err(error), _) => (Outcome::Failed { error, is_final: false }, None),
         };
+
         if let Outcome::Failed { error, .. } | Outcome::Unknown { error } = &outcome {
             let instance = self.id(&history.key);
             let task = &history.progress.tasks[&revision].0;
@@ -274,6 +282,7 @@ impl Flow {
                 "an attempt failed"
             );
         }
+
         Ok(self.keep(&mut history, revision, &outcome, pause).await?)
     }
 
@@ -306,15 +315,26 @@ async fn run<I>(
     let limit_ms = task.timeout_ms;
     let called = handled::scope(tenant, async { call(task).await }).instrument(span);
     let called = AssertUnwindSafe(called).catch_unwind();
-    let error = match timeout(Duration::from_millis(limit_ms), called).await {
-        Ok(Ok(Ok(Ok(output)))) => return Ok((Outcome::Succeeded(output), None)),
-        Ok(Ok(Err(nack))) => {
-            let Some((is_final, pause)) = nack.as_failure() else { return Err(nack) };
-            return Ok((Outcome::Failed { error: nack.to_string(), is_final }, pause));
-        }
-        Ok(Ok(Ok(Err(error)))) => format!("the output is not JSON: {error}"),
-        Ok(Err(payload)) => format!("the action panicked: {}", Nack::panicked(&*payload)),
-        Err(_) => format!("the action did not finish within {}", print_duration(limit_ms)),
+
+    let unknown = |error: String| (Outcome::Unknown { error }, None);
+    let Ok(caught) = timeout(Duration::from_millis(limit_ms), called).await else {
+        let limit = print_duration(limit_ms);
+        return Ok(unknown(format!("the action did not finish within {limit}")));
     };
-    Ok((Outcome::Unknown { error }, None))
+    let returned = match caught {
+        Ok(returned) => returned,
+        Err(payload) => {
+            let nack = Nack::panicked(&*payload);
+            return Ok(unknown(format!("the action panicked: {nack}")));
+        }
+    };
+
+    match returned {
+        Ok(Ok(output)) => Ok((Outcome::Succeeded(output), None)),
+        Ok(Err(error)) => Ok(unknown(format!("the output is not JSON: {error}"))),
+        Err(nack) => {
+            let Some((is_final, pause)) = nack.as_failure() else { return Err(nack) };
+            Ok((Outcome::Failed { error: nack.to_string(), is_final }, pause))
+        }
+    }
 }

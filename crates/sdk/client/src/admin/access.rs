@@ -258,6 +258,7 @@ impl Admin {
     pub async fn list_denials(&self) -> Result<Denials> {
         refresh::refresh(&self.shared).await?;
         let view = self.shared.view.load();
+
         let mut denials = Vec::new();
         for node in view.live_nodes() {
             let request = v1::ListDenialsRequest {};
@@ -273,6 +274,7 @@ impl Admin {
             };
             denials.extend(listed.denials.into_iter().map(denial));
         }
+
         Ok(Denials { denials, down_nodes: view.lost.iter().copied().collect() })
     }
 

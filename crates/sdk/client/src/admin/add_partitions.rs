@@ -64,6 +64,7 @@ impl Admin {
         let name = topic.to_owned();
         let request = v1::AddPartitionsRequest { name, total, validate_only, ..<_>::default() };
         let response = self.shared.call(action, request).await?;
+
         let topic = described(response.topic)?;
         let grown = GrownTopic {
             topic: TopicDescription::from_proto(topic.clone()),

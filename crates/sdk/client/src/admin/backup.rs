@@ -75,6 +75,7 @@ impl Admin {
     async fn attempt_backup(&self, hold_ms: u32) -> Result<BackupPoint> {
         let request = v1::BeginBackupRequest { hold_ms, timeout_ms: 0 };
         let begun = self.shared.call("begin a backup", request).await?;
+
         let mut point = BackupPoint {
             cluster_id: begun.cluster_id,
             format_level: begun.format_level,
@@ -92,6 +93,7 @@ impl Admin {
             nodes: begun.nodes,
             shared: Arc::clone(&self.shared),
         };
+
         if let Err(error) = point.describe().await {
             point.abandon().await;
             return Err(error);
@@ -121,6 +123,7 @@ impl BackupPoint {
                 }
             }
         }
+
         for topic in &self.topics {
             // A moving partition is in two shards, and the topic names the one that owns it.
             for (partition, &shard) in (0..).zip(&topic.shards) {
@@ -130,6 +133,7 @@ impl BackupPoint {
                 self.partitions.push(found.unwrap_or_else(empty));
             }
         }
+
         let topics = BTreeSet::from_iter(self.topics.iter().map(|it| &it.topic_id));
         self.positions.retain(|it| topics.contains(&it.topic_id));
         self.positions =
@@ -147,6 +151,7 @@ impl BackupPoint {
         if from == of.high_watermark {
             return Ok(Vec::new());
         }
+
         let request = v1::ReadBackupRequest {
             point: self.id,
             topic_id: of.topic_id.clone(),
@@ -195,6 +200,7 @@ impl BackupPoint {
                 Ok(response) => return Ok(response),
                 Err(error) => error,
             };
+
             let pause = match (error.code(), error.retry()) {
                 (None, _) if attempts > 1 && begun.elapsed() > SILENCE_MAX => {
                     let text = format!(

@@ -53,6 +53,7 @@ impl Admin {
         let responses = self
             .query_coordinators(v1::ListGroupsRequest {}, |it| [&it.shards, &it.coordinator_shards])
             .await?;
+
         let mut groups: BTreeMap<String, Group> = BTreeMap::new();
         for group in responses.into_iter().flat_map(|it| it.groups) {
             if groups.get(&group.group).is_none_or(|it| it.epoch <= group.epoch) {
@@ -72,12 +73,15 @@ impl Admin {
         let deadline = Instant::now() + ELECTION_WAIT;
         loop {
             let responses = self.query_live_nodes(request.clone()).await?;
-            let [covered, all] = [0, 1].map(|at| {
+            let union = |at: usize| {
                 BTreeSet::from_iter(responses.iter().flat_map(|it| shards(it)[at]).copied())
-            });
+            };
+            let covered = union(0);
+            let all = union(1);
             if covered.is_superset(&all) {
                 return Ok(responses);
             }
+
             if Instant::now() >= deadline {
                 let message = format!(
                     "the list would be incomplete, because no leader responds for {}: run `quipu doctor`",
@@ -95,6 +99,7 @@ impl Admin {
         refresh::refresh(&self.shared).await?;
         let nodes: Vec<NodeId> = self.shared.view.load().live_nodes().collect();
         let asked = nodes.into_iter().map(|it| self.shared.once(Target::Only(it), request.clone()));
+
         let mut responses = Vec::new();
         let mut unreachable = None;
         for response in futures::future::join_all(asked).await {
@@ -104,7 +109,11 @@ impl Admin {
                 Err(error) => return Err(error),
             }
         }
-        unreachable.filter(|_| responses.is_empty()).map_or(Ok(responses), Err)
+
+        match unreachable {
+            Some(error) if responses.is_empty() => Err(error),
+            Some(_) | None => Ok(responses),
+        }
     }
 
     /// Members, positions and lag of a group.
@@ -128,6 +137,7 @@ impl Admin {
     ) -> Result<BTreeMap<TopicPartition, GroupOffset>> {
         let request = v1::FetchOffsetsRequest { group: group.to_owned(), ..Default::default() };
         let response = self.shared.call("read the positions of a group", request).await?;
+
         let ids = response.offsets.iter().filter_map(|it| TopicId::from_slice(&it.topic_id));
         let names = self.names(ids.collect()).await?;
         let named = response.offsets.into_iter().filter_map(|stored| {
@@ -150,9 +160,11 @@ impl Admin {
         if wire.is_empty() {
             return Ok(BTreeMap::new());
         }
+
         let topic_ids = wire.iter().map(|id| id.to_bytes().to_vec().into()).collect();
         let request = v1::MetadataRequest { topic_ids, ..Default::default() };
         let response = self.shared.call("look up topics", request).await?;
+
         let known = response.topics.into_iter().filter(|topic| topic.error.is_none());
         Ok(known.filter_map(|it| Some((TopicId::from_slice(&it.topic_id)?, it.name))).collect())
     }
@@ -228,6 +240,7 @@ impl Admin {
         }];
         let request =
             v1::DeleteOffsetsRequest { group: group.to_owned(), partitions, ..<_>::default() };
+
         let (response, from) = self.shared.call_on(Target::Any, action, request).await?;
         match response.results.into_iter().find_map(|result| result.error) {
             Some(error) => Err(Error::from_proto(error, &from)),

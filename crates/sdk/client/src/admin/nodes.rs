@@ -100,6 +100,7 @@ impl Admin {
             NodeChange::Expel => ("replace", Change::Expel(v1::Nothing {})),
             NodeChange::Shrink => ("decommission", Change::Shrink(v1::Nothing {})),
         };
+
         let action = format!("{action} node {node}");
         let request = v1::ChangeNodeRequest {
             node_id: node.get(),

@@ -57,6 +57,7 @@ pub(crate) async fn list(
     let mut open = partitions.to_vec();
     let mut attempts = 0;
     let mut last = None;
+
     while !open.is_empty() {
         if attempts > 0 {
             tokio::time::sleep(backoff::pause(attempts, Duration::ZERO)).await;
@@ -67,12 +68,14 @@ pub(crate) async fn list(
             let effect = Effect::None;
             return Err(Error::timeout(TimeoutError { action, waited, attempts, effect, last }));
         }
+
         attempts += 1;
         let asked = by_leader(client, topic, std::mem::take(&mut open));
         let answers = asked.into_iter().map(async |(leader, partitions)| {
             let queries: Vec<_> = partitions.into_iter().map(|index| (index, at)).collect();
             ask(client, topic, leader, &queries).await
         });
+
         for (index, response) in join_all(answers).await.into_iter().flatten() {
             match response {
                 Ok(offset) => drop(found.insert(index, offset)),
@@ -84,6 +87,7 @@ pub(crate) async fn list(
             }
         }
     }
+
     Ok(found)
 }
 
@@ -123,6 +127,7 @@ pub(crate) async fn ask(
             return queries.iter().map(|(index, _)| (*index, Err(refused.clone()))).collect();
         }
     };
+
     let response = |(index, _): &(u32, OffsetAt)| match answers.next() {
         Some(response) => (*index, settle(client, topic, *index, response, &from)),
         None => {
@@ -153,6 +158,7 @@ async fn request(
         }),
     });
     let request = v1::ListOffsetsRequest { queries: queries.collect(), timeout_ms: 5_000 };
+
     let asked = client.once(Target::Node(leader), request);
     asked.await.map_err(|error| {
         if error.retry() == Retry::Never && error.code().is_some() {
@@ -174,6 +180,7 @@ fn settle(
         let time = timestamp(response.timestamp_ms);
         return Ok(response.offset.map(|offset| OffsetFound { offset, timestamp: time }));
     };
+
     let error = Error::from_proto(error, from);
     match error.retry() {
         Retry::Never => return Err(Refused::Permanent(error)),

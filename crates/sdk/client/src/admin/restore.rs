@@ -28,6 +28,7 @@ impl Admin {
             let (_, address) = Box::pin(self.shared.call_on(Target::Any, "restore", probe)).await?;
             target = self.shared.view.load().node_at(&address).map_or(Target::Any, Target::Node);
         }
+
         Ok(Box::pin(self.shared.call_on(target, "restore", request)).await?.0)
     }
 }

@@ -119,14 +119,17 @@ impl Search {
         if self.request.end_offset.is_some_and(|end| self.request.from_offset >= end) {
             return Ok(None);
         }
+
         let topic = self.shared.topic(&self.partition.topic).await?;
         // The offsets of earlier pages are not valid in a new topic of the same name.
         if self.request.topic_id.is_empty() {
             self.request.topic_id = topic.id.to_bytes().to_vec().into();
         }
+
         let target = topic.leader(self.partition.partition).map_or(Target::Any, Target::Node);
         let action = format!("search {}", self.partition);
         let (page, _) = self.shared.call_on(target, action, self.request.clone()).await?;
+
         self.request.since_ms = None;
         self.request.from_offset = page.next_offset;
         self.request.end_offset = Some(page.end_offset);

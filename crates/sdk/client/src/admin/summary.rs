@@ -23,12 +23,14 @@ impl Admin {
         // The set of live nodes may have changed since the last periodic refresh.
         let (from, metadata) = refresh::from_any_node(&self.shared, Vec::new()).await?;
         self.shared.view.merge(&metadata, &from)?;
+
         let mut silent: Vec<u64> = metadata.nodes.iter().map(|node| node.node_id).collect();
         let nodes: Vec<NodeId> = self.shared.view.load().live_nodes().collect();
         let calls = nodes.into_iter().map(|node| {
             let call = self.shared.once(Target::Only(node), request.clone());
             async move { (node, tokio::time::timeout(wait, call).await) }
         });
+
         let mut responses = Vec::new();
         let mut last = None;
         for (node, result) in futures::future::join_all(calls).await {
@@ -42,6 +44,7 @@ impl Admin {
                 Err(_) => self.shared.view.node_failed(node),
             }
         }
+
         if responses.is_empty() {
             let action = "summarize the cluster".to_owned();
             let effect = Effect::None;

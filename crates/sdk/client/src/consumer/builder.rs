@@ -273,24 +273,24 @@ impl ConsumerBuilder {
         self.check_joinable()?;
         let Self { client, config } = self;
         let origin = Origin::find(&client, &config).await?;
+
         let config = Arc::new(config);
         let table = Arc::new(Table::new(config.concurrency, config.is_worker));
         let watcher = Watcher { table: table.clone(), config: config.clone() };
         let fetcher = Fetcher::new(client.clone(), table.plan.clone(), config.reading);
         let fetcher = fetcher.observed_by(Arc::new(watcher));
         let fetching = spawn_owned(fetcher.run(table.output.clone()));
+
         let member_id = format!("{:016x}{:016x}", backoff::random(), backoff::random());
-        let (member, handle) = Member::new(
-            member::Parts {
-                client: client.clone(),
-                config: config.clone(),
-                origin,
-                member_id: member_id.clone(),
-            },
-            table.clone(),
-            fetching,
-        );
+        let parts = member::Parts {
+            client: client.clone(),
+            config: config.clone(),
+            origin,
+            member_id: member_id.clone(),
+        };
+        let (member, handle) = Member::new(parts, table.clone(), fetching);
         spawn_detached(member.run());
+
         let member::Handle { commands, state, joined } = handle;
         let consumer = Consumer::new(client, config, table, member_id, commands, state);
         joined.await.unwrap_or(Err(crate::Error::Closed))?;

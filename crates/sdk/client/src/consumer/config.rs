@@ -127,6 +127,7 @@ impl Config {
                 return Err(Error::invalid(text));
             }
         }
+
         if self.group.is_empty() && self.queue.is_none() {
             return Err(Error::invalid("a subscription needs a group: call group()"));
         }
@@ -148,6 +149,7 @@ impl Config {
                  remove it, or remove queue()"
             )));
         };
+
         self.validate()?;
         let Self { concurrency, processing_timeout, .. } = *self;
         if concurrency > QUEUE_CONCURRENCY_MAX {
@@ -155,6 +157,7 @@ impl Config {
                 "concurrency is {concurrency}; it must be 1 to {QUEUE_CONCURRENCY_MAX}"
             )));
         }
+
         Ok(Some(QueueSubscription { name, start, concurrency, processing_timeout }))
     }
 
@@ -187,6 +190,7 @@ impl Config {
         if names.is_empty() {
             return;
         }
+
         tracing::info!(group = %self.group, ?change, "partitions changed");
         if let Some(listener) = &self.on_rebalance {
             listener(change);

@@ -110,6 +110,7 @@ impl Member {
         let (commands, received) = mpsc::channel(COMMANDS_MAX);
         let (state, watched) = watch::channel(ConsumerState::Joining);
         let (joined, accepted) = oneshot::channel();
+
         let member = Self {
             session: Session::new(now),
             joined: Some((joined, now + client.settings.request_timeout)),
@@ -142,8 +143,10 @@ impl Member {
                 Ok(true) => break Ok(()),
                 Err(error) => break Err(error),
             }
+
             self.table.lease.set_end(self.session.lease_end(self.config.session_timeout));
             self.show();
+
             let wake = self.wake(now);
             let table = self.table.clone();
             tokio::select! {
@@ -175,8 +178,10 @@ impl Member {
             self.check_joined(now)?;
             self.client.channels.check_not_replaced()?;
         }
+
         self.release_revoked(now);
         self.commit_if_due(now);
+
         if self.closing.is_some() {
             return Ok(self.close(now));
         }
@@ -261,18 +266,20 @@ impl Member {
             "lost the membership, so events that are not committed are delivered again: \
              {cause}{blocked}"
         );
+
         // `check_processing` does not see a message that was acknowledged before this task could
         // run again. A worker counts the loss as a crash instead.
         let is_overdue = paused >= self.config.processing_timeout && !self.config.is_worker;
-        let repeated = self.table.first_uncommitted().filter(|_| is_overdue);
+        let first = self.table.first_uncommitted();
         self.drop_everything(why);
-        if let Some((name, offset)) = repeated {
+        if is_overdue && let Some((name, offset)) = first {
             self.table.output.interrupt(self.overdue(name, offset));
         }
     }
 
     fn overdue(&self, name: TopicPartition, offset: u64) -> Error {
-        let (TopicPartition { topic, partition }, limit) = (name, self.config.processing_timeout);
+        let TopicPartition { topic, partition } = name;
+        let limit = self.config.processing_timeout;
         Error::ProcessingTimeout(Arc::new(ProcessingTimeout { topic, partition, offset, limit }))
     }
 
@@ -309,6 +316,7 @@ impl Member {
         if now.saturating_duration_since(since) < limit {
             return;
         }
+
         let error = self.overdue(name, offset);
         tracing::warn!(group = %self.config.group, %error, "leaving the group");
         self.leave(v1::Leaving::Stuck);
@@ -323,6 +331,7 @@ impl Member {
         if waits.is_closed() || now < *until {
             return Ok(());
         }
+
         let waited = self.client.settings.request_timeout;
         Err(Error::timeout(TimeoutError {
             action: format!("join group {:?}", self.config.group),
@@ -346,6 +355,7 @@ impl Member {
         } else {
             ConsumerState::Stable { epoch: self.session.epoch() }
         };
+
         self.state.send_if_modified(|shown| {
             let is_new = *shown != state;
             *shown = state;
@@ -363,12 +373,14 @@ impl Member {
         if self.closing.is_none() {
             self.config.notify_rebalance(super::Rebalance::Lost(lost));
         }
+
         self.warn_if_still_member();
         self.state.send_replace(ConsumerState::Closed);
         if let Some((waits, _)) = self.joined.take() {
             // The caller may have stopped waiting.
             let _ = waits.send(end.clone());
         }
+
         let result = self.closing.take().and_then(Closing::send_outcome);
         drop(result);
         self.table.output.end(end);

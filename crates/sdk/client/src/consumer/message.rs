@@ -217,7 +217,9 @@ impl Batch {
     /// Acknowledges all messages without waiting. The positions are committed at the next commit
     /// interval.
     pub fn ack_later(&self) {
-        self.messages.iter().for_each(Message::ack_later);
+        for message in &self.messages {
+            message.ack_later();
+        }
     }
 }
 

@@ -87,10 +87,12 @@ impl Pipe {
         if let Some(error) = &self.closed_by {
             return Err(StepError::Closed(error.clone()));
         }
+
         let messages = match Box::pin(self.take(max)).await {
             Ok(messages) => messages,
             Err(error) => return Err(self.classify(error).await),
         };
+
         let split = |message: Message| (message.handle.clone(), message.into_record());
         let (handles, records): (Vec<_>, Vec<_>) = messages.into_iter().map(split).unzip();
         let mut output = self.transactor.output();
@@ -102,6 +104,7 @@ impl Pipe {
             },
             Err(error) => StepError::Handler(error),
         };
+
         // Recover now, because the open transaction delays readers. Otherwise the next step does.
         match Box::pin(self.recover()).await {
             Err(error) if is_fenced(&error) => Err(self.classify(error).await),
@@ -126,6 +129,7 @@ impl Pipe {
         if max == 0 {
             return Err(Error::invalid("a step must take at least 1 event, not 0"));
         }
+
         self.recover().await?;
         let first = self.consumer.next_batch(1, FIRST_WAIT).await;
         // A partition that has failed is read again only after the recovery.
@@ -133,6 +137,7 @@ impl Pipe {
         if messages.is_empty() {
             return if self.consumer.is_over { Err(Error::Closed) } else { Ok(messages) };
         }
+
         self.is_in_doubt = true;
         match self.consumer.next_batch(max - 1, LINGER).await {
             Ok(more) => messages.extend(more),
@@ -143,7 +148,10 @@ impl Pipe {
 
     async fn commit(&mut self, handles: &[Arc<Handle>], output: PipeOutput) -> Result<()> {
         // From here on, a revoked partition is kept because its position is not stored yet.
-        handles.iter().for_each(|handle| handle.ack_later());
+        for handle in handles {
+            handle.ack_later();
+        }
+
         let (request, commits) = self.request(Command::Positions).await?;
         let is_covered = |handle: &Arc<Handle>| {
             let found = commits.binary_search_by_key(&handle.id, |commit| commit.id);
@@ -152,10 +160,13 @@ impl Pipe {
         if !handles.iter().all(is_covered) {
             return Err(AckError::AssignmentLost.into());
         }
+
         if !commits.is_empty() {
             self.is_in_doubt = true;
             self.transactor.commit(held(&output.partitions()).partitions, output, request).await?;
-            commits.iter().for_each(|commit| self.consumer.table.committed(commit));
+            for commit in &commits {
+                self.consumer.table.committed(commit);
+            }
             self.consumer.table.touched.notify_one();
             self.is_in_doubt = false;
         }
@@ -201,6 +212,7 @@ impl Pipe {
         } else if *self.consumer.state.borrow() != ConsumerState::Closed {
             return StepError::Failed(error);
         }
+
         self.closed_by = Some(error.clone());
         // The group removes the member in any case.
         let _ = self.consumer.close(Duration::ZERO).await;

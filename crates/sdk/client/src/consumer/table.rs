@@ -77,7 +77,9 @@ struct ShownLag(BTreeMap<Arc<str>, Gauge>);
 
 impl Drop for ShownLag {
     fn drop(&mut self) {
-        self.0.values().for_each(|gauge| gauge.set(0.0));
+        for gauge in self.0.values() {
+            gauge.set(0.0);
+        }
     }
 }
 
@@ -176,7 +178,9 @@ impl Table {
         if !Arc::ptr_eq(&owned.loss_reason, &taken.loss_reason) || owned.phase != Phase::Starting {
             return;
         }
-        (owned.phase, owned.committed) = (Phase::Reading, committed);
+
+        owned.phase = Phase::Reading;
+        owned.committed = committed;
         owned.notes = Notes::starting(crashes, self.is_worker);
         owned.tracker = Tracker::new(start);
         self.resume_reading(taken.id, &mut state);
@@ -189,6 +193,7 @@ impl Table {
         if matches!(owned.phase, Phase::Revoking(_)) {
             return None;
         }
+
         let is_known = owned.phase != Phase::Starting;
         owned.phase = Phase::Revoking(until);
         if !is_known {
@@ -196,6 +201,7 @@ impl Table {
             // the placeholder position as already committed.
             owned.committed = Some(owned.tracker.position());
         }
+
         let name = owned.name(id);
         self.stop_reading(id, state);
         Some(name)
@@ -210,6 +216,7 @@ impl Table {
             state.lost_at.insert(id, owned.tracker.position());
         }
         self.stop_reading(id, state);
+
         let name = owned.name(id);
         owned.metrics.lag.set(0.0);
         owned.give_up(why);
@@ -227,6 +234,7 @@ impl Table {
         self.plan.clear();
         let mut state = self.lock();
         state.is_stopping = true;
+
         let ids: Vec<PartitionId> = state.owned.keys().copied().collect();
         for id in &ids {
             let generation = state.next_generation();
@@ -235,10 +243,13 @@ impl Table {
                 owned.notes.note_clean_shutdown();
             }
         }
+
         // Do not wait for partitions whose position is not known yet.
         state.owned.retain(|_, owned| owned.phase != Phase::Starting);
         drop(state);
-        ids.into_iter().for_each(|id| self.output.discard(id));
+        for id in ids {
+            self.output.discard(id);
+        }
     }
 
     /// The partitions that this member holds, as reported to the coordinator.
@@ -334,9 +345,15 @@ impl Table {
             let (sum, _) = entry.or_insert_with(|| (0.0, owned.metrics.lag.clone()));
             *sum += f64::from(lag.unwrap_or(u32::MAX));
         }
-        let gone = state.shown.0.iter().filter(|(topic, _)| !by_topic.contains_key(*topic));
-        gone.for_each(|(_, gauge)| gauge.set(0.0));
-        by_topic.values().for_each(|(lag, gauge)| gauge.set(*lag));
+
+        for (topic, gauge) in &state.shown.0 {
+            if !by_topic.contains_key(topic) {
+                gauge.set(0.0);
+            }
+        }
+        for (lag, gauge) in by_topic.values() {
+            gauge.set(*lag);
+        }
         state.shown.0 = by_topic.into_iter().map(|(topic, (_, gauge))| (topic, gauge)).collect();
     }
 

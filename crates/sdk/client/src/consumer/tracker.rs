@@ -69,8 +69,13 @@ impl Tracker {
     pub(crate) fn hand_out(&mut self, offset: u64, now: Instant) {
         let entry = HandedOut { state: Waiting::Held, since: Some(now) };
         let before = self.handed_out.insert(offset, entry);
-        self.dropped -= usize::from(before.is_some_and(|it| it.state == Waiting::Dropped));
-        self.held += usize::from(before.is_none_or(|before| before.state != Waiting::Held));
+        let state_before = before.map(|it| it.state);
+        if state_before == Some(Waiting::Dropped) {
+            self.dropped -= 1;
+        }
+        if state_before != Some(Waiting::Held) {
+            self.held += 1;
+        }
         self.next = self.next.max(offset + 1);
     }
 
@@ -83,10 +88,16 @@ impl Tracker {
     pub(crate) fn ack(&mut self, offset: u64) -> bool {
         let Some(entry) = self.handed_out.get_mut(&offset) else { return false };
         let is_new = entry.state != Waiting::Acked;
-        self.held -= usize::from(entry.state == Waiting::Held);
-        self.dropped -= usize::from(entry.state == Waiting::Dropped);
-        self.acked += usize::from(is_new);
+        match entry.state {
+            Waiting::Held => self.held -= 1,
+            Waiting::Dropped => self.dropped -= 1,
+            Waiting::Acked => {}
+        }
+        if is_new {
+            self.acked += 1;
+        }
         entry.state = Waiting::Acked;
+
         while let Some(first) = self.handed_out.first_entry() {
             if first.get().state != Waiting::Acked {
                 break;

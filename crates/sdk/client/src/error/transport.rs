@@ -102,11 +102,13 @@ impl Error {
         if let Some(error) = ServerError::from_status(status, address) {
             return Self::Server(Arc::new(error));
         }
+
         let mut causes = vec![format!("{:?}: {}", status.code(), status.message())];
         if let Some(source) = status.source() {
             causes.extend(self::causes(source));
         }
         causes.dedup();
+
         // These codes mean that the request was rejected before the method ran, or that the method
         // does not exist.
         let is_certain = matches!(

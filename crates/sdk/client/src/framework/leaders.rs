@@ -24,6 +24,7 @@ pub async fn complete_topics(admin: &Admin, topics: &mut [TopicDescription]) {
         Ok(found.into_iter().map(|it| (it.topic_id, it.partitions)).collect::<BTreeMap<_, _>>())
     };
     let responses = responses(leaders.collect(), query).await;
+
     for TopicDescription { topic_id, partitions, .. } in topics {
         for (at, own) in partitions.iter_mut().enumerate().filter(|it| it.1.size_bytes.is_none()) {
             let led = own.leader.and_then(|node| responses.get(&node)?.get(topic_id)?.get(at));
@@ -41,7 +42,9 @@ pub async fn complete_topics(admin: &Admin, topics: &mut [TopicDescription]) {
 pub async fn high_watermarks(admin: &Admin, topic: &str) -> Result<BTreeMap<u32, u64>> {
     let mut topics = [admin.describe_topic(topic).await?];
     // A follower's figure may be too low, so all of them are requested from the leaders.
-    topics[0].partitions.iter_mut().for_each(|it| it.size_bytes = None);
+    for partition in &mut topics[0].partitions {
+        partition.size_bytes = None;
+    }
     complete_topics(admin, &mut topics).await;
     Ok(topics[0].partitions.iter().filter_map(|it| Some((it.index, it.high_watermark?))).collect())
 }
@@ -51,11 +54,13 @@ pub async fn complete_shards(admin: &Admin, cluster: &mut ClusterDescription) {
     let unknown = cluster.shards.iter().filter(|shard| shard.committed_index.is_none());
     let leaders = unknown.filter_map(|shard| shard.leader).collect();
     let responses = responses(leaders, |node| admin.describe_cluster_at(node)).await;
+
     for own in cluster.shards.iter_mut().filter(|shard| shard.committed_index.is_none()) {
         let view = own.leader.and_then(|node| responses.get(&node));
-        if let Some(led) = view.and_then(|view| view.shards.iter().find(|it| it.shard == own.shard))
-        {
-            (own.committed_index, own.applied_index) = (led.committed_index, led.applied_index);
+        let led = view.and_then(|view| view.shards.iter().find(|it| it.shard == own.shard));
+        if let Some(led) = led {
+            own.committed_index = led.committed_index;
+            own.applied_index = led.applied_index;
         }
     }
 }

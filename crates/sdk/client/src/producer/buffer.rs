@@ -95,6 +95,7 @@ impl Buffer {
         if is_full {
             self.seal(&mut state);
         }
+
         let is_new = state.open.is_none();
         let index = match &mut state.open {
             Some(open) => open.push(joining)?,
@@ -108,6 +109,7 @@ impl Buffer {
                 index
             }
         };
+
         let open = state.open.as_ref().expect("an open batch was ensured above");
         let delivery = Delivery {
             batch: open.awaited.clone(),

@@ -148,6 +148,7 @@ impl ProducerBuilder {
         let is_idempotent = self.idempotent.unwrap_or(is_quorum);
         let config = Config { is_idempotent, ..self.config };
         config.validate()?;
+
         let inbox = Arc::new(Inbox::new(config.buffer_bytes, config.stops_at_failure));
         sender::start(self.client.clone(), config, inbox.clone());
         Ok(Producer { handle: Arc::new(Handle { client: self.client, config, inbox }) })
@@ -162,12 +163,14 @@ impl Config {
             }
             Err(Error::invalid(format!("{name} is {value}; it must be {least} to {most}")))
         };
+
         let buffer_max = usize::try_from(u32::MAX).expect("u32 fits in usize");
         within("max_in_flight", self.max_in_flight, 1, PRODUCER_BATCHES_KEPT)?;
         within("batch_bytes", self.batch_bytes, 1, BATCH_BYTES_MAX)?;
         let event = self.event_bytes_max.unwrap_or(1);
         within("event_bytes_max", event, 1, BATCH_BYTES_MAX)?;
         within("buffer_bytes", self.buffer_bytes, event, buffer_max)?;
+
         if self.delivery_timeout <= self.linger {
             let Self { delivery_timeout, linger, .. } = self;
             return Err(Error::invalid(format!(

@@ -130,6 +130,7 @@ impl Inbox {
             outstanding.insert(id, awaited);
             Ok(id)
         })?;
+
         if joined.announce {
             self.announced.lock().push(buffer.clone());
             self.wake.notify_one();
@@ -149,6 +150,7 @@ impl Inbox {
             outstanding.values().cloned().collect()
         };
         self.wake.notify_one();
+
         let mut first = Ok(());
         for awaited in open {
             let told = batch_result(awaited).await;

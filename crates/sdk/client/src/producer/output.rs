@@ -37,6 +37,7 @@ impl PipeOutput {
         let record = record.trace_context(&TraceContext::current());
         let topic = self.producer.topic(&record.topic).await?;
         self.producer.handle.check(&topic, &record)?;
+
         // An unknown partition may have just been added.
         let refresh = |_: &_| self.producer.handle.client.want_refresh();
         let index = topic.buffer_for(&record).inspect_err(refresh)?.partition;
@@ -64,6 +65,7 @@ impl PipeOutput {
             }
             Ok(())
         };
+
         // The records after the first failure only report that the producer is closed.
         delivered
             .await

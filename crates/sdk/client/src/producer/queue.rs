@@ -192,6 +192,7 @@ impl<B, R: Copy + Eq> Queue<B, R> {
         if !is_clear || slot.number >= first + self.window {
             return None;
         }
+
         if slot.producer_fields.is_none() {
             match &mut self.identity {
                 Identity::Off => {}
@@ -203,6 +204,7 @@ impl<B, R: Copy + Eq> Queue<B, R> {
                 }
             }
         }
+
         slot.in_flight = Some(route);
         slot.attempts += 1;
         Some(Sending {
@@ -224,6 +226,7 @@ impl<B, R: Copy + Eq> Queue<B, R> {
         if slot.in_flight != Some(route) {
             return None;
         }
+
         slot.in_flight = None;
         let settled = match verdict {
             AttemptResult::Stored(stored) => {
@@ -244,6 +247,7 @@ impl<B, R: Copy + Eq> Queue<B, R> {
             }
             AttemptResult::Refused(error) => Some(self.refuse(at, error)),
         };
+
         self.resolve();
         settled
     }
@@ -262,6 +266,7 @@ impl<B, R: Copy + Eq> Queue<B, R> {
         let is_rejected =
             |slot: &Slot<B, R>| slot.number == number && slot.in_flight == Some(route);
         let Some(at) = self.slots.iter().position(is_rejected) else { return false };
+
         let slot = &mut self.slots[at];
         let effect = if slot.is_in_doubt { Effect::Unknown } else { Effect::None };
         let Some(records) = remove(&mut slot.batch, effect) else { return false };
@@ -340,12 +345,14 @@ impl<B, R: Copy + Eq> Queue<B, R> {
         if slot.producer_fields.is_none() {
             return Some(self.refuse(at, error));
         }
+
         // A batch behind a known gap is certainly not stored. `resolve` gives it a new epoch.
         let is_dead =
             matches!(self.identity, Identity::Broken { dead_from, .. } if slot.number >= dead_from);
         if at > 0 || is_dead {
             return None;
         }
+
         if slot.is_in_doubt {
             return Some(self.refuse(at, error));
         }
@@ -396,6 +403,7 @@ impl<B, R: Copy + Eq> Queue<B, R> {
         if self.slots.iter().any(|slot| slot.in_flight.is_some()) {
             return;
         }
+
         let is_lost = |slot: &Slot<B, R>| {
             slot.producer_fields.is_none()
                 || slot.number >= dead_from
@@ -407,6 +415,7 @@ impl<B, R: Copy + Eq> Queue<B, R> {
             slot.is_in_doubt = false;
             slot.is_shortened = false;
         }
+
         if kept == 0 {
             self.identity = Identity::Needed;
         }

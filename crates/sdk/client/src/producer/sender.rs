@@ -132,6 +132,7 @@ impl Sender {
             if let Some(deadline) = self.inbox.given_up() {
                 self.give_up(deadline);
             }
+
             while self.inbox.stopped_by().is_none()
                 && let Some(key) = self.next_ready()
             {
@@ -139,6 +140,7 @@ impl Sender {
             }
             self.stop_after_failure();
             self.send_pending();
+
             if self.inbox.is_closed() && self.inbox.is_settled() {
                 return;
             }
@@ -157,6 +159,7 @@ impl Sender {
         };
         let timer = self.timers.peek().map_or(tick, |Reverse((at, _))| (*at).min(tick));
         let inbox = self.inbox.clone();
+
         tokio::select! {
             biased;
             Some(event) = self.events.recv() => self.on_event(event),
@@ -165,6 +168,7 @@ impl Sender {
             () = inbox.woken() => {}
             () = tokio::time::sleep_until(self.inbox.instant(timer)) => {}
         }
+
         if is_idle {
             self.stored_at = self.inbox.now();
         }
@@ -181,6 +185,7 @@ impl Sender {
             self.partitions.entry(key).or_insert_with(|| Partition::new(buffer, config));
             self.ready.push_back(key);
         }
+
         let flush_below = self.inbox.flush_below();
         if flush_below > self.flushed_below || self.inbox.is_closed() {
             self.flushed_below = flush_below;
@@ -197,6 +202,7 @@ impl Sender {
             self.timers.pop();
             self.ready.push_back(key);
         }
+
         if now >= self.next_tick {
             self.next_tick = now + TICK;
             self.expire_all(now);
@@ -214,6 +220,7 @@ impl Sender {
         if !self.stall.is_due(now.saturating_sub(self.stored_at + self.config.linger)) {
             return;
         }
+
         let failed = self.partitions.values().find_map(|partition| partition.last_error.clone());
         let cause = failed.or_else(|| self.client.last_connect_error());
         let cause =
@@ -253,12 +260,14 @@ impl Sender {
         if !partition.queue.has_waiting() {
             return self.take_batch(key, now);
         }
+
         if now < partition.attempts.not_before {
             return Step::At(partition.attempts.not_before);
         }
         if partition.queue.needs_identity() && !self.identify(key, now) {
             return Step::Wait;
         }
+
         let leader = match self.leader(key, now) {
             Ok(leader) => leader,
             Err(step) => return step,
@@ -275,16 +284,19 @@ impl Sender {
         if !partition.queue.has_room() {
             return Step::Wait;
         }
+
         let Some(next) = partition.buffer.waiting() else { return Step::Wait };
         let due = next.opened_at + self.config.linger;
         let is_flushed = next.id < self.inbox.flush_below() || self.inbox.is_closed();
         if now < due && !next.is_sealed && !is_flushed {
             return Step::At(due);
         }
+
         let leader = partition.leader.and_then(|leader| self.nodes.get_mut(&leader));
         if leader.is_some_and(|node| !node.admits(key, next.opened_at, now)) {
             return Step::Wait;
         }
+
         let Some(open) = partition.buffer.take() else { return Step::Wait };
         let plain_bytes = open.builder.size_bytes();
         let codec = partition.packing.codec(self.config.compression, plain_bytes);
@@ -309,6 +321,7 @@ impl Sender {
         if let Some(leader) = partition.leader {
             return Ok(leader);
         }
+
         let name = &partition.buffer.topic.name;
         // The topic was known when the record was enqueued, so if it is missing now, it has been
         // deleted.
@@ -318,6 +331,7 @@ impl Sender {
             self.refuse_all(key, |effect| with_effect(error.clone(), effect));
             return Err(Step::Wait);
         };
+
         let leader = known.leader(key.1);
         if leader.is_none() {
             let text = format!("no leader of {name}/{} is known", key.1);
@@ -346,6 +360,7 @@ impl Sender {
         let Some((number, records, span)) = partition.take_next(route, is_transactional) else {
             return Step::Wait;
         };
+
         let node =
             self.nodes.get_mut(&route.node).expect("the node was added when its route was opened");
         let batch = v1::ProduceBatch {
@@ -365,6 +380,7 @@ impl Sender {
             quipu_types::Acks::Quorum => v1::Acks::Quorum,
         };
         let timeout = self.request_timeout();
+
         for node in self.nodes.values_mut() {
             node.send_pending(now, |batches, span| {
                 self.next_request += 1;

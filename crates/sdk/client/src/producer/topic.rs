@@ -88,10 +88,12 @@ impl TopicState {
             let text = format!("topic {name:?} is compacted: its records need a key");
             return Err(Error::local(ErrorCode::KeyRequired, text));
         }
-        let Some(timestamp) = record.timestamp.filter(|_| !self.known.accepts_future_timestamps)
-        else {
+
+        let Some(timestamp) = record.timestamp else { return Ok(()) };
+        if self.known.accepts_future_timestamps {
             return Ok(());
-        };
+        }
+
         // Allow an extra day, because the leader's clock is authoritative and the local clock may
         // be behind it.
         let latest = clock::wall().get().saturating_add(DAY_MS + limits::TIMESTAMP_AHEAD_MS_MAX);
@@ -114,6 +116,7 @@ impl TopicState {
             (None, Some(key)) if partitions > 0 => partition_for_key(key, partitions),
             (None, _) => self.info.sticky.load(Ordering::Relaxed),
         };
+
         let index = usize::try_from(partition).expect("u32 fits in usize");
         self.buffers.get(index).ok_or_else(|| {
             let name = &self.info.name;
@@ -140,6 +143,7 @@ impl TopicInfo {
         if partitions < 2 {
             return;
         }
+
         // Choose uniformly among the other partitions.
         let step = 1 + random_below(partitions - 1);
         let next = (u64::from(partition) + u64::from(step)) % u64::from(partitions);

@@ -85,6 +85,7 @@ impl Queues {
                 validate_only: self.validate_only,
                 timeout_ms: 0,
             };
+
             let response = self.change("declare", &name, request).await?;
             let queue = named(response.queue.as_slice(), topic, &name)?;
             declared = Declared { queue, is_new: response.is_new };
@@ -168,6 +169,7 @@ impl Queues {
             Err(it) if it.is_not_found() || it.code() == Some(ErrorCode::InvalidAlias) => it,
             result => return Ok(result?.queues),
         };
+
         let mut queues = Vec::new();
         for topic in self.shared.topics_of(topic).await.or(Err(error))?.iter() {
             queues.extend(self.look_up(topic, name).await?.queues);
@@ -199,6 +201,7 @@ impl Queues {
                 }
             }
         }
+
         let settings = named(&queues, source, name)?.settings;
         for new in appended {
             queues.push(self.declare(NewQueue { settings: settings.clone(), ..new }).await?.queue);

@@ -67,6 +67,7 @@ impl Queues {
         }
         // For a named queue, the nodes report the missing permission.
         queues.retain(|queue| name.is_some() || !queue.is_state_hidden);
+
         let mut described = Vec::new();
         for queues in queues.chunk_by(|a, b| topic.is_none() || a.topic == b.topic) {
             let request = v1::DescribeQueuesRequest {
@@ -91,6 +92,7 @@ impl Queues {
             unavailable: (0..queue.partitions).collect(),
         };
         let mut found: BTreeMap<_, _> = queues.iter().map(|it| (it.queue_id, empty(it))).collect();
+
         let query = |node, attempts| async move {
             if attempts > 0 {
                 sleep(backoff::pause(attempts, Duration::ZERO)).await;
@@ -100,6 +102,7 @@ impl Queues {
         let mut calls: FuturesUnordered<_> =
             self.shared.view.load().nodes.keys().map(|node| query(*node, 0)).collect();
         let deadline = Instant::now() + LEADERS_WAIT;
+
         while found.values().any(|it| !it.unavailable.is_empty()) {
             let Ok(Some((node, attempts, result))) = timeout_at(deadline, calls.next()).await
             else {
@@ -110,11 +113,13 @@ impl Queues {
                 Err(error) if is_permanent(&error) => return Err(error),
                 result => result.unwrap_or_default().0,
             };
+
             for part in response.partitions {
                 found.entry(part.queue_id).and_modify(|queue| queue.add(part));
             }
             calls.push(query(node, attempts));
         }
+
         Ok(queues.iter().filter_map(|it| found.remove(&it.queue_id)).collect())
     }
 }

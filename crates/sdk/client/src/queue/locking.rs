@@ -69,14 +69,17 @@ impl Queues {
             Err(error) => return drop(reply.send(Err(error))),
         };
         self.shared.note_leader(&topic, partition, node);
+
         let queue_id = queue.queue_id;
         let queue = queue.name.into();
         let receipt = Receipt { topic, queue, queue_id, partition, offset: 0, lock: 0 };
         let has_more = response.has_more;
         let records = Arc::new(Mutex::new(decode(&receipt, response)));
+
         let (held, dropped) = oneshot::channel();
         drop(reply.send(Ok(Offer { records: Arc::clone(&records), has_more, _held: held })));
         let _ = tokio::time::timeout(OFFER_TIME, dropped).await;
+
         let rest: Vec<_> =
             records.lock().drain(..).map(|it| it.receipt.defer(Duration::ZERO)).collect();
         if let Some(error) = self.settle(&rest).await.into_iter().find_map(Result::err) {

@@ -208,6 +208,7 @@ impl Queues {
             if filter.map_err(rejected)?.delivers(event_type.map(str::as_bytes)) {
                 return Ok(queue);
             }
+
             let text = format!(
                 "queue {name:?} of topic {topic} delivers only the types {types}, so it would \
                  never handle {:.255}: name another queue",
@@ -230,16 +231,20 @@ impl Queues {
     ) -> Handling {
         let Some(offset) = receipt.offset else { return Handling::Unknown };
         let Receipt { topic, partition, .. } = receipt;
+
         let deadline = Instant::now() + timeout.min(100 * FOREVER);
         let mut failures = 0_u32;
         let mut responded_at = Instant::now();
         let mut stall = StallWarning::default();
         let mut queue = queue.clone();
+
         loop {
             let polling = Box::pin(self.poll_settled(&mut queue, receipt, offset, deadline));
             match timeout_at(deadline + RESPONSE_WAIT, polling).await {
                 Ok(Ok(Handling::Pending)) if Instant::now() < deadline => {
-                    (failures, responded_at, stall) = (0, Instant::now(), StallWarning::default());
+                    failures = 0;
+                    responded_at = Instant::now();
+                    stall = StallWarning::default();
                 }
                 Ok(Ok(handling)) => return handling,
                 Ok(Err(error)) => {
@@ -249,6 +254,7 @@ impl Queues {
                         let queue = &queue.name;
                         tracing::warn!(%topic, partition, offset, queue, %error, "cannot check whether the event is handled");
                     }
+
                     failures = failures.saturating_add(1);
                     let pause =
                         backoff::pause(failures, error.throttle_pause().unwrap_or_default());
@@ -291,6 +297,7 @@ impl Queues {
             let leader = self.shared.topic(topic).await?.leader(partition);
             let node = leader.or_else(|| self.shared.view.any_node(true));
             let node = node.ok_or_else(|| Error::invalid("no node is known"))?;
+
             let left_ms = millis(deadline.saturating_duration_since(Instant::now()));
             let wait_ms =
                 u32::try_from(left_ms).unwrap_or(u32::MAX).min(self.shared.channels.long_poll_ms());
@@ -300,6 +307,7 @@ impl Queues {
                 offset,
                 wait_ms,
             };
+
             let result = tokio::select! {
                 biased;
                 result = self.shared.long_poll(node, wait_ms, request) => result,
@@ -309,6 +317,7 @@ impl Queues {
                 Ok(response) => return Ok(handling(response)),
                 Err(error) => error,
             };
+
             match error.retry() {
                 _ if error.is_not_found() => {
                     self.shared.queues.clear();

@@ -213,17 +213,20 @@ impl Receiver {
         if wait.is_zero() && self.ready.is_empty() {
             self.probe_again();
         }
+
         let deadline = Instant::now() + wait.min(100 * FOREVER);
         let mut changes = self.client.shared.view.changes();
         loop {
             self.client.shared.channels.check_not_replaced()?;
             self.start_lookup();
+
             let now = Instant::now();
             let wait_at = self.start_waits(now, now >= deadline);
             let receive_at = self.receive_at();
             let end_at = self.end_at(deadline);
             let next = [wait_at, receive_at, end_at].into_iter().flatten().min();
             let next = next.unwrap_or(now + FOREVER);
+
             // Responses come first, so that no call is started or abandoned needlessly.
             let event = tokio::select! {
                 biased;
@@ -232,6 +235,7 @@ impl Receiver {
                 () = sleep_until(next) => None,
                 _ = changes.changed() => None,
             };
+
             let mut records = Vec::new();
             match event {
                 Some(Event::LookedUp(Err(error))) if Instant::now() >= deadline => {
@@ -257,6 +261,7 @@ impl Receiver {
                 }
                 None => {}
             }
+
             drop(self.check());
             if !records.is_empty() {
                 return Ok(records);
@@ -274,14 +279,18 @@ impl Receiver {
 
     fn poll_event(&mut self, context: &mut Context<'_>) -> Poll<Event> {
         if let Some(result) = take_result(&mut self.lookup, context) {
-            self.aliases.take_if(|_| result.is_err());
+            if result.is_err() {
+                self.aliases = None;
+            }
             return Poll::Ready(Event::LookedUp(result));
         }
+
         for (id, node) in &mut self.nodes {
             if let Some(result) = take_result(&mut node.wait, context) {
                 return Poll::Ready(Event::Waited(*id, result));
             }
         }
+
         for (&source, reply) in &mut self.receiving {
             if let Poll::Ready(result) = reply.poll_unpin(context) {
                 self.receiving.remove(&source);
@@ -298,6 +307,7 @@ impl Receiver {
         if self.lookup.is_some() || self.aliases == aliases {
             return;
         }
+
         self.aliases = aliases;
         let client = self.client.clone();
         let wanted = self.wanted.clone();
@@ -319,7 +329,8 @@ impl Receiver {
                 if !found.keys().eq(self.queues.keys()) {
                     self.probe_again();
                 }
-                (self.queues, self.lookup_failure) = (found, None);
+                self.queues = found;
+                self.lookup_failure = None;
             }
             Err(error) if error.is_unavailable() => {
                 _ = Failure::add(&mut self.lookup_failure, error)
@@ -349,6 +360,7 @@ impl Receiver {
             if node.paused_until.is_some_and(|at| at > now) {
                 return node.paused_until;
             }
+
             let is_healthy = node.is_probed && node.failure.is_none();
             let wait_ms = if is_healthy { self.client.shared.channels.long_poll_ms() } else { 0 };
             let queues = self.queues.values().map(reference).collect();
@@ -365,10 +377,13 @@ impl Receiver {
         let node = self.nodes.entry(id).or_default();
         let now = Instant::now();
         // With ready partitions, the next `Receive` shows whether the node has recovered.
-        node.failure.take_if(|_| ready.is_empty());
+        if ready.is_empty() {
+            node.failure = None;
+        }
         node.paused_until = (!ready.is_empty()).then_some(now + WAIT_INTERVAL);
         let is_first = !std::mem::replace(&mut node.is_probed, true);
         self.responded_at.get_or_insert(now);
+
         let mut added: BTreeSet<_> = ready
             .iter()
             .map(|it| Source { node: id, queue_id: it.queue_id, partition: it.partition })
@@ -409,6 +424,7 @@ impl Receiver {
         if let Some((overdue, _)) = self.current.take() {
             self.ready.retain(|it| it.node != overdue.node);
         }
+
         let Some(source) = self.ready.pop_front() else { return };
         let Some(queue) = self.queues.get(&source.queue_id) else { return };
         let request = v1::ReceiveRequest {
@@ -417,9 +433,11 @@ impl Receiver {
             max_records: max.min(QUEUE_CALL_ITEMS_MAX).try_into().expect("at most 1,000"),
             ..self.request.clone()
         };
+
         let client = self.client.clone();
         let topic = queue.topic.as_str().into();
-        let ((reply, replied), running) = (oneshot::channel(), self.locking.subscribe());
+        let (reply, replied) = oneshot::channel();
+        let running = self.locking.subscribe();
         self.receiving.insert(source, replied);
         self.current = Some((source, Instant::now() + OVERDUE));
         spawn_detached(async move {
@@ -431,6 +449,7 @@ impl Receiver {
     fn received(&mut self, source: Source, offer: Offer, max: usize) -> Vec<Locked> {
         let has_more = offer.has_more;
         let records = offer.take(max);
+
         let node = self.nodes.entry(source.node).or_default();
         node.failure = None;
         if has_more && !records.is_empty() {
@@ -455,6 +474,7 @@ impl Receiver {
         } else {
             self.client.shared.want_refresh();
         }
+
         let node = self.nodes.entry(id).or_default();
         // A long poll would show only at its end that the node has recovered.
         node.wait = None;
@@ -469,25 +489,32 @@ impl Receiver {
         let view = self.client.shared.view.load();
         let any = self.nodes.values().find_map(|node| node.failure.as_ref());
         let mut leaders = BTreeSet::new();
-        for queue in self.queues.values().take_while(|_| any.is_some()) {
-            let topic = view.topics.get(queue.topic.as_str());
-            leaders.extend(topic.map_or(&[None][..], |topic| &topic.leaders));
+        if any.is_some() {
+            for queue in self.queues.values() {
+                let topic = view.topics.get(queue.topic.as_str());
+                leaders.extend(topic.map_or(&[None][..], |topic| &topic.leaders));
+            }
         }
+
         // A node without a majority still responds, but leads nothing.
         let isolated = any.filter(|_| self.client.shared.view.is_isolated());
         let of_node = |id: NodeId| self.nodes.get(&id)?.failure.as_ref().or(isolated);
         let failures =
             leaders.into_iter().map(|leader: Option<NodeId>| leader.map_or(any, of_node));
         let failures = Vec::from_iter(failures.chain(self.lookup_failure.as_ref().map(Some)));
+
         let oldest = failures.iter().flatten().min_by_key(|failure| failure.since);
         let is_outage = |error: &&Error| error.is_unavailable() && error.throttle_pause().is_none();
         self.unreached = oldest.map(|failure| &failure.error).filter(is_outage).cloned();
         let stalled = oldest.map_or(Duration::ZERO, |failure| failure.since.elapsed());
-        if let (true, Some(Failure { error, .. })) = (self.stall.is_due(stalled), oldest) {
+        if self.stall.is_due(stalled)
+            && let Some(Failure { error, .. }) = oldest
+        {
             let queue = &self.wanted[0].1;
             let seconds = stalled.as_secs();
             tracing::warn!(%queue, "could not receive for {seconds} s; still retrying: {error}");
         }
+
         let outage = oldest.filter(|_| failures.iter().all(Option::is_some));
         let is_lasting =
             outage.is_some_and(|it| it.error.throttle_pause().is_none()) && stalled >= OTHERS_WAIT;
@@ -497,6 +524,7 @@ impl Receiver {
             *self.client.shared.view.connection.borrow()
         };
         self.state.send_if_modified(|known| std::mem::replace(known, state) != state);
+
         // After a reset, nodes reject the old id. Only a lookup shows that the queue is missing.
         let outage = outage.filter(|failure| !failure.error.is_not_found());
         outage.map_or(Ok(()), |failure| Err(failure.error.clone()))

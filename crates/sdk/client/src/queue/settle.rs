@@ -116,7 +116,8 @@ impl Queues {
     /// Partitions are settled concurrently, and the verdicts of one partition in their order.
     /// If the future is dropped, any of them may have taken effect.
     pub async fn settle(&self, settlements: &[Settlement]) -> Vec<Result<SettleOutcome>> {
-        let (mut results, mut by_partition) = (Vec::new(), BTreeMap::<_, Vec<_>>::new());
+        let mut results = Vec::new();
+        let mut by_partition = BTreeMap::<_, Vec<_>>::new();
         for (index, Settlement { receipt: it, pause, .. }) in settlements.iter().enumerate() {
             let partition = (&it.topic, &it.queue, it.queue_id, it.partition);
             // A node would reject the other verdicts of the request too.
@@ -125,6 +126,7 @@ impl Queues {
                 Err(error) => results.push((index, Err(rejected(error)))),
             }
         }
+
         let calls = by_partition.into_values().map(|indexes| async move {
             let mut results = Vec::new();
             for chunk in indexes.chunks(QUEUE_CALL_ITEMS_MAX) {
@@ -137,6 +139,7 @@ impl Queues {
             indexes.into_iter().zip(results)
         });
         let settled = join_all(calls).await;
+
         results.extend(settled.into_iter().flatten());
         results.sort_by_key(|(index, _)| *index);
         results.into_iter().map(|(_, result)| result).collect()
@@ -170,6 +173,7 @@ impl Queues {
             };
             self.shared.call_leader("settle records of", (topic, *partition), request)
         };
+
         let response = match call(self.shared.topic(topic).await?.id).await {
             // The receipt may belong to a new topic of the same name.
             Err(error) if error.code() == Some(ErrorCode::UnknownTopicId) => {
@@ -177,6 +181,7 @@ impl Queues {
             }
             result => result?,
         };
+
         let outcomes = response.outcomes.into_iter().map(v1::settle_response::Outcome::decode);
         let outcomes: Option<Vec<_>> = outcomes.collect();
         outcomes.filter(|it| it.len() == settlements.len()).ok_or_else(|| {

@@ -34,6 +34,7 @@ impl ReaderBuilder {
         for topic in self.client.topics_of(&self.topic).await?.iter() {
             readers.push((topic.clone(), self.for_topic(topic).open().await?));
         }
+
         let records = if self.end == End::Never && self.client.view.alias(&self.topic).is_some() {
             let following =
                 Following { builder: self, readers: readers.into_iter().collect(), changes };
@@ -42,6 +43,7 @@ impl ReaderBuilder {
             let readers: Vec<Reader> = readers.into_iter().map(|(_, reader)| reader).collect();
             stream::iter(readers).flatten().boxed()
         };
+
         let until_failure = stream::unfold(Some(records), |records| async move {
             let mut records = records?;
             let item = records.next().await?;
@@ -75,11 +77,13 @@ impl Following {
         let Some(topics) = self.builder.client.view.alias(&self.builder.topic) else {
             return Ok(());
         };
+
         let removed: Vec<_> =
             self.readers.keys().filter(|it| !topics.contains(it)).cloned().collect();
         for topic in removed {
             self.readers.remove(&topic);
         }
+
         for topic in topics.iter() {
             if !self.readers.contains_key(topic) {
                 let builder = self.builder.for_topic(topic).from(Start::Earliest).start_offsets([]);

@@ -103,6 +103,7 @@ impl Search {
                 Step::Answered(answers, attempts) => (answers, attempts),
             };
             self.attempts = self.attempts.max(attempts);
+
             let mut found = Found::new();
             let mut again = Vec::new();
             for (index, answer) in answers {
@@ -118,6 +119,7 @@ impl Search {
                 self.open.remove(&index);
                 found.insert(index, answer);
             }
+
             if !again.is_empty() {
                 self.steps.push(Box::pin(async move {
                     tokio::time::sleep(backoff::pause(attempts, Duration::ZERO)).await;
@@ -227,6 +229,7 @@ async fn query_bounds(
 ) -> BTreeMap<u32, Result<Bounds, Refused>> {
     let mut known: BTreeMap<u32, Result<PartitionOffsets, Refused>> =
         requested.keys().map(|index| (*index, Ok(PartitionOffsets::default()))).collect();
+
     for (question, learn) in OFFSET_QUERIES {
         let open = requested.iter().filter(|(index, _)| known[index].is_ok());
         let queries: Vec<_> =
@@ -242,6 +245,7 @@ async fn query_bounds(
             }
         }
     }
+
     let bounds = |index: u32, facts: PartitionOffsets| {
         let RequestedRange { start, end, .. } = requested[&index];
         Bounds { start: first(start, facts), end: after_last(end, facts) }

@@ -127,6 +127,7 @@ impl Fetcher {
                 self.give_up(now)?;
                 self.client.channels.check_not_replaced()?;
             }
+
             if self.plan.is_fixed() && self.partitions.values().all(Partition::is_done) {
                 return Ok(());
             }
@@ -142,6 +143,7 @@ impl Fetcher {
             return;
         }
         self.version = version;
+
         let now = self.begun.elapsed();
         let mut known = std::mem::take(&mut self.partitions);
         for (id, wanted) in self.plan.read() {
@@ -164,6 +166,7 @@ impl Fetcher {
         else {
             return;
         };
+
         let ids = self.partitions.keys().filter(|id| id.topic == topic.id);
         let Some(last) = ids.map(|id| id.index.get()).max() else { return };
         for index in last + 1..topic.partitions() {
@@ -194,11 +197,13 @@ impl Fetcher {
         if output.buffered() >= self.config.buffer_bytes {
             return Ok(check_at);
         }
+
         // Half of the buffer is divided among the partitions, so that backlogs cannot fill it.
         let half = self.config.buffer_bytes.div_ceil(2);
         let share =
             (output.buffered() >= half).then(|| half.div_ceil(self.partitions.len().max(1)));
         let allowance = |id| share.map(|share| share.saturating_sub(output.buffered_of(id)));
+
         let mut by_node: BTreeMap<NodeId, Vec<PartitionId>> = BTreeMap::new();
         let idle: Vec<PartitionId> = self
             .partitions
@@ -213,6 +218,7 @@ impl Fetcher {
                 Err(at) => check_at = check_at.min(at),
             }
         }
+
         for (node, ids) in by_node {
             if let Err(at) = self.ask(node, ids, allowance, now) {
                 check_at = check_at.min(at);
@@ -228,6 +234,7 @@ impl Fetcher {
         if now < partition.not_before {
             return Ok(Err(partition.not_before));
         }
+
         // The topic was known when reading started, so if it is missing it has been deleted.
         let known = self.client.view.topic(&topic).filter(|known| known.id == id.topic);
         let Some(known) = known else {
@@ -239,6 +246,7 @@ impl Fetcher {
             partition.failed(now, Duration::ZERO, error);
             return Ok(Err(partition.not_before));
         };
+
         let index = id.index.get();
         let leader = self.config.node.or(partition.leader).or_else(|| known.leader(index));
         partition.leader = leader;
@@ -264,12 +272,14 @@ impl Fetcher {
         if node.unanswered.len() >= REQUESTS_MAX {
             return Ok(());
         }
+
         node.next_request += 1;
         // The server fills a response starting at the index derived from the request id. Put the
         // partition that has waited longest at that index.
         ids.sort_by_key(|id| self.partitions.get(id).map(|partition| partition.last_records_at));
         let first = usize::try_from(node.next_request).unwrap_or(0) % ids.len();
         ids.rotate_right(first);
+
         let mut asked = Vec::with_capacity(ids.len());
         let mut positions = Vec::with_capacity(ids.len());
         for id in ids {
@@ -285,6 +295,7 @@ impl Fetcher {
                 wants_previous_checksum: partition.checked_on != node.link.id(),
             });
         }
+
         let request = v1::FetchRequest {
             request_id: node.next_request,
             max_wait_ms: u32::try_from(self.config.max_wait.as_millis()).unwrap_or(u32::MAX),
@@ -302,6 +313,7 @@ impl Fetcher {
         let failing = self.partitions.iter().filter_map(|(id, it)| Some((id, it, it.stall()?)));
         let longest = failing.max_by_key(|(_, _, (stalled, _))| *stalled);
         let stalled = longest.map_or(Duration::ZERO, |(_, _, (stalled, _))| stalled);
+
         if self.stall.is_due(stalled)
             && let Some((id, partition, (_, cause))) = longest
         {

@@ -45,6 +45,7 @@ impl Drop for BufferReservation {
     fn drop(&mut self) {
         let Some(output) = self.output.upgrade() else { return };
         output.buffered.fetch_sub(self.bytes, Ordering::AcqRel);
+
         let mut shares = output.shares();
         let left = shares.get(&self.id).map_or(0, |share| share.saturating_sub(self.bytes));
         if left == 0 {
@@ -53,6 +54,7 @@ impl Drop for BufferReservation {
             shares.insert(self.id, left);
         }
         drop(shares);
+
         output.freed.notify_one();
     }
 }
@@ -117,6 +119,7 @@ impl Output {
         self.buffered.fetch_add(bytes, Ordering::AcqRel);
         let id = chunk.id;
         *self.shares().entry(id).or_default() += bytes;
+
         chunk.room = Some(BufferReservation { output: Arc::downgrade(self), id, bytes });
         self.lock().items.push_back(Ok(chunk));
         self.reader.wake();
@@ -143,7 +146,8 @@ impl Output {
 
     /// Takes back the unread rest of a chunk, and moves its partition behind all others.
     pub(super) fn postpone(&self, rest: Chunk) {
-        let (id, mut state) = (rest.id, self.lock());
+        let id = rest.id;
+        let mut state = self.lock();
         state.items.push_front(Ok(rest));
         // The sort is stable, so each partition keeps its order.
         state.items.make_contiguous().sort_by_key(|item| partition_of(item) == id);

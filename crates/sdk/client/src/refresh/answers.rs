@@ -79,6 +79,7 @@ impl<'a> HedgedMetadataRequest<'a> {
                 Err(error) => failed.push((address, error)),
             }
         }
+
         isolated.ok_or(failed).inspect(|(address, _)| self.client.view.note_source(address, true))
     }
 

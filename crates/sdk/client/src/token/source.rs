@@ -102,6 +102,7 @@ impl TokenSource {
         let read = tokio::time::timeout(timeout, reading).await;
         let token =
             read.map_err(|_| format!("{name} gave no token within {} s", timeout.as_secs()))??;
+
         let token = token.expose().trim_start_matches('\u{feff}').trim();
         let value = HeaderValue::try_from(format!("Bearer {token}")).ok();
         let value = value.filter(|_| (1..=TOKEN_BYTES_MAX).contains(&token.len()));
@@ -134,6 +135,7 @@ async fn read_file(path: &Path) -> Result<Secret, String> {
     if read.is_err() && tokio::task::spawn_blocking(|| ()).await.is_err() {
         return std::future::pending().await;
     }
+
     read.map_err(|error| {
         // The path is not shown if it looks like a token, because errors end up in logs.
         if ["qt_", "eyJ"].iter().any(|start| path.to_string_lossy().starts_with(start)) {
@@ -154,6 +156,7 @@ async fn run(command: &str) -> Result<Secret, String> {
     };
     let (output, status) =
         running.await.map_err(|error| format!("run the token command: {error}"))?;
+
     // A command whose output is too long fails because its pipe is closed.
     if !status.success() && output.expose().len() <= TOKEN_BYTES_MAX {
         return Err(format!("the token command failed ({status})"));

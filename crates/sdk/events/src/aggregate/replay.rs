@@ -69,6 +69,7 @@ impl Replay {
             self.reader = Some(None);
             self.reader = Some(Some(opened?));
         }
+
         while let Some(Some(reader)) = &mut self.reader
             && let Some(record) = reader.next().await.transpose().map_err(BusError::from)?
         {
@@ -81,6 +82,7 @@ impl Replay {
                 let offset = record.offset;
                 StreamError::Envelope { topic, partition, offset, error }
             })?;
+
             if (self.tenant.is_none() || self.tenant == event.meta().tenant)
                 && self.types.as_ref().is_none_or(|it| it.contains(&event.meta().event_type))
             {

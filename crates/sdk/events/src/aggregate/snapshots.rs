@@ -44,8 +44,8 @@ pub(super) struct Snapshots {
 
 impl Snapshots {
     pub(super) fn new(bus: Bus, store: &str) -> Self {
-        let (saving, unreadable_at) = Default::default();
-        Self { bus, store: format!("{store}.snapshots"), saving, unreadable_at }
+        let store = format!("{store}.snapshots");
+        Self { bus, store, saving: Mutex::default(), unreadable_at: Mutex::default() }
     }
 
     /// The head of an aggregate's stream of snapshots, and the last one if it is usable.
@@ -58,6 +58,7 @@ impl Snapshots {
         if self.unreadable_at.lock().is_some_and(|at| at.elapsed() < PAUSE) {
             return (0, None);
         }
+
         let page = match self.bus.client().streams().last(store, id).await {
             Ok(page) => page,
             Err(error) => {
@@ -70,6 +71,7 @@ impl Snapshots {
                 return (0, None);
             }
         };
+
         let has_other_tag = |value: &[u8]| {
             serde_json::from_slice::<Snapshot<IgnoredAny>>(value).is_ok_and(|it| it.tag != tag)
         };
@@ -95,6 +97,7 @@ impl Snapshots {
             reason: shorten(&error.to_string(), REASON_CHARS_MAX),
         })?;
         let record = add_envelope(NewRecord::new(store, value), bus.service_name(), EVENT_TYPE)?;
+
         bus.ensure_store(NewTopic::store(store).set("retention-time", "30d")).await?;
         *self.unreadable_at.lock() = None;
         bus.client().streams().append(store, id, expected, vec![record]).await?;
@@ -103,10 +106,13 @@ impl Snapshots {
 
     /// Saves a snapshot in the background, unless another was saved after the revision `head`.
     pub(super) fn save_later(self: &Arc<Self>, id: &str, head: u64, snapshot: Encoded) {
-        let (this, id, mut saving) = (Arc::clone(self), id.to_owned(), self.saving.lock());
+        let this = Arc::clone(self);
+        let id = id.to_owned();
+        let mut saving = self.saving.lock();
         if saving.len() == SAVES_MAX || !saving.insert(id.clone()) {
             return;
         }
+
         spawn_detached(async move {
             if let Err(error) = Box::pin(this.save(&id, Expected::Revision(head), snapshot)).await
                 && error.actual_revision().is_none()

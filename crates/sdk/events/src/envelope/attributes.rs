@@ -95,6 +95,7 @@ impl<'a> Attributes<'a> {
         if headers.len() > RECORD_HEADERS_MAX {
             return Err(EnvelopeError::TooManyHeaders { actual: headers.len() });
         }
+
         let mut attributes = Self::default();
         for header in headers {
             let key = header.key();
@@ -129,6 +130,7 @@ impl<'a> Attributes<'a> {
         if let Some(other) = self.get(Attribute::SpecVersion).filter(|it| *it != SPEC_VERSION) {
             return Err(Attribute::SpecVersion.invalid(other, SPEC_VERSION));
         }
+
         let version = self.get(Attribute::Version).map_or(Ok(1), |text| {
             let version = text.parse::<u32>().ok().filter(|version| *version > 0);
             version.ok_or_else(|| Attribute::Version.invalid(text, "a number from 1 to 4294967295"))

@@ -27,16 +27,18 @@ pub(super) fn read(value: &Bytes) -> Result<(Attributes<'static>, Bytes), Envelo
     let mut parser = serde_json::Deserializer::from_slice(value);
     let fields = parser.deserialize_map(Fields::default()).map_err(malformed)?;
     parser.end().map_err(malformed)?;
+
     let Fields { attributes, error, data, data_base64 } = fields;
     if let Some(error) = error {
         return Err(error);
     }
+
     let data = match (data, data_base64) {
         (None, None) => Bytes::new(),
         (Some(_), Some(_)) => return Err(malformed("it has both data and data_base64; keep one")),
         (Some(data), None) => {
             let is_text = attributes.get(Attribute::ContentType).is_some_and(|it| !is_json(it));
-            let text = is_text.then(|| text_of(data)).flatten();
+            let text = if is_text { text_of(data) } else { None };
             text.map_or_else(|| value.slice_ref(data.get().as_bytes()), Bytes::from)
         }
         (None, Some(encoded)) => {
@@ -66,6 +68,7 @@ pub(super) fn read_tagged(value: &Bytes) -> Option<Tagged> {
         specversion: Option<IgnoredAny>,
         id: Option<IgnoredAny>,
     }
+
     // serde would also read the struct from an array.
     if !value.trim_ascii_start().starts_with(b"{") {
         return None;
@@ -91,7 +94,11 @@ impl<'a> Fields<'a> {
             ("data_base64", None) => ("data_base64", &mut self.data_base64),
             (_, None) => return Ok(()),
         };
-        slot.replace(value).map_or(Ok(()), |_| Err(EnvelopeError::Repeated { attribute }))
+
+        match slot.replace(value) {
+            Some(_) => Err(EnvelopeError::Repeated { attribute }),
+            None => Ok(()),
+        }
     }
 }
 
@@ -105,7 +112,9 @@ impl<'a> Visitor<'a> for Fields<'a> {
     fn visit_map<M: MapAccess<'a>>(mut self, mut map: M) -> Result<Self, M::Error> {
         while let Some((name, value)) = map.next_entry::<String, Option<&'a RawValue>>()? {
             // The format defines a null field as absent.
-            if let Some(value) = value.filter(|_| self.error.is_none()) {
+            if self.error.is_none()
+                && let Some(value) = value
+            {
                 self.error = self.add(&name, value).err();
             }
         }

@@ -31,13 +31,16 @@ pub(crate) struct Envelope {
 impl Envelope {
     /// Creates an envelope with a new id, in the caller's trace context.
     pub(crate) fn new(event_type: Bytes, version: u32) -> Self {
-        let id = EventId::generate();
-        let context = TraceContext::current();
-        let schema = None;
-        let tenant = None;
-        let user = None;
-        let correlation_id = None;
-        Self { id, event_type, version, schema, tenant, user, correlation_id, context }
+        Self {
+            id: EventId::generate(),
+            event_type,
+            version,
+            schema: None,
+            tenant: None,
+            user: None,
+            correlation_id: None,
+            context: TraceContext::current(),
+        }
     }
 
     /// Replaces the headers of `record` with those of this envelope.
@@ -54,6 +57,7 @@ impl Envelope {
             Attribute::Type.with(self.event_type.clone())?,
             Attribute::ContentType.with("application/json")?,
         ]);
+
         if self.version > 1 {
             headers.push(Attribute::Version.with(self.version.to_string())?);
         }
@@ -67,12 +71,14 @@ impl Envelope {
             headers.push(Attribute::User.with(user.clone())?);
             headers.push(RecordHeader::new(AUTH_TYPE.0, Some(AUTH_TYPE.1.into())));
         }
+
         if let Some(id) = &self.correlation_id {
             headers.push(Attribute::CorrelationId.with(id.clone())?);
         } else if self.context.correlation_id().is_none() {
             // This event starts a chain.
             headers.push(Attribute::CorrelationId.with(self.id.to_bytes())?);
         }
+
         Ok(NewRecord { headers, ..record }.trace_context(&self.context))
     }
 }
@@ -93,9 +99,11 @@ pub fn add_envelope(
     if let Some(id) = Attributes::of_headers(&own)?.get(Attribute::Id) {
         envelope.id = EventId::of_text(id);
     }
+
     let mut record = envelope.write(record, source)?;
     record.headers.retain(|header| own.iter().all(|it| it.key() != header.key()));
     record.headers.extend(own);
+
     let attributes = Attributes::of_headers(&record.headers)?;
     attributes.parse()?;
     if let Some(format) = attributes.get(Attribute::ContentType).filter(|it| is_structured(it)) {

@@ -58,6 +58,7 @@ pub fn upcast<Old: Event, E: Event + From<Old>>(
     if version > Old::VERSION {
         return decode(version, data);
     }
+
     let old = Old::decode(version, data)?;
     catch_unwind(AssertUnwindSafe(|| E::from(old))).map_err(|payload| {
         let text = payload.downcast_ref::<&str>().copied();
@@ -76,7 +77,8 @@ pub const fn is_same_name(left: &str, right: &str) -> bool {
         if *a != *b {
             return false;
         }
-        (left, right) = (left_rest, right_rest);
+        left = left_rest;
+        right = right_rest;
     }
     left.is_empty() && right.is_empty()
 }

@@ -25,6 +25,7 @@ pub(super) fn of_error(data: &[u8], error: &serde_json::Error) -> String {
     if let [before @ .., b',' | b'[' | b'{'] = read {
         read = before;
     }
+
     let (levels, is_cut) = open_levels(read);
     let mut path = "$".to_owned();
     for level in levels {

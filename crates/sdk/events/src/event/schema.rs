@@ -25,11 +25,13 @@ pub fn schema_of<E: Event + JsonSchema>(owner: Option<&str>) -> String {
     if let Some(owner) = owner {
         schema.insert(OWNER_KEYWORD.to_owned(), owner.into());
     }
+
     let mut open = schema.to_value();
     if open["type"] == "object" && open.get("properties").is_none() {
         // A struct without fields must be closed too, because an open object cannot be closed later.
         open["properties"] = Value::Object(Map::new());
     }
+
     let mut closed = open.clone();
     if close(&mut closed, false) { closed.to_string() } else { open.to_string() }
 }
@@ -42,6 +44,7 @@ fn close(schema: &mut Value, is_part: bool) -> bool {
         return schemas.iter_mut().all(|schema| close(schema, is_part));
     }
     let Value::Object(schema) = schema else { return true };
+
     let count = |keywords: &[&str]| keywords.iter().filter(|it| schema.contains_key(**it)).count();
     let combinators = count(&COMBINATORS);
     let other_fields = count(&OTHER_FIELDS);
@@ -50,12 +53,14 @@ fn close(schema: &mut Value, is_part: bool) -> bool {
         || names_fields == Some(true)
         || combinators + other_fields > 1
         || schema.get("allOf").and_then(Value::as_array).is_some_and(|all| all.len() > 1);
+
     if has_parts && schema.contains_key("$ref") {
         return false;
     }
     if names_fields.is_some() && !is_part && combinators + other_fields == 0 {
         schema.insert("additionalProperties".to_owned(), false.into());
     }
+
     schema.iter_mut().all(|(keyword, value)| match keyword.as_str() {
         "properties" | "patternProperties" | "definitions" => {
             value.as_object_mut().is_none_or(|named| named.values_mut().all(|it| close(it, false)))

@@ -136,7 +136,8 @@ impl<T: Clone + Send + 'static> FromEvent for State<T> {
         let state = call.context.states.get(&TypeId::of::<T>());
         // The check at startup does not see the states that an application's `FromEvent` uses.
         let missing = || format!("no state of type {}: call Service::state", type_name::<T>());
-        Ok(Self(state.and_then(|state| state.downcast_ref::<T>()).ok_or_else(missing)?.clone()))
+        let state = state.and_then(|state| state.downcast_ref::<T>()).ok_or_else(missing)?;
+        Ok(Self(state.clone()))
     }
 
     fn state() -> Option<StateType> {

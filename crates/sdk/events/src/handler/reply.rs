@@ -147,6 +147,7 @@ impl Replies {
             let enqueued = Box::pin(context.bus.send(reply).submit()).await;
             deliveries.push(enqueued.map_err(not_published)?);
         }
+
         for delivery in deliveries {
             delivery.await.map_err(not_published)?;
         }
@@ -181,11 +182,13 @@ fn reply_id<const N: usize>(position: u64, event_type: &[u8], cause: [&str; N]) 
             hash = (hash ^ u128::from(*byte)).wrapping_mul(FNV_PRIME);
         }
     };
+
     add(&position.to_le_bytes());
     for part in [event_type].into_iter().chain(cause.map(str::as_bytes)) {
         add(part);
         add(&(part.len() as u64).to_le_bytes());
     }
+
     let builder = uuid::Builder::from_custom_bytes(hash.to_be_bytes());
     EventId::of_uuid(builder.into_uuid())
 }

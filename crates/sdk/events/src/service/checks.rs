@@ -66,6 +66,7 @@ impl Service {
         } else if self.named_topics().is_empty() && self.topics.is_empty() {
             problems.push(StartProblem::NoTopic);
         }
+
         let name_of = |route: &Route| route.event_type.map(|it| it.name);
         for (index, route) in self.routes.iter().enumerate() {
             if let Some(first) =
@@ -78,6 +79,7 @@ impl Service {
                 });
             }
         }
+
         if self.unknown_types.is_some() && self.routes.iter().any(|it| it.event_type.is_none()) {
             let reason = "it has no effect, because the handler of AnyEvent takes every type: \
                           remove one of the two";
@@ -94,6 +96,7 @@ impl Service {
                 problems.push(StartProblem::TwoStates { state: state.name });
             }
         }
+
         let handlers = self.routes.iter().map(|route| &route.signature);
         for function in handlers.chain(self.layers.iter().map(|layer| &layer.signature)) {
             for state in function.states.iter().filter(|state| !given.contains(&state.id)) {
@@ -116,6 +119,7 @@ impl Service {
                 problems.push(setting("topics", reason));
             }
         }
+
         // The derive checks the topic, but `Event` can also be implemented by hand, and the bus may
         // add a prefix.
         for route in &self.routes {
@@ -126,6 +130,7 @@ impl Service {
                     .push(setting("on", format!("an event of {handler} has no topic: {error}")));
             }
         }
+
         let mut valid = self.named_topics().into_iter().filter(|it| TopicName::new(it).is_ok());
         let default = format!("{{topic}}{}", dead_letters::TOPIC_SUFFIX);
         let template = self.dead_letters.as_ref().unwrap_or(&default);
@@ -133,7 +138,9 @@ impl Service {
             Ok(name) => TopicName::new(&name).err().map(|error| error.to_string()),
             Err(error) => Some(error.to_string()),
         });
-        problems.extend(invalid_template.map(|reason| setting("dead_letters", reason)));
+        if let Some(reason) = invalid_template {
+            problems.push(setting("dead_letters", reason));
+        }
         problems
     }
 
@@ -154,13 +161,16 @@ impl Service {
                 "a queue cannot follow a pattern: name each topic, or use a group",
             ),
         ];
+
         let found = conflicts.into_iter().filter(|(applies, ..)| *applies);
         found.map(|(_, name, reason)| setting(name, reason)).collect()
     }
 
     fn limit_problems(&self) -> Vec<StartProblem> {
         let Self { concurrency, timeout, grace, .. } = self;
-        let (group, kind) = (self.reader(), if self.queue.is_some() { "queue" } else { "group" });
+        let group = self.reader();
+        let kind = if self.queue.is_some() { "queue" } else { "group" };
+
         let mut problems = Vec::new();
         if !(1..=GROUP_NAME_BYTES_MAX).contains(&group.len()) {
             let bytes = group.len();
@@ -171,6 +181,7 @@ impl Service {
         if group == dead_letters::GROUP {
             problems.push(setting(kind, format!("{group} is reserved for settling dead letters")));
         }
+
         if !(1..=CONCURRENCY_MAX).contains(concurrency) {
             let reason = format!("it is {concurrency}; it must be 1 to {CONCURRENCY_MAX}");
             problems.push(setting("concurrency", reason));

@@ -63,6 +63,7 @@ impl Dispatcher {
     ) -> Self {
         let group = service.reader();
         let Service { bus, states, layers, topics: added_topics, unknown_types, .. } = service;
+
         let mut routes = BTreeMap::new();
         let mut fallback = None;
         let mut types = BTreeMap::<_, Vec<_>>::new();
@@ -75,9 +76,10 @@ impl Dispatcher {
                 None => fallback = Some(route),
             }
         }
+
         let states = states.into_iter().map(|(state, value)| (state.id, value)).collect();
         let context = Arc::new(Context { bus, group, states, stopping });
-        let (logged_types, failure) = Default::default();
+
         Self {
             context,
             routes,
@@ -87,8 +89,8 @@ impl Dispatcher {
             added_topics,
             unknown_types,
             listed_types,
-            logged_types,
-            failure,
+            logged_types: Mutex::default(),
+            failure: OnceLock::new(),
         }
     }
 
@@ -102,6 +104,7 @@ impl Dispatcher {
         };
         let event = AnyEvent::read(&attempt, implied_type)
             .map_err(|error| Nack::dead_letter(error).with_error_type("unparsable"))?;
+
         let meta = event.meta();
         let Some(route) = self.route_of(meta).or(self.fallback.as_ref()) else {
             if let ([only], None) = (&*types, self.unknown_types) {
@@ -109,6 +112,7 @@ impl Dispatcher {
             }
             return self.handle_unknown(&attempt, meta);
         };
+
         let span = tracing::info_span!(
             "event",
             "type" = meta.event_type,
@@ -119,6 +123,7 @@ impl Dispatcher {
             attempt = attempt.number(),
             correlation_id = meta.correlation_id,
         );
+
         let trace = meta.trace_context();
         let tenant = meta.tenant.clone();
         let call = Arc::new(Call { event, attempt, context: Arc::clone(&self.context) });
@@ -141,7 +146,7 @@ impl Dispatcher {
             || is_listed(&meta.topic)
             || aliases_of(self.context.bus.client(), &meta.topic).iter().any(is_listed);
         let is_handled = is_added || types.iter().any(|it| it.name == meta.event_type);
-        self.routes.get(meta.event_type.as_str()).filter(|_| is_handled)
+        if is_handled { self.routes.get(meta.event_type.as_str()) } else { None }
     }
 
     /// The types whose topic is `topic`, or an alias of it.
@@ -164,6 +169,7 @@ impl Dispatcher {
             || attempt.header_text(HANDLED_BY) == Some(&self.context.group);
         let is_expected = is_expected && meta.event_type != crate::envelope::STREAM_DELETED;
         let default = if is_expected { UnknownTypes::DeadLetter } else { UnknownTypes::Skip };
+
         match self.unknown_types.unwrap_or(default) {
             UnknownTypes::Skip => {
                 skipped(self.context.bus.service_name(), topic, SkipReason::UnknownType, 1);
@@ -204,6 +210,7 @@ fn check_unambiguous(attempt: &Attempt, meta: &Meta, only: &EventType) -> Result
     if has_envelope(attempt) || !(only.parses)(meta.version, value) {
         return Ok(());
     }
+
     let found = shorten(&meta.event_type, QUOTED_CHARS_MAX);
     let name = only.name;
     let why = format!(

@@ -69,6 +69,7 @@ async fn respond(
     let first_line = request.next_segment().await?.unwrap_or_default();
     // Closing a socket with unread bytes resets the connection, so read the headers too.
     while request.next_segment().await?.is_some_and(|line| !line.trim_ascii().is_empty()) {}
+
     let response = response(&String::from_utf8_lossy(&first_line), state(), metrics);
     socket.write_all(response.as_bytes()).await
 }
@@ -86,6 +87,7 @@ fn response(request_line: &str, state: ServiceState, metrics: Option<Render>) ->
         (Some("GET" | "HEAD"), Some("/metrics"), Some(render)) => ("200 OK", render()),
         _ => ("404 Not Found", "use GET /health/live or GET /health/ready".to_owned()),
     };
+
     let head = format!(
         "HTTP/1.1 {code}\r\ncontent-type: text/plain\r\ncontent-length: {}\r\n\
          connection: close\r\n\r\n",

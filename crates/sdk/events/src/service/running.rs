@@ -35,16 +35,24 @@ impl Running {
     pub(super) fn start(service: Service) -> Self {
         let (phase, observed) = watch::channel(Phase::Starting);
         let status = Status { phase: observed, stopping: watch::Sender::new(false) };
+
         let mut problems = service.problems();
-        let listener = service.health.as_deref().map(health::bind).transpose();
-        let listener = listener.map_err(|problem| problems.push(problem)).ok().flatten();
+        let listener = match service.health.as_deref().map(health::bind).transpose() {
+            Ok(listener) => listener,
+            Err(problem) => {
+                problems.push(problem);
+                None
+            }
+        };
         let health_address = listener.as_ref().and_then(|listener| listener.local_addr().ok());
+
         let member =
             Member::new(&service.reader(), service.routes.iter().filter_map(|it| it.event_type));
         if let Some(topic) = service.bus.members.add(&member) {
             let topic = service.bus.prefixed(topic).into_owned();
             problems.push(StartProblem::SharedGroup { group: service.reader(), topic });
         }
+
         let own_status = status.clone();
         let own_member = Arc::downgrade(&member);
         let task = async move {
@@ -60,6 +68,7 @@ impl Running {
                 drop(listener);
                 Err(ServiceError::Start(problems))
             };
+
             match &result {
                 Ok(()) => tracing::info!(group, "the service has stopped"),
                 Err(error) => tracing::error!(group, %error, "the service has failed"),
@@ -69,6 +78,7 @@ impl Running {
             }
             phase.send_replace(Phase::Stopped(result));
         };
+
         Self { status, health_address, _member: member, _task: spawn_owned(task.in_current_span()) }
     }
 
@@ -124,6 +134,7 @@ async fn run(
     let mut working = Box::pin(async {
         prepare(&service).await?;
         let listed = listed_types(&service).await?;
+
         let is_queue = service.queue.is_some();
         let worker = worker_of(&service);
         let group = service.reader();
@@ -138,12 +149,14 @@ async fn run(
             }
             phase.send_replace(Phase::Joined(membership));
         };
+
         let worked = worker.run_observed(handler, stop.wait(), stopping.clone(), joined).await;
         match dispatcher.failure.get() {
             Some(failure) => Err(failure.clone()),
             None => Ok(worked?),
         }
     });
+
     tokio::select! {
         result = &mut working => return result,
         () = stop.wait() => {}
@@ -160,6 +173,7 @@ async fn prepare(service: &Service) -> Result<(), ServiceError> {
         Some(StartProblem::Topic { topic, error })
     }));
     let mut problems: Vec<_> = ensured.await.into_iter().flatten().collect();
+
     let mut replies = BTreeSet::new();
     for route in &service.routes {
         for reply in &route.reply_types {
@@ -169,9 +183,11 @@ async fn prepare(service: &Service) -> Result<(), ServiceError> {
             }
         }
     }
+
     if !problems.is_empty() {
         return Err(ServiceError::Start(problems));
     }
+
     for handled in service.routes.iter().filter_map(|route| route.event_type) {
         service.bus.announce_handler(&handled);
     }
@@ -183,6 +199,7 @@ async fn prepare(service: &Service) -> Result<(), ServiceError> {
 async fn listed_types(service: &Service) -> Result<BTreeSet<String>, ServiceError> {
     let mut listed = BTreeSet::new();
     let Some(queue) = &service.queue else { return Ok(listed) };
+
     let queues = service.bus.client().queues();
     for topic in service.named_topics() {
         let types = match Box::pin(queues.list(Some(&topic), Some(queue))).await?.pop() {
@@ -217,10 +234,12 @@ fn worker_of(service: &Service) -> Worker {
     for pattern in service.patterns() {
         subscription = subscription.glob(pattern);
     }
+
     let mut worker = Worker::new(match &service.queue {
         Some(queue) => subscription.queue(queue),
         None => subscription.group(service.reader()),
     });
+
     // A queue is compared only with the settings that the application gave.
     if let Some(retries) = service.retries {
         worker = worker.retries(retries);

@@ -66,8 +66,10 @@ impl<T: Default> OpenWindows<T> {
             self.open.range_mut(current..).next()?.1.late += 1;
             return None;
         }
+
         self.partitions.insert(partition, before.max(time));
         self.latest = self.latest.max(time);
+
         let into = time.rem_euclid(self.length);
         let start = TimestampMs::new(time.saturating_sub(into));
         let end = TimestampMs::new(time.saturating_add(self.length - into));

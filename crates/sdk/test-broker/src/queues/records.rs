@@ -18,7 +18,8 @@ use crate::topics::{parse_id, parse_partition};
 fn find(state: &State, queue: &v1::QueueRef) -> Result<(TopicId, Arc<QueueRecord>)> {
     let topic = state.topics.get(parse_id(&queue.topic_id)?)?;
     let id = QueueId::new(queue.queue_id);
-    Ok((topic.id, Arc::clone(queue::find(topic.name.as_str(), &topic.queues, &queue.name, id)?)))
+    let record = queue::find(topic.name.as_str(), &topic.queues, &queue.name, id)?;
+    Ok((topic.id, Arc::clone(record)))
 }
 
 pub(crate) async fn wait(
@@ -56,8 +57,10 @@ fn ready(state: &State, queues: &[v1::QueueRef]) -> Result<(Vec<v1::ReadyPartiti
 }
 
 pub(crate) fn receive(state: &mut State, it: v1::ReceiveRequest) -> Result<v1::ReceiveResponse> {
-    let ((topic, queue), now) = (find(state, &it.queue.unwrap_or_default())?, state.clock.now());
+    let (topic, queue) = find(state, &it.queue.unwrap_or_default())?;
+    let now = state.clock.now();
     let partition = state.topics.get_mut(topic)?.partition_mut(it.partition)?;
+
     let limit = u32::try_from(QUEUE_RECEIVE_BYTES_MAX).expect("8 MiB");
     let command = Command::Receive {
         queue: queue.id,
@@ -69,6 +72,7 @@ pub(crate) fn receive(state: &mut State, it: v1::ReceiveRequest) -> Result<v1::R
     let Reply::Received(deliveries) = partition.apply(&command) else {
         unreachable!("every change gives the partitions their queues");
     };
+
     let runs = deliveries.chunk_by(|a, b| a.offset.plus(1) == b.offset);
     let records = runs.flat_map(|run| run.iter().zip(partition.records(run[0].offset)));
     Ok(v1::ReceiveResponse {
@@ -96,19 +100,23 @@ fn locked(delivery: &Delivery, record: Record) -> v1::LockedRecord {
 }
 
 pub(crate) fn settle(state: &mut State, it: v1::SettleRequest) -> Result<v1::SettleResponse> {
-    let ((topic, queue), now) = (find(state, &it.queue.unwrap_or_default())?, state.clock.now());
+    let (topic, queue) = find(state, &it.queue.unwrap_or_default())?;
+    let now = state.clock.now();
+
     let mut settlements = Vec::new();
     for v1::Settlement { offset, lock, verdict, pause_ms } in it.settlements {
         let verdict = v1::settlement::Verdict::decode(verdict)
             .ok_or_else(|| Refusal::new(ErrorCode::Malformed, "a settlement has no verdict"))?;
         settlements.push(Settlement { offset: Offset::new(offset), lock, verdict, pause_ms });
     }
+
     let rules = Rules::from(&queue.settings);
     let command = Command::Settle { queue: queue.id, now, rules, settlements };
     let partition = state.topics.get_mut(topic)?.partition_mut(it.partition)?;
     let Reply::Settled(outcomes) = partition.apply(&command) else {
         unreachable!("every change gives the partitions their queues");
     };
+
     let outcomes = outcomes.into_iter().map(v1::settle_response::Outcome::encode).collect();
     Ok(v1::SettleResponse { outcomes, error: None })
 }
@@ -120,15 +128,19 @@ pub(crate) fn cancel(
     let id = parse_partition(&it.topic_id, it.partition)?;
     let offset = Offset::new(it.offset);
     let record = state.topics.partition(id)?.record(offset)?;
+
     let refused = |code, why| Refusal::new(code, format!("cannot cancel offset {offset}: {why}"));
     let due = quipu_delivery::due(&record)
         .ok_or_else(|| refused(ErrorCode::InvalidDelay, "the record has no due time"))?;
+
     let topic = state.topics.get_mut(id.topic)?;
     let queues = topic.queues.iter();
     let queues = queues.filter(|(name, it)| quipu_delivery::delivers(&record, name, &it.settings));
     let command = Command::Cancel { queues: queues.map(|(_, it)| it.id).collect(), offset, due };
     let partition = topic.partition_mut(it.partition)?;
-    match (due > state.clock.now()).then(|| partition.apply(&command)) {
+
+    let reply = if due > state.clock.now() { Some(partition.apply(&command)) } else { None };
+    match reply {
         Some(Reply::Done) => Ok(v1::CancelDelayedResponse::default()),
         Some(Reply::Full) => Err(refused(ErrorCode::QueueFull, "the queues are full")),
         _ => Err(refused(ErrorCode::TooLate, "the record is already due")),
@@ -144,6 +156,7 @@ pub(crate) async fn wait_settled(
     let mut changes = shared.changes();
     let index = PartitionIndex::new(it.partition);
     let offset = Offset::new(it.offset);
+
     loop {
         let handling = shared.read(|state| -> Result<_> {
             let (topic, queue) = find(state, &queue)?;

@@ -50,6 +50,7 @@ impl Failure {
     ) -> Result<Self> {
         let pairs = pairs.into_iter().take(METADATA_PAIRS_MAX + 1);
         self.metadata.extend(pairs.map(|(key, value)| (key.into(), value.into())));
+
         let bytes: usize = self.metadata.iter().map(|(key, value)| key.len() + value.len()).sum();
         if self.metadata.len() > METADATA_PAIRS_MAX || bytes > METADATA_BYTES_MAX {
             return Err(Error::invalid(format!(

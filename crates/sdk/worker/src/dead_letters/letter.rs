@@ -125,7 +125,11 @@ impl DeadLetter {
     pub(super) fn with_event(&self, event: &Record) -> Option<Self> {
         let is_same =
             self.refers_to(event) && number(&self.record, TOO_LARGE) == Some(content_bytes(event));
-        let mut whole = is_same.then(|| self.clone())?;
+        if !is_same {
+            return None;
+        }
+
+        let mut whole = self.clone();
         whole.record.value.clone_from(&event.value);
         whole.record.headers.retain(|header| header.key() != TOO_LARGE);
         whole.record.headers.extend(own_headers(event));
@@ -164,6 +168,7 @@ impl DeadLetter {
                  that cannot be decoded: discard it"
             )));
         }
+
         let target = match audience {
             Audience::Topic(name) => Some(Arc::from(name)),
             Audience::OwnGroup | Audience::Group(_) | Audience::AllGroups => self.topic.clone(),
@@ -192,6 +197,7 @@ impl DeadLetter {
         if let Some(timestamp) = self.timestamp {
             headers.push(header(REDRIVE_TIMESTAMP, timestamp.get()));
         }
+
         Ok(NewRecord {
             topic: self.target(audience)?,
             partition: None,
@@ -219,6 +225,7 @@ pub(super) fn write(event: &Record, given: &FailureDetails<'_>, to: &str) -> New
     if redrives(event) > 0 {
         headers.push(header(REDRIVES, redrives(event)));
     }
+
     headers.extend([
         header(TOPIC, &event.topic),
         header(PARTITION, event.partition),
@@ -238,6 +245,7 @@ pub(super) fn write(event: &Record, given: &FailureDetails<'_>, to: &str) -> New
     for (key, value) in &given.failure.metadata {
         headers.push(header(&format!("{METADATA}{key}"), value));
     }
+
     NewRecord {
         topic: to.into(),
         partition: None,

@@ -108,10 +108,12 @@ impl<'a> Readers<'a> {
         {
             return Ok(Some(Unread::NotInSource { topic: Arc::clone(topic) }));
         }
+
         let Some(group) = letter.reader(self.audience) else { return Ok(None) };
         if Box::pin(self.is_queued(group, topic, letter)).await? {
             return Ok(None);
         }
+
         if !self.known.contains_key(group) {
             let described = match self.dead_letters.client.admin().describe_group(group).await {
                 Err(error) if error.code() == Some(ErrorCode::UnknownGroup) => None,
@@ -119,6 +121,7 @@ impl<'a> Readers<'a> {
             };
             self.known.insert(group.to_owned(), described);
         }
+
         let known = self.known.get(group).and_then(Option::as_ref);
         let reads = known.filter(|it| it.partitions.iter().any(|it| it.topic == **topic));
         let group = group.to_owned();
@@ -146,11 +149,11 @@ impl<'a> Readers<'a> {
                 found.map(|it| (it.topic, QueueSettings::parse(&it.settings).unwrap_or_default()));
             self.queues.insert(name.to_owned(), found.collect());
         }
+
         let event_type = letter.record.header(TYPE_HEADER).flatten().map(|it| &it[..]);
         // The type is unknown if the event was too large for its dead letter.
-        Ok(self.queues[name]
-            .get(topic)
-            .is_some_and(|it| !letter.has_event() || it.delivers(event_type)))
+        let settings = self.queues[name].get(topic);
+        Ok(settings.is_some_and(|it| !letter.has_event() || it.delivers(event_type)))
     }
 
     /// Whether a redrive could publish an event for a user that may only read.
@@ -162,6 +165,7 @@ impl<'a> Readers<'a> {
                 identity => identity?.enforcement == Enforcement::Require.to_string(),
             });
         }
+
         Ok(self.is_enforced == Some(true)
             && !self.dead_letters.original(letter).await?.is_some_and(|it| letter.is_copy_of(&it)))
     }

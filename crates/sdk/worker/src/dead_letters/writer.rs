@@ -53,8 +53,12 @@ impl DeadLetterWriter {
     /// # Errors
     /// If the client is closed.
     pub fn new(client: &Client) -> Result<Self> {
-        let (ready, unstored) = Default::default();
-        Ok(Self { producer: producer(client)?, client: client.clone(), ready, unstored })
+        Ok(Self {
+            producer: producer(client)?,
+            client: client.clone(),
+            ready: Mutex::default(),
+            unstored: Mutex::default(),
+        })
     }
 
     /// Stores the dead letter of a queue's exhausted record, renews its lock meanwhile, and then acks
@@ -73,6 +77,7 @@ impl DeadLetterWriter {
         let queue = &*receipt.queue;
         let key = (receipt.queue_id, *partition, *offset);
         let failure = self.unstored.lock().remove(&key).unwrap_or(failure);
+
         let settle = |settlement| Box::pin(queues.settle_one(settlement));
         let renewing = async {
             loop {
@@ -85,11 +90,13 @@ impl DeadLetterWriter {
             stored = self.store(record, Some(queue), *deliveries, &failure, dead_letters) => stored,
             never = renewing => never,
         };
+
         let Err(error) = stored else {
             return settle(receipt.ack()).await.inspect_err(|error| {
                 tracing::warn!(%topic, queue, partition, offset, %error, "cannot ack an event after its dead letter, which may be stored again");
             });
         };
+
         tracing::error!(%topic, queue, partition, offset, %error, failure = failure.text, "cannot store the dead letter; the event stays in its queue");
         {
             let mut unstored = self.unstored.lock();
@@ -140,11 +147,13 @@ impl DeadLetterWriter {
         if letter::is_letter(event) {
             return Ok(());
         }
+
         let topic = &topic_of(template, &event.topic)?;
         if !self.ready().contains(topic) {
             self.prepare(topic).await?;
             self.ready().insert(topic.to_owned());
         }
+
         let whole = letter::write(event, given, topic);
         let has_too_many_headers = whole.headers.len() > RECORD_HEADERS_MAX;
         let mut written = self.producer.publish(whole).await;
@@ -152,6 +161,7 @@ impl DeadLetterWriter {
             // An event may already be at a limit, and a dead letter adds headers.
             written = self.producer.publish(letter::write_location_only(event, given, topic)).await;
         }
+
         // After an error, prepare the topic again next time, because it may have been deleted.
         written.map(|_| metrics::dead_letters(given.service, &event.topic, 1)).inspect_err(|_| {
             self.ready().remove(topic);
@@ -166,6 +176,7 @@ impl DeadLetterWriter {
             Err(error) if error.code() != Some(ErrorCode::TopicExists) => return Err(error),
             _ => {}
         }
+
         let known = stored(&admin).await?;
         let partitions = framework::topic(&self.client, name).await?.partitions();
         let places = (0..partitions).map(|index| TopicPartition::new(name, index));

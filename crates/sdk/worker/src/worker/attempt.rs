@@ -87,10 +87,12 @@ impl Attempt {
             let letters = format!("{{topic}}{TOPIC_SUFFIX}");
             return writer.store(self, None, self.number, &failure, &letters).await;
         };
+
         let requested = ExplicitLetter::Requested(failure.clone());
         if *letter.lock().get_or_insert(requested) == ExplicitLetter::Stored {
             return Ok(());
         }
+
         // The mark comes first, so that no other handler gets a record that has a dead letter.
         if let Some(receipt) = receipt
             && writer.client.queues().settle_one(receipt.reject()).await?
@@ -102,6 +104,7 @@ impl Attempt {
                  holds its lock in queue {reader:?}"
             )));
         }
+
         writer.store(self, Some(reader), self.number, &failure, letters).await?;
         *letter.lock() = Some(ExplicitLetter::Stored);
         Ok(())

@@ -55,6 +55,7 @@ where
         let ended = worked.map_err(|error| match error {
             RunError::Consumer(error) | RunError::Handler { error, .. } => error,
         });
+
         let left = consumer.shutdown(SHUTDOWN_WAIT).await;
         ended.and(left)
     }
@@ -71,11 +72,13 @@ where
                 self.store_dead_letter(&handle, &event, &nack, &FailureHistory::default()).await;
             return given_up.map_err(RunError::Consumer);
         }
+
         if let Some(reason) = self.skip_reason(&event) {
             skipped(self.work.service(), &event.topic, reason, 1);
             handle.ack_later();
             return Ok(());
         }
+
         let times = handle.crash_count();
         let mut history =
             FailureHistory { failures: times, first_failed_at: (times > 0).then(wall) };
@@ -86,6 +89,7 @@ where
                 // The partition's new owner handles the event.
                 return Ok(());
             }
+
             let pause = self.attempt(&handle, &event, &mut history, turn, is_alone).await;
             let Some(pause) = pause.map_err(RunError::Consumer)? else { return Ok(()) };
             if !self.wait_for_retry(pause, &handle).await {
@@ -125,6 +129,7 @@ where
                  event in isolation"
             )))
         };
+
         // If the event is handled in isolation, keep its permits until its outcome is stored,
         // because the next event may crash the process.
         let alone = is_alone.then_some(turn);
@@ -144,6 +149,7 @@ where
                 pause
             }
         };
+
         if alone.is_some() {
             handle.end().await;
         }
@@ -168,6 +174,7 @@ where
             nack.log(event, history.failures + 1, Some(pause));
             return Some(pause);
         }
+
         history.failures += 1;
         history.first_failed_at.get_or_insert_with(wall);
         let due = self.retries.pause(history.failures);
@@ -197,6 +204,7 @@ where
             first_failed_at: history.first_failed_at.or(Some(failed_at)),
             failed_at,
         };
+
         while let Err(error) = self.work.writer.write(event, &given, &self.letters).await {
             let Record { topic, partition, offset, .. } = event;
             tracing::error!(%topic, partition, offset, letters = %self.letters, %error, "cannot store the dead letter; the event stays unprocessed");
@@ -207,6 +215,7 @@ where
                 return Ok(());
             }
         }
+
         handle.ack_later();
         Ok(())
     }

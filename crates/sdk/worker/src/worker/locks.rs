@@ -56,10 +56,9 @@ impl Locks {
     /// Renews the lock until its next verdict.
     pub(super) fn hold(&self, Locked { receipt, lock_time, .. }: &Locked) {
         let mut state = self.state.lock();
-        state
-            .of(receipt)
-            .held
-            .insert((receipt.offset, receipt.lock), (receipt.clone(), *lock_time));
+        let held = &mut state.of(receipt).held;
+        held.insert((receipt.offset, receipt.lock), (receipt.clone(), *lock_time));
+
         let due = Instant::now() + *lock_time / RENEWALS_PER_LOCK;
         if state.renew_at.is_none_or(|at| due < at) {
             state.renew_at = Some(due);
@@ -109,6 +108,7 @@ impl Locks {
                 });
                 state.renew_at
             };
+
             tokio::select! {
                 Some(key) = calls.next() => {
                     self.state.lock().partitions.entry(key).or_default().has_call = false;
@@ -133,9 +133,12 @@ impl Locks {
         if let Some(error) = outcomes.iter().find_map(|outcome| outcome.as_ref().err()) {
             tracing::warn!(%topic, %queue, partition, %error, "cannot settle events or renew their locks; they may be delivered again");
         }
-        let mut lost = 0;
+
+        let mut lost = 0_usize;
         for (response, outcome) in responses.into_iter().zip(outcomes) {
-            lost += usize::from(matches!(outcome, Ok(SettleOutcome::LockLost)));
+            if matches!(outcome, Ok(SettleOutcome::LockLost)) {
+                lost += 1;
+            }
             // The caller is gone if the worker has stopped.
             let _ = response.send(outcome);
         }
@@ -152,7 +155,9 @@ impl State {
     }
 
     fn renew(&mut self) {
-        self.partitions.values_mut().for_each(|partition| partition.is_renewal_due = true);
+        for partition in self.partitions.values_mut() {
+            partition.is_renewal_due = true;
+        }
         let held = self.partitions.values().flat_map(|partition| partition.held.values());
         let shortest = held.map(|(_, lock_time)| *lock_time).min();
         self.renew_at = shortest.map(|lock_time| Instant::now() + lock_time / RENEWALS_PER_LOCK);

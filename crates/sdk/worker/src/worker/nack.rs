@@ -91,7 +91,8 @@ impl Nack {
     }
 
     pub(super) fn log(&self, event: &Record, attempt: u32, pause: Option<Duration>) {
-        let (Record { topic, partition, offset, .. }, pause) = (event, pause.map(debug));
+        let Record { topic, partition, offset, .. } = event;
+        let pause = pause.map(debug);
         if self.is_failure() {
             tracing::warn!(%topic, partition, offset, attempt, error = %self, pause, "cannot handle an event");
         } else {
@@ -175,6 +176,7 @@ impl Failure {
             open = open.or_else(|| error.downcast_ref().map(|Wait(pause)| *pause));
             cause = error.source();
         }
+
         // The names of these types would not describe the error.
         let untyped = [type_name::<&str>(), type_name::<String>(), type_name::<BoxError>()];
         let kind = type_name::<E>();

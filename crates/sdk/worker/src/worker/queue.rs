@@ -42,6 +42,7 @@ pub(super) async fn declare(
 ) -> Result<()> {
     let new = NewQueue::new(topic, name.to_string()).start(*start);
     let declared = client.queues().declare(NewQueue { settings: settings.clone(), ..new }).await?;
+
     let wanted = QueueSettings::parse(settings).map(|it| it.to_map()).unwrap_or_default();
     for (key, wanted) in wanted.iter().filter(|(key, _)| settings.contains_key(*key)) {
         if let Some(actual) = declared.queue.settings.get(key).filter(|it| *it != wanted) {
@@ -91,11 +92,15 @@ where
     ) -> Result<()> {
         let Work { writer, named, reader, stopping, .. } = &self.work;
         // Dashboards show 0 before the first record.
-        named.iter().for_each(|topic| drop(self.metrics_of(&topic.as_str().into())));
+        for topic in named {
+            drop(self.metrics_of(&topic.as_str().into()));
+        }
+
         let queues: Vec<_> = named.iter().map(|it| (it.clone(), Arc::clone(reader))).collect();
         let mut receiver = writer.client.queues().receiver(queues);
         let reporting =
             report(receiver.connection_state(), writer.client.connection_state(), joined);
+
         let working = async {
             let mut running = InProgress::new();
             let mut received = Vec::new();
@@ -105,11 +110,13 @@ where
                 _ = stop => Ok(()),
                 Err(error) = self.receive(&mut receiver, &mut running, &mut received) => Err(error),
             };
+
             stopping.send_replace(true);
             running.extend(received.into_iter().map(|locked| self.process(locked, None).boxed()));
             running.push(receiver.close().boxed());
             ended.and(self.finish(running, handlers_wait).await)
         };
+
         tokio::select! {
             biased;
             never = self.locks.run() => match never {},
@@ -130,6 +137,7 @@ where
             while running.len() > (IN_PROGRESS_MAX - 1) * self.concurrency {
                 running.next().await;
             }
+
             let mut next = pin!(async {
                 let free = self.free_handlers().await;
                 Box::pin(receiver.receive(free, Duration::MAX)).await
@@ -139,7 +147,10 @@ where
                 records = &mut next => records?,
                 () = drain(running) => next.await?,
             };
-            received.iter().filter(needs_handler).for_each(|locked| self.locks.hold(locked));
+            for locked in received.iter().filter(needs_handler) {
+                self.locks.hold(locked);
+            }
+
             // Such a record may crash the process, so all other verdicts must be stored before it.
             let is_alone = received.iter().filter(needs_handler).any(|locked| locked.is_alone);
             if is_alone {
@@ -176,6 +187,7 @@ where
             drop(handler);
             return self.dead_letter(&locked, Failure::lock_expired()).await;
         }
+
         let may_start = !*self.work.stopping.borrow() && self.suspended_until().is_none();
         let (settlement, failure) = match handler.filter(|_| may_start) {
             None => (receipt.defer(Duration::ZERO), None),
@@ -184,6 +196,7 @@ where
                 Err(nack) => (self.judge(&locked, &nack), Some(nack.failure)),
             },
         };
+
         let outcome = self.locks.settle(settlement, *lock_time).await;
         if let (Ok(SettleOutcome::Exhausted), Some(failure)) = (outcome, failure) {
             self.dead_letter(&locked, failure).await;
@@ -195,6 +208,7 @@ where
         let metrics = self.metrics_of(&record.topic);
         let begun = Instant::now();
         metrics.consumed.increment(1);
+
         let mut aborting = self.aborting.subscribe();
         let called = tokio::select! {
             biased;
@@ -204,6 +218,7 @@ where
                 Err(Nack::retry_after(Duration::ZERO, why).with_error_type("aborted"))
             }
         };
+
         metrics.seconds.record(begun.elapsed().as_secs_f64());
         metrics.errors.increment(called.as_ref().is_err_and(Nack::is_failure).into());
         called
@@ -242,6 +257,7 @@ where
             () = drain(&mut running) => {}
             _ = timeout(handlers_wait, self.handlers.acquire_many(all)) => {}
         }
+
         self.aborting.send_replace(true);
         timeout(SHUTDOWN_WAIT, drain(&mut running)).await.map_err(|_| {
             Error::Timeout(Arc::new(TimeoutError {
@@ -281,6 +297,7 @@ async fn report(
             Ok(()) = client.changed() => {}
             else => return std::future::pending().await,
         }
+
         let is_connected =
             [&receiver, &client].iter().all(|it| *it.borrow() == ConnectionState::Connected);
         state.send_replace(if is_connected {

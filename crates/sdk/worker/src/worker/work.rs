@@ -66,6 +66,7 @@ where
         });
         let attempt = Attempt::of_worker(event.clone(), number, Arc::clone(&call));
         let result = self.spawn(attempt, &call.progress).await;
+
         match call.letter.lock().clone() {
             None => result.inspect(|()| self.count_redriven(event, true)),
             Some(ExplicitLetter::Requested(failure)) => {
@@ -84,6 +85,7 @@ where
         let context = TraceContext::of_headers(&attempt.headers);
         let called = context.scope(async move { handler(attempt).await });
         let mut task = spawn_owned(called.in_current_span());
+
         let mut ended = loop {
             tokio::select! {
                 biased;
@@ -95,6 +97,7 @@ where
             task.abort();
             ended = timeout(ABORT_WAIT, task.result()).await;
         }
+
         let limit = self.processing_timeout.as_secs_f64();
         let late = format!("the handler did not finish within {limit} s");
         match ended {

@@ -125,8 +125,10 @@ impl Orchestrator {
                     }
                 }
             }
-            self.count(if failures.len() == failures_before { FIRED } else { ERRORS }, name, 1);
+            let metric = if failures.len() == failures_before { FIRED } else { ERRORS };
+            self.count(metric, name, 1);
         }
+
         if failures.is_empty() {
             return Ok(());
         }
@@ -163,8 +165,9 @@ impl Orchestrator {
 
 /// The next attempt creates a deleted topic again.
 fn is_temporary(error: &BusError) -> bool {
-    error.retry() != Retry::Never
-        || matches!(error, BusError::Client(it) if matches!(it, Error::Closed) || it.code() == Some(ErrorCode::UnknownTopic))
+    let may_recover =
+        |it: &Error| matches!(it, Error::Closed) || it.code() == Some(ErrorCode::UnknownTopic);
+    error.retry() != Retry::Never || matches!(error, BusError::Client(it) if may_recover(it))
 }
 
 /// Registers the description of each metric.

@@ -41,6 +41,7 @@ impl<'a> Trigger<'a> {
             tag.specversion.is_none() && named.is_ok_and(|it| it == meta.event_type)
         });
         let hops = record.header_text(HOPS).and_then(|it| it.parse().ok()).unwrap_or(0);
+
         let mut value = Cow::from(if tag.is_some() { whole } else { event.data() });
         if meta.event_type == STREAM_DELETED && value.is_empty() {
             let stream = meta.key.as_deref().map(String::from_utf8_lossy);
@@ -95,6 +96,7 @@ impl<'a> Trigger<'a> {
             let start = old.as_ptr().addr() - self.value.as_ptr().addr();
             value.splice(start..start + old.len(), json!(event_type).to_string().into_bytes());
         }
+
         let content_type = self.meta.content_type.as_deref().or_else(|| {
             serde_json::from_slice::<IgnoredAny>(&value).err().map(|_| "application/octet-stream")
         });
@@ -102,9 +104,8 @@ impl<'a> Trigger<'a> {
         let mut record = NewRecord { key, ..NewRecord::new(topic, value) }
             .header("ce_id", self.meta.reply_id(group, 0, event_type).to_string())
             .header(HOPS, (self.hops + 1).to_string());
-        for (name, text) in
-            [("ce_tenant", self.meta.tenant.as_deref()), ("content-type", content_type)]
-        {
+        let optional = [("ce_tenant", self.meta.tenant.as_deref()), ("content-type", content_type)];
+        for (name, text) in optional {
             if let Some(text) = text {
                 record = record.header(name, text.to_owned());
             }

@@ -37,12 +37,14 @@ impl Member {
         if let Some(news) = news {
             self.committing.assignment = Assignment::from_proto(news);
         }
+
         let assignment = &self.committing.assignment;
         let held: BTreeSet<PartitionId> = self.table.ids().into_iter().collect();
         let until = Instant::now() + self.config.revoke_grace();
         let mut lost = Vec::new();
         let mut revoked = Vec::new();
         let mut taken = Vec::new();
+
         for id in &held {
             if assignment.revoking.contains(id) {
                 revoked.extend(self.table.revoke(*id, until));
@@ -50,23 +52,28 @@ impl Member {
                 lost.extend(self.table.lose(*id, &AckError::AssignmentLost));
             }
         }
+
         for (id, topic) in &assignment.assigned {
             if !held.contains(id) {
                 let metrics = Consuming::new(&self.client.service, topic, &self.config.group);
                 taken.push(self.table.take(*id, topic.clone(), metrics));
             }
         }
+
         let name = |it: &NewlyAssigned| TopicPartition::new(it.topic.clone(), it.id.index.get());
         let assigned: Vec<TopicPartition> = taken.iter().map(name).collect();
         self.config.notify_rebalance(Rebalance::Lost(lost));
         self.config.notify_rebalance(Rebalance::Revoked(revoked));
         self.config.notify_rebalance(Rebalance::Assigned(assigned));
+
         // Look up each topic separately, so that a deleted topic does not delay the others.
         let mut by_topic: BTreeMap<TopicId, Vec<NewlyAssigned>> = BTreeMap::new();
         for taken in taken {
             by_topic.entry(taken.id.topic).or_default().push(taken);
         }
-        by_topic.into_values().for_each(|taken| self.look_up(taken));
+        for taken in by_topic.into_values() {
+            self.look_up(taken);
+        }
     }
 
     /// Looks up where partitions of one topic start.
@@ -98,6 +105,7 @@ impl Member {
                 None => open.push(taken),
             }
         }
+
         if !open.is_empty() {
             self.look_up(open);
         }

@@ -74,6 +74,7 @@ impl Member {
         if self.closing.is_none() || self.session.epoch() == 0 || !self.config.instance.is_empty() {
             return;
         }
+
         let cause =
             self.session.broken().map_or_else(|| "no response received".into(), |(_, why)| why);
         tracing::warn!(
@@ -94,17 +95,20 @@ impl Member {
             let until = (left + LEAVE_WAIT).min(deadline.max(left) + GRACE);
             return now >= until || !self.keep_leaving(now);
         }
+
         let held = self.table.held();
         if held > 0 && now < deadline {
             self.keep_session(now);
             return false;
         }
+
         let is_clean = self.committing.is_idle() && self.table.dirty(now) == Dirty::Clean;
         let is_member = self.session.epoch() != 0;
         if is_member && !is_clean && now < deadline + GRACE {
             self.keep_session(now);
             return false;
         }
+
         let is_complete = held == 0 && self.table.dirty(now) == Dirty::Clean;
         self.send_leave();
         let last = self.session.last_error();

@@ -87,6 +87,7 @@ impl Member {
         if !self.may_commit() || now < self.committing.not_before {
             return;
         }
+
         let is_regular = now >= self.committing.next_regular;
         if is_regular {
             self.committing.next_regular = now + self.config.commit_interval;
@@ -102,11 +103,13 @@ impl Member {
             if quipu_failpoint::is_planted("plant.client.acked-before-commit") {
                 commits.iter().for_each(|commit| self.table.committed(commit));
             }
+
             self.committing.sequence += 1;
             let request = self.request(&commits);
             // After a failure, send to any node, which redirects to the current coordinator.
             let known = self.coordinator.filter(|_| self.committing.failures == 0);
             let target = self.committing.redirected.or(known);
+
             let mut sending: BoxFuture<'static, Done> =
                 Box::pin(send(self.client.clone(), target, request, commits));
             // Between handlers that block the thread, there is too little time for a whole call.
@@ -163,6 +166,7 @@ impl Member {
             Err(error) => return self.on_commit_failed(now, &commits, error),
         };
         self.committing.failures = 0;
+
         let mut lost = Vec::new();
         let mut results = response.results.into_iter();
         for commit in &commits {
@@ -174,6 +178,7 @@ impl Member {
                 self.table.committed(commit);
                 continue;
             };
+
             let error = Error::from_proto(error, &from);
             match (error.code(), error.retry()) {
                 (Some(ErrorCode::StaleMemberEpoch | ErrorCode::UnknownMember), _) => {
@@ -185,6 +190,7 @@ impl Member {
                 }
             }
         }
+
         self.config.notify_rebalance(Rebalance::Lost(lost));
     }
 
@@ -197,6 +203,7 @@ impl Member {
             self.session.retry_at(now);
             return;
         }
+
         let committing = &mut self.committing;
         committing.failures += 1;
         committing.redirected = None;
@@ -218,7 +225,9 @@ impl Member {
             Retry::Never => {
                 committing.not_before = now + self.config.commit_interval;
                 let why = AckError::Failed(error);
-                commits.iter().for_each(|commit| self.table.refused(commit, &why));
+                for commit in commits {
+                    self.table.refused(commit, &why);
+                }
             }
         }
     }

@@ -66,10 +66,12 @@ impl Origin {
             }
             named.push(topics);
         }
+
         // With `Earliest`, new partitions need no special treatment.
         if config.start != StartAt::Position(Start::Earliest) {
             origin.note_known(client, config, &named).await?;
         }
+
         if config.start == StartAt::Position(Start::Latest) {
             for topic in named.into_iter().flatten() {
                 origin.note_ends(client, &topic).await?;
@@ -101,6 +103,7 @@ impl Origin {
         let all_topics = !config.patterns.is_empty();
         let request = v1::MetadataRequest { names, all_topics, ..Default::default() };
         let response = client.call("look up topics", request).await?;
+
         let read = read_of(stored(client, config, None, &[]).await?.into_keys());
         for topic in response.topics {
             let Some(id) = TopicId::from_slice(&topic.topic_id) else { continue };
@@ -109,11 +112,13 @@ impl Origin {
                 self.forget_added(id, topic.partitions_first.max(*read));
             }
         }
+
         // While the group had no members, an alias may have been switched, or a matching topic
         // created. Unless the group is new, a topic without a position is therefore new to it if
         // the subscription does not name that topic itself.
-        let direct =
-            named.iter().flatten().filter(|it| config.topics.iter().any(|name| **name == *it.name));
+        let is_direct =
+            |topic: &&Arc<Topic>| config.topics.iter().any(|name| **name == *topic.name);
+        let direct = named.iter().flatten().filter(is_direct);
         let direct: BTreeSet<TopicId> = direct.map(|topic| topic.id).collect();
         for (id, known) in &mut self.topics {
             if !read.is_empty() && !read.contains_key(id) && !direct.contains(id) {
@@ -150,6 +155,7 @@ impl Origin {
         let (Some(known), StartAt::Position(start)) = (known, start) else {
             return known.is_none().then_some(Start::Earliest);
         };
+
         let Some(ends) = known.ends.as_ref().filter(|_| start == Start::Latest) else {
             return Some(start);
         };
@@ -185,6 +191,7 @@ pub(super) async fn look_up(
     loop {
         attempts += 1;
         taken.retain(|taken| taken.loss_reason.get().is_none());
+
         // Send only the first attempt to the known coordinator. Retry on any node, which redirects
         // the request.
         let target = coordinator.filter(|_| attempts == 1);
@@ -233,12 +240,14 @@ async fn attempt(
     if quipu_failpoint::is_planted("plant.client.position-ignored") {
         stored.clear();
     }
+
     let mut found = BTreeMap::new();
     let Some(first) = taken.first() else { return Ok(found) };
     // Look up the topic even if all positions are stored, because the fetcher finds leaders in the
     // view by the topic's name.
     let topic = topic(client, first).await?;
     refresh::aliases_until_listed(client, &config.topics, &topic.name).await;
+
     let mut open = BTreeMap::new();
     for taken in taken {
         let id = taken.id;
@@ -258,6 +267,7 @@ async fn attempt(
     if !found.is_empty() {
         return Ok(found);
     }
+
     let mut gone = None;
     for (index, bounds) in Search::new(client, &topic, open).first().await? {
         let id = PartitionId::new(topic.id, PartitionIndex::new(index));
@@ -272,7 +282,11 @@ async fn attempt(
             }
         }
     }
-    gone.filter(|_| found.is_empty()).map_or(Ok(found), Err)
+
+    match gone {
+        Some(error) if found.is_empty() => Err(error),
+        Some(_) | None => Ok(found),
+    }
 }
 
 /// The group's positions and crash notes in these partitions, or in all partitions if the list is
@@ -306,6 +320,7 @@ async fn topic(client: &Shared, taken: &NewlyAssigned) -> Result<Arc<Topic>> {
     if topic.id == taken.id.topic {
         return Ok(topic);
     }
+
     client.view.forget_topic(&taken.topic);
     let topic = client.topic(&taken.topic).await?;
     let text = || format!("topic {:?} has another id now", taken.topic);

@@ -127,7 +127,8 @@ impl Session {
     pub(super) fn note_running(&mut self, now: Instant) {
         let gap = now.saturating_duration_since(self.last_run_at);
         if gap >= PAUSE_THRESHOLD {
-            (self.resumed_at, self.paused) = (now, self.paused.max(gap));
+            self.resumed_at = now;
+            self.paused = self.paused.max(gap);
         }
         self.last_run_at = now;
     }
@@ -167,9 +168,11 @@ impl Session {
     }
 
     fn fail(&mut self, now: Instant, error: Option<Error>, why: Arc<str>) {
-        (self.link, self.stand_in) = (None, None);
+        self.link = None;
+        self.stand_in = None;
         self.is_accepted = false;
         self.unanswered.clear();
+
         self.failures += 1;
         self.not_before = now + backoff::pause(self.failures, Duration::ZERO);
         let since = self.broken.as_ref().map_or(now, |(since, ..)| *since);
@@ -237,6 +240,7 @@ impl Session {
                 self.paused = Duration::ZERO;
             }
         }
+
         self.is_accepted = true;
         self.broken = None;
         self.failures = 0;
@@ -262,6 +266,7 @@ impl Member {
             self.connect(now);
             return;
         }
+
         let held = self.table.ids();
         let has_changed = self.session.is_accepted && held != self.session.reported;
         if has_changed || now >= self.session.last_sent + self.session.heartbeat_interval {
@@ -280,12 +285,14 @@ impl Member {
         if now < self.session.not_before {
             return;
         }
+
         let any = || self.client.view.any_node(self.session.failures > 0);
         let Some(node) = self.coordinator.or_else(any) else {
             self.client.want_refresh();
             self.session.disconnect(now, "no node is known");
             return;
         };
+
         self.session.generation += 1;
         let id = LinkId { node, generation: self.session.generation };
         let events = self.session.event_sender.clone();
@@ -295,6 +302,7 @@ impl Member {
             background.map(|(runtime, queue)| StandIn::start(runtime, self.config.clone(), queue));
         self.session.link = Some(link);
         self.session.is_accepted = false;
+
         let held = self.table.ids();
         let request = v1::JoinRequest {
             group: self.config.group.to_string(),
@@ -354,12 +362,14 @@ impl Member {
             self.session.answered(response.assignment.is_some());
             return;
         }
+
         self.session.answered(response.assignment.is_some());
         self.session.epoch = response.epoch;
         if response.heartbeat_interval_ms > 0 {
             let interval = Duration::from_millis(u64::from(response.heartbeat_interval_ms));
             self.session.heartbeat_interval = interval.min(self.config.session_timeout / 3);
         }
+
         if let Some((waits, _)) = self.joined.take() {
             // The caller of `ConsumerBuilder::join` may have stopped waiting.
             let _ = waits.send(Ok(()));
@@ -373,6 +383,7 @@ impl Member {
         if error.code().is_some() && self.closing.is_none() {
             return self.on_refusal(now, error);
         }
+
         tracing::debug!(group = %self.config.group, %error, "the stream to the coordinator ended");
         let why = error.to_string().into();
         self.session.fail(now, Some(error), why);
@@ -399,6 +410,7 @@ impl Member {
             self.session.not_before = now;
             return Ok(());
         }
+
         let retry = error.retry();
         match retry {
             Retry::Never if !is_fenced => return Err(error),

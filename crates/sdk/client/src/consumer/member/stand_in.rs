@@ -27,7 +27,8 @@ impl StandIn {
         config: Arc<Config>,
         queue: mpsc::WeakSender<v1::JoinRequest>,
     ) -> Self {
-        let ((epoch, epochs), unanswered) = (watch::channel(0), Arc::<AtomicU32>::default());
+        let (epoch, epochs) = watch::channel(0);
+        let unanswered = Arc::<AtomicU32>::default();
         let task = spawn_on(runtime, run(config, queue, epochs, Arc::clone(&unanswered)));
         Self { epoch, unanswered, _task: task }
     }

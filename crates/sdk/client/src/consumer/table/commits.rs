@@ -77,11 +77,13 @@ impl Table {
         let Ok(owned) = state.of(commit.id, &commit.loss_reason) else { return };
         owned.committed = Some(commit.position);
         owned.notes.stored.clone_from(&commit.crashes);
+
         // Wake the waiters only if the stored notes are still current. They may be out of date,
         // because handling of another event may have started in the meantime.
         if owned.notes.stored == owned.crashes(Instant::now()) {
             owned.notes.complete_waiters(&Ok(()));
         }
+
         let later = owned.waiters.split_off(&commit.position);
         let done = std::mem::replace(&mut owned.waiters, later);
         for waiter in done.into_values().flatten() {
@@ -112,6 +114,7 @@ impl Owned {
         let has_moved = self.committed != Some(position)
             || self.notes.stored != self.crashes(now)
             || self.notes.is_awaited();
+
         match self.phase {
             Phase::Starting => Dirty::Clean,
             Phase::Reading | Phase::Revoking(_) if !has_moved => Dirty::Clean,

@@ -54,6 +54,7 @@ impl Crashes {
             let (offset, times) = text.split_once(':')?;
             Some((offset.parse().ok()?, times.parse().ok()?))
         };
+
         Self {
             starts: value("starts").parse().unwrap_or(0),
             ended: value("ended").split(',').filter_map(event).collect(),
@@ -99,7 +100,9 @@ impl Notes {
 
     /// Records a clean shutdown.
     pub(super) fn note_clean_shutdown(&mut self) {
-        (self.found.starts, self.steady_at, self.alone) = (0, None, None);
+        self.found.starts = 0;
+        self.steady_at = None;
+        self.alone = None;
     }
 
     fn begin(&mut self, offset: u64, is_alone: bool, now: Instant) {
@@ -126,7 +129,7 @@ impl Notes {
         } else if self.steady_at.is_some() && !is_being_released {
             starts = starts.saturating_add(1);
         }
-        if let Some(offset) = self.alone.filter(|_| !is_being_released) {
+        if !is_being_released && let Some(offset) = self.alone {
             *ended.entry(offset).or_default() += 1;
         }
         Crashes { starts, ended: ended.split_off(&position) }
@@ -138,8 +141,10 @@ impl Notes {
 
     /// Completes the callers that wait for a note to be stored.
     pub(super) fn complete_waiters(&mut self, result: &Result<(), AckError>) {
-        // The caller may have stopped waiting.
-        self.waiters.drain(..).for_each(|waiter| drop(waiter.send(result.clone())));
+        for waiter in self.waiters.drain(..) {
+            // The caller may have stopped waiting.
+            let _ = waiter.send(result.clone());
+        }
     }
 }
 
@@ -210,6 +215,7 @@ impl Table {
         if owned.notes.stored == owned.crashes(now) {
             return Ok(None);
         }
+
         let (waiter, stored) = oneshot::channel();
         owned.notes.waiters.push(waiter);
         self.touched.notify_one();

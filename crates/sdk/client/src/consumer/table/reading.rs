@@ -61,11 +61,13 @@ impl Table {
         let (waiter, committed) = oneshot::channel();
         let mut state = self.lock();
         let owned = state.of(id, loss_reason)?;
+
         owned.tracker.ack(offset);
         if let Some(dropped) = owned.tracker.dropped_below(offset) {
             self.bound_window(id, state);
             return Err(AckError::HeldBack { dropped });
         }
+
         // Complete the acknowledgement immediately if the committed offset already covers the
         // message. Ignore a committed offset that is ahead of this reader's position. Such an
         // offset remains after a backward seek, or after a position beyond the end of the log was
@@ -77,6 +79,7 @@ impl Table {
         } else {
             owned.waiters.entry(offset).or_default().push(waiter);
         }
+
         self.bound_window(id, state);
         self.touched.notify_one();
         Ok(committed)
@@ -131,10 +134,12 @@ impl Table {
         let mut state = self.lock();
         let is_stopping = state.is_stopping;
         let Ok(owned) = state.of(id, loss_reason) else { return };
+
         owned.tracker.dropped(offset, Instant::now());
         if owned.tracker.dropped_below(offset + 1) == Some(offset) {
             owned.refuse_above(offset, &AckError::HeldBack { dropped: offset });
         }
+
         let is_awaited = is_stopping || matches!(owned.phase, Phase::Revoking(_));
         drop(state);
         if is_awaited {
@@ -169,6 +174,7 @@ impl Table {
         if owned.is_paused == is_paused {
             return;
         }
+
         owned.is_paused = is_paused;
         if is_paused {
             self.stop_reading(id, state);
@@ -184,6 +190,7 @@ impl Table {
         if matches!(owned.phase, Phase::Revoking(_)) {
             return false;
         }
+
         owned.phase = Phase::Reading;
         owned.restart(to);
         // Discard before fetching resumes, so that records from the new position are kept.

@@ -34,8 +34,10 @@ impl Sender {
             return;
         }
         let Some(unanswered) = node.unanswered.remove(&response.request_id) else { return };
+
         node.link.succeeded();
         node.answered_at = self.inbox.now();
+
         let whole = response.error.map(|error| Error::from_proto(error, address));
         let mut results = response.results.into_iter();
         for (key, number) in unanswered.batches {
@@ -76,6 +78,7 @@ impl Sender {
         if self.config.transactional.is_some() {
             return false;
         }
+
         let stops = self.config.stops_at_failure;
         let Some(invalid) = InvalidRecords::of(result, address, stops) else { return false };
         let Some(partition) = self.partitions.get_mut(&key) else { return false };
@@ -83,6 +86,7 @@ impl Sender {
         if !queue.shorten(number, link, |batch, earlier| batch.shorten(&invalid, earlier)) {
             return false;
         }
+
         queue.record_result::<Stored>(number, link, AttemptResult::Again(Effect::None));
         self.ready.push_back(key);
         true
@@ -118,6 +122,7 @@ impl Sender {
             }
             Err(error) => self.classify_error(key, now, error),
         };
+
         let gone = match &verdict {
             AttemptResult::Refused(error) if error.is_not_found() => Some(error.clone()),
             AttemptResult::Refused(_)
@@ -126,6 +131,7 @@ impl Sender {
             | AttemptResult::Again(_)
             | AttemptResult::Gap(_) => None,
         };
+
         let Some(partition) = self.partitions.get_mut(&key) else { return };
         if let Some(settled) = partition.queue.record_result(number, link, verdict) {
             partition.settle(&self.inbox, settled, self.config.delivery_timeout);
@@ -145,14 +151,15 @@ impl Sender {
         let name = partition.buffer.topic.name.clone();
         let effect = error.effect();
         let code = error.code();
+
         if code == Some(ErrorCode::DuplicateSequence) {
             partition.succeeded();
             let stored = Stored { base_offset: None, is_duplicate: true, log_append_time: None };
             return AttemptResult::SequenceUsed(stored, error);
         }
         // The client now logs in as another principal than the one that received the producer id.
-        let foreign = error.number("producer").filter(|_| error.is_denied());
-        let foreign = foreign.filter(|_| self.config.transactional.is_none());
+        let may_be_foreign = error.is_denied() && self.config.transactional.is_none();
+        let foreign = if may_be_foreign { error.number("producer") } else { None };
         if let Some(id) = foreign.map(|id| ProducerId::new(id.cast_signed())) {
             partition.last_identity.take_if(|(last, _)| *last == id);
             self.identities.forget(id);
@@ -163,6 +170,7 @@ impl Sender {
             partition.failed(now, Duration::ZERO, error.clone());
             return AttemptResult::Gap(error);
         }
+
         let is_unknown_topic = error.is_not_found();
         if is_unknown_topic && partition.attempts.failures < UNKNOWN_TOPIC_ATTEMPTS {
             partition.failed(now, Duration::ZERO, error);
@@ -170,6 +178,7 @@ impl Sender {
             client.want_refresh();
             return AttemptResult::Again(effect);
         }
+
         match error.retry() {
             Retry::Never => {
                 if is_unknown_topic {
@@ -211,9 +220,11 @@ impl Sender {
         if node.link.id() != Some(link) {
             return;
         }
+
         let effect = if has_sent { Effect::Unknown } else { Effect::None };
         let (sent, waiting) = node.close(now, error);
         self.ready.extend(waiting);
+
         for key in sent {
             let Some(partition) = self.partitions.get_mut(&key) else { continue };
             #[cfg(feature = "sim")]
@@ -227,6 +238,7 @@ impl Sender {
                 self.refuse_all(key, |effect| with_effect(error.clone(), effect));
             }
         }
+
         for partition in self.partitions.values_mut() {
             if partition.leader == Some(link.node) {
                 partition.forget_leader();
@@ -254,6 +266,7 @@ impl Sender {
                 given_up.push((link, waited));
             }
         }
+
         for (link, waited) in given_up {
             self.on_down(link, &abandon::<Produce>(&self.client, link.node, waited), true);
         }
@@ -265,8 +278,8 @@ impl Sender {
         oldest.batches.iter().any(|(key, _)| {
             let partition = self.partitions.get(key);
             let name = partition.map(|partition| &partition.buffer.topic.name);
-            name.and_then(|name| self.client.view.leader(name, key.1))
-                .is_some_and(|leader| leader != node)
+            let leader = name.and_then(|name| self.client.view.leader(name, key.1));
+            leader.is_some_and(|leader| leader != node)
         })
     }
 }

@@ -22,6 +22,7 @@ impl Sender {
             for settled in settled {
                 partition.settle(&self.inbox, settled, delivery);
             }
+
             let Some(before) = now.checked_sub(delivery) else { continue };
             while let Some(open) = partition.buffer.take_opened_before(before) {
                 let error = partition.timed_out(Effect::None, 0, delivery);
@@ -54,6 +55,7 @@ impl Sender {
             Effect::None => Outcome::Refused(Error::Closed),
             Effect::Unknown => Outcome::Refused(cause.clone().with_unknown_effect()),
         };
+
         for partition in self.partitions.values_mut() {
             for settled in partition.queue.drain_waiting(outcome) {
                 partition.settle(&self.inbox, settled, delivery);

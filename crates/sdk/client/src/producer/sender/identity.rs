@@ -61,12 +61,14 @@ impl Sender {
             self.refuse_all(key, |effect| with_effect(error.clone(), effect));
             return false;
         }
+
         let newest = self.config.transactional.or(self.identities.current);
         if let Some((id, epoch)) = next(partition.last_identity, newest) {
             partition.last_identity = Some((id, epoch));
             partition.queue.set_identity(id, epoch);
             return true;
         }
+
         self.identities.waiting.push(key);
         if !self.identities.is_asked {
             self.identities.is_asked = true;

@@ -33,13 +33,12 @@ impl InvalidRecords {
         if refusal.code() != Some(ErrorCode::InvalidRecord) || refusal.retry() != Retry::Never {
             return None;
         }
+
         let error = |record: &v1::RecordError| {
             let message = record.message.clone();
             let fields = record.fields.clone();
-            (
-                record.index,
-                Error::from_proto(v1::Error { message, fields, ..whole.clone() }, address),
-            )
+            let error = v1::Error { message, fields, ..whole.clone() };
+            (record.index, Error::from_proto(error, address))
         };
         Some(Self { errors: result.record_errors.iter().map(error).collect(), stops_at_failure })
     }
@@ -71,7 +70,6 @@ impl Removed {
         let originals = (0_u64..).filter(|index| !self.records.contains_key(index));
         let mut builder = BatchBuilder::new(batch.header().base_timestamp);
         let mut removed = Vec::new();
-        let mut rest = None;
         for ((record, index), original) in records.zip(0..).zip(originals) {
             match invalid.error_of(index) {
                 Some(error) => removed.push((original, (error, earlier))),
@@ -81,9 +79,12 @@ impl Removed {
         if removed.is_empty() {
             return None;
         }
-        if !builder.is_empty() {
-            rest = Some(compression::finish(builder, batch.codec()).ok()?);
-        }
+
+        let rest = if builder.is_empty() {
+            None
+        } else {
+            Some(compression::finish(builder, batch.codec()).ok()?)
+        };
         self.records.extend(removed);
         Some(rest)
     }

@@ -93,6 +93,7 @@ impl Batch {
         let is_exact = outcome.as_ref().is_ok_and(|stored| stored.base_offset.is_some())
             && self.bytes.is_some_and(|batch| batch.header().is_idempotent());
         let result = BatchResult { outcome, removed: self.removed.finish(is_exact) };
+
         if let Some(error) = result.first_error() {
             inbox.failed(error);
         }
@@ -106,6 +107,7 @@ impl Batch {
             }
             Err(error) => metrics.failed(u64::from(self.records), error.label()),
         }
+
         // If no caller is waiting, the outcome appears only in the metrics.
         let _ = self.settle.send(result);
         inbox.settled(self.id, self.reserved);
@@ -157,21 +159,18 @@ impl Partition {
     ) -> Option<(u64, Bytes, Option<SpanContext>)> {
         let sending = self.queue.take_next(route)?;
         let bytes = sending.batch.bytes.as_mut().expect("batches in the queue are finished");
-        if let Some(producer_fields) = sending.producer_fields {
+        if let Some(fields) = sending.producer_fields {
             let header = bytes.header();
-            let is_stamped = header.producer_id == producer_fields.id
-                && header.producer_epoch == producer_fields.epoch
-                && header.base_sequence == producer_fields.sequence;
+            let is_stamped = header.producer_id == fields.id
+                && header.producer_epoch == fields.epoch
+                && header.base_sequence == fields.sequence;
             if !is_stamped {
                 bytes
-                    .set_producer(
-                        producer_fields.id,
-                        producer_fields.epoch,
-                        producer_fields.sequence,
-                    )
+                    .set_producer(fields.id, fields.epoch, fields.sequence)
                     .expect("the server issues non-negative ids");
             }
         }
+
         if is_transactional && !bytes.header().is_transactional() {
             bytes.set_transactional();
         }

@@ -54,12 +54,14 @@ impl Fetcher {
             return Ok(());
         }
         let Some((_, asked)) = node.unanswered.remove(&response.request_id) else { return Ok(()) };
+
         node.link.succeeded();
         for asked in &asked {
             if let Some(partition) = self.current(*asked) {
                 partition.is_in_flight = false;
             }
         }
+
         if let Some(error) = response.error {
             let error = Error::from_proto(error, address);
             for asked in asked {
@@ -67,6 +69,7 @@ impl Fetcher {
             }
             return Ok(());
         }
+
         let mut silent: BTreeMap<PartitionId, u64> = asked.into_iter().collect();
         for fetched in response.partitions {
             let Some(topic) = TopicId::from_slice(&fetched.topic_id) else { continue };
@@ -80,6 +83,7 @@ impl Fetcher {
                 }
             }
         }
+
         for asked in silent {
             if let Some(partition) = self.current(asked) {
                 partition.succeeded();
@@ -104,6 +108,7 @@ impl Fetcher {
             }
             return self.classify_error(asked, error, output);
         }
+
         let now = self.begun.elapsed();
         let observer = self.observer.clone();
         let Some(partition) = self.current(asked) else { return Ok(()) };
@@ -111,9 +116,11 @@ impl Fetcher {
         if let Some(observer) = observer {
             observer.at_end(id, generation, fetched.high_watermark);
         }
+
         if fetched.records.is_empty() {
             return Ok(());
         }
+
         let from = partition.position;
         let topic = partition.topic.clone();
         let (batches, next) = match split(fetched.records, from) {
@@ -129,6 +136,7 @@ impl Fetcher {
                 return self.stop(id, error, output);
             }
         };
+
         partition.position = next;
         let last = batches.back().map(ValidatedBatch::header);
         partition.previous_checksum = last.filter(|it| !it.has_gaps()).map(|it| it.crc);
@@ -152,6 +160,7 @@ impl Fetcher {
         let is_fixed = self.plan.is_fixed();
         let wants_node = self.config.node.is_some();
         let Some(partition) = self.current(asked) else { return Ok(()) };
+
         let may_retry = !is_fixed || partition.failures < UNKNOWN_TOPIC_ATTEMPTS;
         if error.is_not_found() && may_retry {
             partition.failed(now, Duration::ZERO, error);
@@ -159,6 +168,7 @@ impl Fetcher {
             client.want_refresh();
             return Ok(());
         }
+
         match error.retry() {
             Retry::Never => {
                 if error.is_not_found() {
@@ -198,8 +208,10 @@ impl Fetcher {
             log_start: field("log_start", fetched.log_start),
             high_watermark: field("high_watermark", fetched.high_watermark),
         };
+
         let is_below = out_of_range.is_below_start();
-        let goes_on_at = match if is_below { config.below_start } else { config.above_end } {
+        let policy = if is_below { config.below_start } else { config.above_end };
+        let goes_on_at = match policy {
             OutOfRange::Fail => {
                 let error = Error::OffsetOutOfRange(Arc::new(out_of_range));
                 return self.stop(asked.0, error, output);
@@ -207,12 +219,15 @@ impl Fetcher {
             OutOfRange::Earliest => out_of_range.log_start,
             OutOfRange::Latest => out_of_range.high_watermark,
         };
+
         partition.position = goes_on_at;
-        (partition.previous_checksum, partition.checked_on) = (None, None);
+        partition.previous_checksum = None;
+        partition.checked_on = None;
         #[cfg(feature = "sim")]
         if quipu_failpoint::is_planted("plant.client.skips-silently") {
             return Ok(());
         }
+
         tracing::warn!(reason = %out_of_range, goes_on_at, "skipping records");
         for (reason, events) in out_of_range.skipped(goes_on_at) {
             metrics::skipped(&self.client.service, &out_of_range.topic, reason, events);
@@ -230,6 +245,7 @@ impl Fetcher {
         if node.link.id() != Some(link) {
             return;
         }
+
         node.link.failed(now, error);
         let unanswered = std::mem::take(&mut node.unanswered);
         for asked in unanswered.into_values().flat_map(|(_, asked)| asked) {
@@ -237,6 +253,7 @@ impl Fetcher {
             partition.is_in_flight = false;
             partition.record_failure(now, error.clone());
         }
+
         for partition in self.partitions.values_mut() {
             if partition.leader == Some(link.node) {
                 partition.forget_leader();
@@ -285,6 +302,7 @@ impl Fetcher {
                 (waited >= timeout).then(|| (link, waited, indexes.clone()))
             })
             .collect();
+
         for (link, waited, indexes) in silent {
             self.client.want_refresh();
             let is_over = waited >= self.config.max_wait + STREAM_TIMEOUT;

@@ -89,6 +89,7 @@ impl Partition {
             );
             return Err(Error::local(ErrorCode::LogReplaced, text));
         }
+
         self.previous_checksum = self.previous_checksum.or(stored);
         self.checked_on = Some(link);
         Ok(())
@@ -150,6 +151,7 @@ impl Partition {
         if waited < timeout || self.failing_since.is_none() {
             return Ok(());
         }
+
         Err(Error::timeout(TimeoutError {
             action: action(),
             waited,
