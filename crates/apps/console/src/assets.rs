@@ -20,7 +20,9 @@ const FILES: [(&str, &str, &[u8]); 6] = [
 /// It changes with the files, so browsers can keep them.
 static FOLDER: LazyLock<String> = LazyLock::new(|| {
     let mut hasher = DefaultHasher::new();
-    FILES.iter().for_each(|(_, _, bytes)| hasher.write(bytes));
+    for (_, _, bytes) in &FILES {
+        hasher.write(bytes);
+    }
     format!("/assets/{:x}", hasher.finish())
 });
 
@@ -33,6 +35,7 @@ pub(crate) fn respond(path: &str) -> Response {
     let Some((_, media_type, bytes)) = FILES.into_iter().find(|file| file.0 == name) else {
         return StatusCode::NOT_FOUND.into_response();
     };
+
     // During an upgrade, the page may have come from a node with another release.
     let cache = if folder == *FOLDER { "max-age=31536000, immutable" } else { "no-store" };
     ([(CONTENT_TYPE, media_type), (CACHE_CONTROL, cache)], bytes).into_response()
@@ -42,5 +45,9 @@ pub(crate) fn icon(name: &str) -> Markup {
     let shapes = include_str!("../assets/icons.txt")
         .lines()
         .find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-    html! { svg.icon viewBox="0 0 24 24" aria-hidden="true" { (PreEscaped(shapes.expect("the icon is in icons.txt"))) } }
+    html! {
+        svg.icon viewBox="0 0 24 24" aria-hidden="true" {
+            (PreEscaped(shapes.expect("the icon is in icons.txt")))
+        }
+    }
 }

@@ -72,44 +72,91 @@ impl<'v> Change<'v> {
             Err(problem) => problem.status,
             Ok(_) => StatusCode::OK,
         };
+
         let has_fields = self.fields.is_some();
-        let body = html! { form #change method="post" action=(self.viewer.path) autocomplete="off" {
-            h1 { (self.title) }
-            @if let Err(problem) = &outcome { (parts::problem(problem)) }
-            @if let Some(fields) = self.fields { div.fields hidden[matches!(outcome, Ok(Some(_)))] { (fields) } }
-            @match outcome {
-                Ok(None) | Err(_) => div.buttons {
-                    @if has_fields { button.button.primary name="step" value="preview" { "Preview" } }
-                    button.button type="button" data-close { "Cancel" }
-                },
-                Ok(Some(Outcome::Preview(preview, button))) => { (preview) div.buttons {
-                    @if let Some(label) = button { button.button.primary.danger[self.is_destructive] name="step" value="apply" { (label) } }
-                    @if has_fields { button.button name="step" value="edit" formnovalidate { "Back" } } @else { button.button type="button" data-close { "Cancel" } }
-                } }
-                Ok(Some(Outcome::Working(progress, step))) => { (progress) div.buttons {
-                    button name="step" value=(step) data-continue hidden {}
-                    button #stop .button type="button" { "Stop" }
-                } }
-                Ok(Some(Outcome::Done(text, url))) => { (Tone::Good.notice(text)) div.buttons {
-                    @if let Some(url) = url { a #done .button.primary href=(url) { "Done" } } @else { button #done .button.primary type="button" data-close { "Done" } }
-                } }
+        let body = html! {
+            form #change method="post" action=(self.viewer.path) autocomplete="off" {
+                h1 { (self.title) }
+                @if let Err(problem) = &outcome { (parts::problem(problem)) }
+                @if let Some(fields) = self.fields {
+                    div.fields hidden[matches!(outcome, Ok(Some(_)))] { (fields) }
+                }
+                @match outcome {
+                    Ok(None) | Err(_) => {
+                        div.buttons {
+                            @if has_fields {
+                                button.button.primary name="step" value="preview" { "Preview" }
+                            }
+                            button.button type="button" data-close { "Cancel" }
+                        }
+                    }
+                    Ok(Some(Outcome::Preview(preview, button))) => {
+                        (preview)
+                        div.buttons {
+                            @if let Some(label) = button {
+                                button.button.primary.danger[self.is_destructive]
+                                    name="step"
+                                    value="apply"
+                                {
+                                    (label)
+                                }
+                            }
+                            @if has_fields {
+                                button.button name="step" value="edit" formnovalidate { "Back" }
+                            } @else {
+                                button.button type="button" data-close { "Cancel" }
+                            }
+                        }
+                    }
+                    Ok(Some(Outcome::Working(progress, step))) => {
+                        (progress)
+                        div.buttons {
+                            button name="step" value=(step) data-continue hidden {}
+                            button #stop .button type="button" { "Stop" }
+                        }
+                    }
+                    Ok(Some(Outcome::Done(text, url))) => {
+                        (Tone::Good.notice(text))
+                        div.buttons {
+                            @if let Some(url) = url {
+                                a #done .button.primary href=(url) { "Done" }
+                            } @else {
+                                button #done .button.primary type="button" data-close { "Done" }
+                            }
+                        }
+                    }
+                }
             }
-        } };
+        };
         Ok(Reply::Page(Page { status, title: self.title, body, every: None }))
     }
 }
 
 fn input(label: &str, name: &str, value: &str, example: &str) -> Markup {
-    html! { label { (label) input name=(name) value=(value) placeholder=(example) spellcheck="false"; } }
+    html! {
+        label {
+            (label)
+            input name=(name) value=(value) placeholder=(example) spellcheck="false";
+        }
+    }
 }
 
 fn area(label: &str, name: &str, value: &str, example: &str, rows: u32) -> Markup {
     // A browser drops the first line break of the element.
-    html! { label { (label) textarea name=(name) rows=(rows) placeholder=(example) spellcheck="false" { "\n" (value) } } }
+    html! {
+        label {
+            (label)
+            textarea name=(name) rows=(rows) placeholder=(example) spellcheck="false" {
+                "\n" (value)
+            }
+        }
+    }
 }
 
 fn position_help() -> Markup {
-    html! { p.muted { (parts::sentence("use `start`, `end`, an age such as `-1h`, a time such as `2026-01-01T09:00Z`, or an offset such as `42`.")) } }
+    let text = "use `start`, `end`, an age such as `-1h`, a time such as `2026-01-01T09:00Z`, \
+                or an offset such as `42`.";
+    html! { p.muted { (parts::sentence(text)) } }
 }
 
 fn hidden(name: &str, value: impl std::fmt::Display) -> Markup {
@@ -129,19 +176,30 @@ fn pairs(viewer: &Viewer, field: &str) -> Result<Vec<(String, String)>> {
 
 /// The field in which the viewer types the name of what is to be deleted.
 fn typed_name(viewer: &Viewer) -> Markup {
-    html! { label { span { "Type " code { (viewer.name) } " to confirm" } input name="typed" required data-expect=(viewer.name) spellcheck="false"; } }
+    html! {
+        label {
+            span {
+                "Type "
+                code { (viewer.name) }
+                " to confirm"
+            }
+            input name="typed" required data-expect=(viewer.name) spellcheck="false";
+        }
+    }
 }
 
 fn check_typed_name(viewer: &Viewer) -> Result<()> {
-    (viewer.text("typed") == viewer.name)
-        .then_some(())
-        .ok_or_else(|| Problem::invalid("typed", "the name differs, so nothing was deleted"))
+    if viewer.text("typed") != viewer.name {
+        return Err(Problem::invalid("typed", "the name differs, so nothing was deleted"));
+    }
+    Ok(())
 }
 
 /// Fails if a topic was created again since its preview.
 fn check_same_topic(previewed: &str, id: impl std::fmt::Display) -> Result<()> {
-    let why = "the topic is not the one of the preview, so nothing was changed: start again";
-    (previewed == id.to_string())
-        .then_some(())
-        .ok_or_else(|| Problem::invalid("id", why).status(StatusCode::CONFLICT))
+    if previewed != id.to_string() {
+        let why = "the topic is not the one of the preview, so nothing was changed: start again";
+        return Err(Problem::invalid("id", why).status(StatusCode::CONFLICT));
+    }
+    Ok(())
 }

@@ -14,7 +14,11 @@ const HEIGHT: f64 = 100.0;
 /// `floor`, so that noise does not look like a peak.
 pub(crate) fn trend(history: &[Option<f64>], now: Option<f64>, floor: f64) -> Markup {
     let values = values(history, now);
-    html! { svg.trend viewBox=(view_box(&values)) preserveAspectRatio="none" aria-hidden="true" { (line(&values, top(&values).max(floor))) } }
+    html! {
+        svg.trend viewBox=(view_box(&values)) preserveAspectRatio="none" aria-hidden="true" {
+            (line(&values, top(&values).max(floor)))
+        }
+    }
 }
 
 /// The same with axes. `unit` formats a value.
@@ -29,17 +33,38 @@ pub(crate) fn chart(
         0 => "now".to_owned(),
         seconds => format!("{} ago", shown::age(seconds * 1_000)),
     };
-    html! { figure.chart {
-        figcaption { span.label { (title) } span.value { (shown::known(now.map(unit))) } }
-        div.axis { span { (unit(top(&values))) } }
-        svg viewBox=(view_box(&values)) preserveAspectRatio="none" role="img" aria-label=(title) {
-            (line(&values, top(&values)))
-            @for (at, value) in values.iter().enumerate() {
-                rect.hover x=(at as f64 - 0.5) width="1" height=(HEIGHT) data-tip={ (value.map_or_else(|| "unknown".to_owned(), unit)) ", " (ago(at)) } {}
+
+    html! {
+        figure.chart {
+            figcaption {
+                span.label { (title) }
+                span.value { (shown::known(now.map(unit))) }
+            }
+            div.axis {
+                span { (unit(top(&values))) }
+            }
+            svg
+                viewBox=(view_box(&values))
+                preserveAspectRatio="none"
+                role="img"
+                aria-label=(title)
+            {
+                (line(&values, top(&values)))
+                @for (at, value) in values.iter().enumerate() {
+                    @let shown_value = value.map_or_else(|| "unknown".to_owned(), unit);
+                    rect.hover
+                        x=(at as f64 - 0.5)
+                        width="1"
+                        height=(HEIGHT)
+                        data-tip={ (shown_value) ", " (ago(at)) } {}
+                }
+            }
+            div.axis {
+                span { (ago(0)) }
+                span { "now" }
             }
         }
-        div.axis { span { (ago(0)) } span { "now" } }
-    } }
+    }
 }
 
 /// The history is shorter on a node that has just started, so that its line fills the space.
@@ -74,10 +99,22 @@ fn line(values: &[Option<f64>], top: f64) -> Markup {
         }
         first += run.len() + 1;
     }
-    html! { path.area d=(area) {} path.line d=(stroke) {} }
+
+    html! {
+        path.area d=(area) {}
+        path.line d=(stroke) {}
+    }
 }
 
 /// A share of a whole, as a short bar.
 pub(crate) fn meter(part: u64, whole: u64) -> Markup {
-    html! { svg.meter viewBox={ "0 0 " (whole.max(1)) " 1" } preserveAspectRatio="none" aria-hidden="true" { rect width=(part) height="1" {} } }
+    html! {
+        svg.meter
+            viewBox={ "0 0 " (whole.max(1)) " 1" }
+            preserveAspectRatio="none"
+            aria-hidden="true"
+        {
+            rect width=(part) height="1" {}
+        }
+    }
 }

@@ -33,8 +33,11 @@ impl Console {
     /// are escaped.
     pub(crate) fn html(&self, status: StatusCode, markup: Markup) -> Response {
         let mut text = markup.into_string();
-        for name in LINKS.iter().filter(|_| !self.url.path.is_empty()) {
-            text = text.replace(&format!(" {name}=\"/"), &format!(" {name}=\"{}/", self.url.path));
+        if !self.url.path.is_empty() {
+            for name in LINKS {
+                text =
+                    text.replace(&format!(" {name}=\"/"), &format!(" {name}=\"{}/", self.url.path));
+            }
         }
         (status, Html(text)).into_response()
     }
@@ -45,30 +48,50 @@ impl Console {
 }
 
 fn document(title: &str, body: &Markup) -> Markup {
-    html! { (DOCTYPE) html lang="en" {
-        head {
-            meta charset="utf-8";
-            meta name="viewport" content="width=device-width, initial-scale=1";
-            title { (title) " · Quipu" }
-            link rel="icon" href=(assets::url("logo.svg"));
-            link rel="stylesheet" href=(assets::url("console.css"));
+    html! {
+        (DOCTYPE)
+        html lang="en" {
+            head {
+                meta charset="utf-8";
+                meta name="viewport" content="width=device-width, initial-scale=1";
+                title { (title) " · Quipu" }
+                link rel="icon" href=(assets::url("logo.svg"));
+                link rel="stylesheet" href=(assets::url("console.css"));
+            }
+            body { (body) }
         }
-        body { (body) }
-    } }
+    }
 }
 
 fn brand() -> Markup {
-    html! { a.brand href="/" { img src=(assets::url("logo.svg")) alt="" width="24" height="24"; span { "Quipu" } } }
+    html! {
+        a.brand href="/" {
+            img src=(assets::url("logo.svg")) alt="" width="24" height="24";
+            span { "Quipu" }
+        }
+    }
 }
 
 /// A page for a caller that is not logged in.
 pub(crate) fn alone(title: &str, body: &Markup) -> Markup {
-    document(title, &html! { main.alone { (brand()) h1 { (title) } (body) } })
+    let content = html! {
+        main.alone {
+            (brand())
+            h1 { (title) }
+            (body)
+        }
+    };
+    document(title, &content)
 }
 
 pub(crate) fn failure(problem: &Problem) -> Page {
     let title = problem.status.canonical_reason().unwrap_or("Error").to_owned();
-    let body = html! { div.heading { h1 { (title) } } (parts::problem(problem)) };
+    let body = html! {
+        div.heading {
+            h1 { (title) }
+        }
+        (parts::problem(problem))
+    };
     Page { status: problem.status, title, body, every: problem.is_transient().then_some(2) }
 }
 
@@ -79,51 +102,102 @@ async fn without_roles(viewer: &Viewer) -> Markup {
     // The session's identity may be older than a role.
     let current =
         if has_none(&viewer.session.identity) { viewer.admin.who_am_i().await.ok() } else { None };
-    html! { @if let Some(identity) = current.filter(has_none) { (Tone::Warning.notice(html! {
-        strong { "You have no roles, so you see nothing of this cluster" }
-        p.muted { "An administrator must give a role to " code { (identity.principal) } " or to one of your groups, which the provider must list in its ID token. Then log in again." }
-    })) } }
+
+    html! {
+        @if let Some(identity) = current.filter(has_none) {
+            (Tone::Warning.notice(html! {
+                strong { "You have no roles, so you see nothing of this cluster" }
+                p.muted {
+                    "An administrator must give a role to "
+                    code { (identity.principal) }
+                    " or to one of your groups, which the provider must list in its ID token. "
+                    "Then log in again."
+                }
+            }))
+        }
+    }
 }
 
 pub(crate) async fn page(viewer: &Viewer, page: &Page) -> Markup {
     let identity = &viewer.session.identity;
     let may_inspect = viewer.session.may("inspect").await;
     let section = viewer.path.split('/').nth(1).unwrap_or_default();
+
+    let sections = SECTIONS.iter().filter(|it| may_inspect || it.1 != "/nodes");
     let body = html! {
         a.skip href="#main" { "Skip to the content" }
         nav.sidebar aria-label="Sections" {
             (brand())
-            @for (label, path, picture) in SECTIONS.iter().filter(|it| may_inspect || it.1 != "/nodes") {
-                a href=(path) aria-current=[(path[1..] == *section).then_some("page")] { (icon(picture)) span { (label) } }
+            @for (label, path, picture) in sections {
+                a href=(path) aria-current=[(path[1..] == *section).then_some("page")] {
+                    (icon(picture))
+                    span { (label) }
+                }
             }
             div.account {
                 @if identity.credential != "none" {
-                    p { (icon("user")) span.mono { (identity.principal) } }
-                    form method="post" action="/logout" { button { (icon("log-out")) span { "Log out" } } }
+                    p {
+                        (icon("user"))
+                        span.mono { (identity.principal) }
+                    }
+                    form method="post" action="/logout" {
+                        button {
+                            (icon("log-out"))
+                            span { "Log out" }
+                        }
+                    }
                 } @else if identity.enforcement != "off" {
-                    a href="/login" { (icon("user")) span { "Log in" } }
+                    a href="/login" {
+                        (icon("user"))
+                        span { "Log in" }
+                    }
                 }
             }
         }
         header.top {
             form #search .field role="search" action="/search" {
                 (icon("search"))
-                input type="search" name="q" aria-label="Search" autocomplete="off" required placeholder="Topic, group, type, key, event id or fees/3@17";
+                input
+                    type="search"
+                    name="q"
+                    aria-label="Search"
+                    autocomplete="off"
+                    required
+                    placeholder="Topic, group, type, key, event id or fees/3@17";
                 kbd { "/" }
                 div #suggestions {}
             }
             span #stale role="status" {}
             @if identity.enforcement != "require" {
-                span data-tip={ "auth.client is " (identity.enforcement) ": every caller may read and change the data" } {
+                span
+                    data-tip={
+                        "auth.client is " (identity.enforcement)
+                        ": every caller may read and change the data"
+                    }
+                {
                     (Tone::Warning.status("Access rules are not enforced"))
                 }
             }
             @if viewer.is_read_only { (Tone::Note.status("Read-only")) }
-            button #zone .button type="button" data-tip="Show times in UTC or in the browser's zone" { (icon("clock")) span { "UTC" } }
+            button
+                #zone
+                .button
+                type="button"
+                data-tip="Show times in UTC or in the browser's zone"
+            {
+                (icon("clock"))
+                span { "UTC" }
+            }
         }
         main #main data-every=[page.every] { (without_roles(viewer).await) (page.body) }
-        aside #panel aria-label="Record" hidden { button.close type="button" aria-label="Close" data-close { (icon("close")) } div {} }
-        dialog aria-label="Change" { button.close type="button" aria-label="Close" data-close { (icon("close")) } div {} }
+        aside #panel aria-label="Record" hidden {
+            button.close type="button" aria-label="Close" data-close { (icon("close")) }
+            div {}
+        }
+        dialog aria-label="Change" {
+            button.close type="button" aria-label="Close" data-close { (icon("close")) }
+            div {}
+        }
         div #tip popover="manual" aria-hidden="true" {}
         script src=(assets::url("idiomorph.js")) {}
         script src=(assets::url("console.js")) {}

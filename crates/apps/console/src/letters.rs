@@ -33,6 +33,7 @@ impl Letters {
             .filter(|(at, _)| *at.topic == *topic);
         let settled: BTreeMap<_, _> =
             stored.map(|(at, it)| (at.partition, Settled::new(it.offset, &it.metadata))).collect();
+
         let mut extent = Extent::of(viewer.client(), topic, &[]).await?;
         let offsets = settled.iter().map(|(partition, it)| (*partition, it.first_open())).collect();
         extent.start_at(&Cursor { topic: extent.id, offsets })?;
@@ -54,11 +55,13 @@ impl Letters {
         if self.extent.is_empty() || self.is_cut() {
             return Ok(None);
         }
+
         let mut records = self.extent.take(LETTERS_MAX).await?;
         records.retain(|it| {
             self.settled.get(&it.partition).is_none_or(|settled| !settled.is_settled(it.offset))
         });
         records.truncate(LETTERS_MAX - self.count);
+
         self.count += records.len();
         self.bytes += records.iter().map(quipu_insight::extent::size).sum::<usize>();
         Ok(Some(records.into_iter().map(DeadLetter::read).collect()))
@@ -79,6 +82,7 @@ impl Cause {
     pub(crate) fn of(letter: &DeadLetter) -> Self {
         let text = |text: Option<&str>| shown::cut(text.unwrap_or_default(), 255);
         let error = text(letter.error.as_deref().or(Some("no error was recorded")));
+
         let mut is_code = false;
         let words = error.split_whitespace().map(|word| {
             let names_code =
@@ -87,6 +91,7 @@ impl Cause {
                 && word.contains(|it: char| it.is_ascii_digit());
             if is_id { "…" } else { word }
         });
+
         let group = text(letter.group.as_deref());
         let topic = text(letter.topic.as_deref());
         Self {

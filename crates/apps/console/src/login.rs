@@ -69,11 +69,13 @@ fn return_path(given: Option<String>) -> Result<String> {
     let is_route = routes().any(|(_, path)| {
         path.split('/').count() == segments.len() && path.split('/').zip(&segments).all(fits)
     });
+
     let is_plain = given.len() <= RETURN_BYTES_MAX
         && given.bytes().all(|it| it.is_ascii_graphic() && it != b'\\');
-    (is_route && is_plain)
-        .then_some(given)
-        .ok_or_else(|| Problem::invalid("next", "it is not a page of the console"))
+    if !is_route || !is_plain {
+        return Err(Problem::invalid("next", "it is not a page of the console"));
+    }
+    Ok(given)
 }
 
 /// The form in place of a page.
@@ -84,6 +86,7 @@ pub(crate) fn required(console: &Console, exchange: &Exchange, problem: &Problem
     let problem = token(console, exchange).map(|_| problem);
     let response =
         (StatusCode::UNAUTHORIZED, form(console, exchange, &next, problem)).into_response();
+
     // Without its cookie, the browser is anonymous again. Otherwise the next login replaces it.
     if exchange.logins == Logins::Optional {
         set(console, exchange, SESSION, "", response)
@@ -101,22 +104,36 @@ pub(crate) fn form(
     if exchange.logins == Logins::Ignored {
         return console.redirect("/");
     }
+
     let body = html! {
         @if let Some(problem) = problem { (parts::problem(problem)) }
         @if exchange.is_private {
             @if console.provider.is_some() {
                 // A link, because the policy `form-action` would block the redirect of a form.
-                a.button.primary href=(Url::new(&public(console, "/login/provider")).with("next", next)) { "Log in with your company account" }
+                a.button.primary
+                    href=(Url::new(&public(console, "/login/provider")).with("next", next))
+                {
+                    "Log in with your company account"
+                }
                 p.or { "or" }
             }
             form method="post" action="/login" {
                 input type="hidden" name="next" value=(next);
-                label { "Token" input type="password" name="token" required autocomplete="off" autofocus; }
-                p.muted { "Paste an API token, a JWT, or the output of " code { "quipu access login" } "." }
+                label {
+                    "Token"
+                    input type="password" name="token" required autocomplete="off" autofocus;
+                }
+                p.muted {
+                    "Paste an API token, a JWT, or the output of "
+                    code { "quipu access login" }
+                    "."
+                }
                 button.button.primary[console.provider.is_none()] { "Log in" }
             }
         } @else {
-            (Tone::Warning.notice("This connection is not encrypted. Open the console with https:// to log in."))
+            (Tone::Warning.notice(
+                "This connection is not encrypted. Open the console with https:// to log in.",
+            ))
         }
     };
     console.html(problem.map_or(StatusCode::OK, |it| it.status), layout::alone("Log in", &body))
@@ -142,11 +159,12 @@ async fn browser_token(exchange: &Exchange, token: &str) -> Result<Secret> {
         Err(problem) if problem.code == ErrorCode::InvalidAccess => problem,
         exchanged => return exchanged,
     };
+
     let session = exchange.authenticate(Some(token)).await?;
     let id = session.identity.credential.strip_prefix("token ");
     let tokens = session.client.admin().list_tokens().await?;
     let is_for_browser = tokens.iter().any(|it| Some(it.id.as_str()) == id && it.parent.is_some());
-    is_for_browser.then(|| Secret::new(token)).ok_or(problem)
+    if is_for_browser { Ok(Secret::new(token)) } else { Err(problem) }
 }
 
 pub(crate) async fn log_out(console: &Console, exchange: &Exchange) -> Result<Response> {
@@ -157,6 +175,7 @@ pub(crate) async fn log_out(console: &Console, exchange: &Exchange) -> Result<Re
         let id = session.identity.credential.trim_start_matches("token ");
         Ok::<_, Problem>(session.client.admin().revoke_token(id).await?)
     };
+
     let response = match revoking.await {
         Err(mut problem) if problem.status != StatusCode::UNAUTHORIZED => {
             problem.detail = format!(
@@ -185,31 +204,23 @@ pub(crate) async fn to_provider(console: &Console, exchange: &Exchange) -> Resul
     let _turn = exchange.login_turn().await?;
     let url =
         provider(console)?.authorization_url(&attempt, &public(console, "/login/callback")).await?;
-    Ok(set(
-        console,
-        exchange,
-        ATTEMPT,
-        &attempt.to_cookie(),
-        Redirect::to(&url.to_string()).into_response(),
-    ))
+    let response = Redirect::to(&url.to_string()).into_response();
+    Ok(set(console, exchange, ATTEMPT, &attempt.to_cookie(), response))
 }
 
 pub(crate) async fn from_provider(console: &Console, exchange: &Exchange) -> Result<Response> {
     let attempt = Attempt::resume(read(console, exchange, ATTEMPT), &exchange.query)?;
     let next = return_path(Some(attempt.next.clone()))?;
+
     let turn = exchange.login_turn().await?;
     let id_token = provider(console)?
         .redeem(&attempt, &exchange.query, &public(console, "/login/callback"))
         .await?;
     drop(turn);
+
     let token = exchange.browser_token(id_token.expose()).await?;
-    Ok(set(
-        console,
-        exchange,
-        ATTEMPT,
-        "",
-        set(console, exchange, SESSION, token.expose(), console.redirect(&next)),
-    ))
+    let response = set(console, exchange, SESSION, token.expose(), console.redirect(&next));
+    Ok(set(console, exchange, ATTEMPT, "", response))
 }
 
 #[cfg(test)]

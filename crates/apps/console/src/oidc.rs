@@ -70,7 +70,9 @@ impl Attempt {
                 next: String::from_utf8(URL_SAFE_NO_PAD.decode(next).ok()?).ok()?,
             })
         });
-        let why = "the state of this login is wrong: it took over 10 minutes, or was started in another tab or browser; log in again";
+
+        let why = "the state of this login is wrong: it took over 10 minutes, \
+                   or was started in another tab or browser; log in again";
         attempt
             .filter(|it| response.values("state").eq([it.state.as_str()]))
             .ok_or_else(|| rejected(why))
@@ -104,6 +106,7 @@ impl Provider {
             .join(": ");
             return Err(rejected(format!("the identity provider refused the login: {why:.300}")));
         };
+
         let discovered = self.discover().await?;
         let mut request = Request::post(self.endpoint(&discovered, "token_endpoint")?)
             .header(CONTENT_TYPE, "application/x-www-form-urlencoded");
@@ -112,6 +115,7 @@ impl Provider {
             .with("code", code)
             .with("redirect_uri", callback)
             .with("code_verifier", &attempt.verifier);
+
         let methods = discovered["token_endpoint_auth_methods_supported"].as_array();
         match (self.client_secret)().map_err(|why| self.unavailable(&why))? {
             Some(secret)
@@ -126,6 +130,7 @@ impl Provider {
                     .with_all("client_secret", secret.as_ref().map(Secret::expose))
             }
         }
+
         let tokens = self.send(request.body(form.to_string().split_off(1))).await?;
         let token = tokens["id_token"].as_str().unwrap_or_default();
         let claims = token
@@ -134,6 +139,7 @@ impl Provider {
             .and_then(|it| serde_json::from_slice(&URL_SAFE_NO_PAD.decode(it).ok()?).ok());
         let claims: Value =
             claims.ok_or_else(|| self.unavailable("its response has no ID token"))?;
+
         if claims["nonce"] != attempt.nonce || claims["iss"] != self.issuer {
             return Err(rejected(
                 "the nonce or the issuer of the ID token is not that of this login: log in again",
@@ -162,6 +168,7 @@ impl Provider {
         let request = request.map_err(|error| self.unavailable(&error.to_string()))?;
         let (status, body) = (self.https)(request).await.map_err(|why| self.unavailable(&why))?;
         let body: Value = serde_json::from_slice(&body).unwrap_or_default();
+
         if body["error"] == "invalid_grant" {
             return Err(rejected(
                 "the identity provider no longer accepts the code of this login: log in again",

@@ -49,14 +49,20 @@ impl Tone {
 
     /// A sentence across the page.
     pub(crate) fn notice(self, text: impl Render) -> Markup {
-        html! { div.notice.(self.name()) { (icon(self.name())) div { (text) } } }
+        html! {
+            div.notice.(self.name()) {
+                (icon(self.name()))
+                div { (text) }
+            }
+        }
     }
 }
 
 /// What a group or a queue has done with an event.
 pub(crate) fn handling(state: State) -> Markup {
     let is_good = matches!(state, State::Handled | State::Committed);
-    if is_good { Tone::Good } else { Tone::Note }.status(state.word())
+    let tone = if is_good { Tone::Good } else { Tone::Note };
+    tone.status(state.word())
 }
 
 /// The title of a page, its command and its buttons. `parent` is the list that it belongs to.
@@ -66,17 +72,27 @@ pub(crate) fn header(
     line: &str,
     buttons: impl Render,
 ) -> Markup {
-    html! { div.heading {
-        h1 {
-            @if let Some((label, path)) = parent { a href=(path) { (label) } span.slash { "/" } }
-            span.mono[parent.is_some()] { (title) }
+    html! {
+        div.heading {
+            h1 {
+                @if let Some((label, path)) = parent {
+                    a href=(path) { (label) }
+                    span.slash { "/" }
+                }
+                span.mono[parent.is_some()] { (title) }
+            }
+            div.buttons { (command(line)) (buttons) }
         }
-        div.buttons { (command(line)) (buttons) }
-    } }
+    }
 }
 
 pub(crate) fn command(line: &str) -> Markup {
-    html! { button.command type="button" data-copy=(line) data-tip={ "Copy: " (line) } { code { (line) } (icon("copy")) } }
+    html! {
+        button.command type="button" data-copy=(line) data-tip={ "Copy: " (line) } {
+            code { (line) }
+            (icon("copy"))
+        }
+    }
 }
 
 /// A table with columns that are given as `LABEL|CLASSES`. A click on a row follows its first link.
@@ -86,11 +102,8 @@ pub(crate) fn table(
     rows: impl IntoIterator<Item = Vec<Markup>>,
 ) -> Markup {
     let columns = columns.iter().map(|it| it.split_once('|').unwrap_or((it, "")));
-    table_with(
-        label,
-        &Vec::from_iter(columns.map(|(head, class)| (html! { (head) }, class))),
-        rows.into_iter().collect(),
-    )
+    let columns = Vec::from_iter(columns.map(|(head, class)| (html! { (head) }, class)));
+    table_with(label, &columns, rows.into_iter().collect())
 }
 
 pub(crate) fn table_with(
@@ -102,33 +115,74 @@ pub(crate) fn table_with(
     let id = |cells: &[Markup]| {
         BuildHasherDefault::<DefaultHasher>::new().hash_one((label, &cells[0].0))
     };
-    html! { table aria-label=(label) {
-        thead { tr { @for (head, class) in columns { th class=(class) scope="col" { (head) } } } }
-        tbody { @for cells in rows {
-            tr id={ "r" (id(&cells)) } { @for (cell, (_, class)) in cells.iter().zip(columns) { td class=(class) { (cell) } } }
-        } }
-    } }
+    html! {
+        table aria-label=(label) {
+            thead {
+                tr {
+                    @for (head, class) in columns {
+                        th class=(class) scope="col" { (head) }
+                    }
+                }
+            }
+            tbody {
+                @for cells in rows {
+                    tr id={ "r" (id(&cells)) } {
+                        @for (cell, (_, class)) in cells.iter().zip(columns) {
+                            td class=(class) { (cell) }
+                        }
+                    }
+                }
+            }
+        }
+    }
 }
 
 pub(crate) fn figure(label: &str, value: impl Render, below: impl Render) -> Markup {
-    html! { div.figure { div.label { (label) } div.value { (value) } div.below { (below) } } }
+    html! {
+        div.figure {
+            div.label { (label) }
+            div.value { (value) }
+            div.below { (below) }
+        }
+    }
 }
 
 /// Links, each with whether it is the current one.
 pub(crate) fn tabs(label: &str, tabs: impl IntoIterator<Item = (Markup, Url, bool)>) -> Markup {
-    html! { nav.tabs aria-label=(label) { @for (text, url, is_current) in tabs {
-        a href=(url) aria-current=[is_current.then_some("page")] { (text) }
-    } } }
+    html! {
+        nav.tabs aria-label=(label) {
+            @for (text, url, is_current) in tabs {
+                a href=(url) aria-current=[is_current.then_some("page")] { (text) }
+            }
+        }
+    }
 }
 
 /// What stands in place of an empty list: the reason, and the command that fills it.
 pub(crate) fn empty(picture: &str, title: &str, text: &str, line: &str) -> Markup {
-    html! { div.empty { (icon(picture)) h2 { (title) } p { (text) } @if !line.is_empty() { (command(line)) } } }
+    html! {
+        div.empty {
+            (icon(picture))
+            h2 { (title) }
+            p { (text) }
+            @if !line.is_empty() { (command(line)) }
+        }
+    }
 }
 
 /// A message of the cluster, as a sentence with its commands in monospace.
 pub(crate) fn sentence(text: &str) -> Markup {
-    html! { span.sentence.verbatim[text.starts_with("quipu ")] { @for (at, part) in text.split('`').enumerate() { @if at % 2 == 1 { code { (part) } } @else { (part) } } } }
+    html! {
+        span.sentence.verbatim[text.starts_with("quipu ")] {
+            @for (at, part) in text.split('`').enumerate() {
+                @if at % 2 == 1 {
+                    code { (part) }
+                } @else {
+                    (part)
+                }
+            }
+        }
+    }
 }
 
 pub(crate) fn problem(problem: &Problem) -> Markup {
@@ -136,9 +190,19 @@ pub(crate) fn problem(problem: &Problem) -> Markup {
         (sentence(&problem.detail))
         p.muted {
             code { (problem.code) " " (problem.code.name()) }
-            @if problem.effect == Effect::Unknown { " The request may have taken effect: check before you repeat it." }
-            @if problem.status == 404 { " Check the name, or " a href="/search" { "see all names" } "." }
-            @if problem.is_transient() { " If this continues, see " a href="/nodes" { "the nodes" } "." }
+            @if problem.effect == Effect::Unknown {
+                " The request may have taken effect: check before you repeat it."
+            }
+            @if problem.status == 404 {
+                " Check the name, or "
+                a href="/search" { "see all names" }
+                "."
+            }
+            @if problem.is_transient() {
+                " If this continues, see "
+                a href="/nodes" { "the nodes" }
+                "."
+            }
         }
     };
     html! { div #problem role="alert" { (Tone::Broken.notice(text)) } }
@@ -146,26 +210,57 @@ pub(crate) fn problem(problem: &Problem) -> Markup {
 
 /// Names the nodes that a summary lacks.
 pub(crate) fn silent(summary: &Summary) -> Markup {
-    html! { @if !summary.silent.is_empty() { (Tone::Warning.notice(html! {
-        "No response from " a href="/nodes" { (named("node", &summary.silent)) } ". "
-        @if summary.is_complete() { "The other nodes have taken over, and these figures are complete." }
-        @else { "Some figures are unknown, and groups may be missing." }
-    })) } @else if !summary.is_complete() { (Tone::Note.notice("A leader is changing. Some figures are unknown for a moment.")) } }
+    html! {
+        @if !summary.silent.is_empty() {
+            (Tone::Warning.notice(html! {
+                "No response from "
+                a href="/nodes" { (named("node", &summary.silent)) }
+                ". "
+                @if summary.is_complete() {
+                    "The other nodes have taken over, and these figures are complete."
+                } @else {
+                    "Some figures are unknown, and groups may be missing."
+                }
+            }))
+        } @else if !summary.is_complete() {
+            (Tone::Note.notice("A leader is changing. Some figures are unknown for a moment."))
+        }
+    }
 }
 
 /// The box that narrows a list to the names that contain the parameter `q`.
 pub(crate) fn name_filter(viewer: &Viewer, label: &str) -> Markup {
-    html! { form.field action=(viewer.path) data-filter {
-        (icon("filter")) (viewer.hidden(&["sort"]))
-        input #filter type="search" name="q" value=(viewer.text("q")) placeholder=(label) aria-label=(label) autocomplete="off";
-    } }
+    html! {
+        form.field action=(viewer.path) data-filter {
+            (icon("filter"))
+            (viewer.hidden(&["sort"]))
+            input
+                #filter
+                type="search"
+                name="q"
+                value=(viewer.text("q"))
+                placeholder=(label)
+                aria-label=(label)
+                autocomplete="off";
+        }
+    }
 }
 
 /// The box that opens a page with the parameter `key`.
 pub(crate) fn opener(page: &Url, label: &str) -> Markup {
-    html! { form.field action=(page) {
-        (icon("search")) input #key type="search" name="key" required placeholder=(label) aria-label=(label) autocomplete="off";
-    } }
+    html! {
+        form.field action=(page) {
+            (icon("search"))
+            input
+                #key
+                type="search"
+                name="key"
+                required
+                placeholder=(label)
+                aria-label=(label)
+                autocomplete="off";
+        }
+    }
 }
 
 pub(crate) fn is_wanted(viewer: &Viewer) -> impl Fn(&str) -> bool {
@@ -179,11 +274,24 @@ pub(crate) fn paged<T>(viewer: &Viewer, items: &mut Vec<T>) -> Result<Markup> {
     let url = viewer.url(&["q", "sort", "topic", "state", "from"]);
     let pages = total.div_ceil(ROWS).max(1);
     let page = viewer.get::<usize>("page")?.unwrap_or(1).clamp(1, pages);
+
     items.truncate(page * ROWS);
     items.drain(..(page - 1) * ROWS);
-    Ok(html! { @if pages > 1 { nav.pager aria-label="Pages" {
-        span.muted { (shown::number((page - 1) * ROWS + 1)) " to " (shown::number(total.min(page * ROWS))) " of " (shown::number(total)) }
-        @if page > 1 { a.button href=(url.with("page", page - 1)) { "Previous" } }
-        @if page < pages { a.button href=(url.with("page", page + 1)) { "Next" } }
-    } } })
+
+    Ok(html! {
+        @if pages > 1 {
+            nav.pager aria-label="Pages" {
+                span.muted {
+                    (shown::number((page - 1) * ROWS + 1)) " to "
+                    (shown::number(total.min(page * ROWS))) " of " (shown::number(total))
+                }
+                @if page > 1 {
+                    a.button href=(url.with("page", page - 1)) { "Previous" }
+                }
+                @if page < pages {
+                    a.button href=(url.with("page", page + 1)) { "Next" }
+                }
+            }
+        }
+    })
 }

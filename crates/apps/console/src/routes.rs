@@ -102,6 +102,7 @@ pub(crate) async fn respond(
         (&Method::POST, "/logout") => login::log_out(&console, &exchange).await,
         _ => page(&console, &exchange, body).await,
     };
+
     result.unwrap_or_else(|problem| {
         if exchange.path.starts_with("/login") {
             login::form(&console, &exchange, "/", Some(&problem))
@@ -115,10 +116,12 @@ pub(crate) async fn respond(
 
 async fn page(console: &Arc<Console>, exchange: &Arc<Exchange>, body: Body) -> Result<Response> {
     let session = exchange.authenticate(login::token(console, exchange)).await?;
-    let (console, exchange, body) =
-        (Arc::clone(console), Arc::clone(exchange), exchange.read(body).await?);
+    let console = Arc::clone(console);
+    let exchange = Arc::clone(exchange);
+    let body = exchange.read(body).await?;
     let own = Arc::clone(&session);
     let is_post = !exchange.is_safe();
+
     let rendering = session.run(move || {
         Box::pin(async move {
             let query = if is_post {
@@ -135,6 +138,7 @@ async fn page(console: &Arc<Console>, exchange: &Arc<Exchange>, body: Body) -> R
                 is_post,
                 is_read_only: console.is_read_only,
             };
+
             let reply = handle(&exchange, &mut viewer).await;
             render(&console, &viewer, reply).await
         })
@@ -149,6 +153,7 @@ async fn handle(exchange: &Exchange, viewer: &mut Viewer) -> Result<Reply> {
         let detail = "this console is read-only (console.read-only): use the quipu command";
         return Err(Problem::new(ErrorCode::Denied, detail));
     }
+
     if viewer.is_post {
         return handler(viewer).await;
     }
@@ -167,11 +172,9 @@ async fn render(console: &Console, viewer: &Viewer, reply: Result<Reply>) -> Res
         Ok(Reply::Redirect(url)) => return Ok(console.redirect(&url.to_string())),
         Ok(Reply::Download(name, bytes)) => {
             let disposition = format!("attachment; filename=\"{name}\"");
-            return Ok((
-                [(CONTENT_TYPE, "application/octet-stream"), (CONTENT_DISPOSITION, &disposition)],
-                bytes,
-            )
-                .into_response());
+            let headers =
+                [(CONTENT_TYPE, "application/octet-stream"), (CONTENT_DISPOSITION, &disposition)];
+            return Ok((headers, bytes).into_response());
         }
         Err(problem) if problem.status == StatusCode::UNAUTHORIZED => return Err(problem),
         Err(problem) => layout::failure(&problem),

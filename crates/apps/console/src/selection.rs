@@ -47,6 +47,7 @@ pub(crate) async fn record(viewer: &Viewer) -> Result<Record> {
     } else {
         None
     };
+
     found.ok_or_else(|| {
         let why = if offset < kept.end {
             "retention or compaction has removed it, or a transaction has left a gap".to_owned()
@@ -88,6 +89,7 @@ pub(crate) fn partitions(viewer: &Viewer) -> Result<Vec<u32>> {
             .ok()
             .zip(last.trim().parse().ok())
             .filter(|(first, last)| first <= last);
+
         partitions
             .extend(range.iter().flat_map(|(first, last)| *first..=*last).take(PARTITIONS_MAX + 1));
         if range.is_none() || partitions.len() > PARTITIONS_MAX {

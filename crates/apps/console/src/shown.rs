@@ -57,7 +57,13 @@ pub(crate) fn time(at: TimestampMs) -> Markup {
 
 /// A figure that is not known is never shown as 0.
 pub(crate) fn known(value: Option<String>) -> Markup {
-    html! { @if let Some(value) = value { (value) } @else { span.muted data-tip="No node has reported this figure" { "unknown" } } }
+    html! {
+        @if let Some(value) = value {
+            (value)
+        } @else {
+            span.muted data-tip="No node has reported this figure" { "unknown" }
+        }
+    }
 }
 
 pub(crate) fn link(url: &Url, name: &str) -> Markup {
@@ -86,7 +92,12 @@ pub(crate) fn record(topic: &str, partition: u32, offset: u64, label: impl maud:
 }
 
 pub(crate) fn list(items: impl IntoIterator<Item = Markup>) -> Markup {
-    html! { @for (at, item) in items.into_iter().enumerate() { @if at > 0 { ", " } (item) } }
+    html! {
+        @for (at, item) in items.into_iter().enumerate() {
+            @if at > 0 { ", " }
+            (item)
+        }
+    }
 }
 
 #[cfg(test)]

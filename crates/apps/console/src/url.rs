@@ -81,8 +81,8 @@ impl Url {
     pub(crate) fn with_all(&self, name: &str, values: impl IntoIterator<Item: Display>) -> Self {
         let mut url = self.0.clone();
         for value in values.into_iter().map(|it| it.to_string()).filter(|it| !it.is_empty()) {
-            url +=
-                &format!("{}{name}={}", if url.contains('?') { '&' } else { '?' }, encoded(&value));
+            let separator = if url.contains('?') { '&' } else { '?' };
+            url += &format!("{separator}{name}={}", encoded(&value));
         }
         Self(url)
     }

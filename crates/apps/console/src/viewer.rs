@@ -79,9 +79,13 @@ impl Viewer {
 
     /// Passes the named parameters on to the next submission of a form.
     pub(crate) fn hidden(&self, names: &[&str]) -> Markup {
-        html! { @for name in names { @for value in self.query.values(name).filter(|it| !it.is_empty()) {
-            input type="hidden" name=(name) value=(value);
-        } } }
+        html! {
+            @for name in names {
+                @for value in self.query.values(name).filter(|it| !it.is_empty()) {
+                    input type="hidden" name=(name) value=(value);
+                }
+            }
+        }
     }
 
     /// A button that opens a change, or that names the permission which the viewer lacks.
@@ -98,9 +102,17 @@ impl Viewer {
                 why = Some(format!("Needs the permission {permission}"));
             }
         }
+
         html! {
             @if let Some(why) = why {
-                button.button type="button" aria-disabled="true" aria-description=(why) data-tip=(why) { (label) }
+                button.button
+                    type="button"
+                    aria-disabled="true"
+                    aria-description=(why)
+                    data-tip=(why)
+                {
+                    (label)
+                }
             } @else {
                 a.button.(class) href=(url) data-dialog { (label) }
             }

@@ -41,17 +41,23 @@ impl Selected {
         let listed = listed
             .filter(|it| !is_confirmed || !it.is_empty())
             .ok_or_else(|| Problem::invalid("letters", "list them as 0@17,0@18"))?;
+
         let mut letters = Letters::open(viewer, &viewer.name).await?;
         if is_confirmed {
             check_same_topic(&viewer.text("id"), letters.extent.id)?;
         }
-        for (partition, range) in letters.extent.ranges.iter_mut().filter(|_| !listed.is_empty()) {
-            let offsets = Vec::from_iter(
-                listed.range((*partition, range.start)..(*partition, range.end)).map(|it| it.1),
-            );
-            *range =
-                offsets.first().zip(offsets.last()).map_or(0..0, |(first, last)| *first..last + 1);
+
+        if !listed.is_empty() {
+            for (partition, range) in letters.extent.ranges.iter_mut() {
+                let within = listed.range((*partition, range.start)..(*partition, range.end));
+                let offsets = Vec::from_iter(within.map(|it| it.1));
+                *range = offsets
+                    .first()
+                    .zip(offsets.last())
+                    .map_or(0..0, |(first, last)| *first..last + 1);
+            }
         }
+
         Ok(Self {
             letters,
             cause: viewer.text("cause"),
@@ -82,22 +88,32 @@ impl Selected {
 
     fn preview(&self, verb: &str, notes: &Markup) -> Outcome {
         if self.places.is_empty() {
-            return Outcome::Preview(
-                html! { p { "There is no open dead letter to " (verb.to_lowercase()) "." } (notes) },
-                None,
-            );
+            let preview = html! {
+                p { "There is no open dead letter to " (verb.to_lowercase()) "." }
+                (notes)
+            };
+            return Outcome::Preview(preview, None);
         }
+
         let preview = html! {
-            div.scroll tabindex="0" { @for (it, count) in &self.counts {
-                p { strong { (shown::counted(count, "event")) } " of " code { (it.topic) } ", failed in " code { (it.group) } }
-                p.error { (it.error) }
-            } }
-            (notes) (hidden("letters", self.places.join(","))) (hidden("id", self.letters.extent.id))
+            div.scroll tabindex="0" {
+                @for (it, count) in &self.counts {
+                    p {
+                        strong { (shown::counted(count, "event")) }
+                        " of "
+                        code { (it.topic) }
+                        ", failed in "
+                        code { (it.group) }
+                    }
+                    p.error { (it.error) }
+                }
+            }
+            (notes)
+            (hidden("letters", self.places.join(",")))
+            (hidden("id", self.letters.extent.id))
         };
-        Outcome::Preview(
-            preview,
-            Some(format!("{verb} {}", shown::counted(self.places.len(), "event"))),
-        )
+        let button = format!("{verb} {}", shown::counted(self.places.len(), "event"));
+        Outcome::Preview(preview, Some(button))
     }
 
     /// Settles all of them. The error of `settle` has the number that it has settled.
@@ -113,6 +129,7 @@ impl Selected {
                 format!("stopped after {}: {}", shown::counted(count, "event"), problem.detail);
             problem
         };
+
         while let Some(next) = self.next().await.map_err(|problem| after(count, problem))? {
             settle(&next).await.map_err(|(more, error)| after(count + more, error.into()))?;
             count += next.len();
@@ -127,18 +144,19 @@ impl Selected {
                 ));
             }
         }
+
         let others = if count < self.listed.len() {
             " The others were no longer open at their offsets."
         } else {
             ""
         };
-        Ok(Outcome::done(
-            html! {
-                (done) " " (shown::counted(count, "event")) "." (others)
-                @if !traces.is_empty() { p { "See what became of " (shown::list(traces)) "." } }
-            },
-            None,
-        ))
+        let text = html! {
+            (done) " " (shown::counted(count, "event")) "." (others)
+            @if !traces.is_empty() {
+                p { "See what became of " (shown::list(traces)) "." }
+            }
+        };
+        Ok(Outcome::done(text, None))
     }
 }
 
@@ -151,10 +169,15 @@ pub(crate) async fn discard(viewer: &Viewer) -> Result<Reply> {
                 .settle("Discarded", async |it| dead.discard(it).await.map_err(|error| (0, error)))
                 .await;
         }
+
         while let Some(next) = selected.next().await? {
-            next.iter().for_each(|letter| selected.include(letter));
+            for letter in &next {
+                selected.include(letter);
+            }
         }
-        Ok(selected.preview("Discard", &Tone::Warning.notice("No service will handle these events. Their dead letters stay readable until retention removes them.")))
+        let warning = "No service will handle these events. \
+                       Their dead letters stay readable until retention removes them.";
+        Ok(selected.preview("Discard", &Tone::Warning.notice(warning)))
     };
     Change::new(viewer, "Discard dead letters", None).destructive().run(act).await
 }
@@ -162,6 +185,7 @@ pub(crate) async fn discard(viewer: &Viewer) -> Result<Reply> {
 pub(crate) async fn redrive(viewer: &Viewer) -> Result<Reply> {
     let dead = DeadLetters::new(viewer.client()).sources(viewer.query.values("source"));
     let audience = if viewer.has("all") { Audience::AllGroups } else { Audience::OwnGroup };
+
     let act = async |is_confirmed: bool| {
         let mut selected = Selected::open(viewer, is_confirmed).await?;
         if is_confirmed {
@@ -171,6 +195,7 @@ pub(crate) async fn redrive(viewer: &Viewer) -> Result<Reply> {
                 })
                 .await;
         }
+
         let mut readers = dead.readers(audience);
         let mut obstacles = BTreeMap::new();
         while let Some(next) = selected.next().await? {
@@ -181,19 +206,35 @@ pub(crate) async fn redrive(viewer: &Viewer) -> Result<Reply> {
                     selected.include(letter);
                 }
                 if !has_event || unread.is_some() {
-                    obstacles
-                        .entry(unread.as_ref().map(ToString::to_string))
-                        .or_insert((0, unread))
-                        .0 += 1;
+                    let reason = unread.as_ref().map(ToString::to_string);
+                    obstacles.entry(reason).or_insert((0, unread)).0 += 1;
                 }
             }
         }
-        Ok(selected.preview("Redrive", &html! {
-            p.muted { "Each event is published to its topic again, for " @if viewer.has("all") { "all groups." } @else { "the group that failed. Other workers skip it; Kafka and HTTP consumers see it again." } }
-            @for source in viewer.query.values("source") { (Tone::Warning.notice(format!("You accept these as events of {source}, although any writer of {} could have forged them.", viewer.name))) }
-            @for (count, unread) in obstacles.values() { (Tone::Warning.notice(obstacle(viewer, *count, unread.as_ref()))) }
+
+        let notes = html! {
+            p.muted {
+                "Each event is published to its topic again, for "
+                @if viewer.has("all") {
+                    "all groups."
+                } @else {
+                    "the group that failed. "
+                    "Other workers skip it; Kafka and HTTP consumers see it again."
+                }
+            }
+            @for source in viewer.query.values("source") {
+                (Tone::Warning.notice(format!(
+                    "You accept these as events of {source}, \
+                     although any writer of {} could have forged them.",
+                    viewer.name
+                )))
+            }
+            @for (count, unread) in obstacles.values() {
+                (Tone::Warning.notice(obstacle(viewer, *count, unread.as_ref())))
+            }
             (viewer.hidden(&["source", "all"]))
-        }))
+        };
+        Ok(selected.preview("Redrive", &notes))
     };
     Change::new(viewer, "Redrive dead letters", None).run(act).await
 }
@@ -202,12 +243,27 @@ pub(crate) async fn redrive(viewer: &Viewer) -> Result<Reply> {
 fn obstacle(viewer: &Viewer, count: usize, unread: Option<&Unread>) -> Markup {
     let url = viewer.url(&["cause", "letters", "source", "all"]);
     let left = format!("{} left out: ", shown::counted(count, "event"));
-    html! { @match unread {
-        None => { (left) "the dead letter has only the position of an event that can no longer be read." }
-        Some(Unread::NoMembers { group }) => { (shown::group(group)) " has no members. The events wait until its service starts." }
-        Some(why @ Unread::NoGroup { .. }) => { (left) (why) ". " a href=(url.with("all", 1)) data-dialog { "Send them to all groups" } }
-        Some(why @ (Unread::OtherSource { topic, .. } | Unread::NotInSource { topic })) => {
-            (left) (why) ". " a href=(url.with("source", topic)) data-dialog { "Accept " (topic) " as their source" }
+    html! {
+        @match unread {
+            None => {
+                (left)
+                "the dead letter has only the position of an event that can no longer be read."
+            }
+            Some(Unread::NoMembers { group }) => {
+                (shown::group(group)) " has no members. The events wait until its service starts."
+            }
+            Some(why @ Unread::NoGroup { .. }) => {
+                (left)
+                (why) ". "
+                a href=(url.with("all", 1)) data-dialog { "Send them to all groups" }
+            }
+            Some(why @ (Unread::OtherSource { topic, .. } | Unread::NotInSource { topic })) => {
+                (left)
+                (why) ". "
+                a href=(url.with("source", topic)) data-dialog {
+                    "Accept " (topic) " as their source"
+                }
+            }
         }
-    } }
+    }
 }

@@ -18,16 +18,19 @@ pub(crate) async fn send(viewer: &Viewer) -> Result<Reply> {
     let key = viewer.text("key");
     let name = viewer.text("verb");
     let fields = match name.as_str() {
-        "signal" => Some(
-            html! { (input("Signal", "signal", &viewer.text("signal"), "approved")) (area("Data", "data", &viewer.text("data"), "JSON", 4)) },
-        ),
+        "signal" => Some(html! {
+            (input("Signal", "signal", &viewer.text("signal"), "approved"))
+            (area("Data", "data", &viewer.text("data"), "JSON", 4))
+        }),
         "cancel" | "terminate" => Some(input("Reason", "reason", &viewer.text("reason"), "none")),
         _ => None,
     };
     let target = viewer.hidden(&["key", "verb"]);
+
     let act = async |is_confirmed: bool| {
         let verb = verb(viewer)?;
         let instance = flow.get_even_if_undefined(&key).await?;
+
         // An instance may run further steps after the preview, but the verb must mean the same.
         let seen =
             format!("{} {}", instance.state, instance.failed_step.as_deref().unwrap_or_default());
@@ -36,29 +39,45 @@ pub(crate) async fn send(viewer: &Viewer) -> Result<Reply> {
                 "the instance has changed since the preview, so nothing was sent: start again";
             return Err(Problem::invalid("seen", why).status(StatusCode::CONFLICT));
         }
+
         if is_confirmed {
             let state = flow.send(&key, verb, None).await?;
             let text = html! { "The state is now " (status(state)) };
             return Ok(Outcome::done(text, Some(Url::instance(flow.name(), &key))));
         }
+
         let is_allowed = instance.verbs.contains(&name.as_str());
+        let outcome = if is_allowed { effect(&verb) } else { "is not possible in that state" };
         let preview = html! {
             dl {
-                dt { "Instance" } dd.mono { (instance.id) } dt { "State" } dd { (status(instance.state)) }
-                @if let Some(step) = &instance.failed_step { dt { "Step" } dd.mono { (step) } }
-                @if let Verb::Signal { name, data } = &verb { dt { "Signal" } dd.mono { (name) " " (data) } }
-                @if viewer.has("reason") { dt { "Reason" } dd { (viewer.text("reason")) } }
+                dt { "Instance" }
+                dd.mono { (instance.id) }
+                dt { "State" }
+                dd { (status(instance.state)) }
+                @if let Some(step) = &instance.failed_step {
+                    dt { "Step" }
+                    dd.mono { (step) }
+                }
+                @if let Verb::Signal { name, data } = &verb {
+                    dt { "Signal" }
+                    dd.mono { (name) " " (data) }
+                }
+                @if viewer.has("reason") {
+                    dt { "Reason" }
+                    dd { (viewer.text("reason")) }
+                }
             }
-            (Tone::Warning.notice(format!("This {}.", if is_allowed { effect(&verb) } else { "is not possible in that state" })))
-            @if fields.is_none() { (target) } (hidden("seen", seen))
+            (Tone::Warning.notice(format!("This {outcome}.")))
+            @if fields.is_none() { (target) }
+            (hidden("seen", seen))
         };
         Ok(Outcome::Preview(preview, is_allowed.then(|| label(&name).to_owned())))
     };
+
     let change =
         Change::new(viewer, label(&name), fields.as_ref().map(|it| html! { (target) (it) }));
-    Change { is_destructive: !["signal", "retry"].contains(&name.as_str()), ..change }
-        .run(act)
-        .await
+    let is_destructive = !["signal", "retry"].contains(&name.as_str());
+    Change { is_destructive, ..change }.run(act).await
 }
 
 fn verb(viewer: &Viewer) -> Result<Verb> {

@@ -40,21 +40,37 @@ pub(crate) async fn publish(viewer: &Viewer) -> Result<Reply> {
     } else {
         ["key", "type", "value", "headers"].map(|it| viewer.text(it))
     };
+
     let subject = format!("{}-value", viewer.name);
     let subjects = viewer.client().schemas().subjects(&subject).await.unwrap_or_default();
     let has_schema = subjects.iter().any(|it| it.latest.subject == subject);
+
     let fields = html! {
-        div.columns { (input("Key", "key", &key, "none")) (input("Event type", "type", &event_type, "none")) (input("Partition", "partition", &viewer.text("partition"), "by the key")) }
+        div.columns {
+            (input("Key", "key", &key, "none"))
+            (input("Event type", "type", &event_type, "none"))
+            (input("Partition", "partition", &viewer.text("partition"), "by the key"))
+        }
         (area("Value", "value", &value, if has_schema { "JSON" } else { r#"{"amount": 120}"# }, 8))
-        @if has_schema { p.muted { "It is encoded with the schema " (shown::link(&Url::subject(&subject), &subject)) ". For an example, open a record and choose Publish similar." } }
+        @if has_schema {
+            p.muted {
+                "It is encoded with the schema " (shown::link(&Url::subject(&subject), &subject))
+                ". For an example, open a record and choose Publish similar."
+            }
+        }
         (area("Headers, one per line", "headers", &headers, "name=value", 2))
-        label.check { input type="checkbox" name="tombstone" checked[viewer.has("tombstone")]; "No value: delete the key from a compacted topic" }
+        label.check {
+            input type="checkbox" name="tombstone" checked[viewer.has("tombstone")];
+            "No value: delete the key from a compacted topic"
+        }
     };
+
     let act = async |is_confirmed: bool| {
         let record = record(viewer).await?;
         if !is_confirmed {
             return Ok(preview(viewer, record).await);
         }
+
         let receipt = viewer.session.publish(record).await?;
         let at = format!(
             "{}/{}@{}",
@@ -81,12 +97,14 @@ async fn similar(viewer: &Viewer) -> Result<[String; 4]> {
             "this record is binary and has no schema: download it, and use `quipu pub`",
         ));
     }
+
     let headers =
         record.headers.iter().filter(|it| OWN_HEADERS.iter().all(|own| !it.key().starts_with(own)));
     let headers = headers
         .filter_map(|it| Some(format!("{}={}", it.key(), str::from_utf8(it.value()?).ok()?)));
     let headers =
         Vec::from_iter(headers.filter(|line| !line.contains(char::is_control))).join("\n");
+
     let [key, value] =
         [content.key, content.value].map(|it| it.map(|it| it.text).unwrap_or_default());
     Ok([key, record.header_text("ce_type").unwrap_or_default().to_owned(), value, headers])
@@ -94,16 +112,20 @@ async fn similar(viewer: &Viewer) -> Result<[String; 4]> {
 
 async fn record(viewer: &Viewer) -> Result<NewRecord> {
     let mut record = NewRecord::new(viewer.name.as_str(), viewer.text("value"));
-    (record.key, record.partition) =
-        (viewer.get::<String>("key")?.map(Into::into), viewer.get("partition")?);
-    record.value.take_if(|_| viewer.has("tombstone"));
-    record = pairs(viewer, "headers")?
-        .into_iter()
-        .fold(record, |record, (name, value)| record.header(name, value));
+    record.key = viewer.get::<String>("key")?.map(Into::into);
+    record.partition = viewer.get("partition")?;
+    if viewer.has("tombstone") {
+        record.value = None;
+    }
+    for (name, value) in pairs(viewer, "headers")? {
+        record = record.header(name, value);
+    }
+
     if viewer.has("type") {
         record = quipu_events::add_envelope(record, SOURCE, viewer.text("type").trim())
             .map_err(|it| Problem::invalid("type", it))?;
     }
+
     let mut draft = Draft::from(record);
     viewer.session.encoder(&viewer.name, &draft.headers).await?.encode(&mut draft)?;
     Ok(draft.into_record(&viewer.name))
@@ -125,19 +147,37 @@ async fn preview(
     };
     let content =
         Content::new(&record, &viewer.session.decoder.resolve(std::slice::from_ref(&record)).await);
+
+    let size =
+        record.value.as_ref().map_or_else(|| "none".to_owned(), |it| text::bytes(it.len() as u64));
+    let form = content.value.as_ref().map(|it| &it.form);
     let preview = html! {
         dl {
-            dt { "Key" } dd.mono { (content.key.as_ref().map_or("none", |it| &it.text)) }
-            @if viewer.has("type") { dt { "Type" } dd { (viewer.text("type")) } }
-            @for (name, value) in pairs(viewer, "headers").unwrap_or_default() { dt { (name) } dd.mono { (value) } }
-            dt { "Value" } dd {
-                (record.value.as_ref().map_or_else(|| "none".to_owned(), |it| text::bytes(it.len() as u64)))
-                @if let Some(Form::Schema { id, format }) = content.value.as_ref().map(|it| &it.form) { ", " (format_name(*format)) " with schema " (id) }
+            dt { "Key" }
+            dd.mono { (content.key.as_ref().map_or("none", |it| &it.text)) }
+            @if viewer.has("type") {
+                dt { "Type" }
+                dd { (viewer.text("type")) }
+            }
+            @for (name, value) in pairs(viewer, "headers").unwrap_or_default() {
+                dt { (name) }
+                dd.mono { (value) }
+            }
+            dt { "Value" }
+            dd {
+                (size)
+                @if let Some(Form::Schema { id, format }) = form {
+                    ", " (format_name(*format)) " with schema " (id)
+                }
             }
         }
         @if let Some(value) = &content.value {
-            pre.code { span { (shown::cut(&value.text, 2_000)) } }
-            @if content.json().is_none() && value.text.trim_start().starts_with(['{', '[']) { (Tone::Warning.notice("This is not valid JSON. It will be stored as text.")) }
+            pre.code {
+                span { (shown::cut(&value.text, 2_000)) }
+            }
+            @if content.json().is_none() && value.text.trim_start().starts_with(['{', '[']) {
+                (Tone::Warning.notice("This is not valid JSON. It will be stored as text."))
+            }
         }
     };
     Outcome::Preview(preview, Some("Publish 1 event".to_owned()))

@@ -26,7 +26,12 @@ async fn previewed(viewer: &Viewer, is_confirmed: bool) -> Result<Status> {
 
 pub(crate) async fn reset(viewer: &Viewer) -> Result<Reply> {
     let name = &viewer.name;
-    let fields = html! { (viewer.hidden(&["topic"])) (input("Continue from", "to", &viewer.text("to"), "start")) (super::position_help()) };
+    let fields = html! {
+        (viewer.hidden(&["topic"]))
+        (input("Continue from", "to", &viewer.text("to"), "start"))
+        (super::position_help())
+    };
+
     let act = async |is_confirmed: bool| {
         let queue = previewed(viewer, is_confirmed).await?;
         let topic = &queue.topic;
@@ -42,12 +47,14 @@ pub(crate) async fn reset(viewer: &Viewer) -> Result<Reply> {
                 Some(Url::queue(topic, name)),
             ));
         }
+
         let to = selection::position(viewer, "to")?.unwrap_or_default();
         let moves = queue.preview_reset(viewer.client(), to, |_| {}).await?;
         let button = match moves.iter().map(|it| it.unsettled_after).sum::<u64>() {
             0 => format!("Skip {}", queue.unsettled()),
             count => format!("Start again with {}", shown::counted(count, "record")),
         };
+
         let rows = moves.iter().map(|it| {
             row![
                 format!("{topic}/{}", it.partition),
@@ -56,11 +63,17 @@ pub(crate) async fn reset(viewer: &Viewer) -> Result<Reply> {
                 shown::number(it.unsettled_after)
             ]
         });
+        let columns = ["Partition|mono", "Start|num s", "Unsettled|num s", "Afterwards|num m"];
         let preview = html! {
-            div.scroll tabindex="0" { (parts::table("Starts", &["Partition|mono", "Start|num s", "Unsettled|num s", "Afterwards|num m"], rows)) }
-            @for it in &moves { (hidden("move", format!("{topic}/{}@{}", it.partition, it.start))) }
-            (hidden("id", &queue.queue_id)) (Tone::Warning.notice(format!("This {RESET_EFFECT}.")))
-            @if let Some(text) = queue_warning(topic, name, Some(to)) { (Tone::Warning.notice(format!("Note that {text}."))) }
+            div.scroll tabindex="0" { (parts::table("Starts", &columns, rows)) }
+            @for it in &moves {
+                (hidden("move", format!("{topic}/{}@{}", it.partition, it.start)))
+            }
+            (hidden("id", &queue.queue_id))
+            (Tone::Warning.notice(format!("This {RESET_EFFECT}.")))
+            @if let Some(text) = queue_warning(topic, name, Some(to)) {
+                (Tone::Warning.notice(format!("Note that {text}.")))
+            }
         };
         Ok(Outcome::Preview(preview, Some(button)))
     };
@@ -79,10 +92,18 @@ pub(crate) async fn delete(viewer: &Viewer) -> Result<Reply> {
                 Some(Url::new("/queues")),
             ));
         }
+
         let preview = html! {
-            (Tone::Warning.notice(html! { "This deletes a queue with " (queue.unsettled()) ", and stops its receivers. The records stay in " (shown::topic(&queue.topic)) "." }))
-            @if let Some(text) = queue_warning(&queue.topic, name, None) { (Tone::Warning.notice(format!("Note that {text}."))) }
-            (hidden("topic", &queue.topic)) (hidden("id", &queue.queue_id)) (typed_name(viewer))
+            (Tone::Warning.notice(html! {
+                "This deletes a queue with " (queue.unsettled())
+                ", and stops its receivers. The records stay in " (shown::topic(&queue.topic)) "."
+            }))
+            @if let Some(text) = queue_warning(&queue.topic, name, None) {
+                (Tone::Warning.notice(format!("Note that {text}.")))
+            }
+            (hidden("topic", &queue.topic))
+            (hidden("id", &queue.queue_id))
+            (typed_name(viewer))
         };
         Ok(Outcome::Preview(preview, Some(format!("Delete {name}"))))
     };

@@ -25,12 +25,12 @@ struct State {
 pub(crate) async fn replay(viewer: &Viewer) -> Result<Reply> {
     let name = &viewer.name;
     let terms = selection::terms(viewer);
-    let groups = if viewer.text("step") == "apply" {
+    let summary = if viewer.text("step") == "apply" {
         Summary::default()
     } else {
         Summary::named(viewer.client(), std::slice::from_ref(name), &[]).await?
-    }
-    .groups;
+    };
+    let groups = summary.groups;
     let rewind = |group: &String| {
         let url = Url::group(group)
             .join("reset")
@@ -39,13 +39,25 @@ pub(crate) async fn replay(viewer: &Viewer) -> Result<Reply> {
             .keep(&viewer.query, &["partitions"]);
         html! { a.name href=(url) data-dialog { (group) } }
     };
+
     let fields = html! {
         (input("Copy to the topic", "target", &viewer.text("target"), "an existing topic"))
-        div.columns { (input("From", "from", &viewer.text("from"), "start")) (input("Until", "until", &viewer.text("until"), "now")) (input("Partitions", "partitions", &viewer.text("partitions"), "all")) }
+        div.columns {
+            (input("From", "from", &viewer.text("from"), "start"))
+            (input("Until", "until", &viewer.text("until"), "now"))
+            (input("Partitions", "partitions", &viewer.text("partitions"), "all"))
+        }
         (super::position_help())
-        @for term in terms.iter().map(String::as_str).chain(terms.is_empty().then_some("")) { (input("Filter", "q", term, "none")) }
-        @if !groups.is_empty() { p.muted { "Or rewind a group, so that it reads the events again: " (shown::list(groups.keys().map(rewind))) } }
+        @for term in &terms { (input("Filter", "q", term, "none")) }
+        @if terms.is_empty() { (input("Filter", "q", "", "none")) }
+        @if !groups.is_empty() {
+            p.muted {
+                "Or rewind a group, so that it reads the events again: "
+                (shown::list(groups.keys().map(rewind)))
+            }
+        }
     };
+
     Change::new(viewer, format!("Replay {name}"), Some(fields))
         .run(async |is_confirmed| step(viewer, is_confirmed).await)
         .await
@@ -69,6 +81,7 @@ async fn step(viewer: &Viewer, is_confirmed: bool) -> Result<Outcome> {
             )
         }
     };
+
     if let Some(counting) = counting {
         let mut replay = open(viewer, &counting, &state.end).await?;
         state.total = state.total.saturating_add(replay.count().await?);
@@ -78,10 +91,12 @@ async fn step(viewer: &Viewer, is_confirmed: bool) -> Result<Outcome> {
                 shown::counted(state.total, "event"),
                 shown::number(replay.extent.len())
             );
-            return Ok(Outcome::Working(
-                html! { p { (text) } (state.fields()) (hidden("counting", replay.extent.starts())) },
-                "preview",
-            ));
+            let progress = html! {
+                p { (text) }
+                (state.fields())
+                (hidden("counting", replay.extent.starts()))
+            };
+            return Ok(Outcome::Working(progress, "preview"));
         }
     } else if is_confirmed {
         // After a failure, the form keeps its state, so that the viewer can repeat this step only.
@@ -89,6 +104,7 @@ async fn step(viewer: &Viewer, is_confirmed: bool) -> Result<Outcome> {
             .await
             .unwrap_or_else(|problem| state.preview(viewer, &parts::problem(&problem))));
     }
+
     let permission = format!("publish:{}", viewer.text("target").trim());
     if !viewer.session.may(&permission).await {
         return Ok(Outcome::Preview(
@@ -105,6 +121,7 @@ async fn open(viewer: &Viewer, start: &Cursor, end: &Cursor) -> Result<Replay> {
         Extent::of(viewer.client(), &viewer.name, &selection::partitions(viewer)?).await?;
     extent.start_at(start)?;
     extent.end_at(end)?;
+
     Ok(Replay::new(
         viewer.client(),
         viewer.session.decoder.clone(),
@@ -120,6 +137,7 @@ async fn copy(viewer: &Viewer, state: &mut State) -> Result<Outcome> {
     let target = viewer.text("target").trim().to_owned();
     state.copied = state.copied.saturating_add(replay.copy(&viewer.session.producer).await?);
     state.start = replay.extent.starts();
+
     let State { start, end, total, copied } = &*state;
     if replay.extent.is_empty() {
         let missing = if copied < total {
@@ -132,6 +150,7 @@ async fn copy(viewer: &Viewer, state: &mut State) -> Result<Outcome> {
             Some(Url::topic(&target)),
         ));
     }
+
     let url = viewer
         .url(&["target", "partitions", "q"])
         .with("step", "preview")
@@ -139,36 +158,66 @@ async fn copy(viewer: &Viewer, state: &mut State) -> Result<Outcome> {
         .with("end", end)
         .with("total", total)
         .with("copied", copied);
+
     let progress = html! {
-        p data-url=(url) { "Copied " (shown::number(copied)) " of " (shown::counted(total, "event")) "." }
+        p data-url=(url) {
+            "Copied " (shown::number(copied)) " of " (shown::counted(total, "event")) "."
+        }
         progress value=(copied) max=(total) aria-label="Copied" {}
-        p.muted { "Closing this tab pauses the copy, and its address continues it." } (state.fields())
+        p.muted { "Closing this tab pauses the copy, and its address continues it." }
+        (state.fields())
     };
     Ok(Outcome::Working(progress, "apply"))
 }
 
 impl State {
     fn fields(&self) -> Markup {
-        html! { (hidden("start", &self.start)) (hidden("end", &self.end)) (hidden("total", self.total)) (hidden("copied", self.copied)) }
+        html! {
+            (hidden("start", &self.start))
+            (hidden("end", &self.end))
+            (hidden("total", self.total))
+            (hidden("copied", self.copied))
+        }
     }
 
     fn preview(&self, viewer: &Viewer, notice: &Markup) -> Outcome {
         let left = self.total.saturating_sub(self.copied);
         let target = viewer.text("target");
+
         let preview = html! {
             (notice)
             dl {
-                dt { "Matches" } dd { (shown::counted(self.total, "event")) " in " (shown::counted(self.end.offsets.len(), "partition")) }
-                @for (label, name) in [("From", "from"), ("Until", "until")] { @if viewer.has(name) && !viewer.has("start") { dt { (label) } dd.mono { (viewer.text(name)) } } }
-                @for term in selection::terms(viewer) { dt { "Filter" } dd.mono { (term) } }
-                @if self.copied > 0 { dt { "Copied" } dd { (shown::number(self.copied)) } }
-                dt { "Target" } dd { (shown::topic(&target)) }
+                dt { "Matches" }
+                dd {
+                    (shown::counted(self.total, "event")) " in "
+                    (shown::counted(self.end.offsets.len(), "partition"))
+                }
+                @for (label, name) in [("From", "from"), ("Until", "until")] {
+                    @if viewer.has(name) && !viewer.has("start") {
+                        dt { (label) }
+                        dd.mono { (viewer.text(name)) }
+                    }
+                }
+                @for term in selection::terms(viewer) {
+                    dt { "Filter" }
+                    dd.mono { (term) }
+                }
+                @if self.copied > 0 {
+                    dt { "Copied" }
+                    dd { (shown::number(self.copied)) }
+                }
+                dt { "Target" }
+                dd { (shown::topic(&target)) }
             }
-            p.muted { "Each copy gets the current time, and the header " code { (HEADER) } " with the position of its original." } (self.fields())
+            p.muted {
+                "Each copy gets the current time, and the header "
+                code { (HEADER) }
+                " with the position of its original."
+            }
+            (self.fields())
         };
-        Outcome::Preview(
-            preview,
-            (left > 0).then(|| format!("Copy {} to {target}", shown::counted(left, "event"))),
-        )
+        let button =
+            (left > 0).then(|| format!("Copy {} to {target}", shown::counted(left, "event")));
+        Outcome::Preview(preview, button)
     }
 }

@@ -21,6 +21,7 @@ pub(crate) async fn register(viewer: &Viewer) -> Result<Reply> {
         schemas.version(&subject, VersionAt::Latest).await.ok()
     };
     let latest = latest.map(|it| it.schema.source);
+
     let (format, text, references) = match latest.as_ref().filter(|_| !viewer.is_post) {
         Some(it) => (
             it.format,
@@ -36,14 +37,23 @@ pub(crate) async fn register(viewer: &Viewer) -> Result<Reply> {
             viewer.text("references"),
         ),
     };
+
     let fields = html! {
         div.columns {
             (input("Subject", "subject", &subject, "fees-value"))
-            label { "Format" select name="format" { @for it in SchemaFormat::ALL { option value=(it.name()) selected[*it == format] { (format_name(*it)) } } } }
+            label {
+                "Format"
+                select name="format" {
+                    @for it in SchemaFormat::ALL {
+                        option value=(it.name()) selected[*it == format] { (format_name(*it)) }
+                    }
+                }
+            }
         }
         (area("Schema", "schema", &text, "", 14))
         (area("References, one per line", "references", &references, "NAME=SUBJECT:VERSION", 1))
     };
+
     let act = async |is_confirmed: bool| {
         let mut source = SchemaSource::new(format, &text);
         for (name, target) in pairs(viewer, "references")? {
@@ -55,6 +65,7 @@ pub(crate) async fn register(viewer: &Viewer) -> Result<Reply> {
             })?;
             source = source.reference(&name, subject, version);
         }
+
         if !is_confirmed {
             return check(viewer, &subject, source, latest.as_ref()).await;
         }
@@ -78,24 +89,31 @@ async fn check(
     let changes =
         diff::changes(&latest.map(diff::readable).unwrap_or_default(), &diff::readable(&source));
     if let Ok(known) = schemas.look_up(subject, source).await {
-        return Ok(Outcome::Preview(
-            Tone::Note
-                .notice(format!("This is already version {} of {subject}.", known.version.version)),
-            None,
-        ));
+        let text = format!("This is already version {} of {subject}.", known.version.version);
+        return Ok(Outcome::Preview(Tone::Note.notice(text), None));
     }
+
     let level = checked.compatibility.name().to_lowercase();
     let permission = format!("create:schema.{subject}");
     let may_register = viewer.session.may(&permission).await;
     let preview = html! {
         @if !checked.findings.is_empty() {
-            (Tone::Broken.notice(html! { strong { "Not compatible (" (level) ")" } @for it in checked.findings.iter().take(10) { (parts::sentence(&it.message)) } }))
-        } @else if latest.is_some() { (Tone::Good.notice(format!("Compatible ({level})."))) } @else { (Tone::Good.notice("Valid. It would be the first version.")) }
+            (Tone::Broken.notice(html! {
+                strong { "Not compatible (" (level) ")" }
+                @for it in checked.findings.iter().take(10) {
+                    (parts::sentence(&it.message))
+                }
+            }))
+        } @else if latest.is_some() {
+            (Tone::Good.notice(format!("Compatible ({level}).")))
+        } @else {
+            (Tone::Good.notice("Valid. It would be the first version."))
+        }
         div.scroll tabindex="0" { (lines(changes)) }
-        @if !may_register { p.muted { "Registering it needs the permission " (permission) "." } }
+        @if !may_register {
+            p.muted { "Registering it needs the permission " (permission) "." }
+        }
     };
-    Ok(Outcome::Preview(
-        preview,
-        (may_register && checked.findings.is_empty()).then(|| format!("Register under {subject}")),
-    ))
+    let is_offered = may_register && checked.findings.is_empty();
+    Ok(Outcome::Preview(preview, is_offered.then(|| format!("Register under {subject}"))))
 }

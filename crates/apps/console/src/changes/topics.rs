@@ -18,15 +18,26 @@ pub(crate) async fn create(viewer: &Viewer) -> Result<Reply> {
     let name = viewer.text("name").trim().to_owned();
     let fields = html! {
         (input("Name", "name", &name, "fees"))
-        div.columns { (input("Partitions", "partitions", &viewer.text("partitions"), "default")) (input("Replicas", "replication", &viewer.text("replication"), "default")) }
-        (area("Settings, one per line", "settings", &viewer.text("settings"), "retention-time=30d\ncleanup-policy=compact", 3))
+        div.columns {
+            (input("Partitions", "partitions", &viewer.text("partitions"), "default"))
+            (input("Replicas", "replication", &viewer.text("replication"), "default"))
+        }
+        (area(
+            "Settings, one per line",
+            "settings",
+            &viewer.text("settings"),
+            "retention-time=30d\ncleanup-policy=compact",
+            3,
+        ))
     };
+
     let act = async |is_confirmed: bool| {
         let count =
             |name| viewer.get::<std::num::NonZeroU32>(name).map(|it| it.map_or(0, u32::from));
         let partitions = count("partitions")?;
         let replication = count("replication")?;
         let config = pairs(viewer, "settings")?.into_iter().collect();
+
         let topic = viewer
             .admin
             .create_topic(NewTopic {
@@ -43,15 +54,31 @@ pub(crate) async fn create(viewer: &Viewer) -> Result<Reply> {
                 Some(Url::topic(&name)),
             ));
         }
+
         let settings = topic.config.iter().filter(|it| {
             !it.is_default || ["retention-time", "min-insync"].contains(&it.key.as_str())
         });
         let preview = html! {
             dl {
-                dt { "Partitions" } dd { (topic.partitions.len()) } dt { "Replicas" } dd { (topic.replication) }
-                @for it in settings { dt { (it.key) } dd { (it.value) @if let Some(pattern) = &it.policy { span.muted { " from the policy " (pattern) } } } }
+                dt { "Partitions" }
+                dd { (topic.partitions.len()) }
+                dt { "Replicas" }
+                dd { (topic.replication) }
+                @for it in settings {
+                    dt { (it.key) }
+                    dd {
+                        (it.value)
+                        @if let Some(pattern) = &it.policy {
+                            span.muted { " from the policy " (pattern) }
+                        }
+                    }
+                }
             }
-            @if topic.awaits_approval() { (Tone::Note.notice("The topic will accept events once it is approved with a change ticket.")) }
+            @if topic.awaits_approval() {
+                (Tone::Note.notice(
+                    "The topic will accept events once it is approved with a change ticket.",
+                ))
+            }
         };
         Ok(Outcome::Preview(preview, Some(format!("Create {name}"))))
     };
@@ -62,7 +89,12 @@ pub(crate) async fn alter(viewer: &Viewer) -> Result<Reply> {
     let name = &viewer.name;
     let key = viewer.text("key");
     let value = viewer.text("value").trim().to_owned();
-    let fields = html! { (hidden("key", &key)) (input(&key, "value", &value, "default")) p.muted { "Leave it empty to use the policy or the default." } };
+    let fields = html! {
+        (hidden("key", &key))
+        (input(&key, "value", &value, "default"))
+        p.muted { "Leave it empty to use the policy or the default." }
+    };
+
     let setting = |topic: TopicDescription| {
         topic.config.into_iter().find(|it| it.key == key).map(|it| it.value).unwrap_or_default()
     };
@@ -73,11 +105,22 @@ pub(crate) async fn alter(viewer: &Viewer) -> Result<Reply> {
         if is_confirmed {
             return Ok(Outcome::done(format!("{key} is now {after}."), None));
         }
+
         let preview = html! {
-            dl { dt { "Now" } dd.mono { (setting(viewer.admin.describe_topic(name).await?)) } dt { "Afterwards" } dd.mono { (after) } }
+            dl {
+                dt { "Now" }
+                dd.mono { (setting(viewer.admin.describe_topic(name).await?)) }
+                dt { "Afterwards" }
+                dd.mono { (after) }
+            }
             @if viewer.admin.deletes_sooner(change).await? {
-                (Tone::Warning.notice("Records will be deleted sooner. Those beyond the new limit cannot be brought back."))
-                @if let Some(text) = topic_warning(name) { (Tone::Warning.notice(format!("Note that {text}."))) }
+                (Tone::Warning.notice(
+                    "Records will be deleted sooner. \
+                     Those beyond the new limit cannot be brought back.",
+                ))
+                @if let Some(text) = topic_warning(name) {
+                    (Tone::Warning.notice(format!("Note that {text}.")))
+                }
             }
         };
         Ok(Outcome::Preview(preview, Some(format!("Change {key}"))))
@@ -98,6 +141,7 @@ pub(crate) async fn delete(viewer: &Viewer) -> Result<Reply> {
                 Some(Url::new("/topics")),
             ));
         }
+
         let summary = Summary::named(viewer.client(), std::slice::from_ref(name), &[]).await?;
         let queues = quipu_insight::queues::declared(&viewer.client().queues(), Some(name)).await?;
         let records = summary
@@ -105,15 +149,31 @@ pub(crate) async fn delete(viewer: &Viewer) -> Result<Reply> {
             .get(name)
             .filter(|it| it.is_complete)
             .map_or_else(|| "all records".to_owned(), |it| shown::counted(it.records, "record"));
+
         let preview = html! {
             (Tone::Warning.notice(html! {
                 "This deletes " (records) " and cannot be undone."
-                @if !viewer.session.may("inspect").await { p { "Groups that you may not see may read it." } }
-                @if !summary.groups.is_empty() { p { "The topic is read by " (shown::list(summary.groups.keys().map(|it| shown::group(it)))) "." } }
-                @if !queues.is_empty() { p { "Its queues are deleted too: " (shown::list(queues.iter().map(|it| shown::queue(name, &it.name)))) "." } }
+                @if !viewer.session.may("inspect").await {
+                    p { "Groups that you may not see may read it." }
+                }
+                @if !summary.groups.is_empty() {
+                    p {
+                        "The topic is read by "
+                        (shown::list(summary.groups.keys().map(|it| shown::group(it)))) "."
+                    }
+                }
+                @if !queues.is_empty() {
+                    p {
+                        "Its queues are deleted too: "
+                        (shown::list(queues.iter().map(|it| shown::queue(name, &it.name)))) "."
+                    }
+                }
             }))
-            @if let Some(text) = topic_warning(name) { (Tone::Warning.notice(format!("Note that {text}."))) }
-            (hidden("id", id)) (typed_name(viewer))
+            @if let Some(text) = topic_warning(name) {
+                (Tone::Warning.notice(format!("Note that {text}.")))
+            }
+            (hidden("id", id))
+            (typed_name(viewer))
         };
         Ok(Outcome::Preview(preview, Some(format!("Delete {name}"))))
     };

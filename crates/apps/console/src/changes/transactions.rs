@@ -16,6 +16,7 @@ pub(crate) async fn abort(viewer: &Viewer) -> Result<Reply> {
         let all = viewer.admin.list_transactions().await?;
         let open = all.iter().find(|it| it.id == *id && it.state == "open");
         let seen = open.map(|it| format!("{} {}", it.producer_id, it.number));
+
         if is_confirmed {
             if seen != Some(viewer.text("seen")) {
                 let why = "the transaction of the preview has ended, so nothing was aborted";
@@ -24,15 +25,29 @@ pub(crate) async fn abort(viewer: &Viewer) -> Result<Reply> {
             viewer.admin.abort_transaction(id).await?;
             return Ok(Outcome::done(format!("Aborted the transaction of {id}."), None));
         }
+
         let Some((open, seen)) = open.zip(seen) else {
-            return Ok(Outcome::Preview(
-                html! { p { code { (id) } " has no open transaction." } },
-                None,
-            ));
+            let preview = html! {
+                p {
+                    code { (id) }
+                    " has no open transaction."
+                }
+            };
+            return Ok(Outcome::Preview(preview, None));
         };
+
+        let warning = "This discards its records and positions, and its producer gets an error. \
+                       A Flink job loses the records if it has completed their checkpoint.";
         let preview = html! {
-            dl { dt { "Id" } dd.mono { (id) } dt { "Age" } dd { (shown::age(open.age_ms)) } dt { "Includes" } dd { (participants(open)) } }
-            (Tone::Warning.notice("This discards its records and positions, and its producer gets an error. A Flink job loses the records if it has completed their checkpoint."))
+            dl {
+                dt { "Id" }
+                dd.mono { (id) }
+                dt { "Age" }
+                dd { (shown::age(open.age_ms)) }
+                dt { "Includes" }
+                dd { (participants(open)) }
+            }
+            (Tone::Warning.notice(warning))
             (hidden("seen", seen))
         };
         Ok(Outcome::Preview(preview, Some("Abort the transaction".to_owned())))

@@ -47,36 +47,43 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
     } else {
         format!("quipu dlq show {}", shown::quoted(name))
     };
-    let tabs =
-        topics.iter().filter(|it| it.1 > 0 || it.0 == name).take(ROWS).map(|(topic, open)| {
-            (
-                html! { span.mono { (topic) } span.count { (shown::number(open)) } },
-                Url::dead_letters(topic),
-                *topic == name,
-            )
-        });
+
+    let listed = topics.iter().filter(|it| it.1 > 0 || it.0 == name).take(ROWS);
+    let tabs = listed.map(|(topic, open)| {
+        let label = html! {
+            span.mono { (topic) }
+            span.count { (shown::number(open)) }
+        };
+        (label, Url::dead_letters(topic), *topic == name)
+    });
+
     let permission = format!("subscribe:{name}");
-    Reply::page(
-        "Dead letters",
-        Some(5),
-        html! {
-            (parts::header(None, "Dead letters", &line, "")) (parts::silent(&summary))
-            @if name.is_empty() { @if summary.is_complete() { (none()) } } @else {
-                (parts::tabs("Dead-letter topics", tabs))
-                @if viewer.session.may(&permission).await { (causes(viewer, name).await?) }
-                @else { (parts::empty("lock", "You may not read these dead letters", &format!("Reading them needs the permission {permission}."), "")) }
+    let body = html! {
+        (parts::header(None, "Dead letters", &line, ""))
+        (parts::silent(&summary))
+        @if name.is_empty() {
+            @if summary.is_complete() { (none()) }
+        } @else {
+            (parts::tabs("Dead-letter topics", tabs))
+            @if viewer.session.may(&permission).await {
+                (causes(viewer, name).await?)
+            } @else {
+                (parts::empty(
+                    "lock",
+                    "You may not read these dead letters",
+                    &format!("Reading them needs the permission {permission}."),
+                    "",
+                ))
             }
-        },
-    )
+        }
+    };
+    Reply::page("Dead letters", Some(5), body)
 }
 
 fn none() -> Markup {
-    parts::empty(
-        "good",
-        "No open dead letters",
-        "When a service fails to handle an event, the event waits here with its error until you send it again or discard it. This covers the topics that you may see.",
-        "",
-    )
+    let text = "When a service fails to handle an event, the event waits here with its error \
+                until you send it again or discard it. This covers the topics that you may see.";
+    parts::empty("good", "No open dead letters", text, "")
 }
 
 /// The permissions for sending the dead letters of a topic again.
@@ -85,10 +92,11 @@ pub(super) fn to_redrive(source: &str) -> [String; 2] {
 }
 
 async fn causes(viewer: &Viewer, topic: &str) -> Result<Markup> {
-    let (mut letters, mut causes) =
-        (Letters::open(viewer, topic).await?, BTreeMap::<Cause, Found>::new());
+    let mut letters = Letters::open(viewer, topic).await?;
+    let mut causes = BTreeMap::<Cause, Found>::new();
     let url = Url::dead_letters(topic);
     let selected = viewer.text("cause");
+
     while let Some(next) = letters.next().await? {
         let records = Vec::from_iter(next.iter().map(|it| it.record.clone()));
         let schemas = viewer.session.decoder.resolve(&records).await;
@@ -101,6 +109,7 @@ async fn causes(viewer: &Viewer, topic: &str) -> Result<Markup> {
                 found.error = letter.error.as_deref().map(|it| shown::cut(it, 500));
             }
             found.count += 1;
+
             if found.rows.len() < EXAMPLES || is_selected {
                 let one = url.join("redrive").with(
                     "letters",
@@ -114,18 +123,37 @@ async fn causes(viewer: &Viewer, topic: &str) -> Result<Markup> {
             }
         }
     }
+
     let mut causes = Vec::from_iter(causes);
     causes.sort_by_key(|(_, found)| Reverse(found.count));
     let read: usize = causes.iter().map(|(_, found)| found.count).sum();
+
     Ok(html! {
-        @if let [(first, _), _, ..] = &causes[..] { div.tools {
-            span.muted.grow { (shown::counted(read, "dead letter")) " with " (causes.len()) " different errors" }
-            (viewer.button("Redrive all", "", &url.join("redrive"), &to_redrive(&first.topic)).await)
-        } }
-        @if letters.is_cut() { (Tone::Note.notice(format!("These are the first {}. Any others appear when these are settled.", shown::number(read)))) }
-        @if !letters.is_marked() && read > 0 { (Tone::Warning.notice("No worker has stored dead letters in this topic, so these may be ordinary events.")) }
+        @if let [(first, _), _, ..] = &causes[..] {
+            div.tools {
+                span.muted.grow {
+                    (shown::counted(read, "dead letter")) " with " (causes.len())
+                    " different errors"
+                }
+                @let needs = to_redrive(&first.topic);
+                (viewer.button("Redrive all", "", &url.join("redrive"), &needs).await)
+            }
+        }
+        @if letters.is_cut() {
+            (Tone::Note.notice(format!(
+                "These are the first {}. Any others appear when these are settled.",
+                shown::number(read)
+            )))
+        }
+        @if !letters.is_marked() && read > 0 {
+            (Tone::Warning.notice(
+                "No worker has stored dead letters in this topic, so these may be ordinary events.",
+            ))
+        }
         @if causes.is_empty() { (none()) }
-        @for (cause, found) in causes.into_iter().take(ROWS) { (section(viewer, &url, &cause, found).await) }
+        @for (cause, found) in causes.into_iter().take(ROWS) {
+            (section(viewer, &url, &cause, found).await)
+        }
     })
 }
 
@@ -133,24 +161,50 @@ async fn section(viewer: &Viewer, url: &Url, cause: &Cause, found: Found) -> Mar
     let id = cause.id();
     let needs = to_redrive(&cause.topic);
     let is_cut = found.rows.len() < found.count;
-    html! { section.cause id={ "cause-" (id) } {
-        div.heading {
-            div {
-                h2 { (Tone::Broken.status(shown::number(found.count))) @if cause.error_type.is_empty() { "failed" } @else { (cause.error_type) } }
-                p.muted {
-                    @if !cause.group.is_empty() { "From " (shown::group(&cause.group)) " " }
-                    @if !cause.topic.is_empty() { "reading " (shown::topic(&cause.topic)) }
+
+    let discard = url.join("discard").with("cause", &id);
+    let redrive = url.join("redrive").with("cause", &id);
+    let redrive_label = format!("Redrive {}", shown::counted(found.count, "event"));
+    let columns =
+        ["Failed|time", "Key|mono l", "Event|mono", "Attempts|num l wide", "Actions|num l"];
+
+    html! {
+        section.cause id={ "cause-" (id) } {
+            div.heading {
+                div {
+                    h2 {
+                        (Tone::Broken.status(shown::number(found.count)))
+                        @if cause.error_type.is_empty() {
+                            "failed"
+                        } @else {
+                            (cause.error_type)
+                        }
+                    }
+                    p.muted {
+                        @if !cause.group.is_empty() {
+                            "From " (shown::group(&cause.group)) " "
+                        }
+                        @if !cause.topic.is_empty() {
+                            "reading " (shown::topic(&cause.topic))
+                        }
+                    }
+                }
+                div.buttons {
+                    (viewer.button("Discard", "", &discard, &needs[..1]).await)
+                    (viewer.button(&redrive_label, "primary", &redrive, &needs).await)
                 }
             }
-            div.buttons {
-                (viewer.button("Discard", "", &url.join("discard").with("cause", &id), &needs[..1]).await)
-                (viewer.button(&format!("Redrive {}", shown::counted(found.count, "event")), "primary", &url.join("redrive").with("cause", &id), &needs).await)
+            p.error { (found.error.as_ref().unwrap_or(&cause.error)) }
+            (parts::table(&cause.error, &columns, found.rows))
+            @if is_cut {
+                p.progress {
+                    a href={ (url.with("cause", &id)) "#cause-" (id) } {
+                        "Show all " (shown::number(found.count))
+                    }
+                }
             }
         }
-        p.error { (found.error.as_ref().unwrap_or(&cause.error)) }
-        (parts::table(&cause.error, &["Failed|time", "Key|mono l", "Event|mono", "Attempts|num l wide", "Actions|num l"], found.rows))
-        @if is_cut { p.progress { a href={ (url.with("cause", &id)) "#cause-" (id) } { "Show all " (shown::number(found.count)) } } }
-    } }
+    }
 }
 
 fn cells(letter: &DeadLetter, content: &Content<'_>, redrive: &Markup) -> Vec<Markup> {
@@ -166,7 +220,17 @@ fn cells(letter: &DeadLetter, content: &Content<'_>, redrive: &Markup) -> Vec<Ma
         ),
         key,
         value,
-        html! { @if let Some(attempts) = letter.attempts { (attempts) } @if letter.redrives > 0 { ", after " (shown::counted(letter.redrives, "redrive")) } },
-        html! { @if let Some(envelope) = content.envelope() { a.button.quiet href=(Url::trace(&envelope.correlation_id)) { "Trace" } } (redrive) },
+        html! {
+            @if let Some(attempts) = letter.attempts { (attempts) }
+            @if letter.redrives > 0 {
+                ", after " (shown::counted(letter.redrives, "redrive"))
+            }
+        },
+        html! {
+            @if let Some(envelope) = content.envelope() {
+                a.button.quiet href=(Url::trace(&envelope.correlation_id)) { "Trace" }
+            }
+            (redrive)
+        },
     ]
 }

@@ -31,26 +31,30 @@ pub(crate) async fn list(viewer: &Viewer) -> Result<Reply> {
         let empty = parts::empty("flows", "No flows yet", text, "quipu flow apply admission.yaml");
         return Reply::live("Flows", html! { (header) (empty) });
     }
+
     all.sort_by_key(|it| it.state.urgency());
     let pager = parts::paged(viewer, &mut all)?;
     let rows = all.iter().map(|it| {
         let link = shown::link(&Url::flow(&it.flow), &it.flow);
         row![link, super::queues::state(it.state), shown::known(it.tasks(shown::number))]
     });
+
     let findings = doctor::flows::findings(viewer.client(), &queues, READ_TIME).await;
-    Reply::live(
-        "Flows",
-        html! {
-            (header) @for it in &findings { (finding(it)) }
-            (parts::table("Flows", &["Flow", "Queues|l", "Tasks and timers|num l"], rows)) (pager)
-        },
-    )
+    let body = html! {
+        (header)
+        @for it in &findings { (finding(it)) }
+        (parts::table("Flows", &["Flow", "Queues|l", "Tasks and timers|num l"], rows))
+        (pager)
+    };
+    Reply::live("Flows", body)
 }
 
 pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
     let name = &viewer.name;
     let flow = viewer.session.flow(&viewer.name)?;
-    let ((version, definition), url) = (flow.definition().await?, Url::flow(name));
+    let (version, definition) = flow.definition().await?;
+    let url = Url::flow(name);
+
     let is_unfinished = viewer.text("state") == "unfinished";
     let wanted: Option<FlowState> = if is_unfinished { None } else { viewer.get("state")? };
     let (since, flags) = match wanted {
@@ -60,28 +64,42 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
     };
     let since = selection::position(viewer, "from")?.or(since);
     let filter = Filter { since, is_unfinished, state: wanted, limit: INSTANCES_MAX };
+
     let tab = |label: Markup, state: &str| {
         (label, url.with("state", state), viewer.text("state") == state)
     };
     let ended = FlowState::ALL.into_iter().filter(|it| it.is_finished());
     let tabs = [tab(html! { "Recent" }, ""), tab(html! { "Unfinished" }, "unfinished")];
     let tabs = tabs.into_iter().chain(ended.map(|it| tab(word(it), &it.to_string())));
-    let periods = [("the last hour", "-1h"), ("the last day", ""), ("all time", "start")].map(|(label, from)| html! {
-        a.button.on[viewer.text("from") == from] href=(viewer.url(&["state"]).with("from", from)) { (parts::sentence(label)) }
+    let periods = [("the last hour", "-1h"), ("the last day", ""), ("all time", "start")];
+    let periods = periods.map(|(label, from)| {
+        let target = viewer.url(&["state"]).with("from", from);
+        html! {
+            a.button.on[viewer.text("from") == from] href=(target) { (parts::sentence(label)) }
+        }
     });
+
     let queues = html! { a.button href=(Url::topic(flow.store()).join("queues")) { "Queues" } };
     let instances = instances(viewer, &flow, filter).await?;
-    Reply::page(
-        name,
-        Some(5),
-        html! {
-            (parts::header(Some(("Flows", "/flows")), name, &format!("quipu flow list {name}{flags}"), queues))
-            p.muted { "Version " (version) @for text in definition.name.iter().chain(&definition.description) { " · " (text) } }
-            (parts::tabs("Instances", tabs))
-            div #tools .tools { (parts::opener(&url.join("instance"), "Open an instance by its key")) @if wanted.is_some() { @for it in periods { (it) } } }
-            (instances)
-        },
-    )
+    let line = format!("quipu flow list {name}{flags}");
+    let body = html! {
+        (parts::header(Some(("Flows", "/flows")), name, &line, queues))
+        p.muted {
+            "Version " (version)
+            @for text in definition.name.iter().chain(&definition.description) {
+                " · " (text)
+            }
+        }
+        (parts::tabs("Instances", tabs))
+        div #tools .tools {
+            (parts::opener(&url.join("instance"), "Open an instance by its key"))
+            @if wanted.is_some() {
+                @for it in periods { (it) }
+            }
+        }
+        (instances)
+    };
+    Reply::page(name, Some(5), body)
 }
 
 /// Unless a state is selected, all failed compensations come first, however old they are.
@@ -93,6 +111,7 @@ async fn instances(viewer: &Viewer, flow: &Flow, filter: Filter) -> Result<Marku
         state,
         ..filter
     });
+
     let mut all = Vec::<Summary>::new();
     let mut is_cut = false;
     let mut is_slow = false;
@@ -106,6 +125,7 @@ async fn instances(viewer: &Viewer, flow: &Flow, filter: Filter) -> Result<Marku
         all.extend(instances);
         is_cut |= is_truncated;
     }
+
     let pager = parts::paged(viewer, &mut all)?;
     let rows = all.iter().map(|it| {
         let link = shown::link(&Url::instance(flow.name(), &it.key), &it.key);
@@ -120,11 +140,31 @@ async fn instances(viewer: &Viewer, flow: &Flow, filter: Filter) -> Result<Marku
         "Version|num s wide",
         "Changed|time mono",
     ];
+
     Ok(html! {
-        @if is_slow { (Tone::Warning.notice("This list is incomplete, because the history could not be read in time. Choose a shorter period, or use the command.")) }
-        @if !all.is_empty() { (parts::table("Instances", &columns, rows)) (pager) }
-        @else if !is_slow { (parts::empty("flows", "No such instances", "An instance is one run of the flow.", &format!("quipu flow start {}", flow.name()))) }
-        @if is_cut { p.progress { "Only the newest " (shown::number(INSTANCES_MAX)) " are listed. The command shows more." } }
+        @if is_slow {
+            (Tone::Warning.notice(
+                "This list is incomplete, because the history could not be read in time. \
+                 Choose a shorter period, or use the command.",
+            ))
+        }
+        @if !all.is_empty() {
+            (parts::table("Instances", &columns, rows))
+            (pager)
+        } @else if !is_slow {
+            (parts::empty(
+                "flows",
+                "No such instances",
+                "An instance is one run of the flow.",
+                &format!("quipu flow start {}", flow.name()),
+            ))
+        }
+        @if is_cut {
+            p.progress {
+                "Only the newest " (shown::number(INSTANCES_MAX))
+                " are listed. The command shows more."
+            }
+        }
     })
 }
 

@@ -27,9 +27,11 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
         }
         group => group?,
     };
+
     let summary = Summary::named(viewer.client(), &[], std::slice::from_ref(name)).await?;
     let mut partitions = Vec::from_iter(group.partitions.iter().filter(|it| !it.topic.is_empty()));
     partitions.sort_by_key(|it| Reverse(it.lag_ms.filter(|_| is_behind(it))));
+
     // The totals come from the same response as the partitions, so that they add up.
     let measured = summary.groups.get(name).cloned().unwrap_or_default();
     let figures = GroupFigures {
@@ -45,11 +47,12 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
         topics: partitions.iter().map(|it| (it.topic.clone(), <_>::default())).collect(),
         ..measured
     };
-    let (worst, (tone, state)) = (
-        partitions.iter().copied().find(|it| is_behind(it) && figures.lag_ms >= STUCK_AFTER_MS),
-        groups::state(&figures),
-    );
+
+    let worst =
+        partitions.iter().copied().find(|it| is_behind(it) && figures.lag_ms >= STUCK_AFTER_MS);
+    let (tone, state) = groups::state(&figures);
     let pager = parts::paged(viewer, &mut partitions)?;
+
     let needs = [format!("reset:{name}")]
         .into_iter()
         .chain(partitions.first().map(|it| format!("subscribe:{}", it.topic)));
@@ -57,32 +60,66 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
         (viewer.button("Delete", "", &url.join("delete"), &[format!("forget:{name}")]).await)
         (viewer.button("Reset", "primary", &url.join("reset"), &Vec::from_iter(needs)).await)
     };
-    Reply::live(
-        name,
-        html! {
-            (parts::header(Some(("Groups", "/groups")), name, &format!("quipu group describe {}", shown::quoted(name)), buttons))
-            (parts::silent(&summary))
-            @if let Some(worst) = worst {
-                @if let Some(delay) = transactions::as_cause(viewer, worst).await { (Tone::Warning.notice(delay)) }
-                (Tone::Warning.notice(cause(&group, worst, groups::pace(&figures))))
+
+    let line = format!("quipu group describe {}", shown::quoted(name));
+    let lag = shown::known(figures.is_complete.then(|| shown::number(figures.lag)));
+    let oldest = if figures.lag > 0 { shown::age(figures.lag_ms) } else { "–".to_owned() };
+    let columns = [
+        "Partition",
+        "Lag and its age|num l",
+        "Position|num m",
+        "End|num m wide",
+        "Owner|l wide",
+        "Reason|lines",
+    ];
+
+    let body = html! {
+        (parts::header(Some(("Groups", "/groups")), name, &line, buttons))
+        (parts::silent(&summary))
+        @if let Some(worst) = worst {
+            @if let Some(delay) = transactions::as_cause(viewer, worst).await {
+                (Tone::Warning.notice(delay))
             }
-            div.figures {
-                (figure("State", tone.status(state), shown::counted(figures.members, "member")))
-                (figure("Lag", shown::known(figures.is_complete.then(|| shown::number(figures.lag))), "unread records"))
-                (figure("Oldest unread", if figures.lag > 0 { shown::age(figures.lag_ms) } else { "–".to_owned() }, "since it was published"))
-                (figure("Catches up", groups::outlook(&figures), "at the pace of the last minute"))
+            (Tone::Warning.notice(cause(&group, worst, groups::pace(&figures))))
+        }
+        div.figures {
+            (figure("State", tone.status(state), shown::counted(figures.members, "member")))
+            (figure("Lag", lag, "unread records"))
+            (figure("Oldest unread", oldest, "since it was published"))
+            (figure("Catches up", groups::outlook(&figures), "at the pace of the last minute"))
+        }
+        (chart::chart("Lag", &figures.lags, groups::current(&figures), |it| {
+            shown::counted(shown::whole(it), "record")
+        }))
+        h2 {
+            "Partitions"
+            span.muted { "of the topics that you may see" }
+        }
+        (parts::table("Partitions", &columns, partitions.iter().map(|it| partition(&group, it))))
+        (pager)
+        h2 {
+            "Members"
+            @if !group.last_change.is_empty() {
+                span.muted {
+                    "last change " (shown::time(TimestampMs::new(group.changed_at_ms))) ": "
+                    (group.last_change)
+                }
             }
-            (chart::chart("Lag", &figures.lags, groups::current(&figures), |it| shown::counted(shown::whole(it), "record")))
-            h2 { "Partitions" span.muted { "of the topics that you may see" } }
-            (parts::table("Partitions", &["Partition", "Lag and its age|num l", "Position|num m", "End|num m wide", "Owner|l wide", "Reason|lines"], partitions.iter().map(|it| partition(&group, it))))
-            (pager)
-            h2 { "Members" @if !group.last_change.is_empty() { span.muted { "last change " (shown::time(TimestampMs::new(group.changed_at_ms))) ": " (group.last_change) } } }
-            @if group.members.is_empty() { p.muted { "No consumer is connected." } } @else {
-                (parts::table("Members", &["Member|mono", "Service", "Host|mono", "State|l", "Partitions|num s"], group.members.iter().take(MEMBERS_MAX).map(member)))
-                @if group.members.len() > MEMBERS_MAX { p.muted { "And " (group.members.len() - MEMBERS_MAX) " more." } }
+        }
+        @if group.members.is_empty() {
+            p.muted { "No consumer is connected." }
+        } @else {
+            (parts::table(
+                "Members",
+                &["Member|mono", "Service", "Host|mono", "State|l", "Partitions|num s"],
+                group.members.iter().take(MEMBERS_MAX).map(member),
+            ))
+            @if group.members.len() > MEMBERS_MAX {
+                p.muted { "And " (group.members.len() - MEMBERS_MAX) " more." }
             }
-        },
-    )
+        }
+    };
+    Reply::live(name, body)
 }
 
 fn is_behind(partition: &GroupPartition) -> bool {
@@ -107,42 +144,85 @@ fn next_record(partition: &GroupPartition, label: &str) -> Markup {
 fn cause(group: &GroupDescription, worst: &GroupPartition, pace: Option<f64>) -> Markup {
     let idle_ms =
         worst.committed_at_ms.map(|at| u64::try_from(framework::wall().get() - at).unwrap_or(0));
-    html! { @match owner(group, worst).filter(|it| it.is_connected && !it.revoking.contains(&name(worst))) {
-        Some(owner) if idle_ms.is_some_and(|ms| ms < STUCK_AFTER_MS) => {
-            strong { "The consumer " @if pace.is_some_and(|it| it <= 0.0) { "is too slow for " } @else { "is working through a backlog in " } (name(worst)) }
-            p.muted {
-                (owner.client) " (" (owner.host) ") is connected and commits. To catch up, speed up its handler, or add "
-                @if group.members.len() < group.partitions.len() { "members." } @else { "partitions and members." }
+
+    let active =
+        owner(group, worst).filter(|it| it.is_connected && !it.revoking.contains(&name(worst)));
+
+    html! {
+        @match active {
+            Some(owner) if idle_ms.is_some_and(|ms| ms < STUCK_AFTER_MS) => {
+                strong {
+                    "The consumer "
+                    @if pace.is_some_and(|it| it <= 0.0) {
+                        "is too slow for "
+                    } @else {
+                        "is working through a backlog in "
+                    }
+                    (name(worst))
+                }
+                p.muted {
+                    (owner.client) " (" (owner.host)
+                    ") is connected and commits. To catch up, speed up its handler, or add "
+                    @if group.members.len() < group.partitions.len() {
+                        "members."
+                    } @else {
+                        "partitions and members."
+                    }
+                }
+            }
+            Some(owner) => {
+                @let position = format!("{}@{}", name(worst), worst.committed.unwrap_or(0));
+                strong { "The consumer is stuck at " (next_record(worst, &position)) }
+                p.muted {
+                    (owner.client) " (" (owner.host)
+                    ") is connected, but has committed nothing there"
+                    @if let Some(ms) = idle_ms { " for " (shown::age(ms)) }
+                    ". Its handler may hang or keep failing on that record: "
+                    "read its log, or reset the group past the record."
+                }
+            }
+            None => {
+                strong {
+                    "No consumer reads " (name(worst))
+                    @if let Some(stuck) = why(group, worst) { ": " (stuck.why) }
+                }
+                p.muted {
+                    "Start its service, or delete the group if it is no longer needed. "
+                    "A consumer that uses HTTP is not a member."
+                }
             }
         }
-        Some(owner) => {
-            strong { "The consumer is stuck at " (next_record(worst, &format!("{}@{}", name(worst), worst.committed.unwrap_or(0)))) }
-            p.muted {
-                (owner.client) " (" (owner.host) ") is connected, but has committed nothing there" @if let Some(ms) = idle_ms { " for " (shown::age(ms)) }
-                ". Its handler may hang or keep failing on that record: read its log, or reset the group past the record."
-            }
-        }
-        None => {
-            strong { "No consumer reads " (name(worst)) @if let Some(stuck) = why(group, worst) { ": " (stuck.why) } }
-            p.muted { "Start its service, or delete the group if it is no longer needed. A consumer that uses HTTP is not a member." }
-        }
-    } }
+    }
 }
 
 fn partition(group: &GroupDescription, it: &GroupPartition) -> Vec<Markup> {
     let position = it.committed.map_or_else(|| "none".to_owned(), shown::number);
+    let lag = match (it.lag, it.lag_ms) {
+        (Some(lag), Some(ms)) => groups::lag(lag, ms),
+        (Some(lag), None) => html! { (shown::number(lag)) },
+        (None, _) => shown::known(None),
+    };
+    let stuck = if is_behind(it) { why(group, it) } else { None };
+
     row![
         shown::link(&Url::topic(&it.topic).with("partitions", it.partition), &name(it)),
-        it.lag.map_or_else(
-            || shown::known(None),
-            |lag| it
-                .lag_ms
-                .map_or_else(|| html! { (shown::number(lag)) }, |ms| groups::lag(lag, ms))
-        ),
-        html! { @if it.lag > Some(0) { (next_record(it, &position)) } @else { span.mono { (position) } } },
+        lag,
+        html! {
+            @if it.lag > Some(0) {
+                (next_record(it, &position))
+            } @else {
+                span.mono { (position) }
+            }
+        },
         html! { span.mono { (shown::known(it.end.map(shown::number))) } },
-        html! { @if let Some(owner) = owner(group, it) { span data-tip=(owner.member_id) { (owner.client) } } @else { span.muted { "none" } } },
-        html! { @if let Some(stuck) = why(group, it).filter(|_| is_behind(it)) { (stuck.why) } },
+        html! {
+            @if let Some(owner) = owner(group, it) {
+                span data-tip=(owner.member_id) { (owner.client) }
+            } @else {
+                span.muted { "none" }
+            }
+        },
+        html! { @if let Some(stuck) = stuck { (stuck.why) } },
     ]
 }
 

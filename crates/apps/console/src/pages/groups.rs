@@ -17,13 +17,13 @@ const COMMIT_INTERVAL_MS: f64 = 5_000.0;
 
 pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
     let summary = Summary::all(viewer.client()).await?;
-    Reply::live(
-        "Groups",
-        html! {
-            (parts::header(None, "Groups", "quipu group list", html! { a.button href="/transactions" { "Transactions" } })) (parts::silent(&summary))
-            (listed(viewer, &summary, "TOPIC").await?)
-        },
-    )
+    let buttons = html! { a.button href="/transactions" { "Transactions" } };
+    let body = html! {
+        (parts::header(None, "Groups", "quipu group list", buttons))
+        (parts::silent(&summary))
+        (listed(viewer, &summary, "TOPIC").await?)
+    };
+    Reply::live("Groups", body)
 }
 
 /// One page of a summary's groups, with their trends. `topic` is for the example of an empty list.
@@ -31,15 +31,23 @@ pub(super) async fn listed(viewer: &Viewer, summary: &Summary, topic: &str) -> R
     if summary.groups.is_empty() {
         return Ok(table(summary, topic));
     }
+
     let is_wanted = parts::is_wanted(viewer);
     let mut names = Vec::from_iter(
         by_lag(summary).into_iter().map(|it| it.0).filter(|it| is_wanted(it)).cloned(),
     );
     let count = names.len();
     let pager = parts::paged(viewer, &mut names)?;
+
     Ok(html! {
-        div #tools .tools { (parts::name_filter(viewer, "Filter by name")) span.muted { (shown::counted(count, "group")) ", furthest behind first" } }
-        @if count > 0 { (table(&Summary::named(viewer.client(), &[], &names).await?, topic)) (pager) }
+        div #tools .tools {
+            (parts::name_filter(viewer, "Filter by name"))
+            span.muted { (shown::counted(count, "group")) ", furthest behind first" }
+        }
+        @if count > 0 {
+            (table(&Summary::named(viewer.client(), &[], &names).await?, topic))
+            (pager)
+        }
     })
 }
 
@@ -62,25 +70,36 @@ pub(super) fn table(summary: &Summary, topic: &str) -> Markup {
             &format!("quipu sub {topic} --group billing"),
         );
     }
+
     let rows = by_lag(summary).into_iter().map(|(name, group)| {
         let (tone, word) = state(group);
-        let topics = html! { (shown::list(group.topics.keys().take(3).map(|it| shown::topic(it)))) @if group.topics.len() > 3 { ", …" } };
-        let lag = if tone != Tone::Note { lag(group.lag, group.lag_ms) } else { shown::known(None) };
-        row![shown::group(name), tone.status(word), lag, chart::trend(&group.lags, current(group), 20.0), outlook(group), group.members, topics]
+        let topics = html! {
+            (shown::list(group.topics.keys().take(3).map(|it| shown::topic(it))))
+            @if group.topics.len() > 3 { ", …" }
+        };
+        let lag =
+            if tone != Tone::Note { lag(group.lag, group.lag_ms) } else { shown::known(None) };
+        row![
+            shown::group(name),
+            tone.status(word),
+            lag,
+            chart::trend(&group.lags, current(group), 20.0),
+            outlook(group),
+            group.members,
+            topics
+        ]
     });
-    parts::table(
-        "Groups",
-        &[
-            "Group",
-            "State|m",
-            "Lag and its age|num l",
-            "Trend|m wide",
-            "Catches up|m",
-            "Members|num s wide",
-            "Topics|wide",
-        ],
-        rows,
-    )
+
+    let columns = [
+        "Group",
+        "State|m",
+        "Lag and its age|num l",
+        "Trend|m wide",
+        "Catches up|m",
+        "Members|num s wide",
+        "Topics|wide",
+    ];
+    parts::table("Groups", &columns, rows)
 }
 
 pub(super) fn current(group: &GroupFigures) -> Option<f64> {
@@ -100,7 +119,14 @@ pub(super) fn state(group: &GroupFigures) -> (Tone, &'static str) {
 
 /// The unread records, and the age of the oldest.
 pub(super) fn lag(records: u64, ms: u64) -> Markup {
-    html! { span.lag.warning[records > 0 && ms >= STUCK_AFTER_MS] { (shown::number(records)) span.age { @if records > 0 { (shown::age(ms)) } } } }
+    html! {
+        span.lag.warning[records > 0 && ms >= STUCK_AFTER_MS] {
+            (shown::number(records))
+            span.age {
+                @if records > 0 { (shown::age(ms)) }
+            }
+        }
+    }
 }
 
 /// By how many records per second the lag has shrunk in the last minute. Zero if it is steady.
@@ -109,6 +135,7 @@ pub(super) fn pace(group: &GroupFigures) -> Option<f64> {
         group.lags.iter().rev().zip(0..5).skip(1).filter_map(|(lag, steps)| Some(((*lag)?, steps)));
     let now = group.lag as f64;
     let (then, steps) = recent.next_back().filter(|_| group.is_complete)?;
+
     let noise = 1.0 + COMMIT_INTERVAL_MS * now / group.lag_ms.max(1) as f64;
     // The newest point is on average half a step old.
     let seconds = (f64::from(steps) + 0.5) * STEP.as_secs_f64();
@@ -117,13 +144,17 @@ pub(super) fn pace(group: &GroupFigures) -> Option<f64> {
 
 /// When the lag will be zero, at that pace.
 pub(super) fn outlook(group: &GroupFigures) -> Markup {
-    html! { @match pace(group) {
-        _ if state(group).0 == Tone::Good => span.muted { "–" },
-        Some(pace) if pace > 0.0 => { "in " (shown::age(shown::whole(1e3 * group.lag as f64 / pace))) }
-        Some(pace) if pace < 0.0 => "no, lag grows",
-        Some(_) => "no, lag steady",
-        None => span.muted { "not known yet" },
-    } }
+    html! {
+        @match pace(group) {
+            _ if state(group).0 == Tone::Good => span.muted { "–" },
+            Some(pace) if pace > 0.0 => {
+                "in " (shown::age(shown::whole(1e3 * group.lag as f64 / pace)))
+            }
+            Some(pace) if pace < 0.0 => "no, lag grows",
+            Some(_) => "no, lag steady",
+            None => span.muted { "not known yet" },
+        }
+    }
 }
 
 #[cfg(test)]

@@ -62,10 +62,11 @@ impl Graph {
         {
             if graph.summary.topics.contains_key(it.topic.as_str()) {
                 graph.types.entry(it.topic.to_string()).or_default().insert(it.event_type);
-                if it.is_handler { &mut graph.handles } else { &mut graph.publishes }
-                    .insert((it.service, it.topic.to_string()));
+                let edges = if it.is_handler { &mut graph.handles } else { &mut graph.publishes };
+                edges.insert((it.service, it.topic.to_string()));
             }
         }
+
         // A group with another name than its service is recognised by its members.
         let services =
             BTreeSet::from_iter(graph.handles.iter().map(|(service, _)| service.clone()));
@@ -74,6 +75,7 @@ impl Graph {
         });
         let described =
             join_all(unnamed.take(SHOWN).map(|(name, _)| viewer.admin.describe_group(name))).await;
+
         for (name, group) in &graph.summary.groups {
             let members = described
                 .iter()
@@ -85,6 +87,7 @@ impl Graph {
             graph.handles.extend(group.topics.keys().map(|topic| (service.clone(), topic.clone())));
             graph.groups.entry(service.clone()).or_default().push(name.clone());
         }
+
         // A queue has no members, so it belongs to a service only if it has the same name.
         // The queues of a flow are one handler.
         for queue in queues::list(&viewer.client().queues(), None).await? {
@@ -93,6 +96,7 @@ impl Graph {
             graph.handles.insert((service.clone(), queue.topic.clone()));
             graph.queues.entry(service).or_default().push(queue);
         }
+
         for (topic, _) in super::dead_letters::topics(&graph.summary)
             .into_iter()
             .filter(|it| it.1 > 0)
@@ -103,12 +107,13 @@ impl Graph {
             {
                 let mut letters = Letters::open(viewer, topic).await?;
                 while let Some(next) = letters.next().await? {
-                    next.into_iter()
-                        .filter_map(|it| it.group)
-                        .for_each(|group| *graph.dead_letters.entry(group).or_default() += 1);
+                    for group in next.into_iter().filter_map(|it| it.group) {
+                        *graph.dead_letters.entry(group).or_default() += 1;
+                    }
                 }
             }
         }
+
         Ok(graph)
     }
 
@@ -136,12 +141,14 @@ impl Graph {
         } else {
             ("Handlers", &self.handles)
         };
+
         let mut rows = BTreeMap::<&str, Vec<usize>>::new();
         for (service, topic) in edges {
             if let Some(row) = topics.names.iter().position(|it| it == topic) {
                 rows.entry(service).or_default().push(row);
             }
         }
+
         let rate =
             |name: &str| rows[name].iter().map(|row| self.rate(topics.names[*row])).sum::<f64>();
         let mut names = Vec::from_iter(rows.keys().copied());
@@ -159,6 +166,7 @@ impl Graph {
             let handlers = self.services(Kind::Handlers, &topics);
             return vec![self.services(Kind::Publishers, &topics), topics, handlers];
         }
+
         let read = self.topics("Reads", self.handles.iter().filter(|it| it.0 == centre));
         let written =
             self.topics("Publishes to", self.publishes.iter().filter(|it| it.0 == centre));
@@ -175,47 +183,90 @@ impl Graph {
                     .join(", ");
             let rate =
                 shown::known(self.summary.topics.get(name).and_then(|it| it.rate).map(shown::rate));
-            return html! { div.entry.topic { p { (shown::topic(name)) span.muted.wide { (rate) } } p.muted { span { (types) } } } };
+            return html! {
+                div.entry.topic {
+                    p {
+                        (shown::topic(name))
+                        span.muted.wide { (rate) }
+                    }
+                    p.muted {
+                        span { (types) }
+                    }
+                }
+            };
         }
+
         let groups = self.groups.get(name).filter(|_| kind == Kind::Handlers).into_iter().flatten();
         let queues = self.queues.get(name).filter(|_| kind == Kind::Handlers).into_iter().flatten();
         let queue = queues.min_by_key(|it| it.state);
         let readers = BTreeSet::from_iter(groups.clone().chain(queue.map(|it| &it.queue)));
         let dead: usize = readers.into_iter().filter_map(|it| self.dead_letters.get(it)).sum();
         let worst = groups.map(|it| (it, &self.summary.groups[it])).max_by_key(|(_, it)| it.lag_ms);
-        html! { div.entry.centre[is_centre] {
-            p { (shown::link(&Url::service(name), name)) }
-            @if worst.is_some() || queue.is_some() { p {
-                @if let Some(it) = queue { a.wide[dead > 0] href=(Url::queue(&it.topic, &it.queue)) { (super::queues::state(it.state)) } }
-                @if let Some((group, figures)) = worst {
-                    @let (tone, word) = super::groups::state(figures);
-                    a.wide[dead > 0] href=(Url::group(group)) { (tone.status(if tone == Tone::Warning { format!("{} behind, {}", shown::number(figures.lag), shown::age(figures.lag_ms)) } else { word.to_owned() })) }
+
+        html! {
+            div.entry.centre[is_centre] {
+                p { (shown::link(&Url::service(name), name)) }
+                @if worst.is_some() || queue.is_some() {
+                    p {
+                        @if let Some(it) = queue {
+                            a.wide[dead > 0] href=(Url::queue(&it.topic, &it.queue)) {
+                                (super::queues::state(it.state))
+                            }
+                        }
+                        @if let Some((group, figures)) = worst {
+                            @let (tone, word) = super::groups::state(figures);
+                            a.wide[dead > 0] href=(Url::group(group)) {
+                                (tone.status(if tone == Tone::Warning {
+                                    format!(
+                                        "{} behind, {}",
+                                        shown::number(figures.lag),
+                                        shown::age(figures.lag_ms)
+                                    )
+                                } else {
+                                    word.to_owned()
+                                }))
+                            }
+                        }
+                        @if dead > 0 {
+                            a href="/dead-letters" {
+                                (Tone::Broken.status(shown::counted(dead, "dead letter")))
+                            }
+                        }
+                    }
                 }
-                @if dead > 0 { a href="/dead-letters" { (Tone::Broken.status(shown::counted(dead, "dead letter"))) } }
-            } }
-        } }
+            }
+        }
     }
 
     /// The lines between two columns, which are centred in a height of `rows`.
     fn lines(&self, left: &Column<'_>, right: &Column<'_>, rows: usize) -> Markup {
         let y = |column: &Column<'_>, name: &str| {
-            Some(
-                (rows - column.names.len()
-                    + 2 * column.names.iter().position(|it| *it == name)?
-                    + 1)
-                    * PITCH
-                    / 2,
-            )
+            let row = column.names.iter().position(|it| *it == name)?;
+            Some((rows - column.names.len() + 2 * row + 1) * PITCH / 2)
         };
         let is_read = left.kind == Kind::Topics;
-        html! { svg.edges viewBox={ "0 0 100 " (rows * PITCH) } height=(rows * PITCH) preserveAspectRatio="none" role="img" aria-label="Connections" {
-            @for (service, topic) in (if is_read { &self.handles } else { &self.publishes }) {
-                @let (from, to) = if is_read { (topic, service) } else { (service, topic) };
-                @if let (Some(start), Some(end)) = (y(left, from), y(right, to)) {
-                    path.idle[self.rate(topic) == 0.0] d=(format!("M0,{start}C50,{start} 50,{end} 100,{end}")) stroke-width=(format!("{:.1}", 1.25 + 2.0 * (1.0 + self.rate(topic)).log10())) data-tip={ (from) " → " (to) } {}
+        let edges = if is_read { &self.handles } else { &self.publishes };
+
+        html! {
+            svg.edges
+                viewBox={ "0 0 100 " (rows * PITCH) }
+                height=(rows * PITCH)
+                preserveAspectRatio="none"
+                role="img"
+                aria-label="Connections"
+            {
+                @for (service, topic) in edges {
+                    @let (from, to) = if is_read { (topic, service) } else { (service, topic) };
+                    @if let (Some(start), Some(end)) = (y(left, from), y(right, to)) {
+                        @let width = 1.25 + 2.0 * (1.0 + self.rate(topic)).log10();
+                        path.idle[self.rate(topic) == 0.0]
+                            d=(format!("M0,{start}C50,{start} 50,{end} 100,{end}"))
+                            stroke-width=(format!("{width:.1}"))
+                            data-tip={ (from) " → " (to) } {}
+                    }
                 }
             }
-        } }
+        }
     }
 }
 
@@ -227,21 +278,42 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
     let rows = columns.iter().map(|column| column.names.len()).max().unwrap_or(0);
     let (parent, title) =
         if centre.is_empty() { (None, "Map") } else { (Some(("Map", "/map")), centre.as_str()) };
-    Reply::page(
-        title,
-        Some(5),
-        html! {
-            (parts::header(parent, title, "quipu catalog build", "")) (parts::silent(&graph.summary))
-            @if columns.len() < 2 {
-                (parts::empty("map", "No connections are known", "A service appears here when it publishes or handles typed events, or reads as a group or from a queue.", "quipu sub TOPIC --group billing"))
-            } @else { div.map { @for (at, column) in columns.iter().enumerate() {
-                @if at > 0 { (graph.lines(&columns[at - 1], column, rows)) }
-                section {
-                    h2.label { (column.title) @if column.omitted > 0 { ", and " (shown::number(column.omitted)) " quieter ones" } }
-                    div { @for name in &column.names { (graph.entry(column.kind, name, *name == centre)) } }
+
+    let body = html! {
+        (parts::header(parent, title, "quipu catalog build", ""))
+        (parts::silent(&graph.summary))
+        @if columns.len() < 2 {
+            (parts::empty(
+                "map",
+                "No connections are known",
+                "A service appears here when it publishes or handles typed events, \
+                 or reads as a group or from a queue.",
+                "quipu sub TOPIC --group billing",
+            ))
+        } @else {
+            div.map {
+                @for (at, column) in columns.iter().enumerate() {
+                    @if at > 0 { (graph.lines(&columns[at - 1], column, rows)) }
+                    section {
+                        h2.label {
+                            (column.title)
+                            @if column.omitted > 0 {
+                                ", and " (shown::number(column.omitted)) " quieter ones"
+                            }
+                        }
+                        div {
+                            @for name in &column.names {
+                                (graph.entry(column.kind, name, *name == centre))
+                            }
+                        }
+                    }
                 }
-            } } }
-            p.progress { "Wider lines carry more events. Click a service to centre it. Services report their own names, and Kafka and HTTP producers are unknown." }
-        },
-    )
+            }
+        }
+        p.progress {
+            "Wider lines carry more events. Click a service to centre it. "
+            "Services report their own names, and Kafka and HTTP producers are unknown."
+        }
+    };
+    Reply::page(title, Some(5), body)
 }

@@ -32,34 +32,64 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
     let may_inspect = viewer.session.may("inspect").await;
     let described = Box::pin(tokio::time::timeout(BACKUP_WAIT, viewer.admin.describe_cluster()));
     let cluster = if may_inspect { described.await.ok().and_then(|it| it.ok()) } else { None };
+
     let without = if summary.silent.is_empty() {
         String::new()
     } else {
         format!(", without {}", named("node", &summary.silent))
     };
-    Reply::live(
-        "Overview",
-        html! {
-            (parts::header(None, "Overview", "quipu doctor", ""))
-            @if may_inspect {
-                // The parameter makes the script load the findings again as soon as a node fails or returns.
-                div #findings data-src=(Url::new("/findings").with_all("silent", &summary.silent)) data-every="15" data-lazy {
-                    (Tone::Note.notice(html! { strong { "Checking the cluster…" } p.muted { "Nodes, replicas, disks, clocks, groups and queues." } }))
+    let body = html! {
+        (parts::header(None, "Overview", "quipu doctor", ""))
+        @if may_inspect {
+            // The parameter makes the script load the findings again as soon as a node fails or returns.
+            div
+                #findings
+                data-src=(Url::new("/findings").with_all("silent", &summary.silent))
+                data-every="15"
+                data-lazy
+            {
+                (Tone::Note.notice(html! {
+                    strong { "Checking the cluster…" }
+                    p.muted { "Nodes, replicas, disks, clocks, groups and queues." }
+                }))
+            }
+        } @else {
+            (parts::silent(&summary))
+        }
+        (totals(&summary, cluster.as_ref()))
+        @if summary.topics.is_empty() {
+            (parts::empty(
+                "topics",
+                "No topics yet",
+                "Create a topic and publish an event. It appears here within seconds.",
+                "quipu topic create fees && quipu pub fees '{\"amount\":120}'",
+            ))
+        } @else {
+            div.columns {
+                @if let Some(traffic) = &summary.traffic {
+                    (chart::chart(
+                        &format!("Traffic in{without}"),
+                        &traffic.ins,
+                        traffic.bytes_in,
+                        shown::byte_rate,
+                    ))
+                    (chart::chart(
+                        &format!("Traffic out{without}"),
+                        &traffic.outs,
+                        traffic.bytes_out,
+                        shown::byte_rate,
+                    ))
                 }
-            } @else { (parts::silent(&summary)) }
-            (totals(&summary, cluster.as_ref()))
-            @if summary.topics.is_empty() {
-                (parts::empty("topics", "No topics yet", "Create a topic and publish an event. It appears here within seconds.", "quipu topic create fees && quipu pub fees '{\"amount\":120}'"))
-            } @else {
-                div.columns { @if let Some(traffic) = &summary.traffic {
-                    (chart::chart(&format!("Traffic in{without}"), &traffic.ins, traffic.bytes_in, shown::byte_rate))
-                    (chart::chart(&format!("Traffic out{without}"), &traffic.outs, traffic.bytes_out, shown::byte_rate))
-            } (dead_letters(&summary)) }
-                h2 { "Groups furthest behind" a href="/groups" { "All groups" } }
-                (groups::table(&behind, "TOPIC"))
-                }
-        },
-    )
+                (dead_letters(&summary))
+            }
+            h2 {
+                "Groups furthest behind"
+                a href="/groups" { "All groups" }
+            }
+            (groups::table(&behind, "TOPIC"))
+        }
+    };
+    Reply::live("Overview", body)
 }
 
 fn furthest_behind(summary: &Summary) -> Vec<String> {
@@ -75,23 +105,54 @@ fn totals(summary: &Summary, cluster: Option<&ClusterDescription>) -> Markup {
         .filter_map(|it| it.rate)
         .reduce(|a, b| a + b)
         .or_else(|| summary.topics.is_empty().then_some(0.0));
-    html! { div.figures.totals {
-        (figure("Topics", html! { a href="/topics" { (shown::number(summary.topics.len())) } }, shown::counted(topics().map(|it| it.partitions).sum::<u32>(), "partition")))
-        (figure("Records", complete(shown::number(topics().map(|it| it.records).sum::<u64>())), complete(text::bytes(topics().map(|it| it.bytes).sum()))))
-        (figure("Written", rate.map_or_else(|| shown::known(None), |it| complete(shown::rate(it))), "records"))
-        @if summary.has_all_groups {
-            (figure("Groups", html! { a href="/groups" { (shown::number(summary.groups.len())) } }, html! { @if behind > 0 { (Tone::Warning.status(format!("{behind} behind"))) } @else if summary.is_complete() { "none behind" } }))
-            (figure("Dead letters", html! { a href="/dead-letters" { (complete(shown::number(open))) } }, html! { @if open > 0 { (Tone::Broken.status("open")) } @else { "open" } }))
-        } @else { (figure("Groups", shown::known(None), "")) (figure("Dead letters", shown::known(None), "")) }
-        @if let Some(cluster) = cluster { (last_backup(cluster)) }
-    } }
+
+    let topics_link = html! { a href="/topics" { (shown::number(summary.topics.len())) } };
+    let partitions = shown::counted(topics().map(|it| it.partitions).sum::<u32>(), "partition");
+    let records = complete(shown::number(topics().map(|it| it.records).sum::<u64>()));
+    let size = complete(text::bytes(topics().map(|it| it.bytes).sum()));
+    let written = rate.map_or_else(|| shown::known(None), |it| complete(shown::rate(it)));
+
+    html! {
+        div.figures.totals {
+            (figure("Topics", topics_link, partitions))
+            (figure("Records", records, size))
+            (figure("Written", written, "records"))
+            @if summary.has_all_groups {
+                (figure(
+                    "Groups",
+                    html! { a href="/groups" { (shown::number(summary.groups.len())) } },
+                    html! {
+                        @if behind > 0 {
+                            (Tone::Warning.status(format!("{behind} behind")))
+                        } @else if summary.is_complete() {
+                            "none behind"
+                        }
+                    },
+                ))
+                (figure(
+                    "Dead letters",
+                    html! { a href="/dead-letters" { (complete(shown::number(open))) } },
+                    html! { @if open > 0 { (Tone::Broken.status("open")) } @else { "open" } },
+                ))
+            } @else {
+                (figure("Groups", shown::known(None), ""))
+                (figure("Dead letters", shown::known(None), ""))
+            }
+            @if let Some(cluster) = cluster { (last_backup(cluster)) }
+        }
+    }
 }
 
 fn last_backup(cluster: &ClusterDescription) -> Markup {
     let Some(last) = cluster.last_backup_ms else { return figure("Last backup", "never", "") };
     let age = u64::try_from(cluster.time_ms.saturating_sub(last)).unwrap_or(0);
-    let below =
-        html! { @if age > OVERDUE_MS { (Tone::Warning.status("overdue")) } @else { "ago" } };
+    let below = html! {
+        @if age > OVERDUE_MS {
+            (Tone::Warning.status("overdue"))
+        } @else {
+            "ago"
+        }
+    };
     figure("Last backup", shown::age(age), below)
 }
 
@@ -99,10 +160,24 @@ fn dead_letters(summary: &Summary) -> Markup {
     let open = Vec::from_iter(
         super::dead_letters::topics(summary).into_iter().filter(|(_, open)| *open > 0).take(SHOWN),
     );
-    html! { @if !open.is_empty() { figure.chart {
-        figcaption { span.label { "Open dead letters" } a href="/dead-letters" { "By error" } }
-        ul.pairs { @for (name, open) in open { li { (shown::link(&Url::dead_letters(name), name)) (Tone::Broken.status(shown::number(open))) } } }
-    } } }
+    html! {
+        @if !open.is_empty() {
+            figure.chart {
+                figcaption {
+                    span.label { "Open dead letters" }
+                    a href="/dead-letters" { "By error" }
+                }
+                ul.pairs {
+                    @for (name, open) in open {
+                        li {
+                            (shown::link(&Url::dead_letters(name), name))
+                            (Tone::Broken.status(shown::number(open)))
+                        }
+                    }
+                }
+            }
+        }
+    }
 }
 
 /// The findings of `quipu doctor`. Only the groups furthest behind are examined, so that the cost
@@ -115,6 +190,7 @@ pub(crate) async fn findings(viewer: &Viewer) -> Result<Reply> {
     };
     let (first, second) =
         futures::try_join!(Box::pin(sample(Duration::ZERO)), Box::pin(sample(SAMPLE_INTERVAL)))?;
+
     let mut findings = cluster::findings(&first, &second);
     // Between two close samples, a lag grows only at random. The last minute gives a steady result.
     findings.retain(|it| !["group-stuck", "group-without-members"].contains(&it.kind));
@@ -131,18 +207,33 @@ pub(crate) async fn findings(viewer: &Viewer) -> Result<Reply> {
         )
         .await,
     );
+
     findings.sort_by_key(|it| it.severity);
     for kind in QUEUE_KINDS {
         let mut places = 0..SHOWN;
         findings.retain(|it| it.kind != kind || places.next().is_some());
     }
+
     let worst = findings.first().filter(|it| it.severity != Severity::Note);
-    let others = &findings[usize::from(worst.is_some())..];
+    let others = if worst.is_some() { &findings[1..] } else { &findings[..] };
     Ok(Reply::Part(html! {
-        @if let Some(worst) = worst { (finding(worst)) } @else {
-            (Tone::Good.notice(html! { strong { "Healthy" } p.muted { (shown::counted(second.views.responses.len(), "node")) " up, and every partition has a leader." } }))
+        @if let Some(worst) = worst {
+            (finding(worst))
+        } @else {
+            (Tone::Good.notice(html! {
+                strong { "Healthy" }
+                p.muted {
+                    (shown::counted(second.views.responses.len(), "node"))
+                    " up, and every partition has a leader."
+                }
+            }))
         }
-        @if !others.is_empty() { details.more { summary { (shown::counted(others.len(), "other finding")) } @for other in others { (finding(other)) } } }
+        @if !others.is_empty() {
+            details.more {
+                summary { (shown::counted(others.len(), "other finding")) }
+                @for other in others { (finding(other)) }
+            }
+        }
     }))
 }
 
@@ -152,6 +243,7 @@ fn behind(name: &str, group: &GroupFigures) -> Option<Finding> {
         Some(..0.0) => (Severity::Warning, ", and its lag grows"),
         Some(_) | None => (Severity::Note, ""),
     };
+
     let what = format!("is {} behind{growth}", shown::age(group.lag_ms));
     let advice = if group.members == 0 {
         "it has no members: start its service, or delete the group"
@@ -168,6 +260,7 @@ pub(super) fn finding(finding: &Finding) -> Markup {
         Severity::Warning => Tone::Warning,
         Severity::Note => Tone::Note,
     };
+
     let url = match finding.place.split_once(' ') {
         Some(("group", name)) => Url::group(name),
         Some(("flow", name)) => Url::flow(name),
@@ -175,7 +268,15 @@ pub(super) fn finding(finding: &Finding) -> Markup {
         Some(("queue", _)) => Url::new("/queues"),
         _ => Url::new("/nodes"),
     };
+
     let is_predicate =
         ["has ", "is ", "does ", "responds "].iter().any(|verb| finding.what.starts_with(verb));
-    tone.notice(html! { strong.sentence { a href=(url) { (finding.place) } (if is_predicate { " " } else { ": " }) (finding.what.replace("this command", "the console")) } p.muted { (parts::sentence(&finding.advice)) } })
+    tone.notice(html! {
+        strong.sentence {
+            a href=(url) { (finding.place) }
+            (if is_predicate { " " } else { ": " })
+            (finding.what.replace("this command", "the console"))
+        }
+        p.muted { (parts::sentence(&finding.advice)) }
+    })
 }

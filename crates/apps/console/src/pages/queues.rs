@@ -35,11 +35,13 @@ pub(super) async fn listed(viewer: &Viewer, topic: Option<&str>) -> Result<Marku
         let text = "A queue shares records among receivers, and retries each record by itself.";
         return Ok(parts::empty("queues", "No queues yet", text, &line));
     }
+
     let is_wanted = parts::is_wanted(viewer);
     all.retain(|it| is_wanted(&it.queue));
     all.sort_by_key(|it| it.state.urgency());
     let count = all.len();
     let pager = parts::paged(viewer, &mut all)?;
+
     let rows = all.iter().map(|it| {
         let known = |text| shown::known(it.unavailable.is_empty().then_some(text));
         let count = |count: u64| known(shown::number(count));
@@ -55,14 +57,21 @@ pub(super) async fn listed(viewer: &Viewer, topic: Option<&str>) -> Result<Marku
             known(wait(&it.total))
         ]
     });
+
     let columns = [
         &["Queue|whole", "Topic|whole", "State|m", "Unsettled|num s"],
         &COLUMNS[2..5],
         &COLUMNS[6..],
     ];
     Ok(html! {
-        div #tools .tools { (parts::name_filter(viewer, "Filter by name")) span.muted { (shown::counted(count, "queue")) ", most urgent first" } }
-        @if count > 0 { (parts::table("Queues", &columns.concat(), rows)) (pager) }
+        div #tools .tools {
+            (parts::name_filter(viewer, "Filter by name"))
+            span.muted { (shown::counted(count, "queue")) ", most urgent first" }
+        }
+        @if count > 0 {
+            (parts::table("Queues", &columns.concat(), rows))
+            (pager)
+        }
     })
 }
 
@@ -89,13 +98,16 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
     {
         return Ok(Reply::Redirect(url));
     }
+
     let queue = named(viewer).await?;
     let Status { queue: name, topic, total, .. } = &queue;
     let url = |change| Url::new("/queues").join(name).join(change).with("topic", topic);
+    let to_reset = [format!("reset:{name}"), format!("subscribe:{topic}")];
     let buttons = html! {
         (viewer.button("Delete", "", &url("delete"), &[format!("forget:{name}")]).await)
-        (viewer.button("Reset", "primary", &url("reset"), &[format!("reset:{name}"), format!("subscribe:{topic}")]).await)
+        (viewer.button("Reset", "primary", &url("reset"), &to_reset).await)
     };
+
     let mut partitions = Vec::from_iter(&queue.partitions);
     let pager = parts::paged(viewer, &mut partitions)?;
     let partitions = partitions.iter().map(|it| {
@@ -105,45 +117,68 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
     let reasons = queue.reasons().map(|(state, count, why)| row![state, shown::number(count), why]);
     let known = |text| shown::known(queue.unavailable.is_empty().then_some(text));
     let line = format!("quipu queue describe {} --topic {topic}", shown::quoted(name));
-    Reply::live(
-        name,
-        html! {
-            (parts::header(Some(("Queues", "/queues")), name, &line, buttons))
-            @if let Some(gap) = queue.gap() { (Tone::Warning.notice(parts::sentence(&gap))) }
-            @for it in findings(&queue) { (Tone::Warning.notice(html! { strong { "The queue " (it.what) } p.muted { (parts::sentence(&format!("{}.", it.advice))) } })) }
-            div.figures {
-                (figure("State", state(queue.state), html! { "on " (shown::topic(topic)) }))
-                (figure("Unsettled", known(shown::number(total.unsettled)), "records"))
-                (figure("Locked", known(shown::number(total.locked)), "held by receivers"))
-                (figure("Wait", known(wait(total)), "of the oldest ready record"))
+
+    let body = html! {
+        (parts::header(Some(("Queues", "/queues")), name, &line, buttons))
+        @if let Some(gap) = queue.gap() {
+            (Tone::Warning.notice(parts::sentence(&gap)))
+        }
+        @for it in findings(&queue) {
+            (Tone::Warning.notice(html! {
+                strong { "The queue " (it.what) }
+                p.muted { (parts::sentence(&format!("{}.", it.advice))) }
+            }))
+        }
+        div.figures {
+            (figure("State", state(queue.state), html! { "on " (shown::topic(topic)) }))
+            (figure("Unsettled", known(shown::number(total.unsettled)), "records"))
+            (figure("Locked", known(shown::number(total.locked)), "held by receivers"))
+            (figure("Wait", known(wait(total)), "of the oldest ready record"))
+        }
+        @if total.unsettled > 0 {
+            h2 { "Why records wait" }
+            (parts::table("Reasons", &["State|m", "Records|num s", "Reason|lines"], reasons))
+        }
+        h2 { "Partitions" }
+        (parts::table("Partitions", &[&["Partition"][..], &COLUMNS].concat(), partitions))
+        (pager)
+        (oldest(&queue))
+        h2 { "Settings" }
+        dl {
+            @for [key, value] in queues::shown_settings(&queue.settings) {
+                dt { (key) }
+                dd.mono { (value) }
             }
-            @if total.unsettled > 0 { h2 { "Why records wait" } (parts::table("Reasons", &["State|m", "Records|num s", "Reason|lines"], reasons)) }
-            h2 { "Partitions" } (parts::table("Partitions", &[&["Partition"][..], &COLUMNS].concat(), partitions)) (pager)
-            (oldest(&queue))
-            h2 { "Settings" } dl { @for [key, value] in queues::shown_settings(&queue.settings) { dt { (key) } dd.mono { (value) } } }
-        },
-    )
+        }
+    };
+    Reply::live(name, body)
 }
 
 fn oldest(queue: &Status) -> Markup {
     let topic = &queue.topic;
     let entries = queue.oldest();
     let rows = entries.iter().map(|(partition, it)| {
+        let position = format!("{topic}/{partition}@{}", it.offset);
         row![
-            shown::record(
-                topic,
-                *partition,
-                it.offset,
-                format!("{topic}/{partition}@{}", it.offset)
-            ),
+            shown::record(topic, *partition, it.offset, position),
             it.condition(),
             it.deliveries,
-            html! { @if let Some(until) = &it.until { time datetime=(until) { (until) } } },
+            html! {
+                @if let Some(until) = &it.until {
+                    time datetime=(until) { (until) }
+                }
+            },
             it.holder.as_deref().unwrap_or_default(),
         ]
     });
+
     let columns = ["Record", "State|l", "Deliveries|num s", "Until", "Holder|wide"];
-    html! { @if !entries.is_empty() { h2 { "Oldest records" } (parts::table("Oldest records", &columns, rows)) } }
+    html! {
+        @if !entries.is_empty() {
+            h2 { "Oldest records" }
+            (parts::table("Oldest records", &columns, rows))
+        }
+    }
 }
 
 fn cells(figures: &Figures) -> Vec<Markup> {

@@ -37,62 +37,119 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
     let envelope = content.envelope();
     let letter = DeadLetter::read(record.clone());
     let mut tree = Tree { topic: Some(topic.clone()), left: SHOWN_BYTES };
-    let similar = viewer
-        .button(
-            "Publish similar",
-            "",
-            &topic.join("publish").with("at", &at),
-            &[format!("publish:{}", record.topic)],
-        )
-        .await;
+
+    let publish = topic.join("publish").with("at", &at);
+    let needs = [format!("publish:{}", record.topic)];
+    let similar = viewer.button("Publish similar", "", &publish, &needs).await;
     let (queues, groups, form) = futures::join!(
         Box::pin(queues(viewer, &record)),
         Box::pin(groups(viewer, &record)),
         Box::pin(form(viewer, content.value.as_ref()))
     );
-    Reply::page(
-        &at,
-        None,
-        html! { article #record {
+
+    let line = format!(
+        "quipu replay {} -p {} --from {} -n 1 -o json",
+        record.topic, record.partition, record.offset
+    );
+    let body = html! {
+        article #record {
             h1.mono { (shown::topic(&record.topic)) "/" (record.partition) "@" (record.offset) }
             div.buttons {
-                @if let Some(envelope) = &envelope { a.button href=(Url::trace(&envelope.correlation_id)) { (icon("trace")) "Trace" } }
-                (similar)
-                @if record.value.is_some() { a.button href=(Url::new("/record/value").with("at", &at)) download { (icon("download")) "Download" } }
-            }
-            @if let Some(error) = &letter.error { (Tone::Broken.notice(html! { strong { "Dead letter" } p { (shown::cut(error, 10 * SHORT_CHARS)) } })) }
-            dl {
-                dt { "Time" } dd.mono { (shown::time(record.timestamp)) }
-                @if let Some(key) = &content.key { dt { "Key" } dd.leaf.mono { (shown::cut(&key.text, SHORT_CHARS)) (tree.filter("key", &Json::new(&key.text).text())) } }
                 @if let Some(envelope) = &envelope {
-                    dt { "Type" } dd.leaf { (envelope.event_type) (tree.filter("type", &envelope.event_type)) }
-                    @if let Some(source) = &envelope.source { dt { "Source" } dd { (shown::link(&Url::service(source), source)) } }
+                    a.button href=(Url::trace(&envelope.correlation_id)) { (icon("trace")) "Trace" }
+                }
+                (similar)
+                @if record.value.is_some() {
+                    a.button href=(Url::new("/record/value").with("at", &at)) download {
+                        (icon("download")) "Download"
+                    }
+                }
+            }
+            @if let Some(error) = &letter.error {
+                (Tone::Broken.notice(html! {
+                    strong { "Dead letter" }
+                    p { (shown::cut(error, 10 * SHORT_CHARS)) }
+                }))
+            }
+            dl {
+                dt { "Time" }
+                dd.mono { (shown::time(record.timestamp)) }
+                @if let Some(key) = &content.key {
+                    dt { "Key" }
+                    dd.leaf.mono {
+                        (shown::cut(&key.text, SHORT_CHARS))
+                        (tree.filter("key", &Json::new(&key.text).text()))
+                    }
+                }
+                @if let Some(envelope) = &envelope {
+                    dt { "Type" }
+                    dd.leaf {
+                        (envelope.event_type)
+                        (tree.filter("type", &envelope.event_type))
+                    }
+                    @if let Some(source) = &envelope.source {
+                        dt { "Source" }
+                        dd { (shown::link(&Url::service(source), source)) }
+                    }
                 }
                 @if let Some(stream) = super::stores::stream_of(&record) {
                     @let store = letter.topic.as_deref().unwrap_or(&record.topic);
                     @match flows::of_topic(store).filter(|_| store.ends_with(".events")) {
-                        Some(flow) => { dt { "Instance" } dd { (shown::link(&Url::instance(flow, stream), &format!("{flow}/{stream}"))) } }
-                        None => { dt { "Stream" } dd { (shown::link(&Url::stream(store, stream), stream)) } }
+                        Some(flow) => {
+                            @let url = Url::instance(flow, stream);
+                            dt { "Instance" }
+                            dd { (shown::link(&url, &format!("{flow}/{stream}"))) }
+                        }
+                        None => {
+                            dt { "Stream" }
+                            dd { (shown::link(&Url::stream(store, stream), stream)) }
+                        }
                     }
                 }
-                @if let (Some(topic), Some(partition), Some(offset)) = (&letter.topic, letter.partition, letter.offset) {
-                    dt { "Original" } dd { (shown::record(topic, partition, offset, format!("{topic}/{partition}@{offset}"))) }
+                @if let (Some(topic), Some(partition), Some(offset)) =
+                    (&letter.topic, letter.partition, letter.offset)
+                {
+                    @let position = format!("{topic}/{partition}@{offset}");
+                    dt { "Original" }
+                    dd { (shown::record(topic, partition, offset, position)) }
                 }
             }
-            h2 { "Value" span.muted { (form) @if let Some(value) = &record.value { ", " (text::bytes(value.len() as u64)) } } }
-            @if let Some(value) = &content.value { (tree.whole(value, content.json())) }
-            @for readers in [groups, queues] { (readers.unwrap_or_else(|problem| parts::problem(&problem))) }
-            @if !record.headers.is_empty() {
-                h2 { "Headers" @if record.headers.len() > HEADERS_MAX { span.muted { "the first " (HEADERS_MAX) } } }
-                div.tree { @for header in record.headers.iter().take(HEADERS_MAX) {
-                    @let name = shown::cut(header.key(), SHORT_CHARS);
-                    @let value = header.value().map_or_else(|| "null".to_owned(), |it| readable(it));
-                    (tree.leaf(&name, &format!("header.{name}"), &shown::cut(&value, SHORT_CHARS), true))
-                } }
+            h2 {
+                "Value"
+                span.muted {
+                    (form)
+                    @if let Some(value) = &record.value {
+                        ", " (text::bytes(value.len() as u64))
+                    }
+                }
             }
-            (parts::command(&format!("quipu replay {} -p {} --from {} -n 1 -o json", record.topic, record.partition, record.offset)))
-        } },
-    )
+            @if let Some(value) = &content.value {
+                (tree.whole(value, content.json()))
+            }
+            @for readers in [groups, queues] {
+                (readers.unwrap_or_else(|problem| parts::problem(&problem)))
+            }
+            @if !record.headers.is_empty() {
+                h2 {
+                    "Headers"
+                    @if record.headers.len() > HEADERS_MAX {
+                        span.muted { "the first " (HEADERS_MAX) }
+                    }
+                }
+                div.tree {
+                    @for header in record.headers.iter().take(HEADERS_MAX) {
+                        @let name = shown::cut(header.key(), SHORT_CHARS);
+                        @let value =
+                            header.value().map_or_else(|| "null".to_owned(), |it| readable(it));
+                        @let text = shown::cut(&value, SHORT_CHARS);
+                        (tree.leaf(&name, &format!("header.{name}"), &text, true))
+                    }
+                }
+            }
+            (parts::command(&line))
+        }
+    };
+    Reply::page(&at, None, body)
 }
 
 pub(crate) async fn download(viewer: &Viewer) -> Result<Reply> {
@@ -110,19 +167,26 @@ fn readable(bytes: &[u8]) -> String {
 
 /// How the value was decoded.
 async fn form(viewer: &Viewer, value: Option<&Decoded>) -> Markup {
-    html! { @match value.map(|it| &it.form) {
-        None => "none: the record deletes its key",
-        Some(Form::Json) => "JSON",
-        Some(Form::Text) => "text",
-        Some(Form::Hex) => "binary, as hex",
-        Some(Form::Schema { id, format }) => {
-            (super::schemas::format_name(*format)) ", "
-            @match viewer.client().schemas().versions_of_id(*id).await.unwrap_or_default().first() {
-                Some(it) => a href=(Url::subject(&it.subject).with("version", it.version)) { (it.subject) " v" (it.version) },
-                None => { "schema " (id) }
+    html! {
+        @match value.map(|it| &it.form) {
+            None => "none: the record deletes its key",
+            Some(Form::Json) => "JSON",
+            Some(Form::Text) => "text",
+            Some(Form::Hex) => "binary, as hex",
+            Some(Form::Schema { id, format }) => {
+                (super::schemas::format_name(*format)) ", "
+                @let versions = viewer.client().schemas().versions_of_id(*id).await;
+                @match versions.unwrap_or_default().first() {
+                    Some(it) => {
+                        a href=(Url::subject(&it.subject).with("version", it.version)) {
+                            (it.subject) " v" (it.version)
+                        }
+                    }
+                    None => { "schema " (id) }
+                }
             }
         }
-    } }
+    }
 }
 
 /// Which groups have committed a position beyond the record.
@@ -132,17 +196,37 @@ async fn groups(viewer: &Viewer, record: &Record) -> Result<Markup> {
         join_all(groups.keys().take(GROUPS_MAX).map(|name| viewer.admin.fetch_offsets(name))).await;
     let failed = failed_groups(viewer, record).await?;
     let partition = TopicPartition::new(&*record.topic, record.partition);
-    Ok(html! { @if !groups.is_empty() {
-        h2 { "Groups" @if groups.len() > GROUPS_MAX { a href=(Url::topic(&record.topic).join("groups")) { "All " (groups.len()) } } }
-        ul.pairs { @for (name, stored) in groups.keys().zip(positions) { li { (shown::group(name))
-            @match stored.map(|all| all.get(&partition).is_some_and(|it| it.offset > record.offset)) {
-                _ if failed.contains(name) => a href=(Url::dead_letters(&format!("{}{TOPIC_SUFFIX}", record.topic))) { (Tone::Broken.status("dead letter")) },
-                Ok(true) => span data-tip="Handled, or stored as a dead letter. The trace shows which." { (Tone::Good.status("committed")) },
-                Ok(false) => (Tone::Note.status("waiting")),
-                Err(_) => (shown::known(None)),
+
+    let dead_letters = Url::dead_letters(&format!("{}{TOPIC_SUFFIX}", record.topic));
+    let tip = "Handled, or stored as a dead letter. The trace shows which.";
+
+    Ok(html! {
+        @if !groups.is_empty() {
+            h2 {
+                "Groups"
+                @if groups.len() > GROUPS_MAX {
+                    a href=(Url::topic(&record.topic).join("groups")) { "All " (groups.len()) }
+                }
             }
-        } } }
-    } })
+            ul.pairs {
+                @for (name, stored) in groups.keys().zip(positions) {
+                    li {
+                        (shown::group(name))
+                        @match stored.map(|all| {
+                            all.get(&partition).is_some_and(|it| it.offset > record.offset)
+                        }) {
+                            _ if failed.contains(name) => {
+                                a href=(dead_letters) { (Tone::Broken.status("dead letter")) }
+                            }
+                            Ok(true) => span data-tip=(tip) { (Tone::Good.status("committed")) },
+                            Ok(false) => (Tone::Note.status("waiting")),
+                            Err(_) => (shown::known(None)),
+                        }
+                    }
+                }
+            }
+        }
+    })
 }
 
 /// What the queues have done with the record.
@@ -151,15 +235,29 @@ async fn queues(viewer: &Viewer, record: &Record) -> Result<Markup> {
     let event_type = record.header(TYPE_HEADER).flatten().and_then(|it| str::from_utf8(it).ok());
     let mut all = queues::declared(&client, Some(&record.topic)).await?;
     all.retain(|it| queues::delivers(it, record, event_type));
+
     let first = all.iter().take(GROUPS_MAX);
     let states =
         join_all(first.map(|it| client.handling(it, record.partition, record.offset))).await;
-    Ok(html! { @if !all.is_empty() {
-        h2 { "Queues" @if all.len() > GROUPS_MAX { a href=(Url::topic(&record.topic).join("queues")) { "All " (all.len()) } } }
-        ul.pairs { @for (it, state) in all.iter().zip(states) { li {
-            (shown::queue(&it.topic, &it.name)) (state.map_or_else(|_| shown::known(None), |it| parts::handling(it.into())))
-        } } }
-    } })
+
+    Ok(html! {
+        @if !all.is_empty() {
+            h2 {
+                "Queues"
+                @if all.len() > GROUPS_MAX {
+                    a href=(Url::topic(&record.topic).join("queues")) { "All " (all.len()) }
+                }
+            }
+            ul.pairs {
+                @for (it, state) in all.iter().zip(states) {
+                    li {
+                        (shown::queue(&it.topic, &it.name))
+                        (state.map_or_else(|_| shown::known(None), |it| parts::handling(it.into())))
+                    }
+                }
+            }
+        }
+    })
 }
 
 /// The groups that have the record among the first open dead letters of its topic.
@@ -205,15 +303,31 @@ struct Tree {
 impl Tree {
     fn whole(&mut self, value: &Decoded, json: Option<Json<'_>>) -> Markup {
         html! {
-            @if let Some(why) = &value.schema_error { (Tone::Warning.notice(html! { "The schema was not applied: " (why) })) }
+            @if let Some(why) = &value.schema_error {
+                (Tone::Warning.notice(html! { "The schema was not applied: " (why) }))
+            }
             div.tree {
-                @if value.text.len() <= SHOWN_BYTES { button.close type="button" aria-label="Copy the value" data-tip="Copy the value" data-copy=(value.text) { (icon("copy")) } }
+                @if value.text.len() <= SHOWN_BYTES {
+                    button.close
+                        type="button"
+                        aria-label="Copy the value"
+                        data-tip="Copy the value"
+                        data-copy=(value.text)
+                    {
+                        (icon("copy"))
+                    }
+                }
                 @match json.filter(|it| !it.is_scalar()) {
                     Some(json) => (self.members(json, None, 0)),
                     None => pre { (self.take(&value.text)) },
                 }
             }
-            @if self.left == 0 { p.muted { "The value is longer." @if self.topic.is_some() { " Download it to see the rest." } } }
+            @if self.left == 0 {
+                p.muted {
+                    "The value is longer."
+                    @if self.topic.is_some() { " Download it to see the rest." }
+                }
+            }
         }
     }
 
@@ -229,6 +343,7 @@ impl Tree {
             if self.left == 0 {
                 return;
             }
+
             let name = shown::cut(name, SHORT_CHARS);
             let path = path.map_or_else(|| field_path(&name), |path| format!("{path}.{name}"));
             self.left = self.left.saturating_sub(path.len());
@@ -236,18 +351,40 @@ impl Tree {
                 let text = self.take(&member.text());
                 self.leaf(&name, &path, &text, member.is_string())
             } else {
-                html! { details open[depth < 3] { summary { (self.take(&name)) } (self.members(member, Some(&path), depth + 1)) } }
+                html! {
+                    details open[depth < 3] {
+                        summary { (self.take(&name)) }
+                        (self.members(member, Some(&path), depth + 1))
+                    }
+                }
             });
         });
-        html! { @if members.is_empty() && self.left > 0 { div.leaf { (self.take(&json.text())) } } @for member in members { (member) } }
+
+        html! {
+            @if members.is_empty() && self.left > 0 {
+                div.leaf { (self.take(&json.text())) }
+            }
+            @for member in members { (member) }
+        }
     }
 
     fn leaf(&self, name: &str, path: &str, text: &str, is_string: bool) -> Markup {
-        html! { div.leaf {
-            span.muted { (name) } span.literal[!is_string] { (text) }
-            (self.filter(path, text))
-            @if let Some(topic) = &self.topic { a.add href=(topic.with("col", path)) aria-label={ "Show " (path) " as a column" } data-tip="Show as a column" { (icon("column")) } }
-        } }
+        html! {
+            div.leaf {
+                span.muted { (name) }
+                span.literal[!is_string] { (text) }
+                (self.filter(path, text))
+                @if let Some(topic) = &self.topic {
+                    a.add
+                        href=(topic.with("col", path))
+                        aria-label={ "Show " (path) " as a column" }
+                        data-tip="Show as a column"
+                    {
+                        (icon("column"))
+                    }
+                }
+            }
+        }
     }
 
     fn filter(&self, path: &str, text: &str) -> Markup {
@@ -255,8 +392,17 @@ impl Tree {
             !text.is_empty() && !text.contains(|it: char| it.is_whitespace() || it == '"');
         let term =
             if is_plain { format!("{path} = {text}") } else { format!("{path} = \"{text}\"") };
-        html! { @if let Some(topic) = self.topic.as_ref().filter(|_| text.len() <= SHORT_CHARS) {
-            a.add href=(topic.with("q", term)) aria-label={ "Filter by " (path) } data-tip="Show only records with this value" { (icon("filter")) }
-        } }
+
+        html! {
+            @if let Some(topic) = self.topic.as_ref().filter(|_| text.len() <= SHORT_CHARS) {
+                a.add
+                    href=(topic.with("q", term))
+                    aria-label={ "Filter by " (path) }
+                    data-tip="Show only records with this value"
+                {
+                    (icon("filter"))
+                }
+            }
+        }
     }
 }

@@ -59,6 +59,7 @@ impl Row {
                 }
             });
         }
+
         for path in columns {
             content.at(path, &mut |text, is_string| {
                 if fields.iter().all(|it| it.0 != *path) {
@@ -66,6 +67,7 @@ impl Row {
                 }
             });
         }
+
         let [key, value] = [&content.key, &content.value]
             .map(|it| Some(shown::cut(&it.as_ref()?.text, CELL_CHARS)));
         let event_type = content.envelope().map(|it| it.event_type);
@@ -85,20 +87,31 @@ impl Row {
     }
 
     fn cells(&self, topic: &str, columns: &[String]) -> Vec<Markup> {
-        let cell = |column: &String| {
-            html! { @match column.as_str() {
-                "key" => (self.key.as_deref().unwrap_or_default()),
-                "type" => (self.event_type.as_deref().unwrap_or_default()),
-                _ if self.value.is_none() => span.muted { "(deleted)" },
-                "value" => (self.value.as_deref().unwrap_or_default()),
-                path => @match self.field(path) {
-                    Some((_, text, is_string)) => span.literal[!is_string] { (text) },
-                    // A record of another shape must not look empty.
-                    None if columns.iter().find(|it| !["key", "type"].contains(&it.as_str())) == Some(column) && columns.iter().all(|it| self.field(it).is_none()) => span.muted { (self.value.as_deref().unwrap_or_default()) },
-                    None => {}
-                },
-            } }
+        // A record of another shape must not look empty.
+        let shows_value = |column: &String| {
+            let first = columns.iter().find(|it| !["key", "type"].contains(&it.as_str()));
+            first == Some(column) && columns.iter().all(|it| self.field(it).is_none())
         };
+        let cell = |column: &String| {
+            html! {
+                @match column.as_str() {
+                    "key" => (self.key.as_deref().unwrap_or_default()),
+                    "type" => (self.event_type.as_deref().unwrap_or_default()),
+                    _ if self.value.is_none() => span.muted { "(deleted)" },
+                    "value" => (self.value.as_deref().unwrap_or_default()),
+                    path => {
+                        @match self.field(path) {
+                            Some((_, text, is_string)) => span.literal[!is_string] { (text) },
+                            None if shows_value(column) => {
+                                span.muted { (self.value.as_deref().unwrap_or_default()) }
+                            }
+                            None => {}
+                        }
+                    }
+                }
+            }
+        };
+
         let first = shown::record(topic, self.partition, self.offset, shown::time(self.time));
         [first]
             .into_iter()
@@ -117,6 +130,7 @@ fn automatic_columns(rows: &[Row]) -> Vec<String> {
             paths.push(path);
         }
     }
+
     // A field that repeats the key comes last.
     paths.sort_by_key(|path| {
         Reverse(
@@ -125,6 +139,7 @@ fn automatic_columns(rows: &[Row]) -> Vec<String> {
         )
     });
     paths.truncate(AUTOMATIC_COLUMNS);
+
     let fixed = [
         ("key", rows.iter().any(|it| it.key.is_some())),
         ("type", rows.iter().any(|it| it.event_type.is_some())),
@@ -134,27 +149,26 @@ fn automatic_columns(rows: &[Row]) -> Vec<String> {
 }
 
 pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
-    let (topic, _, head) =
-        super::topic::head(viewer, if viewer.has("live") { "sub" } else { "replay" }).await?;
+    let verb = if viewer.has("live") { "sub" } else { "replay" };
+    let (topic, _, head) = super::topic::head(viewer, verb).await?;
     let permission = format!("subscribe:{}", topic.name);
     if !viewer.session.may(&permission).await {
         let why = format!("Reading them needs the permission {permission}.");
-        return Reply::page(
-            &topic.name,
-            None,
-            html! { (head) (parts::empty("lock", "You may not read these records", &why, "")) },
-        );
+        let body = html! {
+            (head)
+            (parts::empty("lock", "You may not read these records", &why, ""))
+        };
+        return Reply::page(&topic.name, None, body);
     }
+
     let volume = Url::topic(&topic.name).join("volume").keep(&viewer.query, &VIEW);
-    Reply::page(
-        &topic.name,
-        None,
-        html! {
-            (head) (tools(viewer, topic.partitions.len()))
-            div #volume data-src=(volume) data-every=[viewer.has("live").then_some(15)] data-lazy {}
-            (step(viewer).await.unwrap_or_else(|problem| parts::problem(&problem)))
-        },
-    )
+    let body = html! {
+        (head)
+        (tools(viewer, topic.partitions.len()))
+        div #volume data-src=(volume) data-every=[viewer.has("live").then_some(15)] data-lazy {}
+        (step(viewer).await.unwrap_or_else(|problem| parts::problem(&problem)))
+    };
+    Reply::page(&topic.name, None, body)
 }
 
 pub(crate) async fn rows(viewer: &Viewer) -> Result<Reply> {
@@ -170,6 +184,7 @@ fn tools(viewer: &Viewer, partitions: usize) -> Markup {
     let terms = selection::terms(viewer);
     let chosen = viewer.text("partitions");
     let is_live = viewer.has("live");
+
     let ranges = (0..partitions)
         .step_by(PARTITIONS_MAX)
         .map(|first| format!("{first}-{}", partitions.min(first + PARTITIONS_MAX) - 1));
@@ -178,49 +193,104 @@ fn tools(viewer: &Viewer, partitions: usize) -> Markup {
     } else {
         [String::new()].into_iter().chain((0..partitions).map(|it| it.to_string())).collect()
     };
-    options.extend((!chosen.is_empty() && !options.contains(&chosen)).then(|| chosen.clone()));
+    if !chosen.is_empty() && !options.contains(&chosen) {
+        options.push(chosen.clone());
+    }
+
     let others = |term: &String| {
         viewer.url(&without(&["q"])).with_all("q", terms.iter().filter(|it| *it != term))
     };
-    html! { div.tools {
-        (time_menu(viewer))
-        form action=(viewer.path) data-submit {
-            (viewer.hidden(&without(&["partitions"])))
-            select name="partitions" aria-label="Partitions" { @for option in options {
-                option value=(option) selected[option == chosen] { @if option.is_empty() { "All partitions" } @else { "Partition " (option) } }
-            } }
+    let toggled =
+        viewer.url(&without(&["live", "until"])).with_all("live", (!is_live).then_some(1));
+
+    html! {
+        div.tools {
+            (time_menu(viewer))
+            form action=(viewer.path) data-submit {
+                (viewer.hidden(&without(&["partitions"])))
+                select name="partitions" aria-label="Partitions" {
+                    @for option in options {
+                        option value=(option) selected[option == chosen] {
+                            @if option.is_empty() {
+                                "All partitions"
+                            } @else {
+                                "Partition " (option)
+                            }
+                        }
+                    }
+                }
+            }
+            @for term in &terms {
+                a.chip href=(others(term)) aria-label={ "Remove the filter " (term) } {
+                    span { (term) }
+                    (icon("close"))
+                }
+            }
+            form.field.grow action=(viewer.path) {
+                (icon("filter"))
+                (viewer.hidden(&without(&[])))
+                input
+                    type="search"
+                    name="q"
+                    aria-label="Filter the records"
+                    autocomplete="off"
+                    placeholder="Any text, key = permit-1, or amount > 100";
+            }
+            a.button.on[is_live] href=(toggled) {
+                @if is_live {
+                    (icon("pause")) "Pause"
+                } @else {
+                    (icon("play")) "Live"
+                }
+            }
         }
-        @for term in &terms { a.chip href=(others(term)) aria-label={ "Remove the filter " (term) } { span { (term) } (icon("close")) } }
-        form.field.grow action=(viewer.path) {
-            (icon("filter")) (viewer.hidden(&without(&[])))
-            input type="search" name="q" aria-label="Filter the records" autocomplete="off" placeholder="Any text, key = permit-1, or amount > 100";
-        }
-        a.button.on[is_live] href=(viewer.url(&without(&["live", "until"])).with_all("live", (!is_live).then_some(1))) {
-            @if is_live { (icon("pause")) "Pause" } @else { (icon("play")) "Live" }
-        }
-    } }
+    }
 }
 
 fn time_menu(viewer: &Viewer) -> Markup {
-    let (from, until, kept) =
-        (viewer.text("from"), viewer.text("until"), without(&["from", "until"]));
+    let from = viewer.text("from");
+    let until = viewer.text("until");
+    let kept = without(&["from", "until"]);
     let range = RANGES.iter().find(|it| it.1 == from && until.is_empty());
-    html! { details.menu {
-        summary.button { (icon("clock")) @match (range, from.parse(), until.parse()) {
-            (Some(range), ..) => (range.0),
-            (_, Ok(Start::Timestamp(from)), Ok(End::Timestamp(until))) => { (shown::time(from)) " to " (shown::time(until)) }
-            _ => { @if !from.is_empty() { "From " (from) } @if !until.is_empty() { " until " (until) } }
-        } (icon("down")) }
-        div {
-            @for (label, from) in RANGES { a href=(viewer.url(&kept).with("from", from)) { (label) } }
-            form action=(viewer.path) {
-                (viewer.hidden(&kept))
-                label { "From" input name="from" value=(from) placeholder="2026-01-01T09:00Z, -2h or an offset"; }
-                label { "Until" input name="until" value=(until) placeholder="now"; }
-                button.button { "Apply" }
+
+    html! {
+        details.menu {
+            summary.button {
+                (icon("clock"))
+                @match (range, from.parse(), until.parse()) {
+                    (Some(range), ..) => (range.0),
+                    (_, Ok(Start::Timestamp(from)), Ok(End::Timestamp(until))) => {
+                        (shown::time(from)) " to " (shown::time(until))
+                    }
+                    _ => {
+                        @if !from.is_empty() { "From " (from) }
+                        @if !until.is_empty() { " until " (until) }
+                    }
+                }
+                (icon("down"))
+            }
+            div {
+                @for (label, from) in RANGES {
+                    a href=(viewer.url(&kept).with("from", from)) { (label) }
+                }
+                form action=(viewer.path) {
+                    (viewer.hidden(&kept))
+                    label {
+                        "From"
+                        input
+                            name="from"
+                            value=(from)
+                            placeholder="2026-01-01T09:00Z, -2h or an offset";
+                    }
+                    label {
+                        "Until"
+                        input name="until" value=(until) placeholder="now";
+                    }
+                    button.button { "Apply" }
+                }
             }
         }
-    } }
+    }
 }
 
 /// One step, and what the earlier steps of its page have counted.
@@ -241,12 +311,18 @@ async fn step(viewer: &Viewer) -> Result<Markup> {
     let mut rest = selection::extent(viewer).await?;
     let whole = rest.len();
     let is_live = viewer.has("live");
-    viewer.get("before")?.map(|it| rest.end_at(&it)).transpose()?;
+    if let Some(before) = viewer.get::<Cursor>("before")? {
+        rest.end_at(&before)?;
+    }
     let newer = whole - rest.len();
-    viewer.get("after")?.map(|it| rest.start_at(&it)).transpose()?;
+    if let Some(after) = viewer.get::<Cursor>("after")? {
+        rest.start_at(&after)?;
+    }
+
     let start = rest.ends();
     let size = rest.len();
     let found = viewer.get::<usize>("found")?.unwrap_or(0);
+
     let listed = |name| Vec::from_iter(viewer.query.values(name).take(COLUMNS_MAX));
     let mut automatic = listed("auto");
     let added = listed("col");
@@ -257,6 +333,7 @@ async fn step(viewer: &Viewer) -> Result<Markup> {
             .filter(|it| !["key", "type", "value"].contains(&it.as_str()))
             .cloned(),
     );
+
     let count = if is_live { ROWS } else { ROWS.saturating_sub(found) };
     let step =
         scan::newest(&mut rest, &viewer.session.decoder, &filter, count, |it| Row::new(it, &paths))
@@ -264,8 +341,10 @@ async fn step(viewer: &Viewer) -> Result<Markup> {
     if automatic.is_empty() {
         automatic = automatic_columns(&step.rows);
     }
+
     let columns =
         Vec::from_iter(automatic.iter().filter(|it| !added.contains(it)).chain(&added).cloned());
+
     let searched = viewer.get::<u64>("searched")?.unwrap_or(0).saturating_add(size - rest.len());
     let progress = Progress {
         rest,
@@ -275,6 +354,7 @@ async fn step(viewer: &Viewer) -> Result<Markup> {
         found: found.saturating_add(step.rows.len()),
         reached: step.reached,
     };
+
     let has_undecoded = step.has_undecoded || viewer.has("undecoded");
     let next = Url::topic(&viewer.name)
         .join("rows")
@@ -282,10 +362,19 @@ async fn step(viewer: &Viewer) -> Result<Markup> {
         .with_all("auto", &automatic)
         .with_all("undecoded", has_undecoded.then_some(1))
         .with("found", progress.found);
+
     let table = html! {
-        @if has_undecoded { (Tone::Warning.notice("The filter could not look into some values, because they could not be decoded. Their side panel says why.")) }
-        @if progress.found > 0 { (table(viewer, &columns, &added, &step.rows)) }
+        @if has_undecoded {
+            (Tone::Warning.notice(
+                "The filter could not look into some values, because they could not be decoded. \
+                 Their side panel says why.",
+            ))
+        }
+        @if progress.found > 0 {
+            (table(viewer, &columns, &added, &step.rows))
+        }
     };
+
     if is_live {
         live(viewer, &progress, size, &next, &table)
     } else {
@@ -298,16 +387,20 @@ fn table(viewer: &Viewer, columns: &[String], added: &[String], rows: &[Row]) ->
     let head = |(at, column): (usize, &String)| match column.as_str() {
         _ if added.contains(column) => {
             let url = url.with_all("col", added.iter().filter(|it| *it != column));
-            (
-                html! { a.mono href=(url) aria-label={ "Remove the column " (column) } { (column) (icon("close")) } },
-                "mono",
-            )
+            let label = html! {
+                a.mono href=(url) aria-label={ "Remove the column " (column) } {
+                    (column)
+                    (icon("close"))
+                }
+            };
+            (label, "mono")
         }
         "key" => (html! { "Key" }, "mono"),
         "type" => (html! { "Type" }, ""),
         "value" => (html! { "Value" }, "mono half"),
         _ => (html! { span.mono { (column) } }, if at < 3 { "mono" } else { "mono wide" }),
     };
+
     let heads = [(html! { "Time" }, "time")]
         .into_iter()
         .chain(columns.iter().enumerate().map(head))
@@ -331,15 +424,23 @@ fn live(
         |name, more| viewer.get::<u64>(name).map(|it| it.map_or(0, |it| it.saturating_add(more)));
     let arrived = total("arrived", size)?;
     let passed = total("passed", progress.rest.len())?;
-    Ok(
-        html! { section #results data-live data-next=(next.with("after", &progress.start).with("arrived", arrived).with("passed", passed)) {
-            p.progress { span.pulse {} span {
-                "Live: " (shown::counted(arrived, "new record"))
-                @if passed > 0 { ", of which " (shown::number(passed)) " arrived too fast to be shown" }
-            } }
+
+    let next = next.with("after", &progress.start).with("arrived", arrived).with("passed", passed);
+
+    Ok(html! {
+        section #results data-live data-next=(next) {
+            p.progress {
+                span.pulse {}
+                span {
+                    "Live: " (shown::counted(arrived, "new record"))
+                    @if passed > 0 {
+                        ", of which " (shown::number(passed)) " arrived too fast to be shown"
+                    }
+                }
+            }
             (table)
-        } },
-    )
+        }
+    })
 }
 
 fn paused(viewer: &Viewer, progress: &Progress, next: &Url, table: &Markup) -> Markup {
@@ -351,24 +452,66 @@ fn paused(viewer: &Viewer, progress: &Progress, next: &Url, table: &Markup) -> M
     // The address gets the start of the page, so that a reload or a link shows the same rows.
     let pinned = (is_first && (*found > 0 || next.is_some())).then(|| page.with("before", start));
     let is_filtered = !selection::terms(viewer).is_empty();
-    html! { section #results data-next=[&next] data-url=[pinned] {
-        @if *searched > 0 || *newer > 0 { p.progress {
-            @if next.is_some() { span.pulse {} }
-            span {
-                @if is_filtered { (shown::number(found)) " found in " (shown::counted(searched, "record")) } @else { (shown::counted(found, "record")) }
-                @if rest.is_empty() { ", and none is older" } @else if let Some(time) = reached { ", back to " (shown::time(*time)) }
+    let is_narrowed = ["from", "until", "partitions", "before"].iter().any(|it| viewer.has(it));
+
+    html! {
+        section #results data-next=[&next] data-url=[pinned] {
+            @if *searched > 0 || *newer > 0 {
+                p.progress {
+                    @if next.is_some() {
+                        span.pulse {}
+                    }
+                    span {
+                        @if is_filtered {
+                            (shown::number(found)) " found in " (shown::counted(searched, "record"))
+                        } @else {
+                            (shown::counted(found, "record"))
+                        }
+                        @if rest.is_empty() {
+                            ", and none is older"
+                        } @else if let Some(time) = reached {
+                            ", back to " (shown::time(*time))
+                        }
+                    }
+                    @if next.is_some() {
+                        button #stop .button.quiet type="button" { "Stop" }
+                    }
+                    a.end href=(page) {
+                        (icon("refresh"))
+                        @if is_first && *newer > 0 {
+                            (shown::counted(newer, "newer record"))
+                        } @else {
+                            "Newest"
+                        }
+                    }
+                    @if next.is_none() && !rest.is_empty() {
+                        a href=(page.with("before", rest.ends())) { "Older" }
+                    }
+                }
             }
-            @if next.is_some() { button #stop .button.quiet type="button" { "Stop" } }
-            a.end href=(page) { (icon("refresh")) @if is_first && *newer > 0 { (shown::counted(newer, "newer record")) } @else { "Newest" } }
-            @if next.is_none() && !rest.is_empty() { a href=(page.with("before", rest.ends())) { "Older" } }
-        } }
-        (table)
-        @if *found == 0 && rest.is_empty() {
-            @if is_filtered || ["from", "until", "partitions", "before"].iter().any(|it| viewer.has(it)) {
-                (parts::empty("filter", "No record matches", "Remove a filter, or widen the time range. A filter is a text, or a condition such as key = permit-1, with =, !=, < or >.", ""))
-            } @else {
-                (parts::empty("topics", "No records yet", "Publish one with the button above, or from a shell.", &format!("quipu pub {} '{{\"amount\":120}}'", viewer.name)))
+            (table)
+            @if *found == 0 && rest.is_empty() {
+                @if is_filtered || is_narrowed {
+                    (parts::empty(
+                        "filter",
+                        "No record matches",
+                        "Remove a filter, or widen the time range. A filter is a text, \
+                         or a condition such as key = permit-1, with =, !=, < or >.",
+                        "",
+                    ))
+                } @else {
+                    (parts::empty(
+                        "topics",
+                        "No records yet",
+                        "Publish one with the button above, or from a shell.",
+                        &format!("quipu pub {} '{{\"amount\":120}}'", viewer.name),
+                    ))
+                }
+            } @else if next.is_none() && !rest.is_empty() {
+                div.pager {
+                    a.button rel="next" href=(page.with("before", rest.ends())) { "Older records" }
+                }
             }
-        } @else if next.is_none() && !rest.is_empty() { div.pager { a.button rel="next" href=(page.with("before", rest.ends())) { "Older records" } } }
-    } }
+        }
+    }
 }

@@ -29,6 +29,7 @@ pub(crate) async fn list(viewer: &Viewer) -> Result<Reply> {
     subjects.retain(|it| is_wanted(&it.latest.subject));
     let count = subjects.len();
     let pager = parts::paged(viewer, &mut subjects)?;
+
     let rows = subjects.iter().map(|it| {
         let name = &it.latest.subject;
         let format = html! { span.count { (format_name(it.format)) } };
@@ -40,22 +41,34 @@ pub(crate) async fn list(viewer: &Viewer) -> Result<Reply> {
             it.latest.id
         ]
     });
+
     let register = viewer
         .button("Register schema", "primary", &Url::new("/register-schema"), &["create".to_owned()])
         .await;
-    Reply::page(
-        "Schemas",
-        Some(15),
-        html! {
-            (parts::header(None, "Schemas", "quipu schema list", register))
-            @if is_empty {
-                (parts::empty("schemas", "No schemas yet", "A schema describes the events of a topic or of a type, in Avro, Protobuf or JSON Schema.", "quipu schema register fees-value fee.avsc"))
-            } @else {
-                div #tools .tools { (parts::name_filter(viewer, "Filter by subject")) span.muted { (shown::counted(count, "subject")) } }
-                (parts::table("Subjects", &["Subject", "Format|l", "Compatibility|l", "Latest|num s", "Schema id|num s"], rows)) (pager)
+    let body = html! {
+        (parts::header(None, "Schemas", "quipu schema list", register))
+        @if is_empty {
+            (parts::empty(
+                "schemas",
+                "No schemas yet",
+                "A schema describes the events of a topic or of a type, \
+                 in Avro, Protobuf or JSON Schema.",
+                "quipu schema register fees-value fee.avsc",
+            ))
+        } @else {
+            div #tools .tools {
+                (parts::name_filter(viewer, "Filter by subject"))
+                span.muted { (shown::counted(count, "subject")) }
             }
-        },
-    )
+            (parts::table(
+                "Subjects",
+                &["Subject", "Format|l", "Compatibility|l", "Latest|num s", "Schema id|num s"],
+                rows,
+            ))
+            (pager)
+        }
+    };
+    Reply::page("Schemas", Some(15), body)
 }
 
 pub(crate) async fn subject(viewer: &Viewer) -> Result<Reply> {
@@ -64,6 +77,7 @@ pub(crate) async fn subject(viewer: &Viewer) -> Result<Reply> {
     let shown = schemas.version(name, viewer.get("version")?.unwrap_or(VersionAt::Latest)).await?;
     let versions = schemas.versions(name).await?;
     let settings = schemas.settings(Some(name)).await?.effective;
+
     let number = shown.version.version;
     let source = &shown.schema.source;
     let text = diff::readable(source);
@@ -74,6 +88,7 @@ pub(crate) async fn subject(viewer: &Viewer) -> Result<Reply> {
         }
         None => None,
     };
+
     let tabs = versions.iter().take(at + NEIGHBOURS).skip(at.saturating_sub(NEIGHBOURS)).rev();
     let tabs = tabs.map(|it| {
         (
@@ -82,40 +97,54 @@ pub(crate) async fn subject(viewer: &Viewer) -> Result<Reply> {
             it.version == number,
         )
     });
-    let register = viewer
-        .button(
-            "Check or register a version",
-            "primary",
-            &Url::new("/register-schema").with("subject", name),
-            &[],
-        )
-        .await;
-    Reply::page(
-        name,
-        None,
-        html! {
-            (parts::header(Some(("Schemas", "/schemas")), name, &format!("quipu schema show {}", shown::quoted(name)), register))
-            div.figures.compact {
-                (figure("Format", format_name(source.format), "")) (figure("Compatibility", settings.compatibility.name().to_lowercase(), "")) (figure("Schema id", shown.schema.id, ""))
-                @if !source.references.is_empty() {
-                    (figure("References", "", shown::list(source.references.iter().map(|it| shown::link(&Url::subject(&it.subject).with("version", it.version), &it.subject)))))
+
+    let url = Url::new("/register-schema").with("subject", name);
+    let register = viewer.button("Check or register a version", "primary", &url, &[]).await;
+    let line = format!("quipu schema show {}", shown::quoted(name));
+    let references = shown::list(source.references.iter().map(|it| {
+        shown::link(&Url::subject(&it.subject).with("version", it.version), &it.subject)
+    }));
+
+    let body = html! {
+        (parts::header(Some(("Schemas", "/schemas")), name, &line, register))
+        div.figures.compact {
+            (figure("Format", format_name(source.format), ""))
+            (figure("Compatibility", settings.compatibility.name().to_lowercase(), ""))
+            (figure("Schema id", shown.schema.id, ""))
+            @if !source.references.is_empty() {
+                (figure("References", "", references))
+            }
+        }
+        (parts::tabs("Versions", tabs))
+        div.columns {
+            section {
+                h2 {
+                    "Schema"
+                    button.button.quiet type="button" data-copy=(source.text) { "Copy" }
+                }
+                (lines(text.lines().map(|it| format!(" {it}")).collect()))
+            }
+            @if let Some(previous) = previous {
+                section {
+                    h2 { "Changes since v" (previous.version.version) }
+                    (lines(diff::changes(&diff::readable(&previous.schema.source), &text)))
                 }
             }
-            (parts::tabs("Versions", tabs))
-            div.columns {
-                section { h2 { "Schema" button.button.quiet type="button" data-copy=(source.text) { "Copy" } } (lines(text.lines().map(|it| format!(" {it}")).collect())) }
-                @if let Some(previous) = previous {
-                    section { h2 { "Changes since v" (previous.version.version) } (lines(diff::changes(&diff::readable(&previous.schema.source), &text))) }
-                }
-            }
-        },
-    )
+        }
+    };
+    Reply::page(name, None, body)
 }
 
 /// Lines that start with `+`, `-` or a space.
 pub(crate) fn lines(lines: Vec<String>) -> Markup {
-    html! { pre.code {
-        @for line in lines.iter().take(LINES_MAX) { span.good[line.starts_with('+')].broken[line.starts_with('-')] { (line) } }
-        @if lines.len() > LINES_MAX { span.muted { "… and " (shown::counted(lines.len() - LINES_MAX, "more line")) } }
-    } }
+    html! {
+        pre.code {
+            @for line in lines.iter().take(LINES_MAX) {
+                span.good[line.starts_with('+')].broken[line.starts_with('-')] { (line) }
+            }
+            @if lines.len() > LINES_MAX {
+                span.muted { "… and " (shown::counted(lines.len() - LINES_MAX, "more line")) }
+            }
+        }
+    }
 }

@@ -35,6 +35,7 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
             Reply::Redirect(url)
         });
     }
+
     let mut hits = Vec::from_iter(names(viewer).await?);
     hits.sort_by_key(|((name, _), _)| (*name != text, name.len()));
     let mut exact = hits.iter().filter(|((name, _), _)| *name == text);
@@ -44,18 +45,28 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
         _ if hits.is_empty() => return Ok(Reply::Redirect(Url::trace(&text))),
         _ => {}
     }
+
+    let limit = if is_suggestion { SUGGESTIONS } else { ROWS };
     let list = html! {
-        @for ((name, kind), (picture, url)) in hits.iter().take(if is_suggestion { SUGGESTIONS } else { ROWS }) { (hit(picture, name, kind, url)) }
-        @if !text.is_empty() { (hit("trace", &text, "event id, correlation id or key", &Url::trace(&text))) }
+        @for ((name, kind), (picture, url)) in hits.iter().take(limit) {
+            (hit(picture, name, kind, url))
+        }
+        @if !text.is_empty() {
+            (hit("trace", &text, "event id, correlation id or key", &Url::trace(&text)))
+        }
     };
     if is_suggestion {
         return Ok(Reply::Part(list));
     }
-    Reply::page(
-        "Search",
-        None,
-        html! { div.heading { h1 { "Search" } span.muted { (shown::counted(hits.len(), "name")) } } div.hits { (list) } },
-    )
+
+    let body = html! {
+        div.heading {
+            h1 { "Search" }
+            span.muted { (shown::counted(hits.len(), "name")) }
+        }
+        div.hits { (list) }
+    };
+    Reply::page("Search", None, body)
 }
 
 /// The icon and the page of each matching name and its kind.
@@ -70,13 +81,19 @@ async fn names(viewer: &Viewer) -> Result<BTreeMap<(String, String), (&'static s
         schemas.subjects(""),
         schemas.announcements()
     )?;
+
     let mut add = |name: &str, kind: &str, picture, url: &dyn Fn(&str) -> Url| {
         if is_wanted(name) {
             hits.insert((name.to_owned(), kind.to_owned()), (picture, url(name)));
         }
     };
-    summary.topics.keys().for_each(|name| add(name, "topic", "topics", &Url::topic));
-    summary.groups.keys().for_each(|name| add(name, "group", "groups", &Url::group));
+    for name in summary.topics.keys() {
+        add(name, "topic", "topics", &Url::topic);
+    }
+    for name in summary.groups.keys() {
+        add(name, "group", "groups", &Url::group);
+    }
+
     let text = viewer.text("q");
     for flow in summary.topics.keys().filter_map(|it| flows::of_topic(it)) {
         add(flow, "flow", "flows", &Url::flow);
@@ -84,23 +101,33 @@ async fn names(viewer: &Viewer) -> Result<BTreeMap<(String, String), (&'static s
             add(text.trim(), "instance", "flows", &|_| Url::instance(flow, key));
         }
     }
+
     for it in &queues {
         add(&it.name, &format!("queue of {}", it.topic), "queues", &|name| {
             Url::queue(&it.topic, name)
         });
     }
-    subjects.iter().for_each(|it| add(&it.latest.subject, "subject", "schemas", &Url::subject));
+    for it in &subjects {
+        add(&it.latest.subject, "subject", "schemas", &Url::subject);
+    }
     for it in announced.iter().map(|it| &it.announcement) {
         add(&it.service, "service", "map", &Url::service);
         add(&it.event_type, &format!("type in {}", it.topic), "filter", &|name| {
             Url::topic(it.topic.as_str()).with("q", format_args!("type = {name}"))
         });
     }
+
     Ok(hits)
 }
 
 fn hit(picture: &str, name: &str, kind: &str, url: &Url) -> Markup {
-    html! { a.hit href=(url) { (icon(picture)) span.mono { (name) } span.muted { (kind) } } }
+    html! {
+        a.hit href=(url) {
+            (icon(picture))
+            span.mono { (name) }
+            span.muted { (kind) }
+        }
+    }
 }
 
 /// For a text that is neither a name nor an id: the topics whose newest records contain it, and those
@@ -109,9 +136,11 @@ pub(super) async fn in_topics(viewer: &Viewer, text: &str) -> Result<Markup> {
     let topics = Summary::all(viewer.client()).await?.topics.into_iter();
     let mut topics = Vec::from_iter(topics.filter(|(_, it)| it.records > 0 || !it.is_complete));
     topics.sort_by_key(|(_, it)| it.records);
+
     let term = format!("\"{text}\"");
     let filter = Filter::parse(std::slice::from_ref(&term))?;
     let deadline = Instant::now() + SCAN_TIME;
+
     let mut found = Vec::new();
     let mut unsearched = Vec::new();
     let mut denied = 0;
@@ -122,9 +151,12 @@ pub(super) async fn in_topics(viewer: &Viewer, text: &str) -> Result<Markup> {
             denied += 1;
             continue;
         }
+
         let scan = async {
-            let mut extent =
-                has_time.then(|| Extent::of(viewer.client(), name, &[]))?.await.ok()?;
+            if !has_time {
+                return None;
+            }
+            let mut extent = Extent::of(viewer.client(), name, &[]).await.ok()?;
             let position =
                 |it: &Content<'_>| format!("{name}/{}@{}", it.record.partition, it.record.offset);
             let mut step = scan::newest(&mut extent, &viewer.session.decoder, &filter, 1, position)
@@ -145,10 +177,33 @@ pub(super) async fn in_topics(viewer: &Viewer, text: &str) -> Result<Markup> {
             )),
         }
     }
+
     Ok(html! {
-        @if !found.is_empty() { h2 { "Not an id, but a key or a text in" } div.hits { @for it in found { (it) } } }
-        @else if denied > 0 && denied == topics.len() { (parts::empty("lock", "You may not search events", "That needs the permission subscribe on their topic.", "")) }
-        @else { (parts::empty("search", "No event with this id was found", "No key or value that was searched contains it either.", "")) }
-        @if !unsearched.is_empty() { h2 { "Not searched to the end" } div.hits { @for it in unsearched.iter().rev().take(ROWS) { (it) } } }
+        @if !found.is_empty() {
+            h2 { "Not an id, but a key or a text in" }
+            div.hits {
+                @for it in found { (it) }
+            }
+        } @else if denied > 0 && denied == topics.len() {
+            (parts::empty(
+                "lock",
+                "You may not search events",
+                "That needs the permission subscribe on their topic.",
+                "",
+            ))
+        } @else {
+            (parts::empty(
+                "search",
+                "No event with this id was found",
+                "No key or value that was searched contains it either.",
+                "",
+            ))
+        }
+        @if !unsearched.is_empty() {
+            h2 { "Not searched to the end" }
+            div.hits {
+                @for it in unsearched.iter().rev().take(ROWS) { (it) }
+            }
+        }
     })
 }

@@ -34,11 +34,10 @@ pub(crate) async fn list(viewer: &Viewer) -> Result<Reply> {
     if all.is_empty() {
         let text = "A store keeps the events of each aggregate as a stream with revisions.";
         let line = "quipu topic create patients --config streams=on";
-        return Reply::live(
-            "Stores",
-            html! { (header) (parts::empty("stores", "No stores yet", text, line)) },
-        );
+        let empty = parts::empty("stores", "No stores yet", text, line);
+        return Reply::live("Stores", html! { (header) (empty) });
     }
+
     let is_wanted = parts::is_wanted(viewer);
     all.retain(|it| is_wanted(&it.name));
     let pager = parts::paged(viewer, &mut all)?;
@@ -51,13 +50,17 @@ pub(crate) async fn list(viewer: &Viewer) -> Result<Reply> {
             shown::known(figures.map(|it| text::bytes(it.bytes))),
         ]
     });
-    Reply::live(
-        "Stores",
-        html! {
-            (header) div #tools .tools { (parts::name_filter(viewer, "Filter by name")) }
-            @if !all.is_empty() { (parts::table("Stores", &["Store", "Written|num m", "Events|num m", "Size|num m"], rows)) (pager) }
-        },
-    )
+
+    let columns = ["Store", "Written|num m", "Events|num m", "Size|num m"];
+    let body = html! {
+        (header)
+        div #tools .tools { (parts::name_filter(viewer, "Filter by name")) }
+        @if !all.is_empty() {
+            (parts::table("Stores", &columns, rows))
+            (pager)
+        }
+    };
+    Reply::live("Stores", body)
 }
 
 pub(crate) async fn store(viewer: &Viewer) -> Result<Reply> {
@@ -65,14 +68,22 @@ pub(crate) async fn store(viewer: &Viewer) -> Result<Reply> {
     if !viewer.admin.describe_topic(name).await?.is_store() {
         return Ok(Reply::Redirect(Url::topic(name)));
     }
+
     let row = |it: &Content<'_>| {
         let record = it.record;
         let stream = stream_of(it.record)?;
-        let last = html! { @if record.is_stream_event() { (event_type(it)) } @else { (Tone::Note.status("deleted")) } };
+        let last = html! {
+            @if record.is_stream_event() {
+                (event_type(it))
+            } @else {
+                (Tone::Note.status("deleted"))
+            }
+        };
         let link = shown::link(&Url::stream(name, stream), stream);
         let head = shown::number(record.revision()?);
         Some((stream.to_owned(), row![link, head, last, shown::time(record.timestamp)]))
     };
+
     let mut extent = selection::extent(viewer).await?;
     let mut seen = BTreeSet::new();
     let decoder = &viewer.session.decoder;
@@ -80,17 +91,28 @@ pub(crate) async fn store(viewer: &Viewer) -> Result<Reply> {
     let rows = scan::newest(&mut extent, decoder, &all, NEWEST, row).await?.rows.into_iter();
     let rows = rows.flatten().filter_map(|(stream, row)| seen.insert(stream).then_some(row));
     let rows = Vec::from_iter(rows.take(ROWS));
+
     let records = html! { a.button href=(Url::topic(name)) { "All records" } };
-    Reply::page(
-        name,
-        None,
-        html! {
-            (parts::header(Some(("Stores", "/stores")), name, &format!("quipu stream read {name} STREAM"), records))
-            div #tools .tools { (parts::opener(&Url::store(name).join("stream"), "Open a stream by its name")) span.muted { "The streams of the newest events" } }
-            @if rows.is_empty() { (parts::empty("stores", "No streams yet", "The first event of a name creates its stream.", &format!("quipu stream append {name} 7f3a '{{}}' --type Created"))) }
-            @else { (parts::table("Streams", &["Stream", "Revision|num s", "Last event", "Time|time mono"], rows)) }
-        },
-    )
+    let line = format!("quipu stream read {name} STREAM");
+    let columns = ["Stream", "Revision|num s", "Last event", "Time|time mono"];
+    let body = html! {
+        (parts::header(Some(("Stores", "/stores")), name, &line, records))
+        div #tools .tools {
+            (parts::opener(&Url::store(name).join("stream"), "Open a stream by its name"))
+            span.muted { "The streams of the newest events" }
+        }
+        @if rows.is_empty() {
+            (parts::empty(
+                "stores",
+                "No streams yet",
+                "The first event of a name creates its stream.",
+                &format!("quipu stream append {name} 7f3a '{{}}' --type Created"),
+            ))
+        } @else {
+            (parts::table("Streams", &columns, rows))
+        }
+    };
+    Reply::page(name, None, body)
 }
 
 /// The stream of a record in a store.
@@ -114,6 +136,7 @@ pub(crate) async fn stream(viewer: &Viewer) -> Result<Reply> {
         let detail = format!("store {store} has no stream {name:?}");
         return Err(Problem::new(ErrorCode::InvalidStream, detail).status(StatusCode::NOT_FOUND));
     }
+
     let mut from =
         viewer.get("from")?.unwrap_or_else(|| head.saturating_sub(count - 1)).clamp(1, head);
     let read = |from| streams.read(store, &name, from, u32::try_from(ROWS).unwrap_or(0));
@@ -123,50 +146,77 @@ pub(crate) async fn stream(viewer: &Viewer) -> Result<Reply> {
         Ok(_) | Err(_) => None,
     };
     if let Some(first) = retained {
-        (from, page) = (first, read(first).await);
+        from = first;
+        page = read(first).await;
     }
+
     let events = page?.events;
     let url = Url::stream(store, &name);
     let last = events.last().and_then(Record::revision).unwrap_or(head);
     let schemas = viewer.session.decoder.resolve(&events).await;
     let line = format!("quipu stream read {store} {}", shown::quoted(&name));
-    Reply::page(
-        &name,
-        None,
-        html! {
-            (parts::header(Some((store, &Url::store(store).to_string())), &name, &line, ""))
-            div.beside {
-                section {
-                    h2 { "Events" span.muted { "revisions " (shown::number(last)) " to " (shown::number(from)) " of " (shown::number(head.max(last))) } }
-                    ol.timeline { @for record in events.iter().rev() { (event(&Content::new(record, &schemas))) } }
-                    nav.pager aria-label="Pages" {
-                        @if last < head { a.button href=(url.with("from", last + 1)) { "Newer events" } }
-                        @if retained.is_some() { span.muted { "Older events are no longer retained." } }
-                        @else if from > 1 { a.button href=(url.with("from", from.saturating_sub(count).max(1))) { "Older events" } a.button href=(url.with("from", 1)) { "First events" } }
+
+    let body = html! {
+        (parts::header(Some((store, &Url::store(store).to_string())), &name, &line, ""))
+        div.beside {
+            section {
+                h2 {
+                    "Events"
+                    span.muted {
+                        "revisions " (shown::number(last)) " to " (shown::number(from)) " of "
+                        (shown::number(head.max(last)))
                     }
                 }
-                section { (snapshot(viewer, &name, head).await) }
+                ol.timeline {
+                    @for record in events.iter().rev() {
+                        (event(&Content::new(record, &schemas)))
+                    }
+                }
+                nav.pager aria-label="Pages" {
+                    @if last < head {
+                        a.button href=(url.with("from", last + 1)) { "Newer events" }
+                    }
+                    @if retained.is_some() {
+                        span.muted { "Older events are no longer retained." }
+                    } @else if from > 1 {
+                        a.button href=(url.with("from", from.saturating_sub(count).max(1))) {
+                            "Older events"
+                        }
+                        a.button href=(url.with("from", 1)) { "First events" }
+                    }
+                }
             }
-        },
-    )
+            section { (snapshot(viewer, &name, head).await) }
+        }
+    };
+    Reply::page(&name, None, body)
 }
 
 fn event(content: &Content<'_>) -> Markup {
     let Record { topic, partition, offset, timestamp, .. } = content.record;
-    html! { li {
-        span.count { (content.record.revision().unwrap_or_default()) }
-        div {
-            p {
-                strong { (shown::record(topic, *partition, *offset, event_type(content))) } span.muted { (shown::time(*timestamp)) }
-                @if let Some(it) = content.envelope() {
-                    @if let Some(user) = &it.user { span.muted { "by " (user) } }
-                    @if let Some(tenant) = &it.tenant { span.muted.wide { "tenant " (tenant) } }
-                    a.button.quiet href=(Url::trace(&it.correlation_id)) { "Trace" }
+    html! {
+        li {
+            span.count { (content.record.revision().unwrap_or_default()) }
+            div {
+                p {
+                    strong { (shown::record(topic, *partition, *offset, event_type(content))) }
+                    span.muted { (shown::time(*timestamp)) }
+                    @if let Some(it) = content.envelope() {
+                        @if let Some(user) = &it.user {
+                            span.muted { "by " (user) }
+                        }
+                        @if let Some(tenant) = &it.tenant {
+                            span.muted.wide { "tenant " (tenant) }
+                        }
+                        a.button.quiet href=(Url::trace(&it.correlation_id)) { "Trace" }
+                    }
+                }
+                @if let Some(value) = &content.value {
+                    code { (shown::cut(&value.text, VALUE_CHARS)) }
                 }
             }
-            @if let Some(value) = &content.value { code { (shown::cut(&value.text, VALUE_CHARS)) } }
         }
-    } }
+    }
 }
 
 /// The console cannot compute the current state, because the fold is the application's code.
@@ -182,8 +232,12 @@ async fn snapshot(viewer: &Viewer, stream: &str, head: u64) -> Markup {
         }
     };
     let Some(record) = last else {
-        return html! { h2 { "Latest snapshot" } p.muted { (parts::sentence(&why)) } };
+        return html! {
+            h2 { "Latest snapshot" }
+            p.muted { (parts::sentence(&why)) }
+        };
     };
+
     let value = String::from_utf8_lossy(record.value.as_deref().unwrap_or_default());
     let [tag, revision, state] = ["tag", "revision", "state"].map(|name| {
         let mut found = String::new();
@@ -194,11 +248,18 @@ async fn snapshot(viewer: &Viewer, stream: &str, head: u64) -> Markup {
         });
         found
     });
+
+    let label = if tag.is_empty() { "(no tag)".to_owned() } else { shown::cut(&tag, 40) };
     html! {
-        h2 { "Latest snapshot" (shown::record(&store, record.partition, record.offset, if tag.is_empty() { "(no tag)".to_owned() } else { shown::cut(&tag, 40) })) }
+        h2 { "Latest snapshot" (shown::record(&store, record.partition, record.offset, label)) }
         @if let Ok(revision) = revision.parse::<u64>() {
-            p.progress { "At revision " (shown::number(revision)) ", " (shown::counted(head.saturating_sub(revision), "event")) " ago" }
+            p.progress {
+                "At revision " (shown::number(revision)) ", "
+                (shown::counted(head.saturating_sub(revision), "event")) " ago"
+            }
             (value_tree(&state))
-        } @else { p.muted { "It has no revision, so a load ignores it." } }
+        } @else {
+            p.muted { "It has no revision, so a load ignores it." }
+        }
     }
 }

@@ -25,6 +25,7 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
     if !(1..=ID_BYTES_MAX).contains(&id.len()) {
         return Err(Problem::invalid("id", format_args!("an id has 1 to {ID_BYTES_MAX} bytes")));
     }
+
     let mut report = search(viewer, SearchKey::CorrelationId(id.clone()), deadline).await?;
     if report.events.is_empty() {
         let is_complete = report.is_complete;
@@ -38,25 +39,34 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
             )));
         }
     }
-    Reply::page(
-        "Trace",
-        None,
-        html! {
-            (parts::header(Some(("Trace", "/search")), &id, &format!("quipu trace {} --since all", shown::quoted(&id)), ""))
-            @if !report.is_complete { (Tone::Warning.notice(incomplete(viewer, &report))) }
-            @if report.events.is_empty() { (super::search::in_topics(viewer, &id).await?) } @else { (events(viewer, &report.events).await) }
-            p.progress {
-                "Searched " (shown::counted(report.partitions_searched, "partition")) "."
-                @if report.topics_denied > 0 { " Left out: " (shown::counted(report.topics_denied, "topic")) " that you may not read." }
+
+    let line = format!("quipu trace {} --since all", shown::quoted(&id));
+    let body = html! {
+        (parts::header(Some(("Trace", "/search")), &id, &line, ""))
+        @if !report.is_complete {
+            (Tone::Warning.notice(incomplete(viewer, &report)))
+        }
+        @if report.events.is_empty() {
+            (super::search::in_topics(viewer, &id).await?)
+        } @else {
+            (events(viewer, &report.events).await)
+        }
+        p.progress {
+            "Searched " (shown::counted(report.partitions_searched, "partition")) "."
+            @if report.topics_denied > 0 {
+                " Left out: " (shown::counted(report.topics_denied, "topic"))
+                " that you may not read."
             }
-        },
-    )
+        }
+    };
+    Reply::page("Trace", None, body)
 }
 
 async fn search(viewer: &Viewer, key: SearchKey, deadline: Instant) -> Result<Report> {
     let since = selection::position::<Start>(viewer, "from")?
         .and_then(|it| it.timestamp(framework::wall()));
     let query = Query { key, since, topics: Vec::new(), limit: EVENTS_MAX };
+
     let findings = RefCell::new(Findings::default());
     match timeout_at(deadline, Box::pin(trace::run(&viewer.admin, &query, &findings))).await {
         Ok(searched) => searched?,
@@ -68,10 +78,19 @@ async fn search(viewer: &Viewer, key: SearchKey, deadline: Instant) -> Result<Re
 fn incomplete(viewer: &Viewer, report: &Report) -> Markup {
     html! {
         strong { "This trace is incomplete" }
-        @if report.stopped == Some(Stop::Limit) { p { "It has more than " (EVENTS_MAX) " events. The command shows more." } } @else {
-            p { a href=(viewer.url(&["id", "from"])) { "Search again" } ", which is faster the second time, or " a href=(viewer.url(&["id"]).with("from", "@-1h")) { "search only the last hour" } "." }
+        @if report.stopped == Some(Stop::Limit) {
+            p { "It has more than " (EVENTS_MAX) " events. The command shows more." }
+        } @else {
+            p {
+                a href=(viewer.url(&["id", "from"])) { "Search again" }
+                ", which is faster the second time, or "
+                a href=(viewer.url(&["id"]).with("from", "@-1h")) { "search only the last hour" }
+                "."
+            }
         }
-        @for problem in report.problems.iter().take(3) { p.muted { (problem.subject) ": " (problem.error) } }
+        @for problem in report.problems.iter().take(3) {
+            p.muted { (problem.subject) ": " (problem.error) }
+        }
     }
 }
 
@@ -80,6 +99,7 @@ async fn events(viewer: &Viewer, events: &[Event]) -> Markup {
     let after = |event: &Event| event.timestamp.get().abs_diff(first.get());
     let whole = events.iter().map(after).max().unwrap_or(0);
     let x = |event: &Event| format!("{:.1}%", 100.0 * after(event) as f64 / whole.max(1) as f64);
+
     let mut rows = Vec::new();
     for event in events {
         let cause = events.iter().find(|it| Some(&it.id) == event.causation_id.as_ref());
@@ -89,46 +109,86 @@ async fn events(viewer: &Viewer, events: &[Event]) -> Markup {
             event.offset,
             event.r#type.as_deref().unwrap_or("(no type)"),
         );
-        let tree = html! { div.branch {
-            @for _ in 0..event.depth.min(INDENT_MAX) { span.indent {} }
-            div { (name) " " span.muted { (event.note(|it| shown::cut(it, 40))) } p.muted {
-                @if let Some(source) = &event.source { (shown::link(&Url::service(source), source)) " to " } (shown::topic(&event.topic))
-            } }
-        } };
-        let axis = html! { svg.span aria-hidden="true" { line x1=(x(cause.unwrap_or(event))) x2=(x(event)) y1="50%" y2="50%" {} circle cx=(x(event)) cy="50%" r="5" {} } };
+        let tree = html! {
+            div.branch {
+                @for _ in 0..event.depth.min(INDENT_MAX) {
+                    span.indent {}
+                }
+                div {
+                    (name) " "
+                    span.muted { (event.note(|it| shown::cut(it, 40))) }
+                    p.muted {
+                        @if let Some(source) = &event.source {
+                            (shown::link(&Url::service(source), source)) " to "
+                        }
+                        (shown::topic(&event.topic))
+                    }
+                }
+            }
+        };
+
+        let axis = html! {
+            svg.span aria-hidden="true" {
+                line x1=(x(cause.unwrap_or(event))) x2=(x(event)) y1="50%" y2="50%" {}
+                circle cx=(x(event)) cy="50%" r="5" {}
+            }
+        };
         let groups = html! {
-            @for group in &event.groups { (state(viewer, event, group).await) }
-            @if event.groups_omitted > 0 { p.muted { "and " (event.groups_omitted) " more" } }
+            @for group in &event.groups {
+                (state(viewer, event, group).await)
+            }
+            @if event.groups_omitted > 0 {
+                p.muted { "and " (event.groups_omitted) " more" }
+            }
         };
         rows.push(row![tree, axis, format!("+{}", shown::age(after(event))), groups]);
     }
+
     let services = BTreeSet::from_iter(events.iter().filter_map(|it| it.source.as_ref()));
     let open = events
         .iter()
         .flat_map(|it| &it.groups)
         .filter(|it| it.dead_letter.as_ref().is_some_and(|it| !it.is_settled))
         .count();
+
+    let dead_letters = html! { @if open > 0 { (Tone::Broken.status(open)) } @else { "0" } };
+    let columns = ["Event|third lines", "Time", "After|num s", "Groups and queues|third lines"];
+
     html! {
         div.figures {
-            (figure("Events", events.len(), html! { "from " (shown::time(first)) })) (figure("Services", services.len(), "that published them"))
-            (figure("Duration", shown::age(whole), "first to last event")) (figure("Dead letters", html! { @if open > 0 { (Tone::Broken.status(open)) } @else { "0" } }, "open"))
+            (figure("Events", events.len(), html! { "from " (shown::time(first)) }))
+            (figure("Services", services.len(), "that published them"))
+            (figure("Duration", shown::age(whole), "first to last event"))
+            (figure("Dead letters", dead_letters, "open"))
         }
-        (parts::table("Events", &["Event|third lines", "Time", "After|num s", "Groups and queues|third lines"], rows))
+        (parts::table("Events", &columns, rows))
     }
 }
 
 async fn state(viewer: &Viewer, event: &Event, group: &Group) -> Markup {
     let name = &group.group;
     let link = if group.is_queue { shown::queue(&event.topic, name) } else { shown::group(name) };
-    html! { p.state { (link) @match &group.dead_letter {
-        None => (parts::handling(group.state)),
-        Some(letter) if letter.is_settled => (Tone::Note.status("dead letter, settled")),
-        Some(letter) => {
-            (Tone::Broken.status(if letter.is_unverified { "dead letter (unverified)" } else { "dead letter" }))
-            @let error = shown::cut(letter.error.as_deref().unwrap_or_default(), 500);
-            span.muted data-tip=(error) { (error) }
-            @let url = Url::dead_letters(&letter.topic).join("redrive").with("letters", format!("{}@{}", letter.partition, letter.offset));
-            (viewer.button("Redrive", "quiet", &url, &super::dead_letters::to_redrive(&event.topic)).await)
+    html! {
+        p.state {
+            (link)
+            @match &group.dead_letter {
+                None => (parts::handling(group.state)),
+                Some(letter) if letter.is_settled => (Tone::Note.status("dead letter, settled")),
+                Some(letter) => {
+                    (Tone::Broken.status(if letter.is_unverified {
+                        "dead letter (unverified)"
+                    } else {
+                        "dead letter"
+                    }))
+                    @let error = shown::cut(letter.error.as_deref().unwrap_or_default(), 500);
+                    span.muted data-tip=(error) { (error) }
+                    @let url = Url::dead_letters(&letter.topic)
+                        .join("redrive")
+                        .with("letters", format!("{}@{}", letter.partition, letter.offset));
+                    @let needs = super::dead_letters::to_redrive(&event.topic);
+                    (viewer.button("Redrive", "quiet", &url, &needs).await)
+                }
+            }
         }
-    } } }
+    }
 }

@@ -30,6 +30,7 @@ pub(super) fn of(instance: &Instance) -> Vec<Attempt<'_>> {
         let Some(step) = task.step.as_deref().filter(|_| task.purpose != Purpose::Reminder) else {
             continue;
         };
+
         // A task without a result ends when its step or the instance moves on.
         let moves_on = |it: &&Entry| it.event.step() == Some(step) || it.state != entry.state;
         let result = results.get(&Some(entry.revision)).copied();
@@ -46,6 +47,7 @@ pub(super) fn of(instance: &Instance) -> Vec<Attempt<'_>> {
             Some(FlowEvent::AttemptUnknown { error, .. }) => (Tone::Warning, Some(error.as_str())),
             Some(_) | None => (Tone::Note, None),
         };
+
         let is_undo = task.purpose == Purpose::Undo;
         let due = task.due.filter(|_| is_undo || task.purpose == Purpose::Run);
         let end = result.map_or(instance.now, |it| it.time).get();
@@ -74,6 +76,7 @@ impl Axis {
         let narrow = periods().map(length).filter(|it| *it <= longest).sum::<u64>() / 8 + 1;
         let width = |it| (if length(it) > longest { narrow } else { length(it) }) as f64;
         let whole = periods().map(width).sum::<f64>();
+
         let mut x = 0.0;
         let mut positions = BTreeMap::from_iter(times.first().map(|it| (*it, x)));
         for period in periods() {
@@ -90,20 +93,39 @@ impl Axis {
     pub(super) fn bars(&self, attempts: &[&Attempt<'_>]) -> Markup {
         let line = |class: &str, start: i64, end: i64, error: Option<&str>| {
             html! {
-                line class=(class) x1=(self.x(start)) x2=(self.x(end)) y1="50%" y2="50%"
-                    data-tip={ (shown::age(end.abs_diff(start))) @if let Some(error) = error { ": " (shown::cut(error, 200)) } } {}
+                line
+                    class=(class)
+                    x1=(self.x(start))
+                    x2=(self.x(end))
+                    y1="50%"
+                    y2="50%"
+                    data-tip={
+                        (shown::age(end.abs_diff(start)))
+                        @if let Some(error) = error { ": " (shown::cut(error, 200)) }
+                    } {}
             }
         };
-        html! { svg.span aria-hidden="true" {
-            @for (start, end) in &self.folds { (line("fold", *start, *end, None)) }
-            @for it in attempts { (line(it.tone.name(), it.start, it.end, it.error)) }
-        } }
+
+        html! {
+            svg.span aria-hidden="true" {
+                @for (start, end) in &self.folds {
+                    (line("fold", *start, *end, None))
+                }
+                @for it in attempts {
+                    (line(it.tone.name(), it.start, it.end, it.error))
+                }
+            }
+        }
     }
 
     pub(super) fn legend(&self) -> Markup {
         let lengths =
             Vec::from_iter(self.folds.iter().map(|(start, end)| shown::age(end.abs_diff(*start))));
-        html! { @if !lengths.is_empty() { p.progress { "Hatched periods are drawn narrow: " (lengths.join(", ")) "." } } }
+        html! {
+            @if !lengths.is_empty() {
+                p.progress { "Hatched periods are drawn narrow: " (lengths.join(", ")) "." }
+            }
+        }
     }
 }
 
