@@ -82,6 +82,7 @@ impl<'a> Run<'a> {
             outcome = Box::pin(self.attempts(source, &mut view)) => outcome,
             () = stop => Err(Error::Interrupted),
         };
+
         let Copier { repository, observer, run, uploaded, .. } = &self.copier;
         if let Some(view) = view {
             if outcome.is_err() {
@@ -90,6 +91,7 @@ impl<'a> Run<'a> {
                 observer.warn(&format!("the cluster did not record the backup's time: {error}"));
             }
         }
+
         // If one of these fails, the next run uploads more, or a later prune deletes the file.
         if outcome.is_err() && uploaded.lock().objects > 0 {
             let _ = tokio::time::timeout(LAST_SAVE_WAIT, self.save_progress()).await;
@@ -116,12 +118,14 @@ impl<'a> Run<'a> {
             let run = std::mem::replace(&mut self.copier.run, new_run_id());
             self.copier.repository.delete(Folder::Unfinished, &run).await?;
         };
+
         let mut points = 0;
         loop {
             points += 1;
             let (point, view) = source.begin(observer).await?;
             let pause = point.pause;
             let view = &*slot.insert(view);
+
             let copied = tokio::select! {
                 copied = Box::pin(self.copy(point, view)) => copied,
                 Err(error) = periodically(|| self.save_progress()) => Err(error),
@@ -149,6 +153,7 @@ impl<'a> Run<'a> {
         let empty =
             || Manifest { version: VERSION, cluster_id: repository.cluster, ..<_>::default() };
         *manifest.lock() = base.unwrap_or_else(empty);
+
         // From here on, the progress file protects the objects.
         self.save_progress().await?;
         if let Some((folder, name)) = file {
@@ -158,6 +163,7 @@ impl<'a> Run<'a> {
                 Ok(_) | Err(_) => return Ok(ControlFlow::Break(())),
             }
         }
+
         let inventory = repository.inventory().await?;
         for topic in &mut manifest.lock().topics {
             for (id, partition) in topic.ids().zip(&mut topic.partitions) {
@@ -174,6 +180,7 @@ impl<'a> Run<'a> {
         runs.sort_by_key(|(_, entry)| entry.modified);
         let runs: Vec<_> = runs.into_iter().map(|(run, _)| run).collect();
         let backups = backups.iter().copied().map(backup_name).collect();
+
         let mut found = Vec::new();
         for (folder, names) in [(Folder::Unfinished, runs), (Folder::Backups, backups)] {
             for name in names.into_iter().rev() {
@@ -198,15 +205,18 @@ impl<'a> Run<'a> {
         if point.manifest.cluster_id != repository.cluster {
             return Err(Error::InvalidResponse { what: "the id of another cluster".to_owned() });
         }
+
         for erasure in &point.erasures {
             if !manifest.lock().erased.contains(&erasure.into()) {
                 let saved = Erasure { findings: Vec::new(), ..erasure.clone() };
                 repository.save(Folder::Erasures, &erasure_name(erasure.into()), &saved).await?;
             }
         }
+
         plan::exclude(&mut point.manifest, self.exclude, *observer);
         plan::advance(&mut manifest.lock(), point, *observer);
         self.copier.fill(view).await?;
+
         let inventory = repository.inventory().await?;
         let damage = repository.damage_in(&manifest.lock(), &inventory).pop();
         damage.map_or(Ok(()), |damage| Err(Error::Vanished { url: damage.url }))
@@ -226,17 +236,21 @@ impl<'a> Run<'a> {
             taken_at = TimestampMs::new(newest.get() + 1);
             manifest.lock().taken_at = taken_at;
         }
+
         manifest.lock().check_complete().expect("every hole was filled");
         let name = backup_name(taken_at);
         let saving = repository.save(Folder::Backups, &name, &*manifest.lock());
         saving.await?;
+
         // A prune deletes the progress file and the objects of a run that was suspended for long.
         if repository.objects.head(&repository.path(Folder::Unfinished, run)).await?.is_none() {
             repository.delete(Folder::Backups, &name).await?;
             return Err(Error::Vanished { url: repository.url(Folder::Unfinished, run) });
         }
+
         let Uploaded { objects: uploaded_objects, bytes: uploaded_bytes, .. } = *uploaded.lock();
-        let (repository, summary) = ((*repository).clone(), Summary::from(&*manifest.lock()));
+        let repository = (*repository).clone();
+        let summary = Summary::from(&*manifest.lock());
         Ok(Created { repository, taken_at, summary, uploaded_objects, uploaded_bytes, pause })
     }
 

@@ -142,6 +142,7 @@ impl Manifest {
         struct Versioned {
             version: u32,
         }
+
         let manifest: Self =
             serde_json::from_slice(json).map_err(|error| match serde_json::from_slice(json) {
                 Ok(Versioned { version }) if version != VERSION => {
@@ -152,11 +153,12 @@ impl Manifest {
         if manifest.version != VERSION {
             return Err(InvalidManifest::Version(manifest.version));
         }
+
         let mut ids = BTreeSet::new();
         let mut names = BTreeSet::new();
         for Topic { id, name, partitions, .. } in &manifest.topics {
-            if !(ids.insert(id) && names.insert(name) && partitions.iter().all(Partition::is_valid))
-            {
+            let is_unique = ids.insert(id) && names.insert(name);
+            if !(is_unique && partitions.iter().all(Partition::is_valid)) {
                 let why =
                     format!("topic {name} is listed twice, or has invalid offsets or objects");
                 return Err(InvalidManifest::Malformed(why));
@@ -241,6 +243,7 @@ impl Partition {
                 && is_hex(&it.run, 16)
                 && is_hex(&it.sha256, 64)
         };
+
         self.log_start <= self.end
             && i64::try_from(self.end.get()).is_ok()
             && self.objects.iter().all(is_valid)

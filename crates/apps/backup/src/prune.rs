@@ -87,6 +87,7 @@ impl<'a> Prune<'a> {
                 Err(error) => return Err(error),
             }
         }
+
         let old = keep.expired(&backups, now).into_iter();
         let mut expired: Vec<_> = old.map(|time| (Folder::Backups, backup_name(time))).collect();
         for (run, entry) in repository.list(Folder::Unfinished).await? {
@@ -96,6 +97,7 @@ impl<'a> Prune<'a> {
                 expired.push((Folder::Unfinished, run));
             }
         }
+
         let erasures = repository.list(Folder::Erasures).await?.into_keys().collect();
         let read = expired.iter().cloned().collect();
         let mut prune = Self { repository, keep, now, backups, expired, read, unused, erasures };
@@ -123,12 +125,14 @@ impl<'a> Prune<'a> {
             repository.delete(file.0, &file.1).await?;
             self.read.remove(file);
         }
+
         // Since the plan, a run may have started from one of those files.
         self.spare_used().await?;
         let objects = self.old_objects().into_keys().map(|name| (Folder::Data, name));
         let marks = self.unused.marks.keys().map(|name| (Folder::Damaged, name));
         let erasures = self.erasures.iter().map(|name| (Folder::Erasures, name));
         let files: Vec<_> = objects.chain(marks).chain(erasures).collect();
+
         let mut done = 0;
         let total = files.len() as u64;
         let mut deletions = stream::iter(files)
@@ -138,6 +142,7 @@ impl<'a> Prune<'a> {
             done += 1;
             observer.progress(done, total);
         }
+
         let folder = repository.cluster.to_string();
         repository.objects.delete_partial(&folder, before(self.now, STOPPED_AFTER)).await?;
         Ok(self.summary())
@@ -169,10 +174,12 @@ impl<'a> Prune<'a> {
     async fn spare(&mut self, folder: Folder, name: &str) -> Result<()> {
         // This also spares files that no run has written.
         self.unused.data.retain(|object, _| Object::run_in(object).is_some_and(|run| run != name));
+
         let manifest = match self.repository.load(folder, name).await {
             Err(error) if error.is_not_found() => return Ok(()),
             loaded => loaded?,
         };
+
         for (_, id, object) in manifest.objects() {
             let name = object.name(id);
             self.unused.data.remove(&name);

@@ -57,6 +57,7 @@ impl PartitionReader {
             if let Some(batch) = self.batches.find(|it| it.header().end_offset() > self.from) {
                 return Ok(Some(self.erased(batch)));
             }
+
             let batches = match self.objects.as_slice().first() {
                 Some(object) => read_object(&self.repository, self.id, object).await?,
                 None if self.markers.is_empty() => return Ok(None),
@@ -110,6 +111,7 @@ fn batches(mut content: Bytes, object: &Object) -> Result<Vec<ValidatedBatch>, S
         next = batch.header().end_offset();
         batches.push(batch);
     }
+
     if next != object.end {
         return Err(format!("it ends at offset {next} instead of {}", object.end));
     }

@@ -67,12 +67,10 @@ impl Repository {
         let mut all = Self::all(&objects).await?;
         let mut known = Vec::new();
         for it in &all {
-            known.push(format!(
-                "{} (last backup {})",
-                it.cluster,
-                time_text(it.choose(None).await?)
-            ));
+            let newest = it.choose(None).await?;
+            known.push(format!("{} (last backup {})", it.cluster, time_text(newest)));
         }
+
         let location = objects.to_string();
         let known = known.join(", ");
         match (cluster, all.len()) {
@@ -131,6 +129,7 @@ impl Repository {
         for id in &manifest.erased {
             saved.remove(&erasure_name(*id));
         }
+
         let mut erasures = Vec::new();
         for name in saved.keys() {
             let json = self.document(Folder::Erasures, name).await?;
@@ -160,6 +159,7 @@ impl Repository {
             }
             Ok(manifest)
         });
+
         let url = self.url(folder, name);
         checked.map_err(|error| match error {
             InvalidManifest::Version(_) => Error::Unsupported { url, why: error.to_string() },
@@ -191,6 +191,7 @@ impl Repository {
                  --exclude"
             )),
         };
+
         let path = self.path(folder, name);
         let url = self.url(folder, name);
         async move {
@@ -205,10 +206,13 @@ impl Repository {
         let prefix = format!("{}/{name}/", self.cluster);
         let mut listing = self.objects.list(&prefix);
         let mut files = BTreeMap::new();
+
         while let Some(mut entry) = listing.try_next().await? {
             let path = std::mem::take(&mut entry.name);
             let name = path.strip_prefix(&prefix).and_then(|name| name.strip_suffix(suffix));
-            files.extend(name.map(|name| (name.to_owned(), entry)));
+            if let Some(name) = name {
+                files.insert(name.to_owned(), entry);
+            }
         }
         Ok(files)
     }

@@ -29,6 +29,7 @@ impl Repository {
                 TransactionResult::Abort
             }
         };
+
         let partitions = topics.iter_mut().flat_map(|topic| &mut topic.partitions);
         for partition in partitions.filter(|it| !it.checkpoint.is_empty()) {
             let mut state =
@@ -36,6 +37,7 @@ impl Repository {
                     let url = self.url(Folder::Backups, &backup_name(*taken_at));
                     Error::Unsupported { url, why: error.to_string() }
                 })?;
+
             if !state.open_transactions().is_empty() {
                 partition.markers =
                     state.end_transactions(result, partition.leader_epoch, *taken_at);
@@ -98,6 +100,7 @@ impl<'a> CommittedReader<'a> {
                     return Err(Error::DamagedObject { url, why: error.to_string() });
                 }
             };
+
             let mut reader =
                 PartitionReader::new(self.repository, self.id, self.partition, &Arc::default(), at);
             let page = reader.next().await?.and_then(|marker| marker.page()).unwrap_or_default();

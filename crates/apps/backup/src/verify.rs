@@ -97,6 +97,7 @@ impl Repository {
         let mut reads = stream::iter(manifest.objects())
             .map(|it| async move { (it, read_object(self, it.1, it.2).await.map(drop)) })
             .buffered(CONCURRENT_READS);
+
         let mut found = Vec::new();
         let mut done = 0;
         let total = manifest.bytes();
@@ -115,6 +116,7 @@ impl Repository {
             if let Err(error) = marked {
                 observer.warn(&format!("the next backup will not know this result: {error}"));
             }
+
             done += object.bytes;
             observer.progress(done, total);
         }
@@ -125,6 +127,7 @@ impl Repository {
     pub async fn listed(&self, observer: &dyn Observer) -> Result<Vec<Listed>> {
         let backups = self.backups().await?;
         let inventory = self.inventory().await?;
+
         let mut listed = Vec::new();
         for (done, &taken_at) in (0..).zip(&backups) {
             observer.progress(done, backups.len() as u64);

@@ -21,12 +21,8 @@ pub fn role(global: &Global, verb: RoleVerb) -> anyhow::Result<()> {
         RoleVerb::Set { name, allow, deny } => {
             let done =
                 format!("role {name} has {} allow and {} deny rules", allow.len(), deny.len());
-            change(
-                admin,
-                AccessChange::SetRole(Role { name, allow, deny, is_built_in: false }),
-                &done,
-            )
-            .await
+            let role = Role { name, allow, deny, is_built_in: false };
+            change(admin, AccessChange::SetRole(role), &done).await
         }
         RoleVerb::List => list(
             global,
@@ -59,6 +55,7 @@ pub fn user(global: &Global, verb: UserVerb) -> anyhow::Result<()> {
                 } else {
                     format!("the roles {}", roles.join(", "))
                 };
+
                 let user = User { name: name.clone(), roles, is_disabled: false };
                 let roles = user.roles.clone();
                 change(admin, AccessChange::SetUser(user), &format!("user {name} has {listed}"))
@@ -89,10 +86,12 @@ pub fn user(global: &Global, verb: UserVerb) -> anyhow::Result<()> {
                 (format!("user {name} is deleted"), AccessChange::DeleteUser(name))
             }
         };
+
         let (AccessChange::DisableUser(name) | AccessChange::DeleteUser(name)) = requested.clone()
         else {
             return change(admin, requested, &done).await;
         };
+
         // The list comes first, because the caller may be the user that is locked out.
         let mut left = descendants(admin, |it| it.creator.as_ref() == Some(&name)).await?;
         left.retain(|it| it.user != name);
@@ -191,6 +190,7 @@ pub fn access(global: &Global, verb: AccessVerb) -> anyhow::Result<()> {
             if global.output == Format::Json {
                 return output::json(&me);
             }
+
             let mut columns = vec![
                 ("principal", me.principal.clone()),
                 ("credential", me.credential.clone()),
@@ -221,6 +221,7 @@ pub fn access(global: &Global, verb: AccessVerb) -> anyhow::Result<()> {
                 Format::Raw => output::line(word)?,
                 Format::Table => output::line(&format!("{word}: {}", verdict.reason))?,
             }
+
             warn_if_open(admin).await;
             if verdict.is_allowed { Ok(()) } else { Err(Failure::with_code(DENIED, "")) }
         }
@@ -231,6 +232,7 @@ pub fn access(global: &Global, verb: AccessVerb) -> anyhow::Result<()> {
             denials.retain(|denial| since.is_none_or(|since| denial.last_ms >= since.get()));
             denials
                 .sort_by(|a, b| (&a.principal, &a.permission).cmp(&(&b.principal, &b.permission)));
+
             warn_if_open(admin).await;
             if !down_nodes.is_empty() {
                 output::note(&format!(
@@ -239,6 +241,7 @@ pub fn access(global: &Global, verb: AccessVerb) -> anyhow::Result<()> {
                     named("node", down_nodes)
                 ));
             }
+
             list(
                 global,
                 &denials,
@@ -266,6 +269,7 @@ fn show_new_token(global: &Global, token: Token, secret: &str) -> anyhow::Result
         document["token"] = secret.into();
         return output::json(&document);
     }
+
     let Token { id, user, expires_ms, .. } = token;
     output::note(&format!(
         "token {id} for {user}, expires: {}. It cannot be shown again.",

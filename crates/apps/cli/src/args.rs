@@ -124,6 +124,7 @@ impl Invocation {
         if matches.subcommand_name() == Some(help::CONNECTION) {
             return Self::of(["quipu", "help", help::CONNECTION]);
         }
+
         let mut invocation = Self::from_arg_matches(&matches)?;
         invocation.global.choose(&matches)?;
         unused::reject(&matches, invocation.global.output)?;
@@ -176,6 +177,7 @@ impl Global {
             let value = matches.get_one::<String>(name).filter(|_| is_typed)?;
             Some(format!("--{name} {}", quoted(value)))
         };
+
         self.typed = match (typed("servers"), typed("context")) {
             (Some(_), Some(_)) => {
                 let why = "--servers and --context both select a cluster: give only one";

@@ -81,12 +81,14 @@ async fn create(
 ) -> Result<()> {
     let client = connect::client(global).await?;
     let objects = Objects::open_or_create(location).await?;
+
     let bar = Bar::bytes("copying");
     let mut stop = Box::pin(quipu_client::stop_signal());
     let clock = Clock::system();
     let created =
         bar.during(quipu_backup::create(&client, objects, exclude, &bar, &mut stop)).await?;
     drop(bar);
+
     let taken_at = time(created.taken_at);
     let pause_ms = created.pause.as_secs_f64() * 1e3;
     match global.output {
@@ -99,11 +101,13 @@ async fn create(
             counted(created.uploaded_objects, "object"),
         ))?,
     }
+
     let mut document = document(&created.repository, created.taken_at, created.summary);
     document["uploaded_objects"] = created.uploaded_objects.into();
     document["uploaded_bytes"] = created.uploaded_bytes.into();
     document["pause_ms"] = pause_ms.into();
     document["pruned"] = Value::Null;
+
     if let Some(keep) = keep {
         // If this machine's clock is ahead of the cluster's, all earlier backups seem expired. So
         // the time is capped at the new backup's timestamp plus the time that has elapsed.
@@ -128,6 +132,7 @@ async fn list(global: &Global, source: &BackupLocation) -> Result<()> {
         Some(_) => vec![open(&source.location, source.cluster).await?],
         None => Repository::all(&Objects::open(&source.location).await?).await?,
     };
+
     let bar = Bar::count("reading manifests");
     let mut backups = Vec::new();
     for repository in &repositories {
@@ -136,6 +141,7 @@ async fn list(global: &Global, source: &BackupLocation) -> Result<()> {
     }
     drop(bar);
     backups.sort_by_key(|(_, it)| it.taken_at);
+
     if global.output == Format::Json {
         let documents = backups.iter().map(|(repository, it)| {
             let mut document = document(repository, it.taken_at, it.summary);
@@ -144,11 +150,13 @@ async fn list(global: &Global, source: &BackupLocation) -> Result<()> {
         });
         return output::json(&documents.collect::<Vec<_>>());
     }
+
     if backups.is_empty() {
         let objects = Objects::open(&source.location).await?;
         output::note(&Repository::no_backup(&objects).await.to_string());
         return Ok(());
     }
+
     let rows = backups.iter().map(|(repository, it)| {
         let state = match it.problem {
             None => "complete",
@@ -164,6 +172,7 @@ async fn list(global: &Global, source: &BackupLocation) -> Result<()> {
         ]
     });
     output::rows(global, &["backup", "cluster", "topics", "size", "state"], rows)?;
+
     let problems = backups.iter().filter_map(|(_, it)| it.problem.as_ref().map(Error::to_string));
     for problem in problems.collect::<BTreeSet<_>>() {
         output::note(&format!("warning: {problem}"));
@@ -178,21 +187,26 @@ async fn verify(
     thorough: bool,
 ) -> Result<()> {
     let repository = open(&source.location, source.cluster).await?;
-    let manifest = repository.manifest(repository.choose(at).await?).await?;
+    let chosen = repository.choose(at).await?;
+    let manifest = repository.manifest(chosen).await?;
     // A restore also reads the saved erasures, so check that they load.
     repository.later_erasures(&manifest).await?;
+
     let bar = Bar::bytes("verifying");
-    let damage = match thorough {
-        true => bar.during(repository.verify_contents(&manifest, &bar)).await?,
-        false => bar.during(repository.verify(&manifest)).await?,
+    let damage = if thorough {
+        bar.during(repository.verify_contents(&manifest, &bar)).await?
+    } else {
+        bar.during(repository.verify(&manifest)).await?
     };
     drop(bar);
+
     let taken_at = time(manifest.taken_at);
     let summary = Summary::from(&manifest);
     match global.output {
         Format::Json => {
             let mut document = document(&repository, manifest.taken_at, summary);
-            (document["read"], document["damage"]) = (thorough.into(), json!(damage));
+            document["read"] = thorough.into();
+            document["damage"] = json!(damage);
             output::json(&document)?;
         }
         Format::Raw => damage.iter().try_for_each(|it| output::line(&it.url))?,
@@ -212,6 +226,7 @@ async fn verify(
             output::table(&["partition", "offsets", "problem", "object"], rows)?;
         }
     }
+
     ensure!(
         damage.is_empty(),
         "backup {taken_at} has {}; run `quipu backup create`, which copies those offsets again if \
@@ -237,6 +252,7 @@ fn print_pruned(pruned: &Pruned, dry_run: bool) -> Result<()> {
         let line = |it: &TimestampMs| output::line(&format!("would delete backup {}", time(*it)));
         pruned.backups.iter().try_for_each(line)?;
     }
+
     let (deleted, kept) = if dry_run { ("would delete", "keep") } else { ("deleted", "kept") };
     output::line(&format!(
         "{deleted} {} and {} ({}), and {kept} {}",

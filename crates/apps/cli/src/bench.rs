@@ -27,6 +27,7 @@ pub fn run(global: &Global, args: BenchArgs) -> anyhow::Result<()> {
         let client = connect::client(global).await?;
         let topic = topic(&client, &args).await?;
         let addresses = nodes::addresses(args.node_metrics.as_deref())?;
+
         let outcome = measure(global, &load, &topic, &addresses).await;
         if args.topic.is_none() && !args.keep_topic {
             client.admin().delete_topic(&topic).await?;
@@ -46,6 +47,7 @@ fn parse(args: &BenchArgs) -> anyhow::Result<Load> {
     if record_bytes == 0 {
         return Err(Failure::usage("--record-bytes 0: a record has at least one byte"));
     }
+
     Ok(Load {
         acks,
         rate: args.rate,
@@ -64,6 +66,7 @@ async fn topic(client: &Client, args: &BenchArgs) -> anyhow::Result<String> {
     if let Some(topic) = &args.topic {
         return Ok(topic.clone());
     }
+
     let name = format!("bench-{}", uuid::Uuid::now_v7());
     let admin = client.admin();
     let create = |name: String| admin.create_topic(NewTopic::new(name).partitions(args.partitions));
@@ -88,6 +91,7 @@ async fn measure(
     for _ in 0..load.producers {
         clients.push(connect::client(global).await?);
     }
+
     let at_boundaries = async |before: Option<Counters>| -> anyhow::Result<Option<Counters>> {
         if addresses.is_empty() {
             return Ok(None);
@@ -95,6 +99,7 @@ async fn measure(
         let now = nodes::read(addresses).await?;
         Ok(Some(before.map_or(now, |before| now.since(before))))
     };
+
     let reading = match &load.header {
         Some(header) => {
             Some(reading::Reading::open(connect::client(global).await?, topic, header).await?)
@@ -115,6 +120,7 @@ fn report(
     let records_per_second = outcome.acked as f64 / seconds;
     let bytes = outcome.acked as f64 * load.record_bytes as f64;
     let quantile = |q: f64| outcome.latency_us.value_at_quantile(q) as f64 / 1000.0;
+
     let mut document = serde_json::json!({
         "partitions": args.partitions,
         "acks": args.acks,
@@ -136,6 +142,7 @@ fn report(
         },
         "generator_lag_p99_ms": outcome.lag_us.value_at_quantile(0.99) as f64 / 1000.0,
     });
+
     if let Some(latency_us) = &outcome.end_to_end_us {
         let quantile = |q: f64| latency_us.value_at_quantile(q) as f64 / 1000.0;
         document["end_to_end_ms"] = serde_json::json!({
@@ -147,6 +154,7 @@ fn report(
     if let Some(counters) = counters {
         document["nodes"] = counters.document(bytes, seconds);
     }
+
     if global.output == Format::Json {
         return output::json(&document);
     }

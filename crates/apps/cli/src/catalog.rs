@@ -41,12 +41,14 @@ pub fn run(global: &Global, verb: CatalogVerb) -> anyhow::Result<()> {
         let schemas = latest_schemas(&client.schemas()).await?;
         Ok(Catalog::new(topics.collect(), announcements, schemas))
     })?;
+
     let blocks = page::blocks(&catalog);
     let files = [
         write(&out, "asyncapi.json", &format!("{:#}\n", asyncapi::document(&catalog, &title)))?,
         write(&out, "catalog.md", &page::markdown(&title, &blocks))?,
         write(&out, "index.html", &page::html(&title, &blocks))?,
     ];
+
     let types = catalog.types.len();
     let topics = catalog.topics.len();
     if global.output == Format::Json {
@@ -62,11 +64,13 @@ async fn latest_schemas(schemas: &Schemas) -> anyhow::Result<BTreeMap<String, Ve
     let subjects = schemas.subjects("").await?;
     let total = u64::try_from(subjects.len()).ok();
     let bar = ProgressBar::with_draw_target(total, ProgressDrawTarget::stderr());
+
     let read = stream::iter(subjects).map(|subject| async move {
         let schema = schemas.by_id(subject.latest.id).await?;
         anyhow::Ok(VersionedSchema { version: subject.latest, schema })
     });
     let mut read = read.buffered(REQUESTS_MAX);
+
     let mut found = BTreeMap::new();
     let mut bytes = 0;
     while let Some(mut latest) = read.next().await.transpose()? {
@@ -78,6 +82,7 @@ async fn latest_schemas(schemas: &Schemas) -> anyhow::Result<BTreeMap<String, Ve
         bar.inc(1);
     }
     bar.finish_and_clear();
+
     if bytes > REGISTRY_BYTES_MAX {
         output::note("the schemas have more than 64 MiB, so the texts of some are omitted");
     }

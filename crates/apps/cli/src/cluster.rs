@@ -39,7 +39,8 @@ pub fn run(global: &Global, verb: ClusterVerb, restart: RollingRestart) -> anyho
                 show_moves(global, &dropped)
             }
             ClusterVerb::Rebalance { concurrency, no_wait, yes, .. } => {
-                rebalance(global, &admin().await?, concurrency, no_wait, yes).await
+                let flags = RebalanceFlags { concurrency, no_wait, yes };
+                rebalance(global, &admin().await?, flags).await
             }
             ClusterVerb::Scale(args) => scale::run(global, args).await,
             ClusterVerb::Export(args) => apply::export(global, &admin().await?, &args).await,
@@ -51,22 +52,28 @@ pub fn run(global: &Global, verb: ClusterVerb, restart: RollingRestart) -> anyho
     })
 }
 
-async fn rebalance(
-    global: &Global,
-    admin: &Admin,
+struct RebalanceFlags {
     concurrency: u32,
     no_wait: bool,
     yes: bool,
+}
+
+async fn rebalance(
+    global: &Global,
+    admin: &Admin,
+    RebalanceFlags { concurrency, no_wait, yes }: RebalanceFlags,
 ) -> anyhow::Result<()> {
     let preview = admin.preview_rebalance().await?;
     if preview.is_empty() {
         output::note("the cluster is balanced: nothing to move");
         return if global.output == Format::Json { show_moves(global, &[]) } else { Ok(()) };
     }
+
     if !yes {
         show_moves(global, &preview)?;
     }
     confirm("rebalance", yes, "moves the replicas of these shards")?;
+
     let moves = admin.rebalance(concurrency).await?;
     if yes {
         show_moves(global, &moves)?;
@@ -91,6 +98,7 @@ async fn info(global: &Global, admin: &Admin) -> anyhow::Result<()> {
     if global.output == Format::Raw {
         return output::line(&cluster.cluster_id);
     }
+
     let builds = Builds::collect(admin, &cluster.nodes).await;
     if global.output == Format::Json {
         let mut document = serde_json::to_value(&cluster)?;
@@ -100,6 +108,7 @@ async fn info(global: &Global, admin: &Admin) -> anyhow::Result<()> {
         document["build_mismatch"] = builds.mismatch().into();
         return output::json(&document);
     }
+
     info_tables(&cluster, &builds)?;
     if let Some(mismatch) = builds.mismatch() {
         output::note(&format!("warning: {mismatch}"));
@@ -115,6 +124,7 @@ fn info_tables(cluster: &ClusterDescription, builds: &Builds) -> anyhow::Result<
         output::counted(cluster.topics, "topic"),
         output::counted(cluster.partitions, "partition")
     ))?;
+
     let nodes = cluster.nodes.iter().map(|node| {
         let state = if node.is_alive { "alive" } else { "down" };
         let state = if node.state == "active" {
@@ -132,6 +142,7 @@ fn info_tables(cluster: &ClusterDescription, builds: &Builds) -> anyhow::Result<
         ]
     });
     output::table(&["node", "state", "address", "rack", "version", "build"], nodes)?;
+
     let shards = cluster.shards.iter().map(|shard| {
         vec![
             shard.shard.to_string(),

@@ -28,6 +28,7 @@ pub fn confirm(name: &str, yes: bool, what: &str) -> anyhow::Result<()> {
     if !std::io::stdin().is_terminal() {
         return Err(Failure::usage(format!("this {what}: pass --yes")));
     }
+
     output::note(&format!("this {what}. Type {name} to continue:"));
     let mut answer = String::new();
     std::io::stdin().lock().read_line(&mut answer)?;

@@ -67,11 +67,13 @@ pub fn block_on<T>(part: impl Future<Output = anyhow::Result<T>>) -> anyhow::Res
         .without_time()
         .with_target(false);
     let _ = told.try_init();
+
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .enable_all()
         .build()
         .context("start the runtime")?;
+
     let outcome = runtime.block_on(part);
     // A DNS lookup cannot be cancelled, and must not delay the exit.
     runtime.shutdown_timeout(Duration::from_millis(100));
@@ -117,6 +119,7 @@ pub async fn healthy(target: &Target, nodes: &[u64]) -> anyhow::Result<()> {
     let client = to(target).await?;
     let removed = client.admin().describe_cluster().await?.removed_nodes;
     let nodes = || nodes.iter().copied().filter(|node| !removed.contains(node));
+
     for node in nodes() {
         let cluster = client.admin().describe_cluster_at(NodeId::new(node)).await?;
         ensure!(cluster.is_healthy, "{}", cluster.problems.join("; "));

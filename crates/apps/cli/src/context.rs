@@ -98,11 +98,13 @@ fn overlay(upper: Security, lower: Security) -> Security {
 fn add(global: &Global, name: &str, servers: String) -> anyhow::Result<()> {
     check(&servers)?;
     reject_token_as_path(&global.credentials)?;
+
     let mut credentials = global.credentials.clone();
     let Credentials { tls_ca, tls_cert, tls_key, token_file, .. } = &mut credentials;
     for path in [tls_ca, tls_cert, tls_key, token_file].into_iter().flatten() {
         *path = std::path::absolute(&path)?;
     }
+
     let uses_tls = credentials.tls_ca.is_some() || servers.starts_with("quipus://");
     let credentials = Some(credentials).filter(|it| *it != Credentials::default());
     let mut entry = Entry { servers, cluster_id: None, credentials };
@@ -123,6 +125,7 @@ fn add(global: &Global, name: &str, servers: String) -> anyhow::Result<()> {
             }
         }
     }
+
     remember(name, entry)
 }
 
@@ -201,6 +204,7 @@ pub(crate) fn target(global: &Global) -> anyhow::Result<Target> {
         name.map(|name| contexts.contexts.get(name).cloned().ok_or_else(|| unknown(name)))
             .transpose()
     };
+
     let entry = match &global.servers {
         None => selected()?.unwrap_or_else(|| Entry::local(DEFAULT_SERVERS, None)),
         Some(servers) => {
@@ -215,6 +219,7 @@ pub(crate) fn target(global: &Global) -> anyhow::Result<Target> {
             }
         }
     };
+
     let saved = entry.target();
     let given = overlay(security(global.credentials.clone()), Security::from_env());
     Ok(Target { security: overlay(given, saved.security), ..saved })
@@ -237,6 +242,7 @@ fn list(global: &Global) -> anyhow::Result<()> {
     if global.output == Format::Raw {
         return contexts.contexts.keys().try_for_each(|name| output::line(name));
     }
+
     let rows = contexts.contexts.iter().map(|(name, entry)| {
         let mark = if contexts.current.as_ref() == Some(name) { "*" } else { "" };
         vec![mark.to_owned(), name.clone(), entry.servers.clone()]
@@ -267,6 +273,7 @@ fn save(contexts: &Contexts) -> anyhow::Result<()> {
     std::fs::create_dir_all(dir).with_context(|| {
         format!("create {} (XDG_CONFIG_HOME selects another directory)", dir.display())
     })?;
+
     let text = toml::to_string(contexts)?;
     quipu_disk::write_atomic(quipu_disk::real().as_ref(), &path, text.as_bytes())
         .with_context(|| format!("write {}", path.display()))

@@ -211,6 +211,7 @@ async fn each_chunk(
 ) -> anyhow::Result<usize> {
     let mut open = dead.open(&chosen.topic).await?;
     let bar = bar(size);
+
     let mut chunk = Vec::new();
     let mut count = 0;
     let mut passed_over = 0;
@@ -224,6 +225,7 @@ async fn each_chunk(
             }
             Some(letter) => letter?,
         };
+
         if !chosen.has(&letter) {
             continue;
         }
@@ -235,6 +237,7 @@ async fn each_chunk(
             passed_over += 1;
             continue;
         }
+
         chunk.push(letter);
         if chunk.len() == size {
             act(&chunk).await.map_err(|error| after(count, error))?;
@@ -247,6 +250,7 @@ async fn each_chunk(
         count += chunk.len();
     }
     bar.finish_and_clear();
+
     if passed_over > 0 {
         output::note(&format!(
             "{passed_over} dead letters were already redriven {REDRIVES_MAX} times and failed \
@@ -315,6 +319,7 @@ async fn show_one(global: &Global, printer: &Printer, letter: &DeadLetter) -> an
     };
     let error = letter.error.as_deref().unwrap_or("-");
     let metadata = std::collections::BTreeMap::from_iter(letter.metadata());
+
     match global.output {
         Format::Json => output::line(&serde_json::to_string(&Shown {
             failure: serde_json::json!({

@@ -31,6 +31,7 @@ pub fn run(global: &Global, args: &DoctorArgs, examine_dir: ExamineDir) -> anyho
     for finding in &mut findings {
         finding.advice = global.hint(&finding.advice);
     }
+
     report::print(global, &findings)?;
     let count = findings.iter().filter(|finding| finding.severity != Severity::Note).count();
     if count == 0 {
@@ -49,10 +50,12 @@ async fn examine(global: &Global, args: &DoctorArgs) -> anyhow::Result<Vec<Findi
         }
         Err(error) => return Err(error.into()),
     };
+
     let admin = client.admin();
     let first = Sample::take(&admin, None).await;
     tokio::time::sleep(interval).await;
     let second = Sample::take(&admin, None).await;
+
     match (first, second) {
         (Ok(first), Ok(second)) => {
             let mut findings = cluster::findings(&first, &second);
@@ -61,9 +64,9 @@ async fn examine(global: &Global, args: &DoctorArgs) -> anyhow::Result<Vec<Findi
             let builds = Builds::collect(&admin, responding).await;
             findings.extend(nodes::mixed_builds(&second.views, &builds));
             findings.extend(kafka::findings(&second.views).await);
-            findings.extend(
-                quipu_insight::doctor::flows::findings(&client, &second.queues, FLOWS_WAIT).await,
-            );
+            let of_flows =
+                quipu_insight::doctor::flows::findings(&client, &second.queues, FLOWS_WAIT).await;
+            findings.extend(of_flows);
             findings.sort_by_key(|it| it.severity);
             Ok(findings)
         }

@@ -37,6 +37,7 @@ async fn start(global: &Global, client: &Client, args: EraseArgs) -> anyhow::Res
         NewErasure { keys, topics: args.topics, ticket: args.ticket, validate_only: true };
     let ErasureReceipt { keys, topics, .. } = admin.start_erasure(request.clone()).await?;
     let mut keys = counted(keys, "key");
+
     if !args.hex {
         let encoded = encoded_keys(client, &topics, &request.keys).await?;
         if !encoded.is_empty() {
@@ -45,16 +46,19 @@ async fn start(global: &Global, client: &Client, args: EraseArgs) -> anyhow::Res
             admin.start_erasure(request.clone()).await.with_context(|| format!("erase {keys}"))?;
         }
     }
+
     if args.dry_run {
         output::note(&format!(
             "{keys} would be erased from these topics; nothing was changed (--dry-run)"
         ));
         return output::list(global, &topics, &["topic"], |it| vec![it.clone()]);
     }
+
     let what = format!("permanently removes all events of {keys} from {}", topics.join(", "));
     confirm("erase", args.yes, &what)?;
     // A topic that starts to match a pattern meanwhile was not confirmed.
-    let id = admin.start_erasure(NewErasure { topics, validate_only: false, ..request }).await?.id;
+    let confirmed = NewErasure { topics, validate_only: false, ..request };
+    let id = admin.start_erasure(confirmed).await?.id;
     output::note(&format!("erasure {id} has started"));
     show(global, client, id, args.wait).await
 }
@@ -76,6 +80,7 @@ async fn encoded_keys(
             versions => ids.extend(versions?.iter().map(|it| it.id)),
         }
     }
+
     let decoder = Decoder::new(client);
     let mut encoded = Vec::new();
     for id in ids {
@@ -93,6 +98,7 @@ fn keys(args: &EraseArgs) -> anyhow::Result<Vec<Bytes>> {
             return Err(Failure::usage(format!("{} exceeds 4 MiB: split it", path.display())));
         }
     }
+
     // Spreadsheets write a byte order mark, with which the first key would match nothing.
     let lines = text.trim_start_matches('\u{feff}').lines().filter(|it| !it.is_empty());
     let parse = |(key, number): (&str, usize)| {
@@ -123,6 +129,7 @@ async fn show(global: &Global, client: &Client, id: u64, wait: bool) -> anyhow::
         };
         waiting::wait_until_done(|| admin.erasure(id), left).await?;
         receipt = admin.erasure(id).await?;
+
         let changed: Vec<_> = receipt
             .topics
             .iter()
@@ -136,11 +143,13 @@ async fn show(global: &Global, client: &Client, id: u64, wait: bool) -> anyhow::
             )));
         }
     }
+
     match global.output {
         Format::Json => output::json(&receipt)?,
         Format::Raw => output::line(&id.to_string())?,
         Format::Table => print(global, &receipt)?,
     }
+
     if receipt.completed_ms.is_none() {
         output::note(
             &global.hint(&format!("to wait for the receipt: quipu erase show {id} --wait")),
@@ -196,6 +205,7 @@ fn print(global: &Global, receipt: &ErasureReceipt) -> anyhow::Result<()> {
         output::table(&["partition", "node", "events", "first", "last", "undecodable"], rows)?;
         output::line("")?;
     }
+
     let (title, items) = match receipt.completed_ms {
         Some(_) => ("Not covered:", receipt.not_covered.clone()),
         None => ("Waiting for:", statuses(receipt)),

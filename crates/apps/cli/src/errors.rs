@@ -11,6 +11,7 @@ pub fn run() -> anyhow::Result<()> {
         "Every error carries its code, whether the operation may have happened (`effect`), and what \
          to do (`retry`).\n",
     )?;
+
     output::lines("| Code | Name | Meaning |\n|---|---|---|")?;
     for code in ErrorCode::ALL {
         output::lines(&format!("| {code} | `{}` | {} |", code.name(), code.summary()))?;

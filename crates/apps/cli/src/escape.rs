@@ -26,6 +26,7 @@ fn except<'a>(text: &'a str, kept: &[char]) -> Cow<'a, str> {
     if !text.contains(is_replaced) {
         return text.into();
     }
+
     let mut safe = String::with_capacity(text.len());
     for character in text.chars() {
         match character {

@@ -47,6 +47,7 @@ pub fn report(global: &Global, error: &anyhow::Error) -> ExitCode {
     if error.is::<output::ReaderGone>() {
         return ExitCode::SUCCESS;
     }
+
     // A failure without a message sets only the exit code.
     if !error.downcast_ref().is_some_and(|failure: &Failure| failure.message.is_empty()) {
         output::note(&global.hint(&format!("error: {error:#}")));
@@ -60,6 +61,7 @@ pub fn report(global: &Global, error: &anyhow::Error) -> ExitCode {
             "check --servers and `quipu context list`, or start a node with `quipu dev`"
         });
     }
+
     ExitCode::from(code_of(error))
 }
 
@@ -92,6 +94,7 @@ fn known_code(cause: &(dyn std::error::Error + 'static)) -> Option<u8> {
             _ => None,
         };
     }
+
     let redriven = cause.downcast_ref::<quipu_worker::RedriveError>().map(|failed| &failed.error);
     let error = cause.downcast_ref::<quipu_client::Error>().or(redriven)?;
     Some(if error.is_denied() {

@@ -24,6 +24,7 @@ pub fn run(global: &Global, args: &TopicExportArgs) -> anyhow::Result<()> {
     let from = start_point::start(&args.from)?;
     let until = start_point::end(&args.until)?;
     ensure!(until != End::Never, Failure::usage("--until never: an export needs an end"));
+
     let write = async |out: &mut dyn Write| match &args.backup {
         None => from_cluster(global, &args.topic, from, until, out).await,
         Some(location) => backup::export(location, args, from, until, out).await,
@@ -37,6 +38,7 @@ pub fn run(global: &Global, args: &TopicExportArgs) -> anyhow::Result<()> {
         ensure!(!io::stdout().is_terminal(), Failure::usage(why));
         connect::block_on(write(&mut io::stdout().lock()))?
     };
+
     let summary = format!("exported {} of {}", output::counted(records, "record"), args.topic);
     match (path, global.output) {
         (None, _) => output::note(&summary),
@@ -59,6 +61,7 @@ async fn to_file(
     let taken = format!("{name} already exists: remove it, or choose another name");
     ensure!(!path.exists(), Failure::with_code(CONFLICT, taken));
     let mut file = File::create_new(path).with_context(|| format!("create {name}"))?;
+
     let outcome = tokio::select! {
         biased;
         () = stop_signal() => Err(anyhow!("interrupted; {name} was not written")),
@@ -80,6 +83,7 @@ async fn from_cluster(
     let ends = client.reader(topic).from(Start::Latest).find_starts().await?;
     crate::transaction::note_hidden(&client, topic).await;
     let mut writer = Writer::start(out, topic, u32::try_from(ends.len())?)?;
+
     let find = async |key| match registered(&client, key).await {
         Err(error) if error.is_denied() => {
             output::note(&format!("note: a schema is not exported: {error}"));
@@ -87,6 +91,7 @@ async fn from_cluster(
         }
         found => Ok(found?),
     };
+
     // A reader would wait for an end offset that a partition has not reached.
     let (short, long): (Vec<u32>, Vec<u32>) =
         ends.keys().partition(|index| matches!(until, End::Offset(end) if end > ends[*index]));
@@ -99,6 +104,7 @@ async fn from_cluster(
         let starts = reader.positions();
         let length = |(index, end): (u32, Option<u64>)| end?.checked_sub(*starts.get(&index)?);
         writer.expect(reader.ends().into_iter().filter_map(length).sum());
+
         while let Some(record) = reader.next().await {
             match record {
                 Err(error @ Error::Undecodable(_)) => writer.skip(&error.to_string()),

@@ -47,6 +47,7 @@ pub fn run(global: &Global, verb: FlowVerb) -> anyhow::Result<()> {
                 (instance, verb, None)
             }
         };
+
         let flow = flow_of(global, &instance).await?;
         let id = instance.id;
         let state = flow.send(&id, verb, request_id.as_deref()).await?;
@@ -64,7 +65,8 @@ async fn named(global: &Global, name: &str) -> anyhow::Result<Flow> {
 
 async fn flow_of(global: &Global, InstanceId { id }: &InstanceId) -> anyhow::Result<Flow> {
     let why = format!("{id:?} is not an instance: expected FLOW/KEY, as in `quipu flow list FLOW`");
-    named(global, id.split_once('/').ok_or_else(|| Failure::usage(why))?.0).await
+    let (name, _) = id.split_once('/').ok_or_else(|| Failure::usage(why))?;
+    named(global, name).await
 }
 
 async fn apply(global: &Global, file: &Path, is_dry_run: bool) -> anyhow::Result<()> {
@@ -74,8 +76,12 @@ async fn apply(global: &Global, file: &Path, is_dry_run: bool) -> anyhow::Result
         output::note(&format!("flow {name} is valid; nothing was changed (--dry-run)"));
         return Ok(());
     }
+
     let applied = named(global, &name).await?.apply(&text).await?;
-    applied.warnings.iter().for_each(|it| output::note(&format!("warning: {it}")));
+    for warning in &applied.warnings {
+        output::note(&format!("warning: {warning}"));
+    }
+
     let change = if applied.is_new { "is now" } else { "is unchanged" };
     match global.output {
         Format::Json => output::json(&applied),
@@ -97,18 +103,21 @@ async fn start(global: &Global, args: StartArgs) -> anyhow::Result<()> {
         start = start.tenant(tenant);
     }
     let id = start.await?;
+
     let Some(wait) = wait else {
         return match global.output {
             Format::Json => output::json(&json!({ "id": id })),
             Format::Raw | Format::Table => output::line(&id),
         };
     };
+
     output::note(&format!("waiting for {id}"));
     let instance = tokio::select! {
         finished = flow.finished(&id) => finished?,
         () = tokio::time::sleep(wait) => flow.get(&id).await?,
         () = stop_signal() => anyhow::bail!("interrupted; {id} continues"),
     };
+
     // A closed output must not end the command, whose exit code would then mean "completed".
     let shown = show(global, &instance);
     let state = instance.state;
@@ -136,11 +145,13 @@ async fn list(global: &Global, args: InstancesArgs) -> anyhow::Result<()> {
             ]
         });
     };
+
     let since = start_point::since(args.since.as_deref().unwrap_or("all"), framework::wall())?
         .map(Start::Timestamp);
     let is_unfinished = args.unfinished || args.state.is_some_and(|it| !it.is_finished());
     let filter = Filter { since, is_unfinished, state: args.state, limit: args.count };
     let listing = named(global, &name).await?.list(filter).await?;
+
     let header = ["instance", "state", "step", "version", "tenant", "changed"];
     output::list(global, &listing.instances, &header, |it| {
         let [step, tenant] = [&it.step, &it.tenant].map(|it| optional(it.as_ref()));
@@ -161,6 +172,7 @@ fn show(global: &Global, instance: &Instance) -> anyhow::Result<()> {
         Format::Raw => return output::line(&state.to_string()),
         Format::Table => output::line(&format!("{id}   {state}   version {version}"))?,
     }
+
     let waits = instance.waits.iter().map(|it| {
         let until = it.until.map(|it| format!(" (until {})", time(it))).unwrap_or_default();
         let step =
@@ -175,6 +187,7 @@ fn show(global: &Global, instance: &Instance) -> anyhow::Result<()> {
     for (name, text) in facts.filter_map(|(name, text)| Some((name, text?))) {
         output::line(&format!("{name:<7}{text}"))?;
     }
+
     let steps = instance.steps.iter().map(|it| {
         let result = it.error.clone().or_else(|| it.output.as_ref().map(ToString::to_string));
         let result = cut(&optional(result), CELL_CHARS);
@@ -189,6 +202,7 @@ fn show(global: &Global, instance: &Instance) -> anyhow::Result<()> {
         let detail = cut(&it.event.detail(), CELL_CHARS);
         vec![it.revision.to_string(), time(it.time), it.event.name(), step, detail]
     });
+
     output::line("")?;
     output::table(&["step", "state", "attempts", "result"], steps)?;
     output::line("")?;

@@ -57,6 +57,7 @@ async fn forget(admin: &Admin, group: &str, topic: &str, yes: bool) -> anyhow::R
         let message = format!("group {group} has no position in a topic named {topic}");
         return Err(Failure::with_code(NOT_FOUND, message));
     }
+
     confirm(group, yes, &format!("deletes the group's positions in {topic}"))?;
     admin.delete_offsets(group, topic).await?;
     output::note(&format!("group {group} no longer has positions in {topic}"));
@@ -89,6 +90,7 @@ fn describe(global: &Global, group: &GroupDescription) -> anyhow::Result<()> {
     if global.output == Format::Raw {
         return output::line(&group.summary.state);
     }
+
     output::note(&format!(
         "{}: {}, epoch {}, assignor {}, coordinated by node {}",
         group.summary.group,
@@ -101,6 +103,7 @@ fn describe(global: &Global, group: &GroupDescription) -> anyhow::Result<()> {
     if !group.last_change.is_empty() {
         output::note(&format!("last change: {} ({changed})", escaped(&group.last_change)));
     }
+
     members(global, group)?;
     lag(global, group)
 }
@@ -109,6 +112,7 @@ fn members(global: &Global, group: &GroupDescription) -> anyhow::Result<()> {
     if global.output == Format::Json {
         return output::json(&group.members);
     }
+
     let rows = group.members.iter().map(|member| {
         vec![
             member.member_id.clone(),
@@ -145,12 +149,14 @@ fn lag(global: &Global, group: &GroupDescription) -> anyhow::Result<()> {
         let total: u64 = group.partitions.iter().filter_map(|partition| partition.lag).sum();
         return output::line(&total.to_string());
     }
+
     let (deleted, existing): (Vec<_>, Vec<_>) =
         group.partitions.iter().partition(|partition| partition.topic.is_empty());
     if !deleted.is_empty() {
         let positions = output::counted(deleted.len(), "position");
         output::note(&format!("not shown: {positions} in deleted topics, to be removed soon"));
     }
+
     let rows = existing.into_iter().map(|partition| {
         vec![
             name(partition),
@@ -172,6 +178,7 @@ fn check_lags(groups: &[GroupDescription]) -> anyhow::Result<()> {
     if unknown.is_empty() {
         return Ok(());
     }
+
     let message = format!(
         "the lag is unknown in {}, because no leader responds: run `quipu doctor`",
         named("partition", unknown)
@@ -189,6 +196,7 @@ async fn stuck(global: &Global, admin: &Admin, group: Option<String>) -> anyhow:
             names.filter(|name| name != dead_letters::GROUP).collect()
         }
     };
+
     let mut found = Vec::new();
     let mut groups = Vec::new();
     for name in names {
@@ -196,6 +204,7 @@ async fn stuck(global: &Global, admin: &Admin, group: Option<String>) -> anyhow:
         found.extend(group.partitions.iter().filter_map(|partition| why(&group, partition)));
         groups.push(group);
     }
+
     transaction::note_delays_of(admin, &groups).await;
     found.sort_by_key(|stuck| std::cmp::Reverse(stuck.lag_ms));
     print_stuck(global, found)?;
@@ -210,6 +219,7 @@ fn print_stuck(global: &Global, found: Vec<Stuck>) -> anyhow::Result<()> {
         let names = |stuck: &Stuck| format!("{} {}", stuck.group, stuck.partition);
         return found.iter().try_for_each(|stuck| output::line(&names(stuck)));
     }
+
     let rows = found.into_iter().map(|stuck| {
         vec![
             stuck.group,
@@ -254,6 +264,7 @@ async fn reset(global: &Global, client: &Client, args: ResetArgs) -> anyhow::Res
         Err(error) if error.is_not_found() => BTreeMap::new(),
         Err(error) => return Err(error.into()),
     };
+
     let mut topics = args.topics.clone();
     if topics.is_empty() {
         topics = stored.keys().map(|partition| partition.topic.to_string()).collect();
@@ -266,9 +277,11 @@ async fn reset(global: &Global, client: &Client, args: ResetArgs) -> anyhow::Res
         );
         return Err(Failure::with_code(NOT_FOUND, message));
     }
+
     if !args.fence {
         ensure_no_members(client, &args).await?;
     }
+
     let mut moves = Vec::new();
     for topic in topics {
         let after = positions(client, &topic, to, output::note).await?;
@@ -283,11 +296,13 @@ async fn reset(global: &Global, client: &Client, args: ResetArgs) -> anyhow::Res
         let exists = moves.iter().any(|one| one.partition == *wanted);
         ensure!(exists, Failure::with_code(NOT_FOUND, message));
     }
+
     show(global, &moves)?;
     if args.dry_run {
         output::note("nothing was changed (--dry-run)");
         return Ok(());
     }
+
     confirm(&args.group, args.yes, "moves the group's positions")?;
     let offsets = moves.into_iter().map(|one| (one.topic, one.partition, one.after));
     admin.reset_offsets(&args.group, offsets, args.fence).await?;
@@ -305,6 +320,7 @@ async fn ensure_no_members(client: &Client, args: &ResetArgs) -> anyhow::Result<
     if members == 0 {
         return Ok(());
     }
+
     let message = format!(
         "{} consumer group {:?} has {}: stop them first, or pass --fence to make them rejoin \
          at the new positions",

@@ -28,6 +28,7 @@ pub fn run(global: &Global, args: &ImportArgs) -> anyhow::Result<()> {
     let metadata = args.file.metadata().with_context(|| format!("open {path}"))?;
     let why = format!("{path} must be a regular file, because it is checked before it is imported");
     ensure!(metadata.is_file(), Failure::usage(why));
+
     let file = File::open(&args.file).with_context(|| format!("open {path}"))?;
     let rejected = || format!("nothing was imported from {path}");
     let partitions = Reader::new(BufReader::new(&file)).with_context(rejected)?.partitions;
@@ -45,6 +46,7 @@ pub fn run(global: &Global, args: &ImportArgs) -> anyhow::Result<()> {
         }
         Ok(records)
     }))?;
+
     let what = format!("{} into {}", output::counted(records, "record"), args.topic);
     match global.output {
         Format::Json => output::json(
@@ -83,6 +85,7 @@ async fn check(
         };
         checked.with_context(|| format!("line {}", reader.line))?;
     }
+
     let why = format!("--from-line {}: the file has {} lines", args.from_line, reader.line);
     ensure!(args.from_line <= reader.line, Failure::usage(why));
     Ok(records)
@@ -105,10 +108,12 @@ impl Import {
             outcome = Box::pin(self.publish(reader)) => outcome,
         };
         let Err(error) = outcome else { return Ok(()) };
+
         let repeated = self.stored_beyond().await;
-        if (self.next_line, repeated) == (1, 0) {
+        if self.next_line == 1 && repeated == 0 {
             return Err(error.context("nothing was imported"));
         }
+
         let mut why = format!("{error:#}\nto continue, add --from-line {}", self.next_line);
         if repeated > 0 {
             why += &format!(
@@ -123,14 +128,17 @@ impl Import {
     async fn publish(&mut self, mut reader: Reader<impl BufRead>) -> anyhow::Result<()> {
         while let Some(item) = reader.read()? {
             tokio::task::coop::consume_budget().await;
-            let (Item::Record(mut draft), true) = (item, reader.line >= self.next_line) else {
+            let Item::Record(mut draft) = item else { continue };
+            if reader.line < self.next_line {
                 continue;
-            };
+            }
+
             if reader.partitions != self.target.partitions {
                 // To keep their order, the keyless records of a partition go to one partition.
                 let keyless = draft.partition.filter(|_| draft.key.is_none());
                 draft.partition = keyless.map(|index| index % self.target.partitions);
             }
+
             let sent = self.producer.enqueue(draft.into_record(&self.target.name)).await;
             let line = reader.line;
             self.pending.push_back((line, sent.with_context(|| format!("line {line}"))?));
@@ -155,9 +163,13 @@ impl Import {
         // The deliveries report these errors again.
         let _ = self.producer.close(CLOSE_WAIT).await;
         let _ = self.settle(0).await;
+
         let mut count = 0;
         for (_, delivery) in self.pending.drain(..) {
-            count += usize::from(!delivery.await.is_err_and(|it| it.effect() == Effect::None));
+            let is_rejected = delivery.await.is_err_and(|it| it.effect() == Effect::None);
+            if !is_rejected {
+                count += 1;
+            }
         }
         count
     }

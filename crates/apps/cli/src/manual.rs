@@ -58,6 +58,7 @@ fn write_pages(program: &Command, dir: &Path) -> anyhow::Result<()> {
         }
         rest.control("SH", ["SEE ALSO"]).text([roman("quipu(1), quipu-connection(1)")]);
         rest.to_writer(&mut bytes)?;
+
         let path = dir.join(man.get_filename());
         std::fs::write(&path, bytes).with_context(|| format!("write {}", path.display()))?;
     }
@@ -99,6 +100,7 @@ fn reference(program: &Command) -> String {
         let links = Vec::from_iter(names.iter().map(|name| format!("[{name}](#quipu-{name})")));
         put(&mut page, &format!("| {task} | {} |\n", links.join(", ")));
     }
+
     for (task, commands) in tasks(program) {
         put(&mut page, &format!("\n## {task}\n"));
         for command in commands {
@@ -114,6 +116,7 @@ fn section(page: &mut String, verb: &Command, depth: usize) {
     let about = verb.get_long_about().or_else(|| verb.get_about());
     let about = about.map(ToString::to_string).unwrap_or_default();
     put(page, &format!("\n{} {path}\n\n{about}\n", "#".repeat(depth)));
+
     let own = || verb.get_arguments().filter(|it| is_shown(it));
     if verb.get_subcommands().next().is_none() {
         let usage = verb.clone().render_usage().to_string();
@@ -126,6 +129,7 @@ fn section(page: &mut String, verb: &Command, depth: usize) {
     if let Some(text) = verb.get_after_help() {
         put(page, &format!("\n```text\n{}\n```\n", text.to_string().trim_end()));
     }
+
     for below in verbs(verb) {
         section(page, below, depth + 1);
     }

@@ -50,6 +50,7 @@ async fn remove(admin: &Admin, leave: NodeLeave, change: NodeChange) -> anyhow::
         output::note(&format!("node {node} is removed already"));
         return Ok(());
     }
+
     let stays = |it: &&NodeDescription| it.node_id != node && it.state != "decommissioning";
     let others: Vec<&NodeDescription> = cluster.nodes.iter().filter(stays).collect();
     match others.len() {
@@ -61,6 +62,7 @@ async fn remove(admin: &Admin, leave: NodeLeave, change: NodeChange) -> anyhow::
         ),
         _ => {}
     }
+
     confirm(&node.to_string(), yes, "removes the node from the cluster permanently")?;
     let is_untrusted = matches!(change, NodeChange::Expel);
     admin.change_node(NodeId::new(node), change).await.inspect_err(|_| {
@@ -71,6 +73,7 @@ async fn remove(admin: &Admin, leave: NodeLeave, change: NodeChange) -> anyhow::
             );
         }
     })?;
+
     let alive = others.iter().filter(|other| other.is_alive);
     let others: Vec<NodeId> = alive.map(|other| NodeId::new(other.node_id)).collect();
     if no_wait { Ok(()) } else { waiting::for_removal(admin, node, &others).await }
@@ -113,6 +116,7 @@ fn list(global: &Global, cluster: &ClusterDescription) -> anyhow::Result<()> {
         }
     });
     let rows: Vec<Row<'_>> = rows.collect();
+
     match global.output {
         Format::Json => output::json(&rows),
         Format::Raw => rows.iter().try_for_each(|row| output::line(&row.node_id.to_string())),

@@ -16,6 +16,7 @@ pub fn run(global: &Global, verb: OutboxVerb) -> anyhow::Result<()> {
     if !(3..=3600).contains(&wait.as_secs()) {
         return Err(Failure::usage(format!("--timeout is {timeout}; it must be 3s to 1h")));
     }
+
     let database = Database::new(&postgres, wait).map_err(failure)?;
     connect::block_on(Box::pin(async {
         let client = context::target(global)?.builder(SERVICE).connect().await?;

@@ -116,6 +116,7 @@ async fn look(admin: &Admin, topic: &str, index: u32) -> anyhow::Result<Progress
     let unknown =
         || Failure::with_code(NOT_FOUND, format!("topic {topic} has no partition {index}"));
     let partition = partition.ok_or_else(unknown)?;
+
     let asked = partition.replicas.iter().map(|node| async move {
         let asking = admin.describe_replica(NodeId::new(*node), topic, index);
         let said = match tokio::time::timeout(REPLICA_WAIT, asking).await {
@@ -156,6 +157,7 @@ fn replica(
         Ok(said) => (Some(said), None),
         Err(problem) => (None, Some(problem)),
     };
+
     let lag = |of: fn(&ReplicaDescription) -> Option<u64>, here: Option<u64>| {
         Some(of(leader?)?.saturating_sub(here.unwrap_or(0)))
     };
@@ -163,6 +165,7 @@ fn replica(
     let lag_entries = both.and_then(|it| lag(|leader| leader.last_index, it.applied_index));
     let lag_records = both.and_then(|it| lag(|leader| leader.high_watermark, it.high_watermark));
     let transfer = both.and_then(|it| it.receiving.as_ref()).map(Transfer::of);
+
     let state = match (both, lag_entries) {
         (None, _) => State::Unreachable,
         (Some(said), _) if said.role == "leader" => State::Leads,
@@ -178,6 +181,7 @@ fn show(global: &Global, progress: &Progress) -> anyhow::Result<()> {
     if global.output == Format::Json {
         return output::json(progress);
     }
+
     let Progress { topic, partition, shard, .. } = progress;
     if global.output == Format::Table {
         output::line(&format!("{topic}/{partition}   shard {shard}"))?;
@@ -199,6 +203,7 @@ fn show(global: &Global, progress: &Progress) -> anyhow::Result<()> {
     let header =
         ["node", "role", "state", "end", "lag", "applied", "entries lag", "bytes", "snapshot"];
     output::rows(global, &header, rows)?;
+
     for replica in &progress.replicas {
         if let Some(problem) = &replica.problem {
             output::note(&format!("node {}: {problem}", replica.node));

@@ -21,6 +21,7 @@ pub fn run(global: &Global, verb: PolicyVerb) -> anyhow::Result<()> {
                     );
                     confirm_or_warn(&policy.pattern, dry_run, &what)?;
                 }
+
                 let set = if dry_run {
                     admin.preview_set_policy(policy).await?
                 } else {
@@ -33,6 +34,7 @@ pub fn run(global: &Global, verb: PolicyVerb) -> anyhow::Result<()> {
                         "note: require-ticket has no effect unless auth.client is require",
                     );
                 }
+
                 show(global, &[set])?;
                 nothing_changed(dry_run);
                 Ok(())
@@ -53,6 +55,7 @@ pub fn run(global: &Global, verb: PolicyVerb) -> anyhow::Result<()> {
                     nothing_changed(true);
                     return Ok(());
                 }
+
                 confirm(&pattern, yes, what)?;
                 let deleted = admin.delete_policy(&pattern).await?;
                 output::note(&format!(

@@ -46,6 +46,7 @@ pub fn run(global: &Global, args: PubArgs) -> anyhow::Result<()> {
     ensure!(!needs_offset || args.acks == "quorum", Failure::usage(why));
     let why = "--handled-by waits for one event: give it as an argument";
     ensure!(args.handled_by.is_none() || value.is_some(), Failure::usage(why));
+
     connect::block_on(async {
         let mut client = connect::client(global).await?;
         if args.after.is_some() {
@@ -54,6 +55,7 @@ pub fn run(global: &Global, args: PubArgs) -> anyhow::Result<()> {
         if args.create {
             create(&client, &args.topic).await?;
         }
+
         let mut template = Template::new(&args)?;
         // If the lookup fails for another reason, the producer repeats it and reports the error.
         let topic = framework::topic(&client, &args.topic).await;
@@ -64,6 +66,7 @@ pub fn run(global: &Global, args: PubArgs) -> anyhow::Result<()> {
         if template.is_store {
             client = store_client(global, &args).await?;
         }
+
         if !args.no_encode {
             template.choose_schemas(&client).await?;
         }
@@ -71,6 +74,7 @@ pub fn run(global: &Global, args: PubArgs) -> anyhow::Result<()> {
             template.topic.clone_from(&delay.topic);
             template.delay = Some(delay);
         }
+
         let one = match value {
             Some(value) => Some(template.record(value.as_bytes().to_vec())?),
             None if args.tombstone => Some(template.with(template.key.clone(), None)?),
@@ -91,11 +95,13 @@ pub fn run(global: &Global, args: PubArgs) -> anyhow::Result<()> {
             },
             (None, _) => many(global, &producer, &template, args.file.as_deref()).await,
         };
+
         let is_missing = published.as_ref().is_err_and(|error| code_of(error) == NOT_FOUND);
         if is_missing && topic.is_err() {
             output::note("to create a missing topic, use `quipu topic create` or pass --create");
         }
         published?;
+
         if args.acks == "none" {
             output::note("no node has confirmed anything (--acks none)");
         }
@@ -112,6 +118,7 @@ async fn store_client(global: &Global, args: &PubArgs) -> anyhow::Result<Client>
     ensure!(args.acks == "quorum" && is_plain, Failure::usage(why));
     let why = "a tombstone does not delete a stream of a store: use `quipu stream delete`";
     ensure!(!args.tombstone, Failure::usage(why));
+
     let builder = crate::context::target(global)?.builder(connect::SERVICE);
     Ok(builder.request_timeout(crate::start_point::duration(&args.timeout)?).connect().await?)
 }
@@ -137,6 +144,7 @@ fn producer(client: &Client, args: &PubArgs, is_alone: bool) -> anyhow::Result<P
             return Err(Failure::usage(format!("--acks {other}: expected none, leader or quorum")));
         }
     };
+
     let linger = if is_alone { Duration::ZERO } else { Duration::from_millis(5) };
     let producer = match crate::start_point::codec(&args.compression)? {
         Some(codec) => client.producer().compression(codec),
@@ -231,12 +239,14 @@ impl Template {
                        or --key-field";
             return Err(Failure::usage(why));
         }
+
         let partition = self.partition;
         let mut headers = self.headers.clone();
         if let Some(due) = self.delay.as_ref().map(Delay::header) {
             headers.retain(|it| it.key() != due.key());
             headers.push(due);
         }
+
         let mut draft = Draft { partition, timestamp: None, key, value, headers };
         if let Some(event_type) = &self.event_type {
             draft = typed(draft.into_record(&self.topic), event_type)?.into();
@@ -285,6 +295,7 @@ fn typed(record: NewRecord, event_type: &str) -> anyhow::Result<NewRecord> {
             ))
         })?;
     }
+
     add_envelope(record, connect::SERVICE, event_type)
         .map_err(|error| Failure::usage(format!("--type: {error}")))
 }
@@ -327,6 +338,7 @@ async fn until_handled(
     let queue = client.queues().handler(&record.topic, name, event_type).await?;
     record.topic = queue.topic.as_str().into();
     let stored = producer.publish(record.header(HANDLED_BY, name.to_owned())).await?;
+
     // A closed output must not end the command, whose exit code would then mean "handled".
     let mut shown =
         if global.output == Format::Json { Ok(()) } else { show(global, &stored, None) };
@@ -336,6 +348,7 @@ async fn until_handled(
         document["handling"] = serde_json::to_value(handling)?;
         shown = output::json(&document);
     }
+
     queued::check_handled(name, handling)?;
     output::note(&format!("queue {name} has handled the event"));
     shown
@@ -353,6 +366,7 @@ fn show(global: &Global, receipt: &Receipt, delay: Option<&Delay>) -> anyhow::Re
         (Format::Raw, Some(ticket)) => return output::line(&ticket),
         (_, ticket) => ticket.map(|it| format!(" with the ticket {it}")).unwrap_or_default(),
     };
+
     let offset =
         receipt.offset.map_or_else(|| "not yet known".to_owned(), |offset| offset.to_string());
     let verb = if global.output == Format::Raw { "" } else { "published " };
@@ -379,17 +393,21 @@ async fn many(
     let mut shown = Ok(());
     let mut duplicates = 0;
     let on_stored = &mut |receipt: &Receipt| {
-        duplicates += u64::from(receipt.is_duplicate);
+        if receipt.is_duplicate {
+            duplicates += 1;
+        }
         if template.delay.is_some() && shown.is_ok() {
             shown = bar.suspend(|| show(global, receipt, template.delay.as_ref()));
         }
     };
+
     let mut sending =
         Sending { producer, on_stored, waiting: VecDeque::new(), account: LineOutcomes::default() };
     let end = tokio::select! {
         end = sending.send(&mut lines, template, &bar) => end,
         () = stop_signal() => Err(Failure::with_code(FAILED, "interrupted")),
     };
+
     // Regardless of why sending ended, wait for the lines that the producer has accepted, and count
     // them.
     tokio::select! {
@@ -397,6 +415,7 @@ async fn many(
         () = stop_signal() => return Err(sending.abandoned()),
     }
     bar.finish_and_clear();
+
     let Sending { mut account, .. } = { sending };
     if let Err(why) = end {
         account.end(why);
@@ -404,6 +423,7 @@ async fn many(
     template.note_duplicates(duplicates);
     let last = account.last.as_ref().map(document);
     let published = account.close()?;
+
     if template.delay.is_some() {
         return shown;
     }
@@ -446,6 +466,7 @@ impl Sending<'_> {
             };
             let Some(chunk) = chunk else { return Ok(()) };
             let (chunk, bytes) = chunk?;
+
             for line in chunk {
                 while self.waiting.len() >= DELIVERIES_IN_FLIGHT {
                     self.oldest().await;

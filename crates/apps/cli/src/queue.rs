@@ -53,7 +53,9 @@ pub fn run(global: &Global, verb: QueueVerb) -> anyhow::Result<()> {
             }
             QueueVerb::Reset { queue, to, dry_run, yes } => {
                 let to = start_point::position("--to", &to)?;
-                reset(global, &client, &find(&queues, &queue).await?, to, dry_run, yes).await
+                let status = find(&queues, &queue).await?;
+                let flags = ResetFlags { is_dry_run: dry_run, yes };
+                reset(global, &client, &status, to, flags).await
             }
             QueueVerb::Delete { queue, yes } => {
                 let topic = topic_of(&queues, &queue).await?;
@@ -63,6 +65,7 @@ pub fn run(global: &Global, verb: QueueVerb) -> anyhow::Result<()> {
                     let unsettled = queues::get(&queues, &topic, name).await?.unsettled();
                     confirm(name, yes, &format!("deletes a queue of {topic} with {unsettled}"))?;
                 }
+
                 queues.delete(&topic, name).await?;
                 output::note(&format!("queue {name} of {topic} is deleted"));
                 Ok(())
@@ -85,6 +88,7 @@ async fn ticket_of(client: &Client, text: &str) -> anyhow::Result<Ticket> {
     if let Ok(ticket) = text.parse::<Ticket>() {
         return Ok(ticket);
     }
+
     let position = text.split_once('/').and_then(|(topic, rest)| {
         let (partition, offset) = rest.split_once('@')?;
         Some((topic, partition.parse::<u32>().ok()?, offset.parse::<u64>().ok()?))
@@ -104,6 +108,7 @@ async fn topic_of(queues: &Queues, queue: &QueueName) -> anyhow::Result<String> 
     if let Some(topic) = &queue.topic {
         return Ok(topic.clone());
     }
+
     let found = queues.list(None, Some(name)).await?;
     match &Vec::from_iter(found.into_iter().map(|it| it.topic))[..] {
         [topic] => Ok(topic.clone()),
@@ -142,6 +147,7 @@ async fn create(
         ensure!(is_same, Failure::with_code(CONFLICT, differs));
         output::note(&format!("{exists}, and keeps its position"));
     }
+
     show_settings(global, declared.queue, is_dry_run)
 }
 
@@ -157,6 +163,7 @@ fn show_settings(global: &Global, queue: Queue, is_dry_run: bool) -> anyhow::Res
             output::table(&["setting", "value"], queues::shown_settings(&settings).map(Vec::from))
         }
     }?;
+
     if is_dry_run {
         output::note(DRY_RUN);
     }
@@ -198,6 +205,7 @@ fn tables(queue: &Status) -> anyhow::Result<()> {
         output::line("")?;
         output::table(header, rows)
     };
+
     let state = queue.state.word();
     let unsettled = queue.unsettled();
     output::line(&format!(
@@ -207,9 +215,11 @@ fn tables(queue: &Status) -> anyhow::Result<()> {
     for it in findings(queue) {
         output::note(&format!("{}: the queue {}; {}", it.severity.word(), it.what, it.advice));
     }
+
     let reasons =
         queue.reasons().map(|(state, count, why)| vec![state.into(), count.to_string(), why]);
     section(&["state", "records", "why"], reasons.collect())?;
+
     let partitions = queue.partitions.iter().map(|it| {
         [it.partition.to_string(), it.cursor.to_string()]
             .into_iter()
@@ -220,6 +230,7 @@ fn tables(queue: &Status) -> anyhow::Result<()> {
         &[&["partition", "cursor"][..], &Figures::COLUMNS, &["wait"]].concat(),
         partitions.collect(),
     )?;
+
     let oldest = queue.oldest().into_iter().map(|(partition, it)| {
         vec![
             format!("{}/{partition}@{}", queue.topic, it.offset),
@@ -233,13 +244,17 @@ fn tables(queue: &Status) -> anyhow::Result<()> {
     section(&["setting", "value"], queues::shown_settings(&queue.settings).map(Vec::from).collect())
 }
 
+struct ResetFlags {
+    is_dry_run: bool,
+    yes: bool,
+}
+
 async fn reset(
     global: &Global,
     client: &Client,
     queue: &Status,
     to: Start,
-    is_dry_run: bool,
-    yes: bool,
+    ResetFlags { is_dry_run, yes }: ResetFlags,
 ) -> anyhow::Result<()> {
     let moves = queue.preview_reset(client, to, output::note).await?;
     output::list(global, &moves, &["partition", "start", "unsettled", "afterwards"], |it| {
@@ -251,10 +266,12 @@ async fn reset(
             it.unsettled_after.to_string(),
         ]
     })?;
+
     warn_of(queue_warning(&queue.topic, &queue.queue, Some(to)));
     if !yes {
         confirm_or_warn(&queue.queue, is_dry_run, queues::RESET_EFFECT)?;
     }
+
     let starts = moves.iter().map(|it| (it.partition, it.start)).collect();
     client.queues().validate_only(is_dry_run).reset_to(&queue.topic, &queue.queue, starts).await?;
     let done = format!("queue {} continues from the new start", queue.queue);

@@ -25,6 +25,7 @@ pub fn run(global: &Global, verb: QuotaVerb) -> anyhow::Result<()> {
                     requests_per_second: limits.requests,
                     connections: limits.connections,
                 };
+
                 let before = admin.list_quotas().await?;
                 admin.change_access(vec![AccessChange::SetQuota(quota.clone())]).await?;
                 show(global, std::slice::from_ref(&quota))?;
@@ -83,6 +84,7 @@ async fn warn(admin: &Admin, quota: &Quota, before: Option<&Quota>) {
             output::note(&format!("note: the earlier limit --{name} {value} is removed"));
         }
     }
+
     if quota.connections.is_some_and(|count| count < CLIENT_CONNECTIONS) {
         output::note(&format!("note: one client needs up to {CLIENT_CONNECTIONS} connections"));
     }
@@ -91,6 +93,7 @@ async fn warn(admin: &Admin, quota: &Quota, before: Option<&Quota>) {
     {
         output::note(&format!("note: there is no user {user}; that of a JWT is ISSUER/{user}"));
     }
+
     match admin.who_am_i().await.as_ref().map(|me| me.enforcement.as_str()) {
         Ok("off") => output::note("note: quotas are not enforced, because auth.client is off"),
         Ok("accept") => output::note("note: clients without credentials have no quota"),

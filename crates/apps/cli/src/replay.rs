@@ -19,6 +19,7 @@ pub fn run(global: &Global, args: ReplayArgs) -> anyhow::Result<()> {
     let Some(target) = &args.to_topic else {
         return subscribe::replay(global, args.range, &filter);
     };
+
     let count = connect::block_on(Box::pin(copy(global, &args, filter, target)))?;
     let events = output::counted(count, "event");
     match global.output {
@@ -42,6 +43,7 @@ async fn copy(
     let from = args.range.from.as_deref().map_or(Ok(Start::Earliest), start_point::start)?;
     let until = args.range.until.as_deref().map_or(Ok(End::Latest), start_point::end)?;
     anyhow::ensure!(until != End::Never, Failure::usage("--until never: a copy needs an end"));
+
     let client = connect::on_cluster_time(global).await?;
     let mut extent = Extent::of(&client, &args.range.topic, &args.range.partitions).await?;
     crate::transaction::note_hidden(&client, &args.range.topic).await;
@@ -50,18 +52,23 @@ async fn copy(
     if let Some(token) = &args.resume {
         extent.start_at(token)?;
     }
+
     let total = extent.len();
     let mut count = 0;
     let mut replay = Replay::new(&client, Decoder::new(&client), extent, filter, target).await?;
     let bar = ProgressBar::new(total).with_finish(ProgressFinish::AndClear);
     let producer = client.producer().build()?;
     let mut stop = Box::pin(quipu_client::stop_signal());
+
     while !replay.extent.is_empty() {
         let token = replay.extent.starts();
-        let step = match futures::poll!(&mut stop).is_ready() {
-            true => Err(anyhow::anyhow!("interrupted")),
-            false if args.dry_run => Ok(replay.count().await?),
-            false => replay.copy(&producer).await.map_err(Into::into),
+        let is_interrupted = futures::poll!(&mut stop).is_ready();
+        let step = if is_interrupted {
+            Err(anyhow::anyhow!("interrupted"))
+        } else if args.dry_run {
+            Ok(replay.count().await?)
+        } else {
+            replay.copy(&producer).await.map_err(Into::into)
         };
         count += step
             .with_context(|| format!("after {count} events; to continue, add --resume {token}"))?;

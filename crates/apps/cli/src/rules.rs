@@ -25,6 +25,7 @@ pub fn run(global: &Global, verb: RulesVerb) -> anyhow::Result<()> {
     let content = read(file);
     let rules = parse(file, &content).map_err(Failure::usage)?;
     let RulesVerb::Run(args) = verb else { return output::lines(rules.to_string().trim_end()) };
+
     let start = start_point::start(&args.from)?;
     let page = recorder::install()?;
     connect::block_on(Box::pin(async {
@@ -36,6 +37,7 @@ pub fn run(global: &Global, verb: RulesVerb) -> anyhow::Result<()> {
             let page = page.clone();
             service = service.health(address).metrics(move || page.render());
         }
+
         tokio::select! {
             result = service.run() => result.map_err(failure),
             never = follow(&args.file, content, &orchestrator), if args.file.is_file() => match never {},
@@ -71,6 +73,7 @@ async fn follow(path: &Path, first: Content, orchestrator: &Orchestrator) -> Inf
             }
             std::future::pending().await
         };
+
         // An unavailable cluster must not delay the next change.
         content = tokio::select! {
             next = changed(path, &content) => next,

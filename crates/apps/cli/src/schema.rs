@@ -90,6 +90,7 @@ async fn show_id(global: &Global, id: u32) -> anyhow::Result<()> {
     if global.output == Format::Json {
         return output::json(&json!({ "schema": schema, "versions": versions }));
     }
+
     let used = versions.iter().map(|it| format!("\nversion {} of {}", it.version, it.subject));
     let about = format!("{} schema {id}{}", schema.source.format, used.collect::<String>());
     print_schema(global, &about, &schema)
@@ -101,11 +102,13 @@ async fn show_version(global: &Global, subject: &str, at: VersionAt) -> anyhow::
     let versions = schemas.versions(subject).await?;
     let version = found.version;
     let schema = found.schema;
+
     if global.output == Format::Json {
         return output::json(
             &json!({ "version": version, "schema": schema, "versions": versions }),
         );
     }
+
     let about = format!(
         "{} schema {}, version {} of {subject} (versions: {})",
         schema.source.format,
@@ -125,6 +128,7 @@ fn print_schema(global: &Global, about: &str, schema: &RegisteredSchema) -> anyh
             output::note(&escaped(&reference));
         }
     }
+
     let text = schema.source.text.trim_end();
     if global.output == Format::Raw {
         return output::written(writeln!(std::io::stdout().lock(), "{text}"));
@@ -150,6 +154,7 @@ async fn register(global: &Global, new: NewSchema) -> anyhow::Result<()> {
              versions with `quipu schema delete`"
         ));
     }
+
     let state = if registered.is_new { "registered" } else { "already registered" };
     match global.output {
         Format::Json => output::json(&registered),
@@ -166,17 +171,20 @@ async fn check(global: &Global, check: SchemaCheck) -> anyhow::Result<()> {
     let checked = schemas.check(check).await?;
     let count = checked.findings.len();
     let level = checked.compatibility;
+
     if global.output == Format::Json {
         output::json(&json!({ "subject": subject, "is_compatible": count == 0,
             "compatibility": level, "policy": checked.policy, "findings": checked.findings }))?;
     } else {
         checked.findings.iter().try_for_each(|finding| output::line(&finding.message))?;
     }
+
     if count > 0 {
         let changes = if count == 1 { "change" } else { "changes" };
         let message = format!("{count} incompatible {changes} for {subject} under {level}");
         return Err(Failure::with_code(CONFLICT, message));
     }
+
     // A mistyped subject accepts every schema, so that case gets its own message.
     let is_new = schemas.versions(&subject).await.is_err_and(|error| error.is_not_found());
     output::note(&if is_new {
@@ -221,6 +229,7 @@ async fn delete(
     } else {
         (schemas.delete(subject, at).await?, "deleted")
     };
+
     if global.output == Format::Json {
         return output::json(&json!({ "subject": subject, "versions": versions }));
     }

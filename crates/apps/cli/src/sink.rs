@@ -19,11 +19,13 @@ pub fn run(global: &Global, SinkVerb::Run { file, metrics }: SinkVerb) -> anyhow
         .map_err(|error| Failure::usage(format!("cannot read {}: {error}", file.display())))?;
     let config =
         Config::parse(&text).map_err(|why| Failure::usage(format!("{}: {why}", file.display())))?;
+
     let page = recorder::install()?;
     connect::block_on(Box::pin(async {
         let listener = listen(metrics).await?;
         let client = context::target(global)?.builder("quipu-sink").connect().await?;
         let sinks = Arc::new(Sinks::new(&client, config)?);
+
         let probed = Arc::clone(&sinks);
         let scraped = page.clone();
         let state = move || probed.state();

@@ -44,6 +44,7 @@ pub(crate) fn past(flag: &str, text: &str, now: TimestampMs) -> anyhow::Result<T
     {
         return Ok(time);
     }
+
     Err(Failure::usage(format!(
         "{flag} {text:?}: expected an age such as 30m or 7d, a date such as 2026-11-01, or a time \
          with a zone such as 2026-11-01T09:00Z"

@@ -37,6 +37,7 @@ async fn append(global: &Global, client: &Client, args: &AppendArgs) -> anyhow::
     let events = publish::appended::events(client, args).await?;
     let Appended { first_revision: first, last_revision: last, receipt, .. } =
         client.streams().append(store, stream, args.expect, events).await?;
+
     let revisions = if first == last {
         format!("revision {last}")
     } else {
@@ -72,12 +73,14 @@ async fn read(
         "start" => streams.read(store, stream, 1, left).await?,
         _ => streams.read(store, stream, from.parse().map_err(invalid)?, left).await?,
     };
+
     // The first head is the end, because writers may be faster than this command.
     let head = page.head;
     ensure!(head > 0, Failure::with_code(NOT_FOUND, format!("{store} has no stream {stream:?}")));
     if page.events.is_empty() {
         output::note(&format!("the stream ends at revision {head}"));
     }
+
     let printer = Printer::new(global.output, Some(Decoder::new(client)));
     loop {
         for event in &page.events {

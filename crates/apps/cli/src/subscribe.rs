@@ -52,6 +52,7 @@ const SHUTDOWN_WAIT: Duration = Duration::from_secs(10);
 fn consume_as_group(global: &Global, args: RangeArgs, group: &str) -> anyhow::Result<()> {
     let start = args.from.as_deref().map_or(Ok(Start::Earliest), start_point::start)?;
     let end = args.until.as_deref().map_or(Ok(End::Never), start_point::end)?;
+
     connect::block_on(async {
         let client = connect::client(global).await?;
         if args.from.is_some() {
@@ -61,6 +62,7 @@ fn consume_as_group(global: &Global, args: RangeArgs, group: &str) -> anyhow::Re
             note_hidden(&client, &args.topic).await;
         }
         let end = GroupEnd::find(&client, &args.topic, end).await?;
+
         let consumer = if args.topic.contains('*') {
             client.subscribe_glob(&args.topic)
         } else {
@@ -83,6 +85,7 @@ fn consume_as_group(global: &Global, args: RangeArgs, group: &str) -> anyhow::Re
             }
             ConsumerEvent::AboveEnd { .. } | _ => {}
         });
+
         let mut consumer = consumer.join().await?;
         let printer = Printer::new(global.output, (!args.no_decode).then(|| Decoder::new(&client)));
         let printed = take(&printer, &mut consumer, args.count, end).await;
@@ -115,6 +118,7 @@ async fn take(
     let mut left = count.unwrap_or(u64::MAX);
     let mut enough = pin!(stop_requested());
     let mut printed = Printed::<quipu_client::Message>::new();
+
     while left > 0 || !printed.is_settled() {
         let message = tokio::select! {
             biased;
@@ -131,6 +135,7 @@ async fn take(
             }
         };
         let Some(message) = message.transpose()? else { break };
+
         if let Some(end) = &end {
             end.check_topics().await?;
         }
@@ -140,6 +145,7 @@ async fn take(
             let _ = consumer.pause([TopicPartition::new(message.topic.clone(), message.partition)]);
             continue;
         }
+
         match printer.show(&message).await {
             Err(error) if error.is::<output::ReaderGone>() => break,
             shown => printed.add(message, shown?),
@@ -162,6 +168,7 @@ fn print(
         let text = format!("only a group reads a pattern: quipu sub '{}' --group NAME", args.topic);
         return Err(Failure::usage(text));
     }
+
     let start = args.from.as_deref().map_or(Ok(start), start_point::start)?;
     let end = args.until.as_deref().map_or(Ok(end), start_point::end)?;
     connect::block_on(async {
@@ -171,14 +178,17 @@ fn print(
             replay = replay.partitions(args.partitions.clone());
         }
         let mut records = replay.open_all().await?;
+
         if end != End::Never {
             note_hidden(&client, &args.topic).await;
         }
+
         let printer = Printer::new(global.output, (!args.no_decode).then(|| Decoder::new(&client)));
         let mut left = args.count.unwrap_or(u64::MAX);
         let mut damages = 0;
         let mut is_empty = true;
         let mut enough = pin!(stop_requested());
+
         while left > 0 {
             let record = tokio::select! {
                 record = records.next() => record,
@@ -204,11 +214,12 @@ fn print(
                 }
             }
         }
+
         if damages > 0 {
             let text = format!("not everything was printed: {damages} batches cannot be decoded");
             return Err(Failure::with_code(FAILED, text));
         }
-        if let (true, Start::Offset(offset), End::Latest) = (is_empty, start, end) {
+        if is_empty && let (Start::Offset(offset), End::Latest) = (start, end) {
             let topic = quipu_client::framework::topic(&client, &args.topic).await?;
             let ends = leaders::high_watermarks(&client.admin(), topic.name()).await?;
             let is_read =
@@ -280,6 +291,7 @@ impl Printer {
                 schemas.map_or_else(|| Document::of(record), |it| Document::decoded(record, it));
             return writeln!(out, "{}", escaped(&serde_json::to_string(&document)?));
         }
+
         let Record { topic, partition, offset, .. } = record;
         let value = schemas.and_then(|it| it.value(record));
         if let Some(why) = value.as_ref().and_then(|it| it.schema_error.as_deref()) {
@@ -291,11 +303,13 @@ impl Printer {
                 ));
             });
         }
+
         let value = by_schema(value.as_ref()).or(record.value.as_deref());
         if self.format == Format::Raw {
             out.write_all(value.unwrap_or_default())?;
             return out.write_all(b"\n");
         }
+
         let key = schemas.and_then(|it| it.key(record));
         let key = by_schema(key.as_ref()).or(record.key.as_deref());
         writeln!(

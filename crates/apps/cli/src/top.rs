@@ -28,6 +28,7 @@ pub fn run(global: &Global, args: &TopArgs) -> anyhow::Result<()> {
         if screen::is_available() && global.output == Format::Table && !args.once {
             return screen::watch(&client, every).await;
         }
+
         let mut before = Sample::take(&client).await?;
         loop {
             tokio::time::sleep(every).await;
@@ -40,6 +41,7 @@ pub fn run(global: &Global, args: &TopArgs) -> anyhow::Result<()> {
                     continue;
                 }
             };
+
             print(global.output, &View::between(&before, &now))?;
             if args.once {
                 return Ok(());
@@ -82,6 +84,7 @@ fn print(format: Format, view: &View) -> anyhow::Result<()> {
     if format == Format::Json {
         return output::line(&serde_json::to_string(view)?);
     }
+
     output::line(&view.headline())?;
     for table in view.tables() {
         output::line("")?;

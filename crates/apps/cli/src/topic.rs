@@ -104,6 +104,7 @@ pub fn run(global: &Global, verb: TopicVerb) -> anyhow::Result<()> {
                 let what =
                     format!("deletes {which} events of partition {partition} permanently{also}");
                 confirm(&name, yes, &what)?;
+
                 let log_start = admin.delete_records(&name, partition, before).await?;
                 output::note(&format!(
                     "{name}/{partition} starts at offset {log_start}; disk space is freed in whole \
@@ -148,6 +149,7 @@ async fn create(
     let is_dry = topic.validate_only;
     let is_store = topic.config.get(stream::SETTING).is_some_and(|it| it == "on");
     warn_of_codec(topic.config.get("compression"));
+
     match admin.create_topic(topic).await.inspect(approval::warn) {
         Ok(valid) if is_dry => {
             output::note(&format!("topic {name} could be created"));
@@ -215,15 +217,22 @@ async fn list(global: &Global, admin: &Admin) -> anyhow::Result<()> {
     if global.output != Format::Raw {
         leaders::complete_topics(admin, &mut topics).await;
     }
+
     let has_tickets = topics.iter().any(|topic| topic.approval.is_some());
     let has_restores = topics.iter().any(|topic| topic.restoring.is_some());
     let listed = topics.into_iter().map(|topic| {
         let size_bytes = topic.partitions.iter().map(|partition| partition.size_bytes).sum();
         Listed { topic, size_bytes }
     });
+
     let mut header = vec!["topic", "partitions", "replication", "size", "id"];
-    header.extend(has_tickets.then_some("ticket"));
-    header.extend(has_restores.then_some("state"));
+    if has_tickets {
+        header.push("ticket");
+    }
+    if has_restores {
+        header.push("state");
+    }
+
     output::list(global, &listed.collect::<Vec<_>>(), &header, |Listed { topic, size_bytes }| {
         let mut row = vec![
             topic.name.clone(),
@@ -232,8 +241,12 @@ async fn list(global: &Global, admin: &Admin) -> anyhow::Result<()> {
             optional(size_bytes.map(HumanBytes)),
             topic.topic_id.clone(),
         ];
-        row.extend(has_tickets.then(|| approval::cell(topic)));
-        row.extend(has_restores.then(|| optional(topic.restoring.as_ref().map(|_| "restoring"))));
+        if has_tickets {
+            row.push(approval::cell(topic));
+        }
+        if has_restores {
+            row.push(optional(topic.restoring.as_ref().map(|_| "restoring")));
+        }
         row
     })
 }
@@ -250,6 +263,7 @@ async fn describe(
     if global.output == Format::Json {
         return output::json(&topic);
     }
+
     output::line(&format!(
         "topic {}   id {}   replication {}",
         topic.name, topic.topic_id, topic.replication
@@ -257,12 +271,15 @@ async fn describe(
     if let Some(backup) = &topic.restoring {
         output::line(&format!("not served until its restore from backup {backup} has finished"))?;
     }
-    approval::line(&topic).map_or(Ok(()), |line| output::line(&line))?;
+    if let Some(line) = approval::line(&topic) {
+        output::line(&line)?;
+    }
     if topic.is_store() {
         output::line(
             "an event store: each key is a stream, which `quipu stream` appends to and reads",
         )?;
     }
+
     let partitions = topic.partitions.iter().map(|partition| {
         vec![
             partition.index.to_string(),
@@ -279,6 +296,7 @@ async fn describe(
     });
     let header = ["partition", "leader", "replicas", "shard", "start", "end", "bytes"];
     output::table(&header, partitions)?;
+
     let config = topic.config.iter().map(|entry| {
         let origin = match &entry.policy {
             Some(pattern) => format!("policy {pattern}"),
@@ -322,11 +340,13 @@ fn show_growth(global: &Global, growth: &Growth) -> anyhow::Result<()> {
             [vec![topic.clone(), before.to_string(), after.to_string()]],
         )?,
     }
+
     if !is_changed {
         let partitions = output::counted(after, "partition");
         output::note(&format!("topic {topic} has {partitions} already: no change"));
         return Ok(());
     }
+
     let map = if *is_dry_run { "would map" } else { "map" };
     output::note(&format!(
         "warning: keys {map} to other partitions from now on; a key's events stay ordered among \

@@ -30,6 +30,7 @@ fn search_and_show(global: &Global, key: SearchKey, args: SearchArgs) -> anyhow:
     let timeout = start_point::duration(&args.timeout)?;
     let query = Query { key, since, topics: args.topics, limit: usize::try_from(args.count)? };
     let builder = context::target(global)?.builder(connect::SERVICE).request_timeout(timeout);
+
     let findings = RefCell::new(Findings::default());
     connect::block_on(async {
         let admin = builder.connect().await?.admin();
@@ -57,6 +58,7 @@ async fn with_progress(
 ) -> anyhow::Result<()> {
     let style = ProgressStyle::with_template("{spinner} {bar:30} {percent} %  {msg}  {elapsed}")?;
     let bar = ProgressBar::new(1).with_style(style).with_finish(ProgressFinish::AndClear);
+
     let mut search = Box::pin(search);
     loop {
         if let Ok(result) = tokio::time::timeout(Duration::from_millis(200), &mut search).await {

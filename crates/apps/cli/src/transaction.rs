@@ -69,8 +69,8 @@ pub(crate) async fn note_delays(admin: &Admin, topics: &[&str], groups: &[&str])
 pub(crate) async fn note_delays_of(admin: &Admin, groups: &[GroupDescription]) {
     let lagging = groups.iter().flat_map(|it| &it.partitions).filter(|it| it.lag != Some(0));
     let topics = Vec::from_iter(lagging.map(|it| it.topic.as_str()));
-    note_delays(admin, &topics, &Vec::from_iter(groups.iter().map(|it| it.summary.group.as_str())))
-        .await;
+    let names = Vec::from_iter(groups.iter().map(|it| it.summary.group.as_str()));
+    note_delays(admin, &topics, &names).await;
 }
 
 /// Says on stderr if an open transaction hides the newest records of a topic. Unlike
@@ -80,6 +80,7 @@ pub(crate) async fn note_hidden(client: &Client, topic: &str) {
     let Ok(highs) = high_watermarks(&client.admin(), topic).await else { return };
     let reader = client.reader(topic).from(Start::Latest);
     let Ok(ends) = reader.find_starts().await else { return };
+
     let hidden = ends.iter().filter_map(|(index, end)| highs.get(index)?.checked_sub(*end));
     if let hidden @ 1.. = hidden.sum::<u64>() {
         output::note(&format!(

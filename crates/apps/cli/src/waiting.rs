@@ -34,6 +34,7 @@ pub(crate) async fn for_moves(admin: &Admin, only: Option<u32>) -> anyhow::Resul
             )
         })
     };
+
     wait_until_done(|| admin.describe_cluster(), left).await?;
     output::note(if only.is_some() { "the move is done" } else { "all moves are done" });
     Ok(())
@@ -52,6 +53,7 @@ pub(crate) async fn for_removal(admin: &Admin, node: u64, others: &[NodeId]) -> 
             }
         }
     };
+
     let left = |cluster: &ClusterDescription| {
         if cluster.removed_nodes.contains(&node) {
             return None;
@@ -68,6 +70,7 @@ pub(crate) async fn for_removal(admin: &Admin, node: u64, others: &[NodeId]) -> 
         }
         Some((holds + 1, message))
     };
+
     wait_until_done(ask, left).await?;
     output::note(&format!("node {node} is removed: stop it and delete its data"));
     Ok(())
@@ -105,6 +108,7 @@ pub(crate) async fn wait_until_done<T, F: Future<Output = quipu_client::Result<T
 ) -> anyhow::Result<()> {
     let bar = ProgressBar::with_draw_target(Some(0), ProgressDrawTarget::stderr());
     bar.set_style(ProgressStyle::with_template("{bar:30} {pos}/{len}  {msg}  {elapsed}")?);
+
     let mut most = 0;
     let mut failures = 0;
     let mut clear = 0;
@@ -120,6 +124,7 @@ pub(crate) async fn wait_until_done<T, F: Future<Output = quipu_client::Result<T
                 return Err(Failure::with_code(FAILED, why));
             }
         };
+
         match described {
             Ok(described) => {
                 failures = 0;
@@ -134,6 +139,7 @@ pub(crate) async fn wait_until_done<T, F: Future<Output = quipu_client::Result<T
                     tokio::time::sleep(INTERVAL).await;
                     continue;
                 };
+
                 clear = 0;
                 most = most.max(count);
                 bar.set_length(u64::try_from(most)?);

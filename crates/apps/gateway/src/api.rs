@@ -141,11 +141,13 @@ pub(crate) async fn respond(
     if exchange.is_safe() && exchange.path == "/v1/openapi.yaml" {
         return Ok(([(CONTENT_TYPE, "application/yaml")], OPENAPI).into_response());
     }
+
     let session = exchange.authenticate(None).await?;
     let body = exchange.read(body).await?;
     let ((parameters, handler), [name, item, verb]) =
         route::find(ROUTES, &exchange.head.method, &exchange.path)?;
     exchange.query.check_names(parameters)?;
+
     if exchange.header("content-encoding").is_some_and(|it| it != "identity") {
         let problem = Problem::invalid("Content-Encoding", "send the body without compression");
         return Err(problem.status(StatusCode::UNSUPPORTED_MEDIA_TYPE));
@@ -156,6 +158,7 @@ pub(crate) async fn respond(
     if exchange.path.split('/').nth(4) == Some("queues") && !item.is_empty() {
         quipu_types::queue::check_name(&item)?;
     }
+
     handler(Call { exchange, session, name, item, verb, body, tasks: tasks.clone() }).await
 }
 
@@ -165,16 +168,18 @@ impl Call {
         if self.session.may(permission).await {
             return Ok(());
         }
+
         // The rule may be newer than the remembered verdict.
         let verdict = self.session.client.admin().test_access(None, permission).await?;
+        if verdict.is_allowed {
+            return Ok(());
+        }
+
         let detail = format!(
             "{} lacks the permission {permission}: {}",
             self.session.identity.principal, verdict.reason
         );
-        verdict
-            .is_allowed
-            .then_some(())
-            .ok_or_else(|| Problem::new(ErrorCode::Denied, detail).with("permission", permission))
+        Err(Problem::new(ErrorCode::Denied, detail).with("permission", permission))
     }
 
     /// Runs a handler as a job of the principal, which continues if the caller disconnects.

@@ -63,16 +63,18 @@ async fn serve(connection: Connection, responder: Arc<Responder>, tasks: TaskGro
     let stopping = tasks.token();
     let starting = Box::pin(connection.start_http1(&responder.encryption, responder.tls_required));
     let Some(Some(stream)) = stopping.run_until_cancelled(starting).await else { return };
+
     let peer = Peer { handle, address, is_encrypted: stream.session().is_some() };
     let respond = service_fn(move |request: hyper::Request<hyper::body::Incoming>| {
         let responding = (responder.respond)(peer.clone(), request.map(Body::new));
         let handle = peer.handle.clone();
         Box::pin(async move {
-            Ok::<_, Infallible>(
-                responding.await.map(|body| Body::new(ResponseBody::new(body, Some(handle), None))),
-            )
+            let response = responding.await;
+            let watch = |body| Body::new(ResponseBody::new(body, Some(handle), None));
+            Ok::<_, Infallible>(response.map(watch))
         })
     });
+
     let serving = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(HEAD_WAIT)

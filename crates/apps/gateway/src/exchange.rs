@@ -76,7 +76,9 @@ impl Exchange {
 
     /// Closes the caller's session, after its token was revoked.
     pub fn log_out(&self) {
-        self.session.get().into_iter().for_each(|session| self.sessions.forget(session));
+        if let Some(session) = self.session.get() {
+            self.sessions.forget(session);
+        }
     }
 
     /// Reads the request's body. Before the caller is authenticated, the port allows only a small one.
@@ -92,6 +94,7 @@ impl Exchange {
         let Some(token) = token else {
             return self.logins.token(&self.head.headers, self.is_private, Schemes::Bearer);
         };
+
         let value = HeaderValue::try_from(format!("Bearer {token}"))
             .map_err(|_| Problem::new(ErrorCode::Unauthenticated, "a token is one line of text"))?;
         self.logins.token(

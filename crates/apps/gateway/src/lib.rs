@@ -79,6 +79,7 @@ impl Gateway {
         connections::start(port, encryption, site::TLS_REQUIRED, tasks, move |peer, request| {
             Box::pin(Arc::clone(&service).respond(peer, request))
         });
+
         tasks.spawn("sessions", OnExit::StopNode, async move {
             loop {
                 tokio::time::sleep(limits::SWEEP_INTERVAL).await;

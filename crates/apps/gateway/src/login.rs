@@ -50,6 +50,7 @@ impl Logins {
             },
             _ => "the request has several Authorization headers",
         };
+
         let or_basic = if schemes == Schemes::Bearer {
             ""
         } else {
@@ -74,6 +75,7 @@ fn bearer(value: &HeaderValue, schemes: Schemes) -> Option<HeaderValue> {
     } else {
         return None;
     };
+
     if !(1..=TOKEN_BYTES_MAX).contains(&token.len()) {
         return None;
     }

@@ -73,24 +73,31 @@ impl Memory {
         remedy: Option<&str>,
     ) -> Result<Reserved> {
         let size = body.bytes.len() + chunk.len();
-        if let Some(remedy) = remedy.filter(|_| size > BODY_BYTES_MAX) {
+        if let Some(remedy) = remedy
+            && size > BODY_BYTES_MAX
+        {
             let message = format!("the body has more than {BODY_BYTES_MAX} bytes: {remedy}");
             return Err(Problem::new(ErrorCode::RequestTooLarge, message)
                 .with("field", "body")
                 .with("limit", BODY_BYTES_MAX));
         }
-        for (at, budget) in self.0.iter().enumerate().filter(|_| size > SMALL_BODY_BYTES_MAX) {
-            let held = body.permits.get(at).map_or(0, OwnedSemaphorePermit::num_permits);
-            let missing = u32::try_from(size - held).unwrap_or(u32::MAX);
-            let permit = Arc::clone(budget).try_acquire_many_owned(missing).map_err(|_| {
-                let message = "too many large requests and responses are in progress: retry later";
-                Problem::new(ErrorCode::Overloaded, message)
-            })?;
-            match body.permits.get_mut(at) {
-                Some(earlier) => earlier.merge(permit),
-                None => body.permits.push(permit),
+
+        if size > SMALL_BODY_BYTES_MAX {
+            for (at, budget) in self.0.iter().enumerate() {
+                let held = body.permits.get(at).map_or(0, OwnedSemaphorePermit::num_permits);
+                let missing = u32::try_from(size - held).unwrap_or(u32::MAX);
+                let permit = Arc::clone(budget).try_acquire_many_owned(missing).map_err(|_| {
+                    let message =
+                        "too many large requests and responses are in progress: retry later";
+                    Problem::new(ErrorCode::Overloaded, message)
+                })?;
+                match body.permits.get_mut(at) {
+                    Some(earlier) => earlier.merge(permit),
+                    None => body.permits.push(permit),
+                }
             }
         }
+
         body.bytes.extend_from_slice(chunk);
         Ok(body)
     }

@@ -43,6 +43,7 @@ impl Node {
     ) -> Result<Client, ApiError> {
         let channel = if path.starts_with("/schemas/") { &self.by_id } else { &self.channel };
         let shared = channel.get_or_try_init(|| Box::pin(self.connect())).await?.clone();
+
         let from = HeaderValue::try_from(from.to_string()).expect("an address is ASCII");
         let channel = Channel::new(move |mut request| {
             if let Some(token) = &token {

@@ -122,6 +122,7 @@ impl From<Error> for Problem {
         };
         let code = error.code().unwrap_or(fallback);
         let pause = if let Retry::After(pause) = error.retry() { pause } else { Duration::ZERO };
+
         let problem = Self {
             status,
             code,
@@ -130,6 +131,7 @@ impl From<Error> for Problem {
             fields: BTreeMap::new(),
             pause,
         };
+
         if let Error::Server(it) = &error {
             let remedy = if code == ErrorCode::UnknownTopic {
                 ": `quipu topic create` creates it"
@@ -181,6 +183,7 @@ impl IntoResponse for Problem {
         let body = format!("{}\n", self.document());
         let mut response =
             (self.status, [(CONTENT_TYPE, "application/problem+json")], body).into_response();
+
         let headers = response.headers_mut();
         if self.status == StatusCode::UNAUTHORIZED {
             headers.insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer realm=\"quipu\""));

@@ -40,9 +40,10 @@ impl Query {
     pub(crate) fn bytes(&self, name: &str) -> Result<Option<Vec<u8>>> {
         let mut values = self.decoded(name);
         let first = values.next();
-        values
-            .next()
-            .map_or(Ok(first), |_| Err(Problem::invalid(name, "it is given twice: remove one")))
+        if values.next().is_some() {
+            return Err(Problem::invalid(name, "it is given twice: remove one"));
+        }
+        Ok(first)
     }
 
     /// Parses a parameter that may not be repeated.
@@ -54,14 +55,8 @@ impl Query {
     pub fn all<T: FromStr<Err: Display + 'static>>(&self, name: &str) -> Result<Vec<T>> {
         let invalid = |error: T::Err| {
             let is_number = (&error as &dyn Any).is::<ParseIntError>();
-            Problem::invalid(
-                name,
-                format_args!(
-                    "{:.500}{}",
-                    error.to_string(),
-                    if is_number { ": use a whole number" } else { "" }
-                ),
-            )
+            let advice = if is_number { ": use a whole number" } else { "" };
+            Problem::invalid(name, format_args!("{:.500}{advice}", error.to_string()))
         };
         self.values(name).map(|text| text.parse().map_err(invalid)).collect()
     }
@@ -74,6 +69,7 @@ impl Query {
                 "it has no value: write NAME=VALUE, and & in a value as %26",
             ));
         }
+
         let Some((name, _)) = self.pairs().find(|(name, _)| !known.contains(name)) else {
             return Ok(());
         };

@@ -74,6 +74,7 @@ impl Service {
             self.hosts.check(host, peer.address).map_err(misdirected)?;
         }
         check_origin(&head)?;
+
         let token = self.logins.token(
             &head.headers,
             peer.is_private() || self.is_insecure,
@@ -81,16 +82,19 @@ impl Service {
         )?;
         let client = self.node.log_in(token, peer.address, head.uri.path()).await?;
         peer.handle.mark_valid();
+
         let body = self
             .memory
             .read(body, "move parts of the schema to other subjects, and refer to them")
             .await?;
         check_body_type(&head)?;
+
         let query = Query::parse(head.uri.query().unwrap_or_default());
         head.extensions.insert(Call { client, query, body, memory: self.memory.clone() });
         head.uri = without_final_slash(&head.uri);
         let request = Request::from_parts(head, Body::empty());
         let Ok(response) = self.routes.clone().call(request).await;
+
         let (mut head, body) = response.into_parts();
         if !head.status.is_success() {
             return match head.headers.get(CONTENT_TYPE) {

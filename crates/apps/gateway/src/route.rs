@@ -30,6 +30,7 @@ pub(crate) fn find<'r, H>(
         }
         allowed.push(*own);
     }
+
     if allowed.is_empty() {
         let why =
             "nothing is here: the console starts at /, and /v1/openapi.yaml describes the API";
@@ -43,6 +44,7 @@ fn matched<'p>(pattern: &str, path: &'p str) -> Option<[&'p str; 3]> {
     let mut names = [""; 3];
     let mut segments = path.split('/');
     let mut free = names.iter_mut();
+
     for expected in pattern.split('/') {
         let segment = segments.next()?;
         if expected.starts_with('{') && !segment.is_empty() {

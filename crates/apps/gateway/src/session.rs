@@ -72,12 +72,14 @@ impl Session {
         if self.identity.enforcement != "require" {
             return true;
         }
+
         if let Some(known) = self.verdicts.lock().get(permission) {
             return *known;
         }
         let Ok(verdict) = self.client.admin().test_access(None, permission).await else {
             return true;
         };
+
         let mut verdicts = self.verdicts.lock();
         if verdicts.len() < VERDICTS_MAX {
             verdicts.insert(permission.to_owned(), verdict.is_allowed);
@@ -173,11 +175,13 @@ impl Sessions {
         if let Ok(session) = self.find((hash, Some(address))) {
             return Ok(session);
         }
+
         let _turn = self.login_turn(address).await?;
         let key = match self.find((hash, Some(address))) {
             Ok(session) => return Ok(session),
             Err(key) => key,
         };
+
         let client = self.builder_for(token, key.1).await?.connect().await?;
         let identity = client.admin().who_am_i().await?;
         self.insert(key, client, identity)
@@ -200,6 +204,7 @@ impl Sessions {
         if let Some(entry) = open.get(&key) {
             return Ok(Arc::clone(&entry.session));
         }
+
         let is_own = |entry: &Entry| entry.session.identity.principal == identity.principal;
         let share = self
             .shares
@@ -209,6 +214,7 @@ impl Sessions {
             .clone();
         evict(&mut open, &is_own, PRINCIPAL.sessions, "credentials of this principal")?;
         evict(&mut open, &|_| true, PORT.sessions, "credentials")?;
+
         let session = Arc::new(Session {
             producer: client
                 .producer()
@@ -244,6 +250,7 @@ impl Sessions {
             logins.insert(address, Arc::downgrade(&turns));
             turns
         };
+
         let turn = tokio::time::timeout(CLUSTER_WAIT / 2, turns.acquire_owned()).await;
         turn.ok()
             .and_then(Result::ok)

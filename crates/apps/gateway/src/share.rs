@@ -55,6 +55,7 @@ impl Share {
                 "too many reads are in progress at this node: retry later",
             )
         })?;
+
         let cores = self.cores.clone();
         let runtime = tokio::runtime::Handle::current();
         let running = tokio::task::spawn_blocking(move || {
@@ -71,6 +72,7 @@ impl Share {
                 }
             })
         });
+
         running.await.unwrap_or_else(|_| {
             let mut problem =
                 Problem::new(ErrorCode::Internal, "the request failed: see the node's log");

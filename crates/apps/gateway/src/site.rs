@@ -75,6 +75,14 @@ pub(crate) struct Service {
     pub(crate) tasks: TaskGroup,
 }
 
+/// What the path and the origin of a request allow.
+struct Target {
+    /// The path is below `/v1`.
+    is_api: bool,
+    /// The request is for the API, and `http.origins` lists its origin.
+    is_listed: bool,
+}
+
 impl Service {
     pub(crate) async fn respond(self: Arc<Self>, peer: Peer, request: Request) -> Response {
         let (head, body) = request.into_parts();
@@ -88,14 +96,16 @@ impl Service {
             sessions: Arc::clone(&self.sessions),
             session: <_>::default(),
         });
+
         let is_api = exchange.path.split('/').nth(1) == Some("v1");
         let origin = exchange.head.headers.get("origin");
         let listed = origin.filter(|it| is_api && self.site.origins.iter().any(|own| own == *it));
-        let mut response =
-            self.route(&exchange, body, is_api, listed.is_some()).await.into_response();
+        let target = Target { is_api, is_listed: listed.is_some() };
+        let mut response = self.route(&exchange, body, target).await.into_response();
         if response.status() == StatusCode::UNAUTHORIZED {
             exchange.log_out();
         }
+
         let headers = response.headers_mut();
         for (name, value) in HEADERS {
             headers.entry(name).or_insert_with(|| HeaderValue::from_static(value));
@@ -116,8 +126,7 @@ impl Service {
         &self,
         exchange: &Arc<Exchange>,
         body: Body,
-        is_api: bool,
-        is_listed: bool,
+        Target { is_api, is_listed }: Target,
     ) -> Result<Response> {
         // A page whose name was made to resolve to this machine has no token.
         if exchange.logins != Logins::Required {
@@ -134,11 +143,15 @@ impl Service {
                           list it in http.origins; behind a proxy, set http.url";
             return Err(Problem::new(ErrorCode::Denied, detail).with("field", "Origin"));
         }
-        let response = match is_api {
-            _ if is_listed && exchange.head.method == Method::OPTIONS => preflight(exchange),
-            true => api::respond(Arc::clone(exchange), body, &self.tasks).await?,
-            false => (self.site.pages)(Arc::clone(exchange), body).await,
+
+        let response = if is_listed && exchange.head.method == Method::OPTIONS {
+            preflight(exchange)
+        } else if is_api {
+            api::respond(Arc::clone(exchange), body, &self.tasks).await?
+        } else {
+            (self.site.pages)(Arc::clone(exchange), body).await
         };
+
         // A stream reserves memory for each write, and the result of a change must not be lost.
         if !exchange.is_safe() || response.body().size_hint().exact().is_none() {
             return Ok(response);
@@ -152,6 +165,7 @@ impl Service {
         if let Some(site) = exchange.header("sec-fetch-site") {
             return site == "same-origin";
         }
+
         let scheme = if exchange.is_encrypted() { "https" } else { "http" };
         let own = format!("{scheme}://{}", exchange.header("host").unwrap_or_default());
         exchange
@@ -164,7 +178,8 @@ impl Service {
 fn local_path<'p>(path: &'p str, prefix: &str) -> &'p str {
     let path =
         path.strip_prefix(prefix).filter(|it| it.is_empty() || it.starts_with('/')).unwrap_or(path);
-    Some(path.trim_end_matches('/')).filter(|path| !path.is_empty()).unwrap_or("/")
+    let path = path.trim_end_matches('/');
+    if path.is_empty() { "/" } else { path }
 }
 
 /// Grants a CORS request, without credentials.

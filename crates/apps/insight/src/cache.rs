@@ -46,6 +46,7 @@ impl<K: PartialEq, V: Clone> Cache<K, V> {
     pub(crate) fn insert(&self, key: K, value: V, bytes: usize) {
         let mut entries = self.entries.lock();
         entries.retain(|it| it.key != key);
+
         let mut total = bytes + entries.iter().map(|it| it.bytes).sum::<usize>();
         while (entries.len() == ENTRIES_MAX || total > self.bytes_max)
             && let Some(oldest) = entries.pop_front()

@@ -63,11 +63,13 @@ impl Compiler {
         let format = found.source.format;
         let text = found.source.text;
         let references = self.texts(found.source.references).await?;
+
         let language = match format {
             SchemaFormat::Avro => Format::Avro,
             SchemaFormat::Json => Format::Json,
             SchemaFormat::Protobuf => Format::Protobuf,
         };
+
         let turn = THREADS.acquire().await;
         let cache = Arc::clone(&self.cache);
         let (done, result) = oneshot::channel();
@@ -82,6 +84,7 @@ impl Compiler {
             });
             drop(done.send(compiled));
         };
+
         let failed =
             |why: String| Error::Invalid(format!("cannot compile schema {id}: {why}").into());
         let thread = std::thread::Builder::new().name("schemas".to_owned()).stack_size(STACK_BYTES);

@@ -62,6 +62,7 @@ pub(crate) fn embedded(json: String) -> Option<Box<RawValue>> {
     let mut digits = 0;
     let mut is_text = false;
     let mut bytes = json.bytes();
+
     while let Some(byte) = bytes.next() {
         digits = if !is_text && byte.is_ascii_digit() { digits + 1 } else { 0 };
         match byte {

@@ -72,6 +72,7 @@ impl Decoder {
         let deadline = Instant::now() + RESOLVE_WAIT;
         let mut schemas = HashMap::new();
         let mut bytes = 0;
+
         for key in named_by(records) {
             let known =
                 self.compiler.cached(key).map(Ok).or_else(|| self.misses.get(&key).map(Err));
@@ -87,6 +88,7 @@ impl Decoder {
             bytes += found.as_ref().map_or(0, |it| it.bytes);
             schemas.insert(key, found);
         }
+
         Resolved(schemas)
     }
 

@@ -23,8 +23,10 @@ pub fn readable(source: &SchemaSource) -> String {
 
 /// The changed lines with their context, marked with `-`, `+` or a space. `…` replaces the rest.
 pub fn changes(old: &str, new: &str) -> Vec<String> {
-    let (old, new): (Vec<&str>, Vec<&str>) = (old.lines().collect(), new.lines().collect());
+    let old: Vec<&str> = old.lines().collect();
+    let new: Vec<&str> = new.lines().collect();
     let marked = align(&old, &new);
+
     let mut shown: Vec<String> = Vec::new();
     for (at, (sign, line)) in marked.iter().enumerate() {
         let near = at.saturating_sub(CONTEXT_LINES)..marked.len().min(at + CONTEXT_LINES + 1);
@@ -44,7 +46,9 @@ fn align<'a>(old: &[&'a str], new: &[&'a str]) -> Vec<(char, &'a str)> {
     let old = &old[start..];
     let new = &new[start..];
     let end = old.iter().rev().zip(new.iter().rev()).take_while(|(a, b)| a == b).count();
-    let ((old, after), new) = (old.split_at(old.len() - end), &new[..new.len() - end]);
+    let (old, after) = old.split_at(old.len() - end);
+    let new = &new[..new.len() - end];
+
     let mut marked: Vec<_> = before.iter().map(|line| (' ', *line)).collect();
     let mut i = 0;
     let mut j = 0;
@@ -53,7 +57,8 @@ fn align<'a>(old: &[&'a str], new: &[&'a str]) -> Vec<(char, &'a str)> {
         while i < old.len() && j < new.len() {
             if old[i] == new[j] {
                 marked.push((' ', old[i]));
-                (i, j) = (i + 1, j + 1);
+                i += 1;
+                j += 1;
             } else if common[i + 1][j] >= common[i][j + 1] {
                 marked.push(('-', old[i]));
                 i += 1;
@@ -63,6 +68,7 @@ fn align<'a>(old: &[&'a str], new: &[&'a str]) -> Vec<(char, &'a str)> {
             }
         }
     }
+
     for (sign, lines) in [('-', &old[i..]), ('+', &new[j..]), (' ', after)] {
         marked.extend(lines.iter().map(|line| (sign, *line)));
     }

@@ -92,6 +92,7 @@ impl<'r> Document<'r> {
             Form::Json => (embedded(text), None, schema_error),
             Form::Text | Form::Hex => (None, None, schema_error),
         };
+
         let mut it = Self::of(record);
         if let Some(named) = Named::value_of(record) {
             (it.decoded, it.schema_id, it.schema_error) = fields(schemas.decode(&named));

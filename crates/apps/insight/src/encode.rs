@@ -42,6 +42,7 @@ impl Encoder {
     ) -> Result<Self, EncodeError> {
         let named = Named::value(headers, &[]).map(|it| it.schema);
         let choice = decoder.subjects.choose(topic, headers, named.is_some(), wait).await?;
+
         let key = match choice.key {
             Some(id) => Some(decoder.compiler.get(SchemaKey::Id(id)).await?),
             None => None,
@@ -56,6 +57,7 @@ impl Encoder {
             Some(Err(error)) => Some(Err(error)),
             None => None,
         };
+
         let is_validated = choice.is_validated;
         let is_unconfirmed = choice.is_unconfirmed;
         Ok(Self { key, value, named, is_validated, is_unconfirmed })
@@ -102,10 +104,12 @@ impl Encoder {
         if wire::split(value).is_ok() || named.as_ref().map(|it| it.schema) != self.named {
             return Ok(());
         }
+
         let schema = schema.as_ref().map_err(Clone::clone)?;
         if named.is_some_and(|named| is_encoded(&named, headers, schema)) {
             return Ok(());
         }
+
         let encoded = match schema.format {
             // Such a value may be stored as it is, so it must be JSON.
             SchemaFormat::Json => framed(schema, "value", value)?,
@@ -113,11 +117,13 @@ impl Encoder {
                 framed_or_quoted(schema, "value", value)?
             }
         };
+
         let is_cloud_event = self.named.is_some() || header(headers, "ce_type").is_some();
         if is_cloud_event && header(headers, DATA_SCHEMA).is_none() {
             headers.push(RecordHeader::new(DATA_SCHEMA, Some(schema_uri(schema.id).into())));
         }
         headers.retain(|it| it.key() != VALUE_HEADER);
+
         let content_type = match schema.format {
             // These readers may expect plain JSON, which a prefix would break.
             SchemaFormat::Json if is_cloud_event || !self.is_validated => {
@@ -129,6 +135,7 @@ impl Encoder {
             SchemaFormat::Avro => "application/avro",
             SchemaFormat::Protobuf => "application/protobuf",
         };
+
         for it in headers.iter_mut().filter(|it| it.key() == "content-type") {
             *it = RecordHeader::new("content-type", Some(content_type.into()));
         }

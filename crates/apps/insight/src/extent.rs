@@ -42,6 +42,7 @@ impl FromStr for Cursor {
             let (partition, offset) = part.split_once('_')?;
             Some((partition.parse().ok()?, u64::try_from(offset.parse::<i64>().ok()?).ok()?))
         };
+
         let parsed =
             text.split_once('.').filter(|(id, _)| id.len() == 32).and_then(|(id, rest)| {
                 let topic = TopicId::from_bytes(u128::from_str_radix(id, 16).ok()?.to_be_bytes());
@@ -74,6 +75,7 @@ impl Extent {
                 "{count} partitions of topic {topic:?} are selected: select at most {PARTITIONS_MAX}"
             )));
         }
+
         let find = |at| {
             Box::pin(client.reader(topic).partitions(partitions.to_vec()).from(at).find_starts())
         };
@@ -124,6 +126,7 @@ impl Extent {
                 found(index).unwrap_or(range.end).clamp(range.start, range.end)
             }));
         }
+
         Ok(self.cursor(|_, range| match at {
             Start::Offset(offset) => offset,
             Start::Last(count) => range.end.saturating_sub(count).max(range.start),
@@ -140,6 +143,7 @@ impl Extent {
             End::Timestamp(time) => Start::Timestamp(time),
             End::Ago(age) => Start::Ago(age),
         };
+
         let from = self.find(from).await?;
         let until = self.find(until).await?;
         self.start_at(&from)?;
@@ -207,6 +211,7 @@ impl Extent {
         let open = Vec::from_iter(self.ranges.clone().into_iter().filter(|(_, it)| !it.is_empty()));
         let sum = open.iter().fold(0, |sum: u64, (_, range)| sum.wrapping_add(range.start));
         let turn = (sum.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 48) as usize % open.len().max(1);
+
         let Some((partition, range)) = open.get(turn) else { return Ok(Vec::new()) };
         let (records, next) = self.read(*partition, range.clone(), count).await?;
         self.ranges.insert(*partition, next..range.end);
@@ -227,6 +232,7 @@ impl Extent {
         let reader = reader.buffer_bytes(1).fetch_bytes(wanted.clamp(1, 1 << 10) << 10);
         let mut reader = reader.open().await?;
         framework::check_topic(&self.client, &self.topic, self.id).await?;
+
         let mut records = Vec::new();
         let mut bytes = 0;
         while let Some(record) = reader.next().await {

@@ -30,8 +30,10 @@ impl<'r> Content<'r> {
 
     /// The `CloudEvents` attributes, if the record has valid ones.
     pub fn envelope(&self) -> Option<Meta> {
-        let event = has_envelope(self.record).then(|| AnyEvent::read(self.record, None).ok())?;
-        event.map(|event| event.meta().clone())
+        if !has_envelope(self.record) {
+            return None;
+        }
+        AnyEvent::read(self.record, None).ok().map(|event| event.meta().clone())
     }
 
     /// The value, if it is JSON or was decoded by a schema.
@@ -45,12 +47,16 @@ impl<'r> Content<'r> {
     pub fn at(&self, path: &str, visit: &mut dyn FnMut(&str, bool)) {
         if let Some(name) = path.strip_prefix("header.") {
             let named = self.record.headers.iter().filter(|header| header.key() == name);
-            named
-                .filter_map(|it| it.value())
-                .for_each(|it| visit(&String::from_utf8_lossy(it), true));
+            for value in named.filter_map(|it| it.value()) {
+                visit(&String::from_utf8_lossy(value), true);
+            }
         } else if path == "key" {
-            self.key.iter().for_each(|key| visit(&Json::new(&key.text).text(), true));
-        } else if let Some(envelope) = (path == "type").then(|| self.envelope()).flatten() {
+            if let Some(key) = &self.key {
+                visit(&Json::new(&key.text).text(), true);
+            }
+        } else if path == "type"
+            && let Some(envelope) = self.envelope()
+        {
             visit(&envelope.event_type, true);
         } else if let Some(json) = self.json() {
             let path = path.strip_prefix("value.").unwrap_or(path);
@@ -62,6 +68,7 @@ impl<'r> Content<'r> {
         let record = self.record;
         let mut has_type = types.is_empty();
         self.at("type", &mut |found, _| has_type |= types.iter().any(|it| it == found));
+
         let is_tenant = |wanted| {
             record.header_text("ce_tenant") == Some(wanted)
                 || self.envelope().is_some_and(|it| it.tenant.as_deref() == Some(wanted))
@@ -174,6 +181,7 @@ impl Term {
         if path.is_empty() || path.contains(QUOTES) || ["", "!"].contains(&operator) {
             return Ok(Self::Text(in_quotes(term).unwrap_or(term).to_lowercase()));
         }
+
         let invalid = |part: &str| {
             Error::invalid(format!(
                 "the filter {term:?} has `{part}`: use =, !=, < or >, join conditions with `and`, or put a text in quotes"
@@ -185,6 +193,7 @@ impl Term {
             ">" => Ordering::Greater,
             _ => return Err(invalid(operator)),
         };
+
         let path = path.trim().to_owned();
         let value = value.trim();
         // Without quotes, these words are more likely meant to join conditions.
@@ -199,6 +208,7 @@ impl Term {
                 "the filter {term:?} has a comma in a number: write it as 1000.5"
             )));
         }
+
         Ok(Self::Condition {
             path,
             order,

@@ -66,6 +66,7 @@ pub async fn list(client: &Client, queues: &[queues::Status]) -> Result<Vec<Stat
     for it in queues {
         by_flow.entry(of_queue(&it.topic, &it.queue)).or_insert_with(Vec::new).push(it);
     }
+
     let tasks = |it: &&queues::Status| {
         // A backlog also counts the records of other actions.
         it.unavailable.is_empty().then_some(it.total.unsettled - it.total.backlog)
@@ -82,12 +83,14 @@ pub async fn list(client: &Client, queues: &[queues::Status]) -> Result<Vec<Stat
             state,
         }
     };
+
     Ok(names.iter().map(status).collect())
 }
 
 /// The step that a wait is about, unless it is about the whole instance.
 pub fn waiting_step<'i>(instance: &'i Instance, wait: &'i Wait) -> Option<&'i str> {
-    if wait.reason == WaitReason::Operator { &instance.failed_step } else { &wait.step }.as_deref()
+    let step = if wait.reason == WaitReason::Operator { &instance.failed_step } else { &wait.step };
+    step.as_deref()
 }
 
 /// Completes the sentence "this …".

@@ -21,9 +21,11 @@ pub async fn in_full(admin: &Admin, name: &str) -> Result<GroupDescription> {
     let topics: Vec<_> = names.map(|name| admin.describe_topic(name)).buffered(16).collect().await;
     // The caller may be allowed to see the group, but not its topics.
     let mut topics: Vec<_> = topics.into_iter().flatten().collect();
+
     let is_listed = |topic: &str, index| listed.contains(&(topic.to_owned(), index));
     topics.retain(|topic| topic.partitions.iter().any(|it| !is_listed(&topic.name, it.index)));
     leaders::complete_topics(admin, &mut topics).await;
+
     for topic in topics {
         let missing = topic.partitions.iter().filter(|it| !is_listed(&topic.name, it.index));
         group.partitions.extend(missing.map(|it| GroupPartition {
@@ -38,6 +40,7 @@ pub async fn in_full(admin: &Admin, name: &str) -> Result<GroupDescription> {
             lag_ms: None,
         }));
     }
+
     group.partitions.sort_by(|a, b| (&a.topic, a.partition).cmp(&(&b.topic, b.partition)));
     Ok(group)
 }
@@ -63,6 +66,7 @@ pub fn why(group: &GroupDescription, partition: &GroupPartition) -> Option<Stuck
     let owner = partition.owner.as_ref();
     let member =
         owner.and_then(|owner| group.members.iter().find(|member| member.member_id == *owner));
+
     let name = name(partition);
     let why = match (owner, member) {
         (None, _) if group.members.is_empty() => "the group has no members".to_owned(),
@@ -81,6 +85,7 @@ pub fn why(group: &GroupDescription, partition: &GroupPartition) -> Option<Stuck
             None => "nothing was acked yet".to_owned(),
         },
     };
+
     Some(Stuck {
         group: group.summary.group.clone(),
         partition: name,
@@ -109,6 +114,7 @@ pub async fn positions(
 ) -> Result<BTreeMap<u32, u64>> {
     let found = |to| client.reader(topic).from(to).find_starts();
     let Start::Offset(offset) = to else { return found(to).await };
+
     // Clamp the offset, because a position beyond the end would skip all records that are written
     // until the partition reaches that position.
     let firsts = found(Start::Earliest).await?;
@@ -118,6 +124,7 @@ pub async fn positions(
             ends.entry(index).and_modify(|end| *end = high.max(*end));
         }
     }
+
     let mut positions = BTreeMap::new();
     for (partition, end) in ends {
         let first = firsts.get(&partition).copied().unwrap_or(end);

@@ -54,6 +54,7 @@ impl<'a> Json<'a> {
         if path.is_empty() && !self.is_array() {
             return visit(self);
         }
+
         let Some(depth) = depth.checked_sub(1) else { return };
         let takes_all = self.is_array() && !path.starts_with(|it: char| it.is_ascii_digit());
         self.members(&mut |name, member| {
@@ -70,10 +71,12 @@ impl<'a> Json<'a> {
 
     /// Visits the scalars up to a depth, each with its own name.
     pub fn scalars(self, depth: usize, visit: &mut dyn FnMut(&str, Self)) {
-        self.members(&mut |name, member| match depth {
-            _ if member.is_scalar() => visit(name, member),
-            0 | 1 => {}
-            _ => member.scalars(depth - 1, visit),
+        self.members(&mut |name, member| {
+            if member.is_scalar() {
+                visit(name, member);
+            } else if depth > 1 {
+                member.scalars(depth - 1, visit);
+            }
         });
     }
 }

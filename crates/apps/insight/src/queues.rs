@@ -259,11 +259,13 @@ impl Status {
         } else {
             "in the log, behind the ready records"
         };
+
         let ready = match total.idle_ms {
             _ if total.has_receiver() => "waiting for a free receiver".to_owned(),
             Some(ms) => format!("no receiver has requested records for {}", duration(ms)),
             None => "no receiver has requested records".to_owned(),
         };
+
         let retrying = match total.unstored {
             0 => "failed or deferred, and delivered again after a pause".to_owned(),
             count => format!(
@@ -271,6 +273,7 @@ impl Status {
                 counted(count, "dead letter")
             ),
         };
+
         let reasons = [
             backlog,
             &format!("{ready}; the oldest has waited {}", duration(total.oldest_ready_ms)),
@@ -304,6 +307,7 @@ impl Status {
         quipu_client::framework::current_topic(client, &self.topic).await?;
         let ends = leaders::high_watermarks(&client.admin(), &self.topic).await?;
         let starts = positions(client, &self.topic, to, note).await?;
+
         let before = |index| self.partitions.iter().find(|it| it.partition == index);
         let moves = starts.into_iter().map(|(partition, start)| Move {
             partition,

@@ -48,6 +48,7 @@ impl Replay {
                 target.name
             )));
         }
+
         Ok(Self { extent, filter, decoder, target })
     }
 
@@ -80,8 +81,10 @@ impl Replay {
         if self.filter.is_empty() {
             return self.extent.take(count).await;
         }
+
         let records = self.extent.take(count.saturating_add(4 * STEP_RECORDS)).await?;
         let schemas = self.decoder.resolve(&records).await;
+
         let mut matches = Vec::new();
         for record in records {
             let partition = record.partition;
@@ -105,14 +108,7 @@ impl Replay {
         headers.retain(|header| ![HEADER, REVISION_HEADER, DELETED_HEADER].contains(&header.key()));
         // Records without a key keep their order only if they stay together.
         let partition = key.is_none().then(|| partition % self.target.partitions());
-        NewRecord {
-            topic: self.target.name.clone(),
-            partition,
-            key,
-            value,
-            headers,
-            timestamp: None,
-        }
-        .header(HEADER, origin)
+        let topic = self.target.name.clone();
+        NewRecord { topic, partition, key, value, headers, timestamp: None }.header(HEADER, origin)
     }
 }

@@ -55,10 +55,12 @@ pub async fn newest<R>(
     let tail = |(index, low)| (index, Tail { low, low_time: None, matches: Vec::new() });
     let mut tails: BTreeMap<u32, Tail<R>> = extent.ends().offsets.into_iter().map(tail).collect();
     let window_bytes = (STEP_BYTES / 2 / tails.len().max(1)).min(READ_BYTES_MAX / 4);
+
     let begun = Instant::now();
     let mut bytes = 0;
     let mut window = count as u64;
     let mut step = Step { rows: Vec::new(), reached: None, has_undecoded: false };
+
     while step.rows.len() < count {
         let open = tails
             .iter_mut()
@@ -67,6 +69,7 @@ pub async fn newest<R>(
         else {
             break;
         };
+
         step.reached = tail.time();
         if let Some((_, _, row)) = tail.matches.pop() {
             step.rows.push(row);
@@ -75,6 +78,7 @@ pub async fn newest<R>(
         if tail.low_time.is_some() && (bytes >= STEP_BYTES || begun.elapsed() >= STEP_TIME) {
             break;
         }
+
         let range = tail.low.saturating_sub(window).max(extent.ranges[index].start)..tail.low;
         let (records, next) = extent.read(*index, range.clone(), usize::MAX).await?;
         let read: usize = records.iter().map(size).sum();
@@ -84,6 +88,7 @@ pub async fn newest<R>(
             window = (records.len() as u64 / 4).max(1);
             continue;
         }
+
         let schemas = decoder.resolve(&records).await;
         let wanted = count - step.rows.len();
         tail.low = range.start;
@@ -101,6 +106,7 @@ pub async fn newest<R>(
             }
             tokio::task::coop::consume_budget().await;
         }
+
         if read > window_bytes {
             window = window.div_ceil(2);
         } else if tail.matches.len() < wanted && range.end - range.start == window {
@@ -108,6 +114,7 @@ pub async fn newest<R>(
             window = window.saturating_mul(2);
         }
     }
+
     for (range, tail) in extent.ranges.values_mut().zip(tails.values()) {
         range.end = tail.matches.last().map_or(tail.low, |(offset, ..)| offset + 1);
     }

@@ -84,12 +84,14 @@ impl Subjects {
             // The producer repeats the lookup and reports the error.
             Err(_) => return Ok(Choice::default()),
         };
+
         let event_type = text(headers, "ce_type").map(|it| shorten(it, SUBJECT_BYTES_MAX));
         let version = text(headers, "ce_eventversion").and_then(|it| it.parse().ok()).unwrap_or(1);
         let kind = Kind { topic, event_type, version, names_schema };
         if let Some(choice) = self.choices.get(&kind) {
             return Ok(choice);
         }
+
         let earlier = self.choices.last_known(&kind).filter(|it| !it.is_unconfirmed);
         let wait = if earlier.is_some() { OPTIONAL_WAIT } else { wait };
         let lookup = Box::pin(self.look_up(&kind, is_validated));
@@ -101,6 +103,7 @@ impl Subjects {
             let unconfirmed = Choice { is_unconfirmed: true, ..Choice::default() };
             earlier.unwrap_or(unconfirmed)
         };
+
         self.choices.insert(kind, choice.clone(), 0);
         Ok(choice)
     }
@@ -129,6 +132,7 @@ impl Subjects {
                 (id, _) => id,
             });
         }
+
         let subjects = Vec::from_iter(of_type.into_iter().chain(own));
         for subject in &subjects {
             if let Some(id) = self.visible(subject).await? {
@@ -150,6 +154,7 @@ impl Subjects {
             Err(error) if error.is_not_found() => Vec::new(),
             described => described?.config,
         };
+
         let setting = |key: &str| {
             let entry = config.iter().find(|entry| entry.key == key && !entry.value.is_empty());
             entry.map(|entry| entry.value.clone())
@@ -157,12 +162,14 @@ impl Subjects {
         let own = setting("schema-subject");
         let listed = setting("event-types");
         let has_types = own.is_none() || listed.is_some();
+
         if let Some(listed) = &listed
             && event_type
                 .map_or_else(|| own.is_none(), |name| listed.split(',').all(|it| it != name))
         {
             return Err(EncodeError::EventType { topic: topic.clone(), listed: listed.clone() });
         }
+
         let of_type = event_type.filter(|_| has_types).map(|it| subject_of(it, kind.version));
         Ok((of_type, own.or_else(|| listed.is_none().then(|| format!("{topic}-value")))))
     }

@@ -120,6 +120,7 @@ impl Summary {
             series_end_ms: responses.iter().map(|it| it.series_end_ms).min().unwrap_or(0),
             ..Self::default()
         };
+
         let mut topics = Vec::new();
         for response in responses {
             let ahead_ms = response.series_end_ms.saturating_sub(summary.series_end_ms);
@@ -135,6 +136,7 @@ impl Summary {
                 add_series(&mut traffic.outs, &bytes_out.series, ahead);
             }
         }
+
         // Each node's list is sorted, so this only merges them.
         topics.sort_by(|a, b| a.0.name.cmp(&b.0.name));
         let by_name = topics.chunk_by(|a, b| a.0.name == b.0.name);
@@ -157,6 +159,7 @@ fn topic(parts: &[(TopicLoad, usize)]) -> TopicFigures {
             add_series(&mut sum.rates, &rate.series, *ahead);
         }
     }
+
     sum.is_complete = led == sum.partitions;
     if !sum.is_complete {
         sum.rate = None;

@@ -41,6 +41,7 @@ pub(crate) fn open(location: &str, path: &Path) -> Result<Arc<dyn ObjectStore>, 
         let why = "the directory does not exist; check the path, and that its volume is mounted";
         return Err(Error::new(ErrorKind::NoLocation, "open", location, why));
     }
+
     let store = LocalFileSystem::new_with_prefix(path)
         .map_err(|cause| Error::of("open", location, &cause))?;
     Ok(Arc::new(store.with_fsync(true)))
@@ -62,6 +63,7 @@ pub(crate) fn delete_partial(folder: &Path, before: TimestampMs) -> io::Result<(
         if entry.file_type()?.is_dir() {
             return delete_partial(&entry.path(), before);
         }
+
         let name = entry.file_name();
         let parts = name.to_str().and_then(|name| name.split_once('#'));
         if parts.is_some_and(|(_, number)| number.parse::<u32>().is_ok())
@@ -71,6 +73,7 @@ pub(crate) fn delete_partial(folder: &Path, before: TimestampMs) -> io::Result<(
         }
         Ok(())
     };
+
     // Another process may rename or delete a file at any time.
     let unless_missing = |error: io::Error| {
         if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) }

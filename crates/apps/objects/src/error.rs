@@ -61,6 +61,7 @@ impl Error {
         let root = chain().last().unwrap_or(error).to_string();
         // The library exposes an S3 error code only as part of the response's body.
         let code = element(&root, "Code");
+
         let (kind, advice) = if chain().any(|cause| cause.is::<HttpError>()) {
             (ErrorKind::Unavailable, "check the network, AWS_ENDPOINT_URL and AWS_REGION")
         } else if let Some(cause) = chain().find_map(|cause| cause.downcast_ref::<io::Error>()) {
@@ -68,6 +69,7 @@ impl Error {
         } else {
             of_s3(code.or_else(|| implied_code(error.downcast_ref()?)).unwrap_or_default())
         };
+
         let cause = match code.zip(element(&root, "Message")) {
             _ if kind == ErrorKind::NotFound => "it does not exist".to_owned(),
             Some((code, message)) => format!("{} ({code})", message.trim_end_matches('.')),

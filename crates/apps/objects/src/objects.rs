@@ -93,6 +93,7 @@ impl Objects {
             );
             return Err(Error::new(ErrorKind::TooLarge, "read", &self.url(name), &why));
         }
+
         object.bytes().await.map_err(failed)
     }
 

@@ -27,6 +27,7 @@ pub(crate) async fn open(location: &str) -> Result<Arc<dyn ObjectStore>, Error> 
         // The location may contain a password.
         return Err(Error::invalid("s3://…", why));
     }
+
     let prefix = Path::parse(prefix).map_err(|cause| invalid(cause.to_string()))?;
     let builder = from_environment().map_err(invalid)?.with_bucket_name(bucket);
     let has_key = builder.get_config_value(&Key::AccessKeyId).is_some();
@@ -43,10 +44,12 @@ pub(crate) async fn open(location: &str) -> Result<Arc<dyn ObjectStore>, Error> 
             Error::new(ErrorKind::Unavailable, "open", location, &why)
         }
     };
+
     if error.is_not_found() {
         let why = "the server has no such bucket; check its name and AWS_ENDPOINT_URL";
         return Err(Error::new(ErrorKind::NoLocation, "open", location, why));
     }
+
     // Without a key, the library queries the cloud's metadata service, and reports only that.
     Err(if has_key {
         error
@@ -73,6 +76,7 @@ fn from_environment() -> Result<AmazonS3Builder, String> {
     if std::env::var_os("AWS_TIMEOUT").is_none() {
         builder = builder.with_config(Key::Client(ClientConfigKey::Timeout), REQUEST_TIMEOUT);
     }
+
     // A value from a file or a Kubernetes Secret often ends in a line break.
     for key in [Key::AccessKeyId, Key::SecretAccessKey, Key::Token, Key::Region, Key::Endpoint] {
         if builder.get_config_value(&key).is_some_and(|value| value.contains(char::is_control)) {
@@ -80,6 +84,7 @@ fn from_environment() -> Result<AmazonS3Builder, String> {
             return Err(format!("{name} contains a line break or a control character; remove it"));
         }
     }
+
     let endpoint =
         [Key::S3Endpoint, Key::Endpoint].iter().find_map(|key| builder.get_config_value(key));
     match endpoint {

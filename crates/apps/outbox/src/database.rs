@@ -84,6 +84,7 @@ impl Database {
         if rest.rsplit_once('@').is_some_and(|(login, _)| login.contains(['@', '/', '?'])) {
             return Err(invalid("write @, / and ? in a name or password as %40, %2F and %3F"));
         }
+
         let (base, query) = url.split_once('?').unwrap_or((url, ""));
         let mut parameters: Vec<&str> = query.split_terminator('&').collect();
         // The driver knows neither the files nor the modes that verify.
@@ -95,12 +96,14 @@ impl Database {
                     found.map(|it| percent_decode_str(&it[prefix.len()..]).decode_utf8_lossy());
                 value.map(String::from).or_else(|| variable(name))
             });
+
         let url = format!("{base}?{}", parameters.join("&"));
         let mut config: Config = url.parse().map_err(|error| invalid(&cause(&error)))?;
         let (mode, verification) = tls_mode(mode.as_deref(), ca.as_deref()).map_err(invalid)?;
         if certificate.is_some() != key.is_some() {
             return Err(invalid("set both sslcert and sslkey, or neither"));
         }
+
         config.ssl_mode(mode).target_session_attrs(TargetSessionAttrs::ReadWrite);
         if let (None, Some(password)) = (config.get_password(), variable("password")) {
             config.password(password);
@@ -112,6 +115,7 @@ impl Database {
             // Leaves time for the URL's other hosts.
             config.connect_timeout(timeout / 4);
         }
+
         let files = ClientFiles {
             ca: ca.filter(|ca| ca != "system").map(PathBuf::from),
             trusts_system: false,
@@ -126,6 +130,7 @@ impl Database {
         let (client, socket) = within(self.timeout, Box::pin(self.config.connect(tls))).await?;
         let mut driver = JoinSet::new();
         driver.spawn(socket);
+
         let settings = format!("SET statement_timeout = {}; {settings}", self.timeout.as_millis());
         within(self.timeout, client.batch_execute(&settings)).await?;
         Ok(Connection { client, timeout: self.timeout, _driver: driver })

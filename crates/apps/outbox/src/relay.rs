@@ -48,6 +48,7 @@ pub async fn run(
 ) -> Result<()> {
     let producer = client.producer().linger(Duration::ZERO).delivery_timeout(DELIVERY_TIMEOUT);
     let producer = producer.buffer_bytes(2 * TOTAL_BYTES).build().expect("the settings are valid");
+
     let mut first = Some(Table::open(database).await?);
     let is_stopping = Cell::new(false);
     let mut session = async || {
@@ -58,6 +59,7 @@ pub async fn run(
         stand_by(&table, &is_stopping).await?;
         Relay::new(table, &producer).run(&is_stopping).await
     };
+
     let sessions = async {
         while !is_stopping.get()
             && let Err(error) = session().await
@@ -71,6 +73,7 @@ pub async fn run(
         is_stopping.set(true);
         sleep(STOP_WAIT).await;
     };
+
     tokio::select! {
         () = sessions => {}
         () = deadline => warn!("stopping without a response; rows in flight will be published again"),
@@ -139,14 +142,21 @@ struct Relay<'a> {
 
 impl<'a> Relay<'a> {
     fn new(table: Table, producer: &'a Producer) -> Self {
-        let (heads, in_flight, outcomes, failing) = Default::default();
+        let heads = BTreeMap::new();
+        let in_flight = HashMap::new();
+        let outcomes = FuturesUnordered::new();
+        let failing = HashMap::new();
         let newest = i64::MIN;
         let sweep = i64::MIN;
         Self { table, producer, heads, newest, sweep, in_flight, outcomes, failing }
     }
 
     async fn run(mut self, is_stopping: &Cell<bool>) -> Result<()> {
-        let [mut scan, mut heartbeat, mut reminder] = [Instant::now(); 3];
+        let started = Instant::now();
+        let mut scan = started;
+        let mut heartbeat = started;
+        let mut reminder = started;
+
         while !is_stopping.get() {
             // This statement also shows a standby that the relay is alive.
             if is_due(&mut heartbeat, PAUSE)
@@ -155,12 +165,14 @@ impl<'a> Relay<'a> {
             {
                 warn!("{row}");
             }
+
             self.forget_stalled();
             if self.heads.len() < PAGE_ROWS && scan <= Instant::now() {
                 let pause = if self.scan().await? { Duration::ZERO } else { POLL };
                 scan = Instant::now() + pause;
             }
             self.publish().await?;
+
             let wake = if self.heads.len() < PAGE_ROWS { scan } else { Instant::now() + POLL };
             let mut next = tokio::select! {
                 biased;
@@ -172,6 +184,7 @@ impl<'a> Relay<'a> {
                 next = self.outcomes.next().now_or_never().flatten();
             }
         }
+
         while let Some((topic, outcome)) = self.outcomes.next().await {
             self.settle(topic, outcome).await?;
         }
@@ -197,6 +210,7 @@ impl<'a> Relay<'a> {
         let known = self.heads.len();
         let old = self.table.scan(self.sweep, border).await?;
         let new = self.table.scan(border, i64::MAX).await?;
+
         self.sweep = old.last.filter(|_| old.is_full).unwrap_or(i64::MIN);
         self.newest = self.newest.max(new.last.unwrap_or(i64::MIN));
         self.heads.extend(old.heads.into_iter().chain(new.heads).map(|head| (head.n, head)));
@@ -212,6 +226,7 @@ impl<'a> Relay<'a> {
             if total >= TOTAL_BYTES {
                 break;
             }
+
             let rows_max = if self.failing.contains_key(&head.topic) { 1 } else { PAGE_ROWS };
             let (numbers, bytes): &mut (Vec<i64>, usize) =
                 batches.entry(head.topic.clone()).or_default();
@@ -221,6 +236,7 @@ impl<'a> Relay<'a> {
                 total += head.bytes;
             }
         }
+
         for (topic, (numbers, bytes)) in batches {
             let rows = self.table.load(&topic, &numbers).await?;
             let producer = self.producer;
@@ -238,11 +254,13 @@ impl<'a> Relay<'a> {
         for n in self.in_flight.remove(&topic).into_iter().flat_map(|batch| batch.numbers) {
             self.heads.remove(&n);
         }
+
         if !outcome.stored.is_empty() {
             // Newer rows are left to the scan, or busy keys could keep it from ever running.
             let next = self.table.delete(&outcome.stored).await?.into_iter();
             self.heads.extend(next.filter(|it| it.n <= self.newest).map(|head| (head.n, head)));
         }
+
         if let [(n, reason), others @ ..] = &outcome.rejected[..] {
             self.table.reject(&outcome.rejected).await?;
             let others = others.len();
@@ -253,6 +271,7 @@ impl<'a> Relay<'a> {
                 "row {n} is rejected, and blocks its key until you clear its error or delete it"
             );
         }
+
         if let Some(error) = outcome.failure {
             let now = Instant::now();
             let mut reminder = self.failing.get(&topic).map_or(now, |it| it.reminder);

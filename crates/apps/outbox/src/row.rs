@@ -58,6 +58,7 @@ impl Outcome {
 pub(crate) async fn publish(producer: &Producer, topic: &str, rows: Vec<Row>) -> Outcome {
     let mut outcome = Outcome::default();
     let mut deliveries = Vec::new();
+
     // The first row is sent alone, because it may have to look the topic up.
     let mut rows = rows.into_iter();
     let mut count = 1;
@@ -70,6 +71,7 @@ pub(crate) async fn publish(producer: &Producer, topic: &str, rows: Vec<Row>) ->
                 Err(reason) => outcome.rejected.push((n, reason)),
             }
         }
+
         for (n, result) in join_all(submitted).await {
             match result {
                 Ok(delivery) => deliveries.push((n, delivery)),
@@ -77,6 +79,7 @@ pub(crate) async fn publish(producer: &Producer, topic: &str, rows: Vec<Row>) ->
             }
         }
     }
+
     for (n, delivery) in deliveries {
         match delivery.await {
             Ok(_) => outcome.stored.push(n),
@@ -110,6 +113,7 @@ impl Row {
                  use extract(epoch FROM time) * 1000"
             ));
         }
+
         if headers.get("ce_id").is_none_or(Value::is_null) {
             headers.insert("ce_id".to_owned(), self.id.into());
         }
@@ -117,6 +121,7 @@ impl Row {
         if event_type.is_some() {
             headers.entry("ce_time").or_insert_with(|| self.created_at.into());
         }
+
         let key = self.key.map(Bytes::from);
         let value = self.payload;
         let mut record = NewRecord { key, value, ..NewRecord::new(topic, Bytes::new()) };
@@ -130,6 +135,7 @@ impl Row {
                 }
             };
         }
+
         let Some(event_type) = event_type else { return Ok(record) };
         quipu_events::add_envelope(record, crate::SERVICE, &event_type).map_err(|it| it.to_string())
     }

@@ -97,6 +97,7 @@ impl Table {
         );
         let rows =
             self.0.query(&sql, &[(&numbers, Type::INT8_ARRAY), (&topic, Type::TEXT)]).await?;
+
         let read = |row: tokio_postgres::Row| {
             Ok(Row {
                 n: row.try_get(0)?,

@@ -65,6 +65,7 @@ pub(crate) fn describe_metrics() {
         Unit::Seconds,
         "Time from publishing a canary event to reading it."
     );
+
     for reason in ["passed_over", "unread"] {
         counter!(LOST, "reason" => reason).increment(0);
     }
@@ -123,11 +124,13 @@ impl Canary {
         // Use the partitions that exist now, because the reader does not read those that are added
         // later.
         let partitions = u64::try_from(reader.ends().len())?.max(1);
+
         let producer = client.producer().delivery_timeout(UNREAD_MAX).build()?;
         let clock = Clock::system();
         let mut in_flight = FuturesUnordered::new();
         let mut ticks = tokio::time::interval(self.interval);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
+
         loop {
             tokio::select! {
                 _ = ticks.tick(), if in_flight.len() < IN_FLIGHT_MAX => {
@@ -143,7 +146,9 @@ impl Canary {
                         counter!(PUBLISHED).increment(1);
                         let place = receipt.offset.map(|offset| (receipt.partition, offset));
                         let news = ledger.acknowledge(number, clock.monotonic(), place);
-                        news.into_iter().for_each(count);
+                        if let Some(news) = news {
+                            count(news);
+                        }
                     }
                     Err(error) => {
                         counter!(ERRORS).increment(1);
@@ -155,7 +160,9 @@ impl Canary {
                     let record = read.context("the reader has ended")??;
                     let place = (record.partition, record.offset);
                     let news = ledger.read(place, number_of(name, &record), clock.monotonic());
-                    news.into_iter().for_each(count);
+                    for observation in news {
+                        count(observation);
+                    }
                 }
             }
         }

@@ -38,6 +38,7 @@ pub(crate) fn run(global: &Global, verb: CertVerb) -> anyhow::Result<()> {
                 output::note(&format!("kept the CA in {}", dir.display()));
                 return Ok(());
             }
+
             let admin = Ca::create(&dir, &name)?.admin().flags();
             output::note(&format!(
                 "created the CA of cluster {name} in {0}. Keep {0}/ca.key secret, and do not copy it \
@@ -72,6 +73,7 @@ pub(crate) fn run(global: &Global, verb: CertVerb) -> anyhow::Result<()> {
                     "a name with a prefix belongs to an external CA: omit the prefix",
                 ));
             }
+
             let (_, bundle) = issue_into(&issue, &Subject::User(name.clone()))?;
             output::note(&format!("wrote {}", bundle.0.display()));
             if name != ADMIN && !issue.renew {
@@ -105,12 +107,14 @@ fn issue_into(args: &IssueArgs, subject: &Subject) -> anyhow::Result<(Ca, Bundle
             format!("{} exists: pass --renew to replace it", bundle.certificate().display());
         return Err(Failure::with_code(CONFLICT, message));
     }
+
     let subject = match subject {
         Subject::Node(node, hosts) if hosts.is_empty() && bundle.certificate().exists() => {
             &Subject::Node(*node, read_certificates(&bundle.certificate())?[0].hosts())
         }
         Subject::Node(..) | Subject::User(_) => subject,
     };
+
     ca.issue(subject, lasts, &bundle)?;
     Ok((ca, bundle))
 }
@@ -136,9 +140,11 @@ impl Ca {
                 format!("{} already has a CA: use it, or pass another --dir", dir.display());
             return Err(Failure::with_code(CONFLICT, message));
         }
+
         let Issued { certificate, key } = Authority::create(cluster, Timestamp::now(), CA_LASTS)?;
         write(&dir.join("ca.key"), &key, 0o600)?;
         write(&dir.join("ca.crt"), &certificate, 0o644)?;
+
         let ca = Self::open(dir)?;
         ca.issue(&Subject::User(ADMIN.to_owned()), CERTIFICATE_LASTS, &ca.admin())?;
         Ok(ca)
@@ -152,6 +158,7 @@ impl Ca {
             );
             return Err(Failure::with_code(NOT_FOUND, message));
         }
+
         let ca =
             Issued { certificate: read(&dir.join("ca.crt"))?, key: read(&dir.join("ca.key"))? };
         let authority =
@@ -214,7 +221,8 @@ impl Ca {
         let path = self.dir.join("crl.pem");
         let before = path.exists().then(|| read(&path)).transpose()?;
         let revoked = self.authority.revoke(before.as_deref(), certificate, Timestamp::now());
-        write(&path, &revoked.with_context(|| format!("revoke {}", certificate.subject))?, 0o644)?;
+        let revoked = revoked.with_context(|| format!("revoke {}", certificate.subject))?;
+        write(&path, &revoked, 0o644)?;
         output::note(&format!(
             "added {} to {}. The certificate works until you copy that list to every node, to the \
              path in tls.crl. Tokens that were created with it stay valid: see `quipu token list`",
@@ -310,6 +318,7 @@ fn show(global: &Global, file: &Path) -> anyhow::Result<()> {
         uris: it.uris,
         issuer: it.issuer,
     });
+
     let header =
         ["subject", "uris", "hosts", "usages", "valid from", "valid until", "issuer", "serial"];
     output::list(global, &shown.collect::<Vec<_>>(), &header, |it| {
@@ -330,11 +339,13 @@ fn check(config: &quipu_server::config::Config) -> anyhow::Result<()> {
             output::line(&format!("{name} port: TLS is off"))?;
             continue;
         };
+
         let subject = port.certificate().subject;
         let end = port.not_after();
         let signer = port.intermediates().into_iter().find(|it| it.not_after == end);
         let cause = signer.map(|it| format!(", when {} expires", it.subject)).unwrap_or_default();
         output::line(&format!("{name} port: {subject} is valid until {end}{cause}"))?;
+
         if let Some(ca) = port.first_ca_to_expire().filter(|ca| ca.not_after < end) {
             let subject = ca.subject;
             let end = ca.not_after;

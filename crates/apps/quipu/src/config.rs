@@ -29,11 +29,13 @@ fn show(global: &Global, args: &ServeArgs) -> anyhow::Result<()> {
         };
         return output::json(&layers.iter().map(row).collect::<Vec<_>>());
     }
+
     if global.output == Format::Raw {
         let mut settings = layers.iter();
         return settings
             .try_for_each(|(it, value)| output::line(&format!("{}={}", it.key, value.text)));
     }
+
     let rows = layers.iter().map(|(setting, resolved)| {
         vec![setting.key.to_owned(), resolved.text.clone(), resolved.origin.to_string()]
     });

@@ -20,6 +20,7 @@ const SEGMENT_ADVICE: &str = "if a volume is not mounted, mount it. Otherwise st
 pub(crate) fn examine(dir: &Path, reads_all: bool) -> anyhow::Result<Vec<Finding>> {
     let disk = quipu_disk::real();
     refuse_running(&*disk, dir)?;
+
     let mut found = Vec::new();
     let mut is_rebuilding = false;
     match quipu_server::inspect::identity(&*disk, dir) {
@@ -49,11 +50,13 @@ pub(crate) fn examine(dir: &Path, reads_all: bool) -> anyhow::Result<Vec<Finding
             }
         }
     }
+
     // Check each subdirectory too, because a subdirectory on its own disk has its own quarantine.
     for place in ["", "journal", "partitions", "meta", "index", "snapshots"] {
         quarantine(&*disk, &dir.join(place).join("quarantine"), &mut found);
     }
     journal(&*disk, &dir.join("journal"), &mut found);
+
     // Skip the tables during a rebuild, which replaces them and may already have moved them.
     let expected = if is_rebuilding { BTreeMap::new() } else { tables(&*disk, dir, &mut found) };
     partitions(&*disk, &dir.join("partitions"), expected, reads_all, &mut found);
@@ -175,10 +178,12 @@ fn journal(disk: &dyn Disk, dir: &Path, found: &mut Vec<Finding>) {
             return;
         }
     };
+
     output::note(&format!(
         "journal: {} files with {} entries of {} groups",
         report.files, report.entries, report.groups
     ));
+
     for ambiguous in &report.ambiguous {
         found.push(Finding::new(
             Severity::Warning,
@@ -193,6 +198,7 @@ fn journal(disk: &dyn Disk, dir: &Path, found: &mut Vec<Finding>) {
              then, for at most 10 s, this node votes only for a candidate that has the entry",
         ));
     }
+
     if let Some(torn) = report.torn.filter(|_| report.ambiguous.is_empty()) {
         found.push(Finding::new(
             Severity::Note,
@@ -220,6 +226,7 @@ fn partitions(
         Some(u64::try_from(logs.len()).unwrap_or(u64::MAX)),
         ProgressDrawTarget::stderr(),
     );
+
     for path in bar.wrap_iter(logs.into_iter()) {
         let expected = expected.remove(&path);
         let report = match quipu_segment::inspect(disk, &path, reads_all) {
@@ -229,6 +236,7 @@ fn partitions(
                 continue;
             }
         };
+
         segments += report.segments;
         bytes += report.bytes;
         count += 1;
@@ -241,6 +249,7 @@ fn partitions(
                 SEGMENT_ADVICE,
             ));
         }
+
         // Compare the end only if no segment is damaged, because the end is unknown if the last
         // segment is damaged.
         let lacks = |it: &Progress| {
@@ -261,6 +270,7 @@ fn partitions(
         }
     }
     found.extend(expected.iter().map(|(path, expected)| incomplete(path, *expected, None)));
+
     let how = if reads_all {
         "every event was read"
     } else {
@@ -280,6 +290,7 @@ fn logs(disk: &dyn Disk, dir: &Path, found: &mut Vec<Finding>) -> Vec<PathBuf> {
             return Vec::new();
         }
     };
+
     let mut logs = Vec::new();
     // Skip these directories. They exist if the partitions have their own disk.
     let is_other = |name: &str| ["quarantine", "lost+found"].contains(&name);

@@ -34,13 +34,17 @@ pub(crate) fn run(global: &Global, args: &DevArgs) -> anyhow::Result<()> {
     let certs =
         Scratch { dir: scratch.dir.with_added_extension("certs"), is_kept: scratch.is_kept };
     let ca = args.secure.then(|| Ca::local(&certs.dir)).transpose()?;
+
     let mut flags = ca.as_ref().map_or_else(|| Ok(Vec::new()), |ca| ca.local_node(1))?;
-    flags.extend(args.sample.then(|| sample::LOG_FILTER.to_owned()));
+    if args.sample {
+        flags.push(sample::LOG_FILTER.to_owned());
+    }
     flags.extend(args.set.iter().cloned());
     let mut config = config(&scratch.dir, crate::config::variables()?, &flags)
         .map_err(|error| Failure::with_code(USAGE, error.to_string()))?;
     // A node that outlived its terminal would keep its ports and its temporary data.
     config.node.stops_on_hangup = std::io::IsTerminal::is_terminal(&std::io::stderr());
+
     let servers = config.listeners.client_advertise.clone();
     let admin = ca.map(|ca| ca.admin());
     let entry = Entry::local(&servers, admin.as_ref().map(Bundle::credentials));
@@ -53,12 +57,14 @@ pub(crate) fn run(global: &Global, args: &DevArgs) -> anyhow::Result<()> {
     // If an environment variable selects another cluster, it is also set in the user's next
     // terminal. The suggested commands must then name the context explicitly.
     let is_elsewhere = global.servers.is_some() || global.context.is_some();
+
     // Another development node keeps its context.
     let name = if context::is_in_use("dev") {
         format!("dev-{}", config.listeners.client.port())
     } else {
         "dev".to_owned()
     };
+
     let saved = Arc::new(OnceLock::new());
     let saving = Arc::clone(&saved);
     let ended = quipu_server::run(config, move |ready| {
@@ -66,6 +72,7 @@ pub(crate) fn run(global: &Global, args: &DevArgs) -> anyhow::Result<()> {
             ready;
         let schemas = schema_registry.map(|port| gateway::start(&settings, port, &listeners));
         let schemas = schemas.map(|url| format!("   schemas {url}")).unwrap_or_default();
+
         let name: &String = saving.get_or_init(|| name);
         let offered = context::offer(name, entry);
         let quipu = match &offered {
@@ -73,6 +80,7 @@ pub(crate) fn run(global: &Global, args: &DevArgs) -> anyhow::Result<()> {
             Ok(_) => format!("quipu --context {name}"),
             Err(_) => format!("quipu --servers {servers}"),
         };
+
         let console = http
             .map(|port| gateway::start_http(&settings, cluster, port, &listeners))
             .map(|url| local::console_line(&url, admin.is_some().then_some(quipu.as_str())) + "\n")
@@ -81,6 +89,7 @@ pub(crate) fn run(global: &Global, args: &DevArgs) -> anyhow::Result<()> {
             .zip(kafka.first())
             .map(|(admin, address)| local::kafka_login_hint(&quipu, &address.to_string(), &admin));
         let kafka: String = kafka.iter().map(|address| format!("   kafka {address}")).collect();
+
         output::note(&format!(
             "ready in {:.1}s   clients {servers}{kafka}{schemas}   \
              metrics http://{metrics}/metrics   data: {kept}{secure}\n\
@@ -90,6 +99,7 @@ pub(crate) fn run(global: &Global, args: &DevArgs) -> anyhow::Result<()> {
         if let Some(login) = login {
             output::note(&login);
         }
+
         match offered {
             Ok(None) => {}
             Ok(Some(current)) => {
@@ -97,12 +107,14 @@ pub(crate) fn run(global: &Global, args: &DevArgs) -> anyhow::Result<()> {
             }
             Err(error) => output::note(&format!("the context was not saved: {error:#}")),
         }
+
         canary::start(&settings, node);
         if let Some(target) = sample {
             output::note(sample::HINT);
             sample::start(target, &clients);
         }
     });
+
     // Remove the context. Otherwise commands would keep connecting to a node that has stopped.
     if let Some(Err(error)) = saved.get().map(|name| context::forget(name)) {
         output::note(&format!("the context was not removed: {error:#}"));
@@ -133,12 +145,14 @@ fn config(
     let layers = Layers::defaults().with_defaults(DEFAULTS)?.environment(variables)?;
     let layers = layers.flags(own)?.flags(flags.iter().map(String::as_str))?;
     let mut config = Config::from_layers(&layers)?;
+
     // A Kafka broker or another development node may already use the default port.
     if layers.is_default("listeners.kafka")
         && let Some(listener) = config.listeners.kafka.first_mut()
     {
         listener.may_change_port = listener.advertise.is_none();
     }
+
     let listeners = &mut config.listeners;
     for listener in listeners.schema_registry.iter_mut().chain(&mut listeners.http) {
         listener.may_change_port = layers.is_default(&format!("listeners.{}", listener.name));
@@ -195,6 +209,7 @@ fn remove_abandoned(temporary: &Path) {
         let is_ours = entry.file_name().to_str().is_some_and(|name| {
             name.strip_prefix(SCRATCH_PREFIX).is_some_and(|id| id.parse::<Uuid>().is_ok())
         });
+
         if is_ours && is_old && disk.lock(&lock).is_ok() {
             let _ = std::fs::remove_dir_all(entry.path());
             let _ = std::fs::remove_dir_all(entry.path().with_added_extension("certs"));

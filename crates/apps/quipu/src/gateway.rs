@@ -30,6 +30,7 @@ pub(crate) fn start_http(
     // The timestamps and delays of published events must not depend on this machine's clock.
     let clock = port.clock.clone();
     quipu_client::framework::set_wall(move || TimestampMs::new(clock.cluster_ms()));
+
     let http = &config.http;
     let bound = port.url();
     let url = http.url.as_deref().map(PublicUrl::new).unwrap_or_default();
@@ -41,13 +42,10 @@ pub(crate) fn start_http(
         provider,
     };
     let site = Site { url, origins: http.origins.clone(), pages: console.into_pages() };
+
     start_thread("http", config, tasks, |gateway, tasks| {
-        Gateway { hosts: gateway.hosts.strict(), ..gateway }.serve_site(
-            site,
-            port.port,
-            port.encryption,
-            tasks,
-        );
+        let gateway = Gateway { hosts: gateway.hosts.strict(), ..gateway };
+        gateway.serve_site(site, port.port, port.encryption, tasks);
     });
     bound
 }
@@ -74,6 +72,7 @@ fn start_thread(
             .spawn(move || runtime.block_on(serving))
             .context("spawn a thread")
     });
+
     if let Err(error) = started {
         tracing::error!(error = format!("{error:#}"), "cannot serve an HTTP port");
         tasks.spawn(name, OnExit::StopNode, async {});
@@ -106,14 +105,17 @@ fn gateway(config: &Config) -> anyhow::Result<Gateway> {
     let security = &config.security;
     target.security.token = None;
     if !security.requires_certificate {
-        (target.security.certificate, target.security.key) = (None, None);
+        target.security.certificate = None;
+        target.security.key = None;
     }
+
     let logins = match security.auth.enforcement {
         Enforcement::Off => Logins::Ignored,
         // With the node's certificate, a request without a token would have the node's rights.
         Enforcement::Accept if target.security.certificate.is_none() => Logins::Optional,
         Enforcement::Accept | Enforcement::Require => Logins::Required,
     };
+
     let mut addresses = config.http.node_addresses.clone();
     let local = target.servers.parse::<Bootstrap>()?.addresses()[0].clone();
     addresses.insert(config.listeners.client_advertise.clone(), local);

@@ -59,6 +59,7 @@ fn up(
                 );
                 return Err(Failure::with_code(CONFLICT, message));
             }
+
             layout.configure(set)?;
             // A cluster that an earlier release created has no Kafka ports.
             if ports::assign(&layout, Ports::Usual)? > 0 {
@@ -71,6 +72,7 @@ fn up(
         }
         None => Layout::create(dir, nodes, port, is_secure, set)?,
     };
+
     connect::block_on(removed::record(&layout))?;
     // This comes first, so that no node is left running if the context cannot be saved.
     context::remember(&layout.context_name(), layout.context())?;
@@ -78,7 +80,10 @@ fn up(
         process::start(node)?;
     }
     wait_ready(&layout)?;
-    layout.members().for_each(show);
+
+    for node in layout.members() {
+        show(node);
+    }
     if layout.is_secure {
         output::note(&format!(
             "TLS and logins are required; the CA and the certificates are in {}",
@@ -113,15 +118,18 @@ fn show_ports(layout: &Layout) {
     let [kafka, schemas, http] = [KAFKA, SCHEMA_REGISTRY, HTTP].map(|listener| {
         Vec::from_iter(layout.members().filter_map(|node| ports::address(node, listener))).join(",")
     });
+
     if !kafka.is_empty() {
         output::note(&format!("kafka {kafka}"));
         if layout.is_secure {
             output::note(&kafka_login_hint("quipu", &kafka, &Bundle::of_admin(&layout.certs())));
         }
     }
+
     if !schemas.is_empty() {
         output::note(&format!("schemas {schemas}"));
     }
+
     if !http.is_empty() {
         output::note(&format!("python QUIPU_URL={http}"));
         if layout.is_secure {
@@ -132,6 +140,7 @@ fn show_ports(layout: &Layout) {
             ));
         }
     }
+
     // Every node's console shows the whole cluster. `quipu local status` lists the others.
     if let Some(url) = layout.members().find_map(|node| ports::address(node, HTTP)) {
         output::note(&console_line(&url, layout.is_secure.then_some("quipu")));
@@ -142,10 +151,12 @@ fn add(dir: &Path, set: &[String]) -> anyhow::Result<()> {
     let mut layout = existing(dir)?;
     connect::block_on(removed::record(&layout))?;
     let away = layout.members().find(|node| !process::is_running(node)).map(|node| node.id);
+
     let node = layout.add(set)?;
     process::start(node)?;
     show(node);
     context::remember(&layout.context_name(), layout.context())?;
+
     if let Some(away) = away {
         note_not_waiting(away);
         return Ok(());
@@ -188,6 +199,7 @@ fn wait_ready(layout: &Layout) -> anyhow::Result<()> {
     let begun = now();
     let nodes: Vec<u64> = layout.members().map(|node| node.id).collect();
     let mut last = "no response yet".to_owned();
+
     while begun.elapsed() < READY_WAIT {
         for node in layout.members().filter(|node| process::find(node).is_none()) {
             // A removed node exits on its own.
@@ -200,6 +212,7 @@ fn wait_ready(layout: &Layout) -> anyhow::Result<()> {
                 node.log_tail()
             );
         }
+
         match check_health(layout, &nodes) {
             Ok(()) => match layout.members().find(|node| ports::is_pending(node)) {
                 None => return Ok(()),
@@ -235,11 +248,15 @@ fn down(dir: &Path, purge: bool) -> anyhow::Result<()> {
     if !purge {
         connect::block_on(removed::record(&layout))?;
     }
+
     for node in layout.nodes.iter().filter(|node| process::find(node).is_some()) {
         process::terminate(node)?;
     }
     let begun = now();
-    layout.nodes.iter().try_for_each(|node| wait_stopped(node, begun))?;
+    for node in &layout.nodes {
+        wait_stopped(node, begun)?;
+    }
+
     context::forget(&layout.context_name())?;
     if purge {
         layout.remove()?;
@@ -272,6 +289,7 @@ fn status(global: &Global, dir: &Path) -> anyhow::Result<()> {
     if layout.members().any(|node| process::find(node).is_none()) {
         connect::block_on(removed::record(&layout))?;
     }
+
     let states: Vec<(&Node, Option<u32>, &'static str)> = layout
         .nodes
         .iter()
@@ -281,6 +299,7 @@ fn status(global: &Global, dir: &Path) -> anyhow::Result<()> {
             (node, pid, pid.map_or(absent, process::state))
         })
         .collect();
+
     if global.output == Format::Json {
         let rows: Vec<_> = states
             .iter()
@@ -293,6 +312,7 @@ fn status(global: &Global, dir: &Path) -> anyhow::Result<()> {
             .collect();
         return output::json(&rows);
     }
+
     let rows = states.iter().map(|(node, pid, state)| {
         let address = |listener| ports::address(node, listener).unwrap_or_else(|| "-".to_owned());
         vec![

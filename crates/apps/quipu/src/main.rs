@@ -57,6 +57,7 @@ fn run(invocation: Invocation) -> ExitCode {
     if let Err(error) = failpoints::arm() {
         return exit::report(&global, &error);
     }
+
     let outcome = match command {
         Command::Serve(args) => serve::run(&args),
         Command::Dev(args) => dev::run(&global, &args),
@@ -111,6 +112,7 @@ fn run(invocation: Invocation) -> ExitCode {
         Command::KafkaReference => output::lines(quipu_server::kafka_reference().trim_end()),
         Command::Completion { shell } => manual::completion(shell),
     };
+
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => exit::report(&global, &error),

@@ -21,11 +21,13 @@ pub(crate) fn run() -> anyhow::Result<()> {
          and `_count`. Counters start at 0; those with labels appear as soon as the labelled \
          object exists. The series of a deleted topic or group are removed.\n",
     )?;
+
     output::lines("## Nodes\n")?;
     table(|| {
         quipu_server::telemetry::describe();
         canary::describe_metrics();
     })?;
+
     output::lines("\n## Services that link the client crate\n")?;
     output::lines(
         "These metrics go to the recorder of the `metrics` crate that the service installs. Every \

@@ -26,6 +26,7 @@ pub(crate) fn target(config: &Config) -> anyhow::Result<Target> {
     let token = admin_token.as_ref().filter(|_| own.is_none_or(|files| files.ca != ca));
     let token = token.map(|source| source.read()).transpose()?.map(TokenSource::Text);
     let own = own.filter(|_| token.is_none());
+
     let security = Security {
         certificate: own.map(|files| files.certificate.clone()),
         key: own.map(|files| files.key.clone()),
@@ -35,6 +36,7 @@ pub(crate) fn target(config: &Config) -> anyhow::Result<Target> {
         trusts_system: true,
         accepts_plain: !config.security.requires_tls(),
     };
+
     let local = local_address(config.listeners.client);
     let servers = match client {
         None => format!("quipu://{local}"),

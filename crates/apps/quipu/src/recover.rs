@@ -26,6 +26,7 @@ pub(crate) fn run(global: &Global, args: &RecoverArgs) -> anyhow::Result<()> {
     } else {
         show(report)?;
     }
+
     if let Some(path) = &args.save_events {
         let (count, omitted) = save_events(&survivors, path)?;
         output::note(&format!("{count} events are in {}", path.display()));
@@ -35,6 +36,7 @@ pub(crate) fn run(global: &Global, args: &RecoverArgs) -> anyhow::Result<()> {
             ));
         }
     }
+
     if args.dry_run {
         output::note("nothing was changed");
         return Ok(());
@@ -47,8 +49,10 @@ pub(crate) fn run(global: &Global, args: &RecoverArgs) -> anyhow::Result<()> {
              directory too (--dir). If another program responds there, pass --ignore-reachable"
         );
     }
+
     let what = "permanently abandons the missing data and any data that only the lost nodes have";
     confirm(&report.cluster.to_string(), args.yes, what)?;
+
     let is_small = report.lost_nodes.is_empty() && report.survivors.len() == 1;
     let cluster = survivors.recover()?;
     let more = if is_small {
@@ -71,11 +75,13 @@ fn save_events(survivors: &Survivors, path: &Path) -> anyhow::Result<(u64, u64)>
     let mut out = BufWriter::new(file);
     let mut count = 0;
     let mut omitted = 0;
+
     survivors.readable_events(|topic, partition, batch| {
         if batch.header().is_transactional() {
             omitted += u64::from(batch.record_count());
             return Ok(());
         }
+
         for record in quipu_compression::records(&batch, DECOMPRESSED_BYTES_MAX)? {
             let (offset, record) = record?;
             let record = Record {
@@ -93,6 +99,7 @@ fn save_events(survivors: &Survivors, path: &Path) -> anyhow::Result<(u64, u64)>
         }
         Ok(())
     })?;
+
     out.into_inner()?.sync_all()?;
     Ok((count, omitted))
 }
@@ -102,6 +109,7 @@ fn show(report: &Report) -> anyhow::Result<()> {
     let header = ["shard", "holds", "was on", "newest on", "last entry", "committed", "missing"];
     output::table(&header, rows)?;
     show_lost_events(report)?;
+
     output::note(&format!("\ncluster {}", report.cluster));
     if report.is_resumed {
         output::note("an interrupted recovery will be completed");
@@ -115,6 +123,7 @@ fn show(report: &Report) -> anyhow::Result<()> {
             output::note(&format!("node {node} does not start: {damage}"));
         }
     }
+
     if !report.lost_nodes.is_empty() {
         output::note(&format!(
             "nodes to be removed permanently: {}. If the directory of one of them still exists, \
@@ -122,6 +131,7 @@ fn show(report: &Report) -> anyhow::Result<()> {
             comma_separated(&report.lost_nodes)
         ));
     }
+
     if report.shards.iter().any(|shard| shard.missing == Missing::Newest) {
         output::note(
             "\"perhaps the newest\": any events after the last entry shown here that only the \
@@ -152,6 +162,7 @@ fn show_lost_events(report: &Report) -> anyhow::Result<()> {
     if lost.is_empty() {
         return Ok(());
     }
+
     lost.sort_by_key(|events| std::cmp::Reverse(events.readable));
     output::line("")?;
     let row = |events: &&LostEvents| {
@@ -165,6 +176,7 @@ fn show_lost_events(report: &Report) -> anyhow::Result<()> {
         let more = lost.len() - PARTITIONS_SHOWN;
         output::note(&format!("and {more} more partitions: -o json has all of them"));
     }
+
     let readable: u64 = lost.iter().map(|events| events.readable).sum();
     output::note(&format!(
         "\nevents from these offsets on were in or after the damaged part of a journal. \
@@ -190,6 +202,7 @@ fn row(report: &Report, shard: &ShardReport) -> Vec<String> {
         }
         (Missing::Damaged, None) => "perhaps the newest".to_owned(),
     };
+
     vec![
         shard.shard.to_string(),
         holds(report, shard),
@@ -205,13 +218,19 @@ fn row(report: &Report, shard: &ShardReport) -> Vec<String> {
 fn holds(report: &Report, shard: &ShardReport) -> String {
     const SHOWN: usize = 4;
     let is_metadata = report.shards.first().is_some_and(|first| first.shard == shard.shard);
+
     let mut all = shard.partitions.clone();
     if all.len() > SHOWN {
         let more = all.len() - SHOWN;
         all.truncate(SHOWN);
         all.push(format!("and {more} more"));
     }
-    all.extend(is_metadata.then(|| "metadata".to_owned()));
-    all.extend(shard.has_groups.then(|| "positions of groups".to_owned()));
+
+    if is_metadata {
+        all.push("metadata".to_owned());
+    }
+    if shard.has_groups {
+        all.push("positions of groups".to_owned());
+    }
     if all.is_empty() { "-".to_owned() } else { all.join(", ") }
 }

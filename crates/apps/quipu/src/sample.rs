@@ -70,9 +70,11 @@ async fn supervise(node: &Target, tasks: &TaskGroup) {
 async fn run(node: &Target, tasks: &TaskGroup) -> Result<()> {
     let bus = async |name| anyhow::Ok(Bus::new(node.builder(name).connect().await?));
     let stop = || tasks.token().cancelled_owned();
+
     let storefront = bus("storefront").await?;
     create_topics(&storefront).await?;
     checkout::flow(&storefront).apply(checkout::DEFINITION).await?;
+
     let services = [
         storefront::run(storefront, stop()).boxed_local(),
         checkout::orders(bus("orders").await?, stop()).boxed_local(),
@@ -95,6 +97,7 @@ async fn create_topics(bus: &Bus) -> Result<()> {
             Ok(_) | Err(_) => {}
         }
     }
+
     // A delayed event needs a queue, and may be published before the mailer has started.
     let mailer = NewQueue::new("shop.emails", "mailer").set("max-deliveries", "2");
     bus.client().queues().declare(mailer).await?;

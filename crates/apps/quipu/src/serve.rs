@@ -12,6 +12,7 @@ use crate::{canary, config, gateway};
 pub(crate) fn run(args: &ServeCommand) -> anyhow::Result<()> {
     let mut config = config::parse(&args.settings)?;
     config.raft.skipped_entries.extend(args.skip_entry.iter().copied());
+
     let dir = args.address_dir.clone();
     let listeners = &mut config.listeners;
     if let Some(listener) = listeners.kafka.first_mut() {
@@ -20,6 +21,7 @@ pub(crate) fn run(args: &ServeCommand) -> anyhow::Result<()> {
     for listener in listeners.schema_registry.iter_mut().chain(&mut listeners.http) {
         listener.may_change_port = dir.is_some();
     }
+
     let settings = config.clone();
     let log = config.log.clone();
     let ended = quipu_server::run(config, move |ready| {
@@ -33,8 +35,10 @@ pub(crate) fn run(args: &ServeCommand) -> anyhow::Result<()> {
             // `quipu local` waits for the Kafka address, so that file is written last.
             write_address(&dir.join("kafka"), kafka.first().map(ToString::to_string));
         }
+
         canary::start(&settings, node);
     });
+
     ended.map_err(|error| {
         let is_logged = quipu_server::telemetry::log_fatal(&log, &error);
         if is_logged { Failure::with_code(code_of(&error), "") } else { error }

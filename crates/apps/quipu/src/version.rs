@@ -29,6 +29,7 @@ pub(crate) fn for_scripts(arguments: &[std::ffi::OsString]) -> Option<anyhow::Re
         Err(error) if error.kind() == ErrorKind::InvalidValue => error.exit(),
         args => args.ok()?,
     };
+
     match args.output {
         Format::Table => None,
         Format::Raw => Some(output::line(env!("CARGO_PKG_VERSION"))),

@@ -117,6 +117,7 @@ impl Config {
         if text.len() > CONFIG_BYTES_MAX {
             return Err(format!("the file has more than {CONFIG_BYTES_MAX} bytes: split it"));
         }
+
         let text = quipu_client::framework::trim_yaml(text);
         let Entries { sinks } = serde_saphyr::from_str(text).map_err(|error| {
             format!(
@@ -127,6 +128,7 @@ impl Config {
         if sinks.is_empty() {
             return Err("`sinks` is empty: add a sink".to_owned());
         }
+
         let mut names = BTreeSet::new();
         let checked = sinks.into_iter().map(|Spanned { value, referenced, .. }| {
             let place = format!("line {}: sink \"{:.80}\"", referenced.line(), value.name);
@@ -149,10 +151,12 @@ impl Entry {
         if topics.is_empty() {
             return Err("`topics` is empty: name a topic, or a pattern such as court.*".to_owned());
         }
+
         let dead_letters = dead_letters.unwrap_or_else(|| "{topic}.dlq".to_owned());
         for topic in topics.iter().filter(|it| !it.contains('*')) {
             quipu_worker::dead_letter_topic(&dead_letters, topic).map_err(|it| it.to_string())?;
         }
+
         let kind = match (webhook, file, elasticsearch, topic) {
             (Some(it), None, None, None) => Kind::Webhook(it),
             (None, Some(it), None, None) => Kind::File(it),
@@ -165,6 +169,7 @@ impl Entry {
         {
             return Err(format!("concurrency is {count}; it must be 1 to {CONCURRENCY_MAX}"));
         }
+
         Ok((Subscription { name, topics, from, dead_letters }, kind))
     }
 }

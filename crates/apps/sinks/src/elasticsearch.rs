@@ -1,6 +1,6 @@
 //! Indexes events with the bulk API of Elasticsearch and OpenSearch.
 
-use quipu_client::{Consumer, Message, Record, RecordHeader, Result};
+use quipu_client::{Consumer, Record, RecordHeader, Result};
 use quipu_insight::decode::{Form, Resolved};
 use quipu_insight::document::{Envelope, time};
 use reqwest::StatusCode;
@@ -75,6 +75,7 @@ impl Elasticsearch {
         let mut endpoint = Endpoint::new(url, headers, tls_ca.as_deref(), *timeout)?;
         let path = format!("{}/_bulk", endpoint.url.path().trim_end_matches('/'));
         endpoint.url.set_path(&path);
+
         let index = index.as_deref().unwrap_or("{topic}").to_owned();
         let is_allowed = |it: char| matches!(it, 'a'..='z' | '0'..='9' | '.' | '-' | '_');
         if index.is_empty() || !index.replace("{topic}", "").chars().all(is_allowed) {
@@ -91,8 +92,11 @@ impl Elasticsearch {
                 let schemas = source.decoder.try_resolve(event).await?;
                 actions.push((&**event, self.lines(event, &schemas)));
             }
+
             self.deliver(source, actions).await?;
-            batch.iter().for_each(Message::ack_later);
+            for message in &batch {
+                message.ack_later();
+            }
         }
         Ok(())
     }
@@ -106,6 +110,7 @@ impl Elasticsearch {
             let value = it.value().map(|it| String::from_utf8_lossy(it));
             format!("{}={}", it.key(), value.unwrap_or_default())
         };
+
         let document = Indexed {
             timestamp: time(event.happened_at()),
             topic: &event.topic,
@@ -119,6 +124,7 @@ impl Elasticsearch {
             envelope: Envelope::of(event),
         };
         let document = serde_json::to_string(&document).expect("a document can be serialized");
+
         let index = self.index.replace("{topic}", &event.topic);
         let id = event_id(event);
         let id = &id[..id.floor_char_boundary(ID_BYTES_MAX)];
@@ -133,7 +139,8 @@ impl Elasticsearch {
             let failure = match self.post(&actions).await {
                 Ok(Some(items)) => settle(source, &mut actions, items).await?,
                 Ok(None) if actions.len() > 1 => {
-                    requests.extend([actions.split_off(actions.len() / 2), actions]);
+                    let second_half = actions.split_off(actions.len() / 2);
+                    requests.extend([second_half, actions]);
                     continue;
                 }
                 Ok(None) => {
@@ -143,6 +150,7 @@ impl Elasticsearch {
                 }
                 Err(why) => Some(why),
             };
+
             if let Some(why) = failure {
                 source.back_off(&mut pause, why).await?;
                 requests.push(actions);
@@ -157,12 +165,14 @@ impl Elasticsearch {
         let failed = |error| self.endpoint.describe_error(error);
         let request = self.endpoint.post("application/x-ndjson", body.into_bytes());
         let response = request.send().await.map_err(failed)?;
+
         if response.status() == StatusCode::PAYLOAD_TOO_LARGE {
             return Ok(None);
         }
         if !response.status().is_success() {
             return Err(self.endpoint.describe_response(response).await);
         }
+
         let body = http::read(response, RESPONSE_BYTES_MAX).await.map_err(failed)?;
         match serde_json::from_slice(&body) {
             Ok(BulkResponse { items }) if items.len() == actions.len() => Ok(Some(items)),

@@ -75,6 +75,7 @@ impl Files {
                     self.add(source, message).await?;
                 }
             }
+
             let pending = self.pending(false);
             let count = pending.clone().count();
             let total = pending.map(Pending::memory).sum();
@@ -97,20 +98,25 @@ impl Files {
             message.ack_later();
             return Ok(());
         }
+
         let schemas = source.decoder.try_resolve(&message).await?;
         let mut line = serde_json::to_vec(&Document::decoded(&message, &schemas))
             .expect("a document can be serialized");
         line.push(b'\n');
         if line.len() > DECOMPRESSED_BYTES_MAX {
             let why = format!("as JSON, the event has more than {DECOMPRESSED_BYTES_MAX} bytes");
-            return source.reject(&message, "too-large", &why).await.map(|()| message.ack_later());
+            source.reject(&message, "too-large", &why).await?;
+            message.ack_later();
+            return Ok(());
         }
+
         let name = TopicPartition::new(message.topic.clone(), message.partition);
         let partition = self.partitions.entry(name).or_insert_with_key(|name| Partition {
             folder: Folder::new(self.objects.clone(), name),
             pending: VecDeque::new(),
             blocked: None,
         });
+
         // Offsets repeat after a partition was lost and assigned again.
         let is_complete = |it: &Pending| {
             it.lines.len() + line.len() > self.roll_bytes || message.offset <= it.last_offset
@@ -122,6 +128,7 @@ impl Files {
             last_offset: 0,
             due: Instant::now() + self.roll_time,
         });
+
         pending.lines.append(&mut line);
         pending.last_offset = message.offset;
         pending.handles.push(message.handle);
@@ -167,6 +174,7 @@ impl Partition {
                 return Ok(());
             }
         }
+
         while self.has_due(is_due)
             && let Some(file) = self.pending.pop_front()
         {
@@ -183,8 +191,11 @@ impl Partition {
                 }
                 source.back_off(&mut pause, error).await?;
             }
+
             source.delivered(file.handles.len());
-            file.handles.iter().for_each(|it| it.ack_later());
+            for handle in &file.handles {
+                handle.ack_later();
+            }
         }
         self.blocked = None;
         Ok(())

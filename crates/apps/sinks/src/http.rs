@@ -33,6 +33,7 @@ impl Endpoint {
         let url = url.filter(|it| matches!(it.scheme(), "http" | "https")).ok_or_else(|| {
             Cause::setting("url", "it must be https://HOST/PATH or http://HOST/PATH")
         })?;
+
         let mut builder = Client::builder()
             .user_agent(concat!("quipu/", env!("CARGO_PKG_VERSION")))
             .default_headers(header_map(headers)?)
@@ -44,6 +45,7 @@ impl Endpoint {
             // Otherwise the client cannot be built on a system that has no CAs.
             builder = builder.tls_certs_only([]);
         }
+
         let client = builder.build().map_err(|it| Cause::setting("tls-ca", root_cause(it)))?;
         Ok(Self { client, origin: url.origin().ascii_serialization(), url })
     }
@@ -65,6 +67,7 @@ impl Endpoint {
             404 | 405 => "; check url",
             _ => "",
         };
+
         let body = read(response, QUOTED_BYTES_MAX).await.unwrap_or_default();
         let body = String::from_utf8_lossy(&body).replace(char::is_control, " ");
         let colon = if body.trim().is_empty() { "" } else { ": " };

@@ -41,8 +41,11 @@ impl Sinks {
 
     /// Ready while every sink is a member of its group.
     pub fn state(&self) -> ServiceState {
-        match self.sinks.iter().map(|(source, _)| source.is_member()).min().flatten() {
-            _ if self.stop.is_cancelled() => ServiceState::Stopping,
+        let is_member = self.sinks.iter().map(|(source, _)| source.is_member()).min().flatten();
+        if self.stop.is_cancelled() {
+            return ServiceState::Stopping;
+        }
+        match is_member {
             None => ServiceState::Starting,
             Some(false) => ServiceState::Reconnecting,
             Some(true) => ServiceState::Ready,
@@ -68,11 +71,13 @@ impl Sinks {
                 }
             }
         }));
+
         let stopping = async {
             self.stop.run_until_cancelled(stop).await;
             self.stop.cancel();
         };
-        tokio::join!(all, stopping).0.into_iter().collect()
+        let (results, ()) = tokio::join!(all, stopping);
+        results.into_iter().collect()
     }
 }
 

@@ -97,6 +97,7 @@ impl Source {
             FirstEvent::Start => Start::Earliest,
             FirstEvent::End => Start::Latest,
         };
+
         let sink = self.name().to_owned();
         let builder = globs.into_iter().fold(self.client.subscribe(names), ConsumerBuilder::glob);
         builder
@@ -181,6 +182,7 @@ pub(crate) async fn next_batch(consumer: &mut Consumer) -> Result<Vec<Message>> 
     let deadline = Instant::now() + BATCH_WAIT;
     let mut batch = Vec::new();
     let mut bytes = 0;
+
     while batch.len() < BATCH_EVENTS
         && bytes < BATCH_BYTES
         && let Ok(next) = timeout_at(deadline, consumer.next()).await
@@ -207,6 +209,7 @@ pub(crate) fn event_id(record: &Record) -> String {
             let id = event.meta().id.as_str();
             let source = event.meta().source.as_deref();
             let texts = [&*record.topic, source.unwrap_or_default(), id].map(str::as_bytes);
+
             let mut hash = digest::Context::new(&digest::SHA256);
             for part in texts.into_iter().chain(record.key.as_deref()) {
                 hash.update(&(part.len() as u64).to_le_bytes());

@@ -36,12 +36,14 @@ impl Copier {
             Some(cluster) => connect(cluster, source.client.service()).await?,
             None => source.client.clone(),
         };
+
         let unfit = |why| Cause::setting("to", format!("{to:?} is {why}; choose another topic"));
         if client.cluster_id() == source.client.cluster_id()
             && source.subscription.topics.contains(to)
         {
             return Err(unfit("also a source of the sink"));
         }
+
         let producer = client.producer().build()?;
         let partitions = producer.prepare(to).await?;
         if framework::topic(&client, to).await?.is_store {
@@ -70,7 +72,10 @@ impl Copier {
             let mut pause = PAUSE_MIN;
             let (mut rest, others): (VecDeque<_>, _) =
                 batch.into_iter().partition(|it| source.selects(it) && self.selects(it));
-            others.iter().for_each(Message::ack_later);
+            for message in &others {
+                message.ack_later();
+            }
+
             while !rest.is_empty()
                 && let Err(error) = self.copy(source, &mut rest).await
             {
@@ -94,6 +99,7 @@ impl Copier {
     /// After the retry, the last copy of a key is therefore that of its last event.
     async fn copy(&mut self, source: &Source, rest: &mut VecDeque<Message>) -> Result<()> {
         self.partitions = self.producer.prepare(&self.target).await?;
+
         let mut deliveries = Vec::new();
         for event in &*rest {
             match self.producer.enqueue(self.copy_of(event)).await {
@@ -101,6 +107,7 @@ impl Copier {
                 delivery => deliveries.push(delivery),
             }
         }
+
         for delivery in deliveries {
             match async { delivery?.await }.await {
                 Ok(_) => source.delivered(1),

@@ -64,6 +64,7 @@ impl Webhook {
                 webhook.handle(source, &event).await
             }
         };
+
         let stop = source.stop.cancelled();
         let stopping = watch::Sender::new(false);
         worker.run_observed(handler, stop, stopping, |state| source.joined(state)).await
@@ -72,6 +73,7 @@ impl Webhook {
     async fn handle(&self, source: &Source, event: &Record) -> Result<(), Nack> {
         let place = origin(&event.topic, event.partition, event.offset);
         let last = self.deferred.lock().remove(&place);
+
         let failed = |why| Outcome::Failed { why, retry_after: Duration::ZERO };
         match self.post(source, event).await.unwrap_or_else(failed) {
             Outcome::Accepted => {
@@ -98,12 +100,14 @@ impl Webhook {
         let id = utf8_percent_encode(&event_id(event), ESCAPED_IN_ID).to_string();
         let seconds = wall().get() / 1000;
         let signatures = sign(&self.keys, &id, seconds, &body);
+
         let request = self.endpoint.post("application/json", body);
         let request = request
             .header("webhook-id", id)
             .header("webhook-timestamp", seconds)
             .header("webhook-signature", signatures);
         let response = request.send().await.map_err(|it| self.endpoint.describe_error(it))?;
+
         let status = response.status().as_u16();
         let wait = response.headers().get("retry-after").and_then(|it| it.to_str().ok());
         let retry_after = Duration::from_secs(wait.and_then(|it| it.parse().ok()).unwrap_or(0));
@@ -123,6 +127,7 @@ fn keys(secrets: &str) -> Result<Vec<hmac::Key>, Cause> {
         let bytes = BASE64_STANDARD.decode(secret.strip_prefix("whsec_")?).ok()?;
         (bytes.len() >= SECRET_BYTES_MIN).then(|| hmac::Key::new(hmac::HMAC_SHA256, &bytes))
     };
+
     let keys: Option<Vec<_>> = secrets.split_whitespace().map(key).collect();
     keys.filter(|it| !it.is_empty()).ok_or_else(|| {
         let why = format!(

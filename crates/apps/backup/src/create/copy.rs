@@ -49,6 +49,7 @@ impl Copier<'_> {
             }
         }
         self.report(|it| it.expected_bytes = it.bytes + missing);
+
         // Compacted partitions are first, because an unfinished whole copy cannot be continued.
         partitions.sort_unstable();
         stream::iter(partitions)
@@ -63,6 +64,7 @@ impl Copier<'_> {
             let index = id.index.get() as usize;
             MutexGuard::map(self.manifest.lock(), |it| &mut it.topics[topic].partitions[index])
         };
+
         let last = partition().objects.last().cloned();
         if let Some(last) = last
             && !has_last_batch(view, id, &last).await?
@@ -71,10 +73,12 @@ impl Copier<'_> {
             self.report(|it| it.expected_bytes += again);
             partition().discard(|_| true);
         }
+
         let is_whole = partition().objects.is_empty();
         if is_whole {
             partition().copied_whole_at = None;
         }
+
         let log_start = partition().log_start;
         let holes = partition().holes();
         for range in holes {
@@ -91,6 +95,7 @@ impl Copier<'_> {
                 next = uploaded.and(read)?;
             }
         }
+
         if is_whole {
             let taken_at = self.manifest.lock().taken_at;
             partition().copied_whole_at = Some(taken_at);
@@ -102,7 +107,10 @@ impl Copier<'_> {
         let object = Object { run: self.run.clone(), sha256: sha256(&content).await, ..object };
         let path = self.repository.path(Folder::Data, &object.name(id));
         self.repository.objects.put(&path, content).await?;
-        self.report(|it| (it.objects, it.bytes) = (it.objects + 1, it.bytes + object.bytes));
+        self.report(|it| {
+            it.objects += 1;
+            it.bytes += object.bytes;
+        });
         Ok(object)
     }
 
@@ -153,6 +161,7 @@ impl Hole {
             if self.read.is_empty() {
                 self.read = view.read(self.id, self.range.start, READ_BYTES).await?.into();
             }
+
             let size = content.len() + self.read.front().map_or(0, Bytes::len);
             if object.is_some() && size > OBJECT_BYTES {
                 break;
@@ -161,27 +170,33 @@ impl Hole {
             if size > READ_BYTES as usize {
                 content.reserve_exact(OBJECT_BYTES.saturating_sub(content.len()));
             }
+
             let batch = self.next_batch()?;
             content.extend_from_slice(batch.bytes());
+
             let header = batch.header();
             let time = batch.header().max_timestamp;
             let start = header.base_offset;
             let first = || Object { start, oldest: time, newest: time, ..Object::default() };
             let object = object.get_or_insert_with(first);
-            (object.end, object.bytes) = (header.end_offset(), content.len() as u64);
-            (object.oldest, object.newest) = (object.oldest.min(time), object.newest.max(time));
+            object.end = header.end_offset();
+            object.bytes = content.len() as u64;
+            object.oldest = object.oldest.min(time);
+            object.newest = object.newest.max(time);
             object.last_batch = (header.leader_epoch, last_header(&batch).crc);
         }
         Ok(object.map(|object| (object, content.into())))
     }
 
     fn next_batch(&mut self) -> Result<ValidatedBatch> {
-        let (id, Range { start, end }) = (self.id, self.range.clone());
+        let id = self.id;
+        let Range { start, end } = self.range.clone();
         let invalid = |why: String| Error::InvalidResponse {
             what: format!("an invalid batch for offset {start} of partition {id}: {why}"),
         };
         let batch = ValidatedBatch::parse(self.read.pop_front().unwrap_or_default())
             .map_err(|error| invalid(error.to_string()))?;
+
         // Only the first batch of a log may start earlier. Compaction joins empty batches, so one
         // of those can reach into the neighbouring objects.
         let lowest = if start == self.log_start { Offset::ZERO } else { start };
@@ -191,6 +206,7 @@ impl Hole {
         if !(lowest..=start).contains(&base) || next <= start || next > end {
             return Err(invalid(format!("it has the offsets {base}..{next}")));
         }
+
         self.range.start = next;
         Ok(batch)
     }

@@ -24,6 +24,7 @@ pub(super) fn exclude(manifest: &mut Manifest, patterns: &[String], observer: &d
         if topics.peek().is_none() {
             observer.warn(&format!("--exclude {pattern} matches no topic"));
         }
+
         for topic in topics {
             topic.is_excluded = true;
             for partition in &mut topic.partitions {
@@ -55,6 +56,7 @@ pub(super) fn advance(manifest: &mut Manifest, point: Point, observer: &dyn Obse
         ));
         topics.clear();
     }
+
     let is_new = |it: &&Erasure| it.is_complete() && erased.insert(ErasureId::from(*it));
     let erasures: Vec<_> = point.erasures.iter().filter(is_new).collect();
     manifest.erased = erased;
@@ -69,6 +71,7 @@ pub(super) fn advance(manifest: &mut Manifest, point: Point, observer: &dyn Obse
             partition.copied_whole_at = earlier.copied_whole_at;
             partition.objects = earlier.objects;
             partition.objects.retain(|object| object.end > partition.log_start);
+
             let mut erasures = erasures.iter().filter(|it| it.end(id) > Offset::ZERO);
             if let Some(tombstone_ms) = tombstone_ms {
                 let is_stale = may_miss_a_tombstone(partition, tombstone_ms, manifest.taken_at);
@@ -76,7 +79,9 @@ pub(super) fn advance(manifest: &mut Manifest, point: Point, observer: &dyn Obse
                     partition.discard(|_| true);
                 }
             } else {
-                erasures.for_each(|erasure| discard_erased(partition, id, erasure));
+                for erasure in erasures {
+                    discard_erased(partition, id, erasure);
+                }
                 discard_small(partition);
             }
         }

@@ -58,6 +58,7 @@ impl Source for Client {
         for it in point.topics.extract_if(.., |it| it.record.is_empty()) {
             observer.warn(&format!("this backup omits topic {}, which is being restored", it.name));
         }
+
         let mut view = ClusterView { point, partitions: BTreeMap::new() };
         let point = view.take_point();
         if point.is_err() {
@@ -77,6 +78,7 @@ impl ClusterView {
             producer: ProducerId::new(it.producer_id),
             number: it.number,
         };
+
         let manifest = Manifest {
             version: VERSION,
             cluster_id: cluster_id(&point.cluster_id)?,
@@ -89,6 +91,7 @@ impl ClusterView {
             topics,
             ..Manifest::default()
         };
+
         let erasures = point.erasures.iter().map(|json| serde_json::from_str(json));
         let erasures = erasures.collect::<Result<_, _>>().map_err(|_| invalid("erasure"))?;
         Ok(Point { manifest, erasures, pause: point.pause })
@@ -105,6 +108,7 @@ impl ClusterView {
                 committed_at: TimestampMs::new(it.committed_at_ms),
             });
         }
+
         let mut partitions = BTreeMap::<_, Vec<_>>::new();
         for mut it in take(&mut self.point.partitions) {
             let topic = topic_id(&it.topic_id)?;
@@ -118,6 +122,7 @@ impl ClusterView {
             });
             self.partitions.insert(PartitionId::new(topic, PartitionIndex::new(it.partition)), it);
         }
+
         let topic = |it: v1::BackupTopic| {
             let id = topic_id(&it.topic_id)?;
             Ok(Topic {

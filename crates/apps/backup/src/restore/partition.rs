@@ -48,9 +48,11 @@ impl<'a> Transfer<'a> {
                 partitions.map(move |(id, saved)| (topic_id, id, saved))
             }))
         };
+
         let copies = partitions().map(|(topic_id, id, saved)| self.copy(topic_id, id, saved));
         let gaps: Vec<_> = copies.buffer_unordered(CALLS_MAX).try_collect().await?;
         let gap = gaps.iter().copied().fold(self.plan.request.offset_gap, u32::max);
+
         let ends =
             partitions().map(|(topic_id, id, saved)| self.complete(topic_id, id, saved, gap));
         run_stage(self.observer, "completing partitions", gaps.len(), ends).await?;
@@ -71,17 +73,20 @@ impl<'a> Transfer<'a> {
                 ..step(topic_id, id, saved)
             }))
         };
+
         let found = if *is_resumed { send(Bytes::new()).await? } else { <_>::default() };
         let gap = u32::try_from(found.end.saturating_sub(saved.end.get())).unwrap_or(u32::MAX);
         if found.is_complete && gap < request.offset_gap {
             return Err(RestoreError::GapIsFinal(gap));
         }
+
         let from = Offset::new(found.end);
         let objects = || saved.objects.iter();
         self.advance(objects().filter(|it| it.end <= from).map(|it| it.bytes).sum());
         let mut left: u64 = objects().filter(|it| it.end > from).map(|it| it.bytes).sum();
         let share = u32::try_from(left).unwrap_or(u32::MAX).min(LARGE_BYTES);
         let _permit = self.budget.acquire_many(share).await.ok();
+
         let mut reader = PartitionReader::new(repository, id, saved, erasures, from);
         let mut carried = None;
         let mut piece = next_piece(&mut reader, &mut carried).await?;
@@ -106,6 +111,7 @@ impl<'a> Transfer<'a> {
         let end = saved.end.plus(offset_gap.into());
         let last = v1::RestorePartition { checkpoint, offset_gap, ..step(topic_id, id, saved) };
         let last = self.plan.steps.send(Step::Partition(last)).await?;
+
         if !last.is_complete || last.end != end.get() {
             let what = format!("the end {} for a partition that ends at {end}", last.end);
             return Err(Error::InvalidResponse { what });

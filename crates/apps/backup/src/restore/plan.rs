@@ -94,6 +94,7 @@ impl Plan {
         let backups = repository.backups().await?;
         let marked = steps_of(newest).marked().await?;
         let cluster = client.admin().describe_cluster().await?;
+
         let mark = marked.iter().find(|it| match &request.scope {
             Scope::Cluster => it.is_whole_cluster,
             Scope::Topic { target, .. } => it.name == *target,
@@ -101,10 +102,12 @@ impl Plan {
         let unfinished = mark.and_then(|mark| {
             backups.iter().copied().find(|it| mark.backup.starts_with(&steps_of(*it).backup))
         });
+
         let last = unfinished.filter(|_| request.at.is_none()).unwrap_or(newest);
         let mut manifest = select(&repository, &backups, last, &request.scope, observer).await?;
         let own = manifest.topics.extract_if(.., |it| OWN_TOPICS.contains(&it.name.as_str()));
         let omitted = own.map(|it| it.name).collect();
+
         if manifest.format_level.get() > cluster.format_level {
             let backup = manifest.format_level.get();
             let cluster = cluster.format_level;
@@ -113,16 +116,19 @@ impl Plan {
         if let Some(damage) = repository.verify(&manifest).await?.into_iter().next() {
             return Err(Error::from(damage).into());
         }
+
         repository.end_transactions(&mut manifest)?;
         let erasures = repository.later_erasures(&manifest).await?;
         let applies =
             |it: &&Erasure| manifest.topics.iter().any(|topic| it.topics.contains_key(&topic.id));
         let steps =
             steps_of(manifest.taken_at).with_erasures(erasures.iter().filter(applies).count());
+
         let is_resumed = unfinished == Some(manifest.taken_at);
         if is_resumed && mark.is_some_and(|it| it.backup != steps.backup) {
             return Err(RestoreError::ErasedMeanwhile { remedy: request.scope.how_to_abandon() });
         }
+
         let mut plan = Self {
             topics: Vec::new(),
             omitted,
@@ -136,10 +142,12 @@ impl Plan {
             request,
             repository,
         };
+
         let saved = stream::iter(std::mem::take(&mut plan.manifest.topics));
         plan.topics = saved.map(|it| plan.preview(it)).buffered(CALLS_MAX).try_collect().await?;
         plan.check_retention()?;
         plan.warn_about_topics();
+
         match plan.request.scope {
             Scope::Cluster => plan.use_newest_tokens(&backups).await?,
             Scope::Topic { ignore_schemas, .. } => {
@@ -165,8 +173,11 @@ impl Plan {
         };
         if name != saved.name {
             saved.queues.clear();
-            saved.partitions.iter_mut().for_each(|partition| partition.positions.clear());
+            for partition in &mut saved.partitions {
+                partition.positions.clear();
+            }
         }
+
         let Topic { replication, retention_ms, .. } = saved;
         let mut topic = PlannedTopic {
             saved,
@@ -176,6 +187,7 @@ impl Plan {
             is_raised: false,
             expired_percent: 0,
         };
+
         let previewed = match self.steps.preview(topic.step(scope)).await {
             Err(Error::Cluster(error)) if error.code() == Some(ErrorCode::TopicExists) => {
                 return Err(RestoreError::TopicExists(topic.name));
@@ -183,6 +195,7 @@ impl Plan {
             previewed => previewed?,
         };
         topic.replication = previewed.replication;
+
         // An empty cluster does not have the backup's policies yet.
         let current_ms =
             if *scope == Scope::Cluster { retention_ms } else { previewed.retention_ms };
@@ -193,9 +206,9 @@ impl Plan {
     }
 
     pub(super) fn check_retention(&self) -> Result<(), RestoreError> {
-        match self.mostly_expired().filter(|_| self.request.retention.is_none()) {
-            Some(topics) => Err(RestoreError::Expired(topics)),
-            None => Ok(()),
+        match self.mostly_expired() {
+            Some(topics) if self.request.retention.is_none() => Err(RestoreError::Expired(topics)),
+            Some(_) | None => Ok(()),
         }
     }
 
@@ -217,8 +230,11 @@ impl Plan {
                 "the cluster has too few nodes for the replication of",
             ),
         ] {
-            self.warnings.extend(topics.map(|topics| format!("{what} {topics}")));
+            if let Some(topics) = topics {
+                self.warnings.push(format!("{what} {topics}"));
+            }
         }
+
         if self.request.offset_gap == 0 && self.topics.iter().any(|it| it.name == it.saved.name) {
             let warning = "without --offset-gap, consumers that keep their own offsets (in a \
                            database, or with Kafka's assign()) can skip new events";
@@ -241,6 +257,7 @@ impl Plan {
                 missed.push(format!("erasure {}", erasure.id));
             }
         }
+
         if !missed.is_empty() {
             self.warnings.push(format!(
                 "{} did not include this topic; if it was deleted or had another name then, erase \
@@ -248,6 +265,7 @@ impl Plan {
                 abridged(missed)
             ));
         }
+
         if !undone.is_empty() {
             let remedy = if self.manifest.cluster_id.to_string() == self.target {
                 "to prevent that, first run `quipu backup create` for this location"
@@ -268,10 +286,12 @@ impl Plan {
             let manifest = self.repository.manifest(backup).await.ok()?;
             manifest.topic(&saved.name).map(|it| it.id)
         };
+
         let older = &backups[..backups.partition_point(|it| *it < self.manifest.taken_at)];
         if older.is_empty() || id_in(older[0]).await == Some(saved.id) {
             return;
         }
+
         for (done, &backup) in (1..).zip(older.iter().rev()) {
             if id_in(backup).await.is_some_and(|id| id != saved.id) {
                 self.warnings.push(format!(
@@ -320,6 +340,7 @@ impl Plan {
         };
         let checks = stream::iter(&self.manifest.schemas).map(&differs).buffered(CALLS_MAX);
         let ids = Vec::from_iter(checks.try_collect::<Vec<_>>().await?.into_iter().flatten());
+
         if ids.is_empty() {
             return Ok(());
         }

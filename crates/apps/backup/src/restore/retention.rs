@@ -45,6 +45,7 @@ impl Retention {
 pub(super) fn expired_percent(topic: &Topic, retention_ms: Option<u64>, now: TimestampMs) -> u8 {
     let Some(retention_ms) = retention_ms else { return 0 };
     let first_kept = now.get().saturating_sub_unsigned(retention_ms);
+
     let mut expired = 0_u128;
     let mut all = 0_u128;
     for partition in &topic.partitions {
@@ -53,6 +54,7 @@ pub(super) fn expired_percent(topic: &Topic, retention_ms: Option<u64>, now: Tim
             let newest = object.newest.get();
             let count = u128::from(object.end.get() - object.start.get());
             let trimmed = u128::from(partition.log_start.get().saturating_sub(object.start.get()));
+
             let old = if newest < first_kept {
                 count
             } else if oldest < first_kept {
@@ -61,12 +63,14 @@ pub(super) fn expired_percent(topic: &Topic, retention_ms: Option<u64>, now: Tim
             } else {
                 0
             };
+
             // Counted in offsets, the gap of an earlier restore would outweigh all events.
             let bytes = |offsets: u128| (offsets * u128::from(object.bytes)).div_ceil(count.max(1));
             expired += bytes(old.saturating_sub(trimmed));
             all += bytes(count - trimmed);
         }
     }
+
     u8::try_from((100 * expired).div_ceil(all.max(1))).expect("a share is at most 100 percent")
 }
 

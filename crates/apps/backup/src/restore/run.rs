@@ -25,13 +25,16 @@ impl Plan {
         let topics = stream::iter(&self.topics).map(|it| it.step(&self.request.scope));
         let created = topics.map(|topic| self.steps.create(topic)).buffered(CALLS_MAX);
         let topic_ids: Vec<_> = created.map_ok(|it| it.topic_id).try_collect().await?;
+
         if self.request.scope == Scope::Cluster {
             self.restore_settings(observer).await?;
             self.update_retention().await?;
         }
+
         let gap = Transfer::new(self, observer).all(&topic_ids).await?;
         self.request.offset_gap = gap;
         self.restore_positions(&topic_ids, observer).await?;
+
         observer.stage("opening topics");
         observer.progress(0, topic_ids.len() as u64);
         self.steps.send(Step::Finish(v1::RestoreFinish { topic_ids })).await?;
@@ -46,6 +49,7 @@ impl Plan {
             let step = Step::Settings(v1::RestoreSettings { part, valid_tokens });
             kept.extend(self.steps.send(step).await?.kept);
         }
+
         if !kept.is_empty() {
             let warning =
                 format!("the cluster keeps its own {}; the backup differs", abridged(kept));
@@ -84,6 +88,7 @@ impl Plan {
                 }
             }
         }
+
         let total = groups.len();
         let restored = stream::iter(groups).map(|(group, all)| async move {
             for offsets in all.chunks(POSITIONS_MAX) {

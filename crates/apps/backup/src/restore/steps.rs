@@ -70,6 +70,7 @@ pub(super) async fn run_stage(
     let mut done = 0;
     observer.stage(activity);
     observer.progress(done, total as u64);
+
     while calls.try_next().await?.is_some() {
         done += 1;
         observer.progress(done, total as u64);

@@ -24,9 +24,10 @@ pub fn issuer(global: &Global, verb: IssuerVerb) -> anyhow::Result<()> {
             let mut issuer = Box::new(of_args(*args)?);
             let (known, _) = admin.list_issuers().await?;
             issuer.is_suspended = known.iter().any(|it| it.name == issuer.name && it.is_suspended);
-            if let Some(old) = known.iter().find(|it| it.name == issuer.name && !resets) {
+            if !resets && let Some(old) = known.iter().find(|it| it.name == issuer.name) {
                 check_omitted(old, &issuer)?;
             }
+
             let name = issuer.name.clone();
             let is_fetched = issuer.keys.is_empty() && !known.contains(&issuer);
             let done = if issuer.is_suspended {
@@ -34,6 +35,7 @@ pub fn issuer(global: &Global, verb: IssuerVerb) -> anyhow::Result<()> {
             } else {
                 format!("issuer {name} is set; its JWTs log in as {name}/NAME")
             };
+
             change(admin, AccessChange::SetIssuer(issuer), &done).await?;
             if is_fetched {
                 output::note(FETCHING);
@@ -129,10 +131,14 @@ fn check_omitted(old: &Issuer, new: &Issuer) -> anyhow::Result<()> {
             ("--console-client", it.console_client.clone()),
         ]
     };
+
     let pairs = flags(old).into_iter().zip(flags(new));
     let pairs = pairs.filter(|((_, old), (_, new))| !old.is_empty() && new.is_empty());
     let mut omitted: Vec<String> = pairs.map(|((flag, old), _)| format!("{flag} {old}")).collect();
-    omitted.extend((old.may_grant && !new.may_grant).then(|| "--may-grant".to_owned()));
+    if old.may_grant && !new.may_grant {
+        omitted.push("--may-grant".to_owned());
+    }
+
     if omitted.is_empty() {
         return Ok(());
     }

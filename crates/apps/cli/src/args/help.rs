@@ -52,6 +52,7 @@ pub fn program() -> Command {
         .args(program.get_arguments().filter(|it| is_connection(it)))
         .arg(&hidden_output)
         .after_help(CONNECTION_NOTES);
+
     let overview = overview(&program);
     program
         .mut_args(|arg| if is_connection(&arg) { arg.hide(true) } else { arg })
@@ -79,6 +80,7 @@ fn fit(mut command: Command, parents: &str, hidden_output: &Arg) -> Command {
     let is_among = |commands: &[&str]| {
         commands.iter().any(|it| path.strip_prefix(it).is_some_and(|rest| rest.starts_with(' ')))
     };
+
     if is_among(&WITHOUT_FORMATS) {
         command = command.arg(hidden_output);
     }

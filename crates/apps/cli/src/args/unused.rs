@@ -73,12 +73,14 @@ pub(super) fn reject(matches: &ArgMatches, format: Format) -> Result<(), clap::E
         words.push(name.to_owned());
         own = inner;
     }
+
     let is_typed = |flag: &str| {
         let exists = own.ids().any(|id| id == flag);
         exists && own.value_source(flag) == Some(ValueSource::CommandLine)
     };
     let modes = ["backup", "dir", "local"].into_iter().filter(|flag| is_typed(flag));
     words.extend(modes.map(|flag| format!("--{flag}")));
+
     let among = |commands: &[&'static str]| {
         let is_prefix = |command: &&str| {
             let wanted: Vec<&str> = command.split(' ').collect();
@@ -88,6 +90,7 @@ pub(super) fn reject(matches: &ArgMatches, format: Format) -> Result<(), clap::E
     };
     let typed =
         |flags: &[&str]| flags.iter().find(|it| is_typed(it)).map(|it| it.replace('_', "-"));
+
     let why = if let (Some(command), Some(flag)) =
         (among(&WITHOUT_CONNECTION), typed(&CONNECTION_FLAGS))
     {

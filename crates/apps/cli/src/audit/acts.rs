@@ -73,10 +73,12 @@ pub(super) fn print_table(acts: &[Act]) -> anyhow::Result<()> {
     if acts.is_empty() {
         return Ok(());
     }
+
     let cell = |text: &Option<String>| text.as_deref().unwrap_or("-").to_owned();
     let row = |Act { recorded, kind, principal, group, event }: &Act| {
         let position = format!("{}/{}@{}", event.topic, event.partition, event.offset);
-        let (r#type, kind) = (cell(&event.r#type), kind.to_string());
+        let r#type = cell(&event.r#type);
+        let kind = kind.to_string();
         vec![position, r#type, kind, cell(principal), cell(group), recorded.clone()]
     };
     output::table(&["event", "type", "act", "principal", "group", "recorded"], acts.iter().map(row))

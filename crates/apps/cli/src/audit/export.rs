@@ -36,11 +36,13 @@ pub(super) fn run(global: &Global, args: &AuditExportArgs) -> anyhow::Result<()>
         let text = format!("{} already exists: remove it, or choose another name", path.display());
         return Err(Failure::with_code(CONFLICT, text));
     }
+
     connect::block_on(async {
         let client = connect::client(global).await?;
         let mut export =
             Export { period, is_filtered: args.correlation.is_some(), ..Export::default() };
         export.find_events(&client, args).await?;
+
         let mut spans = Spans::default();
         let select = |line: &Line| spans.add(line, export.selects(&line.record));
         let verified = log::verify(&client, [], select).await?;
@@ -48,6 +50,7 @@ pub(super) fn run(global: &Global, args: &AuditExportArgs) -> anyhow::Result<()>
         if let Some(finding) = verified.report.findings.first() {
             export.remarks.push(format!("the audit log fails verification: {finding}"));
         }
+
         let header = Header {
             cluster: client.cluster_id().unwrap_or_default(),
             created: framework::wall(),
@@ -59,6 +62,7 @@ pub(super) fn run(global: &Global, args: &AuditExportArgs) -> anyhow::Result<()>
         let writer = Writer::new(header, &export.events, spans.into_ranges());
         let checksum = export.save(&verified.log, writer, args.file.as_deref()).await?;
         export.report(args.file.is_some().then_some(global.output), checksum)?;
+
         if verified.report.findings.is_empty() {
             return Ok(());
         }
@@ -88,6 +92,7 @@ impl Export {
         let query = Query { key, since: None, topics: args.topics.clone(), limit: EVENTS_MAX };
         let admin = client.admin();
         let found = trace::find_events(&admin, &query).await?;
+
         let denied = found.denied.len();
         let failure = if let Some(problem) = found.problems.first() {
             Some((UNAVAILABLE, format!("cannot search {}: {}", problem.subject, problem.error)))
@@ -109,6 +114,7 @@ impl Export {
         if let Some((code, text)) = failure {
             return Err(Failure::with_code(code, escaped(&text)));
         }
+
         if denied > 0 {
             let why = "the exporter may not subscribe to them";
             self.remarks.push(format!("{denied} topic(s) were not searched for events: {why}"));
@@ -117,6 +123,7 @@ impl Export {
             let count = args.topics.len();
             self.remarks.push(format!("only {count} chosen topic(s) were searched for events"));
         }
+
         let topics = admin.list_topics().await?;
         let ids: BTreeMap<_, _> = topics.into_iter().map(|it| (it.name, it.topic_id)).collect();
         for event in found.events {
@@ -176,6 +183,7 @@ impl Export {
             Ok(out.write_all(&writer.take_output())?)
         });
         copy.await?;
+
         let (rest, checksum) = writer.finish();
         out.write_all(&rest)?;
         out.flush()?;
@@ -208,7 +216,10 @@ impl Export {
             Some(Format::Raw) => output::line(&checksum.to_string())?,
             None => {}
         }
-        remarks.iter().for_each(|remark| output::note(&format!("note: {}", escaped(remark))));
+
+        for remark in &remarks {
+            output::note(&format!("note: {}", escaped(remark)));
+        }
         if published.len() < events {
             output::note(&format!(
                 "note: no record shows who published {} of the {events} event(s): that was outside \

@@ -31,6 +31,7 @@ pub(super) fn for_each_line(
     let file = File::open(path).with_context(context)?;
     let bar = progress(file.metadata().with_context(context)?.len(), "reading");
     let mut reader = BufReader::new(bar.wrap_read(file));
+
     let limit = u64::try_from(LINE_BYTES_MAX + 1)?;
     let mut line = Vec::new();
     while reader.by_ref().take(limit).read_until(b'\n', &mut line).with_context(context)? > 0 {

@@ -65,6 +65,7 @@ impl Log {
             let reader = reader.from(Start::Offset(range.start)).until(End::Offset(range.end));
             let mut reader = reader.open().await?;
             let partition = format!("{}/{index}", TopicName::AUDIT);
+
             while let Some(record) = reader.next().await {
                 match record {
                     Ok(record) => {
@@ -106,16 +107,20 @@ pub(super) async fn verify(
         None if described.heads.is_empty() => return Err(not_found()),
         None => Log { client: client.clone(), offsets: BTreeMap::new() },
     };
+
     let deletable_before = log.deletable_before().await?;
     let never = TimestampMs::new(i64::MIN);
     let mut verifier = Verifier::new(deletable_before.unwrap_or(never));
-    anchors.into_iter().for_each(|anchor| verifier.expect_anchor(anchor));
+    for anchor in anchors {
+        verifier.expect_anchor(anchor);
+    }
     for AuditHead { chain, number, hash, time_ms, .. } in described.heads {
         let chain = chain.parse()?;
         let hash = hash.parse()?;
         let time = TimestampMs::new(time_ms);
         verifier.expect_head(Head { chain, seq: number, hash, time });
     }
+
     let check = |stored: Stored<'_>, position: &dyn Display| {
         match stored {
             Ok(bytes) => verifier.push(bytes, position).iter().for_each(&mut visit),
@@ -124,6 +129,7 @@ pub(super) async fn verify(
         Ok(())
     };
     log.scan("verifying", check).await?;
+
     let unflushed_nodes = described.unflushed_nodes;
     let is_enabled = described.is_enabled;
     Ok(Verified { log, report: verifier.finish(), deletable_before, unflushed_nodes, is_enabled })

@@ -30,6 +30,7 @@ pub(super) fn run(global: &Global, args: &AuditTailArgs) -> anyhow::Result<()> {
         last_seqs: BTreeMap::new(),
         unreadable: 0,
     };
+
     if let Some(path) = &args.file {
         let mut number = 0_u64;
         file::for_each_line(path, |line| {
@@ -46,6 +47,7 @@ pub(super) fn run(global: &Global, args: &AuditTailArgs) -> anyhow::Result<()> {
             tail.read_cluster(&client).await
         })?;
     }
+
     if tail.unreadable > 0 {
         let text = format!("{} line(s) are unreadable: run `quipu audit verify`", tail.unreadable);
         return Err(Failure::with_code(FAILED, text));
@@ -73,6 +75,7 @@ impl Tail<'_> {
             None if self.has_filter() && self.args.count > 0 => Start::Earliest,
             None => Start::Last(self.args.count.into()),
         };
+
         let log = Log::open(client, start).await?.ok_or_else(log::not_found)?;
         log.scan("reading", |stored, position| self.keep(stored, position)).await?;
         self.print_recent()?;
@@ -83,6 +86,7 @@ impl Tail<'_> {
         let ends = log.offsets.iter().map(|(index, range)| (*index, range.end));
         let reader = client.reader(TopicName::AUDIT).start_offsets(ends);
         let mut reader = reader.on_out_of_range(OutOfRange::Earliest).open().await?;
+
         let mut stop = pin!(stop_signal());
         let mut gone = pin!(output::reader_gone());
         loop {
@@ -99,6 +103,7 @@ impl Tail<'_> {
                 }
                 Some(record) => record?,
             };
+
             let bytes = record.value.as_deref().unwrap_or_default();
             let position = format!("{}/{}@{}", record.topic, record.partition, record.offset);
             if let Some(line) = self.parse(Ok(bytes), &position)
@@ -213,6 +218,7 @@ fn details(record: &Record) -> String {
     if record.ranges.len() > RANGES_MAX {
         parts.push(format!("{} more ranges", record.ranges.len() - RANGES_MAX));
     }
+
     let labeled = [
         ("count", &record.count.map(|count| count.to_string())),
         ("group", &record.group),

@@ -39,6 +39,7 @@ pub(super) fn run(global: &Global, args: &AuditVerifyArgs) -> anyhow::Result<()>
     if args.against_cluster && verdict.report.findings.is_empty() {
         verdict.compare_with_cluster(global)?;
     }
+
     verdict.is_intact = verdict.report.findings.is_empty();
     if !verdict.is_intact {
         verdict.acts.clear();
@@ -53,6 +54,7 @@ pub(super) fn run(global: &Global, args: &AuditVerifyArgs) -> anyhow::Result<()>
     } else if args.file.is_some() {
         verdict.explain_file();
     }
+
     if verdict.report.lost > 0 {
         let lost = verdict.report.lost;
         verdict
@@ -66,6 +68,7 @@ pub(super) fn run(global: &Global, args: &AuditVerifyArgs) -> anyhow::Result<()>
             verdict.report.unclean_stops
         ));
     }
+
     match verdict.print(global.output) {
         // The exit code must not depend on whether the output was read.
         Err(error) if !error.is::<output::ReaderGone>() => Err(error),
@@ -113,12 +116,14 @@ fn of_file(path: &Path, heads: BTreeSet<Anchor>) -> anyhow::Result<Verdict> {
         }
         Ok(())
     })?;
+
     let export = verifier.header().cloned();
     let checksum = verifier.checksum();
     let report = verifier.finish();
     if export.is_none() && report.chains.is_empty() && report.findings.is_empty() {
         return Err(Failure::with_code(FAILED, format!("{} is empty", path.display())));
     }
+
     let remarks = export.iter().flat_map(|header| &header.remarks);
     Ok(Verdict {
         notes: remarks.map(|remark| format!("the exporter remarked: {remark}")).collect(),
@@ -141,12 +146,14 @@ impl Verdict {
         let heads = self.report.chains.iter().map(|chain| chain.head).collect();
         let Report { findings, findings_omitted, heads_not_compared, .. } =
             read_cluster(global, heads)?.report;
+
         let in_cluster = |finding: Finding| {
             let detail = finding.detail.clone().or_else(|| Some("in the cluster".to_owned()));
             Finding { detail, ..finding }
         };
         self.report.findings = findings.into_iter().map(in_cluster).collect();
         self.report.findings_omitted = findings_omitted;
+
         for summary in &mut self.report.chains {
             if heads_not_compared.contains(&summary.head) {
                 self.report.findings.push(Finding {
@@ -172,6 +179,7 @@ impl Verdict {
                  heads from another source (--heads) or with the cluster (--against-cluster)",
             );
         }
+
         let Some(header) = &self.export else {
             if self.report.chains.iter().any(|chain| chain.first > 1) {
                 note("the file starts after record 1; earlier records were not checked");
@@ -180,6 +188,7 @@ impl Verdict {
                 "records that were removed from its end are detected only by a later head",
             );
         };
+
         note(
             "an export cannot show that it is complete: the exporter chose its chains and which \
              records have content",
@@ -216,8 +225,13 @@ impl Verdict {
 
     fn conclude(&self) -> anyhow::Result<()> {
         let Report { chains, findings, findings_omitted, repeats, .. } = &self.report;
-        findings.iter().for_each(|finding| output::note(&escaped(&finding.to_string())));
-        self.notes.iter().for_each(|note| output::note(&format!("note: {}", escaped(note))));
+        for finding in findings {
+            output::note(&escaped(&finding.to_string()));
+        }
+        for note in &self.notes {
+            output::note(&format!("note: {}", escaped(note)));
+        }
+
         if !self.is_intact {
             let count = u64::try_from(findings.len())? + findings_omitted;
             return Err(Failure::with_code(
@@ -225,6 +239,7 @@ impl Verdict {
                 format!("verification found {count} defect(s)"),
             ));
         }
+
         let records: u64 = chains.iter().map(|chain| chain.records).sum();
         let mut text =
             format!("{records} record(s) in {} chain(s) match their hashes", chains.len());

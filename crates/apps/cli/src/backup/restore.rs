@@ -23,10 +23,12 @@ pub(super) async fn run(global: &Global, args: RestoreArgs) -> Result<()> {
     let request = request(&args)?;
     let repository = open(&args.source.location, args.source.cluster).await?;
     let client = connect::client(global).await?;
+
     let bar = Bar::count("checking the backup");
     let planning = Box::pin(Plan::new(&client, repository, request, &bar));
     let mut plan = bar.during(planning).await.map_err(failure)?;
     drop(bar);
+
     print_plan(global, &plan)?;
     let what = format!("{} ({})", counted(plan.topics.len(), "topic"), bytes(plan.bytes()));
     if args.dry_run {
@@ -36,6 +38,7 @@ pub(super) async fn run(global: &Global, args: RestoreArgs) -> Result<()> {
         restore(&mut plan).await?;
         settle_gaps(&client, &plan).await;
     }
+
     match global.output {
         Format::Json => output::json(&document(&plan, args.dry_run)),
         Format::Raw => plan.topics.iter().try_for_each(|topic| output::line(&topic.name)),
@@ -68,6 +71,7 @@ async fn restore(plan: &mut Plan) -> Result<()> {
         () = quipu_client::stop_signal() => Err(Error::Interrupted.into()),
     };
     drop(bar);
+
     let result = result.map_err(failure);
     // After a conflict, the topic of that name may be in use, and must not be deleted.
     if result.as_ref().is_err_and(|error| code_of(error) != CONFLICT) {
@@ -89,6 +93,7 @@ async fn settle_gaps(client: &Client, plan: &Plan) {
     if topics.is_empty() || (plan.request.offset_gap == 0 && plan.erasures.is_empty()) {
         return;
     }
+
     let letters = DeadLetters::new(client);
     if let Err(error) = letters.settle_erased(&topics).await {
         output::note(&format!("warning: unused offsets may count as open dead letters: {error}"));
@@ -120,6 +125,7 @@ fn print_plan(global: &Global, plan: &Plan) -> Result<()> {
     if plan.is_resumed {
         output::note("continuing an unfinished restore of this backup");
     }
+
     if global.output == Format::Table {
         let header = [
             "topic",
@@ -133,6 +139,7 @@ fn print_plan(global: &Global, plan: &Plan) -> Result<()> {
         ];
         output::table(&header, plan.topics.iter().map(row))?;
     }
+
     if plan.request.scope == Scope::Cluster {
         let schemas = counted(plan.manifest.schemas.len(), "schema");
         output::note(&format!(
@@ -143,6 +150,7 @@ fn print_plan(global: &Global, plan: &Plan) -> Result<()> {
         let omitted = plan.omitted.join(" and ");
         output::note(&format!("without {omitted}, which every cluster creates for itself"));
     }
+
     let ids = BTreeSet::from_iter(plan.topics.iter().map(|topic| topic.saved.id));
     let applied = plan.erasures.iter().filter(|it| it.topics.keys().any(|id| ids.contains(id)));
     if let count @ 1.. = applied.count() {
@@ -152,7 +160,10 @@ fn print_plan(global: &Global, plan: &Plan) -> Result<()> {
     if let gap @ 1.. = plan.request.offset_gap {
         output::note(&format!("with an offset gap of {gap} after each partition"));
     }
-    plan.warnings.iter().for_each(|warning| output::note(&format!("warning: {warning}")));
+
+    for warning in &plan.warnings {
+        output::note(&format!("warning: {warning}"));
+    }
     Ok(())
 }
 
@@ -165,6 +176,7 @@ fn row(topic: &PlannedTopic) -> Vec<String> {
     if topic.expired_percent > 0 {
         retention.push_str(&format!(", deletes about {}%", topic.expired_percent));
     }
+
     let offsets = saved.partitions.iter().map(|it| u128::from(it.end.get() - it.log_start.get()));
     vec![
         topic.name.clone(),
@@ -193,6 +205,7 @@ fn print_result(plan: &Plan, what: &str) -> Result<()> {
         })
     });
     output::table(&["topic", "partition", "end offset"], rows)?;
+
     if let gap @ 1.. = plan.request.offset_gap {
         output::note(&format!("new events start at these offsets plus {gap}"));
     } else if plan.topics.iter().any(|topic| topic.name == topic.saved.name) {

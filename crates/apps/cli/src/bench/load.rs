@@ -84,18 +84,21 @@ pub(super) async fn run(
     let begin = Instant::now();
     let from = begin + load.warmup;
     let until = from + load.duration;
+
     let mut producers = JoinSet::new();
     for (at, client) in clients.into_iter().enumerate() {
         let load = load.clone();
         let topic = topic.to_owned();
         producers.spawn(produce(load, client, topic, u64::try_from(at)?, begin, from, until));
     }
+
     let (published, has_published) = oneshot::channel();
     let mut readers = JoinSet::new();
     if let Some(reading) = reading {
         let latency_us = Outcome::new(load.duration)?.latency_us;
         readers.spawn(reading.measure(latency_us, begin, from, until, has_published));
     }
+
     tokio::time::sleep_until(from).await;
     let before = boundary(None).await?;
     tokio::time::sleep_until(until).await;
@@ -103,10 +106,12 @@ pub(super) async fn run(
         Some(before) => boundary(Some(before)).await?,
         None => None,
     };
+
     let mut total = Outcome::new(load.duration)?;
     while let Some(outcome) = producers.join_next().await {
         total.add(&outcome??)?;
     }
+
     // The send fails if there is no reader, or if it has failed, which is reported below.
     let _ = published.send(());
     let read = tokio::time::timeout(DRAIN_WAIT, readers.join_next()).await;
@@ -143,9 +148,11 @@ async fn produce(
     let random_bytes =
         if load.is_compressed { load.record_bytes * 2 / 5 } else { load.record_bytes };
     let payloads = payloads(load.record_bytes, random_bytes, seed);
+
     let (sent, received) = mpsc::channel(DELIVERIES_MAX);
     #[expect(clippy::disallowed_methods, reason = "the load generator owns its runtime")]
     let counting = tokio::spawn(count(received, load.duration, from, until));
+
     let mut lag = Histogram::<u64>::new_with_bounds(1, LATENCY_US_MAX, 3)?;
     let schedule = Schedule { rate: load.rate.max(1), producers: load.producers };
     let mut alarm = if load.rate == 0 { None } else { Some(schedule.alarm(begin, until)?) };
@@ -168,6 +175,7 @@ async fn produce(
             if let Some(header) = &load.header {
                 record = record.header(header, header_value(intended - begin)?);
             }
+
             let delivery = producer.enqueue(record).await?;
             let late = intended.elapsed();
             if intended >= from && load.rate != 0 {
@@ -179,6 +187,7 @@ async fn produce(
             number += 1;
         }
     }
+
     drop(sent);
     // The result can be ignored, because each failure is counted when its delivery is awaited.
     let _ = producer.flush().await;

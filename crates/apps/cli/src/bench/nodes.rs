@@ -70,6 +70,7 @@ pub(super) async fn read(addresses: &[String]) -> anyhow::Result<Counters> {
         bundles: 0.0,
         batches: 0.0,
     };
+
     for address in addresses {
         let page = get(address).await.with_context(|| format!("read metrics of {address}"))?;
         total.cpu_ms += sum(&page, "process_cpu_seconds_total") * 1_000.0;
@@ -85,6 +86,7 @@ async fn get(address: &str) -> anyhow::Result<String> {
     let mut stream = TcpStream::connect(address).await?;
     let request = format!("GET /metrics HTTP/1.0\r\nHost: {address}\r\n\r\n");
     stream.write_all(request.as_bytes()).await?;
+
     let mut answer = String::new();
     stream.read_to_string(&mut answer).await?;
     let (head, body) = answer.split_once("\r\n\r\n").context("not an HTTP response")?;

@@ -49,6 +49,7 @@ impl Reading {
             published.await?;
             anyhow::Ok(latest.find_starts().await?)
         });
+
         // The end offsets of the partitions that have not been read to their end.
         let mut ends: Option<BTreeMap<u32, u64>> = None;
         while !ends.as_ref().is_some_and(BTreeMap::is_empty) {
@@ -61,6 +62,7 @@ impl Reading {
                 }
                 record = self.reader.next() => record.context("the reader has ended")??,
             };
+
             let intended = self.send_time(&record).map(|after| begin + after);
             if let Some(intended) = intended.filter(|it| (from..until).contains(it)) {
                 latency_us.saturating_record(u64::try_from(intended.elapsed().as_micros())?.max(1));

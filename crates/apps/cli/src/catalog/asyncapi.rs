@@ -17,6 +17,7 @@ pub(super) fn document(catalog: &Catalog, title: &str) -> Value {
         let channel = channels.entry(name).or_insert_with(|| channel(name));
         channel["bindings"] = json!({ "kafka": { "partitions": topic.partitions } });
     }
+
     for (subject, event_type) in &catalog.types {
         let key = key_of(subject);
         for (topic, services) in &event_type.topics {
@@ -41,6 +42,7 @@ pub(super) fn document(catalog: &Catalog, title: &str) -> Value {
         let message = message(subject, &key, event_type);
         messages.insert(key, message);
     }
+
     json!({
         "asyncapi": "3.1.0",
         "info": { "title": title, "version": "1" },
@@ -64,6 +66,7 @@ fn message(subject: &str, key: &str, event_type: &EventType) -> Value {
         message["contentType"] = json!("application/json");
         message["x-quipu-kind"] = json!(kind);
     }
+
     let Some(latest) = &event_type.schema else { return message };
     let parsed = event_type.parsed_schema();
     if let Some(description) = parsed.as_ref().and_then(description_of) {
@@ -72,6 +75,7 @@ fn message(subject: &str, key: &str, event_type: &EventType) -> Value {
     if let Some(owner) = parsed.as_ref().and_then(owner_of) {
         message["x-quipu-owner"] = json!(owner);
     }
+
     let version = &latest.version;
     let source = &latest.schema.source;
     message["x-quipu-schema"] =
@@ -87,9 +91,10 @@ fn message(subject: &str, key: &str, event_type: &EventType) -> Value {
             } else {
                 "application/vnd.google.protobuf;version=2"
             },
-            Some(json!(source.text)).filter(|_| !source.text.is_empty()),
+            (!source.text.is_empty()).then(|| json!(source.text)),
         ),
     };
+
     if let Some(mut schema) = schema.filter(|_| source.references.is_empty())
         && rebase(&mut schema, &format!("#/components/messages/{key}/payload/schema"))
     {

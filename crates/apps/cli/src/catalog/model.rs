@@ -60,11 +60,13 @@ impl Catalog {
         for (subject, schema) in schemas {
             types.entry(subject).or_default().schema = Some(schema);
         }
+
         announcements.sort_by_key(|it| it.last_day);
         for StoredAnnouncement { announcement: it, last_day } in announcements {
             let entry = types.entry(subject_of(&it.event_type, it.version)).or_default();
             let kind = if it.is_command { "command" } else { "event" };
             entry.announced = Some(Announced { name: it.event_type, version: it.version, kind });
+
             let day = jiff::Timestamp::from_millisecond(last_day.get()).unwrap_or_default();
             let name = it.service;
             let is_handler = it.is_handler;
@@ -77,6 +79,7 @@ impl Catalog {
         for services in types.values_mut().flat_map(|it| it.topics.values_mut()) {
             services.sort_by(|a, b| (a.is_handler, &a.name).cmp(&(b.is_handler, &b.name)));
         }
+
         for (name, topic) in &topics {
             let own = topic.setting("schema-subject");
             let default = format!("{name}-value");

@@ -42,6 +42,7 @@ pub(super) fn blocks(catalog: &Catalog) -> Vec<Block> {
         let why = "No service has announced a type, and the registry has no schema.";
         blocks.push(Block::Text(why.to_owned()));
     }
+
     let mut types_of = BTreeMap::<&str, Vec<&str>>::new();
     for (subject, event_type) in &catalog.types {
         blocks.push(Block::Heading(3, subject.clone()));
@@ -50,6 +51,7 @@ pub(super) fn blocks(catalog: &Catalog) -> Vec<Block> {
             types_of.entry(topic).or_default().push(subject);
         }
     }
+
     let rows = catalog.topics.iter().map(|(name, topic)| {
         let types = types_of.get(name.as_str()).map(|types| types.join(", ")).unwrap_or_default();
         let settings =
@@ -64,13 +66,17 @@ pub(super) fn blocks(catalog: &Catalog) -> Vec<Block> {
 
 fn describe(event_type: &EventType, blocks: &mut Vec<Block>) {
     let parsed = event_type.parsed_schema();
-    blocks.extend(parsed.as_ref().and_then(description_of).map(|it| Block::Text(it.to_owned())));
+    if let Some(description) = parsed.as_ref().and_then(description_of) {
+        blocks.push(Block::Text(description.to_owned()));
+    }
     blocks.push(Block::Text(match &event_type.announced {
         Some(it) => format!("Version {} of the {} {}.", it.version, it.kind, it.name),
         None => "No service has announced this type.".to_owned(),
     }));
-    let owner = parsed.as_ref().and_then(owner_of);
-    blocks.extend(owner.map(|it| Block::Text(format!("Its owner is {it}."))));
+    if let Some(owner) = parsed.as_ref().and_then(owner_of) {
+        blocks.push(Block::Text(format!("Its owner is {owner}.")));
+    }
+
     let mut rows = Vec::new();
     for (topic, services) in &event_type.topics {
         if services.is_empty() {
@@ -84,6 +90,7 @@ fn describe(event_type: &EventType, blocks: &mut Vec<Block>) {
     if !rows.is_empty() {
         blocks.push(Block::Table(&["Topic", "Role", "Service", "Last announced"], rows));
     }
+
     let Some(latest) = &event_type.schema else {
         blocks.push(Block::Text("It has no schema.".to_owned()));
         return;
@@ -95,6 +102,7 @@ fn describe(event_type: &EventType, blocks: &mut Vec<Block>) {
         SchemaFormat::Json => "JSON",
         SchemaFormat::Protobuf => "Protobuf",
     };
+
     let mut text =
         format!("{format} schema {}, version {} of its subject.", version.id, version.version);
     for it in &source.references {
@@ -109,6 +117,7 @@ pub(super) fn markdown(title: &str, blocks: &[Block]) -> String {
         let cells: Vec<_> = cells.iter().map(|cell| escape_markdown(cell.as_ref())).collect();
         format!("| {} |\n", cells.join(" | "))
     }
+
     let mut page = format!("# {}\n", escape_markdown(title));
     for block in blocks {
         page.push('\n');
@@ -137,6 +146,7 @@ pub(super) fn html(title: &str, blocks: &[Block]) -> String {
         let cells = cells.iter().map(|it| format!("<{tag}>{}</{tag}>", escape_html(it.as_ref())));
         format!("<tr>{}</tr>\n", cells.collect::<Vec<_>>().concat())
     }
+
     let title = escape_html(title);
     let mut links = String::new();
     let mut main = String::new();
@@ -156,6 +166,7 @@ pub(super) fn html(title: &str, blocks: &[Block]) -> String {
             Block::Code(text) => format!("<pre>{}</pre>\n", escape_html(text)),
         };
     }
+
     format!(
         "{HTML_HEAD}<title>{title}</title>\n<nav>\n{links}</nav>\n<main>\n<h1>{title}</h1>\n{main}\
          </main>\n</html>\n"

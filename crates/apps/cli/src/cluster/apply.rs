@@ -27,12 +27,14 @@ pub(super) async fn export(
     let mut queues = quipu_insight::queues::declared(&admin.queues(), None).await?;
     queues.retain(|it| quipu_insight::flows::of_queue(&it.topic, &it.name).is_none());
     let mut topology = Topology::of(&topics, &policies)?.with_queues(queues);
+
     match admin.describe_names().await {
         Ok(names) => topology = topology.with_names(names),
         // The nodes run a release that has no aliases and no naming rule.
         Err(error) if error.code() == Some(quipu_client::ErrorCode::LevelUnsupported) => {}
         Err(error) => return Err(error.into()),
     }
+
     match admin.list_access().await {
         Ok((roles, users)) => {
             topology = topology.with_access(roles, users).with_issuers(admin.list_issuers().await?);
@@ -44,6 +46,7 @@ pub(super) async fn export(
         }
         Err(error) => return Err(error.into()),
     }
+
     match admin.list_quotas().await {
         Ok(quotas) if quotas.is_empty() => {}
         Ok(quotas) => topology.quotas = Some(quotas.iter().map(QuotaSpec::of).collect()),
@@ -52,6 +55,7 @@ pub(super) async fn export(
         Err(error) if error.is_denied() => output::note(&format!("quotas are omitted: {error}")),
         Err(error) => return Err(error.into()),
     }
+
     let mut text = match global.output {
         Format::Json => serde_json::to_string_pretty(&topology)?,
         Format::Table | Format::Raw => topology.text()?,
@@ -59,12 +63,14 @@ pub(super) async fn export(
     if !text.ends_with('\n') {
         text.push('\n');
     }
+
     let Some(file) = &args.file else {
         return output::lines(text.trim_end_matches('\n'));
     };
     let path = std::path::absolute(file)?;
     quipu_disk::write_atomic(quipu_disk::real().as_ref(), &path, text.as_bytes())
         .with_context(|| format!("write {}", file.display()))?;
+
     let topics = topology.topics.len();
     let policies = topology.policies.len();
     output::note(&format!("wrote {topics} topics and {policies} policies to {}", file.display()));
@@ -103,6 +109,7 @@ pub(super) async fn apply(global: &Global, admin: &Admin, args: &ApplyArgs) -> a
     if global.output != Format::Json {
         show(&plan)?;
     }
+
     let is_refused = !plan.refused.is_empty();
     if is_refused || args.dry_run || plan.changes.is_empty() {
         report(global, args, &plan, &[])?;
@@ -117,9 +124,11 @@ pub(super) async fn apply(global: &Global, admin: &Admin, args: &ApplyArgs) -> a
         }
         return Ok(());
     }
+
     confirm("apply", args.yes, &consequence(&plan))?;
     let results = make(admin, &plan).await;
     report(global, args, &plan, &results)?;
+
     let done = results.iter().filter(|result| matches!(result, Outcome::Done)).count();
     if done == results.len() {
         output::note(&format!("{done} changes made"));
@@ -150,6 +159,7 @@ fn show(plan: &Plan) -> anyhow::Result<()> {
     for Refused { kind, name, reason } in &plan.refused {
         output::line(&format!("! {kind} {name}: {reason}"))?;
     }
+
     if plan.changes.is_empty() && plan.refused.is_empty() {
         output::note(&format!("no change: {} items are as declared", plan.unchanged));
     }
@@ -194,6 +204,7 @@ async fn make(admin: &Admin, plan: &Plan) -> Vec<Outcome> {
                 Err(error) => Outcome::Failed(error.to_string()),
             }
         };
+
         let message = match &result {
             Outcome::Done => "done".to_owned(),
             Outcome::Failed(reason) => format!("failed: {reason}"),
@@ -249,6 +260,7 @@ fn report(
     if global.output != Format::Json {
         return Ok(());
     }
+
     let changes = plan.changes.iter().enumerate().map(|(at, planned)| {
         let (result, error) = match results.get(at) {
             None => ("planned", None),
@@ -258,6 +270,7 @@ fn report(
         };
         Item { change: &planned.change, result, error }
     });
+
     let is_refused = !plan.refused.is_empty();
     output::json(&Report {
         is_dry_run: args.dry_run,

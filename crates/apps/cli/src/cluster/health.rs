@@ -40,6 +40,7 @@ fn show(global: &Global, views: &Views) -> anyhow::Result<usize> {
             output::note(&format!("warning: node {node}: {}; {}", it.problem, it.advice));
         }
     }
+
     let problems = problems(views);
     if global.output == Format::Json {
         let is_healthy = problems.is_empty();
@@ -64,6 +65,7 @@ fn problems(views: &Views) -> Vec<String> {
         count if count == all => problem.to_owned(),
         _ => format!("{}: {problem}", named("node", &by)),
     });
+
     let nodes = views.nodes().into_iter();
     let out_of_reach =
         nodes.filter_map(|it| Some(format!("node {} {}", it.node_id, views.out_of_reach(it)?)));

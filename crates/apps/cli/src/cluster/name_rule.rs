@@ -29,6 +29,7 @@ async fn set(global: &Global, admin: &Admin, rule: &str, is_dry_run: bool) -> an
     } else {
         admin.set_topic_name_rule(Some(rule)).await?
     };
+
     if global.output == Format::Json {
         let document =
             json!({ "rule": rule, "mismatched_topics": topics, "is_dry_run": is_dry_run });

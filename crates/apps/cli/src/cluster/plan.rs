@@ -13,6 +13,7 @@ use quipu_client::{AccessChange, Admin, NewTopic, Policy, TopicChange, TopicDesc
 use quipu_insight::flows;
 use serde::Serialize;
 
+use self::queues::TopicState;
 use super::topology::{PolicySpec, TopicSpec, Topology, own_settings};
 
 /// The planned changes in execution order, and the items that cannot be applied.
@@ -122,18 +123,20 @@ pub(super) async fn plan(
 ) -> quipu_client::Result<Plan> {
     let mut plan = Plan::default();
     let new_rule = plan.compare_name_rule(admin, topology).await?;
+
     let policies = admin.list_policies().await?;
     let policies: BTreeMap<&str, &Policy> =
         policies.iter().map(|policy| (policy.pattern.as_str(), policy)).collect();
     for spec in &topology.policies {
         let present = policies.get(spec.pattern.as_str()).copied();
-        if let Some(present) = present.filter(|_| !is_pruned) {
+        if !is_pruned && let Some(present) = present {
             plan.keep_settings(POLICY, &spec.pattern, present.config.keys(), &spec.config);
         }
         let wanted = wanted_policy(spec, present, is_pruned);
         let settled = admin.preview_set_policy(wanted).await;
         plan.take(POLICY, &spec.pattern, settled, |policy| policy_change(present, policy))?;
     }
+
     let changed = plan.changes.iter().flat_map(|planned| &planned.change.details);
     let changed: BTreeSet<String> = changed.map(|detail| detail.key.clone()).collect();
     let topics = admin.list_topics().await?;
@@ -141,8 +144,7 @@ pub(super) async fn plan(
         topics.iter().map(|topic| (topic.name.as_str(), topic)).collect();
     let mut queues = Vec::new();
     for spec in &topology.topics {
-        let mut is_compacted = None;
-        match topics.get(spec.name.as_str()) {
+        let state = match topics.get(spec.name.as_str()) {
             None => {
                 let new = new_topic(spec);
                 let settled = match new_rule {
@@ -150,19 +152,24 @@ pub(super) async fn plan(
                     None => admin.create_topic(new.clone().validate_only()).await,
                 };
                 let mut config = settled.iter().flat_map(|made| &made.config);
-                is_compacted = Some(
-                    config.any(|it| it.key == "cleanup-policy" && it.value.contains("compact")),
-                );
+                let is_compacted =
+                    config.any(|it| it.key == "cleanup-policy" && it.value.contains("compact"));
                 plan.take(TOPIC, &spec.name, settled, |made| Some(creation(new, &made, &changed)))?;
+                TopicState::New { is_compacted }
             }
-            Some(present) => plan.compare_topic(admin, spec, present, is_pruned).await?,
-        }
-        queues.extend(plan.compare_queues(admin, spec, is_compacted, is_pruned).await?);
+            Some(present) => {
+                plan.compare_topic(admin, spec, present, is_pruned).await?;
+                TopicState::Existing
+            }
+        };
+        queues.extend(plan.compare_queues(admin, spec, state, is_pruned).await?);
     }
+
     let existing = topics.keys().copied().collect();
     plan.compare_aliases(admin, topology, existing, is_pruned).await?;
     plan.compare_access(admin, topology, is_pruned).await?;
     plan.compare_quotas(admin, topology, is_pruned).await?;
+
     let declared: BTreeSet<&str> = topology.topics.iter().map(|it| it.name.as_str()).collect();
     let kept: BTreeSet<&str> = topology.policies.iter().map(|it| it.pattern.as_str()).collect();
     let topics = topics.values().filter(|topic| !declared.contains(topic.name.as_str()));
@@ -235,6 +242,7 @@ impl Plan {
             return self.take(TOPIC, &spec.name, Err(error), |()| None);
         }
         let copies = copies.map(|wanted| (present.replication, wanted));
+
         let grown = match spec.partitions {
             Some(total) => admin.preview_add_partitions(&spec.name, total).await.map(Some),
             None => Ok(None),
@@ -243,6 +251,7 @@ impl Plan {
             Ok(grown) => grown.filter(|grown| grown.is_changed),
             Err(error) => return self.take(TOPIC, &spec.name, Err(error), |()| None),
         };
+
         let own = own_settings(present);
         let mut change = TopicChange::new(&spec.name);
         change.set.clone_from(&spec.config);
@@ -258,6 +267,7 @@ impl Plan {
         } else {
             admin.alter_topic(change).await
         };
+
         let growth = grown.map(|grown| (grown.before, spec.partitions.unwrap_or(grown.before)));
         let numbers = Numbers { copies, growth };
         self.take(TOPIC, &spec.name, settled, |after| topic_change(&own, &after, spec, numbers))
@@ -301,6 +311,7 @@ fn creation(new: NewTopic, made: &TopicDescription, changed: &BTreeSet<String>) 
             Some(if is_known { previewed.as_str() } else { "(policy or default)" }),
         )
     };
+
     let mut after = own_settings(made);
     after.retain(|key, _| new.config.contains_key(key));
     let mut details = vec![
@@ -333,12 +344,14 @@ fn topic_change(
             None => change.reset.push(key.clone()),
         }
     }
+
     let step = Step::ChangeTopic {
         name: spec.name.clone(),
         replication: copies.map(|(_, wanted)| wanted),
         partitions: growth.map(|(_, total)| total),
         settings: (!settings.is_empty()).then_some(change),
     };
+
     let growth = growth.map(|(before, total)| detail("partitions", Some(before), Some(total)));
     let copies = copies.map(|(before, wanted)| detail("replication", Some(before), Some(wanted)));
     let details: Vec<Detail> = copies.into_iter().chain(growth).chain(settings).collect();

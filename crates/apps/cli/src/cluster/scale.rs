@@ -26,10 +26,12 @@ pub(super) async fn run(global: &Global, args: ScaleArgs) -> anyhow::Result<()> 
         validate_only: true,
         timeout_ms: 0,
     };
+
     let ask = async || {
         let admin = connect::client(global).await?.admin();
         anyhow::Ok((admin.scale(preview.clone()).await?, admin))
     };
+
     let waits_for_start = args.timeout.is_some() && !args.remove_only && !args.if_reachable;
     let started = Instant::now();
     let planned = within(limit, "the cluster did not respond", async {
@@ -48,6 +50,7 @@ pub(super) async fn run(global: &Global, args: ScaleArgs) -> anyhow::Result<()> 
             tokio::time::sleep(Duration::from_secs(2)).await;
         }
     });
+
     let (plan, admin) = match planned.await {
         Err(error) if args.if_reachable && exit::code_of(&error) == UNAVAILABLE => {
             output::note(&format!("warning: the cluster was not scaled: {error:#}"));
@@ -55,6 +58,7 @@ pub(super) async fn run(global: &Global, args: ScaleArgs) -> anyhow::Result<()> 
         }
         planned => planned?,
     };
+
     let limit = limit.saturating_sub(started.elapsed());
     let steps = steps(&plan);
     if global.output == Format::Json {
@@ -62,6 +66,7 @@ pub(super) async fn run(global: &Global, args: ScaleArgs) -> anyhow::Result<()> 
     } else {
         steps.iter().try_for_each(|step| output::line(step))?;
     }
+
     let mut warnings = plan.warnings.clone();
     if steps.is_empty() {
         output::note("nothing to do");
@@ -73,7 +78,10 @@ pub(super) async fn run(global: &Global, args: ScaleArgs) -> anyhow::Result<()> 
         warnings = within(limit, late, apply(&admin, &preview, &plan)).await?.warnings;
         output::note("scaling is complete: nodes that are not listed can be stopped");
     }
-    warnings.iter().for_each(|warning| output::note(&format!("warning: {warning}")));
+
+    for warning in &warnings {
+        output::note(&format!("warning: {warning}"));
+    }
     Ok(())
 }
 
@@ -118,6 +126,7 @@ async fn apply(
         })
         .await?;
     }
+
     let is_overruled = |now: &ScalePlan| now.remove.len() + now.keep.len() + now.missing.len() > 0;
     let settle = async || {
         waiting::wait_until_done(ask, |now| {
@@ -129,6 +138,7 @@ async fn apply(
         ensure!(!is_overruled(&now), CHANGED);
         anyhow::Ok(now)
     };
+
     let settled = settle().await?;
     if !settled.needs_rebalance {
         return Ok(settled);

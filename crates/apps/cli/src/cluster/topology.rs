@@ -187,6 +187,7 @@ impl Topology {
         if text.len() > BYTES_MAX {
             return Err(InvalidTopology::TooLarge { bytes: text.len() });
         }
+
         let text = quipu_client::framework::trim_yaml(text);
         let any: AnyVersion = serde_saphyr::from_str(text)?;
         match any.api_version {
@@ -194,6 +195,7 @@ impl Topology {
             Some(found) => return Err(InvalidTopology::Version { found }),
             None => return Err(InvalidTopology::NoVersion),
         }
+
         let topology: Self = serde_saphyr::from_str(text)?;
         once("topic", topology.topics.iter().map(|topic| &topic.name))?;
         for topic in &topology.topics {
@@ -228,6 +230,7 @@ impl Topology {
             })
             .collect::<anyhow::Result<Vec<_>>>()?;
         topics.sort_by(|a, b| a.name.cmp(&b.name));
+
         let policies = policies.iter();
         let mut policies: Vec<PolicySpec> = policies
             .map(|it| PolicySpec { pattern: it.pattern.clone(), config: it.config.clone() })

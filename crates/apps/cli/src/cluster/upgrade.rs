@@ -45,6 +45,7 @@ impl<'a> Status<'a> {
         let lacks = cluster.nodes.iter();
         let lacks = lacks.filter(|node| !(node.level_min..=node.level_max).contains(&newest));
         let behind: Vec<u64> = lacks.map(|node| node.node_id).collect();
+
         let nodes = cluster.nodes.iter().map(|node| Row {
             node_id: node.node_id,
             is_alive: node.is_alive,
@@ -87,6 +88,7 @@ fn show(global: &Global, status: &Status<'_>) -> anyhow::Result<()> {
         Format::Raw => return output::line(&status.finalized_level.to_string()),
         Format::Table => {}
     }
+
     let rows = status.nodes.iter().map(|row| {
         vec![
             row.node_id.to_string(),
@@ -117,6 +119,7 @@ async fn finalize(global: &Global, admin: &Admin, args: FinalizeArgs) -> anyhow:
         output::note("nothing was changed (--dry-run)");
         return shown(global, preview);
     }
+
     let before = preview.before;
     let level = preview.level;
     confirm(
@@ -127,6 +130,7 @@ async fn finalize(global: &Global, admin: &Admin, args: FinalizeArgs) -> anyhow:
              without it"
         ),
     )?;
+
     let finalized = admin.finalize_level(Some(level)).await?;
     output::note(&format!("the cluster is finalized at level {}", finalized.level));
     shown(global, finalized)

@@ -35,15 +35,19 @@ pub(super) async fn export(
     let mut manifest = Bar::count("finding the topic").during(search).await?;
     manifest.topics.retain(|it| it.name == args.topic);
     repository.end_transactions(&mut manifest)?;
+
     output::note(&format!("reading the backup of {}", time(manifest.taken_at)));
     let erasures = repository.later_erasures(&manifest).await?;
     let topic = manifest.topic(&args.topic).expect("the backup was chosen for it");
+
     let name = Arc::<str>::from(topic.name.as_str());
     let now = framework::wall();
     let mut writer = Writer::start(out, &name, u32::try_from(topic.partitions.len())?)?;
     let windows =
         Vec::from_iter(topic.partitions.iter().map(|it| Window::new(it, from, until, now)));
-    windows.iter().for_each(|it| writer.expect(it.offsets.end.saturating_sub(it.offsets.start)));
+    for window in &windows {
+        writer.expect(window.offsets.end.saturating_sub(window.offsets.start));
+    }
 
     for ((id, saved), mut window) in topic.ids().zip(&topic.partitions).zip(windows) {
         let partition = id.index.get();
@@ -57,6 +61,7 @@ pub(super) async fn export(
                 writer.skip(&format!("the batch at {name}/{partition}@{base}: {why}"));
                 Vec::new()
             });
+
             for (offset, record::Record { timestamp, key, value, headers }) in records {
                 let topic = name.clone();
                 let offset = offset.get();
@@ -83,6 +88,7 @@ async fn newest_with(
             return Ok(manifest);
         }
     }
+
     let why = format!(
         "no backup up to {} has the records of topic {topic:?}: check its name, and that it was not \
          excluded",
@@ -126,6 +132,7 @@ impl Window {
                 first.map_or(end, |it| it.start.get())
             }
         };
+
         let end = if let End::Offset(offset) = until { offset.min(end) } else { end };
         Self {
             offsets: start.max(partition.log_start.get())..end,

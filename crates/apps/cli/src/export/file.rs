@@ -104,6 +104,7 @@ impl<R: BufRead> Reader<R> {
                 if let Some(index) = draft.partition.filter(|it| *it >= self.partitions) {
                     bail!("partition {index} is not among the {} of line 1", self.partitions);
                 }
+
                 self.records += 1;
                 Ok(Some(Item::Record(draft)))
             }
@@ -115,7 +116,9 @@ impl<R: BufRead> Reader<R> {
         self.text.clear();
         let mut limited = self.input.by_ref().take(LINE_BYTES_MAX as u64 + 1);
         let bytes = limited.read_until(b'\n', &mut self.text)?;
-        self.line += u64::from(bytes > 0);
+        if bytes > 0 {
+            self.line += 1;
+        }
         ensure!(
             bytes <= LINE_BYTES_MAX,
             "line {} has more than {LINE_BYTES_MAX} bytes, which no topic accepts",

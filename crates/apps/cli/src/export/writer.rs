@@ -72,6 +72,7 @@ impl<'a> Writer<'a> {
                 self.unknown.clear();
             }
         }
+
         self.counts.records += 1;
         self.bar.inc(1);
         // Lets Ctrl-C interrupt a source that always has a record ready.

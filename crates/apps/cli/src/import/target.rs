@@ -48,6 +48,7 @@ impl Target {
             "topic {name} is a store, which accepts only appends to streams: import into a plain \
              topic, or use `quipu backup restore --topic`"
         );
+
         let config = client.admin().describe_topic(&name).await?.config;
         let setting = |key| config.iter().find(|it| it.key == key).map_or("", |it| &it.value);
         let keeps_times = setting("timestamp-type") != "log-append";
@@ -61,6 +62,7 @@ impl Target {
                 topic.partitions()
             ));
         }
+
         let from_now = |key, sign: i64| {
             let span = quipu_types::parse_duration(setting(key)).filter(|_| keeps_times)?;
             let ms = sign * i64::try_from(span.as_millis()).ok()?;
@@ -79,12 +81,14 @@ impl Target {
     }
 
     pub(super) fn check(&self, draft: Draft) -> anyhow::Result<()> {
-        let (name, Draft { timestamp, key, value, headers, .. }) = (&self.name, draft);
+        let name = &self.name;
+        let Draft { timestamp, key, value, headers, .. } = draft;
         let timestamp = timestamp.unwrap_or_else(framework::wall);
         ensure!(
             key.is_some() || !self.requires_keys,
             "the record has no key, but topic {name} is compacted: choose another topic"
         );
+
         if let Some(oldest) = self.oldest.filter(|oldest| timestamp < *oldest) {
             bail!(
                 "the record is from {}, but topic {name} deletes those before {}: raise its \
@@ -101,6 +105,7 @@ impl Target {
                 time(newest)
             );
         }
+
         let limit = limit_for_event(self.batch_bytes_max, &headers);
         let record = Record { timestamp, key, value, headers };
         let bytes = BatchBuilder::new(timestamp).size_bytes_with(&record);

@@ -41,6 +41,7 @@ pub(super) async fn run(global: &Global, args: DrainArgs, own_node: OwnNode) -> 
     let limit = args.timeout.as_deref().map(start_point::duration).transpose();
     let limit = limit.context("--timeout")?.unwrap_or(Duration::MAX);
     let change = change(&args)?;
+
     let mut watched: FuturesUnordered<_> =
         args.while_resolves.iter().map(|(host, span)| vanished(host, *span)).collect();
     let (node, target) = if args.local {
@@ -48,6 +49,7 @@ pub(super) async fn run(global: &Global, args: DrainArgs, own_node: OwnNode) -> 
     } else {
         (args.node.map(NodeId::new), context::target(global)?)
     };
+
     let obstacle = RefCell::new("the cluster has not responded".to_owned());
     let drain = Drain { args: &args, change, node, obstacle };
     tokio::select! {
@@ -113,6 +115,7 @@ impl Drain<'_> {
     async fn run(&self, target: &Target) -> anyhow::Result<()> {
         let args = self.args;
         let Some(admin) = self.connect(target).await? else { return Ok(()) };
+
         let mut majority_seen = Instant::now();
         let mut pause = PAUSE_MIN;
         let mut told = String::new();
@@ -133,6 +136,7 @@ impl Drain<'_> {
                 Err(error) => Err(error.into()),
             };
             let Err(error) = attempt else { return Ok(()) };
+
             let cause = error.downcast_ref::<Error>();
             let is_needed = cause.and_then(Error::code) == Some(ErrorCode::NodeNeeded);
             let may_pass =
@@ -149,6 +153,7 @@ impl Drain<'_> {
             } else if !(may_pass && args.wait_until_safe) {
                 return Err(error);
             }
+
             if why != told {
                 output::note(&format!("waiting: {why}"));
                 told.clone_from(&why);
@@ -167,6 +172,7 @@ impl Drain<'_> {
             let address = bootstrap.addresses().first().context("the node has no address")?;
             builder = builder.transport(Pinned(transport, address.clone()));
         }
+
         match builder.connect().await {
             Err(Error::Connect(failed))
                 if self.args.if_reachable && !failed.has_response() && !failed.is_about_tls() =>
@@ -196,6 +202,7 @@ impl Drain<'_> {
             let advice = "`quipu doctor` shows which nodes are missing";
             return Err(Failure::with_code(UNAVAILABLE, advice).context(NoMajority));
         }
+
         let DrainArgs { all, dry_run, no_wait, .. } = *self.args;
         let members = cluster.nodes.iter().map(|it| it.node_id);
         let mut notes = Vec::new();
@@ -218,7 +225,10 @@ impl Drain<'_> {
             }
             notes.extend(warnings.iter().map(|warning| format!("warning: {warning}")));
         }
-        notes.iter().for_each(|note| output::note(note));
+
+        for note in &notes {
+            output::note(note);
+        }
         Ok(())
     }
 
@@ -236,13 +246,15 @@ impl Drain<'_> {
             self.obstacle.replace(format!("{message}; leadership moves when it stops"));
             Some((left.pending.len(), message))
         };
+
         let waited = waiting::wait_until_done(|| admin.describe_cluster(), look).await;
         waited.with_context(|| format!("node {node} may still lead some shards"))?;
         Ok(skipped.take())
     }
 
     fn late(&self, limit: Duration) -> anyhow::Error {
-        let (limit, obstacle) = (limit.as_secs_f64(), self.obstacle.borrow());
+        let limit = limit.as_secs_f64();
+        let obstacle = self.obstacle.borrow();
         Failure::with_code(UNAVAILABLE, format!("gave up after {limit} s: {obstacle}"))
     }
 }

@@ -32,9 +32,11 @@ pub(super) async fn run(
     let limit = start_point::duration(&args.timeout)?;
     let target = if args.local { own_node(&args.settings)?.1 } else { context::target(global)? };
     let (bootstrap, transport) = target.builder("quipu-cli").prepare().await?;
+
     let addresses = bootstrap.addresses().iter().cloned();
     let rows = join_all(addresses.map(|address| asked(&*transport, address, limit))).await;
     show(global, &rows)?;
+
     let silent = rows.iter().filter(|row| !row.is_serving).count();
     if silent == 0 {
         return Ok(());

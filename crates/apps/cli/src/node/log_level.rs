@@ -23,11 +23,13 @@ pub(super) async fn run(global: &Global, args: LogLevelArgs) -> anyhow::Result<(
         .map_err(|error| Failure::usage(format!("--for: {error}")))?;
     let admin = connect::client(global).await?.admin();
     let cluster = admin.describe_cluster().await?;
+
     let mut nodes: Vec<u64> = cluster.nodes.iter().map(|node| node.node_id).collect();
     if let Some(unknown) = args.nodes.iter().find(|node| !nodes.contains(node)) {
         return Err(Failure::with_code(NOT_FOUND, format!("there is no node {unknown}")));
     }
     nodes.retain(|node| args.nodes.is_empty() || args.nodes.contains(node));
+
     let filter = args.filter.as_deref().unwrap_or_default();
     let requests = nodes.iter().map(|node| {
         tokio::time::timeout(
@@ -36,6 +38,7 @@ pub(super) async fn run(global: &Global, args: LogLevelArgs) -> anyhow::Result<(
         )
     });
     let results = join_all(requests).await;
+
     let mut changed = Vec::new();
     let mut failure = None;
     for (node_id, result) in nodes.into_iter().zip(results) {
@@ -48,6 +51,7 @@ pub(super) async fn run(global: &Global, args: LogLevelArgs) -> anyhow::Result<(
             }
         }
     }
+
     if !changed.is_empty() {
         let row = |it: &Changed| vec![it.node_id.to_string(), it.filter.clone()];
         output::list(global, &changed, &["node", "filter"], row)?;

@@ -45,7 +45,9 @@ impl LineOutcomes {
                 missing.latest = self.seen;
             }
             (Err(error), Some(missing)) => {
-                missing.open += u64::from(error.effect() == Effect::Unknown);
+                if error.effect() == Effect::Unknown {
+                    missing.open += 1;
+                }
                 missing.cause = missing.cause.take().or_else(|| cause(error));
             }
             (Err(error), None) => {
@@ -81,6 +83,7 @@ impl LineOutcomes {
             Some(error) => error.to_string(),
             None => format!("{cause:#}"),
         };
+
         let mut text = format!("line {line}: {why}; {}", before(line - 1));
         if effect == Effect::Unknown {
             text.push_str(", and this one may be, too");

@@ -18,16 +18,21 @@ pub(crate) async fn events(client: &Client, args: &AppendArgs) -> anyhow::Result
         event_type: args.event_type.clone(),
         ..Template::default()
     };
-    template.headers.extend(args.tenant.clone().map(|it| header("ce_tenant", it)));
+    if let Some(tenant) = &args.tenant {
+        template.headers.push(header("ce_tenant", tenant.clone()));
+    }
     if !args.no_encode {
         template.choose_schemas(client).await?;
     }
+
     let shared = template.headers.len();
     let mut events = Vec::new();
     for (number, value) in (1..).zip(values(&args.events).await?) {
-        let id = args.id.clone().map(|id| if number == 1 { id } else { format!("{id}.{number}") });
         template.headers.truncate(shared);
-        template.headers.extend(id.map(|id| header(ID_HEADER, id)));
+        if let Some(id) = &args.id {
+            let id = if number == 1 { id.clone() } else { format!("{id}.{number}") };
+            template.headers.push(header(ID_HEADER, id));
+        }
         events.push(template.record(value).with_context(|| format!("event {number}"))?);
     }
     Ok(events)
@@ -37,6 +42,7 @@ async fn values(given: &[String]) -> anyhow::Result<Vec<Vec<u8>>> {
     if !given.is_empty() && given != ["-"] {
         return Ok(given.iter().map(|it| it.as_bytes().to_vec()).collect());
     }
+
     let mut lines = Lines::open(None)?;
     let mut values = Vec::new();
     let mut total = 0;

@@ -45,6 +45,7 @@ impl Lines {
                 }
             }
         };
+
         // The thread is never joined, because it may be blocked in a read that never returns.
         std::thread::Builder::new().name("lines".to_owned()).spawn(read)?;
         Ok(Self { receiver, bytes })
@@ -68,6 +69,7 @@ fn next<R: Read>(input: &mut BufReader<R>) -> anyhow::Result<Option<Chunk>> {
         if input.take(limit).read_until(b'\n', &mut line)? == 0 {
             return Ok((!lines.is_empty()).then_some((lines, bytes)));
         }
+
         bytes += u64::try_from(line.len())?;
         if line.pop_if(|byte| *byte == b'\n').is_some() {
             line.pop_if(|byte| *byte == b'\r');
@@ -78,6 +80,7 @@ fn next<R: Read>(input: &mut BufReader<R>) -> anyhow::Result<Option<Chunk>> {
                  event that large"
             );
         }
+
         lines.push(line);
         let is_large = bytes >= u64::try_from(CHUNK_BYTES)?;
         if is_large || !input.buffer().contains(&b'\n') {

@@ -27,6 +27,7 @@ impl Delay {
         let after = args.after.as_deref().map(start_point::duration).transpose()?;
         let at = args.at.as_deref().map(time).transpose()?;
         let Some(due) = after.map(Due::from).or_else(|| at.map(Due::from)) else { return Ok(None) };
+
         let topic = framework::topic(client, &args.topic).await?;
         let topic_id = topic.id;
         let topic = topic.name().to_string();

@@ -21,6 +21,7 @@ pub(super) async fn run(
         None => previous(schemas, subject, new.version.version).await?,
     };
     let old = schemas.version(subject, old).await?;
+
     let lines = changes(&readable(&old.schema.source), &readable(&new.schema.source));
     let check = SchemaCheck {
         against: Some(VersionAt::Number(old.version.version)),
@@ -28,6 +29,7 @@ pub(super) async fn run(
         ..SchemaCheck::new(subject, new.schema.source)
     };
     let findings = schemas.check(check).await?.findings;
+
     let old = old.version;
     let new = new.version;
     if global.output == Format::Json {
@@ -35,10 +37,12 @@ pub(super) async fn run(
             &json!({ "old": old, "new": new, "lines": lines, "findings": findings }),
         );
     }
+
     for (sign, it) in [("---", &old), ("+++", &new)] {
         output::line(&format!("{sign} version {} of {subject}, schema {}", it.version, it.id))?;
     }
     lines.iter().try_for_each(|line| output::lines(line))?;
+
     for (is_backward, reader, writer) in [(true, &new, &old), (false, &old, &new)] {
         let found: Vec<_> = findings.iter().filter(|it| it.is_backward == is_backward).collect();
         let can = if found.is_empty() { "can" } else { "cannot" };

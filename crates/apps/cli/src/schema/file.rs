@@ -24,6 +24,7 @@ pub(super) fn read(args: SchemaFile) -> anyhow::Result<(String, SchemaSource)> {
     let subject = subject.or_else(|| Some(file.file_stem()?.to_str()?.to_owned()));
     let subject =
         subject.ok_or_else(|| Failure::usage(format!("{shown} has no name: pass --subject")))?;
+
     let mut bytes = Vec::new();
     let limit = u64::try_from(SCHEMA_TEXT_BYTES_MAX + 1)?;
     File::open(&file)
@@ -34,6 +35,7 @@ pub(super) fn read(args: SchemaFile) -> anyhow::Result<(String, SchemaSource)> {
         "{shown} has more than {SCHEMA_TEXT_BYTES_MAX} bytes: move parts of the schema to other \
          subjects, and refer to them with --reference"
     );
+
     let text = String::from_utf8(bytes).with_context(|| format!("{shown} is not UTF-8"))?;
     // Some editors on Windows write a byte order mark.
     let text = text.trim_start_matches('\u{feff}').to_owned();

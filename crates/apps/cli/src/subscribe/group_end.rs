@@ -41,12 +41,18 @@ impl GroupEnd {
         if name.contains('*') {
             return Err(crate::exit::Failure::usage("--until needs a topic, not a pattern"));
         }
+
         let mut topics = Vec::new();
         for name in framework::topics_of(client, name).await?.iter() {
             topics.push((name.clone(), framework::topic(client, name).await?.id));
         }
+
         let mut ends = offsets(client, &topics, at).await?;
-        ends.values_mut().for_each(|end| *end = fixed.unwrap_or(*end));
+        if let Some(fixed) = fixed {
+            for end in ends.values_mut() {
+                *end = fixed;
+            }
+        }
         let starts = offsets(client, &topics, Start::Earliest).await?;
         let stored = BTreeMap::new();
         Ok(Some(Self {

@@ -45,6 +45,7 @@ pub(super) fn run(global: &Global, args: &RangeArgs, name: &str) -> anyhow::Resu
     let why = "a queue does not deliver in the order of offsets: use --until end, or -n";
     ensure!(matches!(end, End::Never | End::Latest), Failure::usage(why));
     let wait = if matches!(end, End::Never) { Duration::MAX } else { DRAINED_INTERVAL };
+
     connect::block_on(Box::pin(async {
         let client = connect::client(global).await?;
         let topic = args.topic.as_str();
@@ -57,6 +58,7 @@ pub(super) fn run(global: &Global, args: &RangeArgs, name: &str) -> anyhow::Resu
         if end == End::Latest {
             crate::transaction::note_hidden(&client, topic).await;
         }
+
         let stop = stop_requested().boxed_local().shared();
         let mut subscription = Subscription {
             client: client.clone(),
@@ -67,6 +69,7 @@ pub(super) fn run(global: &Global, args: &RangeArgs, name: &str) -> anyhow::Resu
             failures: 0,
             settling: Cell::default(),
         };
+
         let mut receiver = client.queues().receiver([(topic, name)]);
         let ended = tokio::select! {
             ended = Box::pin(subscription.follow(&mut receiver, args, name, wait)) => ended,
@@ -76,6 +79,7 @@ pub(super) fn run(global: &Global, args: &RangeArgs, name: &str) -> anyhow::Resu
             }
         };
         receiver.close().await;
+
         let why = format!("could not ack {}", output::counted(subscription.failures, "event"));
         ended?;
         ensure!(subscription.failures == 0, Failure::with_code(FAILED, why));
@@ -109,6 +113,7 @@ impl Subscription {
                 continue;
             }
             let Some(batch) = next? else { break };
+
             let began = Instant::now();
             let is_full = batch.len() == size;
             let (exhausted, batch): (Vec<_>, Vec<_>) =
@@ -116,6 +121,7 @@ impl Subscription {
             let stored = futures::future::join_all(exhausted.iter().map(|it| self.dead_letter(it)));
             let (stored, failures) = tokio::join!(stored, Box::pin(self.print(&batch)));
             self.failures += failures? + stored.iter().filter(|is_stored| !**is_stored).count();
+
             left = left.saturating_sub(batch.len());
             if began.elapsed() > BATCH_TIME + self.settling.take() {
                 size = 1;
@@ -137,6 +143,7 @@ impl Subscription {
             if cursors.is_empty() {
                 continue;
             }
+
             // The backlog includes the records behind an open transaction, which is the end here.
             let reader = self.client.reader(&queue.queue.topic).from(Start::Latest);
             let ends = reader.find_starts().await?;
@@ -173,6 +180,7 @@ impl Subscription {
             }
             anyhow::Ok(())
         };
+
         let mut write = pin!(write.fuse());
         let mut renewed = Instant::now();
         let mut unread = batch;
@@ -192,6 +200,7 @@ impl Subscription {
                 // Unless a write in progress is counted, its record is printed again by the next run.
                 let _ = timeout(BATCH_TIME, &mut write).await;
             }
+
             pause = TAKEN_INTERVAL.min(2 * pause);
             let (read, rest) = unread.split_at(printed.borrow_mut().taken().count());
             unread = rest;
@@ -202,6 +211,7 @@ impl Subscription {
                 renewed = Instant::now();
                 verdicts.extend(unread.iter().map(|it| it.receipt.renew()));
             }
+
             let began = Instant::now();
             let outcomes = self.queues.settle(&verdicts).await;
             self.settling.update(|time| time + began.elapsed());
@@ -217,6 +227,7 @@ impl Subscription {
                     position(locked)
                 ));
             }
+
             if let Some(end) = end {
                 return end.map(|()| failures);
             }

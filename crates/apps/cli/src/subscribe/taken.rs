@@ -23,7 +23,9 @@ pub(super) struct Printed<T> {
 impl Printed<Message> {
     /// Acknowledges the events that the reader has consumed.
     pub(super) fn settle(&mut self) {
-        self.taken().for_each(|message| message.ack_later());
+        for message in self.taken() {
+            message.ack_later();
+        }
     }
 }
 

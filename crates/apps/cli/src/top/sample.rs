@@ -49,6 +49,7 @@ impl Sample {
         let cluster = admin.describe_cluster().await?;
         let alive = cluster.nodes.iter().filter(|node| node.is_alive);
         let nodes: Vec<NodeId> = alive.map(|node| NodeId::new(node.node_id)).collect();
+
         // The client itself waits for a missing leader, and then returns the other partitions.
         let queues =
             within_time(2 * RESPONSE_TIMEOUT, async { queues::list(&client.queues(), None).await });
@@ -57,6 +58,7 @@ impl Sample {
             groups(&admin),
             queues
         );
+
         let mut sample = Self {
             taken: Instant::now(),
             cluster,
@@ -73,8 +75,12 @@ impl Sample {
                     let news = seen.problems.iter().filter(is_news);
                     sample.silent.extend(news.map(|it| format!("node {node}: {it}")));
                     sample.cluster.is_healthy &= seen.is_healthy;
-                    sample.traffic.extend(seen.traffic.map(|traffic| (node.get(), traffic)));
-                    topics.iter().for_each(|topic| sample.learn(topic));
+                    if let Some(traffic) = seen.traffic {
+                        sample.traffic.insert(node.get(), traffic);
+                    }
+                    for topic in &topics {
+                        sample.learn(topic);
+                    }
                 }
                 Err(why) => {
                     sample.cluster.is_healthy = false;
@@ -82,12 +88,14 @@ impl Sample {
                 }
             }
         }
+
         for group in groups {
             match group {
                 Ok(group) => sample.groups.push(group),
                 Err(why) => sample.silent.push(why),
             }
         }
+
         match queues {
             Ok(queues) => sample.queues = queues,
             Err(why) => sample.silent.push(format!("queues: {why}")),

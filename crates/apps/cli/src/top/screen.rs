@@ -35,6 +35,7 @@ pub(super) async fn watch(client: &Client, every: Duration) -> anyhow::Result<()
     let mut screen = Screen::open()?;
     let mut before = None;
     screen.draw(&Err("looking".to_owned()))?;
+
     loop {
         let looked = tokio::select! {
             looked = Sample::take(client) => looked,
@@ -49,6 +50,7 @@ pub(super) async fn watch(client: &Client, every: Duration) -> anyhow::Result<()
             Err(error) => Err(format!("{error:#}")),
         };
         screen.draw(&shown)?;
+
         let next = tokio::time::sleep(every);
         tokio::pin!(next);
         loop {
@@ -148,6 +150,7 @@ fn draw(frame: &mut Frame<'_>, shown: &Result<View, String>) {
             return frame.render_widget(message, frame.area());
         }
     };
+
     let tables = view.tables();
     let lines = |count: usize| u16::try_from(count).unwrap_or(u16::MAX);
     // Each table has a header line, its rows and an empty line. Whatever does not fit is cut off at
@@ -160,6 +163,7 @@ fn draw(frame: &mut Frame<'_>, shown: &Result<View, String>) {
         .chain(heights.map(Constraint::Length))
         .chain([Constraint::Min(1)]);
     let areas = Layout::vertical(constraints).split(frame.area());
+
     let colour = if view.is_healthy { Color::Green } else { Color::Red };
     let headline = Line::styled(view.headline(), Style::new().fg(colour));
     frame.render_widget(headline, areas[0]);
@@ -180,6 +184,7 @@ fn grid(table: &Table) -> Grid<'static> {
         Constraint::Length(u16::try_from(widest.max(name.chars().count())).unwrap_or(u16::MAX))
     });
     let widths: Vec<Constraint> = widths.collect();
+
     let rows = table.rows.iter().map(|row| {
         // Highlight nodes that are down.
         let is_down = row.get(1).is_some_and(|state| state.starts_with("down"));

@@ -91,6 +91,7 @@ impl View {
             let pace = |row: &TopicRow| row.records_per_second.unwrap_or(0.0);
             pace(b).total_cmp(&pace(a)).then_with(|| a.topic.cmp(&b.topic))
         });
+
         let earlier: BTreeMap<&str, &GroupDescription> =
             before.groups.iter().map(|group| (group.summary.group.as_str(), group)).collect();
         let mut groups: Vec<GroupRow> = now
@@ -101,6 +102,7 @@ impl View {
             })
             .collect();
         groups.sort_by(|a, b| b.lag.cmp(&a.lag).then_with(|| a.group.cmp(&b.group)));
+
         let problems = now.cluster.problems.iter().chain(&now.silent).cloned().collect();
         Self {
             cluster_id: now.cluster.cluster_id.clone(),
@@ -170,6 +172,7 @@ impl View {
                 group.catches_up_in_seconds.map_or_else(|| "-".to_owned(), time),
             ]
         });
+
         let node_head = vec!["node", "state", "leads", "replicas", "in", "out", "address"];
         let topic_head = vec!["topic", "partitions", "records", "written"];
         let group_head =

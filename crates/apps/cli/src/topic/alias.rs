@@ -23,6 +23,7 @@ pub(super) async fn set(
         );
         confirm(&alias.name, yes, &what)?;
     }
+
     admin.set_alias(&alias.name, &alias.topics).await?;
     output::note("running clients follow within 30 s");
     if global.output == Format::Json { output::json(&alias) } else { list(global, &[alias]) }

@@ -32,7 +32,10 @@ pub(super) fn report(global: &Global, query: &Query, report: &Report) -> anyhow:
             output::table_of_lines(&header, rows)?;
         }
     }
-    summary(report).iter().for_each(|line| output::note(line));
+
+    for line in summary(report) {
+        output::note(&line);
+    }
     outcome(query, report)
 }
 
@@ -47,6 +50,7 @@ pub(super) fn row(event: &Event, is_trace: bool) -> Vec<String> {
     if event.groups_omitted > 0 {
         groups.push(format!("and {} more", event.groups_omitted));
     }
+
     vec![
         event.time.clone(),
         optional(&event.source),
@@ -81,6 +85,7 @@ pub(super) fn summary(report: &Report) -> Vec<String> {
          record(s)",
         events.len()
     )];
+
     if *topics_denied > 0 {
         lines.push(format!("{topics_denied} topic(s) left out: you may not subscribe to them"));
     }
@@ -88,6 +93,7 @@ pub(super) fn summary(report: &Report) -> Vec<String> {
         let why = "committed means handled or dead letter: not all dead letters were searched";
         lines.push(why.to_owned());
     }
+
     let listed = problems.iter().take(PROBLEMS_MAX);
     lines.extend(
         listed.map(|it| format!("not read: {}: {}", escaped(&it.subject), escaped(&it.error))),

@@ -45,6 +45,7 @@ pub(super) async fn stream(call: Call) -> Result<Response> {
         last.map_err(|why| Problem::invalid("Last-Event-ID", why))?.or(query.one("after")?);
     let partitions = query.all("partition")?;
     let from = query.one("from")?.unwrap_or(Start::Latest);
+
     let permit = call.session.stream()?;
     let tasks = call.tasks.clone();
     let (writes, written) = mpsc::channel(1);
@@ -54,6 +55,7 @@ pub(super) async fn stream(call: Call) -> Result<Response> {
     {
         return Err(problem);
     }
+
     // A task of its own, because the body is not polled while the client does not read.
     tasks.spawn("events", OnExit::Log, async move {
         tokio::select! {
@@ -62,11 +64,13 @@ pub(super) async fn stream(call: Call) -> Result<Response> {
         }
         drop(permit);
     });
+
     let body = futures::stream::unfold(written, |mut written| async move {
         let write =
             timeout(KEEP_ALIVE, written.recv()).await.unwrap_or_else(|_| Some(":\n\n".into()))?;
         Some((Ok::<_, Infallible>(write), written))
     });
+
     // Without the second header, nginx holds events back until its buffer is full.
     let headers =
         [("content-type", "text/event-stream; charset=utf-8"), ("x-accel-buffering", "no")];
@@ -95,15 +99,15 @@ impl Stream {
                 was_gone = false;
                 continue;
             };
+
             // The next round finds out whether the topic was trimmed, created again or deleted.
             let is_gone = problem.status == StatusCode::GONE;
             if !problem.is_transient() && (!is_gone || was_gone) {
-                let _ = self
-                    .writes
-                    .send(format!("event: problem\ndata: {}\n\n", problem.document()).into())
-                    .await;
+                let event = format!("event: problem\ndata: {}\n\n", problem.document());
+                let _ = self.writes.send(event.into()).await;
                 return;
             }
+
             was_gone = is_gone;
             let _ =
                 self.writes.send(format!(": waiting: {}\n\n", problem.code.name()).into()).await;
@@ -122,6 +126,7 @@ impl Stream {
             self.write(format!("event: reset\ndata: {}\n", problem.document()), extent.starts())
                 .await?;
         }
+
         if std::mem::take(is_first) {
             // Some libraries ignore the id of an event without data, so this one has empty data.
             let text = format!("retry: {}\nevent: start\ndata\n", RETRY_PAUSE.as_millis());
@@ -130,6 +135,7 @@ impl Stream {
         while !extent.is_empty() {
             self.send(&mut extent, Vec::new()).await?;
         }
+
         let mut reader = page::tail(&self.call.session, &extent).await?;
         let until = Instant::now() + KEEP_ALIVE;
         while let Ok(mut next) = timeout_at(until, reader.next()).await {
@@ -140,6 +146,7 @@ impl Stream {
                     Err(Error::Undecodable(_)) => return Ok(()),
                     record => record?,
                 };
+
                 bytes += size(&record);
                 if bytes > WRITE_BYTES_MAX {
                     // Large reads take turns, so that many streams cannot hold much memory.
@@ -149,6 +156,7 @@ impl Stream {
                 records.push(record);
                 next = reader.next().now_or_never().flatten();
             }
+
             self.send(&mut extent, records).await?;
             if !extent.is_empty() || Instant::now() >= until {
                 break;
@@ -166,6 +174,7 @@ impl Stream {
         let mut cursor = extent.starts();
         let mut text = String::new();
         let mut write_start = 0;
+
         for line in page::take(&self.call.session, extent, RECORDS_MAX, fetched).await? {
             if !text.is_empty() {
                 if text.len() - write_start + line.json.len() > WRITE_BYTES_MAX {
@@ -177,6 +186,7 @@ impl Stream {
             let _ = writeln!(text, "data: {}", line.json);
             cursor.offsets.insert(line.partition, line.offset + 1);
         }
+
         self.write(text, extent.starts()).await
     }
 

@@ -46,6 +46,7 @@ pub(super) async fn start(call: Call) -> Result<Response> {
     let Start { input, key, tenant } =
         call.object_within(FLOW_BODY_BYTES_MAX, r#"{"key":"4711","input":{}}"#)?;
     check_integers(&call.body)?;
+
     let key = key.as_deref().or(call.idempotency_key()?);
     let flow = call.flow()?;
     let input = input.unwrap_or_else(|| json!({}));
@@ -59,6 +60,7 @@ pub(super) async fn start(call: Call) -> Result<Response> {
         }
         start.await
     };
+
     let id = trace(&call).scope(Box::pin(starting)).await?;
     Ok(document(&json!({ "id": id, "key": id.split_once('/').map(|(_, key)| key) })))
 }
@@ -66,8 +68,11 @@ pub(super) async fn start(call: Call) -> Result<Response> {
 /// The request's `traceparent`, `ce-correlationid` and `ce-causationid`.
 fn trace(call: &Call) -> TraceContext {
     let headers = publish::headers(&call.exchange);
-    let cause = publish::text(&headers, "ce_causationid");
-    cause.into_iter().fold(TraceContext::of_headers(&headers), TraceContext::with_causation_id)
+    let context = TraceContext::of_headers(&headers);
+    match publish::text(&headers, "ce_causationid") {
+        Some(cause) => context.with_causation_id(cause),
+        None => context,
+    }
 }
 
 pub(super) async fn list(call: Call) -> Result<Response> {
@@ -79,6 +84,7 @@ pub(super) async fn list(call: Call) -> Result<Response> {
         state: query.one("state")?,
         limit: call.limit()?,
     };
+
     let listing = tokio::time::timeout(CALL_WAIT, Box::pin(flow.list(filter))).await;
     let listing = listing.map_err(|_| {
         let detail =
@@ -96,6 +102,7 @@ pub(super) async fn send(call: Call) -> Result<Response> {
     let example = r#"{"name":"approved","data":{}} to signal, {"reason":"…"} to cancel or terminate, and nothing to retry or skip"#;
     let Arguments { name, data, reason } = call.object_within(FLOW_BODY_BYTES_MAX, example)?;
     check_integers(&call.body)?;
+
     let verb = match (call.verb.as_str(), name, data, reason) {
         ("signal", Some(name), data, None) => Verb::Signal { name, data: data.unwrap_or_default() },
         ("cancel", None, None, reason) => Verb::Cancel { reason },
@@ -104,6 +111,7 @@ pub(super) async fn send(call: Call) -> Result<Response> {
         ("skip", None, None, None) => Verb::Skip,
         _ => return Err(Problem::invalid("verb", format_args!("send {example}"))),
     };
+
     let state = call.flow()?.send(&id(&call), verb, call.idempotency_key()?).await?;
     Ok(document(&json!({ "state": state })))
 }

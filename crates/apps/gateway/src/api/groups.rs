@@ -25,6 +25,7 @@ pub(super) async fn receive(call: Call) -> Result<Response> {
         .ok_or_else(|| Problem::invalid("topic", "name the topic: ?topic=NAME"))?;
     check_topic(&topic)?;
     let wait = wait_time(query.one::<String>("wait")?.as_deref())?;
+
     let deadline = Instant::now() + wait;
     let stopping = call.tasks.token();
     let (lines, extent, skipped) = loop {
@@ -35,6 +36,7 @@ pub(super) async fn receive(call: Call) -> Result<Response> {
             // The unread offsets have no records any more, so no ack can pass them.
             advance(&call, &extent.starts()).await?;
         }
+
         if lines.is_empty() && skipped == 0 && Instant::now() < deadline {
             let _permit = call.session.stream()?;
             let mut reader = page::tail(&call.session, &extent).await?;
@@ -47,6 +49,7 @@ pub(super) async fn receive(call: Call) -> Result<Response> {
         }
         break (lines, extent, skipped);
     };
+
     let mark = mark(&call.name);
     let records = lines.into_iter().map(|line| {
         let ack = Cursor { topic: extent.id, offsets: [(line.partition, line.offset + 1)].into() };
@@ -55,6 +58,7 @@ pub(super) async fn receive(call: Call) -> Result<Response> {
             line.json.strip_suffix('}').expect("a document is an object")
         )
     });
+
     let skipped = if skipped > 0 { format!(",\"skipped\":{skipped}") } else { String::new() };
     let body = format!("{{\"records\":[{}]{skipped}}}\n", Vec::from_iter(records).join(","));
     Ok(json(call.exchange.memory().hold(body.into()).await?))
@@ -67,6 +71,7 @@ async fn unread(call: &Call, topic: &str) -> Result<(Extent, u64)> {
     let query = &call.exchange.query;
     let admin = client.admin();
     let from = query.one("from")?.unwrap_or(Start::Earliest);
+
     match admin.describe_group(group).await.map(|it| it.summary.members) {
         Ok(members @ 1..) => {
             let detail =
@@ -76,8 +81,10 @@ async fn unread(call: &Call, topic: &str) -> Result<(Extent, u64)> {
         Err(error) if !error.is_not_found() => return Err(error.into()),
         Ok(_) | Err(_) => {}
     }
+
     call.require(&format!("join:{group}")).await?;
     call.require(&format!("subscribe:{topic}")).await?;
+
     // In this order, a concurrent ack cannot put a position above the end.
     let stored =
         admin.fetch_offsets(group).await?.into_iter().filter(|(at, _)| *at.topic == *topic);
@@ -85,6 +92,7 @@ async fn unread(call: &Call, topic: &str) -> Result<(Extent, u64)> {
         stored.map(|(at, it)| (at.partition, it.offset)).collect();
     let partitions = query.all("partition")?;
     let mut extent = Extent::of(client, topic, &partitions).await?;
+
     if offsets.is_empty() {
         // This fixes `from`, also for the callers that read other partitions, and makes the group and
         // its lag visible before the first ack.
@@ -93,6 +101,7 @@ async fn unread(call: &Call, topic: &str) -> Result<(Extent, u64)> {
         advance(call, &Cursor { topic: extent.id, offsets: offsets.clone() }).await?;
         extent = Extent::of(client, topic, &partitions).await?;
     }
+
     let mut start = extent.starts();
     let mut skipped = 0;
     for (partition, first) in &mut start.offsets {
@@ -100,6 +109,7 @@ async fn unread(call: &Call, topic: &str) -> Result<(Extent, u64)> {
         skipped += first.saturating_sub(stored);
         *first = stored.max(*first);
     }
+
     page::resume(&mut extent, &start).await?;
     Ok((extent, skipped))
 }
@@ -129,6 +139,7 @@ pub(super) async fn acknowledge(call: Call) -> Result<Response> {
             format!("send at most {RECORDS_MAX} tokens; the last one of each partition is enough");
         return Err(Problem::invalid("ack", why).with("limit", RECORDS_MAX));
     }
+
     let mut positions = BTreeMap::new();
     let mark = mark(&call.name);
     for (at, token) in ack.iter().enumerate() {
@@ -142,6 +153,7 @@ pub(super) async fn acknowledge(call: Call) -> Result<Response> {
             *furthest = offset.max(*furthest);
         }
     }
+
     if !positions.is_empty() {
         let positions =
             positions.into_iter().map(|((topic, partition), offset)| (topic, partition, offset));

@@ -52,6 +52,7 @@ pub(super) async fn take(
 ) -> Result<Vec<Line>> {
     let decoder = session.decoder.clone();
     let mut rest = extent.clone();
+
     let reading = session.run(move || {
         Box::pin(async move {
             let begun = Instant::now();
@@ -68,6 +69,7 @@ pub(super) async fn take(
                 } else {
                     std::mem::take(&mut fetched)
                 };
+
                 let schemas = decoder.resolve(&records).await;
                 for record in &records {
                     let json = serde_json::to_string(&Document::decoded(record, &schemas))
@@ -89,6 +91,7 @@ pub(super) async fn take(
             Ok((lines, rest))
         })
     });
+
     let (lines, rest) = reading.await?;
     *extent = rest;
     Ok(lines)

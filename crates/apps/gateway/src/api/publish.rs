@@ -40,6 +40,7 @@ pub(super) async fn event(call: Call) -> Result<Response> {
         identify(&mut draft, key)?;
     }
     draft = add_envelope(draft, name)?;
+
     let due = due(exchange)?;
     let handled_by = handled_by(exchange)?;
     let encodes = encodes(exchange)?;
@@ -47,6 +48,7 @@ pub(super) async fn event(call: Call) -> Result<Response> {
     if due.is_none() && handled_by.is_none() {
         create(&call).await?;
     }
+
     let is_store = is_store(&call).await?;
     if encodes {
         let encoder = session.encoder(name, &draft.headers).await?;
@@ -56,11 +58,13 @@ pub(super) async fn event(call: Call) -> Result<Response> {
                 .await?;
         }
     }
+
     let mut record = draft.into_record(name.as_str());
     let queues = session.client.queues();
     if let Some(due) = due {
         record = queues.delay(record, due).await?;
     }
+
     let mut awaited = None;
     if let Some((queue, wait)) = handled_by {
         let event_type =
@@ -70,12 +74,14 @@ pub(super) async fn event(call: Call) -> Result<Response> {
         awaited = Some((handler, wait, permit));
         record = record.header(quipu_events::HANDLED_BY, queue);
     }
+
     let receipt = session.publish(record).await?;
     // The event is stored, so nothing below may fail.
     let mut stored = position(&receipt, is_store);
     if due.is_some() {
         stored["ticket"] = json!(queues.ticket(&receipt).await.ok());
     }
+
     if let Some((queue, wait, _permit)) = awaited {
         let waiting = Box::pin(queues.wait_settled(&queue, &receipt, wait));
         // Even a single check would delay the response while the partition has no leader.
@@ -178,6 +184,7 @@ pub(super) fn headers(exchange: &Exchange) -> Vec<RecordHeader> {
                 Some(percent_decode(value).collect()),
             ));
         }
+
         // curl and `fetch` send these two types unless they are given one.
         let is_chosen = ![&b"application/x-www-form-urlencoded"[..], b"text/plain;charset=UTF-8"]
             .contains(&value);
@@ -204,6 +211,7 @@ pub(super) async fn records(call: Call) -> Result<Response> {
         })
     });
     let drafts = parsing.await?;
+
     let mut results = store(&call, &drafts, is_store).await?;
     if results.iter().all(|result| result.as_ref().is_err_and(is_for_deleted_topic)) {
         results = store(&call, &drafts, is_store).await?;
@@ -218,6 +226,7 @@ async fn store(call: &Call, drafts: &[Draft], is_store: bool) -> Result<Vec<Resu
     let mut deliveries = Vec::new();
     let late =
         || Problem::new(ErrorCode::Overloaded, "earlier records are not stored yet: retry later");
+
     for draft in drafts {
         let submitting = Box::pin(producer.submit(draft.clone().into_record(call.name.as_str())));
         let submitted = if Instant::now() >= deadline {
@@ -230,6 +239,7 @@ async fn store(call: &Call, drafts: &[Draft], is_store: bool) -> Result<Vec<Resu
         };
         deliveries.push(submitted.ok_or_else(late).and_then(|delivery| Ok(delivery?)));
     }
+
     let mut results = Vec::new();
     for delivery in deliveries {
         results.push(async { Ok(delivery?.await?) }.await);
@@ -252,12 +262,14 @@ pub(super) async fn parse(
             format!("the body has more than {limit} {what}: split it into several requests");
         Problem::new(ErrorCode::RequestTooLarge, detail).with("field", "body").with("limit", limit)
     };
+
     let mut drafts = Vec::new();
     let mut bytes = 0;
     for (line, number) in documents.zip(1..).filter(|it| !it.0.trim_ascii().is_empty()) {
         if drafts.len() == RECORDS_MAX {
             return Err(too_large(RECORDS_MAX, "records"));
         }
+
         let parsed = async {
             let mut draft = Draft::parse(line).map_err(|it| {
                 let field = if it.field.is_empty() { "body" } else { &it.field };
@@ -276,6 +288,7 @@ pub(super) async fn parse(
             problem.detail = format!("{unit} {number}: {}", problem.detail);
             problem.with(unit, number)
         })?;
+
         // The defaults of a schema can make a value much larger than its JSON.
         bytes += draft.key.iter().chain(&draft.value).map(Bytes::len).sum::<usize>();
         // So can the headers that every event of an append gets.
@@ -289,6 +302,7 @@ pub(super) async fn parse(
         }
         drafts.push(draft);
     }
+
     if drafts.is_empty() {
         return Err(Problem::invalid(
             "body",
@@ -306,9 +320,11 @@ fn report(results: &[Result<Receipt>], is_store: bool) -> Response {
             .map_or_else(|it| json!({ "error": it.document() }), |it| position(it, is_store))
     };
     let listed = Value::from_iter(results.iter().map(shown));
+
     let Some(mut problem) = results.iter().find_map(|result| result.clone().err()) else {
         return document(&json!({ "results": listed }));
     };
+
     let stored = results.iter().flatten().count();
     if !results.iter().all(|result| result.as_ref().is_err_and(|it| it.effect == Effect::None)) {
         problem.effect = Effect::Unknown;
@@ -318,6 +334,7 @@ fn report(results: &[Result<Receipt>], is_store: bool) -> Response {
         results.len(),
         problem.detail
     );
+
     let mut document = problem.document();
     document["results"] = listed;
     let mut response = problem.into_response().map(|_| format!("{document}\n").into());

@@ -31,6 +31,7 @@ pub(super) async fn declare(call: Call) -> Result<Response> {
         let value = setting(&value).ok_or_else(|| Problem::invalid(&key, why))?;
         new.settings.insert(key, value);
     }
+
     // Invalid settings must not create the topic.
     quipu_types::queue::QueueSettings::parse(&new.settings)
         .and_then(|settings| settings.dead_letter_topic(&call.name))?;
@@ -38,6 +39,7 @@ pub(super) async fn declare(call: Call) -> Result<Response> {
     if is_store && !call.creates()? {
         return Err(Problem::invalid("store", "it is for a new store: add create=true"));
     }
+
     let topic = if is_store { NewTopic::store } else { NewTopic::new };
     call.create(topic(&call.name)).await?;
     let Declared { queue, is_new } = call.session.client.queues().declare(new).await?;
@@ -70,6 +72,7 @@ pub(super) async fn handling(call: Call) -> Result<Response> {
     let partition: u32 = query.one("partition")?.ok_or_else(|| missing("partition"))?;
     let offset: u64 = query.one("offset")?.ok_or_else(|| missing("offset"))?;
     let wait = wait_time(query.one::<String>("wait")?.as_deref())?;
+
     let _permit = call.session.stream()?;
     let queues = client.queues();
     let queue = queues.get(&call.name, &call.item).await?;
@@ -80,6 +83,7 @@ pub(super) async fn handling(call: Call) -> Result<Response> {
         timestamp: client.now(),
         is_duplicate: false,
     };
+
     let waiting = Box::pin(queues.wait_settled(&queue, &receipt, wait));
     let handling = call.tasks.token().run_until_cancelled(waiting).await;
     Ok(document(&json!({ "handling": handling.unwrap_or(Handling::Pending) })))

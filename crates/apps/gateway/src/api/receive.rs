@@ -67,6 +67,7 @@ impl Unsent {
         if lines.is_empty() && error.is_none() {
             return Ok(None);
         }
+
         let error = error.map(|it| format!(",\"error\":{}", it.document())).unwrap_or_default();
         let body = format!("{{\"{field}\":[{}]{error}}}\n", lines.join(","));
         let body = self.call.exchange.memory().hold(body.into()).await?;
@@ -142,6 +143,7 @@ pub(super) async fn poll(
         if !ready(&call, &mut receiver, deadline - Instant::now()).await? {
             return Ok(with_unreached(json!({ field: [] }), &receiver));
         }
+
         // Waiting uses no job of the principal, and nothing is locked before a job is free.
         let taking = call.session.run(move || {
             Box::pin(async move { take(own, receiver.receive(max, Duration::ZERO).await?).await })
@@ -172,7 +174,7 @@ fn holder(agent: Option<&str>, address: IpAddr) -> String {
 }
 
 async fn ready(call: &Call, receiver: &mut Receiver, wait: Duration) -> Result<bool> {
-    let _permit = (!wait.is_zero()).then(|| call.session.stream()).transpose()?;
+    let _permit = if wait.is_zero() { None } else { Some(call.session.stream()?) };
     let ready = call.tasks.token().run_until_cancelled(Box::pin(receiver.ready(wait))).await;
     Ok(ready.unwrap_or(Ok(false))?)
 }
@@ -180,6 +182,7 @@ async fn ready(call: &Call, receiver: &mut Receiver, wait: Duration) -> Result<b
 async fn take(call: Arc<Call>, locked: Vec<Locked>) -> Result<Taken> {
     let (exhausted, locked): (Vec<_>, Vec<_>) = locked.into_iter().partition(|it| it.is_exhausted);
     let mut held = Unsent::new(&call, locked.iter().map(|it| it.receipt.clone()));
+
     if locked.is_empty() || !exhausted.is_empty() {
         // Their locks could expire while the dead letters are written.
         drop(held);
@@ -189,6 +192,7 @@ async fn take(call: Arc<Call>, locked: Vec<Locked>) -> Result<Taken> {
         let error = stored.await.into_iter().find_map(Result::err).map(settle::unstored);
         return Unsent::new(&call, []).respond("records", &[], error).await;
     }
+
     let records = Vec::from_iter(locked.iter().map(|it| it.record.clone()));
     let schemas = call.session.decoder.resolve(&records).await;
     let lines = page::fitting(locked.iter().map(|it| Delivery {
@@ -198,6 +202,7 @@ async fn take(call: Arc<Call>, locked: Vec<Locked>) -> Result<Taken> {
         alone: it.is_alone,
         lock_ms: it.lock_time.as_millis(),
     }));
+
     drop(Unsent::new(&call, held.receipts.split_off(lines.len())));
     held.respond("records", &lines, None).await
 }

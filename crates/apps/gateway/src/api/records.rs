@@ -13,6 +13,7 @@ pub(super) async fn read(call: Call) -> Result<Response> {
     let from = query.one("from")?.unwrap_or(Start::Earliest);
     let until = query.one("until")?.unwrap_or(End::Latest);
     let after: Option<Cursor> = query.one("after")?;
+
     let mut extent = Extent::of(&call.session.client, &call.name, &query.all("partition")?).await?;
     call.require(&format!("subscribe:{}", call.name)).await?;
     let start = match after {
@@ -21,6 +22,7 @@ pub(super) async fn read(call: Call) -> Result<Response> {
     };
     page::resume(&mut extent, &start).await?;
     extent.narrow(Start::Earliest, until).await?;
+
     let lines = page::take(&call.session, &mut extent, limit, Vec::new()).await?;
     let records = Vec::from_iter(lines.into_iter().map(|line| line.json)).join(",");
     let after = extent.starts();

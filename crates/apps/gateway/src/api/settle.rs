@@ -57,15 +57,18 @@ pub(super) async fn settle(call: Call) -> Result<Response> {
         let why = format!("send at most {RECORDS_MAX} verdicts");
         return Err(Problem::invalid("body", why).with("limit", RECORDS_MAX));
     }
+
     let topics = framework::topics_of(&call.session.client, &call.name).await?;
     let items = Vec::from_iter(items.iter().map(|it| check(it, &call.item, &topics, &mut seen)));
     let settlements = Vec::from_iter(items.iter().flatten().map(|it| it.settlement.clone()));
     let mut outcomes = call.session.client.queues().settle(&settlements).await.into_iter();
+
     let finishing = Vec::from_iter(items.into_iter().map(|item| {
         let applied = item.and_then(|it| Ok((it, outcomes.next().expect("one for each")?)));
         finish(Arc::clone(&call), applied)
     }));
     let results: Vec<_> = stream::iter(finishing).buffered(DEAD_LETTERS_MAX).collect().await;
+
     let results = results.into_iter().map(|result| match result {
         Ok(outcome) => json!({ "outcome": outcome }),
         Err(problem) => json!({ "error": problem.document() }),
@@ -92,6 +95,7 @@ fn check(
             format!("a verdict has more than {SMALL_BODY_BYTES_MAX} bytes: shorten its error");
         return Err(Problem::invalid("body", why).with("limit", SMALL_BODY_BYTES_MAX));
     }
+
     let Item { receipt, verdict, pause, error, error_type, metadata } =
         serde_json::from_str(item.get()).map_err(malformed)?;
     let invalid = |why| Problem::new(ErrorCode::InvalidReceipt, why).with("field", "receipt");
@@ -100,6 +104,7 @@ fn check(
         .ok_or_else(|| {
             invalid("it is not a receipt of this queue: pass one from `receive`, unchanged")
         })?;
+
     let pause = pause.map(|text| duration("pause", &text)).transpose()?;
     if let Some(pause) = pause {
         checked_pause(pause.as_millis().try_into().unwrap_or(u64::MAX))?;
@@ -107,6 +112,7 @@ fn check(
             return Err(Problem::invalid("pause", "only nack and defer have one: remove it"));
         }
     }
+
     let error = error.as_deref().unwrap_or("the receiver gave no reason");
     let failure =
         Failure::new(error_type.as_deref().unwrap_or("http"), error).metadata(metadata)?;
@@ -142,7 +148,8 @@ pub(super) fn lock_lost() -> Problem {
 }
 
 async fn dead_letter(call: Arc<Call>, item: Checked) -> Result<()> {
-    let (Checked { settlement, deliveries, failure }, client) = (item, &call.session.client);
+    let Checked { settlement, deliveries, failure } = item;
+    let client = &call.session.client;
     let receipt = settlement.receipt;
     let queues = client.queues();
     let reading = async {
@@ -152,6 +159,7 @@ async fn dead_letter(call: Arc<Call>, item: Checked) -> Result<()> {
         if matches!(renewed, SettleOutcome::LockLost | SettleOutcome::AlreadySettled) {
             return Err(Problem::new(ErrorCode::LockLost, "its lock has ended"));
         }
+
         let settings = QueueSettings::parse(&queues.get(topic, queue).await?.settings)?;
         let extent = Extent::of(client, topic, &[*partition]).await?;
         let record = extent.read(*partition, *offset..offset + 1, 1).await?.0.pop();
@@ -166,6 +174,7 @@ async fn dead_letter(call: Arc<Call>, item: Checked) -> Result<()> {
             dead_letters: settings.dead_letters.into(),
         })
     };
+
     match reading.await {
         Ok(locked) => Ok(call.session.dead_letters.settle(&locked, failure).await.map(drop)?),
         Err(problem) => {

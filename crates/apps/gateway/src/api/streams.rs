@@ -35,12 +35,14 @@ pub(super) async fn append(call: Call) -> Result<Response> {
         }
         store = store.set("retention-time", retention);
     }
+
     let encodes = publish::encodes(&call.exchange)?;
     let call = Arc::new(call);
     let parsed = |encodes: bool| {
         let own = Arc::clone(&call);
         call.session.run(move || Box::pin(async move { parse(&own, encodes).await }))
     };
+
     // Encoding would look a missing store up for each event.
     match framework::topic(&call.session.client, &call.name).await {
         Ok(_) => {}
@@ -51,9 +53,11 @@ pub(super) async fn append(call: Call) -> Result<Response> {
         }
         Err(error) => return Err(error.into()),
     }
+
     let (expected, events) = parsed(encodes).await?;
     let streams = call.session.client.streams();
     let appended = streams.append(&call.name, &call.item, expected, events).await?;
+
     let mut stored = publish::position(&appended.receipt, true);
     stored["first_revision"] = json!(appended.first_revision);
     stored["last_revision"] = json!(appended.last_revision);
@@ -65,6 +69,7 @@ async fn parse(call: &Call, encodes: bool) -> Result<(Expected, Vec<NewRecord>)>
         call.object_within(BODY_BYTES_MAX, r#"{"expected":0,"events":[{"value":{}}]}"#)?;
     let expected = expected.get().trim_matches('"').parse()?;
     check_count(events.len())?;
+
     let shared = publish::headers(&call.exchange);
     let documents = events.iter().map(|it| it.get().as_bytes());
     let drafts = publish::parse(call, encodes, "event", documents, |mut draft| {
@@ -91,12 +96,14 @@ pub(super) async fn read(call: Call) -> Result<Response> {
         })?),
     };
     let max = call.limit()?.try_into().expect("at most 1,000");
+
     let Call { session, name, item, .. } = call;
     let streams = session.client.streams();
     let page = match from {
         Some(from) => streams.read(&name, &item, from, max).await?,
         None => streams.last(&name, &item).await?,
     };
+
     let schemas = session.decoder.resolve(&page.events).await;
     let lines = page::fitting(page.events.iter().map(|it| Document::decoded(it, &schemas)));
     let last = page.events[..lines.len()].last();

@@ -91,11 +91,13 @@ async fn take(call: Arc<Call>, locked: Vec<Locked>) -> Result<Taken> {
         .map(|it| Box::pin(flow.prepare(it, writer)))
         .buffered(INSTANCES_MAX)
         .zip(stream::iter(&locked));
+
     let mut held = Unsent::new(&call, []);
     let mut surplus = Unsent::new(&call, []);
     let mut lines = Vec::new();
     let mut bytes = 0;
     let mut failure = None;
+
     while let Some((task, Locked { receipt, lock_time, .. })) = prepared.next().await {
         match task {
             Ok(Some(_)) if bytes > BODY_BYTES_MAX => surplus.receipts.push(receipt.clone()),
@@ -148,6 +150,7 @@ pub(super) async fn report(call: Call) -> Result<Response> {
             return keep(&call, &receipt, Some(pause)).await;
         }
     };
+
     check_integers(&call.body)?;
     let flow = call.flow()?;
     let (lock, key, task) = parse_receipt(&receipt, flow.store())?;

@@ -21,6 +21,7 @@ pub(super) async fn of_topic(
     if !(selects("resourceType", "topic") && selects("associationType", "value")) {
         return Ok(Json(json!([])));
     }
+
     let topic = match call.client.admin().describe_topic(&name).await {
         Ok(topic) => topic,
         // An empty list would make the serializer use the wrong subject until it restarts.
@@ -28,6 +29,7 @@ pub(super) async fn of_topic(
         // The topic does not exist yet, or the caller may not see it.
         Err(_) => return Ok(Json(json!([]))),
     };
+
     let subject = topic.config.iter().find(|it| it.key == "schema-subject" && !it.value.is_empty());
     let association = subject.map(|subject| {
         json!({

@@ -93,6 +93,7 @@ impl Call {
             let message = "metadata and ruleSet are not supported: remove them from the request";
             return Err(ApiError::new(42_201, message));
         }
+
         let format = body.schema_type.map(|text| parsed(&text, 42_201)).transpose()?;
         let mut source = SchemaSource::new(format.unwrap_or_default(), body.schema);
         for ReferenceBody { name, subject, version } in body.references.unwrap_or_default() {
@@ -101,6 +102,7 @@ impl Call {
                 if version == -1 { 0 } else { positive(version).ok_or_else(no_version)? };
             source.references.push(SchemaReference { name, subject, version });
         }
+
         let id = body.id.and_then(positive);
         let version = body.version.and_then(positive);
         Ok(Submitted { source, id, version })

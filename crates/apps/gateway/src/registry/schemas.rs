@@ -23,6 +23,7 @@ pub(super) async fn list(Extension(call): Extension<Call>) -> Result<Vec<u8>, Ap
         let subjects = versions.chunk_by(|a, b| a.subject == b.subject);
         versions = subjects.filter_map(|it| it.last().cloned()).collect();
     }
+
     let mut body = call.memory.append(Reserved::default(), b"[", None)?;
     let mut comma = "";
     for (count, version) in call.query.page(versions)?.into_iter().enumerate() {
@@ -31,6 +32,7 @@ pub(super) async fn list(Extension(call): Extension<Call>) -> Result<Vec<u8>, Ap
             Err(error) if error.is_not_found() => continue,
             found => found?,
         };
+
         let item = format!("{comma}{}", version_json(VersionedSchema { version, schema }));
         if body.bytes.len() + item.len() >= LIST_BYTES_MAX {
             let message = format!(
@@ -39,7 +41,8 @@ pub(super) async fn list(Extension(call): Extension<Call>) -> Result<Vec<u8>, Ap
             );
             return Err(ApiError::new(400, message));
         }
-        (body, comma) = (call.memory.append(body, item.as_bytes(), None)?, ",");
+        body = call.memory.append(body, item.as_bytes(), None)?;
+        comma = ",";
     }
     Ok(call.memory.append(body, b"]", None)?.bytes)
 }

@@ -92,6 +92,7 @@ pub(super) async fn set_config(Extension(call): Extension<Call>, subject: Subjec
     if let Some((field, _)) = unsupported.iter().find(|(_, value)| value.is_some()) {
         return Err(ApiError::new(42_205, format!("{field} is not supported: remove it")));
     }
+
     let level = body.compatibility.or(body.compatibility_level);
     let set = SchemaSettings {
         compatibility: level.map(|text| parsed(&text, 42_203)).transpose()?,
@@ -102,6 +103,7 @@ pub(super) async fn set_config(Extension(call): Extension<Call>, subject: Subjec
         let message = "the body sets nothing: send compatibility or compatibilityPolicy";
         return Err(ApiError::new(42_203, message));
     }
+
     change(&call, &subject, SettingsChange { set, ..SettingsChange::default() }).await?;
     let level = set.compatibility.map(|level| ("compatibility", level.name()));
     let policy = set.policy.map(|policy| ("compatibilityPolicy", policy.name()));

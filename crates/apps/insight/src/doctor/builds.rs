@@ -37,6 +37,7 @@ impl Builds {
         for (node, digest) in &self.0 {
             by_digest.entry(digest).or_default().push(*node);
         }
+
         let builds = by_digest.iter();
         let builds: Vec<String> = builds
             .map(|(it, nodes)| format!("{} on {}", short(it), named("node", nodes)))

@@ -34,6 +34,7 @@ impl Sample {
         if !views.has_majority() {
             return Ok(Self { views, ..Self::default() });
         }
+
         let names = match only {
             Some(names) => names.to_vec(),
             None => match admin.list_groups().await {
@@ -41,6 +42,7 @@ impl Sample {
                 listed => listed?.into_iter().map(|it| it.group).collect(),
             },
         };
+
         let (groups, queues, transactions) = tokio::join!(
             groups::sample(admin, names),
             queues::sample(admin),
@@ -75,11 +77,13 @@ pub fn findings(first: &Sample, second: &Sample) -> Vec<Finding> {
     findings.extend(groups::findings(&first.groups, &second.groups));
     findings.extend(second.queues.iter().flat_map(queues::findings));
     findings.extend(second.transactions.iter().filter_map(transactions::finding));
+
     let has = |kind: &str| findings.iter().any(|it: &Finding| it.kind == kind);
     // An isolated node responds to this command, so only the nodes know which quorums lack it.
     let with_quorums = has("node-isolated") && !has("no-quorum");
     findings.extend(reported(&second.views, with_quorums));
     findings.extend(warnings(&second.views));
+
     findings.sort_by_key(|finding| finding.severity);
     findings
 }

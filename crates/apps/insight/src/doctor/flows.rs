@@ -22,6 +22,7 @@ pub async fn findings(client: &Client, queues: &[Status], time: Duration) -> Vec
     let timers = queues.iter().filter(|it| it.queue.ends_with(".timer"));
     let set = timers.filter(|it| it.total.unsettled > 0 || !it.unavailable.is_empty());
     let names = BTreeSet::from_iter(set.filter_map(|it| of_queue(&it.topic, &it.queue)));
+
     let bus = Bus::new(client.clone());
     let deadline = Instant::now() + time;
     let examine = async |name: &str| {
@@ -33,6 +34,7 @@ pub async fn findings(client: &Client, queues: &[Status], time: Duration) -> Vec
             Err(_) => Some(unexamined(name, None, time)),
         }
     };
+
     let found = stream::iter(names).map(examine).buffered(READS_IN_FLIGHT);
     found.filter_map(std::future::ready).collect().await
 }

@@ -71,10 +71,13 @@ pub(super) async fn sample(
     let mut described = futures::stream::iter(names)
         .map(|name| async move { (admin.describe_group(&name).await, name) })
         .buffer_unordered(AT_ONCE);
+
     let mut looks = BTreeMap::new();
     while let Some((described, name)) = described.next().await {
         match described {
-            Ok(described) => drop(looks.insert(name, GroupSample::of(&described))),
+            Ok(described) => {
+                looks.insert(name, GroupSample::of(&described));
+            }
             Err(error) if error.is_not_found() || error.is_unavailable() => {}
             Err(error) => return Err(error),
         }
@@ -101,6 +104,7 @@ fn judge(name: &str, before: &GroupSample, now: &GroupSample) -> Option<Finding>
     let place = format!("group {name}");
     let lag = now.lag;
     let records = if lag == 1 { "1 record is".to_owned() } else { format!("{lag} records are") };
+
     // The end offset is read from a replica that may be slightly behind, so report the position
     // only if both samples show it above the end.
     if let Some(AboveEnd { topic, partition, position }) = &now.above_end
@@ -120,6 +124,7 @@ fn judge(name: &str, before: &GroupSample, now: &GroupSample) -> Option<Finding>
             ),
         ));
     }
+
     // The dead-letter group is not a consumer: its position marks the first open dead letter.
     if name == dead_letters::GROUP {
         return (lag > 0).then(|| {
@@ -133,6 +138,7 @@ fn judge(name: &str, before: &GroupSample, now: &GroupSample) -> Option<Finding>
             )
         });
     }
+
     if now.members == 0 && before.members == 0 && lag > 0 {
         let (severity, growth) = if grows {
             (Severity::Warning, format!(", {more} more than a moment ago"))
@@ -148,6 +154,7 @@ fn judge(name: &str, before: &GroupSample, now: &GroupSample) -> Option<Finding>
             "start its service; if it is not needed any more: quipu group delete GROUP",
         ));
     }
+
     let is_overdue = now.lag_ms.is_none_or(|age| age >= STUCK_AFTER_MS);
     (now.members > 0 && grows && stands && is_overdue).then(|| {
         Finding::new(

@@ -21,6 +21,7 @@ pub(super) fn findings(views: &Views, now_ms: i64) -> Vec<Finding> {
         found.extend(silent(views, node));
         found.extend(state_finding(views, node, now_ms));
     }
+
     found.extend(isolated(views));
     found.extend(short_of_disk(views));
     found.extend(clocks(views));
@@ -56,6 +57,7 @@ fn silent(views: &Views, node: &NodeDescription) -> Option<Finding> {
     let id = node.node_id;
     let address = &node.address;
     let reason = views.silent.get(&id)?;
+
     Some(if let Some(what) = views.out_of_reach(node) {
         Finding::new(
             Severity::Error,
@@ -95,6 +97,7 @@ fn isolated(views: &Views) -> Vec<Finding> {
             by_speaker.entry(node.node_id).or_default().push(*listener);
         }
     }
+
     let found = by_speaker.into_iter().map(|(speaker, listeners)| {
         let what = if listeners.is_empty() {
             "cannot reach the majority".to_owned()
@@ -128,6 +131,7 @@ fn state_finding(views: &Views, node: &NodeDescription, now_ms: i64) -> Option<F
             } else {
                 until
             };
+
             let runs = views.responses.contains_key(&id) || views.is_seen_alive(id);
             let what = match (is_over, runs) {
                 (true, _) => format!("was drained until {until} and still leads no shard"),
@@ -136,6 +140,7 @@ fn state_finding(views: &Views, node: &NodeDescription, now_ms: i64) -> Option<F
                 }
                 (false, false) => format!("is drained until {until}"),
             };
+
             let severity = if runs { Severity::Warning } else { Severity::Note };
             let advice = format!("when its maintenance is done: quipu node undrain {id}");
             Some(Finding::new(severity, "node-drained", place(node), what, advice))
@@ -178,12 +183,14 @@ fn clocks(views: &Views) -> Option<Finding> {
     let (middle, other) = *ahead.get(ahead.len().checked_sub(1)? / 2)?;
     let distance = |ahead: i64| ahead.abs_diff(middle);
     let (farthest, node) = *ahead.iter().max_by_key(|(ahead, _)| distance(*ahead))?;
+
     let uncertainty = views.responses.values().map(|view| view.round_trip.as_millis()).max()?;
     let uncertainty = u64::try_from(uncertainty).unwrap_or(u64::MAX);
     let bound = CLOCK_DIFFERENCE_MAX_MS.unsigned_abs().saturating_add(uncertainty);
     if distance(farthest) <= bound {
         return None;
     }
+
     let differs = distance(farthest);
     let seconds = differs / 1000;
     let tenths = differs % 1000 / 100;
@@ -219,6 +226,7 @@ fn releases(views: &Views) -> Vec<Finding> {
     for node in &nodes {
         by_release.entry(&node.version).or_default().push(node.node_id);
     }
+
     let mut found = Vec::new();
     let told =
         |(release, nodes): (&&str, &Vec<u64>)| format!("{release} on {}", named("node", nodes));
@@ -233,6 +241,7 @@ fn releases(views: &Views) -> Vec<Finding> {
              cluster upgrade status",
         ));
     }
+
     let newest = nodes.iter().map(|node| node.level_max).max().unwrap_or(0);
     let level = views.best().map_or(newest, |cluster| cluster.format_level);
     if newest > level && nodes.iter().all(|node| node.level_max == newest) {

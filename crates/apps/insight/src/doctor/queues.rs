@@ -37,6 +37,7 @@ pub fn findings(queue: &Status) -> Vec<Finding> {
         let place = format!("queue {} of {}", queue.queue, queue.topic);
         found.push(Finding::new(severity, kind, place, what, advice));
     };
+
     let is_long = total.oldest_ready_ms >= WAIT_MS_MAX;
     let by_wait = if is_long { Severity::Warning } else { Severity::Note };
     let waiting =
@@ -71,6 +72,7 @@ pub fn findings(queue: &Status) -> Vec<Finding> {
         | State::KeepingUp
         | State::Empty => {}
     }
+
     if total.unstored > 0 {
         add(
             Severity::Warning,
@@ -82,6 +84,7 @@ pub fn findings(queue: &Status) -> Vec<Finding> {
             "see the receiver's log, and check that it may create and publish to the dead-letter topic",
         );
     }
+
     if total.lost > 0 {
         // The count stays until a reset, so it cannot make the cluster unhealthy.
         add(

@@ -14,6 +14,7 @@ pub(super) fn findings(views: &Views) -> Vec<Finding> {
     for node in cluster.nodes.iter().filter(|node| node.state != "decommissioning") {
         racks.entry(node.rack.as_str()).or_default().push(node.node_id);
     }
+
     if racks.len() < 2 {
         return Vec::new();
     }
@@ -22,6 +23,7 @@ pub(super) fn findings(views: &Views) -> Vec<Finding> {
         let advice = "set node.rack on every node";
         return vec![Finding::new(Severity::Note, "no-rack", named("node", nodes), what, advice)];
     }
+
     let mut exposed: BTreeMap<(&str, bool), Vec<u32>> = BTreeMap::new();
     // A shard with fewer than three replicas does not survive the loss of any node.
     for shard in cluster.shards.iter().filter(|it| it.voters.len() >= 3 && it.leaving.is_empty()) {
@@ -33,6 +35,7 @@ pub(super) fn findings(views: &Views) -> Vec<Finding> {
             }
         }
     }
+
     let found = exposed.into_iter().map(|((rack, is_avoidable), shards)| {
         let (severity, advice) = if is_avoidable {
             (Severity::Warning, "spread the replicas over the racks: quipu cluster rebalance")

@@ -22,6 +22,7 @@ pub fn cluster(nodes: u64) -> ClusterDescription {
         drained_until_ms: None,
         drained_until_restart: false,
     };
+
     let shard = |(id, leader): (u32, u64)| ShardDescription {
         shard: id,
         leader: Some(leader),
@@ -34,6 +35,7 @@ pub fn cluster(nodes: u64) -> ClusterDescription {
         voters: ids.clone(),
         is_empty: false,
     };
+
     let shards = std::iter::once((0, 1)).chain((1..).zip(ids.iter().copied()));
     ClusterDescription {
         cluster_id: "c".to_owned(),
@@ -102,7 +104,9 @@ pub fn mark_unreachable(views: &mut Views, node: u64, other: u64) {
 
 /// Applies a change to every node's view of the cluster.
 pub fn all(views: &mut Views, change: impl Fn(&mut ClusterDescription)) {
-    views.responses.values_mut().for_each(|view| change(&mut view.cluster));
+    for view in views.responses.values_mut() {
+        change(&mut view.cluster);
+    }
 }
 
 /// Sets the committed index of a node's replica.

@@ -39,6 +39,7 @@ fn troubles(views: &Views) -> Vec<Finding> {
     let mut short: BTreeMap<Vec<u64>, AffectedShards> = BTreeMap::new();
     let mut leaderless = AffectedShards::default();
     let mut moving = AffectedShards::default();
+
     for shard in &cluster.shards {
         if let Some(down) = missing_for_quorum(views, shard) {
             without_quorum.entry(down).or_default().add(shard);
@@ -54,10 +55,12 @@ fn troubles(views: &Views) -> Vec<Finding> {
             short.entry(down).or_default().add(shard);
         }
     }
+
     let lost =
         without_quorum.into_iter().map(|(down, affected)| no_quorum(views, &down, &affected));
     let short = short.into_iter().map(|(down, affected)| under_replicated(views, &down, &affected));
     let mut found: Vec<Finding> = lost.chain(short).collect();
+
     if !leaderless.shards.is_empty() {
         found.push(no_leader(&leaderless));
     }
@@ -98,6 +101,7 @@ pub(super) fn remedy_for_loss(views: &Views, nodes: &[u64]) -> String {
     };
     let shards = views.best().into_iter().flat_map(|cluster| &cluster.shards);
     let blocking: Vec<u32> = shards.filter(blocks).map(|shard| shard.shard).collect();
+
     match nodes {
         _ if !blocking.is_empty() => format!(
             "quipu recover (a node cannot be replaced while there is no quorum in {}; check on the \

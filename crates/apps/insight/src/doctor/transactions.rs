@@ -31,6 +31,7 @@ pub(super) fn finding(it: &Transaction) -> Option<Finding> {
          quipu transaction list names them"
             .to_owned()
     };
+
     let what = format!("is still {} after {}", it.state, duration(it.age_ms));
     let place = format!("transaction {}", it.id);
     let severity = if it.age_ms >= AGE_MS_MAX { Severity::Warning } else { Severity::Note };

@@ -48,10 +48,15 @@ impl Views {
         let mut views = Self::default();
         for (node, answer) in futures::future::join_all(asked).await {
             match answer {
-                Ok(view) => drop(views.responses.insert(node, view)),
-                Err(reason) => drop(views.silent.insert(node, reason)),
+                Ok(view) => {
+                    views.responses.insert(node, view);
+                }
+                Err(reason) => {
+                    views.silent.insert(node, reason);
+                }
             }
         }
+
         if views.responses.is_empty() {
             // No advertised address works, but a bootstrap address does. Its node stays silent,
             // because clients can neither publish nor read through that address.
@@ -136,6 +141,7 @@ impl Views {
             let led = view.cluster.shards.iter().filter(|shard| shard.leader == Some(*node));
             led.filter_map(|shard| Some((shard.shard, shard.committed_index?)))
         });
+
         let mut committed = BTreeMap::new();
         for (shard, index) in led {
             let newest: &mut u64 = committed.entry(shard).or_default();
@@ -165,6 +171,7 @@ async fn ask(admin: &Admin, node: u64) -> (u64, Result<View, String>) {
         admin.check_connection(NodeId::new(node)).await?;
         admin.describe_cluster_at(NodeId::new(node)).await
     });
+
     let answer = match tokio::time::timeout(NODE_WAIT, asked).await {
         Ok(Ok(cluster)) if cluster.answering_node != node => {
             Err(format!("node {} responds at that address", cluster.answering_node))

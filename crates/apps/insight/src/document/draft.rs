@@ -45,6 +45,7 @@ impl Draft {
                 let error = shorten(error, 2 * QUOTE_BYTES_MAX);
                 invalid("", format!(r#"a JSON object such as {{"value":"text"}} ({error})"#))
             })?;
+
         let mut draft = Self::default();
         for (field, json) in &fields {
             draft.set(field, json).map_err(|expected| invalid(field, expected))?;

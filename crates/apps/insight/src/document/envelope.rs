@@ -14,10 +14,14 @@ pub struct Envelope(Value);
 impl Envelope {
     /// Returns `None` for a record without an envelope.
     pub fn of(record: &Record) -> Option<Self> {
-        let event = match has_envelope(record).then(|| AnyEvent::read(record, None))? {
+        if !has_envelope(record) {
+            return None;
+        }
+        let event = match AnyEvent::read(record, None) {
             Ok(event) => event,
             Err(error) => return Some(Self(json!({ "error": error.to_string() }))),
         };
+
         let meta = event.meta();
         Some(Self(json!({
             "id": meta.id.as_str(),

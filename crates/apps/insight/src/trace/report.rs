@@ -95,11 +95,13 @@ impl Report {
         let mut events = std::mem::take(&mut findings.events);
         events.sort_by_cached_key(|it| (it.record.timestamp, position(&it.record)));
         let mut letters = take_dead_letters(&mut events, query, &findings);
+
         let topics: BTreeSet<&str> = events.iter().map(|it| &*it.record.topic).collect();
         let certain: BTreeSet<&str> =
             topics.into_iter().filter(|topic| findings.has_all_dead_letters_of(topic)).collect();
         // A search for an event's id does not look for its cause.
         let is_trace = matches!(query.key, SearchKey::CorrelationId(_));
+
         let event = |mut node: Node| {
             let found = &events[node.event];
             node.remark = node.remark.filter(|it| is_trace || *it != Remark::CauseNotFound);
@@ -109,6 +111,7 @@ impl Report {
             Event::new(found, node, groups(&found.record, letters, &findings, committed))
         };
         let events = tree::arrange(&events).into_iter().map(event).collect();
+
         findings.problems.sort();
         Self {
             events,
@@ -168,6 +171,7 @@ impl Event {
         let groups_omitted = groups.len().saturating_sub(GROUPS_MAX);
         groups.truncate(GROUPS_MAX);
         groups.shrink_to_fit();
+
         Self {
             id: found.id.clone(),
             correlation_id: found.correlation_id.clone(),
@@ -202,6 +206,7 @@ fn take_dead_letters(
     let read = |event: &FoundEvent| DeadLetter::read(event.record.clone());
     let originals = events.iter().filter(|it| origin(&read(it)).is_none());
     let mut letters: BTreeMap<_, _> = originals.map(|it| (position(&it.record), vec![])).collect();
+
     events.retain(|event| {
         let letter = read(event);
         let is_kept =
@@ -225,18 +230,18 @@ fn groups(
     // Other groups skip an event that was redriven for one group.
     let only = record.header(REDRIVE_GROUP).flatten();
     let readers = findings.readers.get(&*record.topic).into_iter().flatten();
+
     let mut groups = BTreeMap::new();
     for (name, positions) in readers.filter(|(name, _)| only.is_none_or(|it| it == name.as_bytes()))
     {
         let is_committed = positions.get(&record.partition).is_some_and(|at| *at > record.offset);
-        groups.insert(
-            (name.clone(), false),
-            (if is_committed { committed } else { State::Waiting }, None),
-        );
+        let state = if is_committed { committed } else { State::Waiting };
+        groups.insert((name.clone(), false), (state, None));
     }
     for (name, handling) in findings.queues.get(&position(record)).into_iter().flatten() {
         groups.insert((name.clone(), true), ((*handling).into(), None));
     }
+
     let own = format!("{}{TOPIC_SUFFIX}", record.topic);
     // The letters are sorted by time, so a group's latest is shown.
     for DeadLetter { record, group, attempts, error, .. } in letters {
@@ -251,6 +256,7 @@ fn groups(
         let is_queue = groups.contains_key(&(name.clone(), true));
         groups.insert((name, is_queue), (State::DeadLetter, Some(letter)));
     }
+
     let group =
         |((group, is_queue), (state, dead_letter))| Group { group, is_queue, state, dead_letter };
     let mut groups: Vec<Group> = groups.into_iter().map(group).collect();

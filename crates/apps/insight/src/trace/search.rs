@@ -76,6 +76,7 @@ impl<'a> Search<'a> {
             Ok(groups) => groups,
             Err(error) => return self.add_problem("the list of groups".to_owned(), &error),
         };
+
         let names = groups.into_iter().map(|it| it.group).filter(|name| name != GROUP);
         let read = |name: String| async move {
             match self.admin.describe_group(&name).await {
@@ -94,6 +95,7 @@ impl<'a> Search<'a> {
             Ok(all) => all,
             Err(error) => return self.add_problem("the list of queues".to_owned(), &error),
         };
+
         let read = async |queue: &Queue| {
             let delivered =
                 |it: &&FoundEvent| queues::delivers(queue, &it.record, it.event_type.as_deref());
@@ -101,6 +103,7 @@ impl<'a> Search<'a> {
             let positions = Vec::from_iter(
                 self.findings.borrow().events.iter().filter(delivered).map(position),
             );
+
             for (partition, offset) in positions {
                 match client.handling(queue, partition, offset).await {
                     Ok(handling) => {
@@ -141,9 +144,11 @@ impl<'a> Search<'a> {
         let topics = self.admin.list_topics().await?;
         let mut findings = self.findings.borrow_mut();
         findings.visible = topics.iter().map(|topic| topic.name.clone()).collect();
+
         let dead_letters = findings.dead_letters.iter().flat_map(BTreeMap::keys);
         let mut selected: BTreeSet<&str> = dead_letters.map(|it| &*it.topic).collect();
         selected.extend(self.query.topics.iter().map(String::as_str));
+
         let mut partitions = Vec::new();
         for topic in topics.iter().filter(|topic| topic.name != TopicName::AUDIT) {
             if self.query.topics.is_empty() || selected.contains(topic.name.as_str()) {
@@ -159,6 +164,7 @@ impl<'a> Search<'a> {
         let subject = format!("partition {partition}");
         let topic = partition.topic.to_string();
         let mut steps = 0;
+
         if self.unavailable.borrow().contains(&shard) {
             self.add_problem(subject, format_args!("its shard {shard} is unavailable"));
         } else if let Err(error) = self.read_pages(partition, &mut steps).await {
@@ -174,6 +180,7 @@ impl<'a> Search<'a> {
                 self.add_problem(subject, &error);
             }
         }
+
         self.findings.borrow_mut().steps_done += STEPS - steps;
         Ok(())
     }
@@ -184,6 +191,7 @@ impl<'a> Search<'a> {
         let mut search = self.admin.search(partition.clone(), key.clone(), *since);
         let mut offsets = 0_u64;
         let mut undecodable = 0_u64;
+
         while self.is_wanted(&partition.topic) {
             let page = match search.next_page().await {
                 // The searches of other partitions used the quota until this call timed out.
@@ -191,10 +199,12 @@ impl<'a> Search<'a> {
                 page => page?,
             };
             let Some(page) = page else { break };
+
             offsets = offsets.saturating_add(page.offsets);
             undecodable += u64::from(page.undecodable_batches);
             let all = offsets.saturating_add(page.offsets_left).max(1);
             let reached = (offsets.saturating_mul(STEPS) / all).clamp(*steps, STEPS);
+
             let mut findings = self.findings.borrow_mut();
             findings.steps_done += reached - std::mem::replace(steps, reached);
             findings.records_read += page.records_read;
@@ -206,6 +216,7 @@ impl<'a> Search<'a> {
                 findings.searched.insert(partition.clone());
             }
         }
+
         if undecodable > 0 {
             let error = format!("{undecodable} batches cannot be decoded");
             self.add_problem(format!("partition {partition}"), error);

@@ -34,16 +34,19 @@ pub(super) fn arrange(events: &[FoundEvent]) -> Vec<Node> {
     for (at, event) in events.iter().enumerate() {
         by_id.entry(&event.id).or_default().push(at);
     }
+
     // Only the first event with an id is linked to its cause and its effects.
     let copies = |at: usize| &by_id[events[at].id.as_str()];
     let cause = |at: usize| Some(by_id.get(events[at].causation_id.as_deref()?)?[0]);
     let firsts = || (0..events.len()).filter(|at| copies(*at)[0] == *at);
+
     let mut effects = vec![Vec::new(); events.len()];
     for at in firsts() {
         if let Some(cause) = cause(at) {
             effects[cause].push(at);
         }
     }
+
     let mut nodes = Vec::new();
     let mut is_shown = vec![false; events.len()];
     // Every event that remains after the trees of the roots is in a cycle or below one.

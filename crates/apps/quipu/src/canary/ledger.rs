@@ -67,6 +67,7 @@ impl Ledger {
             self.open.remove(&number);
             return news;
         }
+
         open.acknowledged = Some((now, place));
         None
     }
@@ -93,6 +94,7 @@ impl Ledger {
     ) -> Vec<Observation> {
         let (partition, offset) = place;
         self.read.insert(partition, offset);
+
         let mut news = Vec::new();
         if let Some(number) = number {
             match self.open.get_mut(&number) {
@@ -107,6 +109,7 @@ impl Ledger {
                 _ => news.push(Observation::Duplicate),
             }
         }
+
         let passed = self.remove(|open| {
             let place = open.acknowledged.and_then(|(_, place)| place);
             place.is_some_and(|at| at.0 == partition && at.1 < offset)
@@ -124,7 +127,9 @@ impl Ledger {
         let late =
             self.open.iter().filter(|(_, open)| open.acknowledged.is_some_and(|it| is_late(it.0)));
         let late: Vec<u64> = late.map(|(number, _)| *number).collect();
-        late.iter().for_each(|number| self.give_up(*number));
+        for number in &late {
+            self.give_up(*number);
+        }
         u64::try_from(late.len()).unwrap_or(u64::MAX)
     }
 

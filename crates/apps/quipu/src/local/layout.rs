@@ -112,6 +112,7 @@ impl Layout {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(error).with_context(|| format!("read {}", path.display())),
         };
+
         // Reject a copy of the directory: it refers to the original's nodes, so commands on the
         // copy would stop or delete those nodes.
         if std::fs::canonicalize(&layout.dir).ok() != std::fs::canonicalize(dir).ok() {
@@ -143,13 +144,17 @@ impl Layout {
     ) -> anyhow::Result<Self> {
         let dir = std::path::absolute(dir)?;
         std::fs::create_dir_all(&dir).with_context(|| format!("create {}", dir.display()))?;
+
         let ports = ports(nodes, port)?;
         let nodes: Vec<Node> = (1..=nodes)
             .zip(ports.chunks(3))
             .map(|(id, ports)| Node::new(&dir, id, ports))
             .collect();
         let layout = Self { dir, nodes, is_secure, first_port: port };
-        layout.own_dirs().iter().try_for_each(|dir| ensure_absent(dir))?;
+        for dir in layout.own_dirs() {
+            ensure_absent(&dir)?;
+        }
+
         if let Err(error) = layout.write(set) {
             // Otherwise the next attempt would be refused.
             for dir in layout.own_dirs() {
@@ -170,8 +175,11 @@ impl Layout {
 
     /// The directories that are deleted with the cluster.
     fn own_dirs(&self) -> Vec<PathBuf> {
-        let nodes = self.nodes.iter().map(|node| node.dir.clone());
-        nodes.chain(self.is_secure.then(|| self.certs())).collect()
+        let mut dirs: Vec<_> = self.nodes.iter().map(|node| node.dir.clone()).collect();
+        if self.is_secure {
+            dirs.push(self.certs());
+        }
+        dirs
     }
 
     const fn port_choice(&self) -> Ports {
@@ -194,10 +202,12 @@ impl Layout {
             None => free_ports(3 + taken.len())?,
         };
         ports.retain(|port| !taken.contains(port));
+
         self.nodes.push(Node::new(&self.dir, id, &ports));
         let node = self.nodes.last().context("the new node is missing from the layout")?;
         ensure_absent(&node.dir)?;
         self.prepare(node, set)?;
+
         // Add the new node to every bootstrap list. A node that has lost its disk would form a
         // cluster of its own if its list named no other node.
         self.update_bootstrap_lists()?;
@@ -233,12 +243,14 @@ impl Layout {
                 changed.push((node, text));
             }
         }
+
         if let Some((node, _)) = changed.iter().find(|(node, _)| process::find(node).is_some()) {
             let stop = super::command("down", &self.dir);
             let message =
                 format!("node {} is running with different settings: run `{stop}` first", node.id);
             return Err(Failure::with_code(CONFLICT, message));
         }
+
         for (node, text) in changed {
             std::fs::write(node.config(), text)?;
         }
@@ -307,11 +319,13 @@ impl Layout {
         put("listeners.client", node.client.to_string().into())?;
         put("listeners.peer", node.peer.to_string().into())?;
         put("listeners.metrics", node.metrics.to_string().into())?;
+
         if processors() < 2 * self.nodes.len() {
             put("cluster.shards-per-node", toml::Value::Integer(1))?;
         }
         if self.is_secure {
-            put_all(&mut root, &Ca::local(&self.certs())?.local_node(node.id)?)?;
+            let tls = Ca::local(&self.certs())?.local_node(node.id)?;
+            put_all(&mut root, &tls)?;
         }
         put_all(&mut root, set)?;
         Ok(toml::to_string(&root)?)

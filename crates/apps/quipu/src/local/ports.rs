@@ -36,6 +36,7 @@ pub(super) fn assign(layout: &Layout, ports: Ports) -> anyhow::Result<usize> {
         .flat_map(toml::Table::values)
         .filter_map(|it| it.as_str()?.parse().ok())
         .collect();
+
     let mut kafka_count = 0;
     for (distance, (name, usual)) in (1..).zip(USUAL) {
         let nodes = layout.nodes.iter().zip(&mut roots);
@@ -48,6 +49,7 @@ pub(super) fn assign(layout: &Layout, ports: Ports) -> anyhow::Result<usize> {
                 Ports::AfterMetrics => (node.metrics.ip(), node.metrics.port() + distance).into(),
             };
             taken.push(address);
+
             put(root, &format!("listeners.{name}"), address.to_string().into())?;
             if name == KAFKA {
                 kafka_count += 1;

@@ -22,6 +22,7 @@ pub(super) fn start(node: &Node) -> anyhow::Result<()> {
     if node.is_removed() {
         bail!("was removed from the cluster: add a new node with `quipu local add`");
     }
+
     let log = File::options().create(true).append(true).open(node.log())?;
     let mut command = Command::new(std::env::current_exe()?);
     command.arg("serve").arg("--config").arg(node.config()).process_group(0);
@@ -29,6 +30,7 @@ pub(super) fn start(node: &Node) -> anyhow::Result<()> {
     File::create(node.kafka_file())?;
     command.arg("--address-dir").arg(&node.dir);
     command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
+
     let mut child = command.spawn().context("start the process")?;
     std::fs::write(node.pid_file(), child.id().to_string())?;
     // A new process briefly has no command line. Wait until it has one, so that the process is not

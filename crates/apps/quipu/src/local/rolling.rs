@@ -37,9 +37,11 @@ pub(crate) async fn restart(args: &RollingArgs) -> anyhow::Result<()> {
     let wait = start_point::duration(&args.timeout).context("--timeout")?;
     let path = layout.dir.join(PROGRESS);
     removed::record(&layout).await?;
+
     let mut left = begin(&layout, args, &path)?;
     let count = left.len();
     let restarter = Restarter { admin: admin(&layout, wait).await?, layout: &layout, wait };
+
     while let Some(id) = left.first().copied() {
         let node = restarter.node(id)?;
         let place = count - left.len() + 1;
@@ -49,6 +51,7 @@ pub(crate) async fn restart(args: &RollingArgs) -> anyhow::Result<()> {
         left.remove(0);
         note_done(&path, id)?;
     }
+
     output::note("every node is back, healthy and up to date");
     Ok(())
 }
@@ -64,6 +67,7 @@ fn begin(layout: &Layout, args: &RollingArgs, path: &Path) -> anyhow::Result<Vec
     if !args.nodes.is_empty() {
         return Ok(args.nodes.clone());
     }
+
     let before = if args.start_over { None } else { load(path)? };
     let left = before.map(|before| before.left).unwrap_or_default();
     let left: Vec<u64> = left.into_iter().filter(|node| all.contains(node)).collect();
@@ -71,6 +75,7 @@ fn begin(layout: &Layout, args: &RollingArgs, path: &Path) -> anyhow::Result<Vec
         save(path, &Progress { left: all.clone() })?;
         return Ok(all);
     };
+
     save(path, &Progress { left: left.clone() })?;
     output::note(&format!(
         "resuming with node {first}, where the previous run stopped; to restart all nodes, pass --start-over"
@@ -167,6 +172,7 @@ impl Restarter<'_> {
                 command(&format!("start {id}"), &self.layout.dir)
             );
         }
+
         if process::find(node).is_some() {
             if !others.is_empty() {
                 say("draining");
@@ -175,6 +181,7 @@ impl Restarter<'_> {
             say("stopping");
             self.stop(node).await?;
         }
+
         say("starting");
         process::start(node)?;
         say("catching up");
@@ -184,6 +191,7 @@ impl Restarter<'_> {
             self.is_back(node.id, &mut target).await
         })
         .await?;
+
         if !others.is_empty() {
             self.admin.change_node(NodeId::new(node.id), NodeChange::Activate).await?;
         }
@@ -197,7 +205,10 @@ impl Restarter<'_> {
         let warnings = until("the other nodes to do without it", self.wait, async || {
             Ok(self.admin.change_node(NodeId::new(node), NodeChange::drain(span)).await?)
         });
-        warnings.await?.iter().for_each(|warning| output::note(&format!("warning: {warning}")));
+        for warning in warnings.await? {
+            output::note(&format!("warning: {warning}"));
+        }
+
         until("its leaderships to move", self.wait, async || {
             let cluster = self.admin.describe_cluster().await?;
             let leads = cluster.shards.iter();
@@ -237,6 +248,7 @@ impl Restarter<'_> {
         };
         ensure!(own.cluster.is_healthy, "{}", own.cluster.problems.join("; "));
         ensure!(views.is_seen_alive(node), "the other nodes do not see it as alive yet");
+
         let committed = target.get_or_insert_with(|| views.committed());
         let behind = views.behind(node, committed).unwrap_or_default();
         ensure!(behind.is_empty(), "it lacks {}", describe_lag(&behind));

@@ -58,6 +58,7 @@ pub(super) async fn accounting(bus: Bus, stop: impl Future) -> anyhow::Result<()
     bus.prepare::<PaymentBooked>().await?;
     let payments = bus.client().subscribe([CardCharged::TOPIC]).group("accounting");
     let mut pipe = payments.transactional(TRANSACTIONAL_ID).await?;
+
     tokio::select! {
         failed = Box::pin(book(&mut pipe, bus.client())) => return failed,
         _ = stop => {}
@@ -76,6 +77,7 @@ async fn book(pipe: &mut Pipe, client: &Client) -> anyhow::Result<()> {
             }
             Ok(())
         });
+
         match stalled(client, step).await? {
             Ok(_) => {}
             Err(StepError::Closed(error)) => return Err(error.into()),

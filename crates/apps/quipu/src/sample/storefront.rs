@@ -50,6 +50,7 @@ pub(super) async fn run(bus: Bus, stop: impl Future) -> Result<()> {
             open_shop(&bus).await?;
             count = ORDERS_AT_START;
         }
+
         loop {
             for number in count..count + VIEWS_PER_ORDER {
                 bus.publish(view(number)).await?;
@@ -59,6 +60,7 @@ pub(super) async fn run(bus: Bus, stop: impl Future) -> Result<()> {
             count += 1;
         }
     };
+
     tokio::select! {
         failed = selling => failed,
         _ = stop => Ok(()),
@@ -69,6 +71,7 @@ async fn open_shop(bus: &Bus) -> Result<()> {
     for number in 0..ORDERS_AT_START {
         place(bus, order(number)).await?;
     }
+
     // A bus gives an event the current time, so the past views are published as records.
     for age in (0..HISTORY_SECONDS).rev() {
         let client = bus.client();
@@ -88,7 +91,8 @@ async fn place(bus: &Bus, order: OrderPlaced) -> Result<()> {
 }
 
 fn order(number: u64) -> OrderPlaced {
-    let ((product, cents), (email, city)) = (pick(PRODUCTS, number), pick(CUSTOMERS, number));
+    let (product, cents) = pick(PRODUCTS, number);
+    let (email, city) = pick(CUSTOMERS, number);
     let order = format!("order-{}", FIRST_ORDER + number);
     OrderPlaced { order, product: product.into(), cents, email: email.into(), city: city.into() }
 }

@@ -71,11 +71,13 @@ impl Folder {
             if lines.is_empty() {
                 break;
             }
+
             let name = self.name(start);
             let plain = lines.clone();
             if taken.replace(start) == Some(start) {
                 return Err(AppendError::Damaged(self.objects.url(&name)));
             }
+
             let content = run_blocking(move || compress(Codec::Zstd, &plain)).await??;
             if self.objects.create(&name, content).await? {
                 self.end = Some(last + 1);
@@ -89,17 +91,20 @@ impl Folder {
     async fn skip_stored(&self, lines: &mut Bytes, first: u64) -> Result<u64, AppendError> {
         let old = TimestampMs::new(wall().get() - PARTIAL_AGE_MS);
         self.objects.delete_partial(&self.path, old).await?;
+
         let mut end = first;
         for start in self.starts_from(first).await? {
             if lines.is_empty() {
                 break;
             }
+
             let name = self.name(start);
             let damaged = || AppendError::Damaged(self.objects.url(&name));
             let file = self.objects.get(&name, 2 * DECOMPRESSED_BYTES_MAX as u64).await?;
             let file = run_blocking(move || decompress(Codec::Zstd, &file, DECOMPRESSED_BYTES_MAX));
             let file = file.await?.map_err(|_| damaged())?;
             end = offsets(&file).and_then(|(_, last)| last.checked_add(1)).ok_or_else(damaged)?;
+
             let mut stored = parse(&file).map(|(line, _)| line);
             let mut skipped = 0;
             for (line, bytes) in parse(lines).take_while(|(line, _)| line.offset < end) {
@@ -128,6 +133,7 @@ impl Folder {
                 start => before = before.max(start),
             }
         }
+
         starts.extend(before);
         starts.sort_unstable();
         Ok(starts)

@@ -92,6 +92,7 @@ impl Plan {
         for group in topology.groups.iter().flatten().cloned().map(UserGroup::from) {
             self.set(GROUP, of_group(&group), &mut groups, AccessChange::SetGroup(group));
         }
+
         // A declared user group keeps its issuer, even if the file does not declare that.
         let is_used = |issuer: &String| {
             let prefix = format!("{issuer}/");
@@ -119,6 +120,7 @@ impl Plan {
         if topology.roles.is_none() && topology.users.is_none() && !has_issuers {
             return Ok(());
         }
+
         let (roles, users) = admin.list_access().await?;
         let logins = admin.list_issuers().await?;
         let mut roles: BTreeMap<_, _> =
@@ -130,6 +132,7 @@ impl Plan {
         // A new issuer must be set before its users.
         let of_issuers = self.compare_issuers(&logins, topology);
         let (of_users, kept) = self.compare_users(&users, topology);
+
         // A user or user group that stays keeps its roles, even those that the file does not declare.
         let is_used = |role: &String| {
             kept.iter().any(|user| user.roles.contains(role))
@@ -143,6 +146,7 @@ impl Plan {
             self.check_issuers_stay(&of_issuers, &kept);
         }
         self.prune(of_users.into_iter().chain(of_issuers).chain(roles), is_pruned);
+
         let steps = self.changes[first..].iter();
         let changes = steps.filter_map(|it| {
             if let Step::Access(change) = &it.step { Some(change.clone()) } else { None }
@@ -165,6 +169,7 @@ impl Plan {
         let disabled = known.iter().filter(|user| user.is_disabled);
         let disabled: BTreeMap<_, _> = disabled.map(|user| (&user.name, user)).collect();
         let mut kept: Vec<_> = topology.users.iter().flatten().cloned().map(User::from).collect();
+
         for user in &kept {
             self.set(USER, of_user(user), &mut present, AccessChange::SetUser(user.clone()));
             if user.is_disabled && !disabled.contains_key(&user.name) {
@@ -177,6 +182,7 @@ impl Plan {
                 });
             }
         }
+
         let mut deletions = Vec::new();
         for name in present.into_keys() {
             if let Some(user) = disabled.get(&name) {
@@ -213,6 +219,7 @@ impl Plan {
             self.unchanged += 1;
             return;
         }
+
         let action = if before.is_none() { "create" } else { "change" };
         let details = differences(&before.unwrap_or_default(), &after);
         self.changes.push(Planned {

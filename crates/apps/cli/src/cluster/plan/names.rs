@@ -25,6 +25,7 @@ impl Plan {
             self.unchanged += 1;
             return Ok(None);
         }
+
         let details = vec![detail("rule", before, after)];
         let change = Change { kind: SETTING, name: RULE.to_owned(), action: "change", details };
         let planned = Planned { change, step: Step::SetNameRule(after.map(str::to_owned)) };
@@ -50,6 +51,7 @@ impl Plan {
             topics.clear();
         }
         topics.extend(topology.topics.iter().map(|topic| topic.name.as_str()));
+
         for spec in declared {
             let before = present.remove(&spec.name);
             if topics.contains(spec.name.as_str()) {
@@ -64,6 +66,7 @@ impl Plan {
                 self.changes.push(alias_change(spec, before));
             }
         }
+
         self.prune(present.keys().map(|name| deletion(ALIAS, name, Step::DeleteAlias)), is_pruned);
         Ok(())
     }

@@ -11,22 +11,34 @@ use super::{Change, Plan, Planned, Step, differences};
 
 const QUEUE: &str = "queue";
 
+/// Whether the topic of a queue exists before the plan is applied.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum TopicState {
+    Existing,
+    /// The cluster has no dry run for the queues of a new topic.
+    New {
+        is_compacted: bool,
+    },
+}
+
 impl Plan {
     /// Adds the changes of a topic's queues, unless the file has no list of them. Returns the
-    /// deletions of a pruning. `is_compacted` is set for a new topic, for which the cluster has no dry run.
+    /// deletions of a pruning.
     pub(super) async fn compare_queues(
         &mut self,
         admin: &Admin,
         topic: &TopicSpec,
-        is_compacted: Option<bool>,
+        state: TopicState,
         is_pruned: bool,
     ) -> Result<Vec<Planned>> {
-        let (Some(specs), topic) = (&topic.queues, &topic.name) else { return Ok(Vec::new()) };
+        let Some(specs) = &topic.queues else { return Ok(Vec::new()) };
+        let topic = &topic.name;
         let dry_run = admin.queues().validate_only(true);
-        let is_new = is_compacted.is_some();
+        let is_new = state != TopicState::Existing;
         let mut present = if is_new { Vec::new() } else { dry_run.list(Some(topic), None).await? };
-        let rules =
-            QueueTopic { name: topic, partitions: 0, is_compacted: is_compacted == Some(true) };
+        let is_compacted = matches!(state, TopicState::New { is_compacted: true });
+        let rules = QueueTopic { name: topic, partitions: 0, is_compacted };
+
         let mut declared = Queues::new();
         for spec in specs {
             let name = format!("{} of {topic}", spec.name);
@@ -38,11 +50,13 @@ impl Plan {
                     continue;
                 }
             };
-            if let Some(before) = before.as_ref().filter(|_| !is_pruned) {
+
+            if !is_pruned && let Some(before) = &before {
                 let own =
                     before.settings.keys().filter(|it| before.settings.get(*it) != all.get(*it));
                 self.keep_settings(QUEUE, &name, own, &spec.config);
             }
+
             let settings = if is_pruned && before.is_some() { all } else { spec.config.clone() };
             let queue = NewQueue { settings, ..NewQueue::new(topic, &spec.name) };
             let planned = |action, details, step| Planned {
@@ -65,6 +79,7 @@ impl Plan {
                 })?;
             }
         }
+
         let deletion = |queue: Queue| {
             let name = format!("{} of {topic}", queue.name);
             let change = Change { kind: QUEUE, name, action: "delete", details: Vec::new() };

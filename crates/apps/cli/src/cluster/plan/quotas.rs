@@ -22,6 +22,7 @@ impl Plan {
         let present = admin.list_quotas().await?;
         let mut present: BTreeMap<_, _> =
             present.iter().map(|quota| (quota.target.clone(), limits_of(quota))).collect();
+
         let mut declared = BTreeSet::new();
         let mut changes = Vec::new();
         for (number, spec) in (1..).zip(specs) {
@@ -32,6 +33,7 @@ impl Plan {
                     continue;
                 }
             };
+
             let name = quota.target.clone();
             let after = limits_of(&quota);
             let before = present.remove(&name);
@@ -49,11 +51,13 @@ impl Plan {
                 });
             }
         }
+
         match admin.preview_change_access(changes).await {
             Err(error) if error.is_unavailable() => return Err(error),
             Err(error) => self.refuse(QUOTA, "list", error.to_string()),
             Ok(()) => {}
         }
+
         let step = |target| Step::Access(AccessChange::DeleteQuota(target));
         self.prune(present.keys().map(|target| deletion(QUOTA, target, step)), is_pruned);
         Ok(())
