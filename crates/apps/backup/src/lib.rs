@@ -3,7 +3,8 @@
 //! - Must not know: the server. Checkpoints and metadata are stored as the nodes return them.
 //!   Only `transactions.rs` decodes a checkpoint.
 //! - Invariants: a manifest is written after its objects, and is deleted before them; a data object
-//!   never changes; no batch is returned before the hash of its object was checked.
+//!   never changes; no batch is returned before the hash of its object was checked; concurrent runs
+//!   of create and prune need no lock.
 //! - Start reading at [`manifest`]. `docs/formats/backup.md` describes the files.
 
 mod create;

@@ -7,6 +7,8 @@
 //! - Invariants: the gateway has no rights of its own; any node can serve any request; a caller is
 //!   authenticated before a large body is read; a page of an origin that is not listed can neither
 //!   read nor change anything.
+//! - For queues, the gateway writes the dead letters of its callers. For flows, it runs all of a
+//!   worker except the actions (`api/tasks.rs`). The Python package therefore needs only HTTP.
 //! - Source: `docs/reference/http.md`, `docs/reference/schema-registry.md`.
 //! - Start reading at `site.rs` and `api.rs`, or for the registry at `request.rs` and `registry.rs`.
 

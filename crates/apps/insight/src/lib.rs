@@ -1,7 +1,8 @@
 //! What the command line, the HTTP API and the console all compute from the responses of a cluster.
 //!
 //! - Must not know: terminals, HTTP, or the internals of a cluster.
-//! - Invariant: every call has the rights of the client that the caller passes.
+//! - Invariants: every call has the rights of the client that the caller passes; each step of a
+//!   search or a copy is bounded, and its tokens continue it at any node.
 
 pub mod diff;
 pub mod doctor;

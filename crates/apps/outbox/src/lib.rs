@@ -2,6 +2,7 @@
 //! them.
 //!
 //! - Must not know: the server. It is a client of the cluster, without rights of its own.
+//! - This is the only crate of the product that uses PostgreSQL.
 //! - Tasks: one that drives the connection to PostgreSQL.
 //! - Invariants: a row is deleted only after its acknowledgement; only the first row of a key is
 //!   published; a row gets an `error` only for its own content; no message contains the URL.

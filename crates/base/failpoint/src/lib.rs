@@ -10,7 +10,8 @@
 //! as a node that runs the next release.
 //!
 //! - Without the `failpoints` feature, failpoints cost nothing and cannot be armed. Releases are
-//!   built without it.
+//!   built without it. Cargo also enables it whenever it builds the simulator, so the binary
+//!   `quipu` arms failpoints only if its own feature of that name is enabled.
 //! - `quipu-failpoint-names` lists every name.
 //! - Must not know: what the code at a failpoint does. This is the only crate that uses the `fail`
 //!   crate.

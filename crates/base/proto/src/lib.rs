@@ -1,6 +1,7 @@
 //! The client API, generated from `proto/*.proto`.
 //!
-//! - Each request implements [`Rpc`], from the option `op` of its method.
+//! - Each request implements [`Rpc`], from the option `op` of its method. From it, the client and
+//!   the listener learn whether a call may be repeated, and its size class, quota and timeout.
 //! - Results without bytes or enums implement `Serialize`. `quipu-client` returns many of them as
 //!   they are, so their field names and order are those of the CLI's JSON.
 //! - `bytes` fields are [`bytes::Bytes`]: decoding a request does not copy its records.

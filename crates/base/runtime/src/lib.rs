@@ -4,6 +4,8 @@
 //!   the node ([`OnExit::StopNode`]) or is logged.
 //! - Time and randomness are parameters ([`Clock`], [`Rng`]), so that a simulator can replay a
 //!   seed.
+//! - A time that is stored, or compared with a stored one, comes from `Clock::cluster_ms`, which is
+//!   the time of most nodes' clocks.
 //! - Must not know: what the tasks do.
 //! - Start reading at [`task_group`].
 

@@ -6,6 +6,9 @@
 //! - Invariants: a [`record::ValidatedBatch`] exists only after all checks of the batch layout have
 //!   passed; a [`TopicName`] always satisfies the naming rules; ranges of [`Offset`] exclude their
 //!   end.
+//! - Each variant of an error that reaches a client states its code, its *effect* (whether the
+//!   operation may have taken place) and its *retry* advice in an `#[op(…)]` attribute. See
+//!   `operation_error.rs`, and `error_code.rs` for the table of codes.
 //! - Start reading at [`record`].
 
 // The code that `#[derive(OperationError)]` generates names this crate.

@@ -12,6 +12,11 @@
 //!   restarted leader never resumes its term; a checkpoint never covers more than the journal
 //!   holds; the death of a Raft core terminates the process, unless the core stopped at an entry
 //!   that cannot be applied.
+//! - A command from another node is decoded before it is proposed, so a malformed command never
+//!   enters the log. A delayed copy of it is never proposed after its retry (`fence.rs`).
+//! - Every connection verifies the peer's cluster id, node id and incarnation. With TLS, the peer's
+//!   certificate must be valid for that node. The exception is the call with which a node requests
+//!   its id, which needs a certificate that names no single node.
 //! - Start reading at [`RaftGroup`], then `log_store`, `machine`, `network`.
 
 mod bounds;

@@ -12,6 +12,8 @@
 //! - Must not know: sockets, protocols, how shards are opened.
 //! - Architecture invariant: a heartbeat is acknowledged only while a majority of the shard's
 //!   voters is reachable.
+//! - A classic member learns of a generation or an assignment only after it is saved. A command
+//!   that was checked against the classic members is applied only in the term of that check.
 //! - Start reading at [`Coordinator`], then [`Membership`].
 
 mod admin;

@@ -9,6 +9,8 @@
 //! - Tasks: `host` (opens and closes shards), `repair`, `scrub`, `clocks` and `catching-up`; per
 //!   open shard `compaction`, and while this node leads it `reconcile` (its partitions), `replicas`
 //!   (its members), `retention` (old records) and `arrivals` (partitions that move to it).
+//! - Other crates run their tasks for each open shard as a `ShardDuty`. `quipu-server` passes in
+//!   those of `groups` and `queues`, so this crate depends on neither.
 //! - Architecture invariant: a partition is closed only after the metadata group itself confirmed
 //!   that its topic is deleted.
 //! - Start reading at [`Hosting`], then `host.rs`.

@@ -11,6 +11,12 @@
 //! - Tasks: one controller task per node, which acts only while its node leads shard 0.
 //! - Invariants: [`state_machine`] and [`placement`] are pure; an image is never modified, only
 //!   replaced; a data directory belongs permanently to one node of one cluster.
+//! - Apply runs no regular expression and no schema library, because another release could come to
+//!   a different result. The proposer does that work, and apply checks only that its basis is
+//!   unchanged (`names.rs`, `schemas.rs`).
+//! - A producer resolves a topic alias before it enqueues a record, and a group's coordinator
+//!   resolves it in subscriptions. All other state therefore belongs to real topics.
+//! - A replica from before a rebuild of its node is never opened (`rebuild.rs`).
 //! - Start reading at [`state_machine`].
 
 mod addresses;

@@ -1,5 +1,5 @@
-//! The context that `hosting`, `groups` and `broker` share: this node's id, consensus, metadata,
-//! open shards and clock.
+//! The context that `hosting`, `groups`, `queues`, `streams` and `broker` share: this node's id,
+//! consensus, metadata, open shards and clock.
 //!
 //! It finds the shard and the leader of a partition, confirms that the local metadata is current,
 //! compares the clock with those of other nodes, and defines the calls between nodes.
@@ -8,6 +8,8 @@
 //! - Tasks: none. `hosting` runs [`Node::compare_clocks`].
 //! - Architecture invariants: only a leader that applied the first entry of its term serves; a
 //!   topic is reported as unknown only after the metadata group confirmed it.
+//! - No request of a client is routed to a topic that is being restored, except those of the
+//!   restore itself.
 //! - Start reading at [`Node`].
 
 pub mod calls;

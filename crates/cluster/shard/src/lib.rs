@@ -12,6 +12,9 @@
 //!   callers submitted them; the outcome of a command depends only on the command and the Raft log
 //!   before it; a dropped partition's directory is removed only after a durable checkpoint records
 //!   the drop; a snapshot has no visible effect until it has been received completely.
+//! - A partition that is being moved is visible in at most one shard.
+//! - If too few replicas are alive, a write is rejected before it is proposed. If a command was
+//!   proposed and its outcome is not known, the error has the effect `unknown`, never `none`.
 //! - Start reading at [`Shard::append`], then `bundler`, then `state_machine`.
 
 mod append;

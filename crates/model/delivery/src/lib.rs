@@ -8,6 +8,8 @@
 //! - Invariants: apply checks every precondition, so a command may be stale, repeated or
 //!   reordered; a record has at most one valid lock; a settled record never returns; the encoded
 //!   state is at most [`STATE_BYTES_MAX`].
+//! - `admission.rs` decides which records a queue delivers. It runs before a command is proposed,
+//!   on the partition's leader and in `quipu-test-broker`.
 //! - Start reading at [`Queues::apply`], then `queue.rs` and `entry.rs`.
 
 mod admission;

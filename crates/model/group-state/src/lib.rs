@@ -14,9 +14,12 @@
 //! - Architecture invariants: the outcome of a command depends only on the commands before it; a
 //!   partition has at most one owner; the epochs of a group name never decrease, even if the group
 //!   is deleted and re-created.
+//! - A partition is reassigned only after its owner has released it, left the group or timed out.
 //! - A position changes only when the partition's owner commits, or through a commit or reset while
-//!   the group has no members. A transaction passes the same check when it stages a position. It is deleted with its group or topic, or on request while no member
+//!   the group has no members. It is deleted with its group or topic, or on request while no member
 //!   subscribes to its topic.
+//! - A transaction passes the same check when it *stages* a position. The group keeps a staged
+//!   position apart until it receives the result of the transaction.
 //! - Start reading at [`Groups::apply`], then [`Group`].
 
 mod assignor;

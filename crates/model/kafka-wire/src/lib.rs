@@ -7,6 +7,7 @@
 //! - Invariant: a length is compared with the remaining input before anything is allocated, and a
 //!   decoded message uses at most [`EXPANSION_MAX`] times the memory of its frame, plus 4 KiB.
 //! - Invariant: record batches are not copied into or out of a frame, unless they are small.
+//! - Every advertised version is tested against an independent codec, the crate `kafka-protocol`.
 //!
 //! Source: <https://kafka.apache.org/protocol>; KIP-482 for flexible versions.
 

@@ -1,8 +1,10 @@
 //! Parses, compares and applies schemas in Avro, JSON Schema and Protobuf.
 //!
 //! The crate does no I/O and keeps no state. References are resolved only among the texts that the
-//! caller passes, never by URL or file name. Schemas and values may be hostile: [`limits`] bounds the
-//! time, memory and stack of every call.
+//! caller passes, never by URL or file name. Schemas and values may be hostile: [`limits`] bounds
+//! the time, memory and stack of every call, so that no caller depends on a deadline.
+//!
+//! No other crate uses the schema libraries at run time. This one must not know subjects or ids.
 //!
 //! ```
 //! use quipu_schema::{Direction, Format, Policy, Schema, compare};

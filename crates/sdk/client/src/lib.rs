@@ -22,6 +22,12 @@
 
 #![warn(missing_docs)]
 
+// For maintainers:
+// - All tasks run on the application's runtime, except the heartbeats and commits of consumers,
+//   which have one thread per process (`tasks.rs`).
+// - `quipu-failpoint` is a dependency only with the feature `sim`, with which the simulator injects
+//   known defects and checks that it detects them.
+
 mod address;
 mod admin;
 mod backoff;

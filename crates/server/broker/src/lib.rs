@@ -6,11 +6,18 @@
 //! caller, which checks their permissions.
 //!
 //! - Must not know: sockets, gRPC, Kafka's wire format. It accepts and returns plain values.
-//! - Tasks: `stand-ins`, `isolation`, `rates`, `erasure`, and those of the audit log. At most two threads
-//!   compile and compare schemas.
+//! - Tasks: `stand-ins`, `isolation`, `rates`, `erasure`, and those of the audit log. At most two
+//!   threads compile and compare schemas.
 //! - Architecture invariants: the batches of one request reach their shards in the order in which
 //!   the caller submitted them; a leader serves requests only after it has applied the first entry
 //!   of its term.
+//! - The bytes of a batch normally reach the journal, the segment and the consumer as the client
+//!   sent them. Apply sets only the base offset and the leader epoch, which the checksum does not
+//!   cover. If a topic has the setting `compression`, the leader compresses a batch before it
+//!   proposes it.
+//! - An operation that changes the cluster runs inside `Caller::audited`. If the node keeps an
+//!   audit log, the operation returns only after its record is flushed.
+//! - An erasure never stores or logs the keys that it erases.
 //! - Start reading at [`Caller`], then [`produce`], then [`fetch`].
 
 mod admin_error;

@@ -9,6 +9,10 @@
 //!   health.
 //! - Architecture invariants: the requests of a produce stream reach the broker in arrival order;
 //!   memory is reserved before a request is processed and released when its response is ready.
+//! - Both front ends share TLS, logins, permissions and one memory budget. Only one Kafka request
+//!   of up to 64 KiB per connection needs no reservation. A connection is not read while its
+//!   request waits for memory, which slows the client down.
+//! - Each protocol assigns its wire codes in its `error_map.rs`.
 //! - Start reading at [`grpc`] or [`kafka`].
 
 #![recursion_limit = "256"]

@@ -6,6 +6,8 @@
 //! - Tasks: none. The broker runs the loops that fetch keys and move audit records.
 //! - Architecture invariants: signature checks use at most one thread; a remembered JWT counts only
 //!   while its issuer and its keys are unchanged; only flushed audit records leave the node.
+//! - A request waits for its quota before it reserves shared memory. Requests that keep a consumer
+//!   in its group never wait.
 //! - Start reading at [`jwts`], then [`quotas`], then [`audit::Recorder`].
 
 pub mod audit;

@@ -1,4 +1,4 @@
-//! File access. This is the only crate that uses files directly.
+//! File access. The journal, the segments and the shards reach files only through this crate.
 //!
 //! All durable data goes through a [`Disk`] that is passed as a parameter. It is either the
 //! machine's file system ([`real()`]) or an in-memory one that deliberately loses data, tears

@@ -11,7 +11,8 @@
 //! 1. Under [`FlushPolicy::Always`], an operation whose callback reported `Ok` survives any crash,
 //!    and nothing that was never appended is recovered. The recovered frames are a prefix of the
 //!    frames in enqueue order.
-//! 2. After the first failed write or flush, nothing is written and no callback reports `Ok`.
+//! 2. After the first failed write or flush, nothing is written and no callback reports `Ok`. The
+//!    operation is never retried, and the node must stop.
 //! 3. Damage to durable data results in an error that names its position, never in a shorter log.
 //! 4. A file is recycled only after the records that emptied it are durable. It gets a new number,
 //!    which its frames carry.

@@ -9,6 +9,9 @@
 //! - Invariants: the results of [`Partition::apply_append`] and [`Partition::apply_trim`] depend
 //!   only on what was applied before: no clock, no randomness, no hash order. Readers never wait
 //!   for apply, and never see offsets at or above the published high watermark.
+//! - A transactional batch is stored only while its transaction is enlisted. Every reader except
+//!   Kafka's `read_uncommitted` uses `reader/committed.rs`, which hides open and aborted
+//!   transactions.
 //! - Order of durability: [`Partition::checkpoint`] → the owner stores it durably →
 //!   [`Partition::checkpoint_is_durable`] deletes the trimmed segments.
 //! - Start reading at [`Partition`], then `producers.rs`.

@@ -11,6 +11,8 @@
 //!   ones; every byte that is returned was verified against its checksum, the preceding offset and
 //!   the leader epoch it was stored under; corruption is reported with file and position, never
 //!   skipped; indexes are derived and can be rebuilt; an empty log has no file and no directory.
+//! - A log holds only committed batches. A partition that moves to another shard on the same node
+//!   shares its sealed files through hard links, so erasure also replaces a file as a whole.
 //! - Order of durability: [`SegmentLog::flush`] → the log's owner (its shard) stores the returned
 //!   [`LogEnd`] durably in a checkpoint → [`SegmentLog::trim`] removes what that checkpoint no
 //!   longer needs.
