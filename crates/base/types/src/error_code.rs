@@ -187,6 +187,15 @@ error_codes! {
     Internal = 9001, "INTERNAL", "An internal error, which is a bug; please report it with the node's log.";
 }
 
+impl ErrorCode {
+    /// Whether the node could not serve the request because of where or when it arrived, such as
+    /// `NOT_LEADER`. These codes have the numbers from 2001 to 2999.
+    #[must_use]
+    pub const fn is_routing(self) -> bool {
+        matches!(self.number(), 2001..=2999)
+    }
+}
+
 impl fmt::Display for ErrorCode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "QP{:04}", self.number())

@@ -249,7 +249,6 @@ impl Error {
         match self {
             Self::Connect(_) | Self::Transport(_) | Self::Timeout(_) => true,
             Self::Server(error) => error.code.is_some_and(|code| {
-                let is_routing = (2001..3000).contains(&code.number());
                 let is_temporary = matches!(
                     code,
                     ErrorCode::NotEnoughReplicas
@@ -261,7 +260,7 @@ impl Error {
                 let awaits_token =
                     matches!(code, ErrorCode::Unauthenticated | ErrorCode::CredentialExpired)
                         && error.retry != Retry::Never;
-                is_routing || is_temporary || awaits_token
+                code.is_routing() || is_temporary || awaits_token
             }),
             Self::OffsetOutOfRange(_)
             | Self::NoPosition(_)

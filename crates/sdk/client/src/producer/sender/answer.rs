@@ -196,7 +196,7 @@ impl Sender {
                 // two others. A node with a full disk transfers its leaderships. A leader that
                 // cannot reach a quorum may have been replaced without knowing it.
                 let may_move = |code: ErrorCode| {
-                    (2001..3000).contains(&code.number())
+                    code.is_routing()
                         || matches!(code, ErrorCode::StorageFull | ErrorCode::NotEnoughReplicas)
                 };
                 if code.is_some_and(may_move) {
