@@ -157,6 +157,7 @@ impl Shared {
         let mut is_unknown = false;
         let mut last: Option<Error> = None;
         let mut older = BTreeSet::new();
+
         loop {
             attempts += 1;
             let mut called = None;
@@ -180,6 +181,7 @@ impl Shared {
                 Ok(answer) => return Ok(answer),
                 Err(error) => error,
             };
+
             is_unknown |= error.effect() == Effect::Unknown;
             // The rejection of a retry says nothing about the effect of the earlier attempts.
             let error = if is_unknown { error.with_unknown_effect() } else { error };
@@ -220,6 +222,7 @@ impl Shared {
                     backoff::pause(attempts, pause)
                 }
             };
+
             if Instant::now() + pause >= deadline {
                 let effect = if is_unknown { Effect::Unknown } else { Effect::None };
                 return Err(call.timed_out(begun, attempts, effect, Some(error)));

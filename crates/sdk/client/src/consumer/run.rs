@@ -116,6 +116,7 @@ impl Consumer {
         let mut stop = std::pin::pin!(stop);
         let mut prune = tokio::time::interval(PRUNE_INTERVAL);
         prune.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
         loop {
             if end.is_some() {
                 is_ending();
@@ -128,6 +129,7 @@ impl Consumer {
             if end.is_some() && running.is_empty() {
                 break;
             }
+
             let has_begun_all = running.len() >= IN_PROGRESS_MAX * self.config.concurrency;
             let has_room = end.is_none() && !has_begun_all && waiting.has_room();
             // Take a message only if a permit is free. The exception is a member that holds no
@@ -135,6 +137,7 @@ impl Consumer {
             // must still be read from the stream.
             let takes = has_room
                 && (table.handler_permits.available_permits() > 0 || table.holds_nothing());
+
             let is_late = tokio::time::sleep_until(until.unwrap_or_else(Instant::now));
             // After a pause of the process, no handler may start before the membership is confirmed.
             let is_running = !running.is_empty();
@@ -142,6 +145,7 @@ impl Consumer {
                 ready!(table.lease.poll_unexpired(context));
                 running.poll_next_unpin(context)
             });
+
             tokio::select! {
                 biased;
                 _ = &mut stop, if end.is_none() => end = Some(Ok(())),
