@@ -1,4 +1,4 @@
-//! `quipu local`, and `quipu cluster rolling-restart` on clusters that it created.
+//! `quipu local`, and rolling restarts of the clusters that it creates.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -19,7 +19,7 @@ use crate::load::paced;
 const TOPIC: &str = "permits";
 const DELIVERY_WAIT: Duration = Duration::from_secs(60);
 /// Timeout for the cluster to become healthy. It is shorter than the time after which a drain
-/// expires, so a drain that is never ended explicitly fails the test.
+/// expires, so a drain that the restart does not end fails the test.
 const WELL_WAIT: Duration = Duration::from_secs(60);
 
 /// A local cluster. [`Self::end`] stops it gracefully; dropping it stops it forcibly.
@@ -97,9 +97,27 @@ impl Local {
         Ok(shown)
     }
 
-    async fn rolling_restart(&mut self, flags: &[&str]) -> Result<Ended> {
-        let args = [&["cluster", "rolling-restart", "--dir", "c"][..], flags].concat();
-        self.operator.run(&args).await
+    /// Runs `quipu local start`, whether or not the node comes up.
+    async fn start(&mut self, node: &str) -> Result<Ended> {
+        let started = self.operator.run(&["local", "start", node, "--dir", "c"]).await?;
+        self.note_pids().await?;
+        Ok(started)
+    }
+
+    async fn drain_and_stop(&self, node: &str) -> Result<()> {
+        let drain = ["node", "drain", node, "--until-restart", "--wait-until-safe"];
+        self.operator.run(&drain).await?.good()?;
+        self.operator.run(&["local", "stop", node, "--dir", "c"]).await?.good()?;
+        Ok(())
+    }
+
+    /// Restarts the nodes one at a time, with the commands of `docs/how-to/upgrade.md`.
+    async fn restart(&mut self, nodes: &[&str]) -> Result<()> {
+        for node in nodes {
+            self.drain_and_stop(node).await?;
+            self.start(node).await?.good()?;
+        }
+        Ok(())
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -161,24 +179,18 @@ async fn every_node_is_restarted_under_load_and_nothing_is_lost() -> Result<()> 
     let before = local.note_pids().await?;
     let client = local.client().await?;
     let load = Load::start(&client).await?;
-    let ended = local.rolling_restart(&[]).await?;
+
+    local.restart(&["1", "2", "3"]).await?;
     let after = local.note_pids().await?;
-    ensure!(ended.code == Some(0), "{ended:?}");
     for node in [1, 2, 3] {
-        ensure!(before[&node] != after[&node], "node {node} was not restarted: {ended:?}");
-        let back = format!("[{node}/3] node {node}: back");
-        ensure!(ended.stderr.contains(&back), "{ended:?}");
+        ensure!(before[&node] != after[&node], "node {node} was not restarted");
     }
     is_well(&client).await?;
-    ensure!(
-        !local.path("rolling-restart.json").exists(),
-        "the restart's state file must be removed"
-    );
     load.end(&client).await?;
+
     // Restart only the named node.
-    let ended = local.rolling_restart(&["--node", "2"]).await?;
+    local.restart(&["2"]).await?;
     let last = local.note_pids().await?;
-    ensure!(ended.code == Some(0), "{ended:?}");
     let changed: Vec<&u64> = after.keys().filter(|node| after[node] != last[node]).collect();
     ensure!(changed == [&2], "{changed:?}");
     local.end().await
@@ -208,9 +220,7 @@ async fn a_node_that_was_added_is_there_once_the_command_says_so() -> Result<()>
     let log = std::fs::read_to_string(local.path("node-4/log"))?;
     ensure!(log.contains("clients are no longer accepted"), "{stopped:?}");
     let taken = std::net::TcpListener::bind(before[3].as_str());
-    let started = local.operator.run(&["local", "start", "4", "--dir", "c"]).await?;
-    local.note_pids().await?;
-    started.good()?;
+    local.start("4").await?.good()?;
     let after = local.kafka_addresses().await?;
     ensure!(taken.is_err() || after[3] != before[3], "{after:?}");
     local.end().await
@@ -229,15 +239,13 @@ async fn a_decommissioned_node_is_not_started_again() -> Result<()> {
     .await?;
     let rows = local.rows().await?;
     ensure!(rows[3]["state"] == "removed", "{rows:?}");
-    let started = local.operator.run(&["local", "start", "4", "--dir", "c"]).await?;
+    let started = local.start("4").await?;
     ensure!(started.stderr.contains("was removed") && started.good().is_err());
     local.operator.run(&["local", "down", "--dir", "c"]).await?.good()?;
     let up = local.operator.run(&["local", "up", "--nodes", "4", "--dir", "c"]).await?;
     local.note_pids().await?;
     up.good()?;
-    let restarted = local.rolling_restart(&[]).await?;
-    local.note_pids().await?;
-    ensure!(restarted.good()?.stderr.contains("[3/3] node 3: back"), "three nodes remain");
+    local.restart(&["1", "2", "3"]).await?;
     let rows = local.rows().await?;
     ensure!(rows[3]["state"] == "removed", "{rows:?}");
     local.end().await
@@ -245,34 +253,31 @@ async fn a_decommissioned_node_is_not_started_again() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long: half a minute"]
-async fn it_stops_at_a_node_that_does_not_come_back_and_continues_when_called_again() -> Result<()>
-{
+async fn a_node_that_does_not_start_is_reported_and_blocks_the_next_drain() -> Result<()> {
     let mut local = Local::up("3").await?;
     let before = local.note_pids().await?;
     let config = local.path("node-2/quipu.toml");
     let good = std::fs::read_to_string(&config)?;
+
+    local.drain_and_stop("2").await?;
     std::fs::write(&config, format!("{good}\n[nonsense]\nkey = 1\n"))?;
-    let ended = local.rolling_restart(&[]).await?;
+    let ended = local.start("2").await?;
     let middle = local.note_pids().await?;
     ensure!(ended.code == Some(1), "{ended:?}");
-    ensure!(ended.stderr.contains("error: node 2: its process exited"), "{ended:?}");
     ensure!(
         ended.stderr.contains("nonsense"),
         "the error must include the end of the node's log: {ended:?}"
     );
-    ensure!(ended.stderr.contains("nodes 2, 3 remain"), "{ended:?}");
-    ensure!(middle[&1] != before[&1] && middle[&3] == before[&3], "{before:?} {middle:?}");
+    ensure!(middle[&1] == before[&1] && middle[&3] == before[&3], "{before:?} {middle:?}");
     ensure!(!middle.contains_key(&2), "{middle:?}");
-    // The command refuses to restart another node while one is down.
-    let other = local.rolling_restart(&["--node", "3", "--timeout", "60s"]).await?;
-    ensure!(other.code == Some(1), "{other:?}");
-    ensure!(other.stderr.contains("node 2 is not running"), "{other:?}");
+
+    let other = local.operator.run(&["node", "drain", "3", "--until-restart"]).await?;
+    ensure!(other.code == Some(1) && other.stderr.contains("--wait-until-safe"), "{other:?}");
+
     std::fs::write(&config, good)?;
-    let ended = local.rolling_restart(&[]).await?;
+    local.start("2").await?.good()?;
+    local.restart(&["3"]).await?;
     let after = local.note_pids().await?;
-    ensure!(ended.code == Some(0), "{ended:?}");
-    ensure!(ended.stderr.contains("resuming with node 2"), "{ended:?}");
-    ensure!(after[&1] == middle[&1], "node 1 must not be restarted twice");
     ensure!(after[&3] != middle[&3] && after.contains_key(&2), "{middle:?} {after:?}");
     is_well(&local.client().await?).await?;
     local.end().await

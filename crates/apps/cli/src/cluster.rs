@@ -12,19 +12,15 @@ mod upgrade;
 
 pub(crate) use apply::read;
 
-use crate::args::{ClusterVerb, Format, Global, RollingArgs};
+use crate::args::{ClusterVerb, Format, Global};
 use crate::confirm::confirm;
 use crate::output::optional;
 use crate::{connect, output, waiting};
-use futures::future::LocalBoxFuture;
 use quipu_client::{Admin, ClusterDescription, ReplicaMove};
 use quipu_insight::doctor::builds::{self, Builds};
 
-/// Restarts the nodes of a cluster on this machine, one at a time.
-pub type RollingRestart = fn(&RollingArgs) -> LocalBoxFuture<'_, anyhow::Result<()>>;
-
 /// Runs the subcommand.
-pub fn run(global: &Global, verb: ClusterVerb, restart: RollingRestart) -> anyhow::Result<()> {
+pub fn run(global: &Global, verb: ClusterVerb) -> anyhow::Result<()> {
     let admin = async || anyhow::Ok(connect::client(global).await?.admin());
     connect::block_on(async {
         match verb {
@@ -47,7 +43,6 @@ pub fn run(global: &Global, verb: ClusterVerb, restart: RollingRestart) -> anyho
             ClusterVerb::Apply(args) => apply::apply(global, &admin().await?, &args).await,
             ClusterVerb::TopicNameRule(verb) => name_rule::run(global, &admin().await?, verb).await,
             ClusterVerb::Upgrade(verb) => upgrade::run(global, &admin().await?, verb).await,
-            ClusterVerb::RollingRestart(args) => restart(&args).await,
         }
     })
 }

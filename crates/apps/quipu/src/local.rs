@@ -4,7 +4,6 @@ mod layout;
 mod ports;
 mod process;
 mod removed;
-mod rolling;
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -18,7 +17,6 @@ pub(crate) use ports::{console_line, kafka_login_hint};
 use quipu_cli::args::{Format, Global, LOCAL_DIR, LocalNode, LocalVerb, quoted};
 use quipu_cli::exit::{CONFLICT, Failure, NOT_FOUND};
 use quipu_cli::{connect, context, output};
-pub(crate) use rolling::restart as rolling_restart;
 
 /// How long a node may take to become ready.
 const READY_WAIT: Duration = Duration::from_secs(60);
@@ -345,7 +343,7 @@ fn start(args: &LocalNode) -> anyhow::Result<()> {
     let layout = existing(&args.dir)?;
     connect::block_on(removed::record(&layout))?;
     one(args, process::start)?;
-    let away = layout.members().find(|node| !process::is_running(node));
+    let away = layout.members().find(|node| node.id != args.node && !process::is_running(node));
     match away {
         None => wait_ready(&layout),
         Some(away) => {
@@ -381,6 +379,17 @@ mod tests {
         let home = tempfile::tempdir().unwrap();
         let layout = Layout::create(home.path(), 1, None, false, &[]).unwrap();
         assert_eq!(check_health(&layout, &[1]).unwrap_err().to_string(), "a node exited");
+    }
+
+    #[test]
+    fn a_removed_node_is_not_started() {
+        let home = tempfile::tempdir().unwrap();
+        let layout = Layout::create(home.path(), 3, None, false, &[]).unwrap();
+        std::fs::write(layout.nodes[1].removed_file(), "").unwrap();
+
+        assert_eq!(Vec::from_iter(layout.members().map(|node| node.id)), [1, 3]);
+        let refused = process::start(&layout.nodes[1]).unwrap_err();
+        assert!(refused.to_string().contains("was removed"), "{refused}");
     }
 
     #[test]

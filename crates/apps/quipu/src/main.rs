@@ -78,9 +78,7 @@ fn run(invocation: Invocation) -> ExitCode {
         Command::Outbox(verb) => quipu_cli::outbox::run(&global, verb),
         Command::Rules(verb) => quipu_cli::rules::run(&global, verb),
         Command::Sink(verb) => quipu_cli::sink::run(&global, verb),
-        Command::Cluster(verb) => {
-            cluster::run(&global, verb, |it| Box::pin(local::rolling_restart(it)))
-        }
+        Command::Cluster(verb) => cluster::run(&global, verb),
         Command::Doctor(args) => doctor::run(&global, &args, data_dir::examine),
         Command::Recover(args) => recover::run(&global, &args),
         Command::Top(args) => top::run(&global, &args),

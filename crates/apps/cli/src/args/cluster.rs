@@ -72,11 +72,6 @@ pub enum ClusterVerb {
     /// Shows the progress of an upgrade, and finalizes it.
     #[command(subcommand)]
     Upgrade(UpgradeVerb),
-    /// Restarts the nodes of a local cluster one at a time, without downtime.
-    #[command(after_help = "If the command is interrupted, running it again resumes where it \
-         stopped.\n\nExamples:\n  quipu cluster rolling-restart\n  quipu cluster rolling-restart \
-         --node 2 --node 3")]
-    RollingRestart(RollingArgs),
 }
 
 /// `quipu cluster scale`.
@@ -184,21 +179,4 @@ pub struct FinalizeArgs {
     /// Do not ask for confirmation.
     #[arg(long, short)]
     pub yes: bool,
-}
-
-/// `quipu cluster rolling-restart`.
-#[derive(Debug, Args)]
-pub struct RollingArgs {
-    /// Directory of the local cluster.
-    #[arg(long, default_value = super::LOCAL_DIR, value_name = "DIR")]
-    pub dir: PathBuf,
-    /// Only this node; may be repeated.
-    #[arg(long = "node", value_name = "ID", value_delimiter = ',')]
-    pub nodes: Vec<u64>,
-    /// Start again from the first node instead of resuming.
-    #[arg(long, conflicts_with = "nodes")]
-    pub start_over: bool,
-    /// Timeout for each step of restarting a node.
-    #[arg(long, default_value = "2m", value_name = "DURATION")]
-    pub timeout: String,
 }

@@ -20,12 +20,11 @@ pub(super) const CONNECTION_FLAGS: [&str; 8] = [
 ];
 
 /// Commands that use no cluster, or that find theirs in a directory or in a node's settings.
-pub(super) const WITHOUT_CONNECTION: [&str; 23] = [
+pub(super) const WITHOUT_CONNECTION: [&str; 22] = [
     "backup list",
     "backup prune",
     "backup verify",
     "cert",
-    "cluster rolling-restart",
     "completion",
     "config",
     "context list",
@@ -123,7 +122,7 @@ mod tests {
             ("replay fees --group g", "unexpected argument '--group'"),
             ("bench --topic fees -p 3", "cannot be used with"),
             ("--context prod local down --dir t", "--context has no effect on `quipu local`"),
-            ("cluster rolling-restart --servers a:1", "--servers has no effect"),
+            ("context list --servers a:1", "--servers has no effect"),
             ("doctor --dir d --token-file t", "--token-file has no effect on `quipu doctor --dir`"),
             ("node health --local --servers a:1", "--servers has no effect"),
             ("node drain 2 --config quipu.toml", "--config has no effect on `quipu node drain`"),
