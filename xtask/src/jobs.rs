@@ -23,8 +23,6 @@ const FAILED: &str = ", failed";
 
 /// The start of the test harness's last line, if no test failed.
 const HARNESS_SUCCESS: &str = "\ntest result: ok. ";
-/// The start of the line with which a suite in Python reports a failed test.
-const PYTHON_FAILURE: &str = "FAIL  ";
 
 /// One row of a report.
 #[derive(Clone, Debug)]
@@ -116,8 +114,8 @@ impl Job {
         };
 
         // A suite in Python starts from its beginning, and might then pass.
-        let has_failed_before = matches!(self, Self::Python(_))
-            && self.log(run).lines().any(|line| line.starts_with(PYTHON_FAILURE));
+        let has_failed_before =
+            matches!(self, Self::Python(_)) && self.log(run).lines().any(is_python_failure);
         let has_succeeded = match self.command(run, &earlier)? {
             _ if has_failed_before => false,
             Some(command) => self.execute(command, run, &mut log)?,
@@ -206,6 +204,15 @@ impl Job {
         let words = name.split(|it: char| !it.is_ascii_alphanumeric()).filter(|it| !it.is_empty());
         run.dir.join(format!("{}.{extension}", Vec::from_iter(words).join("-")))
     }
+}
+
+/// Whether a line reports a failed test, in the form of `suite_outcome.py` or of `pytest --verbose`.
+fn is_python_failure(line: &str) -> bool {
+    if line.starts_with("FAIL  ") {
+        return true;
+    }
+    let Some((_, test)) = line.split_once(".py::") else { return false };
+    test.contains(" FAILED") || test.contains(" ERROR")
 }
 
 struct Log {

@@ -37,5 +37,5 @@ with outcome.attempt(), tempfile.TemporaryDirectory() as scratch:
     assert run(python, "pip", "install", "--quiet", f"--constraint={REQUIREMENTS}", wheel, path="") == 0
     assert run(python, "ruff", "format", "--check", "--no-cache", path=tools) == 0
     assert run(python, "mypy", "--strict", f"--cache-dir={install.CACHE}/mypy", "src", path=tools) == 0
-    outcome.run_pytest(lambda report: run(python, "pytest", report, *sys.argv[1:], path=tools))
+    outcome.run_pytest(lambda report: run(python, "pytest", "--verbose", report, *sys.argv[1:], path=tools))
 sys.exit(outcome.close())
