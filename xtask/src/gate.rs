@@ -36,7 +36,7 @@ pub(crate) fn head() -> Result<String> {
 /// Runs a program in a fresh clone of a commit. Only one such clone exists at a time.
 pub(crate) fn in_clone(commit: &str, program: &str, args: &[&str]) -> Result<ExitStatus> {
     let lock = run::cache_dir().join("clone.lock");
-    let _lock = run::lock(&lock, "another run of the gate or the long set")?;
+    let lock = run::lock(&lock, "another run of the gate or the long set")?;
     let clone = run::cache_dir().join("clone");
     // An interrupted run leaves its clone behind.
     run::remove_dir(&clone)?;
@@ -49,6 +49,8 @@ pub(crate) fn in_clone(commit: &str, program: &str, args: &[&str]) -> Result<Exi
 
     let mut command = Command::new(program);
     command.args(args).current_dir(&clone).env("CI", "true");
+    // The program then holds the lock too, so its clone stays if only this process is killed.
+    command.stdin(lock.try_clone()?);
     // The variables that cargo set for this program refer to this checkout, not to the clone.
     command.env_remove("CARGO_MANIFEST_DIR");
     if !rocksdb::is_chosen() {
