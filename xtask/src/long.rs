@@ -95,7 +95,11 @@ pub(crate) fn test_here(results: &Path, args: &[&str]) -> Result<()> {
         if expected_time(&status.results, part) > left {
             continue;
         }
-        let row = run_part(part, key)?;
+        let mut row = run_part(part, key)?;
+        // A row from a machine whose clock was ahead must not hide this one.
+        if let Some(newest) = status.results.of(part.name).next() {
+            row.date = row.date.max(newest.date.clone());
+        }
         row.append_to(results)?;
         std::fs::remove_file(unfinished_mark(part, key))?;
         left = left.saturating_sub(Duration::from_secs(row.seconds));

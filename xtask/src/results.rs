@@ -59,9 +59,12 @@ impl Row {
 
         let opened = File::options().create(true).append(true).open(path);
         let mut file = opened.with_context(|| format!("open {}", path.display()))?;
-        if file.metadata()?.len() == 0 {
-            writeln!(file, "{HEADER}")?;
+        match fs::read(path)?.last() {
+            None => writeln!(file, "{HEADER}")?,
+            Some(b'\n') => {}
+            Some(_) => writeln!(file)?,
         }
+
         let line = format!("{part}\t{key}\t{commit}\t{date}\t{seconds}\t{result}\t{note}\n");
         Ok(file.write_all(line.as_bytes())?)
     }
@@ -134,6 +137,17 @@ pub(crate) mod tests {
 
         let expected = [Row { note: "one two".to_owned(), ..older }, newer];
         assert_eq!(Results::read(&path).unwrap().0, expected);
+    }
+
+    #[test]
+    fn a_row_gets_its_own_line_although_an_editor_has_removed_the_last_newline() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("results.tsv");
+        fs::write(&path, HEADER).unwrap();
+
+        let row = row("seeds", "a", 1, Outcome::Passed);
+        row.append_to(&path).unwrap();
+        assert_eq!(Results::read(&path).unwrap().0, [row]);
     }
 
     #[test]
