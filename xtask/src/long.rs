@@ -88,7 +88,9 @@ pub(crate) fn test_here(results: &Path, args: &[&str]) -> Result<()> {
     let choice = Choice::parse(args)?;
     let status = Status::read(results)?;
     let mut left = if let Choice::Fitting(time) = choice { time } else { Duration::MAX };
-    let queue = queue(&status, &choice, |part, key| unfinished_mark(part, key).exists());
+    let is_interrupted =
+        |part: &Part, key: &Key| unfinished_mark(part, key).is_ok_and(|mark| mark.exists());
+    let queue = queue(&status, &choice, is_interrupted);
 
     let mut outcomes = Vec::new();
     for (part, key) in &queue {
@@ -101,7 +103,7 @@ pub(crate) fn test_here(results: &Path, args: &[&str]) -> Result<()> {
             row.date = row.date.max(newest.date.clone());
         }
         row.append_to(results)?;
-        std::fs::remove_file(unfinished_mark(part, key))?;
+        std::fs::remove_file(unfinished_mark(part, key)?)?;
         left = left.saturating_sub(Duration::from_secs(row.seconds));
         outcomes.push(row.outcome);
     }
@@ -150,9 +152,10 @@ fn expected_time(results: &Results, part: &Part) -> Duration {
 
 fn run_part(part: &Part, key: &Key) -> Result<Row> {
     run::say(&format!("\npart {} ({key}): {}", part.name, part.about));
-    if !unfinished_mark(part, key).exists() {
+    let mark = unfinished_mark(part, key)?;
+    if !mark.exists() {
         run::empty_dir(&logs(part))?;
-        std::fs::write(unfinished_mark(part, key), "")?;
+        std::fs::write(mark, "")?;
     }
 
     let dir = run::in_target_dir(&logs(part));
@@ -198,9 +201,11 @@ fn logs(part: &Part) -> String {
     format!("tests/{}", part.name)
 }
 
-/// A file that exists until a run has its row. A later run on the same inputs continues from the logs.
-fn unfinished_mark(part: &Part, key: &Key) -> PathBuf {
-    run::in_target_dir(&logs(part)).join(format!("unfinished-{key}"))
+/// A file that exists until a run has its row. A later run with the same inputs and seed continues
+/// from the logs.
+fn unfinished_mark(part: &Part, key: &Key) -> Result<PathBuf> {
+    let name = format!("unfinished-{key}-{}", key.seed()?);
+    Ok(run::in_target_dir(&logs(part)).join(name))
 }
 
 #[cfg(test)]
