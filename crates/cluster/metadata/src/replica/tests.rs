@@ -72,18 +72,20 @@ impl Bench {
     }
 }
 
-/// Copies a directory that RocksDB is still using, as a crash would leave it. Files may be created
-/// or deleted during the copy, so a copy is accepted only if the set of files did not change.
+/// Copies a directory that RocksDB is still using, as a crash would leave it. A compaction may create,
+/// extend and delete files during the copy, so a copy is accepted only if no name or size changed.
 fn copy_at_one_moment(dir: &std::path::Path) -> tempfile::TempDir {
     let files = || {
-        let name = |entry: std::io::Result<std::fs::DirEntry>| entry.unwrap().file_name();
-        std::fs::read_dir(dir).unwrap().map(name).collect::<BTreeSet<_>>()
+        let entries = std::fs::read_dir(dir).unwrap().map(Result::unwrap);
+        let sized = entries.map(|it| (it.file_name(), it.metadata().ok().map(|file| file.len())));
+        sized.collect::<BTreeSet<_>>()
     };
     loop {
         let copy = tempfile::tempdir().unwrap();
         let before = files();
-        let copied =
-            before.iter().all(|name| std::fs::copy(dir.join(name), copy.path().join(name)).is_ok());
+        let copied = before
+            .iter()
+            .all(|(name, _)| std::fs::copy(dir.join(name), copy.path().join(name)).is_ok());
         if copied && files() == before {
             return copy;
         }
