@@ -1,4 +1,4 @@
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::io::ErrorKind;
 
@@ -19,21 +19,24 @@ fn put(store: &Store, key: &Key, value: &'static str) {
 }
 
 /// Copies the files as the next process would find them if this process were killed now. The store
-/// removes old files in the background, so the copy is retried if a file was removed while it ran.
+/// compacts its files in the background, so the copy is retried if a name or size changed meanwhile.
 fn after_kill(dir: &Path) -> tempfile::TempDir {
     loop {
-        let (copy, before) = (tempfile::tempdir().unwrap(), names(dir));
+        let copy = tempfile::tempdir().unwrap();
+        let before = sizes(dir);
         let copy_one = |name: &OsString| std::fs::copy(dir.join(name), copy.path().join(name));
-        match before.iter().try_for_each(|name| copy_one(name).map(drop)) {
-            Ok(()) if names(dir) == before => return copy,
+        match before.keys().try_for_each(|name| copy_one(name).map(drop)) {
+            Ok(()) if sizes(dir) == before => return copy,
             Ok(()) => {}
             Err(error) => assert_eq!(error.kind(), ErrorKind::NotFound, "{error}"),
         }
     }
 }
 
-fn names(dir: &Path) -> BTreeSet<OsString> {
-    std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().file_name()).collect()
+/// The size of each file, or `None` if it has just been removed.
+fn sizes(dir: &Path) -> BTreeMap<OsString, Option<u64>> {
+    let entries = std::fs::read_dir(dir).unwrap().map(Result::unwrap);
+    entries.map(|it| (it.file_name(), it.metadata().ok().map(|file| file.len()))).collect()
 }
 
 #[test]
