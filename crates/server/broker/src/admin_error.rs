@@ -7,7 +7,7 @@ use quipu_types::queue::QueueError;
 use quipu_types::{InvalidTopicName, OperationError, TopicName, limits};
 
 use crate::error::RETRY_LATER;
-use crate::quorum::{Isolation, LostMajority, TargetDown};
+use crate::health::{Isolation, LostMajority, TargetDown};
 use crate::topics::LookupError;
 
 /// The reason why a change of the metadata failed or has an unknown outcome.

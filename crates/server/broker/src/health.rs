@@ -1,4 +1,10 @@
-//! Health checks for this node and the cluster, with a description of each problem.
+//! The health of this node and of the cluster.
+//!
+//! This file collects the problems. `quorum` decides which shards have a majority, and `stopping`
+//! decides whether they would keep it if a node stopped.
+
+mod quorum;
+mod stopping;
 
 use std::collections::BTreeMap;
 
@@ -12,7 +18,8 @@ use quipu_types::marker::problem::{
 };
 use quipu_types::{NodeId, ShardId};
 
-use crate::quorum::Isolation;
+pub use self::quorum::{Isolation, LostMajority, TargetDown};
+pub(crate) use self::stopping::serve_peers;
 use crate::{Broker, metrics};
 
 /// The inputs to the cluster health check, as this node sees them at one moment.

@@ -11,7 +11,7 @@ use quipu_runtime::Deadline;
 use quipu_types::{FormatLevel, NodeId, OperationError, ShardId};
 
 use crate::Broker;
-use crate::quorum::{Isolation, LostMajority, TargetDown};
+use crate::health::{Isolation, LostMajority, TargetDown};
 
 /// The maximum drain duration: longer than any maintenance, but short enough that a forgotten drain
 /// ends.

@@ -80,7 +80,7 @@ impl Broker {
 
         let broker = Self { node, inner };
         crate::audit::serve_peers(&broker);
-        crate::stopping::serve_peers(&broker);
+        crate::health::serve_peers(&broker);
         crate::erasure::task::start(&broker);
         broker.node.tasks.spawn("stand-ins", OnExit::StopNode, stand_ins::run(broker.clone()));
         broker.node.tasks.spawn("rates", OnExit::StopNode, crate::summary::run(broker.clone()));

@@ -9,7 +9,7 @@ use quipu_runtime::Deadline;
 use quipu_types::{PartitionIndex, ShardId};
 
 use super::TopicDescription;
-use crate::quorum::TargetDown;
+use crate::health::TargetDown;
 use crate::{AdminError, Broker};
 
 /// A request to move partitions of a topic.

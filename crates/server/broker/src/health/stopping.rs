@@ -131,6 +131,8 @@ impl Reports {
     }
 
     /// Adds to `verdict` what a stop of `node` means for writes that need `required` of `voters`.
+    ///
+    /// `voters` comes from another node, so it may be any list. `required` may exceed its length.
     fn judge(
         &self,
         verdict: &mut Verdict,
@@ -138,6 +140,16 @@ impl Reports {
         (shard, voters): (ShardId, &Voters),
         required: usize,
     ) {
+        assert!(required > voters.len() / 2, "a write needs at least a majority");
+        assert!(
+            self.silent.iter().all(|silent| !self.of.contains_key(silent)),
+            "a node that sent a report is not silent"
+        );
+        assert!(
+            verdict.absent.iter().all(|(absent, _)| *absent != node),
+            "a verdict is about one node, which does not wait for itself"
+        );
+
         let running = voters.iter().filter(|(voter, _)| self.runs(*voter, shard));
         if running.clone().all(|(voter, _)| *voter != node) {
             return;

@@ -146,7 +146,7 @@ impl Broker {
     }
 
     /// The moves that wait for nodes that are down, one sentence for each shard or topic.
-    pub(crate) fn stalled_moves(&self, image: &Image) -> Vec<String> {
+    pub(super) fn stalled_moves(&self, image: &Image) -> Vec<String> {
         let mut awaited: BTreeMap<String, BTreeSet<NodeId>> = BTreeMap::new();
         let mut note = |what: String, shards: &[ShardId], mut down: BTreeSet<NodeId>| {
             if let Err(lost) = self.check_majorities(image, shards.iter().copied()) {
