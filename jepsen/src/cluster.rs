@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use quipu_client::health::{Problem, sentences};
 use quipu_client::{Client, NodeId};
 use quipu_testkit::{FakeClock, until};
 
@@ -30,9 +31,6 @@ pub(crate) use node::{FileLimit, Node, Ports};
 pub(crate) use packets::{Packets, Treatment};
 pub(crate) use servers::Servers;
 
-/// A fragment of the problem message with which a node reports clients that do not read their
-/// responses.
-pub(crate) const NOT_TAKEN: &str = "did not read its responses";
 /// Timeout for every shard of a cluster to have a leader.
 const READY_WAIT: Duration = Duration::from_secs(120);
 /// The client, peer, metrics and Kafka ports, and the alternative peer port that is used after an
@@ -300,11 +298,14 @@ impl Cluster {
                 let seen = client.admin().describe_cluster_at(NodeId::new(*id)).await?;
                 // Ignore problems that the suite causes deliberately: skewed clocks and clients
                 // that do not read.
-                let is_known = |problem: &&String| {
-                    problem.contains("this node's clock is ") || problem.contains(NOT_TAKEN)
+                let is_known = |problem: &&Problem| {
+                    matches!(
+                        problem,
+                        Problem::ClockDiffers { .. } | Problem::ClientNotReading { .. }
+                    )
                 };
                 let problem = seen.problems.iter().find(|problem| !is_known(problem));
-                ensure!(problem.is_none(), "node {id}: {}", seen.problems.join("; "));
+                ensure!(problem.is_none(), "node {id}: {}", sentences(&seen.problems).join("; "));
                 ensure!(seen.shards.len() > 1, "no shards yet");
             }
             Ok(client)

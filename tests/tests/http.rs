@@ -147,7 +147,8 @@ async fn a_gateway_reports_the_nodes_that_it_cannot_reach() -> Result<()> {
     third.start()?;
     until("node 3 to name the setting", WAIT, async || {
         let seen = plain.client.admin().describe_cluster_at(NodeId::new(3)).await?;
-        let named = seen.problems.iter().filter(|it| it.contains("http.node-addresses"));
+        let named =
+            seen.problems.iter().filter(|it| it.to_string().contains("http.node-addresses"));
         ensure!(named.count() == 1, "{:?}", seen.problems);
         let response = plain.at(3).post("/v1/topics/fees/queues/sms/receive", "{}").await?;
         response.is(200, "http.node-addresses").map(drop)

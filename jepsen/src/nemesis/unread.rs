@@ -8,12 +8,12 @@ use anyhow::{Result, ensure};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use quipu_client::NodeId;
+use quipu_client::health::Problem;
 use quipu_testkit::{metrics, until};
 use tokio::process::{Child, Command};
 use tonic::transport::Endpoint;
 
 use super::{Fault, Hit, World};
-use crate::cluster::NOT_TAKEN;
 use crate::neglect::first_partition;
 use crate::services;
 
@@ -116,7 +116,8 @@ impl Fault for Unread {
                     );
                     let admin = servers.connect().await?.admin();
                     let problems = admin.describe_cluster_at(NodeId::new(node)).await?.problems;
-                    ensure!(problems.iter().any(|it| it.contains(NOT_TAKEN)), "{problems:?}");
+                    let is_unread = |it: &Problem| matches!(it, Problem::ClientNotReading { .. });
+                    ensure!(problems.iter().any(is_unread), "{problems:?}");
                     Ok(())
                 },
             );

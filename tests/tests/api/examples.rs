@@ -44,10 +44,9 @@ fn packages_of(package: &str) -> Result<BTreeSet<String>> {
 }
 
 #[test]
-fn typed_events_add_only_their_macros_and_serde_json_to_a_worker() -> Result<()> {
+fn typed_events_add_only_their_macros_to_a_worker() -> Result<()> {
     let (events, worker) = (packages_of("quipu-events")?, packages_of("quipu-worker")?);
-    // `zmij` is the part of `serde_json` that prints numbers.
-    let expected = ["quipu-events", "quipu-macros", "serde_json", "zmij"];
+    let expected = ["quipu-events", "quipu-macros"];
     assert_eq!(Vec::from_iter(events.difference(&worker)), expected);
     Ok(())
 }

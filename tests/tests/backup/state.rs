@@ -5,6 +5,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use quipu_client::backup::BackupPoint;
+use quipu_client::health::WarningKind;
 use quipu_client::queue::{NewQueue, SettleOutcome};
 use quipu_client::stream::Expected;
 use quipu_client::{Client, ErrorCode, NewRecord, NewTopic};
@@ -119,7 +120,13 @@ async fn a_topic_is_served_only_when_it_is_complete_and_has_its_positions() -> R
     assert_eq!(kafka.call(7, position).await?.error_code, KafkaError::CoordinatorLoadInProgress);
     ensure!(client.admin().describe_topic(TOPIC).await?.restoring.as_deref() == Some("b"));
     ensure!(
-        client.admin().describe_cluster().await?.warnings.iter().any(|it| it.kind == "restore")
+        client
+            .admin()
+            .describe_cluster()
+            .await?
+            .warnings
+            .iter()
+            .any(|it| it.kind == WarningKind::Restore)
     );
 
     let waiting = client.enqueue(NewRecord::new(TOPIC, "4")).await?;

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use futures::future::select_all;
+use quipu_client::health::{Problem, sentences};
 use quipu_client::{Client, NewRecord, NewTopic, NodeChange, NodeId, ShardId};
 use quipu_proto::v1;
 use quipu_proto::v1::admin_client::AdminClient;
@@ -204,9 +205,12 @@ async fn health_reports_partitions_with_fewer_live_replicas_than_min_insync() ->
     cluster.node(3).kill()?;
     until("the partition to be reported", Duration::from_secs(60), || async {
         let problems = client.admin().describe_cluster().await?.problems;
-        let expected = "than min-insync requires: 1 partition accepts no records";
-        let count = problems.iter().filter(|problem| problem.contains("min-insync")).count();
-        ensure!(count == 1 && problems.iter().any(|it| it.ends_with(expected)), "{problems:?}");
+        let below = problems.iter().filter(|it| matches!(it, Problem::BelowMinInsync { .. }));
+        let below = Vec::from_iter(below);
+        ensure!(
+            matches!(below[..], [Problem::BelowMinInsync { partitions: 1, .. }]),
+            "{problems:?}"
+        );
         Ok(())
     })
     .await
@@ -224,7 +228,7 @@ async fn a_node_without_a_majority_reports_its_own_isolation_and_advises_no_reco
     let expected = "node 1 is cut off from the majority";
     until("the isolation to be reported", Duration::from_secs(60), || async {
         let seen = admin.describe_cluster().await?;
-        ensure!(seen.is_isolated && seen.problems[0].starts_with(expected), "{seen:?}");
+        ensure!(seen.is_isolated && seen.problems[0].what().starts_with(expected), "{seen:?}");
         Ok(())
     })
     .await?;
@@ -264,7 +268,10 @@ async fn a_move_that_needs_a_dead_node_is_rejected_or_names_the_node() -> Result
     until("the stalled move to be reported", Duration::from_secs(60), async || {
         for node in [1, 2] {
             let problems = admin.describe_cluster_at(NodeId::new(node)).await?.problems;
-            ensure!(problems.iter().any(|it| it.starts_with(&expected)), "{problems:?}");
+            ensure!(
+                sentences(&problems).iter().any(|it| it.starts_with(&expected)),
+                "{problems:?}"
+            );
         }
         Ok(())
     })

@@ -9,6 +9,7 @@ mod grown;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use quipu_client::health::Problem;
 use quipu_client::{Client, NewRecord, NewTopic, NodeChange, NodeId};
 use quipu_testkit::{Cluster, ClusterOptions, NodeProcess, read_all, until};
 
@@ -33,8 +34,9 @@ async fn a_copy_of_a_running_node_is_rejected_and_nothing_is_lost() -> Result<()
     let address = copy.peer.clone();
     until("node 1 to name the copy", WAIT, async || {
         let problems = client.admin().describe_cluster_at(NodeId::new(1)).await?.problems;
-        let named = problems.iter().find(|it| it.contains("DUPLICATE_NODE"));
-        let named = named.with_context(|| format!("{problems:?}"))?;
+        let named = problems.iter().find(|it| matches!(it, Problem::DuplicatePeer { .. }));
+        let named = named.with_context(|| format!("{problems:?}"))?.to_string();
+        ensure!(named.contains("DUPLICATE_NODE"), "{named}");
         ensure!(named.contains("node 2 is already running") && named.contains(&address), "{named}");
         ensure!(named.contains("seen within the last minute"), "{named}");
         Ok(())

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use quipu_client::health::{Problem, sentences};
 use quipu_client::queue::NewQueue;
 use quipu_client::{Client, Codec, End, ErrorCode, NewRecord, NewTopic, Record};
 use quipu_testkit::{Cluster, ClusterOptions, metrics, replicas, until};
@@ -190,7 +191,8 @@ async fn damaged_data_without_another_copy_is_reported_and_not_served() -> Resul
     let good = rot(&files[1], 3)?;
     until("the damage to be reported", WAIT, || async {
         let cluster = client.admin().describe_cluster().await?;
-        let is_told = cluster.problems.iter().any(|problem| problem.contains("is damaged at"));
+        let is_told =
+            cluster.problems.iter().any(|it| matches!(it, Problem::PartitionDamaged { .. }));
         ensure!(is_told && !cluster.is_healthy, "{:?}", cluster.problems);
         Ok(())
     })
@@ -212,7 +214,7 @@ async fn a_queue_reports_damage_requests_its_repair_and_then_continues() -> Resu
     let good = rot(&file, 3)?;
     client.queues().declare(NewQueue::new(TOPIC, "index").set("lock", "1h")).await?;
     until("the damage to be reported", WAIT, || async {
-        let problems = client.admin().describe_cluster().await?.problems.join("\n");
+        let problems = sentences(&client.admin().describe_cluster().await?.problems).join("\n");
         ensure!(problems.contains("queues cannot read"), "{problems}");
         ensure!(problems.contains("is damaged at"), "no repair was attempted: {problems}");
         Ok(())

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use quipu_client::health::Problem;
 use quipu_client::{Client, Codec, NewRecord, NewTopic, Producer};
 use quipu_testkit::{Cluster, ClusterOptions, Image, read_all, until};
 use quipu_types::{Effect, ErrorCode};
@@ -94,7 +95,8 @@ async fn a_full_disk_refuses_writes_alone_and_comes_back_by_itself_needs_root() 
             written.len()
         );
         let health = client.admin().describe_cluster().await?;
-        ensure!(health.problems.iter().any(|it| it.contains("free")), "{:?}", health.problems);
+        let is_full = |it: &Problem| matches!(it, Problem::DiskFull { .. });
+        ensure!(health.problems.iter().any(is_full), "{:?}", health.problems);
         disk.give_back()?;
         let after = format!("after {round}");
         until("the free space to be noticed", WAIT, async || {

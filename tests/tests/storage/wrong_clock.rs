@@ -5,6 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use quipu_client::health::Problem;
 use quipu_client::{Client, NewRecord, NewTopic, NodeChange, NodeId, ShardId};
 use quipu_testkit::{Cluster, ClusterOptions, FakeClock, NodeProcess, metrics, read_all, until};
 
@@ -43,7 +44,7 @@ async fn started(dir: &Path, ahead_seconds: i64) -> Result<Cluster> {
     until("a cluster whose only problem is the wrong clock", WAIT, async || {
         let client = cluster.client().await?;
         let seen = client.admin().describe_cluster_at(NodeId::new(3)).await?;
-        let is_clock = |problem: &String| problem.starts_with("this node's clock is ");
+        let is_clock = |problem: &Problem| matches!(problem, Problem::ClockDiffers { .. });
         ensure!(seen.problems.iter().all(is_clock), "{:?}", seen.problems);
         ensure!(!seen.problems.is_empty() && seen.shards.len() > 1, "not yet");
         shows_offset(&cluster.nodes()[2], ahead_seconds).await

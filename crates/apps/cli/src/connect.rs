@@ -5,6 +5,7 @@ use std::io::IsTerminal as _;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
+use quipu_client::health::sentences;
 use quipu_client::{Client, ClientBuilder, NodeId, Security, TimestampMs, framework};
 use quipu_insight::doctor::views::wall_ms;
 use tracing_subscriber::EnvFilter;
@@ -122,7 +123,7 @@ pub async fn healthy(target: &Target, nodes: &[u64]) -> anyhow::Result<()> {
 
     for node in nodes() {
         let cluster = client.admin().describe_cluster_at(NodeId::new(node)).await?;
-        ensure!(cluster.is_healthy, "{}", cluster.problems.join("; "));
+        ensure!(cluster.is_healthy, "{}", sentences(&cluster.problems).join("; "));
         let hears =
             |other: &u64| cluster.nodes.iter().any(|it| it.node_id == *other && it.is_alive);
         if let Some(other) = nodes().find(|other| !hears(other)) {

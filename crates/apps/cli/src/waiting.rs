@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use quipu_client::{Admin, ClusterDescription, NodeId, TopicDescription, stop_signal};
-use quipu_types::marker::problem::MOVE_WAITS;
+use quipu_types::health::Problem;
 
 use crate::exit::{FAILED, Failure};
 use crate::output;
@@ -93,8 +93,8 @@ pub(crate) async fn for_partitions(admin: &Admin, topic: &str) -> anyhow::Result
 
 /// The moves that wait for a node, as the end of a progress message.
 fn stalled(cluster: &ClusterDescription) -> String {
-    let stalled = cluster.problems.iter().filter(|it| it.contains(MOVE_WAITS));
-    stalled.flat_map(|it| ["; ", it]).collect()
+    let stalled = cluster.problems.iter().filter(|it| matches!(it, Problem::MoveStalled { .. }));
+    stalled.map(|it| format!("; {it}")).collect()
 }
 
 /// Polls until no work remains, and shows the progress.

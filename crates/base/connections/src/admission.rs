@@ -11,6 +11,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quipu_types::health::Problem;
+
 use crate::connection_state::{ConnectionState, Reason};
 use crate::unread_responses::AGE;
 
@@ -167,28 +169,20 @@ impl<S> Admission<S> {
         arrived
     }
 
-    /// A one-sentence description of why connections were recently rejected or closed, if any were.
-    pub(crate) fn problem(&self, port: &str, now: Duration) -> Option<String> {
+    /// Why connections were recently rejected or closed, if any were.
+    pub(crate) fn problem(&self, port: &str, now: Duration) -> Option<Problem> {
         let refusal = self.last_refusal.filter(|it| it.at + REFUSAL_REPORT_WINDOW >= now)?;
         let Limits { connections, per_address } = self.limits;
-        let address = refusal.address;
+        let port = port.to_owned();
+        let client = refusal.address;
+
         Some(match (refusal.reason, refusal.of_new) {
-            (Reason::NotReading, _) => format!(
-                "a client at {address} did not read its responses on the {port} port for 30 s: \
-                 its connection was closed"
-            ),
-            (Reason::AddressFull, true) => format!(
-                "{address} has reached the per-address limit of {per_address} connections to the \
-                 {port} port, and further ones are refused"
-            ),
-            (_, true) => format!(
-                "the {port} port has reached its limit of {connections} connections, and further \
-                 ones are refused"
-            ),
-            (_, false) => format!(
-                "the {port} port is full of connections that make no request, most recently from \
-                 {address}: the oldest of them are being closed"
-            ),
+            (Reason::NotReading, _) => Problem::ClientNotReading { port, client },
+            (Reason::AddressFull, true) => {
+                Problem::AddressLimitReached { port, client, limit: per_address }
+            }
+            (_, true) => Problem::PortLimitReached { port, limit: connections },
+            (_, false) => Problem::SilentConnections { port, client },
         })
     }
 

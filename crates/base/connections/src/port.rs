@@ -11,6 +11,7 @@ use futures::{Stream, StreamExt};
 use parking_lot::{Mutex, MutexGuard};
 use quipu_runtime::{Clock, LogLimiter};
 use quipu_tls::Encryption;
+use quipu_types::health::Problem;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Notify;
@@ -192,10 +193,9 @@ pub struct PortState {
 }
 
 impl PortState {
-    /// A one-sentence description of why connections were rejected or closed in the last minute, if
-    /// any were.
+    /// Why connections were rejected or closed in the last minute, if any were.
     #[must_use]
-    pub fn problem(&self) -> Option<String> {
+    pub fn problem(&self) -> Option<Problem> {
         let now = self.registry.clock.monotonic();
         self.registry.lock().problem(self.registry.metrics.name(), now)
     }

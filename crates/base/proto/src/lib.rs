@@ -20,6 +20,7 @@
 
 mod announcement;
 mod codec;
+mod health;
 mod methods;
 mod queue;
 mod rpc;

@@ -34,32 +34,6 @@ pub mod rejection {
     pub const REMOVED: &str = "was removed from the cluster";
 }
 
-/// Parts of the messages for health problems, which `quipu doctor` matches. They may be reworded
-/// here. The only consequence of rewording is that `quipu doctor` from another release shows the
-/// problem twice, or suggests only a general remedy.
-pub mod problem {
-    /// A node is unreachable.
-    pub const UNREACHABLE: &str = "does not respond";
-    /// A Raft group is leaderless.
-    pub const NO_LEADER: &str = "has no leader";
-    /// The leader of a shard cannot reach a majority.
-    pub const NO_MAJORITY: &str = "has a leader without a majority";
-    /// Too few voters of the metadata group are reachable.
-    pub const NO_METADATA_MAJORITY: &str = "the metadata group has no majority";
-    /// Partitions are under-replicated.
-    pub const FEWER_REPLICAS: &str = "fewer replicas than";
-    /// The disk of a node is full.
-    pub const NO_WRITES: &str = "rejects writes";
-    /// A node is missing from the metadata.
-    pub const NOT_REGISTERED: &str = "not registered in the cluster yet";
-    /// A move of partitions or replicas needs a node that is down.
-    pub const MOVE_WAITS: &str = "cannot move without";
-    /// Separates a problem from what to do about it.
-    pub const ADVICE: &str = ". To fix this, ";
-    /// Separates the reason why a shard stopped from the remedy.
-    pub const REMEDY: &str = ". Remedy: ";
-}
-
 /// Parts of the messages for connections that fail because of TLS settings. These messages reach
 /// the client as the text of an HTTP/2 frame or of a gRPC status.
 pub mod tls {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 
+use quipu_types::health::Full;
 use tokio::sync::Notify;
 
 /// Entries up to this size are accepted as long as [`SHUTDOWN_RESERVE_BYTES`] are free. A new
@@ -39,16 +40,6 @@ pub enum DiskState {
 
 impl DiskState {
     const ALL: [Self; 3] = [Self::Enough, Self::Short, Self::Critical];
-}
-
-/// The disk is too full to accept the write.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{} of disk space free, {} required", mebibytes(*free), mebibytes(*required))]
-pub struct Full {
-    /// Free bytes at the last measurement, minus the bytes admitted since.
-    pub free: u64,
-    /// Bytes that must be free.
-    pub required: u64,
 }
 
 /// The free space on this node's disk: the last measurement minus the bytes admitted since.
@@ -200,10 +191,6 @@ impl DiskSpace {
             required => self.left().saturating_sub(required),
         }
     }
-}
-
-fn mebibytes(bytes: u64) -> String {
-    format!("{}.{} MiB", bytes >> 20, ((bytes & 0xF_FFFF) * 10) >> 20)
 }
 
 /// The disk space that a write needs, in bytes.

@@ -1,6 +1,6 @@
 //! The errors of this crate.
 
-use quipu_types::marker::problem::REMEDY;
+use quipu_types::health::{Problem, StopCause};
 use quipu_types::{Effect, EntryId, NodeId, ReplicaId, ShardId};
 
 use crate::state_machine::StateMachineError;
@@ -77,7 +77,7 @@ pub enum ReadIndexError {
 
 /// A replica stopped at an entry that it cannot apply. Its node and the other shards keep running.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("entry {} of shard {shard} cannot be applied: {why}{REMEDY}{}", entry.index, self.remedy())]
+#[error("{}", self.problem())]
 pub struct StoppedAt {
     /// The shard.
     pub shard: ShardId,
@@ -90,19 +90,16 @@ pub struct StoppedAt {
 }
 
 impl StoppedAt {
-    /// Recovery instructions for the operator.
+    /// The health problem, which has the recovery instructions for the operator.
     #[must_use]
-    pub fn remedy(&self) -> String {
-        let shard = self.shard;
-        let index = self.entry.index;
-        if self.is_undecodable {
-            format!(
-                "install the release that wrote it, if that is newer; else restart every node \
-                 that has a replica of this shard with quipu serve --skip-entry {shard}:{index}"
-            )
-        } else {
-            "restart this node; if the same entry stops the shard again, install another release"
-                .to_owned()
+    pub fn problem(&self) -> Problem {
+        let cause =
+            if self.is_undecodable { StopCause::Undecodable } else { StopCause::ApplyFailed };
+        Problem::ShardStopped {
+            shard: self.shard,
+            entry: self.entry.index,
+            cause,
+            reason: self.why.clone(),
         }
     }
 }

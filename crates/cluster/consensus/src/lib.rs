@@ -60,7 +60,7 @@ pub use call::{CALL_BY_ADDRESS, CallHandler};
 pub use config::Config;
 pub use consensus::{Consensus, fits};
 pub use dial::ProbeResult;
-pub use disk_space::{DiskSpace, DiskState, Full};
+pub use disk_space::{DiskSpace, DiskState};
 pub use entry::Proposal;
 pub use error::{
     CallError, ChangeMembersError, CheckpointError, InitializeError, OpenRaftGroupError,
@@ -76,6 +76,7 @@ pub use offline::{OfflineError, OfflineLog, membership_since};
 pub use peer_channel::{Connector, PeerChannel, ResponseFuture};
 pub use peer_service::PeerService;
 pub use peers::PeerStatus;
+pub use quipu_types::health::Full;
 pub use state_machine::{
     AppliedState, CheckpointCleanup, CheckpointJob, CommandCheck, InvalidCommand, Payload, Reply,
     SnapshotCursor, SnapshotReceiver, SnapshotSource, StateMachine, StateMachineError,

@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use quipu_node::{Node, Payload, calls};
 use quipu_runtime::Deadline;
 use quipu_shard::Shard;
+use quipu_types::health::Problem;
 use quipu_types::{LogIndex, ShardId};
 
 use crate::opening::Opening;
@@ -42,18 +43,14 @@ enum Stage {
 }
 
 impl CatchingUp {
-    /// Describes the remaining work, one sentence per item.
-    pub(crate) fn problems(&self) -> Vec<String> {
+    /// The remaining work.
+    pub(crate) fn problems(&self) -> Vec<Problem> {
         match &*self.0.lock() {
-            Stage::Asking => {
-                vec!["this node is querying the progress of its shards' leaders".to_owned()]
-            }
-            Stage::Behind(shards) => {
-                let sentence = |(shard, entries): (&ShardId, &u64)| {
-                    format!("shard {shard} is {entries} entries behind where its leader was")
-                };
-                shards.iter().map(sentence).collect()
-            }
+            Stage::Asking => vec![Problem::QueryingLeaders],
+            Stage::Behind(shards) => shards
+                .iter()
+                .map(|(&shard, &entries)| Problem::CatchingUp { shard, entries })
+                .collect(),
             Stage::Done => Vec::new(),
         }
     }

@@ -19,6 +19,7 @@ use quipu_metadata::Image;
 use quipu_node::{Node, calls};
 use quipu_partition::{PartitionHandle, ReadError};
 use quipu_runtime::{OnExit, run_blocking};
+use quipu_types::health::Problem;
 use quipu_types::{Offset, PartitionId};
 use tokio::sync::Notify;
 
@@ -99,16 +100,20 @@ impl Damages {
         self.replaced().contains(&partition)
     }
 
-    /// Describes the corruption that could not be repaired so far, one sentence per location.
-    pub(crate) fn unrepaired(&self, image: &Image) -> Vec<String> {
+    /// The corruption that could not be repaired so far, one problem per location.
+    pub(crate) fn unrepaired(&self, image: &Image) -> Vec<Problem> {
         let places = self.places();
-        let descriptions = places.iter().filter_map(|((partition, at), why)| {
-            let why = why.as_ref()?;
-            let topic = &image.topic_by_id(&partition.topic)?.name;
-            let index = partition.index;
-            Some(format!("partition {topic}/{index} is damaged at offset {at} on this node: {why}"))
+        let problems = places.iter().filter_map(|((partition, at), why)| {
+            let reason = why.clone()?;
+            let topic = image.topic_by_id(&partition.topic)?.name.clone();
+            Some(Problem::PartitionDamaged {
+                topic,
+                partition: partition.index,
+                offset: *at,
+                reason,
+            })
         });
-        descriptions.collect()
+        problems.collect()
     }
 }
 

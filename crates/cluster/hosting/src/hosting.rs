@@ -4,13 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quipu_consensus::Role;
+use quipu_consensus::{Role, StoppedAt};
 use quipu_metadata::Image;
 use quipu_node::metrics::TopicGauges;
 use quipu_node::{Node, ShardDuty, calls};
 use quipu_partition::PartitionHandle;
 use quipu_runtime::{OnExit, TaskGroup};
 use quipu_shard::Shard;
+use quipu_types::health::Problem;
 use quipu_types::{Offset, PartitionId, ShardId, TimestampMs, TopicId};
 
 use crate::catching_up::{self, CatchingUp};
@@ -143,9 +144,9 @@ impl Hosting {
         image.shard_of(partition).is_some_and(|shard| image.replica_nodes(shard).len() > 1)
     }
 
-    /// Corruption on this node that could not be repaired, one sentence each.
+    /// Corruption on this node that could not be repaired.
     #[must_use]
-    pub fn unrepaired(&self, image: &Image) -> Vec<String> {
+    pub fn unrepaired(&self, image: &Image) -> Vec<Problem> {
         self.damages.unrepaired(image)
     }
 
@@ -155,34 +156,34 @@ impl Hosting {
         self.opening.failures()
     }
 
-    /// Shards that stopped on this node at an entry that cannot be applied, one sentence each.
+    /// Shards that stopped on this node at an entry that cannot be applied.
     #[must_use]
-    pub fn ended(&self) -> Vec<String> {
-        self.opening.ended_shards(&self.local).values().map(ToString::to_string).collect()
+    pub fn ended(&self) -> Vec<Problem> {
+        self.opening.ended_shards(&self.local).values().map(StoppedAt::problem).collect()
     }
 
-    /// The reasons why this node should not currently receive clients, one sentence each.
+    /// The reasons why this node should not currently receive clients.
     ///
     /// Problems of other nodes are excluded, because a readiness probe must not take this node out
     /// of service for them.
     #[must_use]
-    pub fn ready_problems(&self) -> Vec<String> {
+    pub fn ready_problems(&self) -> Vec<Problem> {
         let mut problems = self.opening.started_problems(&self.local);
         if problems.is_empty() {
             problems = self.catching_up.problems();
         }
         if self.local.is_stopping() {
-            problems.push("this node is shutting down".to_owned());
+            problems.push(Problem::ShuttingDown);
         }
 
         for shard in self.local.shards.all() {
             let group = shard.group();
             if group.status().borrow().role == Role::Stopped && group.stopped_at().is_none() {
-                problems.push(format!("the group of shard {} has stopped", shard.id()));
+                problems.push(Problem::RaftGroupStopped { shard: shard.id() });
             }
         }
         for (shard, reason) in self.opening.failures() {
-            problems.push(format!("shard {shard} cannot be opened here: {reason}"));
+            problems.push(Problem::OpenFailed { shard, reason });
         }
         problems
     }

@@ -35,5 +35,4 @@ pub use erasure::{Erasing, Searched};
 pub use host::OpenShard;
 pub use hosting::{Hosting, HostingEnv};
 pub use metrics::describe as describe_metrics;
-pub use opening::NO_SHARDS;
 pub use reconcile::config as partition_config;

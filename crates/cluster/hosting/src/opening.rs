@@ -5,10 +5,8 @@ use std::collections::BTreeMap;
 use parking_lot::Mutex;
 use quipu_consensus::StoppedAt;
 use quipu_node::Node;
+use quipu_types::health::Problem;
 use quipu_types::{ReplicaId, ShardId};
-
-/// The problem that is reported until the first shards are created.
-pub const NO_SHARDS: &str = "the cluster has no shards yet: not all of its nodes have registered";
 
 /// The reasons why shards of this node are not open, for the health check.
 #[derive(Debug, Default)]
@@ -62,23 +60,22 @@ impl Opening {
         all.map(|stopped| (stopped.shard, stopped)).collect()
     }
 
-    /// The reasons why startup is not complete, such as shards that are still being opened, one
-    /// sentence each.
-    pub(crate) fn started_problems(&self, local: &Node) -> Vec<String> {
+    /// The reasons why startup is not complete, such as shards that are still being opened.
+    pub(crate) fn started_problems(&self, local: &Node) -> Vec<Problem> {
         let image = local.image();
         let mut problems = Vec::new();
         if !image.nodes.contains_key(&local.id) {
-            problems.push(format!("this node is {}", quipu_types::marker::problem::NOT_REGISTERED));
+            problems.push(Problem::NotRegistered);
         }
         if image.shards.is_empty() {
-            problems.push(NO_SHARDS.to_owned());
+            problems.push(Problem::NoShards);
         }
 
         let ended = self.ended_shards(local);
         for (shard, record) in image.shards.iter().filter(|(shard, _)| !ended.contains_key(shard)) {
             let is_here = record.replica_on(local.id).is_some();
             if is_here && *shard != ShardId::METADATA && local.shards.get(*shard).is_none() {
-                problems.push(format!("shard {shard} is not open yet"));
+                problems.push(Problem::ShardOpening { shard: *shard });
             }
         }
         problems

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use quipu_types::health::MissingVoters;
 use quipu_types::{Effect, OperationError};
 
-use crate::majority::MissingVoters;
 use crate::refusal::Refusal;
 
 /// Backoff before a retry, to allow for an election.

@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use quipu_consensus::{Consensus, ProposeError, Role};
 use quipu_runtime::{Clock, Deadline};
+use quipu_types::health::MissingVoters;
 use quipu_types::{Effect, FormatLevel, MetadataVersion, NodeId, ShardId};
 use tokio::sync::watch;
 
 use crate::command::{Command, CommandResponse, NodeRegistration, Outcome};
 use crate::error::MetadataError;
 use crate::image::Image;
-use crate::majority::MissingVoters;
 use crate::policy::{Policy, TopicPattern};
 use crate::rebuild::replicas_left;
 use crate::refusal::Refusal;
@@ -218,7 +218,9 @@ impl Metadata {
     #[must_use]
     pub fn missing_voters(&self) -> Option<MissingVoters> {
         let group = self.inner.consensus.group(ShardId::METADATA)?;
-        MissingVoters::of(&group, &self.inner.consensus)
+        let voters = group.members().into_iter().filter(|member| member.is_voter);
+        let voters: Vec<NodeId> = voters.map(|member| member.node).collect();
+        MissingVoters::among(&voters, |node| self.inner.consensus.is_alive(node))
     }
 
     /// Chooses the node to send an attempt to, normally the last known leader. The local node may

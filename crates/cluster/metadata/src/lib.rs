@@ -36,7 +36,6 @@ pub mod identity;
 mod image;
 pub mod level;
 pub mod lineage;
-mod majority;
 mod metrics;
 pub mod names;
 mod pairs;
@@ -73,7 +72,6 @@ pub use image::{
     Image, KafkaAddresses, NodeRecord, NodeState, PartitionMove, PlannedMoves, Rebuilt,
     ReplicaMove, ShardRecord, TopicRecord,
 };
-pub use majority::MissingVoters;
 pub use metrics::describe as describe_metrics;
 pub use policy::{Origin, Policies, Policy, TopicPattern};
 pub use recover::Recovery;

@@ -23,6 +23,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use parking_lot::{Mutex, MutexGuard};
 use quipu_runtime::{Clock, Deadline};
+use quipu_types::health::Problem;
 use quipu_types::{NodeId, TimestampMs};
 
 use crate::steady_clock::{DRIFT_MAX, SteadyClock, millis};
@@ -151,14 +152,13 @@ impl TrustedTime {
         TimestampMs::new(origin_ms.saturating_add(millis(clock.monotonic())))
     }
 
-    /// Describes the problem with this node's clock in one sentence, if there is one.
-    pub(crate) fn problem(&self) -> Option<String> {
-        let ahead_ms = self.ahead_ms.load(Ordering::Relaxed);
-        let side = if ahead_ms > 0 { "behind" } else { "ahead of" };
-        (u128::from(ahead_ms.unsigned_abs()) > DRIFT_MAX.as_millis()).then(|| {
-            let seconds = ahead_ms.unsigned_abs() / 1_000;
-            format!("this node's clock is {seconds} s {side} those of most nodes: correct it")
-        })
+    /// The problem with this node's clock, if there is one.
+    pub(crate) fn problem(&self) -> Option<Problem> {
+        let others_ahead_ms = self.ahead_ms.load(Ordering::Relaxed);
+        if u128::from(others_ahead_ms.unsigned_abs()) <= DRIFT_MAX.as_millis() {
+            return None;
+        }
+        Some(Problem::ClockDiffers { ahead_s: -(others_ahead_ms / 1_000) })
     }
 
     /// The pause before the next comparison with `others` nodes, `elapsed` after the first attempt.
@@ -337,9 +337,9 @@ impl Node {
         TimestampMs::new(self.clock.cluster_ms())
     }
 
-    /// Describes the problem with this node's clock in one sentence, if there is one.
+    /// The problem with this node's clock, if there is one.
     #[must_use]
-    pub fn clock_problem(&self) -> Option<String> {
+    pub fn clock_problem(&self) -> Option<Problem> {
         self.trusted_time.problem()
     }
 
@@ -458,8 +458,7 @@ mod tests {
         time.note(&clock, vec![reading(&clock, 2, 30 * DAY_MS)]);
         time.note(&clock, vec![reading(&clock, 2, 30 * DAY_MS), reading(&clock, 3, 30 * DAY_MS)]);
         assert_eq!(clock.cluster_ms() / DAY_MS, 1_000);
-        let problem = time.problem().expect("the local clock is wrong");
-        assert!(problem.contains(&format!("{} s behind", 30 * DAY_MS / 1_000)), "{problem}");
+        assert_eq!(time.problem(), Some(Problem::ClockDiffers { ahead_s: -30 * DAY_MS / 1_000 }));
     }
 
     #[tokio::test(start_paused = true)]

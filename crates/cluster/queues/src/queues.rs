@@ -9,6 +9,7 @@ use parking_lot::{Mutex, RwLock};
 use quipu_node::error::RouteError;
 use quipu_node::{Known, Node};
 use quipu_runtime::Deadline;
+use quipu_types::health::Problem;
 use quipu_types::queue::{self, QueueRecord};
 use quipu_types::{Offset, PartitionId, PartitionIndex, QueueId, TopicId};
 use tokio::sync::Notify;
@@ -74,13 +75,13 @@ impl Queues {
         let _ = self.reader.repair.set(Box::new(repair));
     }
 
-    /// Describes in one sentence a record that queues currently fail to read, if there is one.
+    /// Reports a record that queues currently fail to read, if there is one.
     #[must_use]
-    pub fn problem(&self) -> Option<String> {
+    pub fn problem(&self) -> Option<Problem> {
         let (PartitionId { topic, index }, reason) = self.reader.recent_failure()?;
         let image = self.node.image();
-        let topic = &image.topic_by_id(&topic)?.name;
-        Some(format!("queues cannot read partition {topic}/{index} on this node: {reason}"))
+        let topic = image.topic_by_id(&topic)?.name.clone();
+        Some(Problem::QueueReadFailed { topic, partition: index, reason })
     }
 
     pub(crate) fn activity(&self, id: QueueId) -> Arc<Activity> {

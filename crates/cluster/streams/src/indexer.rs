@@ -12,6 +12,7 @@ use quipu_node::{Node, Payload};
 use quipu_partition::PartitionHandle;
 use quipu_runtime::{Deadline, LogLimiter, OnExit, run_blocking};
 use quipu_shard::Shard;
+use quipu_types::health::Problem;
 use quipu_types::{PartitionId, PartitionIndex, ShardId};
 
 use crate::error::StreamsError;
@@ -58,14 +59,14 @@ impl Streams {
         stores.all(|(partition, _)| health.get(&partition).is_some_and(Result::is_ok))
     }
 
-    /// Describes in one sentence a partition whose streams this node could not serve now.
+    /// Reports a partition whose streams this node could not serve now.
     #[must_use]
-    pub fn problem(&self) -> Option<String> {
+    pub fn problem(&self) -> Option<Problem> {
         let image = self.node.image();
         self.health.lock().iter().find_map(|(PartitionId { topic, index }, health)| {
-            let error = health.as_ref().err()?;
-            let topic = &image.topic_by_id(topic)?.name;
-            Some(format!("this node cannot serve the streams of {topic}/{index}: {error}"))
+            let reason = health.as_ref().err()?.to_string();
+            let topic = image.topic_by_id(topic)?.name.clone();
+            Some(Problem::StreamsUnavailable { topic, partition: *index, reason })
         })
     }
 }

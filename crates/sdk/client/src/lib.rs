@@ -76,11 +76,10 @@ pub use admin::search::{FoundEvent, Search, SearchKey, SearchPage};
 pub use admin::{
     AccessChange, Admin, Alias, Approval, AuditDescription, AuditHead, ClusterDescription,
     ConfigEntry, FinalizedLevel, Group, GroupDescription, GroupMember, GroupOffset, GroupPartition,
-    GrownTopic, Issuer, Names, NewTopic, NodeChange, NodeDescription, NodeWarning, OffsetAt,
-    OffsetFound, PartitionChecksum, PartitionDescription, Policy, Quota, ReplicaDescription,
-    ReplicaMove, Role, ScalePlan, ScaleRequest, ShardDescription, SnapshotReceipt, StorageFull,
-    Ticket, TopicChange, TopicDescription, Traffic, Transaction, TransactionTopic, User, UserGroup,
-    Verdict, summary,
+    GrownTopic, Issuer, Names, NewTopic, NodeChange, NodeDescription, OffsetAt, OffsetFound,
+    PartitionChecksum, PartitionDescription, Policy, Quota, ReplicaDescription, ReplicaMove, Role,
+    ScalePlan, ScaleRequest, ShardDescription, SnapshotReceipt, StorageFull, Ticket, TopicChange,
+    TopicDescription, Traffic, Transaction, TransactionTopic, User, UserGroup, Verdict, summary,
 };
 pub use client::{Client, ClientBuilder};
 pub use cluster_view::ConnectionState;
@@ -97,6 +96,7 @@ pub use error::{
 pub use metrics::describe as describe_metrics;
 pub use position::{End, InvalidPosition, Start};
 pub use producer::{Delivery, PipeOutput, Producer, ProducerBuilder, TryEnqueueError};
+pub use quipu_types::health;
 pub use quipu_types::partition_for_key;
 pub use quipu_types::record::{Codec, RecordHeader};
 pub use quipu_types::{

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use parking_lot::RwLock;
-use quipu_types::marker::problem::ADVICE;
+use quipu_types::health::{CLIENT_LISTENER, Problem};
 
 /// The advertised addresses to which the node itself cannot connect, and which no client has used.
 /// An address that only outside clients can reach stops being a problem with their first request.
@@ -23,7 +23,7 @@ struct Unconfirmed {
 
 impl Advertised {
     /// The name of the listener for Quipu's own clients.
-    pub const CLIENT: &str = "client";
+    pub const CLIENT: &str = CLIENT_LISTENER;
 
     /// Starts waiting for evidence that the address of a listener works.
     pub fn watch(&self, listener: &str, address: &str) {
@@ -56,28 +56,24 @@ impl Advertised {
         }
     }
 
-    pub(crate) fn problems(&self) -> Vec<String> {
-        let problem = |(listener, Unconfirmed { address, failure }): (&String, &Unconfirmed)| {
-            let otherwise = if listener == Self::CLIENT {
-                "list it in http.node-addresses"
-            } else {
-                "use listeners.kafka-external instead"
-            };
-            Some(format!(
-                "this node cannot connect to its advertised {listener} address {address}, and no \
-                 client has used it: {}{ADVICE}correct listeners.{listener}-advertise; if only \
-                 outside clients can reach the address, {otherwise}",
-                failure.as_ref()?
-            ))
-        };
+    pub(crate) fn problems(&self) -> Vec<Problem> {
+        let mut problems = Vec::new();
+        for (listener, Unconfirmed { address, failure }) in self.unconfirmed.read().iter() {
+            if let Some(reason) = failure {
+                problems.push(Problem::AdvertisedUnreachable {
+                    listener: listener.clone(),
+                    address: address.clone(),
+                    reason: reason.clone(),
+                });
+            }
+        }
 
-        let mut problems = Vec::from_iter(self.unconfirmed.read().iter().filter_map(problem));
-        problems.extend(self.mapped.read().iter().map(|(address, why)| {
-            format!(
-                "the console and the HTTP API of this node cannot connect to a running node at \
-                 {address}: {why}{ADVICE}correct http.node-addresses"
-            )
-        }));
+        for (address, reason) in self.mapped.read().iter() {
+            problems.push(Problem::MappedUnreachable {
+                address: address.clone(),
+                reason: reason.clone(),
+            });
+        }
         problems
     }
 }

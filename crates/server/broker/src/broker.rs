@@ -13,6 +13,7 @@ use quipu_queues::Queues;
 use quipu_runtime::{Clock, LogLimiter};
 use quipu_security::audit::Recorder;
 use quipu_streams::Streams;
+use quipu_types::health::Problem;
 use quipu_types::{NodeId, TimestampMs, TopicId, TopicName};
 use tokio::sync::{Notify, Semaphore};
 
@@ -64,13 +65,13 @@ pub(crate) struct Inner {
 /// Applies a log filter for a time, and returns the whole filter in effect or why it is invalid.
 pub(crate) type LogControl = Box<dyn Fn(&str, Duration) -> Result<String, String> + Send + Sync>;
 
-/// Returns problems of this node outside the broker, one sentence each.
-pub(crate) type Reporter = Box<dyn Fn() -> Vec<String> + Send + Sync>;
+/// Returns problems of this node outside the broker.
+pub(crate) type Reporter = Box<dyn Fn() -> Vec<Problem> + Send + Sync>;
 
 impl Broker {
     /// Adds the problems that `look` finds outside the broker to this node's health report. Only
     /// the first call has an effect.
-    pub fn add_health_check(&self, look: impl Fn() -> Vec<String> + Send + Sync + 'static) {
+    pub fn add_health_check(&self, look: impl Fn() -> Vec<Problem> + Send + Sync + 'static) {
         let _ = self.inner.reporter.set(Box::new(look));
     }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use quipu_tls::{PortTls, RejectedCertificate};
-use quipu_types::marker::problem::ADVICE;
+use quipu_types::health::Problem;
 
 use crate::Broker;
 
@@ -29,18 +29,15 @@ impl Broker {
         self.inner.tls_ports.get()?.iter().map(|(_, port)| port.revoked_count() as u64).max()
     }
 
-    /// The ports that accept no connection because a certificate has expired, one sentence each.
+    /// The ports that accept no connection because a certificate has expired.
     /// Readiness ignores them: open connections still work, and a restart would fail.
-    pub(crate) fn expired_certificates(&self) -> Vec<String> {
+    pub(crate) fn expired_certificates(&self) -> Vec<Problem> {
         let ports = self.inner.tls_ports.get().into_iter().flatten();
         let ends = ports.map(|(name, port)| (name, port.not_after()));
         let expired = ends.filter(|(_, end)| end.as_millisecond() < self.clock().cluster_ms());
-        Vec::from_iter(expired.map(|(name, end)| {
-            format!(
-                "the certificate of the {name} port expired at {end}, so new TLS connections \
-                 fail{ADVICE}issue a new one and replace the files; the node reloads them without \
-                 a restart"
-            )
+        Vec::from_iter(expired.map(|(name, end)| Problem::CertificateExpired {
+            port: (*name).to_owned(),
+            not_after: end.to_string(),
         }))
     }
 }

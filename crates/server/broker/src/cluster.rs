@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use quipu_metadata::{Image, NodeState, TopicRecord};
 use quipu_runtime::Deadline;
+use quipu_types::health::Problem;
 use quipu_types::{
     ClusterId, FormatLevel, LevelRange, LogIndex, MetadataVersion, NodeId, PartitionId, ShardId,
     Term, TopicId,
@@ -121,8 +122,8 @@ pub struct ClusterDescription {
     pub topics: usize,
     /// Number of partitions.
     pub partitions: usize,
-    /// All current problems, one sentence each.
-    pub problems: Vec<String>,
+    /// All current problems.
+    pub problems: Vec<Problem>,
     /// Replica moves that are planned but not yet started.
     pub planned: Vec<MoveView>,
     /// Nodes that were removed.

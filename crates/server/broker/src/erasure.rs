@@ -16,6 +16,7 @@ use quipu_runtime::Deadline;
 use quipu_streams::StreamsError;
 use quipu_types::dead_letters::TOPIC_SUFFIX;
 use quipu_types::erasure::{ErasedTopic, Erasure, PARTITIONS_MAX};
+use quipu_types::health::WarningKind;
 use quipu_types::stream::{StreamError, check_name};
 use quipu_types::{
     NodeId, Offset, OperationError, PartitionId, PartitionIndex, Progress, TopicId, TopicName,
@@ -294,7 +295,7 @@ impl Broker {
         let mut nodes = rounds::awaited(&image);
         nodes.retain(|it| minutes >= SLOW_MINUTES || !node.consensus.is_alive(*it));
         (!nodes.is_empty()).then(|| NodeWarning {
-            kind: "erasure",
+            kind: WarningKind::Erasure,
             problem: format!(
                 "erasure {id} is incomplete after {minutes} min, and waits for {}",
                 named("node", &nodes)

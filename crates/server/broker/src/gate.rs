@@ -12,6 +12,7 @@ use quipu_runtime::{Deadline, LogLimiter};
 use quipu_security::jwts::Jwts;
 use quipu_tls::{Certificate, PeerNames};
 use quipu_types::Enforcement;
+use quipu_types::health::NodeWarning;
 
 use crate::caller::{Caller, Credential, Login};
 use crate::denials::Denials;
@@ -81,19 +82,6 @@ pub struct Presented<'a> {
     pub claimed_address: Option<IpAddr>,
     /// Whether the request only creates a browser token, so that an ID token is enough.
     pub is_login_call: bool,
-}
-
-/// A weakness of a node's settings, certificates or disk.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct NodeWarning {
-    /// The subject, such as `security`, `kafka` or `disk`.
-    pub kind: &'static str,
-    /// What is wrong.
-    pub problem: String,
-    /// What to do.
-    pub advice: String,
-    /// Whether the operator has chosen this state with `listeners.insecure`.
-    pub is_accepted: bool,
 }
 
 /// Authenticates requests. Front ends can reach the broker's operations only through the

@@ -9,12 +9,11 @@ mod stopping;
 use std::collections::BTreeMap;
 
 use quipu_consensus::{Full, PeerStatus, Role};
-use quipu_hosting::NO_SHARDS;
-use quipu_metadata::{Image, MissingVoters};
+use quipu_metadata::Image;
 use quipu_shard::Shard;
-use quipu_types::marker::problem::{
-    ADVICE, FEWER_REPLICAS, NO_LEADER, NO_MAJORITY, NO_METADATA_MAJORITY, NO_WRITES,
-    NOT_REGISTERED, UNREACHABLE,
+use quipu_types::health::{MissingVoters, Problem, RejectionCause};
+use quipu_types::marker::rejection::{
+    DUPLICATE_NODE, NOT_ALLOWED, SAME_PROCESS, WRONG_CLUSTER, WRONG_NODE,
 };
 use quipu_types::{NodeId, ShardId};
 
@@ -33,9 +32,8 @@ pub(crate) struct HealthSnapshot {
     pub(crate) reasons: BTreeMap<NodeId, String>,
     /// Founding nodes that have not registered yet.
     pub(crate) unregistered: Vec<NodeId>,
-    /// Connection rejections between this node and its peers, in either direction, one sentence
-    /// each.
-    pub(crate) rejections: Vec<String>,
+    /// Connection rejections between this node and its peers, in either direction.
+    pub(crate) rejections: Vec<Problem>,
     /// Shards by id.
     pub(crate) shards: BTreeMap<ShardId, ShardHealth>,
     /// Whether the metadata group has a leader.
@@ -48,14 +46,14 @@ pub(crate) struct HealthSnapshot {
     pub(crate) rebuilding: BTreeMap<NodeId, usize>,
     /// Shards this node could not open, with the reason.
     pub(crate) unopened: BTreeMap<ShardId, String>,
-    /// Shards that stopped on this node at an entry that cannot be applied, one sentence each.
-    pub(crate) ended: Vec<String>,
+    /// Shards that stopped on this node at an entry that cannot be applied.
+    pub(crate) ended: Vec<Problem>,
     /// The reason why this node rejects writes, if it does.
     pub(crate) full: Option<Full>,
-    /// Corruption on this node that could not be repaired, one sentence each.
-    pub(crate) damages: Vec<String>,
-    /// Problems outside the broker, one sentence each.
-    pub(crate) reported: Vec<String>,
+    /// Corruption on this node that could not be repaired.
+    pub(crate) damages: Vec<Problem>,
+    /// Problems outside the broker.
+    pub(crate) reported: Vec<Problem>,
 }
 
 /// The state of one shard in a `HealthSnapshot`.
@@ -113,84 +111,86 @@ impl HealthSnapshot {
         shard.voters.iter().filter(|node| is_missing(**node)).count()
     }
 
-    /// All current problems, one sentence each.
-    pub(crate) fn problems(&self) -> Vec<String> {
-        let mut problems = Vec::from_iter(self.isolation.as_ref().map(Isolation::to_string));
+    /// All current problems.
+    pub(crate) fn problems(&self) -> Vec<Problem> {
+        let mut problems = Vec::from_iter(self.isolation.as_ref().map(Isolation::problem));
         if matches!(self.isolation, Some(Isolation::Removed { .. })) {
             return problems;
         }
 
         if !self.has_controller {
-            problems.push(match &self.missing_voters {
-                Some(missing) => {
-                    format!("{NO_METADATA_MAJORITY}, so topics cannot be changed: {missing}")
-                }
-                None => format!("the metadata group {NO_LEADER}: topics cannot be changed"),
+            problems.push(match self.missing_voters.clone() {
+                Some(missing) => Problem::NoMetadataMajority { missing },
+                None => Problem::NoMetadataLeader,
             });
         }
         if !self.is_registered {
-            problems.push(format!("this node is {NOT_REGISTERED}"));
+            problems.push(Problem::NotRegistered);
         }
         if self.shards.is_empty() {
-            problems.push(NO_SHARDS.to_owned());
+            problems.push(Problem::NoShards);
         }
 
-        for node in &self.unregistered {
-            problems.push(format!("node {node}, one of the first nodes, has not registered yet"));
+        for &node in &self.unregistered {
+            problems.push(Problem::FounderNotRegistered { node });
         }
-        for (node, address) in &self.down {
-            problems.push(match self.reasons.get(node) {
-                Some(why) => format!("node {node} ({address}) {UNREACHABLE}: {why}"),
-                None => format!("node {node} ({address}) {UNREACHABLE}"),
-            });
+        for (&node, address) in &self.down {
+            let reason = self.reasons.get(&node).cloned();
+            problems.push(Problem::NodeDown { node, address: address.clone(), reason });
         }
         problems.extend(self.rejections.iter().cloned());
 
         problems.extend(self.shards.iter().filter_map(|(id, shard)| self.outage(*id, shard)));
-        match self.under_replicated_partitions() {
-            0 => {}
-            1 => problems.push(format!("1 partition has {FEWER_REPLICAS} it should")),
-            count => problems.push(format!("{count} partitions have {FEWER_REPLICAS} they should")),
+        let partitions = self.under_replicated_partitions();
+        if partitions > 0 {
+            problems.push(Problem::UnderReplicated { partitions });
         }
 
-        for (node, left) in &self.rebuilding {
-            problems.push(format!(
-                "node {node} lost its journal and is being rebuilt: {left} of its lost replicas \
-                 still have to be replaced"
-            ));
+        for (&node, &replicas_left) in &self.rebuilding {
+            problems.push(Problem::Rebuilding { node, replicas_left });
         }
         problems.extend(self.own_problems());
         problems
     }
 
     /// Why clients cannot write to some partitions of a shard.
-    fn outage(&self, id: ShardId, shard: &ShardHealth) -> Option<String> {
-        let rejecting = ("accepts no records", "accept no records");
-        let (lack, partitions, (one, many)) = if !shard.has_leader {
-            (NO_LEADER, shard.partitions, ("is not served", "are not served"))
-        } else if !self.is_led(shard) {
-            (NO_MAJORITY, shard.partitions, rejecting)
-        } else if shard.below_min_insync > 0 && shard.voters.len() > 1 {
-            ("has fewer live replicas than min-insync requires", shard.below_min_insync, rejecting)
+    fn outage(&self, shard: ShardId, health: &ShardHealth) -> Option<Problem> {
+        if !health.has_leader {
+            Some(Problem::NoLeader { shard, partitions: health.partitions })
+        } else if !self.is_led(health) {
+            Some(Problem::NoMajority { shard, partitions: health.partitions })
+        } else if health.below_min_insync > 0 && health.voters.len() > 1 {
+            Some(Problem::BelowMinInsync { shard, partitions: health.below_min_insync })
         } else {
-            return None;
-        };
-        Some(match partitions {
-            0 => format!("shard {id} {lack}"),
-            1 => format!("shard {id} {lack}: 1 partition {one}"),
-            count => format!("shard {id} {lack}: {count} partitions {many}"),
-        })
+            None
+        }
     }
 
     /// Problems that prevent this node itself from working.
-    fn own_problems(&self) -> Vec<String> {
-        let unopened = self
-            .unopened
-            .iter()
-            .map(|(shard, reason)| format!("shard {shard} cannot be opened here: {reason}"));
-        let full = self.full.map(|full| format!("this node {NO_WRITES}: {full}"));
-        let others = self.damages.iter().chain(&self.reported).cloned();
-        unopened.chain(self.ended.iter().cloned()).chain(full).chain(others).collect()
+    fn own_problems(&self) -> Vec<Problem> {
+        let mut problems = Vec::new();
+        for (&shard, reason) in &self.unopened {
+            problems.push(Problem::OpenFailed { shard, reason: reason.clone() });
+        }
+        problems.extend_from_slice(&self.ended);
+
+        if let Some(space) = self.full {
+            problems.push(Problem::DiskFull { space });
+        }
+        problems.extend_from_slice(&self.damages);
+        problems.extend_from_slice(&self.reported);
+        problems
+    }
+}
+
+fn rejection_cause(rejection: &str) -> RejectionCause {
+    let of_identity = [WRONG_NODE, WRONG_CLUSTER, NOT_ALLOWED, SAME_PROCESS];
+    if rejection.contains(DUPLICATE_NODE) {
+        RejectionCause::Duplicate
+    } else if of_identity.iter().any(|code| rejection.contains(code)) {
+        RejectionCause::Identity
+    } else {
+        RejectionCause::Other
     }
 }
 
@@ -206,31 +206,11 @@ impl Broker {
         let reason = |peer: &PeerStatus| Some((peer.node, peer.unreachable.clone()?));
         let reasons = peers.iter().filter_map(reason).collect();
 
-        let describe_rejection = |peer: PeerStatus| {
-            let by =
-                peer.rejected_by.map(|why| format!("node {} rejects this node: {why}", peer.node));
-            // Ignore this node's rejection of a peer that is alive. Either the rejection is out of
-            // date, or a single call from the peer arrived too early.
-            let own = peer.rejected.filter(|_| !consensus.is_alive(peer.node));
-            // Report a duplicate node id even if the peer is healthy, because a second process with
-            // the same id keeps reconnecting.
-            let duplicate = peer.duplicate.map(|why| {
-                format!(
-                    "{why} (seen within the last minute; this report clears itself a minute after \
-                     the second process has exited)"
-                )
-            });
-            let own = own.or(duplicate);
-            by.or_else(|| Some(format!("this node rejects node {}: {}", peer.node, own?)))
-        };
-
+        let rejections = peers.into_iter().filter_map(|peer| self.rejection(peer));
         let alive = image.nodes.keys().filter(|node| consensus.is_alive(**node));
         let returned = alive.filter_map(|old| {
             let new = image.successor(*old).filter(|new| !consensus.is_up(*new))?;
-            Some(format!(
-                "node {old} has returned to the address of node {new}, which was replacing it: to \
-                 keep it, run `quipu node undrain {old}` and `quipu node replace {new}`"
-            ))
+            Some(Problem::ReplacedNodeReturned { old: *old, new })
         });
 
         let is_known =
@@ -243,7 +223,7 @@ impl Broker {
             down: down.map(|(node, record)| (*node, record.address_peer.clone())).collect(),
             unregistered: unregistered.copied().collect(),
             reasons,
-            rejections: peers.into_iter().filter_map(describe_rejection).chain(returned).collect(),
+            rejections: rejections.chain(returned).collect(),
             shards: shards.map(|shard| (*shard, self.survey_shard(image, *shard))).collect(),
             has_controller: match consensus.group(ShardId::METADATA) {
                 Some(group) => {
@@ -275,6 +255,28 @@ impl Broker {
         }
     }
 
+    /// The rejection between this node and a peer, in either direction.
+    fn rejection(&self, peer: PeerStatus) -> Option<Problem> {
+        let node = peer.node;
+        if let Some(reason) = peer.rejected_by {
+            let cause = rejection_cause(&reason);
+            return Some(Problem::RejectedByPeer { node, cause, reason });
+        }
+
+        // Ignore this node's rejection of a peer that is alive. Either the rejection is out of
+        // date, or a single call from the peer arrived too early.
+        if let Some(reason) = peer.rejected
+            && !self.node.consensus.is_alive(node)
+        {
+            let cause = rejection_cause(&reason);
+            return Some(Problem::PeerRejected { node, cause, reason });
+        }
+
+        // Report a duplicate node id even if the peer is healthy, because a second process with
+        // the same id keeps reconnecting.
+        peer.duplicate.map(|reason| Problem::DuplicatePeer { node, reason })
+    }
+
     /// Another node that is alive and advertises this address to clients.
     #[must_use]
     pub fn peer_at(&self, address: &str) -> Option<NodeId> {
@@ -288,13 +290,10 @@ impl Broker {
     }
 
     /// Finds a live node with this node's client address. A dead one may be its predecessor.
-    fn shared_address(&self, image: &Image) -> Option<String> {
+    fn shared_address(&self, image: &Image) -> Option<Problem> {
         let address = &image.nodes.get(&self.node.id)?.address_client;
         let other = self.peer_at(address)?;
-        Some(format!(
-            "this node and node {other} both advertise {address} to clients{ADVICE}set \
-             listeners.client-advertise to an address that reaches only this node"
-        ))
+        Some(Problem::AddressShared { node: other, address: address.clone() })
     }
 
     fn survey_shard(&self, image: &Image, shard: ShardId) -> ShardHealth {
@@ -325,9 +324,9 @@ impl Broker {
         }
     }
 
-    /// What is wrong with the cluster as this node sees it, one sentence each.
+    /// What is wrong with the cluster as this node sees it.
     #[must_use]
-    pub fn cluster_problems(&self) -> Vec<String> {
+    pub fn cluster_problems(&self) -> Vec<Problem> {
         self.survey(&self.image()).problems()
     }
 
@@ -335,9 +334,11 @@ impl Broker {
     ///
     /// [`Hosting::ready_problems`]: quipu_hosting::Hosting::ready_problems
     #[must_use]
-    pub fn ready_problems(&self) -> Vec<String> {
+    pub fn ready_problems(&self) -> Vec<Problem> {
         let mut problems = self.inner.hosting.ready_problems();
-        problems.extend(self.check_isolation(&self.image()).err().map(|why| why.to_string()));
+        if let Err(isolation) = self.check_isolation(&self.image()) {
+            problems.push(isolation.problem());
+        }
         problems
     }
 
@@ -383,6 +384,8 @@ impl Broker {
 
 #[cfg(test)]
 mod tests {
+    use quipu_types::health::sentences;
+
     use super::*;
 
     fn survey() -> HealthSnapshot {
@@ -405,7 +408,7 @@ mod tests {
 
     #[test]
     fn a_healthy_cluster_reports_no_problems() {
-        assert_eq!(survey().problems(), Vec::<String>::new());
+        assert_eq!(survey().problems(), []);
     }
 
     #[test]
@@ -414,7 +417,7 @@ mod tests {
         survey.down.insert(NodeId::new(3), "host3:9292".to_owned());
         assert_eq!((survey.under_replicated_partitions(), survey.at_risk_partitions()), (4, 4));
         assert_eq!(
-            survey.problems(),
+            sentences(&survey.problems()),
             [
                 "node 3 (host3:9292) does not respond",
                 "4 partitions have fewer replicas than they should"
@@ -427,7 +430,10 @@ mod tests {
         let mut survey = survey();
         survey.down.extend([2, 3].map(|node| (NodeId::new(node), String::new())));
         survey.isolation = Some(Isolation::Removed { node: NodeId::new(1) });
-        assert_eq!(survey.problems(), ["node 1 was removed from the cluster: use another node"]);
+        assert_eq!(
+            sentences(&survey.problems()),
+            ["node 1 was removed from the cluster: use another node"]
+        );
     }
 
     #[test]
@@ -435,7 +441,7 @@ mod tests {
         let mut survey = survey();
         survey.rebuilding.insert(NodeId::new(2), 3);
         assert_eq!(
-            survey.problems(),
+            sentences(&survey.problems()),
             [
                 "node 2 lost its journal and is being rebuilt: 3 of its lost replicas still have to be replaced"
             ]
@@ -458,7 +464,10 @@ mod tests {
         let mut survey = survey();
         survey.shards.get_mut(&ShardId::new(2)).expect("the shard exists").has_leader = false;
         assert_eq!(survey.leaderless_partitions(), 2);
-        assert_eq!(survey.problems(), ["shard 2 has no leader: 2 partitions are not served"]);
+        assert_eq!(
+            sentences(&survey.problems()),
+            ["shard 2 has no leader: 2 partitions are not served"]
+        );
     }
 
     #[test]
@@ -468,7 +477,7 @@ mod tests {
         assert_eq!(survey.leaderless_partitions(), 2, "a shard with two replicas needs both");
         survey.down.insert(NodeId::new(3), "host3:9292".to_owned());
         assert_eq!(survey.leaderless_partitions(), 6);
-        let problems = survey.problems();
+        let problems = sentences(&survey.problems());
         let expected = "shard 1 has a leader without a majority: 4 partitions accept no records";
         assert!(problems.iter().any(|problem| problem == expected), "{problems:?}");
     }
@@ -490,7 +499,7 @@ mod tests {
         survey.full = Some(Full { free: 1 << 20, required: 2 << 20 });
         survey.unopened.insert(ShardId::new(1), "damaged".to_owned());
         assert_eq!(
-            survey.problems(),
+            sentences(&survey.problems()),
             [
                 "shard 1 cannot be opened here: damaged",
                 "this node rejects writes: 1.0 MiB of disk space free, 2.0 MiB required"

@@ -1,6 +1,7 @@
 //! Which nodes Kafka clients can reach, and at which addresses.
 
 use quipu_metadata::{Image, KafkaAddresses};
+use quipu_types::health::WarningKind;
 use quipu_types::{FormatLevel, NodeId};
 
 use crate::{Broker, NodeWarning};
@@ -33,7 +34,7 @@ fn can_route(image: &Image) -> bool {
 
 fn warnings(image: &Image, node: NodeId, own: &KafkaAddresses) -> Vec<NodeWarning> {
     let warning = |problem, advice: &str| NodeWarning {
-        kind: "kafka",
+        kind: WarningKind::Kafka,
         problem,
         advice: advice.to_owned(),
         is_accepted: false,

@@ -18,6 +18,7 @@ use quipu_node::{Known, Route};
 use quipu_partition::PartitionCheckpoint;
 use quipu_runtime::Deadline;
 use quipu_shard::{ControlError, Outcome, PartitionControl, Shard};
+use quipu_types::health::WarningKind;
 use quipu_types::record::{BatchBuilder, BatchHeader, HEADER_BYTES, Record, ValidatedBatch};
 use quipu_types::{
     LeaderEpoch, MoveId, Offset, OperationError, PartitionId, TimestampMs, TopicId, TopicName,
@@ -211,7 +212,7 @@ impl Broker {
         let mut marked = image.topics.values().filter(|topic| topic.restoring.is_some());
         let first = marked.next().filter(|_| self.node.metadata.controller() == Some(self.node.id));
         Vec::from_iter(first.map(|topic| NodeWarning {
-            kind: "restore",
+            kind: WarningKind::Restore,
             problem: match marked.count() {
                 0 => format!("topic {} is not served until its restore finishes", topic.name),
                 more => format!("{} topics are not served until their restore finishes", more + 1),

@@ -18,6 +18,7 @@ use metrics_exporter_prometheus::PrometheusHandle;
 use quipu_broker::Broker;
 use quipu_connections::{Connection, ConnectionHandle, Hosts, Limits, Port, ResponseBody};
 use quipu_runtime::{Clock, OnExit, TaskGroup};
+use quipu_types::health::{Problem, sentences};
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 
@@ -172,8 +173,11 @@ async fn cluster(State(routes): State<Routes>) -> impl IntoResponse {
     answer(problems(&routes, Broker::cluster_problems))
 }
 
-fn problems(routes: &Routes, look: fn(&Broker) -> Vec<String>) -> Vec<String> {
-    routes.progress.broker().map_or_else(|| vec![routes.progress.phase()], |broker| look(&broker))
+fn problems(routes: &Routes, look: fn(&Broker) -> Vec<Problem>) -> Vec<String> {
+    match routes.progress.broker() {
+        Some(broker) => sentences(&look(&broker)),
+        None => vec![routes.progress.phase()],
+    }
 }
 
 /// Responds with 200 if there are no problems and 503 otherwise. The body always lists the

@@ -15,6 +15,7 @@ use quipu_journal::Journal;
 use quipu_metadata::KafkaAddresses;
 use quipu_runtime::{Clock, OnExit, TaskGroup, run_blocking};
 use quipu_tls::{Certificate, Encryption, FileError, PortTls, Usage};
+use quipu_types::health::WarningKind;
 use quipu_types::{Enforcement, NodeId};
 
 use crate::config::{Config, OidcConfig, PortConfig};
@@ -278,7 +279,12 @@ fn check_oidc(oidc: &OidcConfig) -> anyhow::Result<()> {
 }
 
 fn warning(problem: String, advice: &str) -> NodeWarning {
-    NodeWarning { kind: "security", problem, advice: advice.to_owned(), is_accepted: false }
+    NodeWarning {
+        kind: WarningKind::Security,
+        problem,
+        advice: advice.to_owned(),
+        is_accepted: false,
+    }
 }
 
 /// The listeners that other machines can use without TLS or without logging in.
@@ -326,7 +332,7 @@ fn findings(config: &Config) -> Vec<NodeWarning> {
     }
 
     Vec::from_iter(unprotected(config).map(|problem| NodeWarning {
-        kind: "security",
+        kind: WarningKind::Security,
         problem,
         advice: format!(
             "any client that reaches such a port can read and delete all data: see {GUIDE}"

@@ -3,6 +3,7 @@
 
 use quipu_broker::NodeWarning;
 use quipu_journal::JournalStats;
+use quipu_types::health::WarningKind;
 
 /// How many flushes in a row must be slow. A healthy disk has single slow flushes.
 const SLOW_FLUSHES_MIN: u64 = 8;
@@ -10,7 +11,7 @@ const SLOW_FLUSHES_MIN: u64 = 8;
 /// The warning for `quipu doctor`, given the number of the latest flushes that were all slow.
 pub(crate) fn warning(slow_flushes: u64) -> Option<NodeWarning> {
     (slow_flushes >= SLOW_FLUSHES_MIN).then(|| NodeWarning {
-        kind: "disk",
+        kind: WarningKind::Disk,
         problem: format!(
             "its disk is slow: each of the last {slow_flushes} flushes of the journal took more \
              than {} ms. If another node fails, all writes wait for this disk",

@@ -8,6 +8,7 @@ use anyhow::{Context, Result, ensure};
 use quipu_proto::v1::DescribeClusterRequest;
 use quipu_proto::v1::cluster_client::ClusterClient;
 use quipu_runtime::free_ports;
+use quipu_types::health::{Problem, sentences};
 
 use crate::node::NodeProcess;
 use crate::{leaks, until};
@@ -276,7 +277,8 @@ impl Cluster {
             let nodes = &self.nodes;
             let healthy = until("a healthy cluster", READY_WAIT, || async {
                 describe(address).await.and_then(|answer| {
-                    ensure!(answer.is_healthy, "{}", answer.problems.join("; "));
+                    let problems = Vec::from_iter(answer.problems.into_iter().map(Problem::from));
+                    ensure!(answer.is_healthy, "{}", sentences(&problems).join("; "));
                     ensure!(answer.shards.len() > 1, "no shards yet");
                     Ok(())
                 })

@@ -117,7 +117,7 @@ async fn a_clock_that_is_set_back_revives_no_credential(
     until("the node to compare its clock", WAIT, async || {
         let problems = admin.call(v1::DescribeClusterRequest::default()).await?.problems;
         ensure!(
-            problems.iter().any(|it| it.contains("behind those of most nodes")),
+            problems.iter().any(|it| it.what.contains("behind those of most nodes")),
             "{problems:?}"
         );
         Ok(())

@@ -2,6 +2,7 @@
 //! longer trusts them.
 
 use anyhow::{Context, Result, ensure};
+use quipu_client::health::sentences;
 use quipu_client::{Client, NewRecord, NewTopic, NodeId};
 use quipu_testkit::{metrics, read_all, until};
 
@@ -33,7 +34,10 @@ async fn a_node_without_tls_gets_no_link_and_logs_and_health_name_the_setting() 
     logs(&nodes[2], &["WARN", "tls.peer = require"]).await?;
     until("the health report to name the setting", WAIT, async || {
         let problems = admin.describe_cluster_at(NodeId::new(1)).await?.problems;
-        mentions(&problems.join("; "), &["node 3", "does not use TLS", "tls.peer = require"])
+        mentions(
+            &sentences(&problems).join("; "),
+            &["node 3", "does not use TLS", "tls.peer = require"],
+        )
     })
     .await?;
     for node in &nodes[..2] {

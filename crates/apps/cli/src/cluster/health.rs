@@ -1,6 +1,7 @@
 //! `quipu cluster health`: the problems that each node reports about itself and the others.
 
 use quipu_client::Admin;
+use quipu_types::health::WarningKind;
 use quipu_types::named;
 
 use crate::args::{Format, Global};
@@ -36,7 +37,8 @@ fn show(global: &Global, views: &Views) -> anyhow::Result<usize> {
     // port is opened on one node after another.
     for (node, view) in &views.responses {
         let warnings = view.cluster.warnings.iter();
-        for it in warnings.filter(|it| it.kind == "restore" || it.kind == "kafka") {
+        for it in warnings.filter(|it| matches!(it.kind, WarningKind::Restore | WarningKind::Kafka))
+        {
             output::note(&format!("warning: node {node}: {}; {}", it.problem, it.advice));
         }
     }
@@ -62,7 +64,7 @@ fn problems(views: &Views) -> Vec<String> {
     let all = views.responses.len();
     let told = views.reported_problems().into_iter();
     let told = told.map(|(problem, by)| match by.len() {
-        count if count == all => problem.to_owned(),
+        count if count == all => problem.to_string(),
         _ => format!("{}: {problem}", named("node", &by)),
     });
 
@@ -76,15 +78,19 @@ fn problems(views: &Views) -> Vec<String> {
 mod tests {
     use super::*;
     use quipu_insight::doctor::samples;
+    use quipu_types::ShardId;
+    use quipu_types::health::Problem;
 
     #[test]
     fn a_problem_that_one_node_reports_is_prefixed_with_that_node() {
         let mut views = samples::views(3);
         assert_eq!(problems(&views), Vec::<String>::new());
-        samples::all(&mut views, |cluster| cluster.problems.push("shard 1 has no leader".into()));
+        let no_leader = Problem::NoLeader { shard: ShardId::new(1), partitions: 0 };
+        samples::all(&mut views, |cluster| cluster.problems.push(no_leader.clone()));
         let second = views.responses.get_mut(&2).expect("node 2 responded");
-        second.cluster.problems.push("this node rejects writes".to_owned());
-        let expected = ["shard 1 has no leader", "node 2: this node rejects writes"];
+        second.cluster.problems.push(Problem::NotRegistered);
+        let expected =
+            ["shard 1 has no leader", "node 2: this node is not registered in the cluster yet"];
         assert_eq!(problems(&views), expected);
     }
 }

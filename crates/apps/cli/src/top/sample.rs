@@ -5,6 +5,7 @@ use std::future::Future;
 use std::time::Duration;
 
 use futures::future::join_all;
+use quipu_client::health::Problem;
 use quipu_client::{
     Admin, Client, ClusterDescription, GroupDescription, NodeId, TopicDescription, Traffic,
 };
@@ -71,7 +72,7 @@ impl Sample {
         for (node, told) in nodes.into_iter().zip(told) {
             match told {
                 Ok((seen, topics)) => {
-                    let is_news = |it: &&String| !sample.cluster.problems.contains(it);
+                    let is_news = |it: &&Problem| !sample.cluster.problems.contains(it);
                     let news = seen.problems.iter().filter(is_news);
                     sample.silent.extend(news.map(|it| format!("node {node}: {it}")));
                     sample.cluster.is_healthy &= seen.is_healthy;

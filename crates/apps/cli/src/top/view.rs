@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use quipu_client::health::sentences;
 use quipu_client::{GroupDescription, NodeDescription};
 use quipu_insight::queues::Status;
 use serde::Serialize;
@@ -103,7 +104,9 @@ impl View {
             .collect();
         groups.sort_by(|a, b| b.lag.cmp(&a.lag).then_with(|| a.group.cmp(&b.group)));
 
-        let problems = now.cluster.problems.iter().chain(&now.silent).cloned().collect();
+        let mut problems = sentences(&now.cluster.problems);
+        problems.extend_from_slice(&now.silent);
+
         Self {
             cluster_id: now.cluster.cluster_id.clone(),
             controller: now.cluster.controller,

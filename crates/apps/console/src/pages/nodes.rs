@@ -60,7 +60,7 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
         @if !cluster.problems.is_empty() {
             (Tone::Broken.notice(html! {
                 @for problem in cluster.problems.iter().take(10) {
-                    (parts::sentence(problem))
+                    (parts::sentence(&problem.to_string()))
                 }
             }))
         }

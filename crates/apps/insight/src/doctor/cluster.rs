@@ -3,15 +3,12 @@
 use std::collections::BTreeMap;
 
 use quipu_client::{Admin, Error, Transaction};
-use quipu_types::marker::problem;
-use quipu_types::marker::rejection::{
-    DUPLICATE_NODE, NOT_ALLOWED, SAME_PROCESS, WRONG_CLUSTER, WRONG_NODE,
-};
+use quipu_types::health::{Problem, RejectionCause};
 use quipu_types::named;
 
 use super::finding::{Finding, Severity};
 use super::groups::{self, GroupSample};
-use super::views::Views;
+use super::views::{Views, is_inferred};
 use super::{backups, nodes, queues, racks, shards, transactions};
 use crate::queues::Status;
 
@@ -79,9 +76,14 @@ pub fn findings(first: &Sample, second: &Sample) -> Vec<Finding> {
     findings.extend(second.transactions.iter().filter_map(transactions::finding));
 
     let has = |kind: &str| findings.iter().any(|it: &Finding| it.kind == kind);
-    // An isolated node responds to this command, so only the nodes know which quorums lack it.
-    let with_quorums = has("node-isolated") && !has("no-quorum");
-    findings.extend(reported(&second.views, with_quorums));
+    // An isolated node responds to the doctor, so only the nodes know which quorums lack it.
+    let lacks_quorums = has("node-isolated") && !has("no-quorum");
+    for (problem, by) in second.views.reported_problems() {
+        let is_needed = lacks_quorums && matches!(problem, Problem::NoMajority { .. });
+        if is_needed || !is_diagnosed(problem) {
+            findings.push(reported(problem, by));
+        }
+    }
     findings.extend(warnings(&second.views));
 
     findings.sort_by_key(|finding| finding.severity);
@@ -93,61 +95,58 @@ fn warnings(views: &Views) -> impl Iterator<Item = Finding> {
     views.responses.iter().flat_map(|(node, view)| {
         view.cluster.warnings.iter().map(move |it| {
             let severity = if it.is_accepted { Severity::Note } else { Severity::Warning };
-            let kind = ["audit", "kafka", "disk", "restore", "erasure"]
-                .into_iter()
-                .find(|kind| it.kind == *kind);
-            let kind = kind.unwrap_or("security");
-            Finding::new(severity, kind, format!("node {node}"), &it.problem, &it.advice)
+            Finding::new(severity, it.kind.name(), format!("node {node}"), &it.problem, &it.advice)
         })
     })
 }
 
-/// Text fragments that identify the problems that this command diagnoses itself, in more detail. A
-/// problem that a node reports is omitted if it contains one of these fragments.
-const FOUND_ALREADY: [&str; 7] = [
-    problem::UNREACHABLE,
-    problem::NO_LEADER,
-    problem::NO_MAJORITY,
-    problem::NO_METADATA_MAJORITY,
-    problem::FEWER_REPLICAS,
-    problem::NO_WRITES,
-    problem::NOT_REGISTERED,
-];
-
-/// Findings for all other problems that nodes report.
-fn reported(views: &Views, with_quorums: bool) -> Vec<Finding> {
-    let is_news = |problem: &str| {
-        (with_quorums && problem.contains(problem::NO_MAJORITY))
-            || !FOUND_ALREADY.iter().any(|part| problem.contains(part))
-    };
-    let news = views.reported_problems().into_iter().filter(|(problem, _)| is_news(problem));
-    let reported = news.map(|(problem, by)| {
-        let place = named("node", &by);
-        if let Some((what, remedy)) = problem.split_once(problem::REMEDY) {
-            return Finding::new(Severity::Error, "shard-stopped", place, what, remedy);
-        }
-        let (what, advice) =
-            problem.split_once(problem::ADVICE).unwrap_or_else(|| (problem, remedy(problem)));
-        Finding::new(Severity::Error, "node-reports", place, what, advice)
-    });
-    reported.collect()
+/// Whether the doctor diagnoses the problem itself, in more detail.
+fn is_diagnosed(problem: &Problem) -> bool {
+    is_inferred(problem)
+        || matches!(
+            problem,
+            Problem::NodeDown { .. }
+                | Problem::CutOff { .. }
+                | Problem::DiskFull { .. }
+                | Problem::NotRegistered
+        )
 }
 
-fn remedy(problem: &str) -> &'static str {
-    let rejections = [WRONG_NODE, WRONG_CLUSTER, NOT_ALLOWED, SAME_PROCESS];
-    if problem.contains(DUPLICATE_NODE) {
-        "if the second process is still running, stop it; remove its data directory, which is a \
-         copy. The original node keeps running"
-    } else if rejections.iter().any(|code| problem.contains(code)) {
-        "see the node's log for details; a rejected node must be given its own data directory, or \
-         be replaced: quipu node replace NODE"
-    } else {
-        "see the node's log for details"
+/// The finding that passes on a problem that the nodes `by` report.
+fn reported(problem: &Problem, by: Vec<u64>) -> Finding {
+    let is_stop = matches!(problem, Problem::ShardStopped { .. });
+    let kind = if is_stop { "shard-stopped" } else { "node-reports" };
+    let advice = problem.advice().unwrap_or_else(|| general_advice(problem).to_owned());
+    Finding::new(Severity::Error, kind, named("node", by), problem.what(), advice)
+}
+
+/// What to do about a problem that has no advice of its own.
+#[expect(clippy::wildcard_enum_match_arm, reason = "the log helps with every kind")]
+fn general_advice(problem: &Problem) -> &'static str {
+    let rejection = match problem {
+        Problem::RejectedByPeer { cause, .. } | Problem::PeerRejected { cause, .. } => Some(*cause),
+        Problem::DuplicatePeer { .. } => Some(RejectionCause::Duplicate),
+        _ => None,
+    };
+
+    match rejection {
+        Some(RejectionCause::Duplicate) => {
+            "if the second process is still running, stop it; remove its data directory, which is \
+             a copy. The original node keeps running"
+        }
+        Some(RejectionCause::Identity) => {
+            "see the node's log for details; a rejected node must be given its own data \
+             directory, or be replaced: quipu node replace NODE"
+        }
+        Some(RejectionCause::Other) | None => "see the node's log for details",
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use quipu_types::health::{MissingVoters, StopCause};
+    use quipu_types::{LogIndex, NodeId, ShardId};
+
     use super::*;
     use crate::doctor::samples;
 
@@ -180,7 +179,11 @@ mod tests {
         samples::kill(&mut views, 3);
         samples::all(&mut views, |cluster| {
             cluster.nodes[1].state = "drained";
-            cluster.problems = vec!["node 3 (host-3:9292) does not respond".to_owned()];
+            cluster.problems = vec![Problem::NodeDown {
+                node: NodeId::new(3),
+                address: "host-3:9292".to_owned(),
+                reason: None,
+            }];
         });
         let found = findings(&sample(samples::views(3)), &sample(views));
         assert_eq!(
@@ -197,15 +200,31 @@ mod tests {
     #[test]
     fn a_shard_that_stopped_at_an_entry_is_a_finding_with_its_own_remedy() {
         let mut views = samples::views(3);
-        samples::all(&mut views, |cluster| {
-            cluster.problems = vec![
-                "entry 30 of shard 1 cannot be applied: bundle ends early. Remedy: restart"
-                    .to_owned(),
-            ];
-        });
+        let stopped = Problem::ShardStopped {
+            shard: ShardId::new(1),
+            entry: LogIndex::new(30),
+            cause: StopCause::Undecodable,
+            reason: "bundle ends early".to_owned(),
+        };
+        samples::all(&mut views, |cluster| cluster.problems = vec![stopped.clone()]);
         let found = findings(&sample(samples::views(3)), &sample(views));
         assert_eq!(kinds(&found), [("shard-stopped", "nodes 1, 2, 3")]);
-        assert_eq!(found[0].advice, "restart");
+        assert_eq!(found[0].what, "entry 30 of shard 1 cannot be applied: bundle ends early");
+        assert_eq!(found[0].advice, stopped.advice().unwrap());
+    }
+
+    #[test]
+    fn a_problem_of_an_unknown_kind_is_passed_on_whatever_its_wording() {
+        let mut views = samples::views(3);
+        let what = "the fan does not respond";
+        let advice = "replace it";
+        let unknown = Problem::Unknown { what: what.to_owned(), advice: Some(advice.to_owned()) };
+        samples::all(&mut views, |cluster| cluster.problems = vec![unknown.clone()]);
+
+        let found = findings(&sample(samples::views(3)), &sample(views));
+        assert_eq!(kinds(&found), [("node-reports", "nodes 1, 2, 3")]);
+        assert_eq!(found[0].what, what);
+        assert_eq!(found[0].advice, advice);
     }
 
     #[test]
@@ -244,22 +263,26 @@ mod tests {
     fn the_partitions_that_need_an_isolated_node_are_reported() {
         let mut views = samples::views(3);
         samples::isolate(&mut views, 3);
-        let outage = format!("shard 1 {}: 4 partitions accept no records", problem::NO_MAJORITY);
+        let outage = Problem::NoMajority { shard: ShardId::new(1), partitions: 4 };
         samples::all(&mut views, |cluster| cluster.problems = vec![outage.clone()]);
         let found = findings(&sample(views.clone()), &sample(views));
         assert_eq!(kinds(&found), [("node-isolated", "node 3"), ("node-reports", "nodes 1, 2")]);
-        assert_eq!(found[1].what, outage);
+        assert_eq!(found[1].what, outage.what());
     }
 
     #[test]
     fn other_complaints_of_nodes_are_passed_on_once() {
         let mut views = samples::views(3);
-        let why = "node 1 rejects this node: WRONG_NODE";
         let view = views.responses.get_mut(&2).expect("node 2 responded");
-        view.cluster.problems = vec![why.to_owned()];
+        view.cluster.problems = vec![Problem::RejectedByPeer {
+            node: NodeId::new(1),
+            cause: RejectionCause::Identity,
+            reason: "it was wiped".to_owned(),
+        }];
         let found = findings(&sample(samples::views(3)), &sample(views));
         assert_eq!(kinds(&found), [("node-reports", "node 2")]);
-        assert_eq!(found[0].what, why);
+        assert_eq!(found[0].what, "node 1 rejects this node: it was wiped");
+        assert!(found[0].advice.ends_with("quipu node replace NODE"), "{}", found[0].advice);
     }
 
     #[test]
@@ -268,9 +291,11 @@ mod tests {
         samples::kill(&mut views, 2);
         samples::kill(&mut views, 3);
         samples::all(&mut views, |cluster| {
+            let voters = [1, 2, 3].map(NodeId::new);
+            let missing = MissingVoters::among(&voters, |node| node.get() == 1).unwrap();
             cluster.problems = vec![
-                format!("{}, so topics cannot be changed", problem::NO_METADATA_MAJORITY),
-                format!("shard 1 {}: 4 partitions accept no records", problem::NO_MAJORITY),
+                Problem::NoMetadataMajority { missing },
+                Problem::NoMajority { shard: ShardId::new(1), partitions: 4 },
             ];
         });
         let found = findings(&sample(views.clone()), &sample(views));

@@ -5,18 +5,10 @@ use std::time::{Duration, Instant};
 
 use quipu_client::framework::leaders::NODE_WAIT;
 use quipu_client::{Admin, ClusterDescription, NodeDescription, NodeId};
-use quipu_types::marker::problem;
+use quipu_types::health::Problem;
 
 /// How long to wait for the first response from any node.
 pub const CLUSTER_WAIT: Duration = Duration::from_secs(8);
-
-/// Fragments of the problems that a node infers from which nodes it can reach.
-const INFERRED: [&str; 4] = [
-    problem::NO_LEADER,
-    problem::NO_MAJORITY,
-    problem::NO_METADATA_MAJORITY,
-    problem::FEWER_REPLICAS,
-];
 
 /// One node's view of the cluster.
 #[derive(Clone, Debug)]
@@ -119,14 +111,13 @@ impl Views {
     }
 
     /// Each reported problem, with the nodes that report it.
-    pub fn reported_problems(&self) -> Vec<(&str, Vec<u64>)> {
-        let mut told: Vec<(&str, Vec<u64>)> = Vec::new();
+    pub fn reported_problems(&self) -> Vec<(&Problem, Vec<u64>)> {
+        let mut told: Vec<(&Problem, Vec<u64>)> = Vec::new();
         for (node, view) in &self.responses {
             let is_trusted = self.is_trusted(view);
-            let counts =
-                |it: &&String| is_trusted || !INFERRED.iter().any(|part| it.contains(part));
+            let counts = |it: &&Problem| is_trusted || !is_inferred(it);
             for problem in view.cluster.problems.iter().filter(counts) {
-                match told.iter_mut().find(|(known, _)| known == problem) {
+                match told.iter_mut().find(|(known, _)| *known == problem) {
                     Some((_, by)) => by.push(*node),
                     None => told.push((problem, vec![*node])),
                 }
@@ -162,6 +153,18 @@ impl Views {
         });
         Some(behind.collect())
     }
+}
+
+/// Whether a node infers the problem from which nodes it can reach.
+pub(super) fn is_inferred(problem: &Problem) -> bool {
+    matches!(
+        problem,
+        Problem::NoMetadataMajority { .. }
+            | Problem::NoMetadataLeader
+            | Problem::NoLeader { .. }
+            | Problem::NoMajority { .. }
+            | Problem::UnderReplicated { .. }
+    )
 }
 
 async fn ask(admin: &Admin, node: u64) -> (u64, Result<View, String>) {
@@ -200,6 +203,8 @@ pub fn wall_ms() -> i64 {
 
 #[cfg(test)]
 mod tests {
+    use quipu_types::ShardId;
+
     use super::*;
     use crate::doctor::samples;
 
@@ -219,13 +224,16 @@ mod tests {
     fn an_isolated_node_is_no_evidence_about_the_others() {
         let mut views = samples::views(3);
         samples::isolate(&mut views, 1);
+        let no_leader = Problem::NoLeader { shard: ShardId::new(2), partitions: 4 };
+        let missing = [2, 3].map(NodeId::new).into();
+        let cut_off = Problem::CutOff { node: NodeId::new(1), missing };
         samples::all(&mut views, |cluster| {
             if cluster.is_isolated {
-                cluster.problems = vec!["shard 2 has no leader".into(), "node 1 is cut off".into()];
+                cluster.problems = vec![no_leader.clone(), cut_off.clone()];
             }
         });
         assert_eq!(views.best().map(|cluster| cluster.answering_node), Some(2));
-        assert_eq!(views.reported_problems(), [("node 1 is cut off", vec![1])]);
+        assert_eq!(views.reported_problems(), [(&cut_off, vec![1])]);
         views.responses.remove(&3);
         assert!(views.is_seen_alive(3), "node 2 reaches it");
         views.responses.remove(&2);

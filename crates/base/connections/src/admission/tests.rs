@@ -141,14 +141,14 @@ fn a_full_port_reports_the_problem_for_a_minute() {
     assert_eq!(port.problem("client", NOW), None);
     port.arrive(address(1), "", NOW).unwrap();
     port.arrive(address(1), "", NOW).unwrap();
-    let silent = port.problem("client", NOW).unwrap();
+    let silent = port.problem("client", NOW).unwrap().to_string();
     assert!(silent.contains(
         "the client port is full of connections that make no request, most recently from 10.0.0.1"
     ));
     let connection = port.next(NOW).unwrap();
     port.opened(connection.id);
     port.arrive(address(1), "", NOW).unwrap_err();
-    let full = port.problem("client", NOW).unwrap();
+    let full = port.problem("client", NOW).unwrap().to_string();
     assert!(
         full.starts_with(
             "10.0.0.1 has reached the per-address limit of 1 connections to the client port"
@@ -170,7 +170,7 @@ fn a_client_that_reads_no_response_is_closed_and_reported() {
     let now = NOW + Duration::from_secs(40);
     assert_eq!(port.sweep(now).unwrap().stuck, 1);
     assert_eq!(connection.shared_state.closed(), Some(Reason::NotReading));
-    let named = port.problem("client", now).unwrap();
+    let named = port.problem("client", now).unwrap().to_string();
     assert!(named.starts_with("a client at 10.0.0.1 did not read its responses"), "{named}");
 }
 

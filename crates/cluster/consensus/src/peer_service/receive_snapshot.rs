@@ -13,10 +13,11 @@ use quipu_peer_proto::snapshot_answer::Answer;
 use quipu_peer_proto::snapshot_part::Part;
 use quipu_runtime::run_blocking;
 use quipu_types::ShardId;
+use quipu_types::health::Full;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::{Status, Streaming};
 
-use crate::disk_space::{DiskSpace, Full, Reservation};
+use crate::disk_space::{DiskSpace, Reservation};
 use crate::group::RaftGroup;
 use crate::snapshot::{self, SnapshotData};
 use crate::state_machine::SnapshotReceiver;

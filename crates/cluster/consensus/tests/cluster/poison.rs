@@ -56,7 +56,8 @@ async fn an_entry_that_cannot_be_decoded_ends_its_shard_alone_until_it_is_skippe
     assert_eq!(lost, Err(ProposeError::LeadershipLost));
     // Followers may not learn of the commit, because the leader stops immediately.
     let first = stopped(&cluster, number).await;
-    assert!(first.is_undecodable && first.remedy().contains("--skip-entry 1:"), "{first}");
+    let advice = first.problem().advice().expect("a stop has a remedy");
+    assert!(first.is_undecodable && advice.contains("--skip-entry 1:"), "{first}");
 
     let still = cluster.node(number).group(other);
     until("the other shard to have a leader", || still.leadership()).await;

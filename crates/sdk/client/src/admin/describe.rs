@@ -5,11 +5,10 @@ use std::collections::BTreeMap;
 
 use quipu_proto::v1;
 use quipu_types::TopicId;
-use serde::Serialize;
+use quipu_types::health::{NodeWarning, Problem, sentences};
+use serde::{Serialize, Serializer};
 
-use super::{
-    Approval, ConfigEntry, NodeWarning, ReplicaMove, SnapshotReceipt, StorageFull, Traffic,
-};
+use super::{Approval, ConfigEntry, ReplicaMove, SnapshotReceipt, StorageFull, Traffic};
 
 /// A topic.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -77,8 +76,9 @@ pub struct ClusterDescription {
     pub partitions: u32,
     /// Whether the cluster has no problems.
     pub is_healthy: bool,
-    /// The cluster's problems, one sentence each.
-    pub problems: Vec<String>,
+    /// The cluster's problems. Each is serialized as its sentence.
+    #[serde(serialize_with = "as_sentences")]
+    pub problems: Vec<Problem>,
     /// Replica moves that are planned but have not started yet.
     pub planned_moves: Vec<ReplicaMove>,
     /// Nodes that were removed; their ids are never used again.
@@ -100,6 +100,10 @@ pub struct ClusterDescription {
     pub traffic: Option<Traffic>,
     /// The weaknesses of the responding node's settings.
     pub warnings: Vec<NodeWarning>,
+}
+
+fn as_sentences<S: Serializer>(problems: &[Problem], serializer: S) -> Result<S::Ok, S::Error> {
+    sentences(problems).serialize(serializer)
 }
 
 /// A node.
@@ -256,11 +260,11 @@ impl ClusterDescription {
             topics: cluster.topics,
             partitions: cluster.partitions,
             is_healthy: cluster.is_healthy,
-            problems: cluster.problems,
+            problems: cluster.problems.into_iter().map(Into::into).collect(),
             planned_moves: cluster.planned_moves.into_iter().map(ReplicaMove::from_proto).collect(),
             removed_nodes: cluster.removed_nodes,
             format_level: cluster.format_level,
-            warnings: cluster.warnings,
+            warnings: cluster.warnings.into_iter().map(Into::into).collect(),
             wall_ms: cluster.wall_ms,
             time_ms: cluster.time_ms.unwrap_or(cluster.wall_ms),
             kafka_addresses: cluster.kafka_addresses,

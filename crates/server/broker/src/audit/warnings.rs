@@ -2,6 +2,7 @@
 
 use quipu_security::audit::{STALL_WARNING, WhenFull};
 use quipu_types::FormatLevel;
+use quipu_types::health::WarningKind;
 
 use crate::{Broker, NodeWarning};
 
@@ -39,6 +40,11 @@ impl Broker {
             return Vec::new();
         };
 
-        vec![NodeWarning { kind: "audit", problem, advice: advice.to_owned(), is_accepted: false }]
+        vec![NodeWarning {
+            kind: WarningKind::Audit,
+            problem,
+            advice: advice.to_owned(),
+            is_accepted: false,
+        }]
     }
 }

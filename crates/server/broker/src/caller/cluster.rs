@@ -6,13 +6,13 @@ use std::time::Duration;
 use quipu_access::AccessError;
 use quipu_access::Action::{Describe, Inspect, Operate};
 use quipu_runtime::Deadline;
+use quipu_types::health::NodeWarning;
 use quipu_types::{FormatLevel, NodeId, PartitionIndex, Progress, ShardId};
 
 use super::audit::Act;
 use super::{Caller, Guarded};
 use crate::AdminError;
 use crate::cluster::ClusterDescription;
-use crate::gate::NodeWarning;
 use crate::levels::FinalizedLevel;
 use crate::log_filter::LogFilterError;
 use crate::nodes::{ClusterChangeError, MoveView, NodeChange, scale};

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use quipu_access::{AccessError, Issuer, KeySet};
 use quipu_runtime::Deadline;
 use quipu_security::jwts::{Accepted, JwtFailure};
+use quipu_types::health::WarningKind;
 
 use super::{CONFIRM_WAIT, Failure, Gate, Login, NodeWarning, invalid};
 
@@ -39,7 +40,7 @@ impl Gate {
                 "its JWTs are not accepted"
             };
             NodeWarning {
-                kind: "security",
+                kind: WarningKind::Security,
                 problem: format!("cannot fetch the keys of issuer {name}, so {effect}: {error}"),
                 advice: "check the issuer's server and `quipu issuer list -o json`: \
                          docs/runbooks/IssuerUnreachable.md"
@@ -51,7 +52,7 @@ impl Gate {
         let image = self.broker().image();
         let clashes = image.access.issuers.keys().filter(|name| self.0.config.reserves(name));
         let clashes = clashes.map(|name| NodeWarning {
-            kind: "security",
+            kind: WarningKind::Security,
             problem: reserved(name),
             advice: "use another prefix in the settings of every node, or delete the issuer and \
                      set it under another name"

@@ -6,8 +6,7 @@ use std::fmt;
 
 use quipu_consensus::PeerStatus;
 use quipu_metadata::Image;
-use quipu_types::marker::problem::{ADVICE, MOVE_WAITS, UNREACHABLE};
-use quipu_types::marker::rejection::REMOVED;
+use quipu_types::health::{Moving, Problem};
 use quipu_types::{NodeId, OperationError, ShardId, TopicName, named};
 
 use crate::Broker;
@@ -15,21 +14,16 @@ use crate::error::RETRY_LATER;
 
 /// Why this node's view of the other nodes is not that of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, OperationError)]
+#[error("{}", self.problem())]
 #[op(no_effect)]
 pub enum Isolation {
     /// The other nodes no longer accept this node.
-    #[error("node {node} {REMOVED}: use another node")]
     #[op(NodeIsolated, retry = RETRY_LATER)]
     Removed {
         /// This node.
         node: NodeId,
     },
     /// This node lacks a majority of the metadata group, and cannot know which side has failed.
-    #[error(
-        "node {node} is cut off from the majority, or the majority {UNREACHABLE}: a connection to \
-         or from {} is missing; `quipu doctor` compares the views of all nodes",
-        named("node", .missing)
-    )]
     #[op(NodeIsolated, retry = RETRY_LATER)]
     CutOff {
         /// This node.
@@ -37,6 +31,15 @@ pub enum Isolation {
         /// The voters that it lacks.
         missing: BTreeSet<NodeId>,
     },
+}
+
+impl Isolation {
+    pub(super) fn problem(&self) -> Problem {
+        match self.clone() {
+            Self::Removed { node } => Problem::Removed { node },
+            Self::CutOff { node, missing } => Problem::CutOff { node, missing },
+        }
+    }
 }
 
 /// Shards that have no reachable majority. Displays as an error message with the remedies.
@@ -145,10 +148,10 @@ impl Broker {
             .collect()
     }
 
-    /// The moves that wait for nodes that are down, one sentence for each shard or topic.
-    pub(super) fn stalled_moves(&self, image: &Image) -> Vec<String> {
-        let mut awaited: BTreeMap<String, BTreeSet<NodeId>> = BTreeMap::new();
-        let mut note = |what: String, shards: &[ShardId], mut down: BTreeSet<NodeId>| {
+    /// The moves that wait for nodes that are down, one problem for each shard or topic.
+    pub(super) fn stalled_moves(&self, image: &Image) -> Vec<Problem> {
+        let mut awaited: BTreeMap<Moving, BTreeSet<NodeId>> = BTreeMap::new();
+        let mut note = |what: Moving, shards: &[ShardId], mut down: BTreeSet<NodeId>| {
             if let Err(lost) = self.check_majorities(image, shards.iter().copied()) {
                 down.extend(lost.down);
             }
@@ -160,7 +163,7 @@ impl Broker {
         let moving = image.shards.iter().filter(|(_, record)| record.is_moving());
         let planned = image.planned.moves.iter().map(|it| (it.shard, it.to.clone()));
         for (shard, to) in moving.map(|(shard, record)| (*shard, record.nodes())).chain(planned) {
-            note(format!("shard {shard}"), &[shard], self.down_targets(image, shard, &to));
+            note(Moving::Shard(shard), &[shard], self.down_targets(image, shard, &to));
         }
 
         let arriving = image.shards.keys().flat_map(|shard| image.arriving_at(*shard));
@@ -168,13 +171,10 @@ impl Broker {
             Some((&image.topic_by_id(&it.topic)?.name, [image.shard_of(it)?, moving.to]))
         });
         for (topic, shards) in BTreeSet::from_iter(routes) {
-            note(format!("partitions of {topic}"), &shards, BTreeSet::new());
+            note(Moving::Partitions(topic.clone()), &shards, BTreeSet::new());
         }
 
-        Vec::from_iter(awaited.iter().map(|(what, down)| {
-            let nodes = named("node", down);
-            format!("{what} {MOVE_WAITS} {nodes}{ADVICE}start {nodes}, and the move continues")
-        }))
+        awaited.into_iter().map(|(moving, down)| Problem::MoveStalled { moving, down }).collect()
     }
 
     /// Checks that this node can reach a majority of the voters of each of these shards. The

@@ -1,9 +1,9 @@
 //! The requests of `quipu.v1.Cluster` that describe the cluster, transfer leadership or finalize a
 //! format level.
 
+use quipu_broker::Full;
 use quipu_broker::cluster::ShardView;
 use quipu_broker::replica::{ReplicaView, Role};
-use quipu_broker::{Full, NodeWarning};
 use quipu_proto::v1;
 use quipu_types::{FormatLevel, LogIndex, NodeId, ShardId};
 
@@ -23,12 +23,6 @@ async fn describe(
     request: v1::DescribeClusterRequest,
 ) -> Handled<v1::DescribeClusterResponse> {
     let (cluster, warnings) = call.caller.describe_cluster().await?;
-    let warning = |NodeWarning { kind, problem, advice, is_accepted }| v1::NodeWarning {
-        kind: kind.to_owned(),
-        problem,
-        advice,
-        is_accepted,
-    };
     let build_digest = if request.with_build_digest { build_digest().await } else { None };
 
     Ok(v1::DescribeClusterResponse {
@@ -43,10 +37,10 @@ async fn describe(
         topics: count(cluster.topics),
         partitions: count(cluster.partitions),
         is_healthy: cluster.problems.is_empty(),
-        problems: cluster.problems,
+        problems: cluster.problems.into_iter().map(Into::into).collect(),
         planned_moves: cluster.planned.into_iter().map(nodes::replica_move).collect(),
         removed_nodes: cluster.removed.into_iter().map(NodeId::get).collect(),
-        warnings: warnings.into_iter().map(warning).collect(),
+        warnings: warnings.into_iter().map(Into::into).collect(),
         format_level: cluster.level.get(),
         wall_ms: cluster.wall_ms,
         time_ms: Some(cluster.time_ms),

@@ -1,8 +1,8 @@
 //! The shards that a node leads, and whether another node could lead them instead.
 
 use quipu_client::{ClusterDescription, ShardDescription};
-use quipu_types::marker::rejection::REMOVED;
-use quipu_types::named;
+use quipu_types::health::Problem;
+use quipu_types::{NodeId, named};
 
 /// The shards that a draining node still leads.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -52,8 +52,8 @@ impl RemainingLeaderships {
 /// Why a node needs no drain, if it is not one of several members.
 pub(super) fn why_useless(cluster: &ClusterDescription, node: u64) -> Option<String> {
     // A node usually learns of its own removal only from the rejections of its peers.
-    let removal = format!("node {node} {REMOVED}");
-    let is_rejected = cluster.problems.iter().any(|problem| problem.starts_with(&removal));
+    let removal = Problem::Removed { node: NodeId::new(node) };
+    let is_rejected = cluster.problems.contains(&removal);
     if is_rejected || cluster.removed_nodes.contains(&node) {
         return Some(format!("node {node} is removed from the cluster"));
     }

@@ -1,6 +1,8 @@
 use std::time::Duration;
 
+use quipu_client::health::Problem;
 use quipu_client::{ClusterDescription, Group, GroupPartition, ShardDescription, Traffic};
+use quipu_types::NodeId;
 use tokio::time::Instant;
 
 use super::*;
@@ -38,7 +40,11 @@ fn cluster() -> ClusterDescription {
         shards: vec![shard(0, Some(1)), shard(1, Some(1)), shard(2, None)],
         partitions: 2,
         is_healthy: false,
-        problems: vec!["node 2 (host2:9292) does not respond".to_owned()],
+        problems: vec![Problem::NodeDown {
+            node: NodeId::new(2),
+            address: "host2:9292".to_owned(),
+            reason: None,
+        }],
         ..quipu_insight::doctor::samples::cluster(2)
     }
 }

@@ -2,31 +2,22 @@
 
 use std::fmt;
 
-use quipu_consensus::{Consensus, RaftGroup};
-use quipu_types::NodeId;
+use serde::{Deserialize, Serialize};
+
+use crate::NodeId;
 
 /// The unreachable voters, and how many of them are needed for a quorum. The `Display` output is
 /// meant to be appended to an error message, for example "node 2 is needed".
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MissingVoters {
     nodes: Vec<NodeId>,
     needed: usize,
 }
 
 impl MissingVoters {
-    /// The voters that a Raft group is missing, as seen from this node. `None` if it has a quorum.
+    /// The voters that a Raft group is missing. `None` if it has a quorum.
     #[must_use]
-    pub fn of(group: &RaftGroup, consensus: &Consensus) -> Option<Self> {
-        let voters: Vec<NodeId> = group
-            .members()
-            .into_iter()
-            .filter(|member| member.is_voter)
-            .map(|member| member.node)
-            .collect();
-        Self::among(&voters, |node| consensus.is_alive(node))
-    }
-
-    fn among(voters: &[NodeId], is_alive: impl Fn(NodeId) -> bool) -> Option<Self> {
+    pub fn among(voters: &[NodeId], is_alive: impl Fn(NodeId) -> bool) -> Option<Self> {
         let nodes: Vec<NodeId> = voters.iter().copied().filter(|node| !is_alive(*node)).collect();
         let needed = (voters.len() / 2 + 1).saturating_sub(voters.len() - nodes.len());
         (needed > 0 && !nodes.is_empty()).then_some(Self { nodes, needed })
