@@ -9,6 +9,7 @@ use quipu_client::Client;
 use quipu_client::framework::leaders::NODE_WAIT;
 use quipu_insight::doctor::cluster::{self, Sample};
 use quipu_insight::doctor::finding::{Finding, Severity};
+use quipu_insight::doctor::views::Observer;
 use quipu_insight::doctor::{kafka, nodes, views};
 
 use crate::args::{DoctorArgs, Global};
@@ -52,9 +53,9 @@ async fn examine(global: &Global, args: &DoctorArgs) -> anyhow::Result<Vec<Findi
     };
 
     let admin = client.admin();
-    let first = Sample::take(&admin, None).await;
+    let first = Sample::take(&admin, Observer::Command, None).await;
     tokio::time::sleep(interval).await;
-    let second = Sample::take(&admin, None).await;
+    let second = Sample::take(&admin, Observer::Command, None).await;
 
     match (first, second) {
         (Ok(first), Ok(second)) => {

@@ -7,7 +7,7 @@ use indicatif::{ProgressBar, ProgressDrawTarget};
 use quipu_cli::exit::{CONFLICT, Failure};
 use quipu_cli::output;
 use quipu_disk::Disk;
-use quipu_insight::doctor::finding::{Finding, Severity};
+use quipu_insight::doctor::finding::{Finding, Place, Severity};
 use quipu_server::inspect::IdentityError;
 use quipu_types::{ByteCount, Offset, Progress};
 
@@ -35,7 +35,7 @@ pub(crate) fn examine(dir: &Path, reads_all: bool) -> anyhow::Result<Vec<Finding
                 found.push(Finding::new(
                     Severity::Note,
                     "rebuild",
-                    dir.join("VERSION").display().to_string(),
+                    Place::Path(dir.join("VERSION")),
                     "the node received or requested new replicas because its journal is damaged: \
                      its previous data is no longer opened",
                     "start the node: it resumes the rebuild",
@@ -44,7 +44,7 @@ pub(crate) fn examine(dir: &Path, reads_all: bool) -> anyhow::Result<Vec<Finding
         }
         Err(error) => {
             let is_nothing = matches!(error, IdentityError::NotADataDirectory { .. });
-            found.push(sentence("identity", dir.join("VERSION").display(), &error.to_string()));
+            found.push(sentence("identity", Place::Path(dir.join("VERSION")), &error.to_string()));
             if is_nothing {
                 return Ok(found);
             }
@@ -72,7 +72,7 @@ fn tables(disk: &dyn Disk, dir: &Path, found: &mut Vec<Finding>) -> BTreeMap<Pat
             found.push(Finding::new(
                 Severity::Error,
                 "tables-damaged",
-                dir.join("meta").display().to_string(),
+                Place::Path(dir.join("meta")),
                 format!("{error:#}"),
                 "check the mount and the ownership of the files, then start the node. If the other \
                  nodes hold all of its data, it is rebuilt from them. If it is the only node and \
@@ -88,7 +88,7 @@ fn free_space(dir: &Path, found: &mut Vec<Finding>) {
         Ok((free, required)) if free < required => found.push(Finding::new(
             Severity::Warning,
             "disk-short",
-            dir.display().to_string(),
+            Place::Path(dir.to_owned()),
             format!(
                 "the disk has {} free; with the default storage.min-free, the node refuses writes \
                  below {}",
@@ -112,7 +112,7 @@ fn incomplete(path: &Path, expected: Progress, held: Option<(Offset, Offset)>) -
         |(start, end)| format!("the files hold only {start} to {end}"),
     );
     let what = format!("the checkpoint covers offsets {start} to {end}, but {held}");
-    let place = path.display().to_string();
+    let place = Place::Path(path.to_owned());
     Finding::new(Severity::Error, "segment-missing", place, what, SEGMENT_ADVICE)
 }
 
@@ -138,9 +138,9 @@ fn refuse_running(disk: &dyn Disk, dir: &Path) -> anyhow::Result<()> {
 }
 
 /// Creates a finding from an error message whose advice follows its last colon.
-fn sentence(kind: &'static str, place: impl std::fmt::Display, message: &str) -> Finding {
+fn sentence(kind: &'static str, place: Place, message: &str) -> Finding {
     let (what, advice) = message.rsplit_once(": ").unwrap_or((message, "see the message above"));
-    Finding::new(Severity::Error, kind, place.to_string(), what, advice)
+    Finding::new(Severity::Error, kind, place, what, advice)
 }
 
 /// Reports data that a rebuild moved to quarantine and that is no longer used.
@@ -150,7 +150,7 @@ fn quarantine(disk: &dyn Disk, dir: &Path, found: &mut Vec<Finding>) {
         found.push(Finding::new(
             Severity::Note,
             "quarantine",
-            dir.join(&folder.name).display().to_string(),
+            Place::Path(dir.join(&folder.name)),
             "this node's data from before it was rebuilt; the file REASON in it explains why",
             "remove it once the cluster is healthy; never move it back",
         ));
@@ -161,7 +161,7 @@ fn journal(disk: &dyn Disk, dir: &Path, found: &mut Vec<Finding>) {
     if !disk.exists(dir) {
         return;
     }
-    let place = dir.display().to_string();
+    let place = Place::Path(dir.to_owned());
     let report = match quipu_journal::inspect(disk, dir) {
         Ok(report) => report,
         Err(error) => {
@@ -188,7 +188,7 @@ fn journal(disk: &dyn Disk, dir: &Path, found: &mut Vec<Finding>) {
         found.push(Finding::new(
             Severity::Warning,
             "journal-ambiguous",
-            format!("{place}, {}", ambiguous.position),
+            Place::Other(format!("{place}, {}", ambiguous.position)),
             format!(
                 "the newest entry of shard {} is damaged or was never completely written: the two \
                  cannot be distinguished",
@@ -203,7 +203,7 @@ fn journal(disk: &dyn Disk, dir: &Path, found: &mut Vec<Finding>) {
         found.push(Finding::new(
             Severity::Note,
             "journal-torn",
-            format!("{place}, {torn}"),
+            Place::Other(format!("{place}, {torn}")),
             "the last write is incomplete: the process exited during the write, which was never \
              acknowledged",
             "nothing to do: the next start truncates it",
@@ -244,7 +244,7 @@ fn partitions(
             found.push(Finding::new(
                 Severity::Error,
                 "segment-damaged",
-                path.display().to_string(),
+                Place::Path(path.clone()),
                 damage.to_string(),
                 SEGMENT_ADVICE,
             ));
@@ -263,7 +263,7 @@ fn partitions(
             found.push(Finding::new(
                 Severity::Note,
                 "segment-torn",
-                path.display().to_string(),
+                Place::Path(path.clone()),
                 format!("the data after offset {} is incomplete ({torn})", report.end),
                 "nothing to do: the next start truncates it and replays it from the journal",
             ));
@@ -309,7 +309,7 @@ fn unreadable(path: &Path, why: &str) -> Finding {
     Finding::new(
         Severity::Error,
         "unreadable",
-        path.display().to_string(),
+        Place::Path(path.to_owned()),
         why,
         "check the disk, the mount and the ownership of the files",
     )

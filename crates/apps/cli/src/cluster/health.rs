@@ -7,7 +7,7 @@ use quipu_types::named;
 use crate::args::{Format, Global};
 use crate::exit::{FAILED, Failure};
 use crate::{output, top};
-use quipu_insight::doctor::views::Views;
+use quipu_insight::doctor::views::{Observer, Views};
 
 /// Checks once, or repeatedly with `--watch`.
 pub(super) async fn run(
@@ -18,11 +18,11 @@ pub(super) async fn run(
     if let Some(every) = watch {
         return top::repeat_every(&every, async || {
             // Problems are printed but do not end the watch.
-            show(global, &Views::collect(admin).await?).map(drop)
+            show(global, &Views::collect(admin, Observer::Command).await?).map(drop)
         })
         .await;
     }
-    match show(global, &Views::collect(admin).await?)? {
+    match show(global, &Views::collect(admin, Observer::Command).await?)? {
         0 => Ok(()),
         count => {
             let message = format!("the cluster is not healthy: {count} problem(s)");

@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use crate::args::{Format, Global};
 use crate::output;
-use quipu_insight::doctor::finding::{Finding, Severity};
+use quipu_insight::doctor::finding::{Finding, Place, Severity};
 use quipu_insight::doctor::{groups, queues};
 
 /// How many groups or queues with the same kind of finding are listed individually.
@@ -50,7 +50,7 @@ fn summarized(findings: &[Finding]) -> Vec<Finding> {
         } else if *count == GROUPS_LISTED_MAX + 1 {
             let all = findings.iter().filter(|other| key(other) == key(finding)).count();
             let noun = if is_queue { "more queue" } else { "more group" };
-            let place = output::counted(all - GROUPS_LISTED_MAX, noun);
+            let place = Place::Other(output::counted(all - GROUPS_LISTED_MAX, noun));
             let what = "the same finding; -o json lists all of them".to_owned();
             shown.push(Finding { place, what, ..finding.clone() });
         }
@@ -80,8 +80,13 @@ mod tests {
 
     #[test]
     fn a_finding_shows_severity_place_problem_and_advice() {
-        let finding =
-            Finding::new(Severity::Error, "node-down", "node 3", "does not respond", "start it");
+        let finding = Finding::new(
+            Severity::Error,
+            "node-down",
+            Place::Node(3),
+            "does not respond",
+            "start it",
+        );
         assert_eq!(
             lines(&[finding]),
             ["error    node 3: does not respond", "         -> start it"]

@@ -7,8 +7,9 @@ use quipu_client::ClusterDescription;
 use quipu_gateway::Result;
 use quipu_insight::doctor::backups::OVERDUE_MS;
 use quipu_insight::doctor::cluster::{self, Sample};
-use quipu_insight::doctor::finding::{Finding, Severity};
+use quipu_insight::doctor::finding::{Finding, Phrasing, Place, Severity};
 use quipu_insight::doctor::queues::KINDS as QUEUE_KINDS;
+use quipu_insight::doctor::views::Observer;
 use quipu_insight::summary::{GroupFigures, Summary};
 use quipu_insight::text;
 use quipu_types::named;
@@ -186,7 +187,7 @@ pub(crate) async fn findings(viewer: &Viewer) -> Result<Reply> {
     let names = furthest_behind(&Summary::all(viewer.client()).await?);
     let sample = async |delay| {
         tokio::time::sleep(delay).await;
-        Sample::take(&viewer.admin, Some(names.as_slice())).await
+        Sample::take(&viewer.admin, Observer::Console, Some(names.as_slice())).await
     };
     let (first, second) =
         futures::try_join!(Box::pin(sample(Duration::ZERO)), Box::pin(sample(SAMPLE_INTERVAL)))?;
@@ -251,7 +252,7 @@ fn behind(name: &str, group: &GroupFigures) -> Option<Finding> {
         "its page shows where, and why"
     };
     let advice = format!("{}; {advice}.", shown::counted(group.lag, "unread record"));
-    Some(Finding::new(severity, "group-behind", format!("group {name}"), what, advice))
+    Some(Finding::predicate(severity, "group-behind", Place::Group(name.to_owned()), what, advice))
 }
 
 pub(super) fn finding(finding: &Finding) -> Markup {
@@ -261,21 +262,28 @@ pub(super) fn finding(finding: &Finding) -> Markup {
         Severity::Note => Tone::Note,
     };
 
-    let url = match finding.place.split_once(' ') {
-        Some(("group", name)) => Url::group(name),
-        Some(("flow", name)) => Url::flow(name),
-        Some(("transaction", _)) => Url::new("/transactions"),
-        Some(("queue", _)) => Url::new("/queues"),
-        _ => Url::new("/nodes"),
+    let url = match &finding.place {
+        Place::Group(name) => Url::group(name),
+        Place::Flow(name) => Url::flow(name),
+        Place::Transaction(_) => Url::new("/transactions"),
+        Place::Queue { .. } => Url::new("/queues"),
+        Place::Cluster
+        | Place::Node(_)
+        | Place::Nodes(_)
+        | Place::Shards(_)
+        | Place::Path(_)
+        | Place::Other(_) => Url::new("/nodes"),
     };
 
-    let is_predicate =
-        ["has ", "is ", "does ", "responds "].iter().any(|verb| finding.what.starts_with(verb));
+    let separator = match finding.phrasing {
+        Phrasing::Labeled => ": ",
+        Phrasing::Predicate => " ",
+    };
     tone.notice(html! {
         strong.sentence {
             a href=(url) { (finding.place) }
-            (if is_predicate { " " } else { ": " })
-            (finding.what.replace("this command", "the console"))
+            (separator)
+            (finding.what)
         }
         p.muted { (parts::sentence(&finding.advice)) }
     })

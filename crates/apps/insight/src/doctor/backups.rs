@@ -1,6 +1,6 @@
 //! Finds a schedule of backups that has stopped working.
 
-use super::finding::{Finding, Severity};
+use super::finding::{Finding, Place, Severity};
 use super::views::Views;
 use crate::text;
 
@@ -11,10 +11,10 @@ pub const OVERDUE_MS: u64 = 26 * 3_600_000;
 pub(super) fn finding(views: &Views, now_ms: i64) -> Option<Finding> {
     let last = views.trusted().filter_map(|cluster| cluster.last_backup_ms).max()?;
     let age = u64::try_from(now_ms.saturating_sub(last)).ok().filter(|age| *age > OVERDUE_MS)?;
-    Some(Finding::new(
+    Some(Finding::predicate(
         Severity::Warning,
         "backup-overdue",
-        "cluster",
+        Place::Cluster,
         format!("has had no backup for {}", text::duration(age)),
         "read the log of the scheduled job, or run it manually to see its error: quipu backup create \
          LOCATION",

@@ -4,11 +4,10 @@ use std::collections::BTreeMap;
 
 use quipu_client::{Admin, Error, Transaction};
 use quipu_types::health::{Problem, RejectionCause};
-use quipu_types::named;
 
-use super::finding::{Finding, Severity};
+use super::finding::{Finding, Place, Severity};
 use super::groups::{self, GroupSample};
-use super::views::{Views, is_inferred};
+use super::views::{Observer, Views, is_inferred};
 use super::{backups, nodes, queues, racks, shards, transactions};
 use crate::queues::Status;
 
@@ -26,8 +25,12 @@ pub struct Sample {
 impl Sample {
     /// Takes a sample of the nodes, queues and transactions, and of the groups in `only` or else of
     /// all groups. Without a majority, the sample has only the views of the nodes.
-    pub async fn take(admin: &Admin, only: Option<&[String]>) -> quipu_client::Result<Self> {
-        let views = Views::collect(admin).await?;
+    pub async fn take(
+        admin: &Admin,
+        observer: Observer,
+        only: Option<&[String]>,
+    ) -> quipu_client::Result<Self> {
+        let views = Views::collect(admin, observer).await?;
         if !views.has_majority() {
             return Ok(Self { views, ..Self::default() });
         }
@@ -54,7 +57,7 @@ pub fn unreachable(servers: &str, error: &Error) -> Finding {
     Finding::new(
         Severity::Error,
         "cluster-unreachable",
-        format!("cluster at {servers}"),
+        Place::Other(format!("cluster at {servers}")),
         format!("no node responds: {error}"),
         "check that the nodes are running and read the end of their logs; check --servers or the \
          context, and the network from this machine. A node that is waiting for a majority \
@@ -95,7 +98,7 @@ fn warnings(views: &Views) -> impl Iterator<Item = Finding> {
     views.responses.iter().flat_map(|(node, view)| {
         view.cluster.warnings.iter().map(move |it| {
             let severity = if it.is_accepted { Severity::Note } else { Severity::Warning };
-            Finding::new(severity, it.kind.name(), format!("node {node}"), &it.problem, &it.advice)
+            Finding::new(severity, it.kind.name(), Place::Node(*node), &it.problem, &it.advice)
         })
     })
 }
@@ -117,7 +120,7 @@ fn reported(problem: &Problem, by: Vec<u64>) -> Finding {
     let is_stop = matches!(problem, Problem::ShardStopped { .. });
     let kind = if is_stop { "shard-stopped" } else { "node-reports" };
     let advice = problem.advice().unwrap_or_else(|| general_advice(problem).to_owned());
-    Finding::new(Severity::Error, kind, named("node", by), problem.what(), advice)
+    Finding::new(Severity::Error, kind, Place::Nodes(by), problem.what(), advice)
 }
 
 /// What to do about a problem that has no advice of its own.
@@ -154,8 +157,8 @@ mod tests {
         Sample { views, ..Sample::default() }
     }
 
-    fn kinds(findings: &[Finding]) -> Vec<(&'static str, &str)> {
-        findings.iter().map(|finding| (finding.kind, finding.place.as_str())).collect()
+    fn kinds(findings: &[Finding]) -> Vec<String> {
+        findings.iter().map(|finding| format!("{}: {}", finding.kind, finding.place)).collect()
     }
 
     #[test]
@@ -188,11 +191,7 @@ mod tests {
         let found = findings(&sample(samples::views(3)), &sample(views));
         assert_eq!(
             kinds(&found),
-            [
-                ("node-down", "node 3"),
-                ("node-drained", "node 2"),
-                ("under-replicated", "shards 0, 1, 2, 3"),
-            ]
+            ["node-down: node 3", "node-drained: node 2", "under-replicated: shards 0, 1, 2, 3",]
         );
         assert!(found.is_sorted_by_key(|finding| finding.severity));
     }
@@ -208,7 +207,7 @@ mod tests {
         };
         samples::all(&mut views, |cluster| cluster.problems = vec![stopped.clone()]);
         let found = findings(&sample(samples::views(3)), &sample(views));
-        assert_eq!(kinds(&found), [("shard-stopped", "nodes 1, 2, 3")]);
+        assert_eq!(kinds(&found), ["shard-stopped: nodes 1, 2, 3"]);
         assert_eq!(found[0].what, "entry 30 of shard 1 cannot be applied: bundle ends early");
         assert_eq!(found[0].advice, stopped.advice().unwrap());
     }
@@ -222,7 +221,7 @@ mod tests {
         samples::all(&mut views, |cluster| cluster.problems = vec![unknown.clone()]);
 
         let found = findings(&sample(samples::views(3)), &sample(views));
-        assert_eq!(kinds(&found), [("node-reports", "nodes 1, 2, 3")]);
+        assert_eq!(kinds(&found), ["node-reports: nodes 1, 2, 3"]);
         assert_eq!(found[0].what, what);
         assert_eq!(found[0].advice, advice);
     }
@@ -234,11 +233,8 @@ mod tests {
         samples::all(&mut views, |cluster| cluster.shards[0].voters = vec![1]);
         let check = |views: &Views, advised: &str, not_advised: &str| {
             let found = findings(&sample(views.clone()), &sample(views.clone()));
-            let expected = [
-                ("node-down", "node 2"),
-                ("no-quorum", "shards 1, 2"),
-                ("under-replicated", "shard 0"),
-            ];
+            let expected =
+                ["node-down: node 2", "no-quorum: shards 1, 2", "under-replicated: shard 0"];
             assert_eq!(kinds(&found), expected);
             for Finding { advice, .. } in &found {
                 assert!(advice.contains(advised) && !advice.contains(not_advised), "{advice}");
@@ -266,7 +262,7 @@ mod tests {
         let outage = Problem::NoMajority { shard: ShardId::new(1), partitions: 4 };
         samples::all(&mut views, |cluster| cluster.problems = vec![outage.clone()]);
         let found = findings(&sample(views.clone()), &sample(views));
-        assert_eq!(kinds(&found), [("node-isolated", "node 3"), ("node-reports", "nodes 1, 2")]);
+        assert_eq!(kinds(&found), ["node-isolated: node 3", "node-reports: nodes 1, 2"]);
         assert_eq!(found[1].what, outage.what());
     }
 
@@ -280,7 +276,7 @@ mod tests {
             reason: "it was wiped".to_owned(),
         }];
         let found = findings(&sample(samples::views(3)), &sample(views));
-        assert_eq!(kinds(&found), [("node-reports", "node 2")]);
+        assert_eq!(kinds(&found), ["node-reports: node 2"]);
         assert_eq!(found[0].what, "node 1 rejects this node: it was wiped");
         assert!(found[0].advice.ends_with("quipu node replace NODE"), "{}", found[0].advice);
     }
@@ -299,8 +295,7 @@ mod tests {
             ];
         });
         let found = findings(&sample(views.clone()), &sample(views));
-        let expected =
-            [("node-down", "node 2"), ("node-down", "node 3"), ("no-quorum", "shards 0, 1, 2, 3")];
+        let expected = ["node-down: node 2", "node-down: node 3", "no-quorum: shards 0, 1, 2, 3"];
         assert_eq!(kinds(&found), expected);
         assert!(found[2].advice.starts_with("start nodes 2, 3 again"), "{}", found[2].advice);
     }

@@ -10,7 +10,7 @@ use quipu_types::named;
 use quipu_workflow::{Filter, Flow, FlowState, Listing};
 use tokio::time::{Instant, timeout_at};
 
-use super::finding::{Finding, Severity};
+use super::finding::{Finding, Place, Severity};
 use crate::flows::of_queue;
 use crate::queues::Status;
 
@@ -46,9 +46,10 @@ fn failed(flow: &str, listing: &Listing) -> Option<Finding> {
     let advice = format!(
         "see `quipu flow get {flow}/KEY`, fix the cause, and then use `quipu flow retry` or `skip`"
     );
-    let place = format!("flow {flow}");
-    (!keys.is_empty())
-        .then(|| Finding::new(Severity::Warning, "flow-compensation-failed", place, what, advice))
+    let place = Place::Flow(flow.to_owned());
+    (!keys.is_empty()).then(|| {
+        Finding::predicate(Severity::Warning, "flow-compensation-failed", place, what, advice)
+    })
 }
 
 /// Without an error, the search has taken more than `time`.
@@ -57,10 +58,10 @@ fn unexamined(flow: &str, error: Option<&Error>, time: Duration) -> Finding {
     let is_harmless = error.is_some_and(|it| it.is_denied() || it.is_not_found());
     let why =
         error.map_or_else(|| format!("reading it takes more than {time:?}"), Error::to_string);
-    Finding::new(
+    Finding::predicate(
         if is_harmless { Severity::Note } else { Severity::Warning },
         "flow-not-examined",
-        format!("flow {flow}"),
+        Place::Flow(flow.to_owned()),
         format!("has not been checked for failed compensations: {why}"),
         format!("quipu flow list {flow} --state compensation_failed"),
     )

@@ -6,7 +6,7 @@ use futures::StreamExt;
 use quipu_client::{Admin, GroupDescription, GroupPartition};
 use quipu_types::dead_letters;
 
-use super::finding::{Finding, Severity};
+use super::finding::{Finding, Place, Severity};
 
 /// Number of groups that are described concurrently.
 const AT_ONCE: usize = 16;
@@ -101,7 +101,7 @@ fn judge(name: &str, before: &GroupSample, now: &GroupSample) -> Option<Finding>
     let grows = now.lag > before.lag;
     let stands = now.committed <= before.committed;
     let more = now.lag.saturating_sub(before.lag);
-    let place = format!("group {name}");
+    let place = Place::Group(name.to_owned());
     let lag = now.lag;
     let records = if lag == 1 { "1 record is".to_owned() } else { format!("{lag} records are") };
 
@@ -145,7 +145,7 @@ fn judge(name: &str, before: &GroupSample, now: &GroupSample) -> Option<Finding>
         } else {
             (Severity::Note, String::new())
         };
-        return Some(Finding::new(
+        return Some(Finding::predicate(
             severity,
             "group-without-members",
             place,
@@ -157,7 +157,7 @@ fn judge(name: &str, before: &GroupSample, now: &GroupSample) -> Option<Finding>
 
     let is_overdue = now.lag_ms.is_none_or(|age| age >= STUCK_AFTER_MS);
     (now.members > 0 && grows && stands && is_overdue).then(|| {
-        Finding::new(
+        Finding::predicate(
             Severity::Warning,
             "group-stuck",
             place,

@@ -3,7 +3,7 @@
 use quipu_client::framework::leaders::NODE_WAIT;
 use tokio::net::TcpStream;
 
-use super::finding::{Finding, Severity};
+use super::finding::{Finding, Place, Severity};
 use super::views::Views;
 
 /// The findings are notes, because each listener serves one network, which need not be this
@@ -24,7 +24,7 @@ async fn check(node: u64, listener: &str, address: &str) -> Option<Finding> {
     Some(Finding::new(
         Severity::Note,
         "kafka-unreachable",
-        format!("node {node}"),
+        Place::Node(node),
         format!("Kafka clients on this machine cannot connect to {address}: {why}"),
         format!(
             "unless the address is for another network, correct listeners.{listener}-advertise"

@@ -7,7 +7,7 @@ use quipu_client::{NodeDescription, TimestampMs};
 use quipu_types::named;
 
 use super::builds::Builds;
-use super::finding::{Finding, Severity};
+use super::finding::{Finding, Place, Severity};
 use super::views::Views;
 use crate::document;
 
@@ -37,44 +37,39 @@ fn revocations(views: &Views) -> Option<Finding> {
         .iter()
         .filter_map(|(node, it)| Some((node, it.cluster.revoked_certificates?)));
     let (best, most) = counts.clone().max_by_key(|(_, count)| *count)?;
-    let behind = Vec::from_iter(counts.filter(|(_, count)| *count < most).map(|(node, _)| node));
+    let behind = Vec::from_iter(counts.filter(|(_, count)| *count < most).map(|(node, _)| *node));
     (!behind.is_empty()).then(|| {
         Finding::new(
             Severity::Warning,
             "revocations-differ",
-            named("node", behind),
+            Place::Nodes(behind),
             format!("may accept certificates that node {best} has in its revocation list"),
             "copy the latest list to the file in tls.crl on every node",
         )
     })
 }
 
-fn place(node: &NodeDescription) -> String {
-    format!("node {}", node.node_id)
-}
-
 fn silent(views: &Views, node: &NodeDescription) -> Option<Finding> {
     let id = node.node_id;
     let address = &node.address;
+    let observer = views.observer;
     let reason = views.silent.get(&id)?;
 
     Some(if let Some(what) = views.out_of_reach(node) {
-        Finding::new(
+        Finding::predicate(
             Severity::Error,
             "node-unreachable",
-            place(node),
+            Place::Node(id),
             what,
             "check listeners.client-advertise and the certificate of the node, and the network from \
              here to it",
         )
     } else {
-        Finding::new(
+        Finding::predicate(
             Severity::Error,
             "node-down",
-            place(node),
-            format!(
-                "responds neither to this command nor to the other nodes ({address}): {reason}"
-            ),
+            Place::Node(id),
+            format!("responds neither to {observer} nor to the other nodes ({address}): {reason}"),
             format!(
                 "check whether its process is running, read the end of its log, and start it; if \
                  it is permanently lost: {}",
@@ -84,7 +79,7 @@ fn silent(views: &Views, node: &NodeDescription) -> Option<Finding> {
     })
 }
 
-/// Finds nodes that respond to this command but not to some other node.
+/// Finds nodes that respond to the observer but not to some other node.
 fn isolated(views: &Views) -> Vec<Finding> {
     let mut by_speaker: BTreeMap<u64, Vec<u64>> = BTreeMap::new();
     for (listener, view) in &views.responses {
@@ -104,11 +99,11 @@ fn isolated(views: &Views) -> Vec<Finding> {
         } else {
             format!("is unreachable from {}", named("node", &listeners))
         };
-        Finding::new(
+        Finding::predicate(
             Severity::Error,
             "node-isolated",
-            format!("node {speaker}"),
-            format!("responds to this command, but {what}"),
+            Place::Node(speaker),
+            format!("responds to {}, but {what}", views.observer),
             "check the network between these nodes, and listeners.peer-advertise of the \
              unreachable node; the logs of both show the address that they try",
         )
@@ -143,12 +138,12 @@ fn state_finding(views: &Views, node: &NodeDescription, now_ms: i64) -> Option<F
 
             let severity = if runs { Severity::Warning } else { Severity::Note };
             let advice = format!("when its maintenance is done: quipu node undrain {id}");
-            Some(Finding::new(severity, "node-drained", place(node), what, advice))
+            Some(Finding::predicate(severity, "node-drained", Place::Node(id), what, advice))
         }
-        "decommissioning" => Some(Finding::new(
+        "decommissioning" => Some(Finding::predicate(
             Severity::Note,
             "node-leaves",
-            place(node),
+            Place::Node(id),
             "is moving its replicas to other nodes and will then be removed",
             format!("to keep it after all: quipu node undrain {id}"),
         )),
@@ -162,7 +157,7 @@ fn short_of_disk(views: &Views) -> Vec<Finding> {
         Some(Finding::new(
             Severity::Error,
             "disk-short",
-            format!("node {node}"),
+            Place::Node(*node),
             format!(
                 "rejects writes: its disk has {} free, {} are required",
                 crate::text::bytes(full.free_bytes),
@@ -198,7 +193,7 @@ fn clocks(views: &Views) -> Option<Finding> {
     Some(Finding::new(
         Severity::Warning,
         "clock-differs",
-        format!("node {node}"),
+        Place::Node(node),
         format!(
             "its clock is {seconds}.{tenths} s {side} node {other}'s: the times in its log are off \
              by the same amount, and the cluster's time is correct only while most clocks are"
@@ -213,7 +208,7 @@ pub fn mixed_builds(views: &Views, builds: &Builds) -> Option<Finding> {
     Some(Finding::new(
         Severity::Warning,
         "mixed-builds",
-        "cluster",
+        Place::Cluster,
         builds.mismatch().filter(|_| is_one_release)?,
         "compare the digests with SHA256SUMS of the release; install it on the nodes that differ, \
          and restart them",
@@ -235,7 +230,7 @@ fn releases(views: &Views) -> Vec<Finding> {
         found.push(Finding::new(
             Severity::Warning,
             "mixed-releases",
-            "cluster",
+            Place::Cluster,
             format!("nodes run different releases: {}", told.join("; ")),
             "complete or roll back the upgrade, so that all nodes run the same release; quipu \
              cluster upgrade status",
@@ -248,7 +243,7 @@ fn releases(views: &Views) -> Vec<Finding> {
         found.push(Finding::new(
             Severity::Note,
             "not-finalized",
-            "cluster",
+            Place::Cluster,
             format!("every node has format level {newest}, the cluster is at {level}"),
             "once you no longer need to roll back: quipu cluster upgrade finalize",
         ));
@@ -262,6 +257,7 @@ mod tests {
 
     use super::*;
     use crate::doctor::samples;
+    use crate::doctor::views::Observer;
 
     fn only(views: &Views) -> Finding {
         let found = findings(views, 1_000);
@@ -276,7 +272,19 @@ mod tests {
             view.cluster.revoked_certificates = Some(u64::from(*node != 2));
         }
         let found = only(&views);
-        assert_eq!((found.kind, found.place.as_str()), ("revocations-differ", "node 2"));
+        assert_eq!(
+            (found.kind, found.place.to_string().as_str()),
+            ("revocations-differ", "node 2")
+        );
+    }
+
+    #[test]
+    fn a_finding_names_the_program_that_observed_it() {
+        let mut views = Views { observer: Observer::Console, ..samples::views(3) };
+        samples::kill(&mut views, 3);
+
+        let what = only(&views).what;
+        assert!(what.starts_with("responds neither to the console nor"), "{what}");
     }
 
     #[test]
@@ -300,7 +308,7 @@ mod tests {
         samples::mark_unreachable(&mut views, 1, 3);
         samples::mark_unreachable(&mut views, 2, 3);
         let found = only(&views);
-        assert_eq!((found.kind, found.place.as_str()), ("node-isolated", "node 3"));
+        assert_eq!((found.kind, found.place.to_string().as_str()), ("node-isolated", "node 3"));
         assert_eq!(found.what, "responds to this command, but is unreachable from nodes 1, 2");
     }
 
@@ -308,7 +316,7 @@ mod tests {
     fn the_nodes_that_an_isolated_node_cannot_reach_are_not_blamed() {
         let mut views = samples::views(3);
         samples::isolate(&mut views, 3);
-        assert_eq!(only(&views).place, "node 3");
+        assert_eq!(only(&views).place, Place::Node(3));
     }
 
     #[test]
@@ -339,7 +347,7 @@ mod tests {
         let view = views.responses.get_mut(&2).expect("the node responded");
         view.cluster.storage_full = Some(StorageFull { free_bytes: 7, required_bytes: 100 });
         let found = only(&views);
-        assert_eq!((found.kind, found.place.as_str()), ("disk-short", "node 2"));
+        assert_eq!((found.kind, found.place.to_string().as_str()), ("disk-short", "node 2"));
         assert!(found.what.contains("7 B") && found.what.contains("100 B are required"));
     }
 
@@ -357,7 +365,7 @@ mod tests {
         assert_eq!(findings(&views, 0), [], "the difference is below one second");
         ahead(&mut views, 2, -77_600);
         let found = only(&views);
-        assert_eq!((found.kind, found.place.as_str()), ("clock-differs", "node 2"));
+        assert_eq!((found.kind, found.place.to_string().as_str()), ("clock-differs", "node 2"));
         assert!(found.what.starts_with("its clock is 12.4 s ahead of node 3's"), "{}", found.what);
         ahead(&mut views, 2, i64::MIN);
         assert!(only(&views).what.contains("behind"), "no overflow");

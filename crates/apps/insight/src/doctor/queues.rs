@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quipu_client::{Admin, Result};
 
-use super::finding::{Finding, Severity};
+use super::finding::{Finding, Place, Severity};
 use crate::flows;
 use crate::queues::{State, Status};
 use crate::text::{counted, duration};
@@ -34,8 +34,8 @@ pub fn findings(queue: &Status) -> Vec<Finding> {
     let total = &queue.total;
     let mut found = Vec::new();
     let mut add = |severity, kind, what: String, advice: &str| {
-        let place = format!("queue {} of {}", queue.queue, queue.topic);
-        found.push(Finding::new(severity, kind, place, what, advice));
+        let place = Place::Queue { topic: queue.topic.clone(), queue: queue.queue.clone() };
+        found.push(Finding::predicate(severity, kind, place, what, advice));
     };
 
     let is_long = total.oldest_ready_ms >= WAIT_MS_MAX;

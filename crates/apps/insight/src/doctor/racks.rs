@@ -2,9 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quipu_types::named;
-
-use super::finding::{Finding, Severity};
+use super::finding::{Finding, Place, Severity};
 use super::views::Views;
 
 /// Findings about racks. There are none if all nodes are in one rack, or if none has a rack.
@@ -21,7 +19,13 @@ pub(super) fn findings(views: &Views) -> Vec<Finding> {
     if let Some(nodes) = racks.get("") {
         let what = "node.rack is not set, so existing replicas are not spread over the racks";
         let advice = "set node.rack on every node";
-        return vec![Finding::new(Severity::Note, "no-rack", named("node", nodes), what, advice)];
+        return vec![Finding::new(
+            Severity::Note,
+            "no-rack",
+            Place::Nodes(nodes.clone()),
+            what,
+            advice,
+        )];
     }
 
     let mut exposed: BTreeMap<(&str, bool), Vec<u32>> = BTreeMap::new();
@@ -43,7 +47,7 @@ pub(super) fn findings(views: &Views) -> Vec<Finding> {
             (Severity::Note, "use at least three racks, with similar numbers of nodes")
         };
         let what = format!("the loss of rack {rack:?} would leave no quorum");
-        Finding::new(severity, "rack-risk", named("shard", &shards), what, advice)
+        Finding::new(severity, "rack-risk", Place::Shards(shards), what, advice)
     });
     found.collect()
 }

@@ -68,7 +68,7 @@ pub fn views(nodes: u64) -> Views {
         let cluster = ClusterDescription { answering_node: node, ..cluster(nodes) };
         (node, View { cluster, clock_ahead_ms: 0, round_trip: Duration::from_millis(2) })
     };
-    Views { responses: (1..=nodes).map(view).collect(), silent: BTreeMap::new() }
+    Views { responses: (1..=nodes).map(view).collect(), ..Views::default() }
 }
 
 /// Marks a node as down, in the views of all other nodes too.

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use quipu_client::ShardDescription;
 use quipu_types::named;
 
-use super::finding::{Finding, Severity};
+use super::finding::{Finding, Place, Severity};
 use super::views::Views;
 
 /// Shards with the same problem.
@@ -21,8 +21,8 @@ impl AffectedShards {
         self.partitions += shard.partitions;
     }
 
-    fn place(&self) -> String {
-        named("shard", &self.shards)
+    fn place(&self) -> Place {
+        Place::Shards(self.shards.clone())
     }
 }
 
@@ -69,7 +69,7 @@ fn troubles(views: &Views) -> Vec<Finding> {
         found.push(Finding::new(
             Severity::Note,
             "replicas-move",
-            if moving.shards.is_empty() { "cluster".to_owned() } else { moving.place() },
+            if moving.shards.is_empty() { Place::Cluster } else { moving.place() },
             format!("replicas are moving; {waiting} more moves are queued"),
             "quipu cluster info shows where they are",
         ));
@@ -189,7 +189,7 @@ fn lagging(first: &Views, second: &Views) -> Vec<Finding> {
         Some(Finding::new(
             Severity::Warning,
             "follower-lags",
-            format!("node {node}"),
+            Place::Node(*node),
             format!(
                 "{} lag behind their leaders, by {most} entries or more",
                 named("shard", &shards)
@@ -206,8 +206,8 @@ mod tests {
     use super::*;
     use crate::doctor::samples;
 
-    fn kinds(found: &[Finding]) -> Vec<(&'static str, &str)> {
-        found.iter().map(|finding| (finding.kind, finding.place.as_str())).collect()
+    fn kinds(found: &[Finding]) -> Vec<String> {
+        found.iter().map(|finding| format!("{}: {}", finding.kind, finding.place)).collect()
     }
 
     #[test]
@@ -215,7 +215,7 @@ mod tests {
         let mut views = samples::views(3);
         samples::kill(&mut views, 3);
         let found = troubles(&views);
-        assert_eq!(kinds(&found), [("under-replicated", "shards 0, 1, 2, 3")]);
+        assert_eq!(kinds(&found), ["under-replicated: shards 0, 1, 2, 3"]);
         assert_eq!(found[0].what, "12 partitions lack their replica on node 3");
     }
 
@@ -225,7 +225,7 @@ mod tests {
         samples::kill(&mut views, 3);
         samples::kill(&mut views, 2);
         let found = troubles(&views);
-        assert_eq!(kinds(&found), [("no-quorum", "shards 0, 1, 2, 3")]);
+        assert_eq!(kinds(&found), ["no-quorum: shards 0, 1, 2, 3"]);
         assert!(found[0].what.contains("nodes 2, 3"), "{}", found[0].what);
         assert!(found[0].advice.starts_with("start nodes 2, 3 again"), "{}", found[0].advice);
     }
@@ -234,7 +234,7 @@ mod tests {
     fn a_leaderless_shard_is_a_separate_error() {
         let mut views = samples::views(3);
         samples::all(&mut views, |cluster| cluster.shards[2].leader = None);
-        assert_eq!(kinds(&troubles(&views)), [("no-leader", "shard 2")]);
+        assert_eq!(kinds(&troubles(&views)), ["no-leader: shard 2"]);
         let view = views.responses.get_mut(&3).expect("node 3 responded");
         view.cluster.shards[2].leader = Some(2);
         assert_eq!(troubles(&views), [], "one node knows the leader");
@@ -253,7 +253,7 @@ mod tests {
         samples::set_committed(&mut second, 2, 1, 499);
         samples::set_committed(&mut second, 3, 1, 500);
         let found = lagging(&first, &second);
-        assert_eq!(kinds(&found), [("follower-lags", "node 2")]);
+        assert_eq!(kinds(&found), ["follower-lags: node 2"]);
         assert!(found[0].what.contains("shard 1 lag"), "{}", found[0].what);
         samples::set_committed(&mut second, 2, 1, 500);
         assert_eq!(

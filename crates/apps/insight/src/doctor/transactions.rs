@@ -3,7 +3,7 @@
 use quipu_client::framework::leaders::NODE_WAIT;
 use quipu_client::{Admin, Transaction};
 
-use super::finding::{Finding, Severity};
+use super::finding::{Finding, Place, Severity};
 use super::groups::STUCK_AFTER_MS;
 use crate::text::{duration, quoted};
 
@@ -33,10 +33,10 @@ pub(super) fn finding(it: &Transaction) -> Option<Finding> {
     };
 
     let what = format!("is still {} after {}", it.state, duration(it.age_ms));
-    let place = format!("transaction {}", it.id);
+    let place = Place::Transaction(it.id.clone());
     let severity = if it.age_ms >= AGE_MS_MAX { Severity::Warning } else { Severity::Note };
     (it.age_ms >= STUCK_AFTER_MS)
-        .then(|| Finding::new(severity, "transaction-stuck", place, what, advice))
+        .then(|| Finding::predicate(severity, "transaction-stuck", place, what, advice))
 }
 
 #[cfg(test)]

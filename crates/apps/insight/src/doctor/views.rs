@@ -1,6 +1,7 @@
 //! The cluster as each of its nodes sees it.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::time::{Duration, Instant};
 
 use quipu_client::framework::leaders::NODE_WAIT;
@@ -9,6 +10,23 @@ use quipu_types::health::Problem;
 
 /// How long to wait for the first response from any node.
 pub const CLUSTER_WAIT: Duration = Duration::from_secs(8);
+
+/// The program that queries the nodes. Findings name it where its own network may be the cause.
+#[derive(Clone, Copy, Debug, Default)]
+pub enum Observer {
+    #[default]
+    Command,
+    Console,
+}
+
+impl fmt::Display for Observer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Command => "this command",
+            Self::Console => "the console",
+        })
+    }
+}
 
 /// One node's view of the cluster.
 #[derive(Clone, Debug)]
@@ -23,6 +41,7 @@ pub struct View {
 /// The views of all nodes.
 #[derive(Clone, Debug, Default)]
 pub struct Views {
+    pub observer: Observer,
     /// The views of the nodes that responded, by node id.
     pub responses: BTreeMap<u64, View>,
     /// Nodes that did not respond at their advertised addresses, with the reason.
@@ -34,10 +53,10 @@ impl Views {
     ///
     /// # Errors
     /// If no node responds.
-    pub async fn collect(admin: &Admin) -> quipu_client::Result<Self> {
+    pub async fn collect(admin: &Admin, observer: Observer) -> quipu_client::Result<Self> {
         let known = admin.describe_cluster().await?;
         let asked = known.nodes.iter().map(|node| ask(admin, node.node_id));
-        let mut views = Self::default();
+        let mut views = Self { observer, ..Self::default() };
         for (node, answer) in futures::future::join_all(asked).await {
             match answer {
                 Ok(view) => {
@@ -103,8 +122,10 @@ impl Views {
         let reason = self.silent.get(node_id).filter(|_| self.is_seen_alive(*node_id))?;
         let led = self.best()?.shards.iter().filter(|shard| shard.leader == Some(*node_id));
         let partitions: u32 = led.map(|shard| shard.partitions).sum();
+
+        let observer = self.observer;
         Some(format!(
-            "is running, but this command cannot reach it at its advertised address {address}, so \
+            "is running, but {observer} cannot reach it at its advertised address {address}, so \
              clients on this machine cannot use the {partitions} partition(s) that it leads, \
              internal ones included: {reason}"
         ))
