@@ -44,7 +44,9 @@ pub(crate) fn examine(dir: &Path, reads_all: bool) -> anyhow::Result<Vec<Finding
         }
         Err(error) => {
             let is_nothing = matches!(error, IdentityError::NotADataDirectory { .. });
-            found.push(sentence("identity", Place::Path(dir.join("VERSION")), &error.to_string()));
+            let place = Place::Path(dir.join("VERSION"));
+            let (what, advice) = error.what_and_advice();
+            found.push(Finding::new(Severity::Error, "identity", place, what, advice));
             if is_nothing {
                 return Ok(found);
             }
@@ -135,12 +137,6 @@ fn refuse_running(disk: &dyn Disk, dir: &Path) -> anyhow::Result<()> {
         // Permission to read is enough for the check, even without permission to lock.
         Ok(_) | Err(_) => Ok(()),
     }
-}
-
-/// Creates a finding from an error message whose advice follows its last colon.
-fn sentence(kind: &'static str, place: Place, message: &str) -> Finding {
-    let (what, advice) = message.rsplit_once(": ").unwrap_or((message, "see the message above"));
-    Finding::new(Severity::Error, kind, place, what, advice)
 }
 
 /// Reports data that a rebuild moved to quarantine and that is no longer used.

@@ -1,5 +1,6 @@
 //! Reasons for rejecting a data directory.
 
+use std::fmt;
 use std::io;
 use std::path::PathBuf;
 
@@ -9,21 +10,11 @@ use quipu_types::{ClusterId, FormatLevel, LevelRange, NodeId};
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
     /// Another process is using the directory.
-    #[error(
-        "data directory {} is in use by another process: stop that process, or give this node its \
-         own directory",
-        dir.display()
-    )]
     InUse {
         /// The directory.
         dir: PathBuf,
     },
     /// The directory belongs to another node.
-    #[error(
-        "data directory {} belongs to node {found}, this is node {expected}: correct node.id or \
-         node.data-dir",
-        dir.display()
-    )]
     OtherNode {
         /// The directory.
         dir: PathBuf,
@@ -33,11 +24,6 @@ pub enum IdentityError {
         expected: NodeId,
     },
     /// The directory belongs to another cluster.
-    #[error(
-        "data directory {} belongs to cluster {found}, not to {expected}: point the node at its \
-         own cluster, or give it an empty directory",
-        dir.display()
-    )]
     OtherCluster {
         /// The directory.
         dir: PathBuf,
@@ -47,11 +33,6 @@ pub enum IdentityError {
         expected: ClusterId,
     },
     /// A newer release wrote the `VERSION` file.
-    #[error(
-        "{} has format {found}, this release reads {known}: start the newer release again, or \
-         restore a backup made before the upgrade",
-        path.display()
-    )]
     NewerFormat {
         /// The file.
         path: PathBuf,
@@ -61,12 +42,6 @@ pub enum IdentityError {
         known: u64,
     },
     /// The cluster is finalized at a level that this release does not support.
-    #[error(
-        "{} records that the cluster is finalized at format level {found}, this release reads and \
-         writes {known}: start the node with a release that supports level {found}, like the \
-         other nodes",
-        path.display()
-    )]
     OtherLevel {
         /// The file.
         path: PathBuf,
@@ -76,11 +51,6 @@ pub enum IdentityError {
         known: LevelRange,
     },
     /// The `VERSION` file cannot be read.
-    #[error(
-        "{} is damaged ({reason}): do not delete it; restore it from a backup of this same \
-         directory, or replace the node with `quipu node replace` on a running node",
-        path.display()
-    )]
     Damaged {
         /// The file.
         path: PathBuf,
@@ -88,12 +58,6 @@ pub enum IdentityError {
         reason: String,
     },
     /// The directory has data but no `VERSION` file to identify its owner.
-    #[error(
-        "data directory {} has {found}/ but no VERSION file: restore the file, or move the data \
-         away and start with a node.id that is new to the cluster and is listed in \
-         cluster.bootstrap",
-        dir.display()
-    )]
     NoVersion {
         /// The directory.
         dir: PathBuf,
@@ -101,31 +65,17 @@ pub enum IdentityError {
         found: &'static str,
     },
     /// The directory contains no node data.
-    #[error("{} is not a Quipu data directory: specify the directory configured as node.data-dir", dir.display())]
     NotADataDirectory {
         /// The directory.
         dir: PathBuf,
     },
     /// The directory belongs to a cluster member, but the journal with its votes and entries is
     /// missing.
-    #[error(
-        "data directory {} belongs to a member of a cluster, but its journal/ is empty: mount or \
-         restore the journal of this same directory; if it is permanently lost, use `quipu node \
-         replace` on a running node, or, if no other node has its data, `quipu recover \
-         --without-journal`",
-        dir.display()
-    )]
     NoJournal {
         /// The directory.
         dir: PathBuf,
     },
     /// A subdirectory is not the one with which the node last ran.
-    #[error(
-        "the {name}/ of data directory {} {reason}, so it lacks this node's current data: \
-         mount the right disk; if that is permanently lost, replace the node, with an empty data \
-         directory and an empty {name}/",
-        dir.display()
-    )]
     WrongSubdirectory {
         /// The directory.
         dir: PathBuf,
@@ -135,27 +85,16 @@ pub enum IdentityError {
         reason: String,
     },
     /// `quipu recover` started rewriting the directory and did not finish.
-    #[error(
-        "data directory {} is half recovered, because quipu recover was interrupted: run it again, \
-         with the same directories",
-        dir.display()
-    )]
     HalfRecovered {
         /// The directory.
         dir: PathBuf,
     },
     /// The node lost its Raft state and is being rebuilt.
-    #[error(
-        "data directory {} is being rebuilt from the other nodes, because its journal was \
-         damaged: its data is no longer valid; leave it out",
-        dir.display()
-    )]
     Rebuilding {
         /// The directory.
         dir: PathBuf,
     },
     /// The node id is out of bounds.
-    #[error("node id {node} is out of bounds: use 1 to {max}")]
     InvalidNodeId {
         /// The id that was given.
         node: NodeId,
@@ -163,11 +102,117 @@ pub enum IdentityError {
         max: u64,
     },
     /// A disk operation failed.
-    #[error("{}: {error}", path.display())]
     Io {
         /// The affected path.
         path: PathBuf,
         /// The I/O error.
         error: io::Error,
     },
+}
+
+impl IdentityError {
+    /// What is wrong, and what to do. For a failed disk operation, these are the path and the error.
+    #[must_use]
+    pub fn what_and_advice(&self) -> (String, String) {
+        match self {
+            Self::InUse { dir } => (
+                format!("data directory {} is in use by another process", dir.display()),
+                "stop that process, or give this node its own directory".to_owned(),
+            ),
+            Self::OtherNode { dir, found, expected } => (
+                format!(
+                    "data directory {} belongs to node {found}, this is node {expected}",
+                    dir.display()
+                ),
+                "correct node.id or node.data-dir".to_owned(),
+            ),
+            Self::OtherCluster { dir, found, expected } => (
+                format!(
+                    "data directory {} belongs to cluster {found}, not to {expected}",
+                    dir.display()
+                ),
+                "point the node at its own cluster, or give it an empty directory".to_owned(),
+            ),
+            Self::NewerFormat { path, found, known } => (
+                format!("{} has format {found}, this release reads {known}", path.display()),
+                "start the newer release again, or restore a backup made before the upgrade"
+                    .to_owned(),
+            ),
+            Self::OtherLevel { path, found, known } => (
+                format!(
+                    "{} records that the cluster is finalized at format level {found}, this \
+                     release reads and writes {known}",
+                    path.display()
+                ),
+                format!(
+                    "start the node with a release that supports level {found}, like the other \
+                     nodes"
+                ),
+            ),
+            Self::Damaged { path, reason } => (
+                format!("{} is damaged ({reason})", path.display()),
+                "do not delete it; restore it from a backup of this same directory, or \
+                 replace the node with `quipu node replace` on a running node"
+                    .to_owned(),
+            ),
+            Self::NoVersion { dir, found } => (
+                format!("data directory {} has {found}/ but no VERSION file", dir.display()),
+                "restore the file, or move the data away and start with a node.id that is new \
+                 to the cluster and is listed in cluster.bootstrap"
+                    .to_owned(),
+            ),
+            Self::NotADataDirectory { dir } => (
+                format!("{} is not a Quipu data directory", dir.display()),
+                "specify the directory configured as node.data-dir".to_owned(),
+            ),
+            Self::NoJournal { dir } => (
+                format!(
+                    "data directory {} belongs to a member of a cluster, but its journal/ is \
+                     empty",
+                    dir.display()
+                ),
+                "mount or restore the journal of this same directory; if it is permanently \
+                 lost, use `quipu node replace` on a running node, or, if no other node has \
+                 its data, `quipu recover --without-journal`"
+                    .to_owned(),
+            ),
+            Self::WrongSubdirectory { dir, name, reason } => (
+                format!(
+                    "the {name}/ of data directory {} {reason}, so it lacks this node's current \
+                     data",
+                    dir.display()
+                ),
+                format!(
+                    "mount the right disk; if that is permanently lost, replace the node, with an \
+                     empty data directory and an empty {name}/"
+                ),
+            ),
+            Self::HalfRecovered { dir } => (
+                format!(
+                    "data directory {} is half recovered, because quipu recover was interrupted",
+                    dir.display()
+                ),
+                "run it again, with the same directories".to_owned(),
+            ),
+            Self::Rebuilding { dir } => (
+                format!(
+                    "data directory {} is being rebuilt from the other nodes, because its journal \
+                     was damaged",
+                    dir.display()
+                ),
+                "its data is no longer valid; leave it out".to_owned(),
+            ),
+            Self::InvalidNodeId { node, max } => {
+                (format!("node id {node} is out of bounds"), format!("use 1 to {max}"))
+            }
+            Self::Io { path, error } => (path.display().to_string(), error.to_string()),
+        }
+    }
+}
+
+impl fmt::Display for IdentityError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (what, advice) = self.what_and_advice();
+        write!(f, "{what}: {advice}")
+    }
 }
