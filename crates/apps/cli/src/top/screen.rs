@@ -185,10 +185,9 @@ fn grid(table: &Table) -> Grid<'static> {
     });
     let widths: Vec<Constraint> = widths.collect();
 
-    let rows = table.rows.iter().map(|row| {
-        // Highlight nodes that are down.
-        let is_down = row.get(1).is_some_and(|state| state.starts_with("down"));
-        let style = if is_down { Style::new().fg(Color::Red) } else { Style::new() };
+    let rows = table.rows.iter().enumerate().map(|(at, row)| {
+        let is_highlighted = table.highlighted.contains(&at);
+        let style = if is_highlighted { Style::new().fg(Color::Red) } else { Style::new() };
         Row::new(row.clone()).style(style)
     });
     let bold = Style::new().add_modifier(Modifier::BOLD);

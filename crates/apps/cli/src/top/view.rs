@@ -76,6 +76,14 @@ pub(super) struct GroupRow {
 pub(super) struct Table {
     pub(super) header: Vec<&'static str>,
     pub(super) rows: Vec<Vec<String>>,
+    /// The indexes of the rows that need attention.
+    pub(super) highlighted: Vec<usize>,
+}
+
+impl Table {
+    fn new(header: Vec<&'static str>, rows: impl Iterator<Item = Vec<String>>) -> Self {
+        Self { header, rows: rows.collect(), highlighted: Vec::new() }
+    }
 }
 
 impl View {
@@ -180,16 +188,15 @@ impl View {
         let topic_head = vec!["topic", "partitions", "records", "written"];
         let group_head =
             vec!["group", "state", "members", "lag", "lag time", "read", "caught up in"];
+
+        let down = (0..self.nodes.len()).filter(|at| !self.nodes[*at].is_alive);
         let mut tables = vec![
-            Table { header: node_head, rows: nodes.collect() },
-            Table { header: topic_head, rows: topics.collect() },
-            Table { header: group_head, rows: groups.collect() },
+            Table { highlighted: down.collect(), ..Table::new(node_head, nodes) },
+            Table::new(topic_head, topics),
+            Table::new(group_head, groups),
         ];
         if !self.queues.is_empty() {
-            tables.push(Table {
-                header: queue::header(),
-                rows: self.queues.iter().map(queue::row).collect(),
-            });
+            tables.push(Table::new(queue::header(), self.queues.iter().map(queue::row)));
         }
         tables
     }
