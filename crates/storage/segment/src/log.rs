@@ -27,8 +27,8 @@ use crate::metrics;
 use crate::open_files::{WriteFile, buffer_for};
 use crate::reader::SegmentReader;
 use crate::recovery::{self, Recovered};
-use crate::view::{Shared, View};
-use crate::window::{to_usize, widen};
+use crate::view::Shared;
+use crate::window::to_usize;
 
 /// While a write is in flight, a log buffers this many times its usual bytes. Beyond that, appends
 /// wait for the disk.
@@ -249,7 +249,6 @@ impl SegmentLog {
         // batch and release its memory as soon as it is pushed.
         self.config.open_files.take_tail(length);
         self.active.push(place, base.plus(batch.record_count().into()), bytes.freeze());
-        self.shared.grow(widen(length));
 
         self.finish_if_written()?;
         let writes = if self.writing.is_some() { BACKLOG_WRITES } else { 1 };
@@ -335,7 +334,7 @@ impl SegmentLog {
         self.shared.change(|view| {
             let kept = view.sealed.partition_point(|sealed| sealed.next <= log_start);
             removable.extend(view.sealed[..kept].iter().map(|sealed| Retired::of(sealed)));
-            View { sealed: view.sealed[kept..].to_vec(), ..view.clone() }
+            view.with_sealed(view.sealed[kept..].to_vec())
         });
         self.remove_discarded()
     }

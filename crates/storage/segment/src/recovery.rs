@@ -110,7 +110,7 @@ pub(crate) fn recover(
     }
 
     let is_dir_dirty = has_placeholders || !plan.remove.is_empty();
-    let view = View { sealed, active: Arc::new(active) };
+    let view = View::new(sealed, Arc::new(active));
     // An existing directory may have been created by a process that was killed before flushing it.
     let folder = if disk.exists(dir) { Folder::Unflushed } else { Folder::Missing };
     Ok(Recovered { view, folder, is_dir_dirty, remains: listing.remains, damaged })

@@ -18,6 +18,7 @@ use crate::sealed::Sealed;
 pub(crate) struct View {
     pub(crate) sealed: Vec<Arc<Sealed>>,
     pub(crate) active: Arc<Active>,
+    sealed_bytes: u64,
 }
 
 /// A segment of a view.
@@ -28,6 +29,16 @@ pub(crate) enum Segment {
 }
 
 impl View {
+    pub(crate) fn new(sealed: Vec<Arc<Sealed>>, active: Arc<Active>) -> Self {
+        let sealed_bytes = sealed.iter().map(|sealed| sealed.bytes).sum();
+        Self { sealed, active, sealed_bytes }
+    }
+
+    /// The same active segment, with other sealed segments.
+    pub(crate) fn with_sealed(&self, sealed: Vec<Arc<Sealed>>) -> Self {
+        Self::new(sealed, Arc::clone(&self.active))
+    }
+
     /// The first offset of the first segment.
     pub(crate) fn start(&self) -> Offset {
         self.sealed.first().map_or(self.active.base, |sealed| sealed.base)
@@ -49,7 +60,6 @@ impl View {
 pub(crate) struct Shared {
     pub(crate) dir: PathBuf,
     pub(crate) view: ArcSwap<View>,
-    size_bytes: AtomicU64,
     /// Held while the view is changed: by the writer when it adds and removes segments, and by
     /// compaction when it replaces them. Readers never take this lock.
     changing: Mutex<()>,
@@ -101,7 +111,7 @@ impl SegmentReader {
         let new = Arc::new(new);
         let mut sealed = view.sealed.clone();
         sealed[place] = Arc::clone(&new);
-        shared.store(View { sealed, active: Arc::clone(&view.active) });
+        shared.store(view.with_sealed(sealed));
         Ok(Swap::Done(new))
     }
 
@@ -119,7 +129,7 @@ impl SegmentReader {
                     swapped += 1;
                 }
             }
-            View { sealed, active: Arc::clone(&view.active) }
+            view.with_sealed(sealed)
         });
         swapped
     }
@@ -135,7 +145,7 @@ impl SegmentReader {
                 sealed.splice(place..place + old.len(), [Arc::new(new)]);
                 is_done = true;
             }
-            View { sealed, active: Arc::clone(&view.active) }
+            view.with_sealed(sealed)
         });
         is_done
     }
@@ -185,19 +195,16 @@ impl Shared {
         damaged_at_open: Vec<Offset>,
     ) -> Self {
         let settled = AtomicU64::new(settled.get());
-        let shared = Self {
+        Self {
             dir,
             view: ArcSwap::from_pointee(view),
-            size_bytes: AtomicU64::new(0),
             changing: Mutex::new(()),
             settled,
             trimmed: AtomicU64::new(0),
             to_seal: AtomicU64::new(u64::MAX),
             held: Arc::default(),
             damaged_at_open,
-        };
-        shared.recount();
-        shared
+        }
     }
 
     /// Whether any hold exists.
@@ -218,7 +225,6 @@ impl Shared {
 
     fn store(&self, view: View) {
         self.view.store(Arc::new(view));
-        self.recount();
     }
 
     /// Records that a checkpoint ending in the segment with this base is durable.
@@ -237,16 +243,7 @@ impl Shared {
     }
 
     pub(crate) fn size_bytes(&self) -> u64 {
-        self.size_bytes.load(Ordering::Relaxed)
-    }
-
-    pub(crate) fn grow(&self, bytes: u64) {
-        self.size_bytes.fetch_add(bytes, Ordering::Relaxed);
-    }
-
-    fn recount(&self) {
         let view = self.view.load();
-        let sealed: u64 = view.sealed.iter().map(|sealed| sealed.bytes).sum();
-        self.size_bytes.store(sealed + view.active.read().bytes, Ordering::Relaxed);
+        view.sealed_bytes + view.active.read().bytes
     }
 }

@@ -291,6 +291,6 @@ impl SegmentLog {
         self.first_timestamp = None;
         self.is_inherited = false;
         let active = Arc::clone(&self.active);
-        self.shared.change(|view| View { sealed: sealed(&view.sealed), active });
+        self.shared.change(|view| View::new(sealed(&view.sealed), active));
     }
 }
