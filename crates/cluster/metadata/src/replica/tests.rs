@@ -1,7 +1,6 @@
-use std::collections::BTreeSet;
-
 use proptest::prelude::*;
 use quipu_consensus::SnapshotCursor;
+use quipu_kv::{FaultHook, SimTables};
 use quipu_types::{
     ClusterId, DirectoryId, FormatLevel, Incarnation, LevelRange, LogIndex, NodeId, StartHistory,
     Term, TopicId, TopicName,
@@ -14,7 +13,7 @@ use crate::placement::Rule;
 use crate::topic_config::Setting;
 
 struct Bench {
-    dir: tempfile::TempDir,
+    tables: SimTables,
     machine: MetadataStateMachine,
     images: Images,
     index: u64,
@@ -22,9 +21,9 @@ struct Bench {
 
 impl Bench {
     fn new() -> Self {
-        let dir = tempfile::tempdir().unwrap();
-        let (machine, images) = open(dir.path());
-        let mut bench = Self { dir, machine, images, index: 0 };
+        let tables = SimTables::new(no_faults());
+        let (machine, images) = open(&tables);
+        let mut bench = Self { tables, machine, images, index: 0 };
         let directory = |node| DirectoryId::from_bytes([node; 16]);
         bench.run(Command::FormCluster {
             cluster: ClusterId::from_bytes([9; 16]),
@@ -64,36 +63,17 @@ impl Bench {
 
     /// Simulates a crash and restart: unflushed data is lost.
     fn restart(&mut self) {
-        let copy = copy_at_one_moment(self.dir.path());
-        let (machine, images) = open(copy.path());
-        self.machine = machine;
-        self.images = images;
-        self.dir = copy;
+        self.tables = self.tables.crash(0, no_faults());
+        (self.machine, self.images) = open(&self.tables);
     }
 }
 
-/// Copies a directory that RocksDB is still using, as a crash would leave it. A compaction may create,
-/// extend and delete files during the copy, so a copy is accepted only if no name or size changed.
-fn copy_at_one_moment(dir: &std::path::Path) -> tempfile::TempDir {
-    let files = || {
-        let entries = std::fs::read_dir(dir).unwrap().map(Result::unwrap);
-        let sized = entries.map(|it| (it.file_name(), it.metadata().ok().map(|file| file.len())));
-        sized.collect::<BTreeSet<_>>()
-    };
-    loop {
-        let copy = tempfile::tempdir().unwrap();
-        let before = files();
-        let copied = before
-            .iter()
-            .all(|(name, _)| std::fs::copy(dir.join(name), copy.path().join(name)).is_ok());
-        if copied && files() == before {
-            return copy;
-        }
-    }
+fn no_faults() -> FaultHook {
+    Arc::new(|_| Ok(()))
 }
 
-fn open(dir: &std::path::Path) -> (MetadataStateMachine, Images) {
-    MetadataStateMachine::open(Store::open(dir).unwrap()).unwrap()
+fn open(tables: &SimTables) -> (MetadataStateMachine, Images) {
+    MetadataStateMachine::open(Store::simulated(tables).unwrap()).unwrap()
 }
 
 fn create(name: &str, id: u8) -> Command {
