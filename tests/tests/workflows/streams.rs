@@ -150,6 +150,8 @@ async fn the_index_forgets_the_events_that_a_recovery_lost() -> Result<()> {
     let (data, copy) = (data(&mut cluster, 3), cluster.node(3).dir().join("copy"));
     check_and_extend(&client, 0, "kept").await?;
     move_to(&client, 3).await?;
+    // A node creates its index when it first needs it, as for this read.
+    compared(&client, STREAMS[0]).await?;
     replicas::are_identical(&cluster, STORE, 1).await?;
     cluster.node(3).terminate(WAIT).await?;
     ensure!(Command::new("cp").arg("-a").args([&data, &copy]).status()?.success());
