@@ -3,14 +3,21 @@
 //! tonic buffers a message until it is complete, and memory is reserved for a request only after
 //! that. Without this module, a message that never completes would be buffered indefinitely and
 //! never counted.
+//!
+//! tonic also allocates the whole announced length as soon as it sees the prefix of a message. The
+//! allocator serves that from recently freed pages, which then stay resident. Five bytes would cost
+//! the node megabytes, so the start of a message is withheld until enough of the message has arrived.
 
+use std::collections::VecDeque;
+use std::mem;
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
-use http_body::{Frame, SizeHint};
+use http_body::Frame;
 use quipu_runtime::Clock;
+use quipu_types::limits::GRPC_MESSAGE_BYTES_MAX;
 use tokio::time::Sleep;
 use tonic::Status;
 use tonic::body::Body;
@@ -25,13 +32,16 @@ const UNFINISHED_BYTES_MAX: usize = 64 << 20;
 const MESSAGE_WAIT: Duration = Duration::from_secs(60);
 /// Size of the prefix of each message: the compression flag and the length.
 const PREFIX_BYTES: usize = 5;
+/// How many bytes tonic may allocate for each byte that has arrived. Withheld bytes are copied once
+/// more, so a lower factor costs processor time.
+const ALLOCATION_FACTOR_MAX: usize = 16;
 
 /// Wraps a body, counts the bytes of incomplete messages, and fails the body if a message is not
 /// completed in time.
 pub(crate) struct RequestBody {
     body: Body,
     connection_handle: ConnectionHandle,
-    message: Message,
+    chunks: Chunks,
     /// Bytes received of the current message. They count toward the connection's limit.
     unfinished: usize,
     waited: Waited,
@@ -39,20 +49,21 @@ pub(crate) struct RequestBody {
 
 impl RequestBody {
     pub(crate) fn new(body: Body, connection_handle: ConnectionHandle) -> Self {
-        let message = Message::default();
+        let chunks = Chunks::default();
         let waited =
             Waited { clock: connection_handle.clock().clone(), left: MESSAGE_WAIT, timer: None };
-        Self { body, connection_handle, message, unfinished: 0, waited }
+        Self { body, connection_handle, chunks, unfinished: 0, waited }
     }
 
-    fn took(&mut self, data: &[u8]) -> Result<(), Status> {
-        let is_next = self.message.take(data);
-        if is_next {
+    fn receive(&mut self, data: Bytes) -> Result<(), Status> {
+        let has_completed_message = self.chunks.push(data);
+        if has_completed_message {
             self.waited.left = MESSAGE_WAIT;
         }
 
-        let held = self.connection_handle.unfinished(self.unfinished, self.message.unfinished());
-        self.unfinished = self.message.unfinished();
+        let unfinished = self.chunks.message.unfinished();
+        let held = self.connection_handle.unfinished(self.unfinished, unfinished);
+        self.unfinished = unfinished;
         if held <= UNFINISHED_BYTES_MAX || self.unfinished == 0 {
             return Ok(());
         }
@@ -73,32 +84,30 @@ impl http_body::Body for RequestBody {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let this = self.get_mut();
-        let polled = Pin::new(&mut this.body).poll_frame(context);
-        match &polled {
-            Poll::Ready(Some(Ok(frame))) => {
-                this.waited.stop();
-                if let Some(data) = frame.data_ref()
-                    && let Err(status) = this.took(data)
-                {
-                    return Poll::Ready(Some(Err(status)));
-                }
+        loop {
+            if let Some(chunk) = this.chunks.released.pop_front() {
+                return Poll::Ready(Some(Ok(Frame::data(chunk))));
             }
-            Poll::Pending if this.unfinished > 0 && this.waited.is_over(context) => {
-                let waited = MESSAGE_WAIT.as_secs();
-                let status = format!("the rest of a message did not arrive within {waited} s");
+
+            let polled = Pin::new(&mut this.body).poll_frame(context);
+            if polled.is_pending() && this.unfinished > 0 && this.waited.is_over(context) {
+                let seconds = MESSAGE_WAIT.as_secs();
+                let status = format!("the rest of a message did not arrive within {seconds} s");
                 return Poll::Ready(Some(Err(Status::deadline_exceeded(status))));
             }
-            Poll::Pending | Poll::Ready(Some(Err(_)) | None) => {}
+            let frame = ready!(polled).transpose()?;
+            this.waited.stop();
+
+            match frame.map(Frame::into_data) {
+                Some(Ok(data)) => this.receive(data)?,
+                _ if !this.chunks.withheld.is_empty() => {
+                    let status = Status::internal("the request ended in the middle of a message");
+                    return Poll::Ready(Some(Err(status)));
+                }
+                Some(Err(trailers)) => return Poll::Ready(Some(Ok(trailers))),
+                None => return Poll::Ready(None),
+            }
         }
-        polled
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
     }
 }
 
@@ -131,6 +140,39 @@ impl Waited {
             let waited = self.clock.monotonic().saturating_sub(since);
             self.left = self.left.saturating_sub(waited);
         }
+    }
+}
+
+/// The bytes of a body that have arrived, and that tonic has not seen yet.
+#[derive(Default)]
+struct Chunks {
+    message: Message,
+    /// What tonic may see, in order.
+    released: VecDeque<Bytes>,
+    /// The start of the incomplete message. It is a copy, because a slice would keep the whole read
+    /// buffer of the connection.
+    withheld: Vec<u8>,
+}
+
+impl Chunks {
+    /// Adds the next bytes of the body. Returns whether they completed a message.
+    fn push(&mut self, mut data: Bytes) -> bool {
+        let has_completed_message = self.message.take(&data);
+
+        let mut to_withhold = Bytes::new();
+        if self.message.is_mostly_missing() {
+            let message_start = data.len().saturating_sub(self.message.unfinished());
+            to_withhold = data.split_off(message_start);
+        }
+
+        if !data.is_empty() {
+            if !self.withheld.is_empty() {
+                self.released.push_back(mem::take(&mut self.withheld).into());
+            }
+            self.released.push_back(data);
+        }
+        self.withheld.extend_from_slice(&to_withhold);
+        has_completed_message
     }
 }
 
@@ -175,6 +217,14 @@ impl Message {
         has_ended
     }
 
+    /// Whether tonic would allocate much more for the incomplete message than has arrived. It
+    /// allocates nothing for a message that is too large, and should reject that immediately.
+    fn is_mostly_missing(&self) -> bool {
+        self.prefix_bytes == PREFIX_BYTES
+            && self.length <= GRPC_MESSAGE_BYTES_MAX
+            && self.unfinished() * ALLOCATION_FACTOR_MAX < self.length
+    }
+
     /// Number of bytes received of the incomplete message.
     fn unfinished(&self) -> usize {
         match self.prefix_bytes {
@@ -187,6 +237,47 @@ impl Message {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn prefix(length: usize) -> Vec<u8> {
+        [&[0][..], &u32::try_from(length).unwrap().to_be_bytes()].concat()
+    }
+
+    fn message(length: usize) -> Vec<u8> {
+        prefix(length).into_iter().chain((0..=u8::MAX).cycle().take(length)).collect()
+    }
+
+    /// Adds bytes, and returns what tonic then receives.
+    fn push(chunks: &mut Chunks, data: &[u8]) -> Vec<u8> {
+        chunks.push(Bytes::copy_from_slice(data));
+        chunks.released.drain(..).flatten().collect()
+    }
+
+    #[test]
+    fn a_message_is_withheld_until_a_sixteenth_has_arrived_and_the_previous_one_is_not() {
+        let previous = message(3);
+        let large = message(1_600);
+        let mut chunks = Chunks::default();
+
+        assert_eq!(push(&mut chunks, &[&previous, &large[..50]].concat()), previous);
+        assert!(push(&mut chunks, &large[50..99]).is_empty());
+        assert_eq!(push(&mut chunks, &large[99..100]), large[..100]);
+    }
+
+    #[test]
+    fn the_prefix_of_a_message_that_is_too_large_is_not_withheld() {
+        let prefix = prefix(GRPC_MESSAGE_BYTES_MAX + 1);
+        assert_eq!(push(&mut Chunks::default(), &prefix), prefix);
+    }
+
+    #[test]
+    fn a_body_is_unchanged_however_it_is_split() {
+        let body = [message(400), message(0), message(300), message(500)].concat();
+        for size in 1..=body.len() {
+            let mut chunks = Chunks::default();
+            let received = Vec::from_iter(body.chunks(size).flat_map(|it| push(&mut chunks, it)));
+            assert_eq!(received, body, "chunks of {size} bytes");
+        }
+    }
 
     #[test]
     fn the_received_bytes_of_a_message_are_counted_however_it_is_split() {
