@@ -29,7 +29,7 @@ pub use connection_state::ResponsePermit;
 pub use handshake::refuse_http2;
 pub use hosts::Hosts;
 pub use layer::{ConnectionLayer, ConnectionService, mark_valid};
-pub use messages::{Messages, WithMessages};
+pub use messages::{EncodedMessage, Messages, WithMessages};
 pub use metrics::describe as describe_metrics;
 pub use port::{Port, PortState};
 pub use response_body::ResponseBody;

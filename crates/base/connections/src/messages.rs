@@ -24,6 +24,7 @@ use tonic::server::NamedService;
 
 /// The prefix of a gRPC message: one byte for "compressed" and four for the length.
 const PREFIX_BYTES: usize = 5;
+const NOT_COMPRESSED: u8 = 0;
 
 /// A response extension. [`WithMessages`] sends its messages instead of the stream that the handler
 /// returned.
@@ -31,38 +32,26 @@ const PREFIX_BYTES: usize = 5;
 pub struct Messages(Arc<Mutex<Option<Body>>>);
 
 impl Messages {
-    /// Encodes each message when HTTP polls for it. The value paired with a message is dropped when
-    /// the message has been written or the stream is reset. An error ends the stream with its
-    /// status.
-    pub fn new<M, R>(messages: impl Stream<Item = Result<(M, R), Status>> + Send + 'static) -> Self
-    where
-        M: prost::Message + 'static,
-        R: Send + 'static,
-    {
+    /// A stream of messages. An error ends the stream with its status.
+    pub fn new(
+        messages: impl Stream<Item = Result<EncodedMessage, Status>> + Send + 'static,
+    ) -> Self {
         let frames =
             stream::unfold(Some(messages.boxed()), |messages: Option<BoxStream<'_, _>>| async {
                 let mut messages = messages?;
                 Some(match messages.next().await {
-                    Some(Ok((message, reservation))) => {
-                        (data(&message, reservation), Some(messages))
-                    }
+                    Some(Ok(EncodedMessage(bytes))) => (Frame::data(bytes), Some(messages)),
                     Some(Err(status)) => (trailers(&status), None),
                     None => (trailers(&Status::ok("")), None),
                 })
             });
-        Self::of_frames(frames)
-    }
-
-    /// A single message that is already encoded. `reservation` is dropped as in [`Self::new`].
-    pub fn one(message: &[u8], reservation: impl Send + 'static) -> Self {
-        let mut bytes = prefix(message.len());
-        bytes.extend_from_slice(message);
-        Self::of_frames(stream::iter([frame(bytes, reservation), trailers(&Status::ok(""))]))
-    }
-
-    fn of_frames(frames: impl Stream<Item = Frame<Bytes>> + Send + 'static) -> Self {
         let body = Body::new(StreamBody::new(frames.map(Ok::<_, Infallible>)));
         Self(Arc::new(Mutex::new(Some(body))))
+    }
+
+    /// A single message. `reservation` is dropped as in [`EncodedMessage::new`].
+    pub fn one(message: &[u8], reservation: impl Send + 'static) -> Self {
+        Self::new(stream::iter([Ok(EncodedMessage::new(&[message], reservation))]))
     }
 
     fn into_body(self) -> Body {
@@ -101,33 +90,39 @@ impl<S: Service<R, Response = Response<Body>>, R> Service<R> for WithMessages<S>
     }
 }
 
-struct Encoded<R> {
+/// A gRPC message with its prefix, in a buffer of exactly its size.
+#[derive(Debug)]
+pub struct EncodedMessage(Bytes);
+
+impl EncodedMessage {
+    /// Concatenates the parts of a message. `reservation` is dropped when the message has been
+    /// written or the stream is reset.
+    ///
+    /// # Panics
+    /// If the message has 4 GiB or more.
+    pub fn new(parts: &[impl AsRef<[u8]>], reservation: impl Send + 'static) -> Self {
+        let length: usize = parts.iter().map(|part| part.as_ref().len()).sum();
+
+        let mut bytes = Vec::with_capacity(PREFIX_BYTES + length);
+        bytes.put_u8(NOT_COMPRESSED);
+        bytes.put_u32(u32::try_from(length).expect("responses are limited to a few MiB"));
+        for part in parts {
+            bytes.extend_from_slice(part.as_ref());
+        }
+
+        Self(Bytes::from_owner(ReservedBuffer { bytes, _reservation: reservation }))
+    }
+}
+
+struct ReservedBuffer<R> {
     bytes: Vec<u8>,
     _reservation: R,
 }
 
-impl<R> AsRef<[u8]> for Encoded<R> {
+impl<R> AsRef<[u8]> for ReservedBuffer<R> {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
-}
-
-fn data(message: &impl prost::Message, reservation: impl Send + 'static) -> Frame<Bytes> {
-    let mut bytes = prefix(message.encoded_len());
-    message.encode(&mut bytes).expect("a vector grows as needed");
-    frame(bytes, reservation)
-}
-
-/// The prefix of a message of this length, in a buffer with capacity for the message.
-fn prefix(length: usize) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(PREFIX_BYTES + length);
-    bytes.put_u8(0);
-    bytes.put_u32(u32::try_from(length).expect("responses are limited to a few MiB"));
-    bytes
-}
-
-fn frame(bytes: Vec<u8>, reservation: impl Send + 'static) -> Frame<Bytes> {
-    Frame::data(Bytes::from_owner(Encoded { bytes, _reservation: reservation }))
 }
 
 fn trailers(status: &Status) -> Frame<Bytes> {
@@ -156,7 +151,8 @@ mod tests {
     #[tokio::test]
     async fn a_message_keeps_its_reservation_until_it_is_written_though_the_next_is_polled() {
         let memory = Arc::new(());
-        let messages = [1_u32, 2].map(|message| Ok((message, Arc::clone(&memory))));
+        let messages =
+            [1, 2].map(|value| Ok(EncodedMessage::new(&[[8], [value]], Arc::clone(&memory))));
         let mut body = Messages::new(stream::iter(messages)).into_body();
         let first = next(&mut body).await.into_data().unwrap();
         let second = next(&mut body).await.into_data().unwrap();
@@ -171,7 +167,8 @@ mod tests {
 
     #[tokio::test]
     async fn an_error_ends_the_stream_with_its_status() {
-        let messages = [Err(Status::out_of_range("too large")), Ok((1_u32, ()))];
+        let messages =
+            [Err(Status::out_of_range("too large")), Ok(EncodedMessage::new(&[[8, 1]], ()))];
         let mut body = Messages::new(stream::iter(messages)).into_body();
         assert_eq!(code(next(&mut body).await), Code::OutOfRange);
         assert!(body.frame().await.is_none());

@@ -3,14 +3,16 @@
 use std::collections::HashSet;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use futures::future::BoxFuture;
 use prost::Message;
+use prost::encoding::{WireType, encode_key, encode_varint};
 use quipu_broker::fetch::{
     BYTES_MAX_DEFAULT, FetchCommand, FetchPermit, FetchPosition, FetchQuota, Fetched,
     FetchedPartition, Isolation,
 };
 use quipu_broker::metrics::{Phase, PhaseMetric};
+use quipu_connections::EncodedMessage;
 use quipu_proto::v1;
 use quipu_runtime::Deadline;
 use quipu_types::{ErrorCode, Offset, TopicId, limits};
@@ -28,11 +30,9 @@ mod tests;
 
 const API: &str = "fetch";
 
-/// A response with its memory permit, which is released when the response has been written.
-pub(super) struct FetchAnswer {
-    pub(super) response: v1::FetchResponse,
-    pub(super) permit: FetchPermit,
-}
+/// The field numbers of `FetchResponse.partitions` and `FetchedPartition.records`.
+const PARTITIONS_FIELD: u32 = 2;
+const RECORDS_FIELD: u32 = 5;
 
 /// The requests of one fetch stream.
 pub(super) struct FetchPipeline {
@@ -51,7 +51,7 @@ impl FetchPipeline {
 
 impl Pipeline for FetchPipeline {
     type Request = v1::FetchRequest;
-    type Answer = FetchAnswer;
+    type Answer = EncodedMessage;
     const UNANSWERED_MAX: usize = STREAM_FETCHES_MAX;
 
     fn now(&self) -> Duration {
@@ -62,7 +62,10 @@ impl Pipeline for FetchPipeline {
         self.respond.record(took);
     }
 
-    fn take(&self, request: v1::FetchRequest) -> BoxFuture<'static, PendingResponse<FetchAnswer>> {
+    fn take(
+        &self,
+        request: v1::FetchRequest,
+    ) -> BoxFuture<'static, PendingResponse<EncodedMessage>> {
         let context = self.context.clone();
         let queue = self.queue.clone();
         let share = self.share.clone();
@@ -81,7 +84,7 @@ impl Pipeline for FetchPipeline {
     }
 }
 
-async fn settle(context: &Context, share: FetchQuota, request: v1::FetchRequest) -> FetchAnswer {
+async fn settle(context: &Context, share: FetchQuota, request: v1::FetchRequest) -> EncodedMessage {
     let request_id = request.request_id;
     let begun = context.caller.clock().monotonic();
     let answered = match command(context, share, request) {
@@ -89,15 +92,16 @@ async fn settle(context: &Context, share: FetchQuota, request: v1::FetchRequest)
         Err(refusal) => Err(refusal),
     };
 
-    let (response, permit) = match answered {
+    let mut response = v1::FetchResponse { request_id, ..v1::FetchResponse::default() };
+    let mut batches = Vec::new();
+    let permit = match answered {
         Ok(Fetched { partitions, permit }) => {
-            let partitions = partitions.into_iter().map(partition).collect();
-            (v1::FetchResponse { request_id, partitions, error: None }, permit)
+            (response.partitions, batches) = partitions.into_iter().map(partition).unzip();
+            permit
         }
         Err(refusal) => {
-            let error = Some(error_map::error(&refusal));
-            let response = v1::FetchResponse { request_id, partitions: Vec::new(), error };
-            (response, FetchPermit::default())
+            response.error = Some(error_map::error(&refusal));
+            FetchPermit::default()
         }
     };
 
@@ -108,7 +112,7 @@ async fn settle(context: &Context, share: FetchQuota, request: v1::FetchRequest)
         partitions.filter_map(|it| Some((TopicId::from_slice(&it.topic_id)?, it.partition)));
     let answered = CompletedRequest { api: API, code, took, traceparent: "", records: None };
     context.answered(answered, partitions);
-    FetchAnswer { response, permit }
+    EncodedMessage::new(&encode(response, batches), permit)
 }
 
 fn first_error(response: &v1::FetchResponse) -> Option<ErrorCode> {
@@ -172,33 +176,49 @@ pub(super) fn whole_bytes_max(bytes: u32) -> usize {
     }
 }
 
-fn partition(fetched: FetchedPartition) -> v1::FetchedPartition {
-    let plain = v1::FetchedPartition {
+/// A partition of the response without its records, and their batches.
+fn partition(fetched: FetchedPartition) -> (v1::FetchedPartition, Vec<Bytes>) {
+    let mut partition = v1::FetchedPartition {
         topic_id: Bytes::copy_from_slice(&fetched.topic.to_bytes()),
         partition: fetched.partition.get(),
         ..v1::FetchedPartition::default()
     };
     match fetched.result {
-        Ok(batches) => v1::FetchedPartition {
-            log_start: batches.progress.log_start().get(),
-            high_watermark: batches.progress.high_watermark().get(),
-            previous_checksum: batches.previous_checksum,
-            records: concatenate(batches.batches),
-            ..plain
-        },
-        Err(error) => v1::FetchedPartition { error: Some(error_map::error(&error)), ..plain },
+        Ok(read) => {
+            partition.log_start = read.progress.log_start().get();
+            partition.high_watermark = read.progress.high_watermark().get();
+            partition.previous_checksum = read.previous_checksum;
+            (partition, read.batches)
+        }
+        Err(error) => {
+            partition.error = Some(error_map::error(&error));
+            (partition, Vec::new())
+        }
     }
 }
 
-/// Concatenates the batches. A single batch is not copied.
-fn concatenate(mut batches: Vec<Bytes>) -> Bytes {
-    if batches.len() < 2 {
-        return batches.pop().unwrap_or_default();
-    }
+/// Encodes a response in parts, with `batches` as the records of its partitions. prost would need
+/// the batches of a partition in one buffer, which is a further copy that no quota covers.
+fn encode(mut response: v1::FetchResponse, batches: Vec<Vec<Bytes>>) -> Vec<Bytes> {
+    let partitions = std::mem::take(&mut response.partitions);
+    let mut parts = vec![response.encode_to_vec().into()];
 
-    let mut whole = BytesMut::with_capacity(batches.iter().map(Bytes::len).sum());
-    for batch in &batches {
-        whole.extend_from_slice(batch);
+    for (partition, batches) in partitions.iter().zip(batches) {
+        let records_bytes: usize = batches.iter().map(Bytes::len).sum();
+        let mut fields = partition.encode_to_vec();
+        fields.extend(field_header(RECORDS_FIELD, records_bytes));
+
+        parts.push(field_header(PARTITIONS_FIELD, fields.len() + records_bytes).into());
+        parts.push(fields.into());
+        parts.extend(batches);
     }
-    whole.freeze()
+    parts
+}
+
+/// What precedes the value of a length-delimited Protobuf field.
+fn field_header(number: u32, length: usize) -> Vec<u8> {
+    let mut header = Vec::new();
+    encode_key(number, WireType::LengthDelimited, &mut header);
+    encode_varint(u64::try_from(length).expect("a length fits in 64 bits"), &mut header);
+    header
 }

@@ -14,7 +14,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::context::Context;
-use super::fetch::{FetchAnswer, FetchPipeline};
+use super::fetch::FetchPipeline;
 use super::methods::Methods;
 use super::pipeline::{self, Pipeline};
 use super::produce::ProducePipeline;
@@ -94,8 +94,6 @@ fn fetch(
     let share = client.map(|client| context.caller.fetch_share(client)).unwrap_or_default();
     let pipeline = FetchPipeline::new(context.clone(), share);
     let answers = start("fetch", context, pipeline, request.into_inner(), |_| Usage::Fetch);
-    let answers =
-        answers.map(|answer| answer.map(|FetchAnswer { response, permit }| (response, permit)));
 
     let mut response = Response::new(stream::empty());
     response.extensions_mut().insert(Messages::new(answers));

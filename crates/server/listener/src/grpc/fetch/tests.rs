@@ -43,10 +43,20 @@ fn sizes_have_a_default_and_a_bound() {
 }
 
 #[test]
-fn batches_are_concatenated_and_a_single_batch_is_not_copied() {
-    let (first, second) = (Bytes::from_static(b"abc"), Bytes::from_static(b"de"));
-    let alone = concatenate(vec![first.clone()]);
-    assert_eq!(alone.as_ptr(), first.as_ptr());
-    assert_eq!(concatenate(vec![first, second]), &b"abcde"[..]);
-    assert!(concatenate(Vec::new()).is_empty());
+fn the_parts_of_a_response_decode_with_the_batches_as_the_records_of_their_partitions() {
+    let partition = |partition| v1::FetchedPartition {
+        partition,
+        previous_checksum: Some(9),
+        ..<_>::default()
+    };
+    let partitions = vec![partition(0), partition(1), partition(2)];
+    let mut response = v1::FetchResponse { request_id: 4, partitions, error: None };
+    let long = Bytes::from(vec![7; 300]);
+    let batches = vec![vec!["abc".into(), "de".into()], Vec::new(), vec![long.clone()]];
+
+    let encoded = encode(response.clone(), batches).concat();
+
+    response.partitions[0].records = "abcde".into();
+    response.partitions[2].records = long;
+    assert_eq!(v1::FetchResponse::decode(&encoded[..]), Ok(response));
 }
