@@ -1,8 +1,9 @@
-//! The context that `hosting`, `groups`, `queues`, `streams` and `broker` share: this node's id,
-//! consensus, metadata, open shards and clock.
+//! The context that the broker and the services of a node share: this node's id, consensus,
+//! metadata, open shards and clock.
 //!
 //! It finds the shard and the leader of a partition, confirms that the local metadata is current,
-//! compares the clock with those of other nodes, and defines the calls between nodes.
+//! compares the clock with those of other nodes, checks the names of new topics, and defines the
+//! calls between nodes.
 //!
 //! - Must not know: client operations, consumer groups, how shards are opened.
 //! - Tasks: none. `hosting` runs [`Node::compare_clocks`].
@@ -12,20 +13,25 @@
 //!   restore itself.
 //! - Start reading at [`Node`].
 
+mod bounds;
 pub mod calls;
 mod elections;
 pub mod error;
+mod fetch_error;
 mod first_record;
 mod freshness;
 pub mod history;
 pub mod long_poll;
 pub mod metrics;
+pub mod name_rule;
 mod node;
 mod payload;
 mod route;
 mod steady_clock;
 mod trusted_time;
 
+pub use bounds::BoundsError;
+pub use fetch_error::FetchError;
 pub use first_record::first_record;
 pub use metrics::describe as describe_metrics;
 pub use node::{Node, NodeEnv, ShardDuty};

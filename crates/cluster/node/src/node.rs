@@ -65,7 +65,8 @@ pub trait ShardDuty: Send + Sync {
 }
 
 impl Node {
-    /// Creates the context, and serves other nodes' requests for the metadata version and the time.
+    /// Creates the context, and serves other nodes' requests for the metadata version, the bounds
+    /// of a partition and the time.
     #[must_use]
     pub fn new(env: NodeEnv) -> Arc<Self> {
         let NodeEnv { id, consensus, metadata, shards, clock, noted_time, tasks } = env;
@@ -87,6 +88,12 @@ impl Node {
             let deadline = Deadline::after(&node.clock, calls::WAIT_MAX);
             let version = node.own_confirmed_version(deadline).await;
             Ok(version.ok_or("this node is not the controller")?.encode())
+        });
+        node.on_call(calls::PARTITION_BOUNDS, |node, payload| async move {
+            let partition = Payload::decode(payload).ok_or("payload is not a partition")?;
+            let deadline = Deadline::after(&node.clock, calls::WAIT_MAX);
+            let bounds = node.own_bounds(partition, deadline).await;
+            bounds.map(|bounds| bounds.encode()).map_err(|error| error.to_string())
         });
         node.on_call(calls::CLOCK, |node, _| std::future::ready(Ok(node.clock_response())));
         node

@@ -3,6 +3,7 @@
 use quipu_metadata::approval::ApprovalRefusal;
 use quipu_metadata::policy::InvalidPattern;
 use quipu_metadata::{InvalidConfig, MetadataError, Refusal};
+use quipu_node::name_rule::RuleError;
 use quipu_types::queue::QueueError;
 use quipu_types::{InvalidTopicName, OperationError, TopicName, limits};
 
@@ -36,29 +37,9 @@ pub enum AdminError {
         /// The requested replication factor.
         given: u32,
     },
-    /// The naming rule cannot be used.
-    #[error("the topic-name-rule is not valid: {reason}")]
-    #[op(InvalidConfig, effect = None, reason)]
-    InvalidRule {
-        /// What is wrong with it.
-        reason: String,
-    },
-    /// The name of a new topic does not match the naming rule.
-    #[error(
-        "topic name {name:?} does not match the topic-name-rule `{rule}`: choose a name that \
-         matches it completely"
-    )]
-    #[op(TopicNameNotAllowed, effect = None, topic = name, rule)]
-    Mismatch {
-        /// The name as given.
-        name: String,
-        /// The rule.
-        rule: String,
-    },
-    /// The node is shutting down. Not proposed.
-    #[error("the node is shutting down")]
-    #[op(Stopping, effect = None, retry = RETRY_LATER)]
-    Stopping,
+    /// The naming rule is invalid, or does not allow the name.
+    #[error(transparent)]
+    Rule(#[from] RuleError),
     /// The metadata group rejected the change or did not respond.
     #[error(transparent)]
     Metadata(#[from] MetadataError),

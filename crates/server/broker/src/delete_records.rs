@@ -2,14 +2,13 @@
 
 use quipu_consensus::CallError;
 use quipu_node::metrics::DeletionReason;
-use quipu_node::{Payload, Route, calls};
+use quipu_node::{BoundsError, Payload, Route, calls};
 use quipu_runtime::Deadline;
 use quipu_shard::{ControlError, Outcome, PartitionControl};
 use quipu_types::{NodeId, Offset, OperationError, PartitionId, PartitionIndex, Progress, ShardId};
 
 use crate::Broker;
 use crate::error::{RETRY_LATER, RETRY_SOON, RouteError, not_leader};
-use crate::list_offsets::{ListOffsetsError, own_bounds};
 use crate::topics::{LookupError, check_changeable};
 
 /// The partition and the prefix to delete.
@@ -45,7 +44,7 @@ pub enum DeleteRecordsError {
     },
     /// This node is the leader, but a quorum did not confirm its leadership.
     #[error(transparent)]
-    Bounds(ListOffsetsError),
+    Bounds(BoundsError),
     /// The request to the leader for the partition's bounds failed. It only reads.
     #[error("query node {node}, the partition's leader: {source}")]
     #[op(CallError::Deadline => DeadlineExceeded, effect = None, retry = RETRY_LATER, node)]
@@ -143,9 +142,9 @@ impl Broker {
         deadline: Deadline,
     ) -> Result<Progress, DeleteRecordsError> {
         match self.node.led_shard(shard) {
-            Ok(_) => own_bounds(&self.node, partition, deadline)
-                .await
-                .map_err(DeleteRecordsError::Bounds),
+            Ok(_) => {
+                self.node.own_bounds(partition, deadline).await.map_err(DeleteRecordsError::Bounds)
+            }
             Err(RouteError::NotLeader { leader: Some(node) }) => {
                 let payload = partition.encode();
                 let call =

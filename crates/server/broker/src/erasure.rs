@@ -24,7 +24,6 @@ use quipu_types::{
 };
 
 use crate::error::{RETRY_LATER, RouteError};
-use crate::list_offsets::own_bounds;
 use crate::{Broker, NodeWarning};
 
 /// The places that an erasure does not reach.
@@ -196,7 +195,7 @@ impl Broker {
         id: PartitionId,
         deadline: Deadline,
     ) -> Result<Offset, ErasureError> {
-        let own = async { own_bounds(&self.node, id, deadline).await.map_err(|it| it.to_string()) };
+        let own = async { self.node.own_bounds(id, deadline).await.map_err(|it| it.to_string()) };
         let call = (calls::PARTITION_BOUNDS, id.encode());
         let bounds: Progress = self.query_leader(topic, id, call, Box::pin(own), deadline).await?;
         Ok(bounds.high_watermark())

@@ -5,6 +5,7 @@ use std::time::Duration;
 use quipu_compression::DecompressError;
 use quipu_consensus::{CallError, ReadIndexError, TransferError};
 use quipu_metadata::{InvalidConfig, MetadataError, Refusal};
+use quipu_node::BoundsError;
 use quipu_partition::AppendRefused;
 use quipu_shard::{AppendError, ControlError};
 use quipu_types::record::{Codec, InvalidBatch, RecordError};
@@ -199,7 +200,7 @@ fn reads() {
         (corrupt(true), ErrorCode::DataCorrupt, NO, Retry::After(Duration::from_secs(1))),
         (FetchError::Io { cause: cause() }, ErrorCode::Internal, NO, LATER),
     ]);
-    let unconfirmed = ListOffsetsError::Unconfirmed;
+    let unconfirmed = |error| ListOffsetsError::Bounds(BoundsError::Unconfirmed(error));
     check(&[
         (ListOffsetsError::Route(RouteError::NotReady), ErrorCode::PartitionNotReady, NO, SOON),
         (
@@ -236,8 +237,7 @@ fn delete_records() {
     let call = |source| DeleteRecordsError::Call { node: NODE, source };
     let control = DeleteRecordsError::Control;
     let unknown = LookupError::Unknown { name: name(), auto_create: None };
-    let bounds =
-        DeleteRecordsError::Bounds(ListOffsetsError::Unconfirmed(ReadIndexError::NoQuorum));
+    let bounds = DeleteRecordsError::Bounds(BoundsError::Unconfirmed(ReadIndexError::NoQuorum));
     check(&[
         (DeleteRecordsError::Lookup(unknown), ErrorCode::UnknownTopic, NO, NEVER),
         (DeleteRecordsError::Route(RouteError::NotReady), ErrorCode::PartitionNotReady, NO, SOON),

@@ -1,7 +1,6 @@
 //! Fetch: reads committed batches from several partitions within byte limits, and waits for them if
 //! there are none.
 
-mod error;
 mod memory;
 mod round;
 #[cfg(test)]
@@ -18,11 +17,10 @@ use tokio::sync::watch;
 
 use crate::Broker;
 use crate::error::RouteError;
-use crate::list_offsets::own_bounds;
 
-pub use error::FetchError;
 pub(crate) use memory::{Admitted, FetchMemory};
 pub use memory::{FetchPermit, FetchQuota};
+pub use quipu_node::FetchError;
 pub use round::Isolation;
 use round::{Readable, Reader, Source};
 
@@ -185,7 +183,7 @@ impl Broker {
             };
 
             let id = PartitionId::new(partition.topic, partition.partition);
-            partition.result = Err(match Box::pin(own_bounds(&self.node, id, deadline)).await {
+            partition.result = Err(match Box::pin(self.node.own_bounds(id, deadline)).await {
                 Ok(now) if asked > now.high_watermark() => FetchError::OffsetOutOfRange {
                     asked,
                     log_start: now.log_start(),

@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 
 use quipu_consensus::ReadIndexError;
-use quipu_node::{Known, Node};
+use quipu_node::{BoundsError, Known};
 use quipu_partition::ReadError;
 use quipu_runtime::{Deadline, run_blocking};
 use quipu_types::{
-    Offset, OperationError, PartitionId, PartitionIndex, Progress, ShardId, TimestampMs, TopicId,
+    Offset, OperationError, PartitionId, PartitionIndex, ShardId, TimestampMs, TopicId,
 };
 
 use crate::Broker;
-use crate::error::{RETRY_LATER, RETRY_SOON, RouteError, not_leader};
+use crate::error::{RETRY_LATER, RouteError};
 use crate::fetch::Isolation;
 
 /// The kind of offset to look up.
@@ -56,13 +56,9 @@ pub enum ListOffsetsError {
     /// The request could not be routed to the partition's leader.
     #[error(transparent)]
     Route(#[from] RouteError),
-    /// Leadership could not be confirmed.
-    #[error("{}", confirm_message(.0))]
-    #[op(ReadIndexError::NotLeader { leader } => as not_leader(*leader))]
-    #[op(ReadIndexError::NoQuorum => LeadershipLost, retry = RETRY_SOON)]
-    #[op(ReadIndexError::Deadline => DeadlineExceeded, retry = RETRY_SOON)]
-    #[op(ReadIndexError::Stopped => Stopping, retry = RETRY_LATER)]
-    Unconfirmed(ReadIndexError),
+    /// The end of the partition could not be confirmed.
+    #[error(transparent)]
+    Bounds(#[from] BoundsError),
     /// Stored bytes failed their checksum.
     #[error("stored bytes are damaged: {cause}")]
     #[op(DataCorrupt)]
@@ -77,15 +73,6 @@ pub enum ListOffsetsError {
         /// The operating system's error message.
         cause: String,
     },
-}
-
-fn confirm_message(error: &ReadIndexError) -> String {
-    match error {
-        ReadIndexError::NotLeader { leader } => not_leader(*leader).to_string(),
-        ReadIndexError::NoQuorum | ReadIndexError::Deadline | ReadIndexError::Stopped => {
-            format!("confirm leadership: {error}")
-        }
-    }
 }
 
 type Confirmed = BTreeMap<ShardId, Result<(), ReadIndexError>>;
@@ -152,7 +139,7 @@ impl Broker {
                     let beyond = quipu_failpoint::is_planted("plant.end.beyond-high-watermark");
                     Ok(at(end.plus(u64::from(beyond))))
                 }
-                Some(Err(error)) => Err(ListOffsetsError::Unconfirmed(error.clone())),
+                Some(Err(error)) => Err(BoundsError::Unconfirmed(error.clone()).into()),
                 // This node became the leader after the confirmation was requested.
                 None => Err(RouteError::NotReady.into()),
             },
@@ -188,20 +175,4 @@ async fn find_by_time(
             })
         }
     }
-}
-
-/// The bounds of a partition that this node leads, confirmed by a quorum.
-pub(crate) async fn own_bounds(
-    node: &Node,
-    partition: PartitionId,
-    deadline: Deadline,
-) -> Result<Progress, ListOffsetsError> {
-    let known = node.image_with_partitions(std::iter::once(partition), deadline).await;
-    let route = known.route(partition.topic, partition.index)?;
-    let shard = node.led_shard(route.shard)?;
-    let confirmed = shard.group().ensure_linearizable(deadline).await;
-    confirmed.map_err(ListOffsetsError::Unconfirmed)?;
-    // Look the partition up only after leadership is confirmed, so that no bounds are returned for
-    // a partition that has moved in the meantime.
-    Ok(route.find(&shard)?.progress())
 }

@@ -1,15 +1,13 @@
 //! Topic aliases, and the rule for the names of new topics.
 
-mod rule;
-
 use quipu_metadata::names::NameChange;
-use quipu_runtime::{Deadline, run_blocking};
+use quipu_node::name_rule::{RuleError, with_rule};
+use quipu_runtime::Deadline;
 use quipu_types::TopicName;
 use quipu_types::limits::TOPIC_NAME_BYTES_MAX;
 use std::sync::Arc;
 
 use crate::{AdminError, Broker};
-use rule::Rule;
 
 /// A name that stands for a list of topics.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -19,29 +17,6 @@ pub struct Alias {
     /// Its topics. Producers write to the last one, and consumers read all of them. A topic that
     /// the caller may not see has the name `__quipu.hidden`.
     pub topics: Vec<Arc<str>>,
-}
-
-/// Compiles a rule and calls `work` with it, on a blocking thread because compiling can be slow.
-async fn with_rule<T: Send + 'static>(
-    text: &str,
-    work: impl FnOnce(Rule) -> T + Send + 'static,
-) -> Result<T, AdminError> {
-    let text = text.to_owned();
-    let done = run_blocking(move || Rule::new(&text).map(work)).await;
-    done.map_err(|_| AdminError::Stopping)?.map_err(|reason| AdminError::InvalidRule { reason })
-}
-
-/// Checks the name of a new topic against a rule. A name that is too long for any topic passes, so
-/// that it is never matched or quoted.
-pub(crate) async fn check_name(name: &str, rule: &str) -> Result<(), AdminError> {
-    if name.len() > TOPIC_NAME_BYTES_MAX {
-        return Ok(());
-    }
-    let owned = name.to_owned();
-    if with_rule(rule, move |rule| rule.allows(&owned)).await? {
-        return Ok(());
-    }
-    Err(AdminError::Mismatch { name: name.to_owned(), rule: rule.to_owned() })
 }
 
 impl Broker {
@@ -71,14 +46,14 @@ impl Broker {
     }
 
     /// Validates a new rule, and returns the existing topics that do not match it.
-    async fn mismatched_topics(&self, text: &str) -> Result<Vec<TopicName>, AdminError> {
+    async fn mismatched_topics(&self, text: &str) -> Result<Vec<TopicName>, RuleError> {
         let image = self.image();
         let found = with_rule(text, move |rule| {
             let names = image.listed_topics().map(|topic| &topic.name);
             let names = names.filter(|name| !rule.allows(name.as_str()));
             (rule.matches_any_name() != Some(false)).then(|| names.cloned().collect::<Vec<_>>())
         });
-        found.await?.ok_or_else(|| AdminError::InvalidRule {
+        found.await?.ok_or_else(|| RuleError::Invalid {
             reason: format!(
                 "no name can match `{text}`: it must match a whole name of 1 to \
                  {TOPIC_NAME_BYTES_MAX} of A-Z a-z 0-9 . _ -"

@@ -14,6 +14,7 @@ use quipu_metadata::lineage::Lineage;
 pub use quipu_metadata::restore::Restoring;
 use quipu_metadata::restore::{self, Entry, RestoreChange, RestoreRefusal};
 use quipu_metadata::{Image, MetadataError, TopicRecord, parse_settings};
+use quipu_node::name_rule::check_name;
 use quipu_node::{Known, Route};
 use quipu_partition::PartitionCheckpoint;
 use quipu_runtime::Deadline;
@@ -25,7 +26,6 @@ use quipu_types::{
 };
 
 use crate::error::{RETRY_LATER, RouteError};
-use crate::names::check_name;
 use crate::topics::ConfigTexts;
 use crate::{AdminError, Broker, Full, NodeWarning};
 
@@ -257,7 +257,7 @@ impl Broker {
         if !name.is_empty() && name != record.name.as_str() {
             record.name = TopicName::new(&name).map_err(AdminError::from)?;
             if let Some(rule) = &image.names.rule {
-                check_name(&name, rule).await?;
+                check_name(&name, rule).await.map_err(AdminError::from)?;
             }
             record.queues.clear();
         }

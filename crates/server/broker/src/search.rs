@@ -12,6 +12,7 @@ mod tests;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use quipu_node::BoundsError;
 use quipu_partition::{PartitionHandle, ReadError};
 use quipu_runtime::{Deadline, run_blocking};
 use quipu_types::{Offset, OperationError, PartitionId, TimestampMs};
@@ -20,7 +21,6 @@ use tokio::sync::Mutex;
 use crate::Broker;
 use crate::error::{RETRY_LATER, RouteError};
 use crate::fetch::FetchError;
-use crate::list_offsets::{ListOffsetsError, own_bounds};
 
 pub use attributes::{Attributes, ID_BYTES_MAX};
 use index::Index;
@@ -111,7 +111,7 @@ pub enum SearchError {
     Route(#[from] RouteError),
     /// The end of the partition could not be confirmed.
     #[error(transparent)]
-    Bounds(#[from] ListOffsetsError),
+    Bounds(#[from] BoundsError),
     /// The log could not be read.
     #[error(transparent)]
     Read(#[from] FetchError),
@@ -133,7 +133,7 @@ impl Broker {
     ) -> Result<SearchPage, SearchError> {
         let partition = command.partition;
         // A former leader could otherwise report a complete search that lacks the newest events.
-        let confirmed = own_bounds(&self.node, partition, deadline).await?.high_watermark();
+        let confirmed = self.node.own_bounds(partition, deadline).await?.high_watermark();
         let known = self.node.image_with_partitions(std::iter::once(partition), deadline).await;
         let route = known.route(partition.topic, partition.index)?;
         let handle = route.find(&self.node.led_shard(route.shard)?)?;

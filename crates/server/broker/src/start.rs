@@ -7,14 +7,13 @@ use quipu_groups::Coordinator;
 use quipu_hosting::Hosting;
 use quipu_node::{Node, Payload, calls};
 use quipu_queues::Queues;
-use quipu_runtime::{Deadline, LogLimiter, OnExit};
+use quipu_runtime::{LogLimiter, OnExit};
 use quipu_streams::{IndexLocation, Streams};
 use quipu_types::limits;
 use tokio::sync::{Notify, Semaphore};
 
 use crate::broker::{Broker, Inner};
 use crate::fetch::FetchMemory;
-use crate::list_offsets::own_bounds;
 use crate::produce::Sampler;
 use crate::quotas::Accounts;
 use crate::schemas::Compiler;
@@ -32,12 +31,6 @@ impl Broker {
         queues: Arc<Queues>,
         index: IndexLocation,
     ) -> Self {
-        node.on_call(calls::PARTITION_BOUNDS, |local, payload| async move {
-            let partition = Payload::decode(payload).ok_or("payload is not a partition")?;
-            let deadline = Deadline::after(&local.clock, calls::WAIT_MAX);
-            let bounds = own_bounds(&local, partition, deadline).await;
-            bounds.map(|bounds| bounds.encode()).map_err(|error| error.to_string())
-        });
         node.on_call(calls::TRANSFER_LEADER, |local, payload| async move {
             let (shard, node) = Payload::decode(payload).ok_or("payload is not a transfer")?;
             let transferred = transfer_own(&local, shard, node).await;

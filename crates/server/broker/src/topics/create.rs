@@ -5,11 +5,11 @@ use std::sync::Arc;
 use quipu_access::Principal;
 use quipu_metadata::names::NameRefusal;
 use quipu_metadata::{MetadataError, NewTopic, Refusal, TopicRecord, parse_settings};
+use quipu_node::name_rule::check_name;
 use quipu_runtime::Deadline;
 use quipu_types::{FormatLevel, TopicId, TopicName, limits};
 
 use super::{ConfigTexts, TopicDescription};
-use crate::names::check_name;
 use crate::{AdminError, Broker};
 
 /// A topic to create.

@@ -1,4 +1,4 @@
-//! Fetch errors for a single partition.
+//! The error of reading one partition for a client, in a fetch or a search.
 
 use std::time::Duration;
 
@@ -50,7 +50,7 @@ pub enum FetchError {
 
 impl FetchError {
     /// Converts the error of a partition read at offset `asked` into a fetch error.
-    pub(crate) fn from_read(error: &ReadError, asked: Offset) -> Self {
+    pub fn from_read(error: &ReadError, asked: Offset) -> Self {
         let cause = error.to_string();
         match error {
             ReadError::OffsetOutOfRange { log_start, high_watermark, .. } => {

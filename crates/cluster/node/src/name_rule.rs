@@ -3,6 +3,8 @@
 use std::collections::HashSet;
 
 use quipu_metadata::names::NAME_RULE_BYTES_MAX;
+use quipu_runtime::run_blocking;
+use quipu_types::OperationError;
 use quipu_types::limits::TOPIC_NAME_BYTES_MAX;
 use regex::bytes::{Regex, RegexBuilder};
 use regex_automata::hybrid::dfa::DFA;
@@ -10,18 +12,71 @@ use regex_automata::nfa::thompson;
 use regex_automata::util::{start, syntax};
 use regex_automata::{Anchored, MatchKind};
 
+use crate::error::RETRY_LATER;
+
 /// Maximum size of a compiled rule.
 const COMPILED_BYTES_MAX: usize = 256 << 10;
 /// The characters of topic names.
 const ALPHABET: &[u8] = b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789._-";
 
+/// The reason why a rule or a name was not accepted.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, OperationError)]
+pub enum RuleError {
+    /// The naming rule cannot be used.
+    #[error("the topic-name-rule is not valid: {reason}")]
+    #[op(InvalidConfig, effect = None, reason)]
+    Invalid {
+        /// What is wrong with it.
+        reason: String,
+    },
+    /// The name of a new topic does not match the naming rule.
+    #[error(
+        "topic name {name:?} does not match the topic-name-rule `{rule}`: choose a name that \
+         matches it completely"
+    )]
+    #[op(TopicNameNotAllowed, effect = None, topic = name, rule)]
+    Mismatch {
+        /// The name as given.
+        name: String,
+        /// The rule.
+        rule: String,
+    },
+    /// The node is shutting down. Not proposed.
+    #[error("the node is shutting down")]
+    #[op(Stopping, effect = None, retry = RETRY_LATER)]
+    Stopping,
+}
+
+/// Compiles a rule and calls `work` with it, on a blocking thread because compiling can be slow.
+pub async fn with_rule<T: Send + 'static>(
+    text: &str,
+    work: impl FnOnce(Rule) -> T + Send + 'static,
+) -> Result<T, RuleError> {
+    let text = text.to_owned();
+    let done = run_blocking(move || Rule::new(&text).map(work)).await;
+    done.map_err(|_| RuleError::Stopping)?.map_err(|reason| RuleError::Invalid { reason })
+}
+
+/// Checks the name of a new topic against a rule. A name that is too long for any topic passes, so
+/// that it is never matched or quoted.
+pub async fn check_name(name: &str, rule: &str) -> Result<(), RuleError> {
+    if name.len() > TOPIC_NAME_BYTES_MAX {
+        return Ok(());
+    }
+    let owned = name.to_owned();
+    if with_rule(rule, move |rule| rule.allows(&owned)).await? {
+        return Ok(());
+    }
+    Err(RuleError::Mismatch { name: name.to_owned(), rule: rule.to_owned() })
+}
+
 /// A compiled rule.
 #[derive(Debug)]
-pub(super) struct Rule(Regex);
+pub struct Rule(Regex);
 
 impl Rule {
     /// Compiles a rule to match whole names. The error is the reason why the rule is invalid.
-    pub(super) fn new(text: &str) -> Result<Self, String> {
+    fn new(text: &str) -> Result<Self, String> {
         if text.len() > NAME_RULE_BYTES_MAX {
             let actual = text.len();
             return Err(format!(
@@ -47,7 +102,7 @@ impl Rule {
 
     /// Whether a topic may be created with this name. Quipu's own topics and dead-letter topics are
     /// exempt, because otherwise a service could not store its dead letters.
-    pub(super) fn allows(&self, name: &str) -> bool {
+    pub fn allows(&self, name: &str) -> bool {
         name.starts_with("quipu.")
             || name.split('.').any(|part| part == "dlq")
             || self.0.is_match(name.as_bytes())
@@ -55,7 +110,7 @@ impl Rule {
 
     /// Whether any topic name matches, found by a breadth-first search of the rule's automaton.
     /// `None` if the automaton does not fit into its cache of 2 MiB.
-    pub(super) fn matches_any_name(&self) -> Option<bool> {
+    pub fn matches_any_name(&self) -> Option<bool> {
         // Clearing the cache would invalidate the ids of the visited states.
         let config = DFA::config().match_kind(MatchKind::All).minimum_cache_clear_count(Some(0));
         let dfa = DFA::builder()
