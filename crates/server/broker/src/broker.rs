@@ -10,7 +10,8 @@ use quipu_metadata::Image;
 use quipu_metadata::lineage::Lineage;
 use quipu_node::Node;
 use quipu_queues::Queues;
-use quipu_runtime::{Clock, LogLimiter};
+use quipu_registry::Schemas;
+use quipu_runtime::Clock;
 use quipu_security::audit::Recorder;
 use quipu_streams::Streams;
 use quipu_types::health::Problem;
@@ -22,7 +23,6 @@ use crate::fetch::FetchMemory;
 use crate::meters::Meters;
 use crate::produce::Sampler;
 use crate::quotas::Accounts;
-use crate::schemas::Compiler;
 use crate::search::SharedIndex;
 use crate::stand_ins::StandIns;
 
@@ -38,13 +38,10 @@ pub(crate) struct Inner {
     pub(crate) groups: Arc<Coordinator>,
     pub(crate) queues: Arc<Queues>,
     pub(crate) streams: Arc<Streams>,
+    pub(crate) schemas: Arc<Schemas>,
     /// Limits concurrent inspections of large batches.
     pub(crate) inspecting: Semaphore,
     pub(crate) compression: Sampler,
-    /// Limits concurrent schema validations, which must not delay the inspections of other topics.
-    pub(crate) validating: Arc<Semaphore>,
-    /// Limits the log lines about invalid records.
-    pub(crate) invalid_log: LogLimiter,
     pub(crate) advertised: Advertised,
     pub(crate) tls_ports: OnceLock<Vec<(&'static str, Arc<quipu_tls::PortTls>)>>,
     pub(crate) reporter: OnceLock<Reporter>,
@@ -53,7 +50,6 @@ pub(crate) struct Inner {
     pub(crate) audit: OnceLock<Arc<Recorder>>,
     pub(crate) fetch_memory: FetchMemory,
     pub(crate) accounts: Accounts,
-    pub(crate) compiler: Compiler,
     pub(crate) search_index: SharedIndex,
     pub(crate) stand_ins: StandIns,
     pub(crate) meters: Mutex<Meters>,
@@ -151,6 +147,12 @@ impl Broker {
     #[must_use]
     pub(crate) fn streams(&self) -> &Arc<Streams> {
         &self.inner.streams
+    }
+
+    /// The schema registry.
+    #[must_use]
+    pub(crate) fn schemas(&self) -> &Arc<Schemas> {
+        &self.inner.schemas
     }
 }
 

@@ -49,7 +49,6 @@ pub use announcements::AnnounceError;
 pub use groups::Member;
 pub use quotas::Usage;
 pub use records::Admitted;
-pub use schemas::{ChangeSchemaSettings, SubjectSummary, VersionsOf};
 
 /// How a caller was authenticated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

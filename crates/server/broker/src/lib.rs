@@ -6,8 +6,7 @@
 //! caller, which checks their permissions.
 //!
 //! - Must not know: sockets, gRPC, Kafka's wire format. It accepts and returns plain values.
-//! - Tasks: `stand-ins`, `isolation`, `rates`, `erasure`, and those of the audit log. At most two
-//!   threads compile and compare schemas.
+//! - Tasks: `stand-ins`, `isolation`, `rates`, `erasure`, and those of the audit log.
 //! - Architecture invariants: the batches of one request reach their shards in the order in which
 //!   the caller submitted them; a leader serves requests only after it has applied the first entry
 //!   of its term.
@@ -49,7 +48,6 @@ mod producer_id;
 pub mod queues;
 pub mod replica;
 pub mod restore;
-pub mod schemas;
 pub mod search;
 mod stand_ins;
 mod start;

@@ -30,7 +30,6 @@ pub(crate) const STORAGE_FULL: &str = "quipu_node_storage_full";
 const CONTROLLER: &str = "quipu_controller_node";
 const CLOCK_OFFSET: &str = "quipu_clock_offset_seconds";
 const PANICS: &str = "quipu_request_panics_total";
-const INVALID_RECORDS: &str = "quipu_invalid_records_total";
 const FETCH_MEMORY: &str = "quipu_fetch_memory_bytes";
 
 /// Error codes that are not the client's fault.
@@ -121,12 +120,6 @@ pub fn describe() {
     );
 
     describe_counter!(
-        INVALID_RECORDS,
-        Unit::Count,
-        "Records that schema validation rejected, by reason: no-schema, unknown-schema, subject, type, \
-         value."
-    );
-    describe_counter!(
         PANICS,
         Unit::Count,
         "Requests that failed because of a bug in the server (a panic), by api."
@@ -153,9 +146,6 @@ fn describe_node() {
 
 /// Initializes counters, so that the rate of an event that never happened is 0 instead of missing.
 fn begin_at_zero() {
-    for reason in ["no-schema", "unknown-schema", "subject", "type", "value"] {
-        counter!(INVALID_RECORDS, "reason" => reason).increment(0);
-    }
     for api in ["produce", "fetch"] {
         counter!(PANICS, "api" => api).increment(0);
         for fault in FAULTS {
@@ -200,11 +190,6 @@ pub(crate) fn raft_groups(roles: &[Role]) {
 /// Sets the amount of memory that fetch responses hold.
 pub(crate) fn fetch_memory(bytes: usize) {
     gauge!(FETCH_MEMORY).set(f64::from(u32::try_from(bytes).unwrap_or(u32::MAX)));
-}
-
-/// Counts a record that schema validation rejected.
-pub(crate) fn invalid_record(reason: &'static str) {
-    counter!(INVALID_RECORDS, "reason" => reason).increment(1);
 }
 
 /// Counts a request that panicked.

@@ -8,7 +8,6 @@ mod future;
 mod inspect;
 #[cfg(test)]
 mod tests;
-mod validate;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -17,6 +16,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use quipu_metadata::{Image, TopicRecord, Validation};
 use quipu_node::{Known, Route};
+use quipu_registry::{InvalidRecord, Unvalidated};
 use quipu_runtime::Deadline;
 use quipu_shard::{AppendError, AppendRequest, Permit, SlotCheck};
 use quipu_types::record::{InvalidBatch, ValidatedBatch};
@@ -30,10 +30,9 @@ use crate::error::RouteError;
 
 pub(crate) use compress::Sampler;
 use duplicate::SentBatch;
-pub use error::{InvalidRecord, ProduceError};
+pub use error::ProduceError;
 pub use future::{ProduceFuture, Produced};
 use inspect::Inspected;
-use validate::Unvalidated;
 
 /// The timeout for a request that does not specify one.
 pub const TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
@@ -191,9 +190,9 @@ impl Broker {
         if !unvalidated.is_empty() {
             // Boxed, so that it does not enlarge the future of every request.
             let validation =
-                Box::pin(self.validate(unvalidated, Arc::clone(&known.image), deadline));
+                Box::pin(self.schemas().validate(unvalidated, Arc::clone(&known.image), deadline));
             for (at, error) in validation.await? {
-                inspected[at] = Err(error);
+                inspected[at] = Err(error.into());
             }
         }
 

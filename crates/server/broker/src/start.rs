@@ -7,7 +7,8 @@ use quipu_groups::Coordinator;
 use quipu_hosting::Hosting;
 use quipu_node::{Node, Payload, calls};
 use quipu_queues::Queues;
-use quipu_runtime::{LogLimiter, OnExit};
+use quipu_registry::Schemas;
+use quipu_runtime::OnExit;
 use quipu_streams::{IndexLocation, Streams};
 use quipu_types::limits;
 use tokio::sync::{Notify, Semaphore};
@@ -16,7 +17,6 @@ use crate::broker::{Broker, Inner};
 use crate::fetch::FetchMemory;
 use crate::produce::Sampler;
 use crate::quotas::Accounts;
-use crate::schemas::Compiler;
 use crate::stand_ins::{self, StandIns};
 use crate::transfer::transfer_own;
 
@@ -37,15 +37,17 @@ impl Broker {
             transferred.map(|()| Bytes::new()).map_err(|error| error.to_string())
         });
 
+        let streams = Streams::start(&node, index);
+        let schemas = Schemas::new(&node);
+
         let inner = Arc::new(Inner {
             hosting,
             groups,
             queues,
-            streams: Streams::start(&node, index),
+            streams,
+            schemas,
             inspecting: Semaphore::new(limits::BATCH_CHECKS_MAX),
-            validating: Arc::new(Semaphore::new(limits::BATCH_CHECKS_MAX)),
             compression: Sampler::default(),
-            invalid_log: LogLimiter::default(),
             advertised: <_>::default(),
             tls_ports: OnceLock::new(),
             reporter: OnceLock::new(),
@@ -53,7 +55,6 @@ impl Broker {
             audit: OnceLock::new(),
             fetch_memory: FetchMemory::default(),
             accounts: Accounts::default(),
-            compiler: Compiler::default(),
             search_index: Arc::default(),
             stand_ins: StandIns::default(),
             meters: <_>::default(),

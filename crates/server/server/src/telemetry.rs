@@ -100,6 +100,7 @@ pub fn describe() {
     quipu_groups::describe_metrics();
     quipu_queues::describe_metrics();
     quipu_streams::describe_metrics();
+    quipu_registry::describe_metrics();
     quipu_broker::describe_metrics();
     quipu_listener::describe_metrics();
 }

@@ -11,6 +11,7 @@ use quipu_audit::{Kind, Outcome, Record};
 use quipu_groups::GroupError;
 use quipu_metadata::MetadataError;
 use quipu_queues::QueueError;
+use quipu_registry::SchemaError;
 use quipu_runtime::Deadline;
 use quipu_security::audit::{Actor, Publishing, Recorder};
 use quipu_types::record::BatchHeader;
@@ -21,7 +22,6 @@ use crate::audit::AuditDescription;
 use crate::error::RouteError;
 use crate::fetch::{Fetched, FetchedBatches};
 use crate::produce::{self, ProduceEntry, ProduceFuture};
-use crate::schemas::SchemaError;
 
 /// A longer `detail` continues in the next record.
 const DETAIL_BYTES: usize = 8_000;

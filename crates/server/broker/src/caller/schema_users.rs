@@ -5,13 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quipu_access::{AccessError, Action, Grants, Verdict};
 use quipu_metadata::{ConfigKey, Image, Setting};
+use quipu_registry::InvalidRecord;
 use quipu_types::announcement::event_type_of;
 use quipu_types::dead_letters::TOPIC_SUFFIX;
 use quipu_types::schema::SchemaId;
 
 use super::schemas::PREFIX;
 use super::{Caller, Rights};
-use crate::produce::InvalidRecord;
 use crate::topics::ConfigTexts;
 
 /// The number of schemas whose details one produce request may get. The check of each walks all

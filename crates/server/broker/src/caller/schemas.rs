@@ -4,66 +4,25 @@
 use std::sync::Arc;
 
 use quipu_access::Action;
-use quipu_metadata::schemas::{Registry, SchemaChange, SchemaRecord, Version};
+use quipu_metadata::schemas::{Registry, SchemaRecord, Version};
+use quipu_registry::{
+    ChangeSchemaSettings, CheckSchema, Checked, ReadOptions, RegisterSchema, SchemaError,
+    SchemaKey, Source, SubjectSummary, VersionedSchema, VersionsOf,
+};
 use quipu_runtime::Deadline;
 use quipu_types::schema::{
-    CompatibilityPolicy, EffectiveSettings, SchemaFormat, SchemaId, SchemaMode, SchemaSettingKey,
-    SchemaSettings, Subject, VersionAt,
+    CompatibilityPolicy, EffectiveSettings, SchemaId, SchemaMode, SchemaSettingKey, SchemaSettings,
+    Subject, VersionAt,
 };
 use quipu_types::{ErrorCode, OperationError};
 
 use super::audit::Act;
 use super::{Caller, Rights};
-use crate::schemas::{
-    CheckSchema, Checked, ReadOptions, RegisterSchema, SchemaError, SchemaKey, Source,
-    VersionedSchema,
-};
 
 type Result<T> = std::result::Result<T, SchemaError>;
 
 /// What rules put before the name of a subject.
 pub(super) const PREFIX: &str = "schema.";
-
-/// Selects versions.
-#[derive(Clone, Debug)]
-pub enum VersionsOf {
-    /// The versions of a subject.
-    Subject(Subject),
-    /// The versions of the subjects that start with this text.
-    Prefix(String),
-    /// The versions that have this schema.
-    Id(SchemaId),
-    /// The versions whose schemas refer to this version.
-    ReferringTo(Subject, VersionAt),
-}
-
-/// A subject in a list.
-#[derive(Clone, Debug)]
-pub struct SubjectSummary {
-    /// Its name.
-    pub subject: Subject,
-    /// The latest version that is not deleted, or if there is none, the latest deleted one.
-    pub latest: Version,
-    /// The format of that version.
-    pub format: SchemaFormat,
-    /// The number of versions that are not deleted.
-    pub versions: usize,
-    /// The settings that apply.
-    pub settings: EffectiveSettings,
-}
-
-/// A change of the settings of a subject or of the registry.
-#[derive(Clone, Debug)]
-pub struct ChangeSchemaSettings {
-    /// `None` for the registry.
-    pub subject: Option<Subject>,
-    /// The values to set.
-    pub set: SchemaSettings,
-    /// The settings to unset, before `set` is applied.
-    pub reset: Vec<SchemaSettingKey>,
-    /// Allows the mode `IMPORT` although there are versions.
-    pub force: bool,
-}
 
 fn name_of(subject: &Subject) -> String {
     format!("{PREFIX}{subject}")
@@ -103,13 +62,13 @@ impl Caller {
         self.audited(Act::new("RegisterSchema", Action::Create, &name), async {
             rights.check(Action::Create, &name)?;
             if request.initial_compatibility.is_some() || request.initial_policy.is_some() {
-                let registry = self.broker().current_registry(deadline).await?;
+                let registry = self.broker().schemas().current_registry(deadline).await?;
                 if weakens_checks(request, &registry) {
                     rights.check(Action::Alter, &name)?;
                 }
             }
             self.require_references(source).await?;
-            Box::pin(self.broker().register_schema(request, deadline)).await
+            Box::pin(self.broker().schemas().register(request, deadline)).await
         })
         .await
     }
@@ -127,7 +86,7 @@ impl Caller {
     ) -> Result<VersionedSchema> {
         self.require(Action::Describe, &name_of(subject)).await?;
         self.require_references(source).await?;
-        Box::pin(self.broker().look_up_schema(subject, source, options, deadline)).await
+        Box::pin(self.broker().schemas().look_up(subject, source, options, deadline)).await
     }
 
     /// Compares a schema with the versions of a subject. Needs `describe`.
@@ -137,7 +96,7 @@ impl Caller {
     pub async fn check_schema(&self, request: &CheckSchema, deadline: Deadline) -> Result<Checked> {
         self.require(Action::Describe, &name_of(&request.subject)).await?;
         self.require_references(&request.source).await?;
-        Box::pin(self.broker().check_schema(request, deadline)).await
+        Box::pin(self.broker().schemas().check(request, deadline)).await
     }
 
     /// A reference reveals whether a version exists, and prevents its deletion.
@@ -160,7 +119,7 @@ impl Caller {
         deadline: Deadline,
     ) -> Result<(SchemaId, Arc<SchemaRecord>, u32)> {
         self.rights()?;
-        let found = self.broker().schema(key, options, deadline).await?;
+        let found = self.broker().schemas().schema(key, options, deadline).await?;
         self.require_schema(found.0).await?;
         Ok(found)
     }
@@ -177,7 +136,7 @@ impl Caller {
         deadline: Deadline,
     ) -> Result<VersionedSchema> {
         self.require(Action::Describe, &name_of(subject)).await?;
-        self.broker().schema_version(subject, at, options, deadline).await
+        self.broker().schemas().version(subject, at, options, deadline).await
     }
 
     /// The selected versions that the caller may see, by subject and number. Needs `describe` on a
@@ -195,30 +154,10 @@ impl Caller {
             self.require(Action::Describe, &name_of(subject)).await?;
         }
 
-        let registry = self.broker().current_registry(deadline).await?;
-        let found: Vec<(&Subject, Version)> = match of {
-            VersionsOf::Subject(subject) => {
-                registry.version(subject, VersionAt::Latest, include_deleted)?;
-                registry.versions(subject.as_str(), true).map(|it| (subject, it)).collect()
-            }
-            VersionsOf::Prefix(prefix) => {
-                registry.all_versions().filter(|it| it.0.as_str().starts_with(prefix)).collect()
-            }
-            VersionsOf::Id(id) => {
-                registry.schema(*id).ok_or(SchemaError::UnknownId(*id))?;
-                registry.all_versions().filter(|(_, version)| version.id == *id).collect()
-            }
-            VersionsOf::ReferringTo(subject, at) => {
-                let target = registry.version(subject, *at, include_deleted)?;
-                registry.referrers(subject, &[target.number]).collect()
-            }
-        };
-
+        let mut found = self.broker().schemas().versions(of, include_deleted, deadline).await?;
         let rights = self.rights()?;
-        let found = found.into_iter().filter(|(subject, version)| {
-            (include_deleted || !version.is_deleted) && rights.may_see_subject(subject)
-        });
-        Ok(found.map(|(subject, version)| (subject.clone(), version)).collect())
+        found.retain(|(subject, _)| rights.may_see_subject(subject));
+        Ok(found)
     }
 
     /// The subjects that start with `prefix`, have a version, and that the caller may see.
@@ -231,7 +170,7 @@ impl Caller {
         include_deleted: bool,
         deadline: Deadline,
     ) -> Result<Vec<SubjectSummary>> {
-        let registry = self.broker().current_registry(deadline).await?;
+        let registry = self.broker().schemas().current_registry(deadline).await?;
         let rights = self.rights()?;
         let subjects = registry.subjects().keys().filter(|it| it.as_str().starts_with(prefix));
 
@@ -247,7 +186,8 @@ impl Caller {
         };
 
         let subjects = subjects.filter(|it| rights.may_see_subject(it) || is_published(it));
-        Ok(subjects.filter_map(|subject| summary(&registry, subject, include_deleted)).collect())
+        let summary = |subject| SubjectSummary::of(&registry, subject, include_deleted);
+        Ok(subjects.filter_map(summary).collect())
     }
 
     /// Deletes one version, or with `None` all versions, and returns their numbers. Needs `delete`.
@@ -266,11 +206,7 @@ impl Caller {
             .detail(format!("{versions}, permanently: {is_permanent}"));
         self.audited(act, async {
             self.require(Action::Delete, &name_of(&subject)).await?;
-            let registry = self.broker().current_registry(deadline).await?;
-            let versions = registry.to_delete(&subject, at, is_permanent)?;
-            let change = SchemaChange::Delete { subject, versions: versions.clone(), is_permanent };
-            Box::pin(self.broker().node.metadata.change_schemas(change, deadline)).await?;
-            Ok(versions)
+            self.broker().schemas().delete_versions(subject, at, is_permanent, deadline).await
         })
         .await
     }
@@ -289,7 +225,7 @@ impl Caller {
         if let Some(subject) = subject {
             self.require(Action::Describe, &name_of(subject)).await?;
         }
-        let registry = self.broker().current_registry(deadline).await?;
+        let registry = self.broker().schemas().current_registry(deadline).await?;
         Ok((registry.own_settings(subject), registry.effective_settings(subject)))
     }
 
@@ -332,15 +268,8 @@ impl Caller {
                 self.require(Action::Operate, "").await?;
             }
 
-            let broker = self.broker();
-            // The format level may have just been finalized through another node.
-            broker.current_registry(deadline).await?;
-            let change = SchemaChange::Configure { subject: subject.clone(), set, reset, force };
-            Box::pin(broker.node.metadata.change_schemas(change, deadline)).await?;
-
-            let image = broker.image();
-            let subject = subject.as_ref();
-            Ok((image.schemas.own_settings(subject), image.schemas.effective_settings(subject)))
+            let change = ChangeSchemaSettings { subject, set, reset, force };
+            self.broker().schemas().change_settings(change, deadline).await
         })
         .await
     }
@@ -357,20 +286,4 @@ fn weakens_checks(request: &RegisterSchema, registry: &Registry) -> bool {
         || (policy == Some(CompatibilityPolicy::Lenient)
             && general.policy == Some(CompatibilityPolicy::Strict));
     is_weaker && registry.versions(request.subject.as_str(), false).next().is_none()
-}
-
-fn summary(
-    registry: &Registry,
-    subject: &Subject,
-    include_deleted: bool,
-) -> Option<SubjectSummary> {
-    let versions = || registry.versions(subject.as_str(), include_deleted);
-    let latest = versions().max_by_key(|it| (!it.is_deleted, it.number))?;
-    Some(SubjectSummary {
-        subject: subject.clone(),
-        latest,
-        format: registry.schema(latest.id)?.format,
-        versions: versions().filter(|it| !it.is_deleted).count(),
-        settings: registry.effective_settings(Some(subject)),
-    })
 }

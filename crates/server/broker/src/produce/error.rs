@@ -1,9 +1,9 @@
 //! Produce errors.
 
 use quipu_compression::DecompressError;
+use quipu_registry::{InvalidRecord, ValidationError};
 use quipu_shard::AppendError;
 use quipu_types::record::{InvalidBatch, RecordError};
-use quipu_types::schema::SchemaId;
 use quipu_types::stream::StreamError;
 use quipu_types::{Acks, Offset, OperationError, ProducerId, Sequence, TopicName};
 
@@ -107,32 +107,16 @@ pub enum ProduceError {
     Append(AppendError),
 }
 
-/// A record that fails the schema validation of its topic.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct InvalidRecord {
-    /// The record's index in the batch.
-    pub index: i32,
-    /// What is wrong, such as `CaseFiled (schema 42): /case_id: 17 is not of type "string"`. It may
-    /// quote the value, so it must not be logged.
-    pub message: String,
-    /// The record's event type, or else the name of its schema.
-    pub event_type: Option<String>,
-    /// The schema that the record names.
-    pub schema: Option<SchemaId>,
-    /// The position in the value that does not match the schema, as a JSON Pointer.
-    pub path: Option<String>,
-}
-
-impl InvalidRecord {
-    /// The values in the message that are known, by name.
-    #[must_use]
-    pub fn fields(&self) -> Vec<(&'static str, String)> {
-        let fields = [
-            ("type", self.event_type.clone()),
-            ("schema", self.schema.map(|id| id.to_string())),
-            ("path", self.path.clone()),
-        ];
-        fields.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()
+impl From<ValidationError> for ProduceError {
+    fn from(error: ValidationError) -> Self {
+        match error {
+            ValidationError::InvalidRecords(records) => Self::InvalidRecords(records),
+            ValidationError::Record(error) => Self::Record(error),
+            ValidationError::Decompress(error) => Self::Decompress(error),
+            ValidationError::Unconfirmed => Self::Route(RouteError::NotReady),
+            ValidationError::Overloaded => Self::Append(AppendError::Overloaded),
+            ValidationError::Stopping => Self::Append(AppendError::Stopping),
+        }
     }
 }
 

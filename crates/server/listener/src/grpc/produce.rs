@@ -7,10 +7,10 @@ use futures::future::{BoxFuture, join_all};
 use prost::Message;
 use quipu_broker::metrics::{Phase, PhaseMetric};
 use quipu_broker::produce::{
-    InvalidRecord, ProduceCommand, ProduceEntry, ProduceError, ProduceFuture, Produced,
-    TIMEOUT_DEFAULT,
+    ProduceCommand, ProduceEntry, ProduceError, ProduceFuture, Produced, TIMEOUT_DEFAULT,
 };
 use quipu_proto::v1;
+use quipu_registry::InvalidRecord;
 use quipu_runtime::Deadline;
 use quipu_types::record::ValidatedBatch;
 use quipu_types::{ErrorCode, Offset, TimestampMs, TopicId, limits};

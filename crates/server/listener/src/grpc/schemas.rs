@@ -2,14 +2,14 @@
 
 use std::str::FromStr;
 
-use quipu_broker::caller::{ChangeSchemaSettings, SubjectSummary, VersionsOf};
-use quipu_broker::schemas::{
-    CheckSchema, ReadOptions, RegisterSchema, SchemaError, SchemaKey, SchemaRecord,
-    SchemaReference, SchemaRefusal, Source, Version, VersionFinding,
-};
 use quipu_proto::v1;
 use quipu_proto::v1::get_schema_request::Key;
 use quipu_proto::v1::list_schema_versions_request::Of;
+use quipu_registry::{
+    ChangeSchemaSettings, CheckSchema, ReadOptions, RegisterSchema, SchemaError, SchemaKey,
+    SchemaRecord, SchemaReference, SchemaRefusal, Source, SubjectSummary, Version, VersionFinding,
+    VersionsOf,
+};
 use quipu_types::schema::{
     EffectiveSettings, InvalidValue, NUMBER_MAX, SchemaId, SchemaSettings, Subject, VersionAt,
 };

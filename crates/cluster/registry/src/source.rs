@@ -10,7 +10,7 @@ use quipu_types::limits::{SCHEMA_REFERENCES_MAX, SCHEMA_TEXT_BYTES_MAX, SUBJECT_
 use quipu_types::schema::{SchemaFormat, SchemaGuid, VersionAt};
 use sha2::{Digest, Sha256};
 
-use super::error::SchemaError;
+use crate::error::SchemaError;
 
 const _: () = assert!(SCHEMA_TEXT_BYTES_MAX == quipu_schema::limits::TEXT_BYTES_MAX);
 const _: () = assert!(SCHEMA_REFERENCES_MAX == quipu_schema::limits::REFERENCES_MAX);
@@ -29,9 +29,9 @@ pub struct Source {
 
 /// A compiled schema that may not be registered.
 #[derive(Clone, Debug)]
-pub(super) struct Candidate {
-    pub(super) record: Arc<SchemaRecord>,
-    pub(super) schema: Arc<Schema>,
+pub(crate) struct Candidate {
+    pub(crate) record: Arc<SchemaRecord>,
+    pub(crate) schema: Arc<Schema>,
 }
 
 impl Source {
@@ -63,12 +63,13 @@ impl Source {
         Ok(Self { format, text: text.into(), references: references.into() })
     }
 
-    pub(crate) fn references(&self) -> &[SchemaReference] {
+    /// The references, sorted by name.
+    pub fn references(&self) -> &[SchemaReference] {
         &self.references
     }
 
     /// Compiles the schema. Blocks, and needs a large stack.
-    pub(super) fn compile(&self, registry: &Registry) -> Result<Candidate, SchemaError> {
+    pub(crate) fn compile(&self, registry: &Registry) -> Result<Candidate, SchemaError> {
         let format = self.format;
         let references = self.references.iter().map(|reference| pinned(registry, reference));
         let references = references.collect::<Result<Vec<_>, _>>()?;
@@ -90,7 +91,7 @@ impl Source {
 
 /// Compiles a registered schema, and returns it with the total size of its texts. Blocks, and needs
 /// a large stack.
-pub(super) fn compile_record(
+pub(crate) fn compile_record(
     registry: &Registry,
     record: &SchemaRecord,
 ) -> Result<(Schema, usize), InvalidSchema> {
@@ -214,11 +215,10 @@ fn guid(
 
 #[cfg(test)]
 mod tests {
-    use quipu_types::ErrorCode;
     use quipu_types::schema::Subject;
+    use quipu_types::{ErrorCode, OperationError};
 
     use super::*;
-    use crate::OperationError;
 
     fn reference(name: &str) -> SchemaReference {
         SchemaReference { name: name.to_owned(), subject: Subject::new("a").unwrap(), version: 1 }

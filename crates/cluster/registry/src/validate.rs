@@ -5,6 +5,7 @@
 //! compiled schema without holding decompressed records. Requests of one connection keep their order,
 //! because the listener admits one at a time.
 
+mod error;
 mod rules;
 
 use std::collections::VecDeque;
@@ -14,15 +15,15 @@ use std::time::Duration;
 use quipu_metadata::{Image, TopicRecord, Validation};
 use quipu_runtime::{Deadline, run_blocking};
 use quipu_schema::Schema;
-use quipu_shard::AppendError;
 use quipu_types::limits::BATCH_PLAIN_BYTES_MAX;
 use quipu_types::record::{BatchHeader, Record, RecordsIter, TimestampType, ValidatedBatch};
 use quipu_types::schema::{SchemaGuid, SchemaId};
 
-use super::{InvalidRecord, ProduceError};
-use crate::error::RouteError;
-use crate::schemas::{Purpose, SchemaError};
-use crate::{Broker, metrics};
+use crate::compiler::Purpose;
+use crate::error::SchemaError;
+use crate::metrics;
+use crate::schemas::Schemas;
+pub use error::{InvalidRecord, ValidationError};
 use rules::{Named, Problem, Rules};
 
 /// How long a request keeps a thread before it waits for its next turn.
@@ -32,17 +33,17 @@ const SLICE: Duration = Duration::from_millis(100);
 const REPORTS_MAX: usize = 1_000;
 
 /// A batch for a topic that validates schemas.
-pub(super) struct Unvalidated {
+pub struct Unvalidated {
     /// Its position in the request.
-    pub(super) at: usize,
-    pub(super) topic: Arc<TopicRecord>,
+    pub at: usize,
+    pub topic: Arc<TopicRecord>,
     /// Its records are known to be well-formed.
-    pub(super) batch: ValidatedBatch,
+    pub batch: ValidatedBatch,
 }
 
 /// The progress of the validation of one request.
 struct Validator {
-    broker: Broker,
+    schemas: Arc<Schemas>,
     image: Arc<Image>,
     /// Whether `image` has every change that was made before the request arrived.
     is_confirmed: bool,
@@ -56,7 +57,7 @@ struct Validator {
     /// The schema that was used last, or why it does not compile. It is usually needed next, and the
     /// cache may evict it at any time.
     schema: Option<(SchemaGuid, Result<Arc<Schema>, String>)>,
-    rejected: Vec<(usize, ProduceError)>,
+    rejected: Vec<(usize, ValidationError)>,
 }
 
 /// Why a slice ended before the last record.
@@ -69,53 +70,54 @@ enum Pause {
     Compile(SchemaId, SchemaGuid),
 }
 
-impl Broker {
+impl Schemas {
     /// Validates batches. Returns the position and the error of each batch that is rejected.
     ///
     /// # Errors
-    /// `Overloaded`: the deadline passed first.
-    pub(super) async fn validate(
-        &self,
+    /// `Overloaded`: the deadline passed first. `Stopping`: the node is shutting down.
+    pub async fn validate(
+        self: &Arc<Self>,
         batches: VecDeque<Unvalidated>,
         image: Arc<Image>,
         deadline: Deadline,
-    ) -> Result<Vec<(usize, ProduceError)>, ProduceError> {
-        const OVERLOADED: ProduceError = ProduceError::Append(AppendError::Overloaded);
+    ) -> Result<Vec<(usize, ValidationError)>, ValidationError> {
         let clock = &self.node.clock;
-        let mut validator = Validator::new(self.clone(), image, batches);
+        let mut validator = Validator::new(Arc::clone(self), image, batches);
         let mut may_confirm = true;
         loop {
-            let turn = Arc::clone(&self.inner.validating).acquire_owned();
-            let turn = deadline.timeout(clock, turn).await.map_err(|_| OVERLOADED)?;
+            let turn = Arc::clone(&self.validating).acquire_owned();
+            let turn =
+                deadline.timeout(clock, turn).await.map_err(|_| ValidationError::Overloaded)?;
 
             let slice = run_blocking(move || {
                 let _turn = turn;
                 (validator.run(), validator)
             });
             let ended;
-            (ended, validator) =
-                slice.await.map_err(|_| ProduceError::Append(AppendError::Stopping))?;
+            (ended, validator) = slice.await.map_err(|_| ValidationError::Stopping)?;
 
             match ended {
                 Ok(()) => return Ok(validator.rejected),
-                Err(_) if deadline.is_past(clock) => return Err(OVERLOADED),
+                Err(_) if deadline.is_past(clock) => return Err(ValidationError::Overloaded),
                 Err(Pause::Yield) => {}
                 Err(Pause::Confirm) => {
                     if std::mem::take(&mut may_confirm) && self.node.confirm_image(deadline).await {
-                        validator.image = self.image();
+                        validator.image = self.node.image();
                         validator.is_confirmed = true;
                     } else {
                         // The client retries, and gets the result once the controller responds.
-                        validator.finish_batch(Some(RouteError::NotReady.into()));
+                        validator.finish_batch(Some(ValidationError::Unconfirmed));
                     }
                 }
                 Err(Pause::Compile(id, guid)) => {
                     let registry = Arc::clone(&validator.image.schemas);
-                    let compiled = self.inner.compiler.compiled(Purpose::Produce, &registry, id);
-                    let compiled =
-                        deadline.timeout(clock, compiled).await.map_err(|_| OVERLOADED)?;
+                    let compiled = self.compiler.compiled(Purpose::Produce, &registry, id);
+                    let compiled = deadline
+                        .timeout(clock, compiled)
+                        .await
+                        .map_err(|_| ValidationError::Overloaded)?;
                     if matches!(compiled, Err(SchemaError::Lost)) {
-                        return Err(OVERLOADED);
+                        return Err(ValidationError::Overloaded);
                     }
                     validator.schema = Some((guid, compiled.map_err(|error| error.to_string())));
                 }
@@ -125,9 +127,9 @@ impl Broker {
 }
 
 impl Validator {
-    fn new(broker: Broker, image: Arc<Image>, batches: VecDeque<Unvalidated>) -> Self {
+    fn new(schemas: Arc<Schemas>, image: Arc<Image>, batches: VecDeque<Unvalidated>) -> Self {
         Self {
-            broker,
+            schemas,
             image,
             is_confirmed: false,
             batches,
@@ -162,7 +164,7 @@ impl Validator {
         topic: &TopicRecord,
         image: &Image,
         slice_end: &mut Option<Deadline>,
-    ) -> Result<Option<ProduceError>, Pause> {
+    ) -> Result<Option<ValidationError>, Pause> {
         if topic.config.validation == Validation::Off {
             return Ok(None);
         }
@@ -171,11 +173,11 @@ impl Validator {
         for (record, index) in records.zip(0..).skip(self.checked) {
             let record = match record {
                 Ok((_, record)) => record,
-                Err(error) => return Ok(Some(ProduceError::Record(error))),
+                Err(error) => return Ok(Some(ValidationError::Record(error))),
             };
 
             // The time starts with the first record, so that every slice makes progress.
-            let clock = &self.broker.node.clock;
+            let clock = &self.schemas.node.clock;
             match slice_end {
                 Some(end) if end.is_past(clock) => return Err(Pause::Yield),
                 Some(_) => {}
@@ -190,7 +192,7 @@ impl Validator {
         }
 
         let invalid = std::mem::take(&mut self.invalid);
-        Ok((!invalid.is_empty()).then_some(ProduceError::InvalidRecords(invalid)))
+        Ok((!invalid.is_empty()).then_some(ValidationError::InvalidRecords(invalid)))
     }
 
     /// Adds the record to `invalid` if it has a problem. Tombstones have none.
@@ -219,7 +221,7 @@ impl Validator {
         metrics::invalid_record(problem.label());
         let report = rules::report(index, record, named.as_ref().ok(), &problem);
         // Clients based on librdkafka do not show the reason. The message may quote the value.
-        if let Some(suppressed) = self.broker.inner.invalid_log.admit(&self.broker.node.clock) {
+        if let Some(suppressed) = self.schemas.invalid_log.admit(&self.schemas.node.clock) {
             tracing::warn!(
                 topic = %topic.name, schema = report.schema.map(SchemaId::get),
                 reason = problem.label(), suppressed,
@@ -235,7 +237,7 @@ impl Validator {
     fn check_value(&mut self, named: &Named<'_>) -> Result<Option<Problem>, Pause> {
         let guid = named.schema.guid;
         let last = self.schema.take().filter(|(last, _)| *last == guid);
-        let cached = || Some((guid, Ok(self.broker.inner.compiler.cached(guid)?)));
+        let cached = || Some((guid, Ok(self.schemas.compiler.cached(guid)?)));
         let schema = last.or_else(cached).ok_or(Pause::Compile(named.id, guid))?;
         Ok(match &self.schema.insert(schema).1 {
             Ok(schema) => schema.validate(&named.value).err().map(Problem::Value),
@@ -243,7 +245,7 @@ impl Validator {
         })
     }
 
-    fn finish_batch(&mut self, error: Option<ProduceError>) {
+    fn finish_batch(&mut self, error: Option<ValidationError>) {
         let at = self.batches.pop_front().map(|batch| batch.at);
         self.rejected.extend(at.zip(error));
         self.checked = 0;
@@ -251,11 +253,11 @@ impl Validator {
     }
 }
 
-fn records(batch: &ValidatedBatch) -> Result<RecordsIter, ProduceError> {
+fn records(batch: &ValidatedBatch) -> Result<RecordsIter, ValidationError> {
     let section =
         quipu_compression::decompress(batch.codec(), &batch.section(), BATCH_PLAIN_BYTES_MAX);
     // With this timestamp type the iterator accepts any timestamp. Inspection has checked them.
     let attributes = BatchHeader::attributes(batch.codec(), TimestampType::LogAppend);
     let header = BatchHeader { attributes, ..*batch.header() };
-    Ok(RecordsIter::new(header, section.map_err(ProduceError::Decompress)?))
+    Ok(RecordsIter::new(header, section.map_err(ValidationError::Decompress)?))
 }

@@ -10,8 +10,8 @@ use quipu_schema::{InvalidSchema, Schema};
 use quipu_types::schema::{SchemaGuid, SchemaId};
 use tokio::sync::{Semaphore, oneshot};
 
-use super::error::SchemaError;
-use super::source::compile_record;
+use crate::error::SchemaError;
+use crate::source::compile_record;
 
 /// Maximum total weight of the cached schemas. A weight is an estimate of memory in bytes, because
 /// the libraries do not report it.
@@ -61,7 +61,7 @@ impl Default for Compiler {
 impl Compiler {
     /// Runs a job after the earlier jobs of the same purpose. Dropping the future cancels a job that
     /// is waiting. A job that has started runs to its end, and the next one waits for it.
-    pub(super) async fn run<T: Send + 'static>(
+    pub(crate) async fn run<T: Send + 'static>(
         &self,
         purpose: Purpose,
         job: impl FnOnce() -> T + Send + 'static,

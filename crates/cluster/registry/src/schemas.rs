@@ -1,30 +1,25 @@
 //! The operations of the schema registry that compile or compare schemas. The node that receives a
 //! request does that work itself, and the metadata group only checks that its basis is unchanged.
 
-mod compiler;
-mod error;
-mod source;
-
 use std::sync::Arc;
 use std::time::Duration;
 
-use quipu_metadata::schemas::{Registration, Registry};
+use quipu_metadata::schemas::{Registration, Registry, SchemaRecord, SchemaRefusal, Version};
 use quipu_metadata::{MetadataError, Refusal};
-use quipu_runtime::Deadline;
+use quipu_node::Node;
+use quipu_runtime::{Deadline, LogLimiter};
 use quipu_schema::limits::FINDINGS_MAX;
 use quipu_schema::{Direction, Policy, Schema};
+use quipu_types::limits::BATCH_CHECKS_MAX;
 use quipu_types::schema::{
     Compatibility, CompatibilityPolicy, SchemaFormat, SchemaGuid, SchemaId, SchemaMode,
     SchemaSettings, Subject, VersionAt,
 };
+use tokio::sync::Semaphore;
 
-use crate::Broker;
-
-pub(crate) use compiler::{Compiler, Purpose};
-pub use error::{SchemaError, VersionFinding};
-pub use quipu_metadata::schemas::{SchemaRecord, SchemaReference, SchemaRefusal, Version};
-use source::Candidate;
-pub use source::Source;
+use crate::compiler::{Compiler, Purpose};
+use crate::error::{SchemaError, VersionFinding};
+use crate::source::{Candidate, Source};
 
 /// Pause between two attempts to confirm the metadata.
 const CONFIRM_PAUSE: Duration = Duration::from_millis(100);
@@ -93,27 +88,45 @@ pub struct ReadOptions {
 /// A version with its schema.
 pub type VersionedSchema = (Version, Arc<SchemaRecord>);
 
-impl Broker {
+/// The schema registry of a node.
+pub struct Schemas {
+    pub(crate) node: Arc<Node>,
+    pub(crate) compiler: Compiler,
+    /// Limits concurrent schema validations, which must not delay the inspections of other topics.
+    pub(crate) validating: Arc<Semaphore>,
+    /// Limits the log lines about invalid records.
+    pub(crate) invalid_log: LogLimiter,
+}
+
+impl Schemas {
+    /// Creates the registry with an empty cache of compiled schemas.
+    #[must_use]
+    pub fn new(node: &Arc<Node>) -> Arc<Self> {
+        Arc::new(Self {
+            node: Arc::clone(node),
+            compiler: Compiler::default(),
+            validating: Arc::new(Semaphore::new(BATCH_CHECKS_MAX)),
+            invalid_log: LogLimiter::default(),
+        })
+    }
+
     /// The registry with every change that any node has acknowledged.
-    pub(crate) async fn current_registry(
-        &self,
-        deadline: Deadline,
-    ) -> Result<Arc<Registry>, SchemaError> {
-        let image = self.image();
+    pub async fn current_registry(&self, deadline: Deadline) -> Result<Arc<Registry>, SchemaError> {
+        let image = self.node.image();
         // A single node applies a change before it responds, and a confirmation can take 100 ms.
         let is_alone = image.nodes.len() <= 1 && image.founders.len() <= 1;
         while !is_alone && !self.node.confirm_image(deadline).await {
-            if deadline.is_past(self.clock()) {
+            if deadline.is_past(&self.node.clock) {
                 return Err(SchemaError::Unconfirmed);
             }
             tokio::time::sleep(CONFIRM_PAUSE).await;
         }
-        Ok(Arc::clone(&self.image().schemas))
+        Ok(Arc::clone(&self.node.image().schemas))
     }
 
     /// Returns the version that has the schema, and whether it is new. If another change of the
     /// subject is applied first, the schema is checked again.
-    pub(crate) async fn register_schema(
+    pub async fn register(
         &self,
         request: &RegisterSchema,
         deadline: Deadline,
@@ -124,7 +137,7 @@ impl Broker {
                 return result;
             };
             let is_stale = matches!(refusal, Refusal::Schema(SchemaRefusal::Stale { .. }));
-            if !is_stale || deadline.is_past(self.clock()) {
+            if !is_stale || deadline.is_past(&self.node.clock) {
                 return result;
             }
         }
@@ -180,12 +193,12 @@ impl Broker {
 
         let done = self.node.metadata.register_schema(registration, deadline).await?;
         // Another subject may already have the schema, with another text.
-        let record = stored(&self.image().schemas, done.version.id).unwrap_or(record);
+        let record = stored(&self.node.image().schemas, done.version.id).unwrap_or(record);
         Ok(((done.version, record), done.is_new))
     }
 
     /// The version of a subject that has a schema.
-    pub(crate) async fn look_up_schema(
+    pub async fn look_up(
         &self,
         subject: &Subject,
         source: &Source,
@@ -203,7 +216,7 @@ impl Broker {
     }
 
     /// Compares a schema with the versions of a subject.
-    pub(crate) async fn check_schema(
+    pub async fn check(
         &self,
         request: &CheckSchema,
         deadline: Deadline,
@@ -235,7 +248,7 @@ impl Broker {
 
     /// A schema with its id, and the highest id. The metadata is confirmed only if this node does
     /// not have the schema, so consumers can decode records while the metadata group is unavailable.
-    pub(crate) async fn schema(
+    pub async fn schema(
         &self,
         key: SchemaKey,
         options: ReadOptions,
@@ -246,7 +259,7 @@ impl Broker {
             SchemaKey::Guid(guid) => registry.id_of(guid).ok_or(SchemaError::UnknownGuid(guid)),
         };
 
-        let mut registry = Arc::clone(&self.image().schemas);
+        let mut registry = Arc::clone(&self.node.image().schemas);
         if find(&registry).is_err() {
             registry = self.current_registry(deadline).await?;
         }
@@ -255,7 +268,7 @@ impl Broker {
     }
 
     /// One version of a subject.
-    pub(crate) async fn schema_version(
+    pub async fn version(
         &self,
         subject: &Subject,
         at: VersionAt,
@@ -280,7 +293,7 @@ impl Broker {
             return Ok(record);
         }
 
-        let compiling = self.inner.compiler.compiled(Purpose::Registry, registry, id);
+        let compiling = self.compiler.compiled(Purpose::Registry, registry, id);
         let text =
             self.within(deadline, compiling).await?.protobuf_serialized().unwrap_or_default();
         Ok(Arc::new(SchemaRecord { text, ..SchemaRecord::clone(&record) }))
@@ -295,7 +308,7 @@ impl Broker {
         let registry = Arc::clone(registry);
         let source = source.clone();
         let job = move || source.compile(&registry);
-        self.within(deadline, self.inner.compiler.run(Purpose::Registry, job)).await?
+        self.within(deadline, self.compiler.run(Purpose::Registry, job)).await?
     }
 
     /// The schema of the subject that a serializer may send as the candidate, or else the candidate.
@@ -319,8 +332,7 @@ impl Broker {
         {
             let old = stored(registry, id)?;
             if old.name == new.name && old.references == new.references {
-                let compiled =
-                    self.inner.compiler.compiled(Purpose::Registry, registry, id).await?;
+                let compiled = self.compiler.compiled(Purpose::Registry, registry, id).await?;
                 if compiled.may_be_sent_as(&candidate.schema) {
                     return Ok(old);
                 }
@@ -339,7 +351,7 @@ impl Broker {
         let is_import = registry.effective_settings(Some(subject)).mode == SchemaMode::Import;
         let Some(error) = new.illegal_name().filter(|_| !is_import) else { return Ok(()) };
         if let Ok(latest) = registry.version(subject, VersionAt::Latest, false) {
-            let old = self.inner.compiler.compiled(Purpose::Registry, registry, latest.id).await?;
+            let old = self.compiler.compiled(Purpose::Registry, registry, latest.id).await?;
             if old.illegal_name().is_some() {
                 return Ok(());
             }
@@ -358,7 +370,7 @@ impl Broker {
         level: Compatibility,
         policy: CompatibilityPolicy,
     ) -> Result<Vec<VersionFinding>, SchemaError> {
-        let compiler = &self.inner.compiler;
+        let compiler = &self.compiler;
         let policy = match policy {
             CompatibilityPolicy::Strict => Policy::Strict,
             CompatibilityPolicy::Lenient => Policy::Lenient,
@@ -392,7 +404,7 @@ impl Broker {
         deadline: Deadline,
         work: impl Future<Output = Result<T, SchemaError>>,
     ) -> Result<T, SchemaError> {
-        deadline.timeout(self.clock(), work).await.unwrap_or(Err(SchemaError::Busy))
+        deadline.timeout(&self.node.clock, work).await.unwrap_or(Err(SchemaError::Busy))
     }
 }
 

@@ -5,13 +5,12 @@ use std::fmt::{self, Write};
 use quipu_access::AccessError;
 use quipu_metadata::schemas::SchemaRefusal;
 use quipu_metadata::{MetadataError, Refusal};
+use quipu_node::error::RETRY_LATER;
 use quipu_schema::{Finding, InvalidSchema};
 use quipu_types::OperationError;
 use quipu_types::schema::{
     Compatibility, InvalidSubject, InvalidValue, SchemaGuid, SchemaId, Subject,
 };
-
-use crate::error::RETRY_LATER;
 
 /// Maximum number of findings in the message of an error. A check returns more.
 const FINDINGS_SHOWN_MAX: usize = 100;

@@ -10,7 +10,7 @@ use quipu_types::announcement::subject_of;
 use quipu_types::record::Record;
 use quipu_types::schema::{SchemaFormat, SchemaGuid, SchemaId};
 
-use crate::produce::InvalidRecord;
+use super::error::InvalidRecord;
 
 /// The message indexes that select the first message of a Protobuf schema.
 const FIRST_MESSAGE: &[u8] = &[0];
