@@ -12,6 +12,7 @@ use quipu_node::Node;
 use quipu_queues::Queues;
 use quipu_registry::Schemas;
 use quipu_runtime::Clock;
+use quipu_search::Search;
 use quipu_security::audit::Recorder;
 use quipu_streams::Streams;
 use quipu_types::health::Problem;
@@ -23,7 +24,6 @@ use crate::fetch::FetchMemory;
 use crate::meters::Meters;
 use crate::produce::Sampler;
 use crate::quotas::Accounts;
-use crate::search::SharedIndex;
 use crate::stand_ins::StandIns;
 
 /// The operations of a node. Clients reach them through a [`Caller`](crate::Caller). Cheap to clone.
@@ -34,11 +34,12 @@ pub struct Broker {
 }
 
 pub(crate) struct Inner {
-    pub(crate) hosting: Hosting,
+    pub(crate) hosting: Arc<Hosting>,
     pub(crate) groups: Arc<Coordinator>,
     pub(crate) queues: Arc<Queues>,
     pub(crate) streams: Arc<Streams>,
     pub(crate) schemas: Arc<Schemas>,
+    pub(crate) search: Search,
     /// Limits concurrent inspections of large batches.
     pub(crate) inspecting: Semaphore,
     pub(crate) compression: Sampler,
@@ -50,7 +51,6 @@ pub(crate) struct Inner {
     pub(crate) audit: OnceLock<Arc<Recorder>>,
     pub(crate) fetch_memory: FetchMemory,
     pub(crate) accounts: Accounts,
-    pub(crate) search_index: SharedIndex,
     pub(crate) stand_ins: StandIns,
     pub(crate) meters: Mutex<Meters>,
     pub(crate) isolated: Notify,
@@ -153,6 +153,12 @@ impl Broker {
     #[must_use]
     pub(crate) fn schemas(&self) -> &Arc<Schemas> {
         &self.inner.schemas
+    }
+
+    /// The search for events by id.
+    #[must_use]
+    pub(crate) fn search(&self) -> &Search {
+        &self.inner.search
     }
 }
 

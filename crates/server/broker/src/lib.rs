@@ -48,7 +48,6 @@ mod producer_id;
 pub mod queues;
 pub mod replica;
 pub mod restore;
-pub mod search;
 mod stand_ins;
 mod start;
 pub mod streams;

@@ -9,6 +9,7 @@ use quipu_node::{Node, Payload, calls};
 use quipu_queues::Queues;
 use quipu_registry::Schemas;
 use quipu_runtime::OnExit;
+use quipu_search::Search;
 use quipu_streams::{IndexLocation, Streams};
 use quipu_types::limits;
 use tokio::sync::{Notify, Semaphore};
@@ -37,8 +38,10 @@ impl Broker {
             transferred.map(|()| Bytes::new()).map_err(|error| error.to_string())
         });
 
+        let hosting = Arc::new(hosting);
         let streams = Streams::start(&node, index);
         let schemas = Schemas::new(&node);
+        let search = Search::new(&node, &hosting);
 
         let inner = Arc::new(Inner {
             hosting,
@@ -46,6 +49,7 @@ impl Broker {
             queues,
             streams,
             schemas,
+            search,
             inspecting: Semaphore::new(limits::BATCH_CHECKS_MAX),
             compression: Sampler::default(),
             advertised: <_>::default(),
@@ -55,7 +59,6 @@ impl Broker {
             audit: OnceLock::new(),
             fetch_memory: FetchMemory::default(),
             accounts: Accounts::default(),
-            search_index: Arc::default(),
             stand_ins: StandIns::default(),
             meters: <_>::default(),
             isolated: Notify::new(),

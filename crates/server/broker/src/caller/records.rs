@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use quipu_access::{AccessError, Action, Permission, Verdict};
 use quipu_runtime::Deadline;
+use quipu_search::{SearchCommand, SearchError, SearchPage};
 use quipu_types::limits::SEARCH_CALLS_MAX;
 use quipu_types::{Enforcement, ProducerEpoch, ProducerId};
 
@@ -13,7 +14,6 @@ use crate::fetch::{FetchCommand, FetchPosition, Fetched, FetchedPartition};
 use crate::list_offsets::{FoundOffset, ListOffsetsError, OffsetQuery};
 use crate::produce::{self, ProduceCommand, ProduceEntry, ProduceError, ProduceFuture};
 use crate::producer_id;
-use crate::search::{SearchCommand, SearchError, SearchPage};
 
 /// A command whose allowed batches have been inspected and have capacity in their shards' queues.
 pub struct Admitted {
@@ -152,7 +152,7 @@ impl Caller {
 
         let partition = command.partition;
         let bytes_max = self.fetch_bytes_max(usize::MAX).div_ceil(SEARCH_CALLS_MAX);
-        let page = self.broker().search(command, bytes_max, deadline).await?;
+        let page = self.broker().search().page(command, bytes_max, deadline).await?;
         self.charge_read([page.bytes_read]);
         self.record_offsets(None, partition, page.events.iter().map(|event| event.offset));
         Ok(page)

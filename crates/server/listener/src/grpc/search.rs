@@ -1,8 +1,8 @@
 //! Finding events by their ids.
 
-use quipu_broker::search::{FoundEvent, ID_BYTES_MAX, SearchCommand, SearchKey};
 use quipu_proto::v1;
 use quipu_proto::v1::search_request::Key;
+use quipu_search::{FoundEvent, ID_BYTES_MAX, SearchCommand, SearchKey};
 use quipu_types::{Offset, PartitionId, TimestampMs};
 
 use super::call::{Call, Handled};

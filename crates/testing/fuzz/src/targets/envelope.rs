@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use quipu_broker::search::{Attributes, ID_BYTES_MAX};
 use quipu_client::{Record, RecordHeader, TimestampMs};
 use quipu_events::{AnyEvent, Event};
+use quipu_search::{Attributes, ID_BYTES_MAX};
 use serde::{Deserialize, Serialize};
 
 use crate::input::shared;

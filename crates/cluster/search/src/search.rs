@@ -1,33 +1,18 @@
-//! Finds the events with an id or a correlation id in a partition, one page per call.
-//!
-//! A node works on one page at a time, on the blocking pool. Searches therefore use at most one
-//! core, and they wait only for each other. See `docs/adr/2026-12-26-search-index-in-memory.md`.
-
-mod attributes;
-mod index;
-mod scan;
-#[cfg(test)]
-mod tests;
+//! The request for a page, its result, and the steps before and after the scan.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quipu_node::BoundsError;
+use quipu_hosting::Hosting;
+use quipu_node::error::{RETRY_LATER, RouteError};
+use quipu_node::{BoundsError, FetchError, Node};
 use quipu_partition::{PartitionHandle, ReadError};
 use quipu_runtime::{Deadline, run_blocking};
 use quipu_types::{Offset, OperationError, PartitionId, TimestampMs};
 use tokio::sync::Mutex;
 
-use crate::Broker;
-use crate::error::{RETRY_LATER, RouteError};
-use crate::fetch::FetchError;
-
-pub use attributes::{Attributes, ID_BYTES_MAX};
-use index::Index;
-use scan::Scan;
-
-/// The node's index. Its lock is also the queue of searches, which are served in order of arrival.
-pub(crate) type SharedIndex = Arc<Mutex<Index>>;
+use crate::index::Index;
+use crate::scan::Scan;
 
 /// What the events must have. Texts are compared exactly.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -81,7 +66,7 @@ pub struct SearchPage {
     pub undecodable_batches: u32,
 }
 
-/// An event's position and attributes. Each attribute has at most [`ID_BYTES_MAX`] bytes.
+/// An event's position and attributes. Each attribute has at most [`crate::ID_BYTES_MAX`] bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FoundEvent {
     /// The record's offset.
@@ -121,11 +106,26 @@ pub enum SearchError {
     Busy,
 }
 
-impl Broker {
+/// Searches the partitions that a node leads.
+pub struct Search {
+    node: Arc<Node>,
+    /// Repairs the damage that a search finds.
+    hosting: Arc<Hosting>,
+    /// Its lock is also the queue of searches, which are served in order of arrival.
+    index: Arc<Mutex<Index>>,
+}
+
+impl Search {
+    /// Starts with an empty index.
+    #[must_use]
+    pub fn new(node: &Arc<Node>, hosting: &Arc<Hosting>) -> Self {
+        Self { node: Arc::clone(node), hosting: Arc::clone(hosting), index: Arc::default() }
+    }
+
     /// Searches one page. Without `end`, the search covers every append that was acknowledged before
     /// the call. The page ends at the latest with the batch that reaches `bytes_max`, which is above
     /// 0. Dropping the future does not stop a page that has begun.
-    pub(crate) async fn search(
+    pub async fn page(
         &self,
         command: SearchCommand,
         bytes_max: usize,
@@ -139,7 +139,7 @@ impl Broker {
         let handle = route.find(&self.node.led_shard(route.shard)?)?;
         let end = command.end.unwrap_or(confirmed).min(confirmed).min(handle.last_stable());
 
-        let queued = Arc::clone(&self.inner.search_index).lock_owned();
+        let queued = Arc::clone(&self.index).lock_owned();
         let index = deadline.timeout(&self.node.clock, queued).await;
         // The job owns the lock, so a client that cancels its calls cannot run several jobs.
         let mut index = index.map_err(|_| SearchError::Busy)?;
@@ -158,7 +158,7 @@ impl Broker {
         let mut page = search.await.expect("the blocking search does not panic");
 
         if let Err(FetchError::Corrupt { asked, is_repairing, .. }) = &mut page {
-            *is_repairing = self.inner.hosting.note_damage(&known.image, partition, *asked);
+            *is_repairing = self.hosting.note_damage(&known.image, partition, *asked);
         }
         Ok(page?)
     }

@@ -11,7 +11,7 @@ use quipu_types::PartitionId;
 use quipu_types::limits::BATCH_RECORDS_MAX;
 
 /// The number of offsets per filter. A search reads this many records for each range with a match.
-pub(super) const RANGE_OFFSETS: u64 = 1_024;
+pub(crate) const RANGE_OFFSETS: u64 = 1_024;
 /// Three bytes per record. With two ids per record and eight probes, the expected share of false
 /// positives is 0.3 %.
 const FILTER_BYTES: usize = 3 << 10;
@@ -23,11 +23,11 @@ const INDEX_BYTES_MAX: usize = 64 << 20;
 
 /// The hash of an id.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct IdHash(u64);
+pub(crate) struct IdHash(u64);
 
 impl IdHash {
     /// The hash needs no secret key, because a collision only causes a range to be read.
-    pub(super) fn of(id: &str) -> Self {
+    pub(crate) fn of(id: &str) -> Self {
         let mut hasher = DefaultHasher::new();
         hasher.write(id.as_bytes());
         Self(hasher.finish())
@@ -93,12 +93,12 @@ impl Default for Index {
 }
 
 impl Index {
-    pub(super) const fn with_limit(bytes_max: usize) -> Self {
+    pub(crate) const fn with_limit(bytes_max: usize) -> Self {
         Self { filters: BTreeMap::new(), by_age: VecDeque::new(), bytes: 0, bytes_max }
     }
 
     /// The first of `offsets` at which a record may have the id, or else their end.
-    pub(super) fn skip(&self, partition: PartitionId, offsets: Range<u64>, id: IdHash) -> u64 {
+    pub(crate) fn skip(&self, partition: PartitionId, offsets: Range<u64>, id: IdHash) -> u64 {
         let mut at = offsets.start;
         while at < offsets.end
             && let Some(filter) = self.filters.get(&(partition, at / RANGE_OFFSETS))
@@ -111,7 +111,7 @@ impl Index {
     }
 
     /// Records that `ids`, which are sorted by offset, are all ids at these offsets of one batch.
-    pub(super) fn add(
+    pub(crate) fn add(
         &mut self,
         partition: PartitionId,
         offsets: Range<u64>,

@@ -1,11 +1,13 @@
 use std::ops::Range;
 
 use bytes::{Bytes, BytesMut};
+use quipu_partition::ReadError;
 use quipu_types::record::{BatchBuilder, BatchHeader, Codec, Record, RecordHeader};
-use quipu_types::{PartitionIndex, TopicId};
+use quipu_types::{Offset, PartitionId, PartitionIndex, TimestampMs, TopicId};
 
-use super::index::RANGE_OFFSETS;
-use super::*;
+use crate::index::{Index, RANGE_OFFSETS};
+use crate::scan::Scan;
+use crate::*;
 
 const PARTITION: PartitionId =
     PartitionId::new(TopicId::from_bytes([7; 16]), PartitionIndex::new(3));

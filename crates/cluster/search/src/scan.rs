@@ -4,15 +4,15 @@ use std::borrow::Cow;
 use std::ops::Range;
 
 use bytes::Bytes;
+use quipu_node::FetchError;
 use quipu_partition::ReadError;
 use quipu_types::limits::DECOMPRESSED_BYTES_MAX;
 use quipu_types::record::{BatchHeader, Record, ValidatedBatch};
 use quipu_types::{Offset, PartitionId};
 
-use super::attributes::{self, Attributes};
-use super::index::{IdHash, Index};
-use super::{FoundEvent, SearchKey, SearchPage};
-use crate::fetch::FetchError;
+use crate::attributes::{self, Attributes};
+use crate::index::{IdHash, Index};
+use crate::{FoundEvent, SearchKey, SearchPage};
 
 /// A page ends with the batch at which its work, in decompressed bytes, reaches this limit.
 const PAGE_WORK_BYTES: usize = 8 << 20;
@@ -24,7 +24,7 @@ const PAGE_FOUND_BYTES: usize = 256 << 10;
 const READ_BYTES: usize = 256 << 10;
 
 /// A page in progress.
-pub(super) struct Scan<'a> {
+pub(crate) struct Scan<'a> {
     partition: PartitionId,
     /// `topic/partition@`, the start of the id of a record that states none.
     position_prefix: String,
@@ -40,7 +40,7 @@ pub(super) struct Scan<'a> {
 }
 
 impl<'a> Scan<'a> {
-    pub(super) fn new(
+    pub(crate) fn new(
         topic: &str,
         partition: PartitionId,
         key: &'a SearchKey,
@@ -67,7 +67,7 @@ impl<'a> Scan<'a> {
 
     /// Searches until the page is full or the end is reached. `read` is
     /// [`quipu_partition::PartitionHandle::read_committed`].
-    pub(super) fn run(
+    pub(crate) fn run(
         mut self,
         index: &mut Index,
         read: impl Fn(Offset, usize) -> Result<Vec<Bytes>, ReadError>,

@@ -24,10 +24,10 @@ const STRUCTURED: &str = "application/cloudevents";
 pub struct Attributes<'a> {
     /// The id. A dead letter or a redriven event without one has the position of its original.
     pub id: Option<Cow<'a, str>>,
-    pub(super) correlation_id: Option<Cow<'a, str>>,
-    pub(super) causation_id: Option<Cow<'a, str>>,
-    pub(super) source: Option<Cow<'a, str>>,
-    pub(super) event_type: Option<Cow<'a, str>>,
+    pub(crate) correlation_id: Option<Cow<'a, str>>,
+    pub(crate) causation_id: Option<Cow<'a, str>>,
+    pub(crate) source: Option<Cow<'a, str>>,
+    pub(crate) event_type: Option<Cow<'a, str>>,
 }
 
 /// The fields of a structured event. Its data is skipped without being stored.
@@ -69,7 +69,7 @@ impl<'a> Attributes<'a> {
 }
 
 /// The field `type` of a JSON object that has no envelope.
-pub(super) fn type_in(value: &[u8]) -> Option<String> {
+pub(crate) fn type_in(value: &[u8]) -> Option<String> {
     #[derive(Deserialize)]
     struct Tagged {
         r#type: String,
@@ -79,7 +79,7 @@ pub(super) fn type_in(value: &[u8]) -> Option<String> {
 }
 
 /// The headers that describe a dead letter or a redrive, bounded in number and length.
-pub(super) fn own_headers(headers: &[RecordHeader]) -> BTreeMap<String, String> {
+pub(crate) fn own_headers(headers: &[RecordHeader]) -> BTreeMap<String, String> {
     let cut = |text: &str| text[..text.floor_char_boundary(HEADER_BYTES_MAX)].to_owned();
     // Workers append their headers to those of the event.
     let own = headers.iter().rev().filter(|header| header.key().starts_with("quipu-"));
