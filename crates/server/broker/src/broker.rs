@@ -11,6 +11,7 @@ use quipu_metadata::lineage::Lineage;
 use quipu_node::Node;
 use quipu_queues::Queues;
 use quipu_registry::Schemas;
+use quipu_restore::Restorer;
 use quipu_runtime::Clock;
 use quipu_search::Search;
 use quipu_security::audit::Recorder;
@@ -40,6 +41,7 @@ pub(crate) struct Inner {
     pub(crate) streams: Arc<Streams>,
     pub(crate) schemas: Arc<Schemas>,
     pub(crate) search: Search,
+    pub(crate) restorer: Restorer,
     /// Limits concurrent inspections of large batches.
     pub(crate) inspecting: Semaphore,
     pub(crate) compression: Sampler,
@@ -159,6 +161,12 @@ impl Broker {
     #[must_use]
     pub(crate) fn search(&self) -> &Search {
         &self.inner.search
+    }
+
+    /// The steps of a restore.
+    #[must_use]
+    pub(crate) fn restorer(&self) -> &Restorer {
+        &self.inner.restorer
     }
 }
 

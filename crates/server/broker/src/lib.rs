@@ -47,7 +47,6 @@ pub mod produce;
 mod producer_id;
 pub mod queues;
 pub mod replica;
-pub mod restore;
 mod stand_ins;
 mod start;
 pub mod streams;

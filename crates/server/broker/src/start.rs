@@ -8,6 +8,7 @@ use quipu_hosting::Hosting;
 use quipu_node::{Node, Payload, calls};
 use quipu_queues::Queues;
 use quipu_registry::Schemas;
+use quipu_restore::Restorer;
 use quipu_runtime::OnExit;
 use quipu_search::Search;
 use quipu_streams::{IndexLocation, Streams};
@@ -42,6 +43,7 @@ impl Broker {
         let streams = Streams::start(&node, index);
         let schemas = Schemas::new(&node);
         let search = Search::new(&node, &hosting);
+        let restorer = Restorer::new(&node, &groups);
 
         let inner = Arc::new(Inner {
             hosting,
@@ -50,6 +52,7 @@ impl Broker {
             streams,
             schemas,
             search,
+            restorer,
             inspecting: Semaphore::new(limits::BATCH_CHECKS_MAX),
             compression: Sampler::default(),
             advertised: <_>::default(),

@@ -35,7 +35,7 @@ impl Caller {
         let warnings = [
             (self.gate.0.findings)(),
             self.gate.issuer_warnings(),
-            self.broker().restore_warnings(),
+            self.broker().restorer().warnings(),
             Vec::from_iter(self.broker().erasure_warning()),
         ]
         .concat();

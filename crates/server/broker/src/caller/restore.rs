@@ -5,13 +5,13 @@ use std::collections::BTreeSet;
 
 use quipu_access::Action;
 use quipu_groups::CommitPosition;
+use quipu_restore::{RestoreError, RestorePartition, RestoreTopic, Restored, RestoringTopic};
 use quipu_runtime::Deadline;
 use quipu_types::TopicId;
 use serde::Deserialize;
 
 use super::audit::Act;
 use super::{Caller, Guarded};
-use crate::restore::{RestoreError, RestorePartition, RestoreTopic, Restored, RestoringTopic};
 
 type Result<T> = std::result::Result<T, Guarded<RestoreError>>;
 
@@ -28,7 +28,7 @@ fn act(backup: &str, what: &str) -> Act {
 impl Caller {
     /// The topics that are being restored.
     pub async fn restoring_topics(&self, deadline: Deadline) -> Result<Vec<RestoringTopic>> {
-        self.guard(Action::Govern, "", self.broker().restoring_topics(deadline)).await
+        self.guard(Action::Govern, "", self.broker().restorer().restoring_topics(deadline)).await
     }
 
     /// Creates a topic that is marked as restoring, unless an earlier attempt has.
@@ -41,7 +41,7 @@ impl Caller {
         let Named { name: old } = serde_json::from_slice(&request.record).unwrap_or_default();
         let new = if request.name.is_empty() { &old } else { &request.name };
         let act = act(backup, &format!("topic {old} as {new}")).dry_run(request.is_validate_only);
-        self.perform(act, self.broker().restore_topic(backup, request, deadline)).await
+        self.perform(act, self.broker().restorer().restore_topic(backup, request, deadline)).await
     }
 
     /// Adds a part of the settings. Returns the entries that the cluster keeps in another form.
@@ -53,7 +53,8 @@ impl Caller {
         deadline: Deadline,
     ) -> Result<Vec<String>> {
         self.deny_browser_token()?;
-        let restoring = self.broker().restore_settings(backup, part, valid_tokens, deadline);
+        let restoring =
+            self.broker().restorer().restore_settings(backup, part, valid_tokens, deadline);
         self.perform(act(backup, "access, schemas, policies and names"), restoring).await
     }
 
@@ -64,8 +65,8 @@ impl Caller {
         request: RestorePartition,
         deadline: Deadline,
     ) -> Result<Restored> {
-        self.guard(Action::Govern, "", self.broker().restore_partition(backup, request, deadline))
-            .await
+        let restoring = self.broker().restorer().restore_partition(backup, request, deadline);
+        self.guard(Action::Govern, "", restoring).await
     }
 
     /// Sets positions in topics that are being restored. The group's members rejoin.
@@ -77,7 +78,8 @@ impl Caller {
         deadline: Deadline,
     ) -> Result<()> {
         let act = act(backup, &format!("{} positions of group {group}", positions.len()));
-        self.perform(act, self.broker().restore_positions(backup, group, positions, deadline)).await
+        let restorer = self.broker().restorer();
+        self.perform(act, restorer.restore_positions(backup, group, positions, deadline)).await
     }
 
     /// Opens these topics to clients, all at once, if all their partitions are complete.
@@ -88,6 +90,6 @@ impl Caller {
         deadline: Deadline,
     ) -> Result<()> {
         let act = act(backup, &format!("finish {} topics", topics.len()));
-        self.perform(act, self.broker().finish_restore(backup, topics, deadline)).await
+        self.perform(act, self.broker().restorer().finish(backup, topics, deadline)).await
     }
 }

@@ -1,9 +1,9 @@
 //! The service `Restore`.
 
 use bytes::Bytes;
-use quipu_broker::restore::{RestorePartition, RestoreTopic, RestoringTopic};
 use quipu_proto::v1;
 use quipu_proto::v1::restore_request::Step;
+use quipu_restore::{RestorePartition, RestoreTopic, RestoringTopic};
 use quipu_types::{LeaderEpoch, Offset, PartitionId};
 
 use super::call::{Call, Handled};

@@ -1,33 +1,27 @@
-//! The steps that put a backup into the cluster. Every step may be repeated.
-//!
-//! A partition arrives as in a move, with the client in the place of the source shard. The node
-//! keeps no state of its own, so a step may continue at another leader.
+//! The requests of a restore, and the step that serves each.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
-use quipu_consensus::COMMAND_BYTES_MAX;
-use quipu_groups::{CommitPosition, GroupError};
+use quipu_consensus::{COMMAND_BYTES_MAX, Full};
+use quipu_groups::{CommitPosition, Coordinator, GroupError};
 use quipu_metadata::lineage::Lineage;
-pub use quipu_metadata::restore::Restoring;
-use quipu_metadata::restore::{self, Entry, RestoreChange, RestoreRefusal};
-use quipu_metadata::{Image, MetadataError, TopicRecord, parse_settings};
-use quipu_node::name_rule::check_name;
-use quipu_node::{Known, Route};
+use quipu_metadata::restore::{self, Entry, RestoreChange, RestoreRefusal, Restoring};
+use quipu_metadata::{Image, InvalidConfig, MetadataError, TopicRecord, parse_settings};
+use quipu_node::error::{RETRY_LATER, RouteError};
+use quipu_node::name_rule::{RuleError, check_name};
+use quipu_node::{Known, Node, Route};
 use quipu_partition::PartitionCheckpoint;
 use quipu_runtime::Deadline;
 use quipu_shard::{ControlError, Outcome, PartitionControl, Shard};
-use quipu_types::health::WarningKind;
+use quipu_types::health::{NodeWarning, WarningKind};
 use quipu_types::record::{BatchBuilder, BatchHeader, HEADER_BYTES, Record, ValidatedBatch};
 use quipu_types::{
-    LeaderEpoch, MoveId, Offset, OperationError, PartitionId, TimestampMs, TopicId, TopicName,
+    InvalidTopicName, LeaderEpoch, MoveId, Offset, OperationError, PartitionId, TimestampMs,
+    TopicId, TopicName,
 };
-
-use crate::error::{RETRY_LATER, RouteError};
-use crate::topics::ConfigTexts;
-use crate::{AdminError, Broker, Full, NodeWarning};
 
 /// The largest batch that fits into an entry with its headers.
 const IMPORT_BYTES_MAX: usize = COMMAND_BYTES_MAX - 1_024;
@@ -42,7 +36,7 @@ pub struct RestoreTopic {
     pub name: String,
     pub is_whole_cluster: bool,
     /// Settings that replace those in the record.
-    pub config: ConfigTexts,
+    pub config: BTreeMap<String, String>,
     /// The end offset of each partition in the backup.
     pub ends: Vec<u64>,
     pub is_validate_only: bool,
@@ -86,7 +80,11 @@ pub enum RestoreError {
     #[error(transparent)]
     Refused(#[from] RestoreRefusal),
     #[error(transparent)]
-    Admin(#[from] AdminError),
+    Name(#[from] InvalidTopicName),
+    #[error(transparent)]
+    Rule(#[from] RuleError),
+    #[error(transparent)]
+    Config(#[from] InvalidConfig),
     #[error(transparent)]
     Metadata(#[from] MetadataError),
     #[error(transparent)]
@@ -205,10 +203,23 @@ fn empty_batch(
     ValidatedBatch::parse(bytes.into()).ok()
 }
 
-impl Broker {
+/// Runs the steps of a restore on a node. Dropping a future does not cancel its step.
+pub struct Restorer {
+    node: Arc<Node>,
+    groups: Arc<Coordinator>,
+}
+
+impl Restorer {
+    /// `groups` receives the restored positions.
+    #[must_use]
+    pub fn new(node: &Arc<Node>, groups: &Arc<Coordinator>) -> Self {
+        Self { node: Arc::clone(node), groups: Arc::clone(groups) }
+    }
+
     /// Reports an unfinished restore. Only the controller does, so that it is listed once.
-    pub(crate) fn restore_warnings(&self) -> Vec<NodeWarning> {
-        let image = self.image();
+    #[must_use]
+    pub fn warnings(&self) -> Vec<NodeWarning> {
+        let image = self.node.image();
         let mut marked = image.topics.values().filter(|topic| topic.restoring.is_some());
         let first = marked.next().filter(|_| self.node.metadata.controller() == Some(self.node.id));
         Vec::from_iter(first.map(|topic| NodeWarning {
@@ -223,22 +234,24 @@ impl Broker {
         }))
     }
 
-    pub(crate) async fn restoring_topics(
+    /// The topics that are being restored.
+    pub async fn restoring_topics(
         &self,
         deadline: Deadline,
     ) -> Result<Vec<RestoringTopic>, RestoreError> {
-        let image = self.confirmed_for_restore(deadline).await?.image;
+        let image = self.confirmed(deadline).await?.image;
         Ok(image.topics.values().filter_map(|topic| RestoringTopic::of(&image, topic)).collect())
     }
 
-    async fn confirmed_for_restore(&self, deadline: Deadline) -> Result<Known, RestoreError> {
+    async fn confirmed(&self, deadline: Deadline) -> Result<Known, RestoreError> {
         if !self.node.confirm_image_unpaced(deadline).await {
             return Err(MetadataError::ControllerUnavailable.into());
         }
-        Ok(Known { image: self.image(), is_confirmed: true })
+        Ok(Known { image: self.node.image(), is_confirmed: true })
     }
 
-    pub(crate) async fn restore_topic(
+    /// Creates a topic that is marked as restoring, unless an earlier attempt has.
+    pub async fn restore_topic(
         &self,
         backup: &str,
         request: RestoreTopic,
@@ -253,22 +266,22 @@ impl Broker {
             return Err(RestoreRefusal::Invalid(why).into());
         }
 
-        let image = self.confirmed_for_restore(deadline).await?.image;
+        let image = self.confirmed(deadline).await?.image;
         if !name.is_empty() && name != record.name.as_str() {
-            record.name = TopicName::new(&name).map_err(AdminError::from)?;
+            record.name = TopicName::new(&name)?;
             if let Some(rule) = &image.names.rule {
-                check_name(&name, rule).await.map_err(AdminError::from)?;
+                check_name(&name, rule).await?;
             }
             record.queues.clear();
         }
 
         let source = std::mem::replace(&mut record.id, TopicId::new(uuid::Uuid::new_v4()));
         let mark = Restoring { backup: backup.to_owned(), source, is_whole_cluster };
-        let lineage = Lineage::new(self.cluster_time(), record.lineage.as_deref(), ends);
+        let lineage = Lineage::new(self.node.cluster_time(), record.lineage.as_deref(), ends);
         record.restoring = Some(Arc::new(mark));
         record.lineage = Some(Arc::new(lineage));
 
-        let set = parse_settings(&request.config).map_err(AdminError::from)?;
+        let set = parse_settings(&request.config)?;
         let change = RestoreChange::Topic { record, set };
         let outcome = if request.is_validate_only {
             self.node.metadata.preview_restore(change)?
@@ -278,7 +291,8 @@ impl Broker {
         Ok(RestoringTopic::of(&image, &TopicRecord::try_from(outcome)?))
     }
 
-    pub(crate) async fn restore_settings(
+    /// Adds a part of the settings. Returns the entries that the cluster keeps in another form.
+    pub async fn restore_settings(
         &self,
         backup: &str,
         part: &[u8],
@@ -293,7 +307,8 @@ impl Broker {
         Ok(Vec::try_from(self.node.metadata.restore(change, deadline).await?)?)
     }
 
-    pub(crate) async fn restore_partition(
+    /// Stores the next piece of a partition that this node leads.
+    pub async fn restore_partition(
         &self,
         backup: &str,
         request: RestorePartition,
@@ -322,7 +337,7 @@ impl Broker {
         };
 
         self.node.consensus.disk().admit(bytes).map_err(RestoreError::StorageFull)?;
-        let admitted = deadline.timeout(self.clock(), shard.admit(bytes)).await;
+        let admitted = deadline.timeout(&self.node.clock, shard.admit(bytes)).await;
         let _permit = admitted.map_err(|_| ControlError::Overloaded)?;
 
         let mut imports = Vec::new();
@@ -347,7 +362,8 @@ impl Broker {
         let from = end.max(state.progress().high_watermark());
         state.skip_offsets(request.offset_gap);
         let until = state.progress().high_watermark();
-        if let Some(gap) = empty_batch(from, until, request.leader_epoch, self.cluster_time()) {
+        if let Some(gap) = empty_batch(from, until, request.leader_epoch, self.node.cluster_time())
+        {
             // If batches are missing, this has no effect, and the adoption fails.
             shard.import(partition, by, request.log_start, gap, deadline).await?;
         }
@@ -377,27 +393,29 @@ impl Broker {
         Ok(matches!(outcome, Outcome::Opened { .. }))
     }
 
-    pub(crate) async fn restore_positions(
+    /// Sets a group's positions in topics that are being restored.
+    pub async fn restore_positions(
         &self,
         backup: &str,
         group: &str,
         positions: &[CommitPosition],
         deadline: Deadline,
     ) -> Result<(), RestoreError> {
-        let known = self.confirmed_for_restore(deadline).await?;
+        let known = self.confirmed(deadline).await?;
         for position in positions {
             Target::find(&known, backup, position.partition)?;
         }
-        Ok(self.groups().set_offsets(group, positions, true, deadline).await?)
+        Ok(self.groups.set_offsets(group, positions, true, deadline).await?)
     }
 
-    pub(crate) async fn finish_restore(
+    /// Opens these topics to clients, if all their partitions are complete.
+    pub async fn finish(
         &self,
         backup: &str,
         topics: BTreeSet<TopicId>,
         deadline: Deadline,
     ) -> Result<(), RestoreError> {
-        let known = self.confirmed_for_restore(deadline).await?;
+        let known = self.confirmed(deadline).await?;
 
         let mut targets = Vec::new();
         for id in &topics {
