@@ -1,14 +1,56 @@
-//! The audit log of a node. Records wait in memory for a moment, are flushed to a local file, and
-//! are then appended to the topic `__audit`. See `docs/adr/2026-12-27-audit-on-the-node.md`.
-//!
-//! - Tasks: `audit-file`, `audit-topic` and `audit-heads`, only if the node records.
-//! - Invariants: only flushed records leave the node, so a crash never forks a chain; a head is
-//!   reported only after its record is in the topic.
+//! Connects the audit log of `quipu-security` to the produce path and to the node's shutdown.
 
-mod tasks;
-mod topic;
-mod warnings;
+use std::sync::Arc;
+use std::time::Duration;
 
-pub use quipu_security::audit::{AuditConfig, WhenFull};
-pub use tasks::AuditDescription;
-pub(crate) use tasks::serve_peers;
+use quipu_node::calls;
+use quipu_runtime::Deadline;
+use quipu_security::audit::append_here;
+use quipu_types::record::ValidatedBatch;
+use quipu_types::{Acks, PartitionId};
+
+use crate::Broker;
+use crate::produce::{ProduceCommand, ProduceEntry, ProduceError};
+
+/// How long a shutdown waits for the topic. The remaining records are sent after the next start.
+const STOP_WAIT: Duration = Duration::from_secs(1);
+
+/// Stores the audit records of other nodes, which may record even if this node does not.
+pub(crate) fn serve_peers(broker: &Broker) {
+    // The broker owns the handler, so a strong reference would form a cycle.
+    let weak = Arc::downgrade(&broker.inner);
+    broker.node.on_call(calls::AUDIT_APPEND, move |node, payload| {
+        let inner = weak.upgrade().ok_or("the node is shutting down");
+        async move {
+            let broker = Broker { node, inner: inner? };
+            let produce = |id, batch, deadline| Box::pin(broker.produce_audit(id, batch, deadline));
+            append_here(&broker.node, payload, produce).await
+        }
+    });
+}
+
+impl Broker {
+    /// Stops the audit log. An isolated node does not wait for the topic. Call it while the node's
+    /// Raft groups still run.
+    pub async fn stop_audit(&self) {
+        let wait = if self.is_isolated() { Duration::ZERO } else { STOP_WAIT };
+        self.audit().stop(wait).await;
+    }
+
+    async fn produce_audit(
+        &self,
+        PartitionId { topic, index: partition }: PartitionId,
+        batch: ValidatedBatch,
+        deadline: Deadline,
+    ) -> Result<(), ProduceError> {
+        let command = ProduceCommand {
+            acks: Acks::Quorum,
+            deadline,
+            begun: self.clock().monotonic(),
+            entries: vec![ProduceEntry { topic, partition, batch, corrects_max_timestamp: false }],
+        };
+        let admitted = self.admit(command).await?;
+        self.produce(admitted.of_node()).swap_remove(0).await?;
+        Ok(())
+    }
+}

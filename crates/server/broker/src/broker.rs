@@ -14,7 +14,7 @@ use quipu_registry::Schemas;
 use quipu_restore::Restorer;
 use quipu_runtime::Clock;
 use quipu_search::Search;
-use quipu_security::audit::Recorder;
+use quipu_security::audit::AuditLog;
 use quipu_streams::Streams;
 use quipu_types::health::Problem;
 use quipu_types::{NodeId, TimestampMs, TopicId, TopicName};
@@ -42,6 +42,7 @@ pub(crate) struct Inner {
     pub(crate) schemas: Arc<Schemas>,
     pub(crate) search: Search,
     pub(crate) restorer: Restorer,
+    pub(crate) audit: Arc<AuditLog>,
     /// Limits concurrent inspections of large batches.
     pub(crate) inspecting: Semaphore,
     pub(crate) compression: Sampler,
@@ -49,8 +50,6 @@ pub(crate) struct Inner {
     pub(crate) tls_ports: OnceLock<Vec<(&'static str, Arc<quipu_tls::PortTls>)>>,
     pub(crate) reporter: OnceLock<Reporter>,
     pub(crate) log_control: OnceLock<LogControl>,
-    /// Set if this node records an audit log.
-    pub(crate) audit: OnceLock<Arc<Recorder>>,
     pub(crate) fetch_memory: FetchMemory,
     pub(crate) accounts: Accounts,
     pub(crate) stand_ins: StandIns,
@@ -167,6 +166,12 @@ impl Broker {
     #[must_use]
     pub(crate) fn restorer(&self) -> &Restorer {
         &self.inner.restorer
+    }
+
+    /// This node's audit log.
+    #[must_use]
+    pub fn audit(&self) -> &Arc<AuditLog> {
+        &self.inner.audit
     }
 }
 

@@ -173,7 +173,7 @@ impl Caller {
             Deadline::after(&node.clock, Duration::from_millis(left.try_into().unwrap_or(0)))
         });
 
-        let actor = gate.broker().audit().map(|_| {
+        let actor = gate.broker().audit().recorder().map(|_| {
             let principal = login.principal.clone();
             let mut credential = login.credential.to_string();
             credential.extend(login.serial.iter().flat_map(|serial| [" ", &**serial]));

@@ -14,7 +14,7 @@ impl Broker {
     pub fn set_tls_ports(&self, ports: Vec<(&'static str, Arc<PortTls>)>) {
         for (_, port) in self.inner.tls_ports.get_or_init(|| ports) {
             // The broker owns the port, so a strong reference would form a cycle.
-            let Some(recorder) = self.audit().map(Arc::downgrade) else { return };
+            let Some(recorder) = self.audit().recorder().map(Arc::downgrade) else { return };
             port.on_rejection(move |from, RejectedCertificate { reason, identity }| {
                 if let Some(recorder) = recorder.upgrade() {
                     let why = format!("{reason}: {identity}");

@@ -181,7 +181,7 @@ impl Gate {
         let caller = login.and_then(|login| self.if_current(login, address));
         let caller = caller.map_err(|Failure(reason, why, error)| {
             metrics::auth_failed(mechanism, reason);
-            if let Some(recorder) = self.broker().audit() {
+            if let Some(recorder) = self.broker().audit().recorder() {
                 let why = format!("{reason}: {why:.500}");
                 recorder.add_failed_login(principal, mechanism, address, claimed_address, why);
             }

@@ -6,7 +6,7 @@
 //! caller, which checks their permissions.
 //!
 //! - Must not know: sockets, gRPC, Kafka's wire format. It accepts and returns plain values.
-//! - Tasks: `stand-ins`, `isolation`, `rates`, `erasure`, and those of the audit log.
+//! - Tasks: `stand-ins`, `isolation`, `rates` and `erasure`.
 //! - Architecture invariants: the batches of one request reach their shards in the order in which
 //!   the caller submitted them; a leader serves requests only after it has applied the first entry
 //!   of its term.
@@ -44,7 +44,6 @@ pub mod names;
 pub mod nodes;
 pub mod policies;
 pub mod produce;
-mod producer_id;
 pub mod queues;
 pub mod replica;
 mod stand_ins;
@@ -56,7 +55,6 @@ pub mod transfer;
 
 pub use admin_error::AdminError;
 pub use advertised::Advertised;
-pub use audit::{AuditConfig, AuditDescription, WhenFull};
 pub use broker::Broker;
 pub use caller::Caller;
 pub use gate::{AuthConfig, CLUSTER_NAME_DEFAULT, Gate, Presented};
@@ -65,6 +63,7 @@ pub use quipu_consensus::Full;
 pub use quipu_hosting::backup;
 pub use quipu_metadata::lineage::Lineage;
 pub use quipu_node::error::{self, RouteError};
+pub use quipu_security::audit::{AuditConfig, AuditDescription, WhenFull};
 pub use quipu_security::{denials, quotas};
 pub use quipu_types::OperationError;
 pub use quipu_types::health::NodeWarning;

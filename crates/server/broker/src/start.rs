@@ -11,6 +11,7 @@ use quipu_registry::Schemas;
 use quipu_restore::Restorer;
 use quipu_runtime::OnExit;
 use quipu_search::Search;
+use quipu_security::audit::AuditLog;
 use quipu_streams::{IndexLocation, Streams};
 use quipu_types::limits;
 use tokio::sync::{Notify, Semaphore};
@@ -44,6 +45,7 @@ impl Broker {
         let schemas = Schemas::new(&node);
         let search = Search::new(&node, &hosting);
         let restorer = Restorer::new(&node, &groups);
+        let audit = AuditLog::new(&node);
 
         let inner = Arc::new(Inner {
             hosting,
@@ -53,13 +55,13 @@ impl Broker {
             schemas,
             search,
             restorer,
+            audit,
             inspecting: Semaphore::new(limits::BATCH_CHECKS_MAX),
             compression: Sampler::default(),
             advertised: <_>::default(),
             tls_ports: OnceLock::new(),
             reporter: OnceLock::new(),
             log_control: OnceLock::new(),
-            audit: OnceLock::new(),
             fetch_memory: FetchMemory::default(),
             accounts: Accounts::default(),
             stand_ins: StandIns::default(),

@@ -90,7 +90,7 @@ pub(crate) fn audit_file(waiting_bytes: usize, is_full: bool) {
 }
 
 /// Sets for how long the topic `__audit` has accepted no records.
-pub fn audit_stalled(lasted: Duration) {
+pub(crate) fn audit_stalled(lasted: Duration) {
     gauge!(AUDIT_STALLED).set(lasted.as_secs_f64());
 }
 

@@ -170,7 +170,7 @@ impl Security {
                 .cloned()
                 .chain(of_files)
                 .chain(broker.kafka_warnings(&kafka))
-                .chain(broker.audit_warnings())
+                .chain(broker.audit().warnings())
                 .chain(journal.upgrade().and_then(|it| slow_disk::warning(it.stats().slow_flushes)))
                 .collect()
         })

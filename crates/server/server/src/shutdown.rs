@@ -34,7 +34,7 @@ pub(crate) async fn close(node: Node, config: &Config, tasks: &TaskGroup) -> any
     node.broker.stop_audit().await;
     // The first attempt may have timed out, or the controller may have moved a leadership back.
     hand_over(&node).await;
-    node.broker.close_audit().await;
+    node.broker.audit().close().await;
 
     let Node { consensus, journal, checkpointing, spans, .. } = node;
     checkpointing.cancel();

@@ -181,7 +181,7 @@ pub(crate) async fn start(
     checkpoint_metadata(&consensus, config.storage.checkpoint_interval, &checkpointing);
 
     if let Some(audit) = &config.security.audit {
-        let started = broker.start_audit(audit.clone()).await;
+        let started = broker.audit().start(audit.clone()).await;
         started.with_context(|| format!("open the audit file in {}", audit.dir.display()))?;
     }
 

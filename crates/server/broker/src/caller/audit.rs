@@ -18,7 +18,7 @@ use quipu_types::record::BatchHeader;
 use quipu_types::{Effect, ErrorCode, Offset, OperationError, PartitionId, TopicName};
 
 use super::{Caller, Credential, Guarded};
-use crate::audit::AuditDescription;
+use crate::AuditDescription;
 use crate::error::RouteError;
 use crate::fetch::{Fetched, FetchedBatches};
 use crate::produce::{self, ProduceEntry, ProduceFuture};
@@ -129,7 +129,7 @@ impl Caller {
         flush: bool,
         deadline: Deadline,
     ) -> Result<AuditDescription, Guarded<MetadataError>> {
-        let describing = self.broker().describe_audit(flush, deadline);
+        let describing = self.broker().audit().describe(flush, deadline);
         self.guard(Action::Subscribe, TopicName::AUDIT, describing).await
     }
 
@@ -151,7 +151,7 @@ impl Caller {
 
     /// The node's audit log and this caller's name in it, if the node records.
     pub(crate) fn audit(&self) -> Option<(&Arc<Recorder>, &Arc<Actor>)> {
-        self.broker().audit().zip(self.actor.as_ref())
+        self.broker().audit().recorder().zip(self.actor.as_ref())
     }
 
     /// Runs an operation that checks its own permissions, and returns once its outcome is in the

@@ -5,6 +5,7 @@ use std::time::Duration;
 use quipu_access::{AccessError, Action, Permission, Verdict};
 use quipu_runtime::Deadline;
 use quipu_search::{SearchCommand, SearchError, SearchPage};
+use quipu_security::producer_id;
 use quipu_types::limits::SEARCH_CALLS_MAX;
 use quipu_types::{Enforcement, ProducerEpoch, ProducerId};
 
@@ -13,7 +14,6 @@ use crate::error::RouteError;
 use crate::fetch::{FetchCommand, FetchPosition, Fetched, FetchedPartition};
 use crate::list_offsets::{FoundOffset, ListOffsetsError, OffsetQuery};
 use crate::produce::{self, ProduceCommand, ProduceEntry, ProduceError, ProduceFuture};
-use crate::producer_id;
 
 /// A command whose allowed batches have been inspected and have capacity in their shards' queues.
 pub struct Admitted {

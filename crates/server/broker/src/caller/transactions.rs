@@ -7,6 +7,7 @@ use quipu_groups::transactions::{GroupName, Init, Sender, TransactionalId};
 use quipu_groups::{CommitCommand, GroupError, Refusal};
 use quipu_partition::OpenTransaction;
 use quipu_runtime::Deadline;
+use quipu_security::producer_id;
 use quipu_types::transaction::TransactionResult;
 use quipu_types::{
     Enforcement, NodeId, PartitionId, ProducerEpoch, ProducerId, ShardId, dead_letters,
@@ -16,7 +17,6 @@ use super::Caller;
 use super::audit::Act;
 use super::groups::{Result, refused};
 use crate::error::RouteError;
-use crate::producer_id;
 
 impl Caller {
     /// The node that coordinates a transactional id. Needs `inspect` or any permission on the id.

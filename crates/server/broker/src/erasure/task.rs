@@ -151,7 +151,7 @@ impl Task {
     fn audit(&self, erasure: &Erasure) {
         let Erasure { id, requested_by, ticket, topics, findings, .. } = erasure;
         tracing::info!(erasure = id, "an erasure is complete");
-        let Some(recorder) = self.broker.audit() else { return };
+        let Some(recorder) = self.broker.audit().recorder() else { return };
 
         let own = findings.iter().filter(|it| it.node == self.broker.node()).filter_map(|it| {
             let name = &topics.get(&it.partition.topic)?.name;

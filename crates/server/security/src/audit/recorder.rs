@@ -32,7 +32,7 @@ const LOGINS_MAX: usize = 50_000;
 /// login in a period. A caller can have any number of them.
 const LOGIN_VARIANTS_MAX: usize = 32;
 /// A shorter stall, such as an election, is not reported.
-pub const STALL_WARNING: Duration = Duration::from_secs(30);
+pub(super) const STALL_WARNING: Duration = Duration::from_secs(30);
 
 /// The `audit.*` settings of a node that records.
 #[derive(Clone, Debug)]
@@ -107,23 +107,23 @@ struct Queue {
 pub struct Recorder {
     node: Arc<Node>,
     /// The node's `audit.*` settings.
-    pub config: AuditConfig,
+    pub(super) config: AuditConfig,
     queue: Mutex<Queue>,
     failures: Mutex<Failures>,
     traffic: Mutex<Traffic<TrafficKey>>,
     logins: Mutex<HashMap<Arc<Actor>, Seen>>,
     /// Wakes the task that writes the file.
-    pub has_work: Notify,
+    pub(super) has_work: Notify,
     spool: Arc<tokio::sync::Mutex<Spool>>,
     /// The progress of the local file.
-    pub status: watch::Sender<Status>,
+    pub(super) status: watch::Sender<Status>,
     /// Since when, on the monotonic clock, the topic accepts no records, and why.
-    pub stall: watch::Sender<Option<(Duration, String)>>,
+    pub(super) stall: watch::Sender<Option<(Duration, String)>>,
 }
 
 impl Recorder {
     /// Creates a recorder that writes to `spool`.
-    pub fn new(node: Arc<Node>, config: AuditConfig, spool: Spool) -> Self {
+    pub(super) fn new(node: Arc<Node>, config: AuditConfig, spool: Spool) -> Self {
         Self {
             node,
             config,
@@ -368,7 +368,7 @@ impl Recorder {
 
     /// Runs `work` on the blocking pool. If it fails, the node stops, as after a failed flush of the
     /// journal.
-    pub async fn with_spool<T: Send + 'static>(
+    pub(super) async fn with_spool<T: Send + 'static>(
         self: &Arc<Self>,
         work: impl FnOnce(&mut Spool) -> io::Result<T> + Send + 'static,
     ) -> Option<T> {

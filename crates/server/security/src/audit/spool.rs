@@ -21,29 +21,29 @@ const BATCH_BYTES_MAX: usize = 2 * LINE_BYTES_MAX;
 
 /// How many bytes may wait, and which records may exceed that.
 #[derive(Clone, Copy, Debug)]
-pub struct Limit {
+pub(super) struct Limit {
     /// The limit for the records that are not yet in the topic.
-    pub bytes: usize,
+    pub(super) bytes: usize,
     /// Logins and acts are rejected while the file is full, so only those in progress exceed it.
-    pub keeps_admitted: bool,
+    pub(super) keeps_admitted: bool,
 }
 
 /// The progress of a spool. The counts of bytes only grow while the process runs.
 #[derive(Clone, Debug, Default)]
-pub struct Status {
+pub(super) struct Status {
     /// The bytes that were flushed to the file.
-    pub written: usize,
+    pub(super) written: usize,
     /// The bytes that are in the topic.
-    pub shipped: usize,
+    pub(super) shipped: usize,
     /// Whether the file is at its limit, or cannot be written.
-    pub is_full: bool,
+    pub(super) is_full: bool,
     /// The last record of each chain that is known to be in the topic.
-    pub heads: BTreeMap<ChainId, Head>,
+    pub(super) heads: BTreeMap<ChainId, Head>,
 }
 
 /// The local file of audit records.
 #[derive(Debug)]
-pub struct Spool {
+pub(super) struct Spool {
     disk: Arc<dyn Disk>,
     path: PathBuf,
     file: Box<dyn DiskFile>,
@@ -68,7 +68,7 @@ impl Spool {
     /// Opens or creates the files in `dir`, and removes a torn write. The chain continues unless
     /// records of it may be missing from the file; then `new_chain` starts. `reported` are heads
     /// that are in the topic. Also returns why records are missing, if some may be.
-    pub fn open(
+    pub(super) fn open(
         disk: Arc<dyn Disk>,
         dir: &Path,
         limit: Limit,
@@ -224,7 +224,7 @@ impl Spool {
     }
 
     /// The oldest lines that are not in the topic, without their line ends.
-    pub fn unshipped(&self) -> io::Result<Vec<Bytes>> {
+    pub(super) fn unshipped(&self) -> io::Result<Vec<Bytes>> {
         let mut bytes = vec![0; BATCH_BYTES_MAX.min(self.end - self.shipped)];
         self.file.read_exact_at(&mut bytes, wide(self.shipped))?;
         let bytes = Bytes::from(bytes);
@@ -237,7 +237,7 @@ impl Spool {
     ///
     /// # Errors
     /// The file may have been replaced. The spool must not be used again.
-    pub fn mark_shipped(&mut self, lines: &[Bytes]) -> io::Result<()> {
+    pub(super) fn mark_shipped(&mut self, lines: &[Bytes]) -> io::Result<()> {
         let Some(last) = lines.last() else { return Ok(()) };
         self.shipped += lines.iter().map(|line| line.len() + 1).sum::<usize>();
 

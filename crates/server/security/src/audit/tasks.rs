@@ -1,21 +1,21 @@
 //! Starts and stops the audit log, moves its records to the topic, and reports its heads.
 
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use quipu_audit::{ChainId, Head, Kind, Outcome, Record};
 use quipu_metadata::MetadataError;
-use quipu_node::calls;
+use quipu_node::{Node, calls};
 use quipu_runtime::{Deadline, OnExit, Rng, run_blocking};
-use quipu_security::audit::{AuditConfig, Limit, Recorder, STALL_WARNING, Spool, WhenFull};
-use quipu_security::metrics;
 use quipu_types::marker::LOG_ALWAYS;
 use quipu_types::{FormatLevel, NodeId, TimestampMs};
 
-use super::topic::{self, Appender};
-use crate::Broker;
+use super::recorder::{AuditConfig, Recorder, STALL_WARNING, WhenFull};
+use super::spool::{Limit, Spool};
+use super::topic::Appender;
+use crate::metrics;
 
 /// Records that no caller waits for share one flush in this time.
 const WRITE_PAUSE: Duration = Duration::from_millis(100);
@@ -24,8 +24,6 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Timeout of a requested flush, and of the report of a head.
 const FLUSH_WAIT: Duration = Duration::from_secs(5);
-/// How long a shutdown waits for the topic. The remaining records are sent after the next start.
-const STOP_WAIT: Duration = Duration::from_secs(1);
 
 /// The state of the cluster's audit log.
 #[derive(Clone, Debug)]
@@ -38,42 +36,46 @@ pub struct AuditDescription {
     pub is_enabled: bool,
 }
 
-/// Serves the calls of other nodes, which may record even if this node does not.
-pub(crate) fn serve_peers(broker: &Broker) {
-    // The broker owns the handlers, so a strong reference would form a cycle.
-    let inner = Arc::downgrade(&broker.inner);
-    let upgrade = move |node| inner.upgrade().map(|inner| Broker { node, inner });
-    let upgrade_too = upgrade.clone();
-
-    broker.node.on_call(calls::AUDIT_APPEND, move |node, payload| {
-        let broker = upgrade(node).ok_or("the node is shutting down");
-        async move { Box::pin(topic::append_here(broker?, payload)).await }
-    });
-
-    broker.node.on_call(calls::AUDIT_FLUSH, move |node, _| {
-        let broker = upgrade_too(node).ok_or("the node is shutting down");
-        async move {
-            let is_flushed = broker?.flush_audit(FLUSH_WAIT).await;
-            if is_flushed { Ok(Bytes::new()) } else { Err("the flush did not complete".to_owned()) }
-        }
-    });
+/// The audit log of a node. It records only after [`Self::start`].
+pub struct AuditLog {
+    pub(super) node: Arc<Node>,
+    recorder: OnceLock<Arc<Recorder>>,
 }
 
-impl Broker {
+impl AuditLog {
+    /// Serves requests to flush, which a node receives even if it does not record.
+    #[must_use]
+    pub fn new(node: &Arc<Node>) -> Arc<Self> {
+        let log = Arc::new(Self { node: Arc::clone(node), recorder: OnceLock::new() });
+
+        // The node owns the handler, so a strong reference would form a cycle.
+        let weak = Arc::downgrade(&log);
+        node.on_call(calls::AUDIT_FLUSH, move |_, _| {
+            let log = weak.upgrade().ok_or("the node is shutting down");
+            async move {
+                if !log?.flush(FLUSH_WAIT).await {
+                    return Err("the flush did not complete".to_owned());
+                }
+                Ok(Bytes::new())
+            }
+        });
+        log
+    }
+
     /// Starts recording. Call it once, before the gate admits any client.
     ///
     /// # Errors
     /// If the local file cannot be opened or repaired.
-    pub async fn start_audit(&self, config: AuditConfig) -> io::Result<()> {
+    pub async fn start(self: &Arc<Self>, config: AuditConfig) -> io::Result<()> {
         let [a, b, c, d, ..] = Rng::from_entropy().next_u64().to_le_bytes();
-        let started = TimestampMs::new(self.clock().wall_ms());
+        let started = TimestampMs::new(self.node.clock.wall_ms());
         let random = [a, b, c, d];
         let chain = ChainId { node: self.node.id, started, random: u32::from_le_bytes(random) };
 
         let keeps_admitted = config.when_full == WhenFull::Refuse;
         let limit = Limit { bytes: config.file_bytes, keeps_admitted };
         let dir = config.dir.clone();
-        let heads = self.image().audit.values().copied().collect();
+        let heads = self.node.image().audit.values().copied().collect();
         let opening = move || Spool::open(quipu_disk::real(), &dir, limit, chain, heads);
         let (spool, problem) = run_blocking(opening).await.map_err(io::Error::other)??;
 
@@ -85,44 +87,44 @@ impl Broker {
         }
 
         record_event(&recorder, Record::START);
-        let _ = self.inner.audit.set(Arc::clone(&recorder));
+        let _ = self.recorder.set(Arc::clone(&recorder));
 
         let tasks = &self.node.tasks;
-        tasks.spawn("audit-file", OnExit::StopNode, write(self.clone(), Arc::clone(&recorder)));
-        tasks.spawn("audit-topic", OnExit::StopNode, ship(self.clone(), Arc::clone(&recorder)));
-        tasks.spawn("audit-heads", OnExit::StopNode, report(self.clone(), recorder));
+        tasks.spawn("audit-file", OnExit::StopNode, write(Arc::clone(self), Arc::clone(&recorder)));
+        tasks.spawn("audit-topic", OnExit::StopNode, ship(Arc::clone(self), Arc::clone(&recorder)));
+        tasks.spawn("audit-heads", OnExit::StopNode, report(Arc::clone(self), recorder));
         Ok(())
     }
 
-    /// Records that the node stops, and tries for a second to store all records in the topic. Call
+    /// Records that the node stops, and tries for `wait` to store all records in the topic. Call
     /// it while the node's Raft groups still run.
-    pub async fn stop_audit(&self) {
-        let Some(recorder) = self.audit() else { return };
+    pub async fn stop(&self, wait: Duration) {
+        let Some(recorder) = self.recorder() else { return };
         record_event(recorder, Record::STOP);
-        self.flush_audit(if self.is_isolated() { Duration::ZERO } else { STOP_WAIT }).await;
+        self.flush(wait).await;
     }
 
-    /// Writes to the local file what the last requests recorded after [`Self::stop_audit`].
-    pub async fn close_audit(&self) {
-        if let Some(recorder) = self.audit() {
+    /// Writes to the local file what the last requests recorded after [`Self::stop`].
+    pub async fn close(&self) {
+        if let Some(recorder) = self.recorder() {
             recorder.write(true).await;
         }
     }
 
-    /// The audit log, if this node is configured to record.
-    pub(crate) fn audit(&self) -> Option<&Arc<Recorder>> {
-        self.inner.audit.get()
+    /// The recorder, if this node is configured to record.
+    pub fn recorder(&self) -> Option<&Arc<Recorder>> {
+        self.recorder.get()
     }
 
     /// The current heads. With `flush`, every node first stores all that it has recorded.
-    pub(crate) async fn describe_audit(
+    pub async fn describe(
         &self,
         flush: bool,
         deadline: Deadline,
     ) -> Result<AuditDescription, MetadataError> {
-        let image = self.image();
+        let image = self.node.image();
         let consensus = &self.node.consensus;
-        let until = deadline.earlier(Deadline::after(self.clock(), FLUSH_WAIT));
+        let until = deadline.earlier(Deadline::after(&self.node.clock, FLUSH_WAIT));
         let flush_one = |node: NodeId| async move {
             let is_flushed = consensus.is_alive(node)
                 && consensus.call(node, calls::AUDIT_FLUSH, Bytes::new(), until).await.is_ok();
@@ -137,23 +139,23 @@ impl Broker {
             return Err(MetadataError::ControllerUnavailable);
         }
         Ok(AuditDescription {
-            heads: self.image().audit.values().copied().collect(),
+            heads: self.node.image().audit.values().copied().collect(),
             unflushed: unflushed.into_iter().flatten().collect(),
-            is_enabled: self.audit().is_some_and(|recorder| recorder.is_active()),
+            is_enabled: self.recorder().is_some_and(|recorder| recorder.is_active()),
         })
     }
 
     /// Ends the interval. Returns whether all records reached the topic, and the head the metadata
     /// group, within `wait`.
-    async fn flush_audit(&self, wait: Duration) -> bool {
-        let Some(recorder) = self.audit() else { return true };
+    async fn flush(&self, wait: Duration) -> bool {
+        let Some(recorder) = self.recorder() else { return true };
         recorder.write(true).await;
 
-        let deadline = Deadline::after(self.clock(), wait);
+        let deadline = Deadline::after(&self.node.clock, wait);
         let mut status = recorder.status.subscribe();
         let written = status.borrow().written;
         let shipped = async { status.wait_for(|status| status.shipped >= written).await.is_ok() };
-        let is_shipped = deadline.timeout(self.clock(), shipped).await.unwrap_or(false);
+        let is_shipped = deadline.timeout(&self.node.clock, shipped).await.unwrap_or(false);
 
         self.report_heads(recorder, deadline).await && is_shipped
     }
@@ -163,7 +165,7 @@ impl Broker {
         let heads: Vec<Head> = recorder.status.borrow().heads.values().copied().collect();
         let mut is_reported = true;
         for head in heads {
-            if self.image().audit.get(&head.chain).is_some_and(|known| known.seq >= head.seq) {
+            if self.node.image().audit.get(&head.chain).is_some_and(|known| known.seq >= head.seq) {
                 continue;
             }
 
@@ -182,8 +184,8 @@ fn record_event(recorder: &Recorder, operation: &str) {
     recorder.add(Record { operation: Some(operation.to_owned()), ..record });
 }
 
-async fn write(broker: Broker, recorder: Arc<Recorder>) {
-    let clock = broker.clock();
+async fn write(log: Arc<AuditLog>, recorder: Arc<Recorder>) {
+    let clock = &log.node.clock;
     loop {
         let end = Deadline::after(clock, recorder.config.interval);
         while !end.is_past(clock) && end.timeout(clock, recorder.has_work.notified()).await.is_ok()
@@ -195,7 +197,7 @@ async fn write(broker: Broker, recorder: Arc<Recorder>) {
     }
 }
 
-async fn ship(broker: Broker, recorder: Arc<Recorder>) {
+async fn ship(log: Arc<AuditLog>, recorder: Arc<Recorder>) {
     let mut status = recorder.status.subscribe();
     let mut appender = Appender::default();
     while status.wait_for(|status| status.written > status.shipped).await.is_ok() {
@@ -205,11 +207,11 @@ async fn ship(broker: Broker, recorder: Arc<Recorder>) {
             return;
         }
 
-        let since = broker.clock().monotonic();
+        let since = log.node.clock.monotonic();
         let mut pause = RETRY_PAUSE;
         let mut is_logged = false;
-        while let Err(why) = Box::pin(appender.append(&broker, &lines)).await {
-            let lasted = broker.clock().monotonic().saturating_sub(since);
+        while let Err(why) = Box::pin(appender.append(&log.node, &lines)).await {
+            let lasted = log.node.clock.monotonic().saturating_sub(since);
             if lasted >= STALL_WARNING && !std::mem::replace(&mut is_logged, true) {
                 tracing::warn!(why, "the audit topic accepts no records; they wait in the file");
             }
@@ -225,9 +227,9 @@ async fn ship(broker: Broker, recorder: Arc<Recorder>) {
     }
 }
 
-async fn report(broker: Broker, recorder: Arc<Recorder>) {
+async fn report(log: Arc<AuditLog>, recorder: Arc<Recorder>) {
     loop {
         tokio::time::sleep(recorder.config.interval).await;
-        broker.report_heads(&recorder, Deadline::after(broker.clock(), FLUSH_WAIT)).await;
+        log.report_heads(&recorder, Deadline::after(&log.node.clock, FLUSH_WAIT)).await;
     }
 }

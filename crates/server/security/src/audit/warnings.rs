@@ -1,25 +1,26 @@
 //! What `quipu doctor` reports about the audit log.
 
-use quipu_security::audit::{STALL_WARNING, WhenFull};
 use quipu_types::FormatLevel;
-use quipu_types::health::WarningKind;
+use quipu_types::health::{NodeWarning, WarningKind};
 
-use crate::{Broker, NodeWarning};
+use super::recorder::{STALL_WARNING, WhenFull};
+use super::tasks::AuditLog;
 
-impl Broker {
+impl AuditLog {
     /// Returns a warning if this node cannot store its audit records.
     #[must_use]
-    pub fn audit_warnings(&self) -> Vec<NodeWarning> {
-        let Some(recorder) = self.audit() else { return Vec::new() };
+    pub fn warnings(&self) -> Vec<NodeWarning> {
+        let Some(recorder) = self.recorder() else { return Vec::new() };
         let stall = recorder.stall.borrow().clone();
-        let stall = stall.map(|(since, why)| (self.clock().monotonic().saturating_sub(since), why));
+        let stall =
+            stall.map(|(since, why)| (self.node.clock.monotonic().saturating_sub(since), why));
 
         let (problem, advice) = if !recorder.is_active() {
             let problem = format!(
                 "nothing is audited: the audit log requires format level {}, but the cluster is \
                  at level {}",
                 FormatLevel::AUDIT,
-                self.image().level
+                self.node.image().level
             );
             (problem, "upgrade all nodes, then run `quipu cluster upgrade finalize`")
         } else if recorder.status.borrow().is_full {

@@ -5,16 +5,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quipu_metadata::{Image, NewTopic, Setting};
-use quipu_node::{Payload, calls};
+use quipu_node::{Node, Payload, calls};
 use quipu_runtime::Deadline;
 use quipu_types::record::{BatchBuilder, Record, ValidatedBatch};
 use quipu_types::{
-    Acks, ErrorCode, OperationError, PartitionIndex, ProducerEpoch, ProducerId, Sequence, TopicId,
-    TopicName, limits,
+    ErrorCode, OperationError, PartitionId, PartitionIndex, ProducerEpoch, ProducerId, Sequence,
+    TopicId, TopicName, limits,
 };
 
-use crate::produce::{ProduceCommand, ProduceEntry};
-use crate::{Broker, producer_id};
+use crate::producer_id;
 
 const PARTITIONS: usize = 12;
 const RETENTION_MS: u64 = 400 * 24 * 3_600_000;
@@ -33,14 +32,13 @@ pub(super) struct Appender {
 
 impl Appender {
     /// Makes one attempt. After an error, the next call must have the same lines.
-    pub(super) async fn append(&mut self, broker: &Broker, lines: &[Bytes]) -> Result<(), String> {
-        let node = &broker.node;
-        let deadline = Deadline::after(broker.clock(), ATTEMPT_WAIT);
-        if broker.image().audit_topic().is_none() {
-            create(broker, deadline).await?;
+    pub(super) async fn append(&mut self, node: &Node, lines: &[Bytes]) -> Result<(), String> {
+        let deadline = Deadline::after(&node.clock, ATTEMPT_WAIT);
+        if node.image().audit_topic().is_none() {
+            create(node, deadline).await?;
         }
 
-        let image = broker.image();
+        let image = node.image();
         let topic = image.audit_topic().ok_or("the topic does not exist yet")?;
         let index = usize::try_from(node.id.get()).unwrap_or(0) % topic.partitions.len();
         let (partition, shard) = topic.placed().nth(index).expect("the index is a remainder");
@@ -79,23 +77,19 @@ impl Appender {
     }
 }
 
-/// Serves `AUDIT_APPEND`.
-pub(super) async fn append_here(broker: Broker, payload: Bytes) -> Result<Bytes, String> {
+/// Serves `AUDIT_APPEND`. `produce` must store the batch on a quorum.
+pub async fn append_here<E: OperationError, F: Future<Output = Result<(), E>>>(
+    node: &Node,
+    payload: Bytes,
+    produce: impl FnOnce(PartitionId, ValidatedBatch, Deadline) -> F,
+) -> Result<Bytes, String> {
     let (partition, batch) =
         <(PartitionIndex, Bytes)>::decode(payload).ok_or("the payload names no partition")?;
     let batch = ValidatedBatch::parse(batch).map_err(|error| error.to_string())?;
-    let topic = broker.image().audit_topic().ok_or("the topic is not known here yet")?.id;
+    let topic = node.image().audit_topic().ok_or("the topic is not known here yet")?.id;
 
-    let command = ProduceCommand {
-        acks: Acks::Quorum,
-        deadline: Deadline::after(broker.clock(), ATTEMPT_WAIT),
-        begun: broker.clock().monotonic(),
-        entries: vec![ProduceEntry { topic, partition, batch, corrects_max_timestamp: false }],
-    };
-    let stored = match broker.admit(command).await {
-        Ok(admitted) => broker.produce(admitted.of_node()).swap_remove(0).await,
-        Err(error) => Err(error),
-    };
+    let deadline = Deadline::after(&node.clock, ATTEMPT_WAIT);
+    let stored = produce(PartitionId::new(topic, partition), batch, deadline).await;
 
     Ok(match stored {
         Ok(_) => (STORED, Bytes::new()).encode(),
@@ -104,8 +98,8 @@ pub(super) async fn append_here(broker: Broker, payload: Bytes) -> Result<Bytes,
 }
 
 /// Creates the topic, unless another node was faster.
-async fn create(broker: &Broker, deadline: Deadline) -> Result<(), String> {
-    let image = broker.image();
+async fn create(node: &Node, deadline: Deadline) -> Result<(), String> {
+    let image = node.image();
     if image.slices.is_empty() {
         return Err("the cluster has no shards yet".to_owned());
     }
@@ -119,7 +113,7 @@ async fn create(broker: &Broker, deadline: Deadline) -> Result<(), String> {
         requested_by: None,
     };
 
-    match broker.node.metadata.create_topic(topic, None, deadline).await {
+    match node.metadata.create_topic(topic, None, deadline).await {
         Err(error) if error.code() != ErrorCode::TopicExists => {
             Err(format!("the topic cannot be created: {error}"))
         }

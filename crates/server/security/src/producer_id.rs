@@ -14,14 +14,14 @@ const OWNED: i64 = 1 << 62;
 const TAG: i64 = (1 << 20) - 1;
 
 /// Issues an id. If it has no owner, any caller may use it.
-pub(crate) fn issue(owner: Option<&Principal>) -> ProducerId {
+pub fn issue(owner: Option<&Principal>) -> ProducerId {
     let random = getrandom::u64().expect("the operating system provides random bytes");
     let id = random.cast_signed() & (OWNED - 1);
     ProducerId::new(owner.map_or(id, |owner| tagged(id, owner)))
 }
 
 /// Whether the id was issued to another principal.
-pub(crate) fn is_foreign(id: ProducerId, principal: &Principal) -> bool {
+pub fn is_foreign(id: ProducerId, principal: &Principal) -> bool {
     id.get() >= OWNED && id.get() != tagged(id.get(), principal)
 }
 
