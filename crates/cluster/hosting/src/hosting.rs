@@ -41,7 +41,7 @@ pub struct Hosting {
     pub(crate) damages: Arc<Damages>,
     catching_up: Arc<CatchingUp>,
     oldest: OldestRecords,
-    /// The steps of an erasure, which the broker runs.
+    /// The steps of an erasure, which `quipu-erasure` runs.
     pub erasing: Erasing,
 }
 

@@ -1,6 +1,7 @@
 //! The state that the task and the calls of this crate share, and the steps that all calls take.
 
 use std::collections::BTreeMap;
+use std::iter::once;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -11,6 +12,7 @@ use quipu_node::error::RouteError;
 use quipu_node::{Node, Route};
 use quipu_partition::{PartitionHandle, Slot};
 use quipu_runtime::{Deadline, run_blocking};
+use quipu_types::stream::{self, StreamError};
 use quipu_types::{Offset, PartitionId, ShardId};
 use tokio::sync::{Mutex as AsyncMutex, Semaphore};
 
@@ -68,6 +70,23 @@ impl Streams {
     /// Sets the function that has damaged records repaired. Only the first call has an effect.
     pub fn on_damage(&self, repair: impl Fn(PartitionId, Offset) + Send + Sync + 'static) {
         let _ = self.repair.set(Box::new(repair));
+    }
+
+    /// Finds a partition, and checks that it belongs to a store and is the place of the stream.
+    pub async fn route(
+        &self,
+        partition: PartitionId,
+        name: &str,
+        deadline: Deadline,
+    ) -> Result<Route, StreamsError> {
+        let known = self.node.image_with_partitions(once(partition), deadline).await;
+        let route = known.route(partition.topic, partition.index)?;
+        if !route.topic.config.is_store {
+            return Err(StreamError::NotAStore { topic: route.topic.name.to_string() }.into());
+        }
+        // A store never gains partitions.
+        stream::check_place(name, partition.index.get(), route.topic.partitions_first)?;
+        Ok(route)
     }
 
     pub(crate) fn note_damage(&self, partition: PartitionId, error: &StreamsError) {

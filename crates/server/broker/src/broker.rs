@@ -4,6 +4,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use quipu_erasure::ErasureService;
 use quipu_groups::Coordinator;
 use quipu_hosting::Hosting;
 use quipu_metadata::Image;
@@ -43,6 +44,7 @@ pub(crate) struct Inner {
     pub(crate) search: Search,
     pub(crate) restorer: Restorer,
     pub(crate) audit: Arc<AuditLog>,
+    pub(crate) erasure: Arc<ErasureService>,
     /// Limits concurrent inspections of large batches.
     pub(crate) inspecting: Semaphore,
     pub(crate) compression: Sampler,
@@ -172,6 +174,12 @@ impl Broker {
     #[must_use]
     pub fn audit(&self) -> &Arc<AuditLog> {
         &self.inner.audit
+    }
+
+    /// This node's part in erasures.
+    #[must_use]
+    pub(crate) fn erasure(&self) -> &ErasureService {
+        &self.inner.erasure
     }
 }
 

@@ -3,10 +3,12 @@
 //! The broker finds the shard of a partition in the metadata image (this node's copy of the cluster
 //! metadata), runs the checks that depend on the topic, and passes the operation to the shard. A
 //! front end gets a [`Caller`] from the [`Gate`], and reaches the operations only through that
-//! caller, which checks their permissions.
+//! caller, which checks their permissions. Groups, queues, streams, schemas, search, restore and
+//! erasure are crates on `quipu-node`, and the caller passes their requests on. A new feature
+//! belongs in such a crate.
 //!
 //! - Must not know: sockets, gRPC, Kafka's wire format. It accepts and returns plain values.
-//! - Tasks: `stand-ins`, `isolation`, `rates` and `erasure`.
+//! - Tasks: `stand-ins`, `isolation` and `rates`.
 //! - Architecture invariants: the batches of one request reach their shards in the order in which
 //!   the caller submitted them; a leader serves requests only after it has applied the first entry
 //!   of its term.
@@ -16,7 +18,6 @@
 //!   proposes it.
 //! - An operation that changes the cluster runs inside `Caller::audited`. If the node keeps an
 //!   audit log, the operation returns only after its record is flushed.
-//! - An erasure never stores or logs the keys that it erases.
 //! - Start reading at [`Caller`], then [`produce`], then [`fetch`].
 
 mod admin_error;
@@ -27,7 +28,6 @@ pub mod caller;
 mod certificates;
 pub mod cluster;
 pub mod delete_records;
-pub mod erasure;
 #[cfg(test)]
 mod error_tests;
 pub mod fetch;

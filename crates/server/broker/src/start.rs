@@ -1,8 +1,9 @@
-//! Starts a broker: its task, and its handlers for calls from other nodes.
+//! Starts a broker: its services, its tasks, and its handlers for calls from other nodes.
 
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use quipu_erasure::{ErasureEnv, ErasureService};
 use quipu_groups::Coordinator;
 use quipu_hosting::Hosting;
 use quipu_node::{Node, Payload, calls};
@@ -47,6 +48,15 @@ impl Broker {
         let restorer = Restorer::new(&node, &groups);
         let audit = AuditLog::new(&node);
 
+        let receipts = Arc::clone(&audit);
+        let env = ErasureEnv {
+            hosting: Arc::clone(&hosting),
+            queues: Arc::clone(&queues),
+            streams: Arc::clone(&streams),
+            on_complete: Box::new(move |erasure| receipts.record_erasure(erasure)),
+        };
+        let erasure = ErasureService::start(&node, env);
+
         let inner = Arc::new(Inner {
             hosting,
             groups,
@@ -56,6 +66,7 @@ impl Broker {
             search,
             restorer,
             audit,
+            erasure,
             inspecting: Semaphore::new(limits::BATCH_CHECKS_MAX),
             compression: Sampler::default(),
             advertised: <_>::default(),
@@ -83,7 +94,6 @@ impl Broker {
         let broker = Self { node, inner };
         crate::audit::serve_peers(&broker);
         crate::health::serve_peers(&broker);
-        crate::erasure::task::start(&broker);
         broker.node.tasks.spawn("stand-ins", OnExit::StopNode, stand_ins::run(broker.clone()));
         broker.node.tasks.spawn("rates", OnExit::StopNode, crate::summary::run(broker.clone()));
         broker.node.tasks.spawn(

@@ -1,6 +1,7 @@
 //! The audit log of a node. Records wait in memory for a moment, are flushed to a local file, and
 //! are then appended to the topic `__audit`. See `docs/adr/2026-12-27-audit-on-the-node.md`.
 
+mod erasure;
 mod failures;
 mod recorder;
 mod spool;

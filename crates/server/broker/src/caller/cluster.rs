@@ -36,7 +36,7 @@ impl Caller {
             (self.gate.0.findings)(),
             self.gate.issuer_warnings(),
             self.broker().restorer().warnings(),
-            Vec::from_iter(self.broker().erasure_warning()),
+            Vec::from_iter(self.broker().erasure().warning()),
         ]
         .concat();
         Ok((self.broker().describe_cluster(), warnings))

@@ -3,14 +3,13 @@
 use std::sync::Arc;
 
 use quipu_access::{AccessError, Action};
+use quipu_erasure::{Described, ErasureError, StartErasure, select};
 use quipu_metadata::Image;
-use quipu_metadata::approval::TicketId;
 use quipu_runtime::Deadline;
-use quipu_types::erasure::{Erasure, KEYS_MAX, KeyHashes};
+use quipu_types::erasure::Erasure;
 
 use super::Caller;
 use super::audit::{Act, Refusable};
-use crate::erasure::{Described, ErasureError, StartErasure, check_count, select};
 use crate::error::RouteError;
 
 impl Refusable for ErasureError {
@@ -51,38 +50,12 @@ impl Caller {
             act = act.ticket(ticket);
         }
 
-        let broker = self.broker();
-        let ticket = request.ticket.clone();
         let starting = async {
-            check_count("keys", request.keys.len(), KEYS_MAX)?;
-            ticket.clone().map(TicketId::try_from).transpose().map_err(ErasureError::invalid)?;
-            let topics = topics?;
-
-            let keys = KeyHashes::new(request.salt, &request.keys);
-            if let Some(earlier) = image.erasures.admit(&keys)? {
-                let is_same = earlier.topics.values().all(|it| topics.contains_key(&it.name))
-                    && earlier.topics.len() == topics.len();
-                let reason = "an erasure of other topics has this salt: use a new one";
-                if !is_same {
-                    return Err(ErasureError::invalid(reason));
-                }
-                return Ok(Arc::clone(earlier));
-            }
-
-            let erasure = Erasure {
-                requested_by: self.principal().to_string(),
-                ticket,
-                started: broker.cluster_time(),
-                keys,
-                topics: broker.erasable_ends(&topics, &request.keys, deadline).await?,
-                ..Erasure::default()
-            };
-            if request.is_dry_run {
-                return Ok(Arc::new(erasure));
-            }
-
-            let id = broker.node.metadata.start_erasure(erasure.clone(), deadline).await?;
-            Ok(Arc::new(Erasure { id, ..erasure }))
+            request.check()?;
+            self.broker()
+                .erasure()
+                .begin(request, &topics?, self.principal(), &image, deadline)
+                .await
         };
         self.audited(act, starting).await
     }
@@ -122,7 +95,7 @@ impl Caller {
             let nodes = if erasure.is_complete() {
                 Vec::new()
             } else {
-                self.broker().erasing_nodes(&image).await
+                self.broker().erasure().awaited_nodes(&image).await
             };
             described.push((erasure, nodes));
         }

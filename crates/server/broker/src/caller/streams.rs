@@ -59,7 +59,7 @@ impl Caller {
         let PartitionId { topic, index: partition } = at;
 
         loop {
-            let route = broker.route_stream(at, write.stream(), deadline).await?;
+            let route = broker.streams().route(at, write.stream(), deadline).await?;
             let (head, check, _lock) =
                 match broker.streams().decide(&route, write, deadline).await? {
                     Decision::Duplicate(earlier) => return Ok(earlier),
@@ -95,7 +95,7 @@ impl Caller {
         let broker = self.broker();
         let &ReadStream { partition, ref stream, from, max } = request;
         self.check_topics(Action::Subscribe, once(partition.topic)).await.swap_remove(0)?;
-        let route = broker.route_stream(partition, stream, deadline).await?;
+        let route = broker.streams().route(partition, stream, deadline).await?;
         let located = broker.streams().locate(&route, stream, from, max, deadline).await?;
 
         let reserved = page_bytes_max(located.event_count());

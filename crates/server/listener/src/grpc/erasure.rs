@@ -1,6 +1,6 @@
 //! The service `Erase`.
 
-use quipu_broker::erasure::{NOT_COVERED, StartErasure};
+use quipu_erasure::{NOT_COVERED, StartErasure};
 use quipu_proto::v1;
 use quipu_types::TimestampMs;
 use quipu_types::erasure::Erasure;

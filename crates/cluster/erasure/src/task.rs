@@ -4,53 +4,60 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quipu_audit::{Kind, Outcome, Record};
 use quipu_metadata::erasures::{ErasureChange, rounds};
 use quipu_metadata::{Command, Image};
-use quipu_node::{Payload, calls};
+use quipu_node::{Node, Payload, calls};
 use quipu_runtime::{Deadline, LogLimiter, OnExit, run_blocking};
 use quipu_types::PartitionId;
 use quipu_types::erasure::Erasure;
 
-use crate::Broker;
+use crate::service::{ErasureEnv, ErasureService};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The pause after a failed attempt is as long as the attempt, within these bounds.
 const RETRY_MIN: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(60);
-/// Findings per command, and per audit record.
+/// Findings per command.
 const REPORTED_MAX: usize = 1_000;
-const AUDITED_MAX: usize = 20;
 
-/// Starts the task, and serves the calls of other nodes.
-pub(crate) fn start(broker: &Broker) {
-    let weak = Arc::downgrade(&broker.inner);
-    let upgrade = move |node| {
-        weak.upgrade().map(|inner| Broker { node, inner }).ok_or("the node is shutting down")
-    };
+impl ErasureService {
+    /// Starts the task, and serves the calls of other nodes.
+    #[must_use]
+    pub fn start(node: &Arc<Node>, env: ErasureEnv) -> Arc<Self> {
+        let service = Arc::new(Self { node: Arc::clone(node), env });
+        serve_peers(&service);
+
+        let task =
+            Task { service: Arc::clone(&service), cleared: None, log: LogLimiter::default() };
+        node.tasks.spawn("erasure", OnExit::StopNode, task.run());
+        service
+    }
+}
+
+fn serve_peers(service: &Arc<ErasureService>) {
+    // The node owns the handlers, so a strong reference would form a cycle.
+    let weak = Arc::downgrade(service);
+    let upgrade = move || weak.upgrade().ok_or("the node is shutting down");
     let for_status = upgrade.clone();
 
-    broker.node.on_call(calls::ERASURE_STATUS, move |node, _| {
-        let broker = for_status(node);
-        async move { Ok(broker?.erasure_status().into()) }
+    service.node.on_call(calls::ERASURE_STATUS, move |_, _| {
+        let service = for_status();
+        async move { Ok(service?.status().into()) }
     });
 
-    broker.node.on_call(calls::STREAM_HEAD, move |node, payload| {
+    service.node.on_call(calls::STREAM_HEAD, move |node, payload| {
         let deadline = Deadline::after(&node.clock, calls::WAIT_MAX);
-        let broker = upgrade(node);
+        let service = upgrade();
         async move {
             let (id, name): (PartitionId, Bytes) =
                 Payload::decode(payload).ok_or("payload is not a stream")?;
-            Ok(broker?.live_head(id, &String::from_utf8_lossy(&name), deadline).await?.encode())
+            Ok(service?.live_head(id, &String::from_utf8_lossy(&name), deadline).await?.encode())
         }
     });
-
-    let task = Task { broker: broker.clone(), cleared: None, log: LogLimiter::default() };
-    broker.node.tasks.spawn("erasure", OnExit::StopNode, task.run());
 }
 
 struct Task {
-    broker: Broker,
+    service: Arc<ErasureService>,
     /// The erasure and the placement for which the journal was cleared. Old records enter the
     /// journal again only when something moves.
     cleared: Option<(u64, u32)>,
@@ -59,7 +66,7 @@ struct Task {
 
 impl Task {
     async fn run(mut self) {
-        let mut images = self.broker.node.metadata.watch();
+        let mut images = self.service.node.metadata.watch();
         loop {
             self.set_status("starting");
             let open = images.borrow_and_update().erasures.open().map(|it| it.id);
@@ -73,31 +80,33 @@ impl Task {
 
     async fn complete(&mut self, id: u64) {
         loop {
-            let image = self.broker.image();
-            let begun = self.broker.clock().monotonic();
+            let image = self.service.node.image();
+            let begun = self.service.node.clock.monotonic();
             let Some(erasure) = image.erasures.get(id) else { return };
             if erasure.is_complete() {
-                return self.audit(erasure);
+                tracing::info!(erasure = id, "an erasure is complete");
+                (self.service.env.on_complete)(erasure);
+                return;
             }
 
             let mut pause = POLL_INTERVAL;
-            if rounds::awaited(&image).contains(&self.broker.node())
+            if rounds::awaited(&image).contains(&self.service.node.id)
                 && let Err(why) = Box::pin(self.round(&image, erasure)).await
             {
-                if let Some(suppressed) = self.log.admit(self.broker.clock()) {
+                if let Some(suppressed) = self.log.admit(&self.service.node.clock) {
                     tracing::warn!(erasure = id, why, suppressed, "an erasure waits for this node");
                 }
                 self.set_status(&why);
-                pause = (self.broker.clock().monotonic() - begun).clamp(RETRY_MIN, RETRY_MAX);
+                pause = (self.service.node.clock.monotonic() - begun).clamp(RETRY_MIN, RETRY_MAX);
             }
             tokio::time::sleep(pause).await;
         }
     }
 
     async fn round(&mut self, image: &Image, erasure: &Arc<Erasure>) -> Result<(), String> {
-        let broker = &self.broker;
+        let service = &self.service;
         let id = erasure.id;
-        let erasing = &broker.inner.hosting.erasing;
+        let erasing = &service.env.hosting.erasing;
         let round = rounds::current(image).ok_or("a partition or a replica is moving")?;
 
         let replicas = erasing.search(image, erasure).await?;
@@ -111,12 +120,12 @@ impl Task {
         }
 
         erasing.erase(erasure, &replicas).await?;
-        broker.queues().forget_erased();
+        service.env.queues.forget_erased();
 
-        let latest = broker.image();
+        let latest = service.node.image();
         for replica in replicas {
             let handle = replica.handle;
-            let streams = Arc::clone(broker.streams());
+            let streams = Arc::clone(&service.env.streams);
             if image.topic_by_id(&handle.id().topic).is_some_and(|it| it.config.is_store)
                 && let Some(range) = latest.erasures.get(id).and_then(|it| it.range(handle.id()))
             {
@@ -132,51 +141,18 @@ impl Task {
         }
 
         self.set_status("starting the next search");
-        self.report(ErasureChange::Done { node: broker.node(), round, now: broker.cluster_time() })
-            .await
+        let now = service.node.cluster_time();
+        self.report(ErasureChange::Done { node: service.node.id, round, now }).await
     }
 
     async fn report(&self, change: ErasureChange) -> Result<(), String> {
-        let deadline = Deadline::after(self.broker.clock(), calls::WAIT_MAX);
+        let deadline = Deadline::after(&self.service.node.clock, calls::WAIT_MAX);
         let done =
-            self.broker.node.metadata.propose(Command::ChangeErasure(change), deadline).await;
+            self.service.node.metadata.propose(Command::ChangeErasure(change), deadline).await;
         done.map(drop).map_err(|it| format!("cannot report its progress: {it}"))
     }
 
     fn set_status(&self, status: &str) {
-        status.clone_into(&mut self.broker.inner.hosting.erasing.status.lock());
-    }
-
-    /// Writes this node's part of the receipt to its audit log.
-    fn audit(&self, erasure: &Erasure) {
-        let Erasure { id, requested_by, ticket, topics, findings, .. } = erasure;
-        tracing::info!(erasure = id, "an erasure is complete");
-        let Some(recorder) = self.broker.audit().recorder() else { return };
-
-        let own = findings.iter().filter(|it| it.node == self.broker.node()).filter_map(|it| {
-            let name = &topics.get(&it.partition.topic)?.name;
-            let index = it.partition.index;
-            let range = it
-                .range
-                .map(|(first, last)| format!(" offsets={first}-{last}"))
-                .unwrap_or_default();
-            Some(format!(
-                "{name}/{index} records={}{range} undecodable={}",
-                it.records, it.undecodable
-            ))
-        });
-
-        let mut lines: Vec<_> = own.collect();
-        if lines.is_empty() {
-            lines.push("nothing found".to_owned());
-        }
-        for part in lines.chunks(AUDITED_MAX) {
-            recorder.add(Record {
-                operation: Some("CompleteErasure".to_owned()),
-                detail: Some(format!("erasure {id} of {requested_by}: {}", part.join("; "))),
-                ticket: ticket.clone(),
-                ..recorder.describe(None, Kind::Admin, Outcome::Ok)
-            });
-        }
+        status.clone_into(&mut self.service.env.hosting.erasing.status.lock());
     }
 }

@@ -1,30 +1,29 @@
 //! Starts and describes erasures. `task` does each node's part.
 
-pub(crate) mod task;
-
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
-use quipu_access::AccessError;
+use quipu_access::{AccessError, Principal};
+use quipu_hosting::Hosting;
+use quipu_metadata::approval::TicketId;
 use quipu_metadata::erasures::{ErasureRefusal, rounds};
 use quipu_metadata::{Image, MetadataError, TopicPattern, TopicRecord};
-use quipu_node::{Payload, calls};
+use quipu_node::error::{RETRY_LATER, RouteError};
+use quipu_node::{Node, Payload, calls};
+use quipu_queues::Queues;
 use quipu_runtime::Deadline;
-use quipu_streams::StreamsError;
+use quipu_streams::{Streams, StreamsError};
 use quipu_types::dead_letters::TOPIC_SUFFIX;
-use quipu_types::erasure::{ErasedTopic, Erasure, PARTITIONS_MAX};
-use quipu_types::health::WarningKind;
+use quipu_types::erasure::{ErasedTopic, Erasure, KEYS_MAX, KeyHashes, PARTITIONS_MAX};
+use quipu_types::health::{NodeWarning, WarningKind};
 use quipu_types::stream::{StreamError, check_name};
 use quipu_types::{
     NodeId, Offset, OperationError, PartitionId, PartitionIndex, Progress, TopicId, TopicName,
     named, partition_for_key,
 };
-
-use crate::error::{RETRY_LATER, RouteError};
-use crate::{Broker, NodeWarning};
 
 /// The places that an erasure does not reach.
 pub const NOT_COVERED: [&str; 7] = [
@@ -53,6 +52,17 @@ pub struct StartErasure {
     pub ticket: Option<String>,
     pub salt: [u8; 16],
     pub is_dry_run: bool,
+}
+
+impl StartErasure {
+    /// Checks the number of keys and the form of the ticket.
+    pub fn check(&self) -> Result<(), ErasureError> {
+        check_count("keys", self.keys.len(), KEYS_MAX)?;
+        if let Some(ticket) = &self.ticket {
+            TicketId::try_from(ticket.clone()).map_err(ErasureError::invalid)?;
+        }
+        Ok(())
+    }
 }
 
 /// An erasure, and the status of each node that it waits for.
@@ -97,26 +107,23 @@ pub enum ErasureError {
 }
 
 impl ErasureError {
-    pub(crate) fn invalid(reason: impl ToString) -> Self {
+    fn invalid(reason: impl ToString) -> Self {
         Self::Invalid { reason: reason.to_string() }
     }
 }
 
-pub(crate) fn check_count(
-    what: &'static str,
-    actual: usize,
-    limit: usize,
-) -> Result<(), ErasureError> {
+fn check_count(what: &'static str, actual: usize, limit: usize) -> Result<(), ErasureError> {
     if !(1..=limit).contains(&actual) {
         return Err(ErasureError::Count { what, actual, limit });
     }
     Ok(())
 }
 
-type Topics = BTreeMap<TopicName, Arc<TopicRecord>>;
+/// The topics of an erasure.
+pub type Topics = BTreeMap<TopicName, Arc<TopicRecord>>;
 
 /// The topics that these names stand for, and those that have copies of their records.
-pub(crate) fn select(image: &Image, names: &[String]) -> Result<Topics, ErasureError> {
+pub fn select(image: &Image, names: &[String]) -> Result<Topics, ErasureError> {
     check_count("topics", names.len(), PARTITIONS_MAX)?;
     let patterns = names.iter().filter(|it| it.contains('*')).count();
     check_count("patterns", patterns.max(1), PATTERNS_MAX)?;
@@ -162,10 +169,62 @@ pub(crate) fn select(image: &Image, names: &[String]) -> Result<Topics, ErasureE
     Ok(topics)
 }
 
-impl Broker {
+/// What [`ErasureService`] needs in addition to the node: the owners of records and their copies.
+pub struct ErasureEnv {
+    pub hosting: Arc<Hosting>,
+    pub queues: Arc<Queues>,
+    pub streams: Arc<Streams>,
+    /// Called when an erasure that this node saw open is complete.
+    pub on_complete: Box<dyn Fn(&Erasure) + Send + Sync>,
+}
+
+/// A node's part in the erasures of its cluster.
+pub struct ErasureService {
+    pub(crate) node: Arc<Node>,
+    pub(crate) env: ErasureEnv,
+}
+
+impl ErasureService {
+    /// Opens an erasure, or returns the one that an earlier attempt has opened. The request must
+    /// have passed [`StartErasure::check`], and `topics` are what [`select`] found in `image`.
+    pub async fn begin(
+        &self,
+        request: &StartErasure,
+        topics: &Topics,
+        principal: &Principal,
+        image: &Image,
+        deadline: Deadline,
+    ) -> Result<Arc<Erasure>, ErasureError> {
+        let keys = KeyHashes::new(request.salt, &request.keys);
+        if let Some(earlier) = image.erasures.admit(&keys)? {
+            let is_same = earlier.topics.values().all(|it| topics.contains_key(&it.name))
+                && earlier.topics.len() == topics.len();
+            let reason = "an erasure of other topics has this salt: use a new one";
+            if !is_same {
+                return Err(ErasureError::invalid(reason));
+            }
+            return Ok(Arc::clone(earlier));
+        }
+
+        let erasure = Erasure {
+            requested_by: principal.to_string(),
+            ticket: request.ticket.clone(),
+            started: self.node.cluster_time(),
+            keys,
+            topics: self.erasable_ends(topics, &request.keys, deadline).await?,
+            ..Erasure::default()
+        };
+        if request.is_dry_run {
+            return Ok(Arc::new(erasure));
+        }
+
+        let id = self.node.metadata.start_erasure(erasure.clone(), deadline).await?;
+        Ok(Arc::new(Erasure { id, ..erasure }))
+    }
+
     /// Reads the ends of the topics. It then checks their streams, so that none can have been
     /// created below those ends after the check.
-    pub(crate) async fn erasable_ends(
+    async fn erasable_ends(
         &self,
         topics: &Topics,
         keys: &[Bytes],
@@ -223,15 +282,15 @@ impl Broker {
     }
 
     /// Serves [`calls::STREAM_HEAD`].
-    async fn live_head(
+    pub(crate) async fn live_head(
         &self,
         id: PartitionId,
         name: &str,
         deadline: Deadline,
     ) -> Result<u64, String> {
         let located = async {
-            let route = self.route_stream(id, name, deadline).await?;
-            self.streams().locate(&route, name, None, 1, deadline).await
+            let route = self.env.streams.route(id, name, deadline).await?;
+            self.env.streams.locate(&route, name, None, 1, deadline).await
         };
         match Box::pin(located).await {
             Ok(located) => Ok(located.head()),
@@ -251,13 +310,16 @@ impl Broker {
         own: impl Future<Output = Result<T, String>>,
         deadline: Deadline,
     ) -> Result<T, ErasureError> {
-        let result = match self.image().shard_of(id).and_then(|it| self.node.leader_elsewhere(it)) {
-            Some(node) => match self.node.consensus.call(node, kind, payload, deadline).await {
-                Ok(bytes) => T::decode(bytes).ok_or_else(|| "the response is malformed".to_owned()),
-                Err(error) => Err(error.to_string()),
-            },
-            None => own.await,
-        };
+        let result =
+            match self.node.image().shard_of(id).and_then(|it| self.node.leader_elsewhere(it)) {
+                Some(node) => match self.node.consensus.call(node, kind, payload, deadline).await {
+                    Ok(bytes) => {
+                        T::decode(bytes).ok_or_else(|| "the response is malformed".to_owned())
+                    }
+                    Err(error) => Err(error.to_string()),
+                },
+                None => own.await,
+            };
         result.map_err(|reason| ErasureError::Unavailable {
             topic: topic.clone(),
             partition: id.index,
@@ -266,11 +328,11 @@ impl Broker {
     }
 
     /// The nodes that the open erasure waits for, each with its status.
-    pub(crate) async fn erasing_nodes(&self, image: &Image) -> Vec<(NodeId, String)> {
-        let deadline = Deadline::after(self.clock(), STATUS_WAIT);
+    pub async fn awaited_nodes(&self, image: &Image) -> Vec<(NodeId, String)> {
+        let deadline = Deadline::after(&self.node.clock, STATUS_WAIT);
         let statuses = rounds::awaited(image).into_iter().map(|node| async move {
             if node == self.node.id {
-                return (node, self.erasure_status());
+                return (node, self.status());
             }
             let consensus = &self.node.consensus;
             match consensus.call(node, calls::ERASURE_STATUS, Bytes::new(), deadline).await {
@@ -284,12 +346,12 @@ impl Broker {
     }
 
     /// Reports an erasure that is slow or waits for a node that is down. Only the controller does.
-    pub(crate) fn erasure_warning(&self) -> Option<NodeWarning> {
-        let image = self.image();
+    pub fn warning(&self) -> Option<NodeWarning> {
+        let image = self.node.image();
         let node = &self.node;
         let open = image.erasures.open().filter(|_| node.metadata.controller() == Some(node.id))?;
 
-        let minutes = self.cluster_time().get().saturating_sub(open.started.get()) / 60_000;
+        let minutes = self.node.cluster_time().get().saturating_sub(open.started.get()) / 60_000;
         let id = open.id;
         let mut nodes = rounds::awaited(&image);
         nodes.retain(|it| minutes >= SLOW_MINUTES || !node.consensus.is_alive(*it));
@@ -304,7 +366,7 @@ impl Broker {
         })
     }
 
-    fn erasure_status(&self) -> String {
-        self.inner.hosting.erasing.status.lock().clone()
+    pub(crate) fn status(&self) -> String {
+        self.env.hosting.erasing.status.lock().clone()
     }
 }
