@@ -29,10 +29,28 @@ number_id! {
 }
 
 /// The offset range of a partition. Invariant: `log_start ≤ high_watermark`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "(Offset, Offset)", into = "(Offset, Offset)")]
 pub struct Progress {
     log_start: Offset,
     high_watermark: Offset,
+}
+
+impl TryFrom<(Offset, Offset)> for Progress {
+    type Error = &'static str;
+
+    fn try_from((log_start, high_watermark): (Offset, Offset)) -> Result<Self, Self::Error> {
+        if log_start > high_watermark {
+            return Err("the log start is above the high watermark");
+        }
+        Ok(Self { log_start, high_watermark })
+    }
+}
+
+impl From<Progress> for (Offset, Offset) {
+    fn from(progress: Progress) -> Self {
+        (progress.log_start, progress.high_watermark)
+    }
 }
 
 impl Progress {

@@ -56,6 +56,13 @@ impl TransactionKey {
     /// The size of the encoding.
     pub const BYTES: usize = 16;
 
+    /// Whether a transaction can have this key. `Deserialize` does not check that, because the
+    /// command that stages positions has the producer id that a client gave.
+    #[must_use]
+    pub const fn is_valid(self) -> bool {
+        self.producer.get() >= 0
+    }
+
     /// Appends the encoding.
     pub fn put(self, bytes: &mut impl BufMut) {
         bytes.put_i64(self.producer.get());
@@ -100,6 +107,15 @@ impl Enlistment {
 }
 
 impl ParticipantCommand {
+    /// Whether [`Self::take`] accepts the command's encoding.
+    #[must_use]
+    pub const fn is_valid(self) -> bool {
+        match self {
+            Self::Enlist(Enlistment { key, epoch, .. }) => key.is_valid() && epoch.get() >= 0,
+            Self::End(key, _) => key.is_valid(),
+        }
+    }
+
     /// The size of the encoding.
     #[must_use]
     pub const fn encoded_bytes(self) -> usize {

@@ -25,6 +25,7 @@ mod config;
 mod consensus;
 mod dial;
 mod disk_space;
+pub mod encoding;
 mod entry;
 mod error;
 mod exchange;

@@ -24,6 +24,7 @@ use quipu_types::{
     NodeId, Offset, OperationError, PartitionId, PartitionIndex, Progress, TopicId, TopicName,
     named, partition_for_key,
 };
+use serde::de::DeserializeOwned;
 
 /// The places that an erasure does not reach.
 pub const NOT_COVERED: [&str; 7] = [
@@ -273,7 +274,7 @@ impl ErasureService {
             return Ok(());
         };
 
-        let call = (calls::STREAM_HEAD, (id, key.clone()).encode());
+        let call = (calls::STREAM_HEAD, (id, name).encode());
         let own = self.live_head(id, name, deadline);
         match self.query_leader(&store.name, id, call, own, deadline).await? {
             0 => Ok(()),
@@ -302,7 +303,7 @@ impl ErasureService {
     }
 
     /// Calls the leader of a partition, or runs `own` if that is no other node.
-    async fn query_leader<T: Payload>(
+    async fn query_leader<T: Payload + DeserializeOwned>(
         &self,
         topic: &TopicName,
         id: PartitionId,

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use quipu_metadata::erasures::{ErasureChange, rounds};
 use quipu_metadata::{Command, Image};
 use quipu_node::{Node, Payload, calls};
@@ -49,9 +48,9 @@ fn serve_peers(service: &Arc<ErasureService>) {
         let deadline = Deadline::after(&node.clock, calls::WAIT_MAX);
         let service = upgrade();
         async move {
-            let (id, name): (PartitionId, Bytes) =
+            let (id, name): (PartitionId, String) =
                 Payload::decode(payload).ok_or("payload is not a stream")?;
-            Ok(service?.live_head(id, &String::from_utf8_lossy(&name), deadline).await?.encode())
+            Ok(service?.live_head(id, &name, deadline).await?.encode())
         }
     });
 }

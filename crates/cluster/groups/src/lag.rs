@@ -5,10 +5,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::StreamExt;
-use quipu_node::{Known, Node, Payload, calls, first_record, impl_payload};
+use quipu_node::{Known, Node, Payload, calls, first_record};
 use quipu_partition::PartitionHandle;
 use quipu_runtime::{Deadline, run_blocking};
 use quipu_types::{NodeId, Offset, PartitionId, Progress, TimestampMs};
+use serde::{Deserialize, Serialize};
 
 /// Maximum number of concurrent requests to other nodes.
 const REQUESTS_MAX: usize = 16;
@@ -16,7 +17,7 @@ const REQUESTS_MAX: usize = 16;
 const REQUEST_PARTITIONS_MAX: usize = 1_000;
 
 /// The state of a partition relative to a reader's position.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ReaderLag {
     pub(crate) progress: Progress,
     /// The first offset at which there are records for the reader. Compaction has removed all
@@ -25,8 +26,6 @@ pub(crate) struct ReaderLag {
     /// When the batch with the next unread record was written. `None` if there is no unread record.
     pub(crate) oldest_unread: Option<TimestampMs>,
 }
-
-impl_payload!(ReaderLag { progress, next_record, oldest_unread });
 
 impl ReaderLag {
     /// An upper bound on the number of unread records: the offsets from the position, or from the
@@ -126,6 +125,8 @@ async fn local_lags(asked: Vec<(PartitionHandle, Option<Offset>)>) -> Answer {
         let partition_lags = asked.into_iter().map(|(handle, position)| {
             let progress = handle.progress();
             let (next_record, oldest_unread) = first_record(&handle, position);
+            // A batch without a timestamp has -1.
+            let oldest_unread = oldest_unread.filter(|written| written.get() >= 0);
             (handle.id(), ReaderLag { progress, next_record, oldest_unread })
         });
         partition_lags.collect()
@@ -179,12 +180,12 @@ mod tests {
     #[test]
     fn requests_and_responses_round_trip_and_other_bytes_are_rejected() {
         let request = vec![(partition(1), None), (partition(2), Some(Offset::new(0)))];
-        assert_eq!(request.encode().len(), 2 * 28);
+        assert_eq!(request.encode().len(), 1 + 19 + 20);
         assert_eq!(LagRequest::decode(request.encode()), Some(request.clone()));
         assert_eq!(LagRequest::decode(request.encode().slice(1..)), None);
         let none = ReaderLag { oldest_unread: None, ..reader_lag(0, 0) };
         let answer = vec![(partition(1), reader_lag(4, 9)), (partition(2), none)];
-        assert_eq!(answer.encode().len(), 2 * 52);
+        assert_eq!(answer.encode().len(), 1 + 24 + 22);
         assert_eq!(Answer::decode(answer.encode()), Some(answer.clone()));
         assert_eq!(Answer::decode(answer.encode().slice(3..)), None);
     }

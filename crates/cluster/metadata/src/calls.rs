@@ -4,8 +4,9 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 use quipu_consensus::Consensus;
+use quipu_consensus::encoding::Payload;
 use quipu_runtime::{Clock, Deadline};
 use quipu_types::{NodeId, ReplicaId, ShardId};
 
@@ -36,7 +37,8 @@ pub(crate) fn serve_transfers(consensus: &Arc<Consensus>) {
 /// Handles a leadership transfer request. Holds `Consensus` weakly to avoid a reference cycle,
 /// because `Consensus` owns the handler.
 async fn transfer(consensus: Weak<Consensus>, payload: Bytes) -> Result<Bytes, String> {
-    let (shard, to) = decode_transfer(&payload).ok_or("the payload is not a transfer")?;
+    let (shard, to) =
+        <(ShardId, ReplicaId)>::decode(payload).ok_or("the payload is not a transfer")?;
     let consensus = consensus.upgrade().ok_or("the node is shutting down")?;
     let group = consensus.group(shard);
     let group = group.ok_or_else(|| format!("shard {shard} has no replica here"))?;
@@ -58,7 +60,7 @@ async fn confirm(
     clock: Clock,
     payload: Bytes,
 ) -> Result<Bytes, String> {
-    let shard = decode_shard(&payload).ok_or("the payload is not a shard")?;
+    let shard = ShardId::decode(payload).ok_or("the payload is not a shard")?;
     let consensus = consensus.upgrade().ok_or("the node is shutting down")?;
     let group = consensus.group(shard);
     let group = group.ok_or_else(|| format!("shard {shard} has no replica here"))?;
@@ -87,54 +89,6 @@ pub(crate) async fn confirm_majority(
     let leader = consensus.leader_hint(shard).map(|hint| hint.node);
     let leader = leader.filter(|leader| *leader != without).ok_or_else(|| none("no leader"))?;
     let wait = deadline.earlier(Deadline::after(clock, CONFIRM_WAIT));
-    let confirmed = consensus.call(leader, CONFIRM_LEADER, encode_shard(shard), wait).await;
+    let confirmed = consensus.call(leader, CONFIRM_LEADER, shard.encode(), wait).await;
     confirmed.map(drop).map_err(|error| none(&error.to_string()))
-}
-
-/// Encodes a shard id, big-endian.
-pub(crate) fn encode_shard(shard: ShardId) -> Bytes {
-    Bytes::copy_from_slice(&shard.get().to_be_bytes())
-}
-
-fn decode_shard(bytes: &[u8]) -> Option<ShardId> {
-    Some(ShardId::new(u32::from_be_bytes(bytes.try_into().ok()?)))
-}
-
-/// Encodes a transfer request as shard id and replica id, big-endian.
-pub(crate) fn encode_transfer(shard: ShardId, to: ReplicaId) -> Bytes {
-    let mut bytes = BytesMut::with_capacity(12);
-    bytes.put_u32(shard.get());
-    bytes.put_u64(to.get());
-    bytes.freeze()
-}
-
-fn decode_transfer(bytes: &[u8]) -> Option<(ShardId, ReplicaId)> {
-    let (shard, to) = bytes.split_at_checked(4)?;
-    let shard = u32::from_be_bytes(shard.try_into().ok()?);
-    let to = u64::from_be_bytes(to.try_into().ok()?);
-    Some((ShardId::new(shard), ReplicaId::new(to)))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_transfer_round_trips_and_other_lengths_are_rejected() {
-        let transfer = (ShardId::new(7), ReplicaId::new(1 << 40));
-        let bytes = encode_transfer(transfer.0, transfer.1);
-        assert_eq!(decode_transfer(&bytes), Some(transfer));
-        for length in 0..12 {
-            assert_eq!(decode_transfer(&bytes[..length]), None);
-        }
-        assert_eq!(decode_transfer(&[0; 13]), None);
-    }
-
-    #[test]
-    fn a_shard_id_round_trips_and_other_lengths_are_rejected() {
-        let shard = ShardId::new(1 << 30);
-        assert_eq!(decode_shard(&encode_shard(shard)), Some(shard));
-        assert_eq!(decode_shard(&[0; 3]), None);
-        assert_eq!(decode_shard(&[0; 5]), None);
-    }
 }

@@ -1,6 +1,6 @@
 //! Calls between nodes, sent over the side channel of consensus.
 //!
-//! Every payload is a few big-endian numbers: see [`Payload`](crate::Payload).
+//! Requests and responses are encoded as a [`Payload`](crate::Payload), unless the call says otherwise.
 
 use std::time::Duration;
 
@@ -16,7 +16,8 @@ pub const TRANSFER_LEADER: u32 = 0x0102;
 /// Requests the state of partitions relative to the given reader positions.
 pub const STANDINGS: u32 = 0x0103;
 
-/// Requests stored batches from a replica, to repair another replica that lost them.
+/// Requests stored batches from a replica, to repair another replica that lost them. The response
+/// is the batches as they are.
 pub const COPY_RANGE: u32 = 0x0104;
 
 /// Requests a piece of a moving partition from the leader of its source shard.
@@ -58,7 +59,8 @@ pub const ERASURE_STATUS: u32 = 0x0160;
 /// Requests the last revision of a stream from its leader, or 0 if it is missing or deleted.
 pub const STREAM_HEAD: u32 = 0x0161;
 
-/// Requests that a shard's leader apply a command to participants of a transaction.
+/// Requests that a shard's leader apply a command to participants of a transaction. The response
+/// has one byte per participant.
 pub const PARTICIPATE: u32 = 0x0170;
 
 /// Requests the unfinished transactions that a shard coordinates, confirmed by a quorum.

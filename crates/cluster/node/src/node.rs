@@ -118,9 +118,9 @@ impl Node {
         kind: u32,
         answer: impl Fn(Arc<Self>, Bytes) -> A + Send + Sync + 'static,
     ) {
-        let check = |image: &Image, from: NodeId, mut payload: Bytes| {
-            let partition =
-                PartitionId::take(&mut payload).ok_or("the payload names no partition")?;
+        let check = |image: &Image, from: NodeId, payload: Bytes| {
+            let (partition, _) =
+                PartitionId::decode_front(payload).ok_or("the payload names no partition")?;
             let shards =
                 [image.shard_of(partition), image.move_of(partition).map(|moving| moving.to)];
             let mut records = shards.iter().flatten().filter_map(|shard| image.shards.get(shard));

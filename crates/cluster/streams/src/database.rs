@@ -3,14 +3,13 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
-use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use quipu_kv::{IndexLocation, IndexTable};
 use quipu_types::PartitionId;
 
 use crate::error::StreamsError;
-use crate::index::{Index, decode};
-use crate::row::COVERAGE;
+use crate::index::Index;
+use crate::row::{COVERAGE, covered_partition};
 
 /// It is opened at its first use. After a failure, every use fails until [`Self::restore`].
 pub(crate) struct Database {
@@ -80,7 +79,8 @@ impl Database {
         let stored: Vec<PartitionId> = self.with_table(|state, table| {
             state.indexes.lock().retain(|id, index| keep(*id) || Arc::strong_count(index) > 1);
             let rows = table.range(&[COVERAGE], vec![COVERAGE + 1], usize::MAX)?;
-            rows.into_iter().map(|(key, _)| decode(Bytes::from(key).slice(1..))).collect()
+            let malformed = || StreamsError::damaged_index("a row is malformed");
+            rows.iter().map(|(key, _)| covered_partition(key).ok_or_else(malformed)).collect()
         })?;
         stored.into_iter().filter(|id| !keep(*id)).try_for_each(|id| self.with(id, Index::clear))
     }

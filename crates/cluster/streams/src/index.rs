@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quipu_kv::{Change, IndexTable, WriteBatch};
-use quipu_node::Payload;
 use quipu_partition::PartitionHandle;
 use quipu_types::record::{BatchHeader, Codec, HEADER_BYTES, RecordsIter};
 use quipu_types::stream::{Entry, Head, StreamError};
@@ -12,7 +11,7 @@ use quipu_types::{Offset, PartitionId, Progress};
 use tokio::sync::watch;
 
 use crate::error::StreamsError;
-use crate::row::{self, Coverage, EventRow};
+use crate::row::{self, Coverage, EventRow, Row};
 
 #[cfg(test)]
 mod tests;
@@ -193,7 +192,7 @@ impl Index {
         Ok(())
     }
 
-    fn get<T: Payload>(&self, key: &[u8]) -> Result<Option<T>> {
+    fn get<T: Row>(&self, key: &[u8]) -> Result<Option<T>> {
         self.table.get(key)?.map(decode).transpose()
     }
 
@@ -233,8 +232,8 @@ impl Index {
     }
 }
 
-pub(crate) fn decode<T: Payload>(bytes: Bytes) -> Result<T> {
-    T::decode(bytes).ok_or_else(|| StreamsError::damaged_index("a row is malformed"))
+fn decode<T: Row>(bytes: Bytes) -> Result<T> {
+    T::decode(&bytes).ok_or_else(|| StreamsError::damaged_index("a row is malformed"))
 }
 
 /// The headers and the records of stored batches, from the one that contains `from`.

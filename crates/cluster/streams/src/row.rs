@@ -3,9 +3,8 @@
 use std::ops::Range;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use quipu_node::Payload;
 use quipu_types::stream::Head;
-use quipu_types::{Offset, PartitionId};
+use quipu_types::{Offset, PartitionId, PartitionIndex, TopicId};
 use sha2::{Digest, Sha256};
 
 /// The first byte of a key. Persisted; never reuse.
@@ -17,6 +16,15 @@ const REVISION: u8 = 2;
 const ID: u8 = 3;
 const HASH_BYTES: usize = 16;
 
+/// A value of the index.
+pub trait Row: Sized {
+    /// The stored bytes.
+    fn encode(&self) -> Bytes;
+
+    /// Returns `None` if the bytes are invalid or have another length.
+    fn decode(bytes: &[u8]) -> Option<Self>;
+}
+
 /// The records of a partition that have rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Coverage {
@@ -26,16 +34,20 @@ pub struct Coverage {
     pub(crate) checksum: u32,
 }
 
-impl Payload for Coverage {
-    fn put(&self, bytes: &mut BytesMut) {
-        (self.start, self.end).put(bytes);
+impl Row for Coverage {
+    fn encode(&self) -> Bytes {
+        let mut bytes = BytesMut::new();
+        bytes.put_u64(self.start.get());
+        bytes.put_u64(self.end.get());
         bytes.put_u32(self.checksum);
+        bytes.freeze()
     }
 
-    fn take(bytes: &mut Bytes) -> Option<Self> {
-        let (start, end) = Payload::take(bytes)?;
-        let checksum = bytes.try_get_u32().ok()?;
-        Some(Self { start, end, checksum }).filter(|it| it.start <= it.end)
+    fn decode(mut bytes: &[u8]) -> Option<Self> {
+        let start = Offset::new(bytes.try_get_u64().ok()?);
+        let end = Offset::new(bytes.try_get_u64().ok()?);
+        let checksum = u32::from_be_bytes(bytes.try_into().ok()?);
+        (start <= end).then_some(Self { start, end, checksum })
     }
 }
 
@@ -46,15 +58,23 @@ pub struct EventRow {
     pub(crate) head: Head,
 }
 
-impl Payload for EventRow {
-    fn put(&self, bytes: &mut BytesMut) {
-        (self.offset, self.head.revision).put(bytes);
+impl Row for EventRow {
+    fn encode(&self) -> Bytes {
+        let mut bytes = BytesMut::new();
+        bytes.put_u64(self.offset.get());
+        bytes.put_u64(self.head.revision);
         bytes.put_u8(self.head.is_deleted.into());
+        bytes.freeze()
     }
 
-    fn take(bytes: &mut Bytes) -> Option<Self> {
-        let (offset, revision) = Payload::take(bytes)?;
-        let is_deleted = bytes.try_get_u8().ok().filter(|flag| *flag <= 1)? == 1;
+    fn decode(mut bytes: &[u8]) -> Option<Self> {
+        let offset = Offset::new(bytes.try_get_u64().ok()?);
+        let revision = bytes.try_get_u64().ok()?;
+        let is_deleted = match bytes {
+            [0] => false,
+            [1] => true,
+            _ => return None,
+        };
         Some(Self { offset, head: Head { revision, is_deleted } })
     }
 }
@@ -72,6 +92,13 @@ fn key(kind: u8, partition: PartitionId, rest: &[&[u8]]) -> Vec<u8> {
 
 pub(crate) fn coverage_key(partition: PartitionId) -> Vec<u8> {
     key(COVERAGE, partition, &[])
+}
+
+/// The partition of a [`coverage_key`].
+pub(crate) fn covered_partition(key: &[u8]) -> Option<PartitionId> {
+    let (topic, index) = key.strip_prefix(&[COVERAGE])?.split_first_chunk()?;
+    let index = u32::from_be_bytes(index.try_into().ok()?);
+    Some(PartitionId::new(TopicId::from_bytes(*topic), PartitionIndex::new(index)))
 }
 
 /// The keys of all [`EventRow`]s of a partition.

@@ -96,6 +96,8 @@ targets! {
     "raft_exchange", t::raft_exchange::run, t::raft_exchange::seeds;
     // Messages between nodes.
     "raft_frames", t::raft_frames::run, t::raft_frames::seeds;
+    // The payloads of calls between nodes.
+    "peer_calls", t::peer_calls::run, t::peer_calls::seeds;
     // Client requests, decoded up to the point where the broker gets them.
     "grpc_requests", t::grpc_requests::run, t::grpc_requests::seeds;
     // One request of the Kafka protocol.

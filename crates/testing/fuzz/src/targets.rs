@@ -29,6 +29,7 @@ pub(crate) mod kv_key;
 pub(crate) mod metadata_commands;
 pub(crate) mod metadata_state;
 pub(crate) mod partition_checkpoint;
+pub(crate) mod peer_calls;
 pub(crate) mod queues;
 pub(crate) mod raft_exchange;
 pub(crate) mod raft_frames;

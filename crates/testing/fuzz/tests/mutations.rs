@@ -49,6 +49,7 @@ mutations! {
     raft_stored: 10_000,
     raft_exchange: 3_000,
     raft_frames: 6_000,
+    peer_calls: 6_000,
     grpc_requests: 6_000,
     kafka_request: 6_000,
     kafka_records: 6_000,

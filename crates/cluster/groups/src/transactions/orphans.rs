@@ -92,7 +92,11 @@ async fn unfinished(
     let leader = node.known_leader_of(coordinator)?;
     let kind = calls::UNFINISHED_TRANSACTIONS;
     let response = node.consensus.call(leader, kind, coordinator.encode(), deadline).await;
-    Some(Vec::<TransactionKey>::decode(response.ok()?)?.into_iter().collect())
+    let keys = Vec::<TransactionKey>::decode(response.ok()?)?;
+    if !keys.iter().all(|key| key.is_valid()) {
+        return None;
+    }
+    Some(keys.into_iter().collect())
 }
 
 /// Returns the unfinished transactions of a shard that this node leads.

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 use futures::future::join_all;
 use quipu_group_state::{Command as GroupCommand, GroupName};
 use quipu_node::error::{RETRY_SOON, RouteError};
@@ -16,6 +16,7 @@ use quipu_runtime::Deadline;
 use quipu_shard::{Command, Outcome};
 use quipu_types::transaction::{ParticipantCommand, TransactionResult};
 use quipu_types::{PartitionId, ShardId};
+use serde::{Deserialize, Serialize};
 
 use super::Connections;
 use crate::command::decode_outcome;
@@ -23,7 +24,7 @@ use crate::command::decode_outcome;
 /// How long one call may take before the shard's leader is looked up again.
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Participant {
     Partition(PartitionId),
     Group(GroupName),
@@ -52,32 +53,9 @@ impl Participant {
     }
 }
 
-/// The length of a group's name and that name, or 0 and a partition.
-impl Payload for Participant {
-    fn put(&self, bytes: &mut BytesMut) {
-        match self {
-            Self::Partition(id) => ([0], *id).put(bytes),
-            Self::Group(group) => {
-                let length = u8::try_from(group.as_str().len()).expect("a name has 1 to 255 bytes");
-                bytes.put_u8(length);
-                bytes.put_slice(group.as_str().as_bytes());
-            }
-        }
-    }
-
-    fn take(bytes: &mut Bytes) -> Option<Self> {
-        let [length] = <[u8; 1]>::take(bytes)?;
-        if length == 0 {
-            return PartitionId::take(bytes).map(Self::Partition);
-        }
-
-        let length = usize::from(length);
-        if bytes.len() < length {
-            return None;
-        }
-        let name = bytes.split_to(length);
-        GroupName::new(str::from_utf8(&name).ok()?).ok().map(Self::Group)
-    }
+/// Decodes a request. An invalid command must not be proposed: no replica could decode its bundle.
+fn decode_request(bytes: Bytes) -> Option<Request> {
+    Request::decode(bytes).filter(|((_, command), _)| command.is_valid())
 }
 
 /// Repeats the command until every participant has accepted it, or the deadline passes. Returns those
@@ -156,7 +134,7 @@ async fn serve(
     request: Bytes,
 ) -> Result<Bytes, String> {
     let ((shard, command), all) =
-        Request::decode(request).ok_or("payload is not a command of a transaction")?;
+        decode_request(request).ok_or("payload is not a command of a transaction")?;
     let shard = node.led_shard(shard).map_err(|error| error.to_string())?;
 
     let deadline = Deadline::after(&node.clock, CALL_TIMEOUT);
@@ -180,4 +158,39 @@ async fn serve(
     };
     let outcomes = join_all(all.into_iter().map(submit)).await;
     Ok(outcomes.into_iter().map(|outcome| u8::from(outcome.is_ok_and(is_accepted))).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use quipu_types::transaction::{Enlistment, TransactionKey};
+    use quipu_types::{ProducerEpoch, ProducerId};
+
+    use super::*;
+
+    const SHARD: ShardId = ShardId::new(1);
+    const KEY: TransactionKey = TransactionKey { producer: ProducerId::new(0), number: 1 };
+
+    fn is_accepted(command: ParticipantCommand, group: &str) -> bool {
+        let group_variant = 1_u32;
+        let request = ((SHARD, command), vec![(group_variant, group)]);
+        decode_request(request.encode()).is_some()
+    }
+
+    fn enlist(key: TransactionKey, epoch: i16) -> ParticipantCommand {
+        let epoch = ProducerEpoch::new(epoch);
+        ParticipantCommand::Enlist(Enlistment { key, epoch, coordinator: SHARD })
+    }
+
+    #[test]
+    fn a_request_that_no_replica_could_apply_is_rejected() {
+        let commit = |key| ParticipantCommand::End(key, TransactionResult::Commit);
+        assert!(is_accepted(enlist(KEY, 0), "billing"));
+        assert!(is_accepted(commit(KEY), "billing"));
+
+        let no_producer = TransactionKey { producer: ProducerId::new(-1), ..KEY };
+        assert!(!is_accepted(enlist(no_producer, 0), "billing"));
+        assert!(!is_accepted(commit(no_producer), "billing"));
+        assert!(!is_accepted(enlist(KEY, -1), "billing"), "the epoch is negative");
+        assert!(!is_accepted(commit(KEY), ".."), "no group has this name");
+    }
 }

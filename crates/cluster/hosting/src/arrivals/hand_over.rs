@@ -8,12 +8,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::try_join_all;
 use quipu_consensus::MembersChange;
-use quipu_node::{Node, Payload, calls, impl_payload};
+use quipu_node::{Node, Payload, calls};
 use quipu_runtime::{Deadline, run_blocking};
 use quipu_shard::{HostedPartition, Outcome, PartitionControl};
 use quipu_types::{
     Effect, LogIndex, MoveId, NodeId, Offset, OperationError, PartitionId, Progress, ShardId,
 };
+use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 
 use super::copy::{IncomingMove, MoveError};
@@ -27,7 +28,7 @@ const CATCH_UP_WAIT: Duration = Duration::from_secs(5);
 const POLL_PAUSE: Duration = Duration::from_millis(5);
 
 /// A request to a node to hand over a partition's files.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct HandOverRequest {
     partition: PartitionId,
     from: ShardId,
@@ -39,8 +40,6 @@ struct HandOverRequest {
     /// The offset at which the files end.
     until: Offset,
 }
-
-impl_payload!(HandOverRequest { partition, from, to, by, opened, until });
 
 impl IncomingMove<'_> {
     /// Makes every replica of the target shard start from its node's existing files of the

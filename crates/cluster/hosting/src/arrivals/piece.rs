@@ -5,10 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quipu_node::{Node, Payload, impl_payload};
+use quipu_node::{Node, Payload};
 use quipu_shard::HostedPartition;
 use quipu_types::record::ValidatedBatch;
 use quipu_types::{Offset, PartitionId, Progress, ShardId};
+use serde::{Deserialize, Serialize};
 
 use crate::damage::{Damages, split};
 
@@ -17,7 +18,6 @@ use crate::damage::{Damages, split};
 const PIECE_BYTES: usize = 256 << 10;
 /// How long a response may wait for the rate limit that it shares with other bulk transfers.
 const RATE_LIMIT_WAIT: Duration = Duration::from_secs(5);
-const ANSWER_BYTES: usize = 16;
 
 /// A range of a partition, as stored in the source shard.
 #[derive(Debug)]
@@ -29,6 +29,7 @@ pub(super) struct Piece {
 }
 
 /// A request for the batches of a partition from an offset on.
+#[derive(Serialize, Deserialize)]
 pub(super) struct PieceRequest {
     pub(super) partition: PartitionId,
     /// The source shard.
@@ -36,14 +37,10 @@ pub(super) struct PieceRequest {
     pub(super) from: Offset,
 }
 
-impl_payload!(PieceRequest { partition, shard, from });
-
-pub(super) fn decode_answer(mut bytes: Bytes) -> Result<Piece, String> {
-    if bytes.len() < ANSWER_BYTES {
-        return Err("the response is truncated".to_owned());
-    }
-    let progress = Progress::take(&mut bytes).ok_or("the response has invalid partition bounds")?;
-    Ok(Piece { progress, batches: split(bytes)? })
+pub(super) fn decode_answer(bytes: Bytes) -> Result<Piece, String> {
+    let (progress, batches) =
+        Progress::decode_front(bytes).ok_or("the response has invalid partition bounds")?;
+    Ok(Piece { progress, batches: split(batches)? })
 }
 
 /// Returns the stored batches of a partition that is moving away, starting at an offset, and the
@@ -64,7 +61,7 @@ pub(super) async fn answer_piece(
     let from = from.max(progress.log_start());
     let until = progress.high_watermark();
     let batches = damages.read_range(handle, (from, until), PIECE_BYTES).await?;
-    let answer = (progress, batches).encode();
+    let answer = progress.encode_with(&batches);
 
     // Share the node's rate limit with snapshots, to leave capacity for live traffic. Once the
     // partition is sealed, its remaining pieces bypass the limit, because the partition is
@@ -92,8 +89,8 @@ mod tests {
         let progress = Progress::new(Offset::new(4), Offset::new(9));
         let piece = decode_answer(progress.encode()).expect("decode");
         assert_eq!((piece.progress, piece.batches.len()), (progress, 0));
-        let reversed = [9_u64.to_be_bytes(), 4_u64.to_be_bytes()].concat();
-        for wrong in [&[][..], &[1; 15], &reversed, &[0; 20]] {
+        let reversed = (Offset::new(9), Offset::new(4)).encode();
+        for wrong in [&[][..], &[1], &reversed, &[0; 20]] {
             assert!(decode_answer(Bytes::copy_from_slice(wrong)).is_err(), "{wrong:?}");
         }
     }

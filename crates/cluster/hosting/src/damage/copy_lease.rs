@@ -12,8 +12,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use quipu_node::{Node, Payload, impl_payload};
+use quipu_node::{Node, Payload};
 use quipu_types::{Offset, PartitionId};
+use serde::{Deserialize, Serialize};
 
 use super::Damages;
 use super::repair::PIECE_BYTES;
@@ -75,7 +76,7 @@ impl CopyLeases {
 }
 
 /// A request for a piece of a copy.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct CopyRequest {
     pub(super) partition: PartitionId,
     /// The lease id, or 0 to open a new lease. With a new lease, the copy starts at the first
@@ -85,10 +86,8 @@ pub(super) struct CopyRequest {
     pub(super) until: Offset,
 }
 
-impl_payload!(CopyRequest { partition, lease, from, until });
-
-/// A piece of a copy.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// The header of a piece of a copy. Its batches follow it in the response.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Piece {
     pub(super) lease: u64,
     /// The offset at which the piece starts.
@@ -100,10 +99,7 @@ pub(super) struct Piece {
     /// has removed on that replica, the newer record with the same key is below this offset.
     pub(super) high_watermark: Offset,
     pub(super) count: u32,
-    pub(super) batches: Bytes,
 }
-
-impl_payload!(Piece { lease, from, bytes_left, high_watermark, count, batches });
 
 /// Returns the next piece of a copy for another replica.
 pub(super) async fn answer_log(
@@ -135,8 +131,7 @@ pub(super) async fn answer_log(
 
     let high_watermark = handle.progress().high_watermark();
     let count = u32::try_from(batches.len()).map_err(|error| error.to_string())?;
-    let batches = batches.concat().into();
-    Ok(Piece { lease, from, bytes_left, high_watermark, count, batches }.encode())
+    Ok(Piece { lease, from, bytes_left, high_watermark, count }.encode_with(&batches))
 }
 
 #[cfg(test)]
@@ -156,16 +151,11 @@ mod tests {
         let asked = CopyRequest { partition: partition(2), lease: 77, from, until };
         assert_eq!(CopyRequest::decode(asked.encode()), Some(asked));
         assert_eq!(CopyRequest::decode(asked.encode().slice(1..)), None);
-        let piece = Piece {
-            lease: 77,
-            from,
-            bytes_left: 12,
-            high_watermark: until,
-            count: 3,
-            batches: Bytes::from_static(b"batches"),
-        };
-        assert_eq!(Piece::decode(piece.encode()), Some(piece.clone()));
-        assert_eq!(Piece::decode(piece.encode().slice(..35)), None);
+        let piece = Piece { lease: 77, from, bytes_left: 12, high_watermark: until, count: 3 };
+        let batches = Bytes::from_static(b"batches");
+        let response = piece.encode_with(std::slice::from_ref(&batches));
+        assert_eq!(Piece::decode_front(response.slice(..5)), None);
+        assert_eq!(Piece::decode_front(response), Some((piece, batches)));
     }
 
     #[test]

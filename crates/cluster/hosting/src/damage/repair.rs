@@ -240,7 +240,8 @@ pub(super) async fn answer_copy(
         Payload::decode(payload).ok_or("payload is not a range of a partition")?;
     let handle =
         local.own_partition(partition).ok_or("this node has no replica of the partition")?;
-    Ok(damages.read_range(handle, range, PIECE_BYTES).await?.encode())
+    let batches = damages.read_range(handle, range, PIECE_BYTES).await?;
+    Ok(batches.concat().into())
 }
 
 #[cfg(test)]

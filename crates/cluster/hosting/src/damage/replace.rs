@@ -11,6 +11,7 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use quipu_node::{Node, Payload, calls};
 use quipu_partition::{PartitionHandle, Prefix, PrefixCopy, RepairError};
 use quipu_runtime::Deadline;
@@ -49,8 +50,8 @@ pub(super) async fn replace_with(
         let payload = asked.encode();
         let answer = local.consensus.call(node, calls::COPY_LOG, payload, deadline).await;
         let answer = answer.map_err(|error| refused(error.to_string()))?;
-        let piece =
-            Piece::decode(answer).ok_or_else(|| refused("its response is malformed".into()))?;
+        let (piece, batches) = Piece::decode_front(answer)
+            .ok_or_else(|| refused("its response is malformed".into()))?;
 
         if lease == 0 {
             has_room(local, piece.bytes_left)?;
@@ -64,7 +65,7 @@ pub(super) async fn replace_with(
 
         lease = piece.lease;
         reached = reached.max(piece.high_watermark);
-        let batches = checked(&asked, piece).map_err(refused)?;
+        let batches = checked(&asked, &piece, batches).map_err(refused)?;
         copy = blocking(move || {
             batches.iter().try_for_each(|batch| copy.put(batch))?;
             Ok(copy)
@@ -113,9 +114,13 @@ async fn begin(
 
 /// Returns the batches of a piece, after checking that there is at least one and that the count
 /// matches the header.
-fn checked(asked: &CopyRequest, piece: Piece) -> Result<Vec<ValidatedBatch>, String> {
+fn checked(
+    asked: &CopyRequest,
+    piece: &Piece,
+    batches: Bytes,
+) -> Result<Vec<ValidatedBatch>, String> {
     let count = piece.count;
-    let batches = split(piece.batches)?;
+    let batches = split(batches)?;
     if batches.is_empty() {
         return Err(format!("it has no records at or after offset {}", asked.from));
     }

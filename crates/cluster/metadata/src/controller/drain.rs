@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use quipu_consensus::encoding::Payload;
 use quipu_runtime::Deadline;
 use quipu_types::{NodeId, ReplicaId, ShardId};
 
@@ -69,7 +70,7 @@ impl Drain {
 
 async fn hand_over(controller: &Controller, due: &Handover) -> bool {
     for successor in &due.successors {
-        let payload = calls::encode_transfer(due.shard, *successor);
+        let payload = (due.shard, *successor).encode();
         let deadline = Deadline::after(&controller.clock, STEP_WAIT);
         let call = controller.consensus.call(due.source, calls::TRANSFER_LEADER, payload, deadline);
         match call.await {

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use quipu_consensus::encoding::Payload;
 use quipu_runtime::Deadline;
 use quipu_types::{NodeId, ReplicaId, ShardId};
 
@@ -50,11 +51,11 @@ impl PreferredLeaderTransfers {
         let due = self.due(image, liveness, leader_of, now).find(|due| !is_short(due.home));
         let Some(due) = due else { return };
 
-        let payload = calls::encode_transfer(due.shard, due.target);
+        let payload = (due.shard, due.target).encode();
         let deadline = Deadline::after(&controller.clock, STEP_WAIT);
         let call = async {
             if image.partitions_of(due.shard).any(|(_, topic)| topic.config.is_store) {
-                let shard = calls::encode_shard(due.shard);
+                let shard = due.shard.encode();
                 controller
                     .consensus
                     .call(due.home, calls::CONFIRM_INDEXED, shard, deadline)

@@ -55,10 +55,10 @@ impl Appender {
         let mut batch = builder.finish_plain();
         batch.set_producer(id, epoch, Sequence::new(sequence)).map_err(|it| it.to_string())?;
 
-        let payload = (partition.index, batch.bytes().clone()).encode();
+        let payload = partition.index.encode_with(std::slice::from_ref(batch.bytes()));
         let response = node.consensus.call(leader, calls::AUDIT_APPEND, payload, deadline).await;
         let response = response.map_err(|error| format!("node {leader}: {error}"))?;
-        let (code, message) = <(u32, Bytes)>::decode(response).ok_or("the response is invalid")?;
+        let (code, message) = <(u32, String)>::decode(response).ok_or("the response is invalid")?;
 
         let is = |expected: ErrorCode| code == u32::from(expected.number());
         if code == STORED || is(ErrorCode::DuplicateSequence) {
@@ -73,7 +73,7 @@ impl Appender {
         if codes.into_iter().any(is) {
             self.producer = None;
         }
-        Err(format!("node {leader}: {:.300}", String::from_utf8_lossy(&message)))
+        Err(format!("node {leader}: {message:.300}"))
     }
 }
 
@@ -84,7 +84,7 @@ pub async fn append_here<E: OperationError, F: Future<Output = Result<(), E>>>(
     produce: impl FnOnce(PartitionId, ValidatedBatch, Deadline) -> F,
 ) -> Result<Bytes, String> {
     let (partition, batch) =
-        <(PartitionIndex, Bytes)>::decode(payload).ok_or("the payload names no partition")?;
+        PartitionIndex::decode_front(payload).ok_or("the payload names no partition")?;
     let batch = ValidatedBatch::parse(batch).map_err(|error| error.to_string())?;
     let topic = node.image().audit_topic().ok_or("the topic is not known here yet")?.id;
 
@@ -92,8 +92,8 @@ pub async fn append_here<E: OperationError, F: Future<Output = Result<(), E>>>(
     let stored = produce(PartitionId::new(topic, partition), batch, deadline).await;
 
     Ok(match stored {
-        Ok(_) => (STORED, Bytes::new()).encode(),
-        Err(error) => (u32::from(error.code().number()), Bytes::from(error.to_string())).encode(),
+        Ok(_) => (STORED, "").encode(),
+        Err(error) => (u32::from(error.code().number()), error.to_string()).encode(),
     })
 }
 

@@ -1,8 +1,6 @@
 //! Decodes the values of the index of streams.
 
-use bytes::Bytes;
-use quipu_node::Payload;
-use quipu_streams::row::{Coverage, EventRow};
+use quipu_streams::row::{Coverage, EventRow, Row};
 
 use crate::{Seed, Verdict};
 
@@ -10,10 +8,8 @@ pub(crate) fn run(input: &[u8]) -> Verdict {
     Verdict::when(decodes::<Coverage>(input) || decodes::<EventRow>(input))
 }
 
-fn decodes<T: Payload>(input: &[u8]) -> bool {
-    T::decode(Bytes::copy_from_slice(input))
-        .inspect(|row| assert_eq!(row.encode(), input))
-        .is_some()
+fn decodes<T: Row>(input: &[u8]) -> bool {
+    T::decode(input).inspect(|row| assert_eq!(row.encode(), input)).is_some()
 }
 
 pub(crate) fn seeds() -> Vec<Seed> {
