@@ -9,6 +9,7 @@ use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
@@ -333,7 +334,7 @@ impl<R: Replication> Bundler<R> {
 
     /// Responds to every caller whose outcome is final. Returns the appends that still wait for
     /// more replicas.
-    fn distribute(&self, waiters: Vec<Waiter>, reply: &[u8]) -> Vec<Held> {
+    fn distribute(&self, waiters: Vec<Waiter>, reply: &Bytes) -> Vec<Held> {
         let outcomes = reply::decode(reply).unwrap_or_default();
         if outcomes.len() != waiters.len() {
             // Only a bug leads here. The entry is committed, so the outcome is unknown.

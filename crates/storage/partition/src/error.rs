@@ -4,9 +4,12 @@ use std::time::Duration;
 
 use quipu_segment::{Corruption, FileFailure, WriteError};
 use quipu_types::{Offset, OperationError, ProducerEpoch, Sequence};
+use serde::{Deserialize, Serialize};
 
 /// Why a batch was not appended. The result is the same on every replica.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error, OperationError)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, thiserror::Error, OperationError, Serialize, Deserialize,
+)]
 pub enum AppendRefused {
     /// Batches before this one are missing.
     #[error("sequence {found} is out of order, expected {expected}")]

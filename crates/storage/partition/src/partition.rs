@@ -10,6 +10,7 @@ use quipu_segment::{Config, Flush, LogEnd, OpenError, SegmentLog};
 use quipu_types::record::ValidatedBatch;
 use quipu_types::transaction::ParticipantCommand;
 use quipu_types::{LeaderEpoch, Offset, PartitionId, Progress, TimestampMs};
+use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use crate::checkpoint::PartitionCheckpoint;
@@ -33,7 +34,7 @@ pub struct PartitionEnv {
 }
 
 /// The result of a successful append.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Appended {
     /// The offset of the batch's first record. For a retry, the offset that was assigned
     /// originally.

@@ -8,9 +8,6 @@ use quipu_types::{LeaderEpoch, MoveId, Offset, TimestampMs};
 use crate::input::{also_resealed, shared};
 use crate::{Seed, Verdict, reseal, samples};
 
-/// Encoded size of every outcome, in bytes.
-const OUTCOME_BYTES: usize = 40;
-
 pub(crate) fn run(input: &[u8]) -> Verdict {
     also_resealed(input, reseal::bundle, |bytes| bundle(bytes).or(answer(bytes)))
 }
@@ -36,8 +33,8 @@ fn bundle(bytes: &[u8]) -> Verdict {
 }
 
 fn answer(bytes: &[u8]) -> Verdict {
-    let Ok(outcomes) = reply::decode(bytes) else { return Verdict::Refused };
-    assert!(outcomes.len() * OUTCOME_BYTES <= bytes.len());
+    let Ok(outcomes) = reply::decode(&shared(bytes)) else { return Verdict::Refused };
+    assert!(outcomes.len() <= bytes.len().min(u16::MAX.into()));
     let written = reply::encode(&outcomes);
     assert_eq!(reply::decode(&written), Ok(outcomes));
     Verdict::Accepted
