@@ -4,16 +4,27 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 
+/// Why a node cannot continue, with the message for its operator.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum StopReason {
+    /// A component has failed.
+    #[error("{0}")]
+    Failed(String),
+    /// The node was removed from its cluster.
+    #[error("{0}")]
+    Removed(String),
+}
+
 /// A handle for stopping the node. The process exits with the first reason that is reported.
 #[derive(Clone, Debug)]
 pub struct Fatal {
-    reason: Arc<watch::Sender<Option<String>>>,
+    reason: Arc<watch::Sender<Option<StopReason>>>,
 }
 
 /// Waits for the reason that is reported through a `Fatal`.
 #[derive(Clone, Debug)]
 pub struct FatalReceiver {
-    reason: watch::Receiver<Option<String>>,
+    reason: watch::Receiver<Option<StopReason>>,
 }
 
 impl Fatal {
@@ -24,10 +35,14 @@ impl Fatal {
         (Self { reason: Arc::new(sender) }, FatalReceiver { reason: receiver })
     }
 
+    /// Calls [`Self::stop`] for a component that has failed.
+    pub fn stop_node(&self, reason: impl Into<String>) {
+        self.stop(StopReason::Failed(reason.into()));
+    }
+
     /// Reports that the node cannot continue. Returns immediately, and may be called from any
     /// thread.
-    pub fn stop_node(&self, reason: impl Into<String>) {
-        let reason = reason.into();
+    pub fn stop(&self, reason: StopReason) {
         let is_first = self.reason.send_if_modified(|first| {
             let is_first = first.is_none();
             if is_first {
@@ -38,13 +53,13 @@ impl Fatal {
 
         // Log last, so that the node stops even if logging blocks or fails.
         if is_first {
-            tracing::error!(reason, "node cannot continue");
+            tracing::error!(reason = reason.to_string(), "node cannot continue");
         }
     }
 
     /// The reason, if one has been reported.
     #[must_use]
-    pub fn reason(&self) -> Option<String> {
+    pub fn reason(&self) -> Option<StopReason> {
         self.reason.borrow().clone()
     }
 }
@@ -52,7 +67,7 @@ impl Fatal {
 impl FatalReceiver {
     /// Waits for the first reason. Cancel-safe. Never resolves if every [`Fatal`] is dropped
     /// without one.
-    pub async fn wait(&mut self) -> String {
+    pub async fn wait(&mut self) -> StopReason {
         let reason = self.reason.wait_for(Option::is_some).await.ok().and_then(|is| is.clone());
         match reason {
             Some(reason) => reason,

@@ -22,7 +22,7 @@ pub mod task_group;
 pub use blocking::{BackgroundJob, JobLost, run_blocking, run_in_place, spawn_background};
 pub use clock::Clock;
 pub use deadline::{Deadline, DeadlinePassed};
-pub use fatal::{Fatal, FatalReceiver};
+pub use fatal::{Fatal, FatalReceiver, StopReason};
 pub use log_limiter::LogLimiter;
 pub use ports::free_ports;
 pub use rng::Rng;

@@ -155,7 +155,10 @@ mod tests {
         let (fatal, mut receiver) = Fatal::new();
         let group = TaskGroup::root("node", fatal).child("shard-1");
         group.spawn("apply", OnExit::StopNode, async { panic!("disk is {}", "gone") });
-        assert_eq!(receiver.wait().await, "task node/shard-1/apply panicked: disk is gone");
+        assert_eq!(
+            receiver.wait().await.to_string(),
+            "task node/shard-1/apply panicked: disk is gone"
+        );
     }
 
     #[tokio::test]
@@ -163,7 +166,7 @@ mod tests {
         let (fatal, mut receiver) = Fatal::new();
         let group = TaskGroup::root("node", fatal);
         group.spawn("loop", OnExit::StopNode, async {});
-        assert_eq!(receiver.wait().await, "task node/loop ended unexpectedly");
+        assert_eq!(receiver.wait().await.to_string(), "task node/loop ended unexpectedly");
     }
 
     #[tokio::test]

@@ -2,6 +2,7 @@
 //! its address may change.
 
 use quipu_types::NodeId;
+use serde::{Deserialize, Serialize};
 
 use crate::certificate::{Certificate, listed};
 
@@ -12,7 +13,7 @@ const NODE: &str = "{node}";
 pub struct PeerNames(String);
 
 /// A certificate does not belong to a node of this cluster.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[error(
     "the certificate is for {}, but a node of this cluster has {wanted:?} (cluster.name, tls.peer-names)",
     listed(found)

@@ -1,5 +1,6 @@
 //! Maintains the outgoing connection to one peer.
 
+use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -7,29 +8,41 @@ use futures::future::BoxFuture;
 use quipu_peer_proto::message::Body;
 use quipu_runtime::Rng;
 use quipu_types::StartId;
-use quipu_types::marker::rejection::{
-    DUPLICATE_NODE, DUPLICATE_NODE_BEFORE_0_2, NOT_JOINED, WRONG_ADDRESS,
-};
 
 use crate::exchange::{self, Exchange, Frames, Refused};
 use crate::frame::frame_bytes;
-use crate::identity::{Hello, Rejection, check_welcome};
+use crate::identity::{Hello, check_welcome};
 use crate::link::{Link, message};
 use crate::peers::{Peer, Peers};
+use crate::rejection::Rejection;
 use crate::wire;
 
 /// Why a connection could not be established, or why it ended.
 enum End {
     /// The connection was established and later broke.
     Broke,
-    /// The peer could not be reached.
+    /// The peer could not be reached. The message names the addresses that were tried.
     Absent(String),
     /// The connection was accepted, but no response arrived.
     Silent(String),
     /// The peer rejected this node.
-    RejectedBy(String),
+    RejectedBy(Rejection),
     /// This node rejected the peer.
-    Rejected(String),
+    Rejected(Rejection),
+}
+
+impl End {
+    fn absent(address: &str, why: impl Display) -> Self {
+        Self::Absent(format!("{address}: {why}"))
+    }
+
+    fn rejected_by(address: &str, rejection: Rejection) -> Self {
+        // A process without a node id is not the peer, so it cannot judge this node.
+        if rejection == Rejection::NotJoined {
+            return Self::absent(address, rejection);
+        }
+        Self::RejectedBy(rejection)
+    }
 }
 
 /// A warning is logged when a peer has been unreachable for this long.
@@ -95,6 +108,7 @@ fn report(peer: &Peer, end: End) {
         }
         End::RejectedBy(why) => {
             if peer.set_rejected_by(Some(why.clone())) {
+                let why = why.to_string();
                 tracing::warn!(node = %peer.node(), why, "the peer rejects this node");
             }
             peer.answered();
@@ -188,11 +202,10 @@ async fn open(peers: &Arc<Peers>, peer: &Arc<Peer>) -> Result<Opened, End> {
                 peer.reached(address.clone());
                 return Ok(opened);
             }
-            Ok(Err(End::Absent(why))) if why.contains(address) => absent.push(why),
-            Ok(Err(End::Absent(why))) => absent.push(format!("{address}: {why}")),
+            Ok(Err(End::Absent(why))) => absent.push(why),
             // A different node responds at this address.
             Ok(Err(End::RejectedBy(why) | End::Rejected(why)))
-                if addresses.len() > 1 && why.contains(WRONG_ADDRESS) =>
+                if addresses.len() > 1 && why.is_wrong_address() =>
             {
                 absent.push(format!("{address}: {why}"));
             }
@@ -230,49 +243,52 @@ async fn open_at(peers: &Arc<Peers>, peer: &Arc<Peer>, address: String) -> Resul
 
     let begun = exchange::begin(peer.node(), &address, carrier, outgoing, peers.config()).await;
     let Exchange { mut frames, mut sending } = begun.map_err(|refused| match refused {
-        Refused::ByPeer(why) => End::RejectedBy(why),
+        Refused::ByPeer(why) => End::rejected_by(&address, why),
         Refused::Absent(why) => End::Absent(why),
     })?;
 
     let start = tokio::select! {
         biased;
-        welcomed = welcomed(peers, peer, &mut frames) => welcomed?,
-        () = &mut sending => return Err(End::Absent("the connection broke".to_owned())),
+        welcomed = welcomed(peers, peer, &address, &mut frames) => welcomed?,
+        () = &mut sending => return Err(End::absent(&address, "the connection broke")),
     };
     Ok(Opened { link: Arc::new(link), start, frames, sending })
 }
 
 /// Reads the peer's welcome message, which is its response to this node's hello, and returns the
 /// peer's start id.
-async fn welcomed(peers: &Peers, peer: &Peer, frames: &mut Frames) -> Result<StartId, End> {
+async fn welcomed(
+    peers: &Peers,
+    peer: &Peer,
+    address: &str,
+    frames: &mut Frames,
+) -> Result<StartId, End> {
     // If the peer rejects this node's certificate, the first read fails with the reason.
     let first =
-        frames.try_next(peers.config()).await.map_err(|error| End::Absent(error.to_string()))?;
+        frames.try_next(peers.config()).await.map_err(|error| End::absent(address, error))?;
     let first = first.and_then(|frame| frame.messages.into_iter().next());
     let welcome = match first.and_then(|message| message.body) {
         Some(Body::Welcome(welcome)) => welcome,
-        Some(Body::Refused(why)) if why.contains(NOT_JOINED) => return Err(End::Absent(why)),
-        Some(Body::Refused(why)) => return Err(End::RejectedBy(why)),
-        _ => return Err(End::Absent("the connection handshake did not complete".to_owned())),
+        Some(Body::Refused(why)) => return Err(End::rejected_by(address, why.into())),
+        _ => return Err(End::absent(address, "the connection handshake did not complete")),
     };
 
     peer.set_rejected_by(None);
     let identity = wire::from_identity(&welcome);
-    let identity = identity
-        .ok_or_else(|| End::Absent("the peer's welcome message is incomplete".to_owned()))?;
+    let identity =
+        identity.ok_or_else(|| End::absent(address, "the peer's welcome message is incomplete"))?;
     let start = identity.starts.current();
     let hello = Hello { sender: identity, receiver: peers.node() };
 
     let checked =
         check_welcome(peer.node(), &hello.sender).and_then(|()| peers.check_hello(&hello));
-    checked.map_err(|rejection| match rejection {
+    checked.map_err(|rejection| {
         // Another process with the peer's node id is connected, or has only just disconnected.
         // Treat the duplicate as an unreachable address.
-        Rejection::Duplicate(why) => End::Absent(why),
-        Rejection::WrongNode(_)
-        | Rejection::WrongCluster(_)
-        | Rejection::NotAllowed(_)
-        | Rejection::SameProcess => End::Rejected(rejection.to_string()),
+        if let Rejection::Duplicate(duplicate) = rejection {
+            return End::Absent(duplicate.to_string());
+        }
+        End::Rejected(rejection)
     })?;
 
     peer.record_identity(&hello.sender, peers.clock().monotonic());
@@ -287,8 +303,8 @@ pub enum ProbeResult {
     NoRival,
     /// Connections are accepted but get no response, as happens with a suspended process.
     Silent,
-    /// Another process claims to be this node. The string is the rejection message that it sent.
-    Rival(String),
+    /// Another process claims to be this node, and has sent this rejection.
+    Rival(Rejection),
 }
 
 /// Probes one of this node's own addresses to find out which process responds there.
@@ -320,14 +336,9 @@ pub(crate) async fn probe_own_address(peers: &Arc<Peers>, address: String) -> Pr
         return ProbeResult::Silent;
     };
 
-    match answer.and_then(|frame| frame.messages.into_iter().next()?.body) {
-        Some(Body::Refused(why)) if is_rival(&why) => ProbeResult::Rival(why),
-        _ => ProbeResult::NoRival,
-    }
-}
+    let body = answer.and_then(|frame| frame.messages.into_iter().next()?.body);
+    let Some(Body::Refused(why)) = body else { return ProbeResult::NoRival };
 
-/// Whether a rejection came from another process with this node's id. Releases before 0.2 use a
-/// different message.
-fn is_rival(refusal: &str) -> bool {
-    refusal.starts_with(DUPLICATE_NODE) || refusal.contains(DUPLICATE_NODE_BEFORE_0_2)
+    let rejection = Rejection::from(why);
+    if rejection.is_duplicate() { ProbeResult::Rival(rejection) } else { ProbeResult::NoRival }
 }

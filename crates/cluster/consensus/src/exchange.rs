@@ -10,10 +10,11 @@ use futures::{FutureExt, Stream};
 use quipu_peer_proto as proto;
 use quipu_types::NodeId;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
-use tonic::{Code, Streaming};
+use tonic::Streaming;
 
 use crate::config::Config;
 use crate::peer_channel::PeerChannel;
+use crate::rejection::{self, Rejection};
 use crate::{secure, transport};
 
 pub(crate) mod codec;
@@ -72,10 +73,10 @@ pub(crate) struct Exchange {
 
 /// Why an exchange could not be started.
 pub(crate) enum Refused {
-    /// The address is unreachable or returned no valid response.
+    /// The address is unreachable or returned no valid response. The message names it.
     Absent(String),
     /// The peer rejected this node.
-    ByPeer(String),
+    ByPeer(Rejection),
 }
 
 /// Starts an exchange with the node at an address. The first frame must be a hello.
@@ -88,10 +89,9 @@ pub(crate) async fn begin(
 ) -> Result<Exchange, Refused> {
     if let PeerChannel::Function(_) = carrier {
         let answered = transport::client(carrier).exchange(outgoing).await;
-        let frames = answered.map_err(|status| {
-            let why = status.message().to_owned();
-            let is_refused = status.code() == Code::FailedPrecondition;
-            if is_refused { Refused::ByPeer(why) } else { Refused::Absent(why) }
+        let frames = answered.map_err(|status| match rejection::in_status(&status) {
+            Some(rejection) => Refused::ByPeer(rejection.into()),
+            None => Refused::Absent(format!("{address}: {}", status.message())),
         })?;
         let frames = Frames::Call(frames.into_inner());
         return Ok(Exchange { frames, sending: std::future::pending().boxed() });

@@ -9,6 +9,7 @@ use quipu_peer_proto::message::Body;
 use quipu_types::EntryId;
 
 use crate::exchange::codec;
+use crate::rejection::{self, Rejection};
 use crate::type_config::log_id;
 use crate::{entry, membership, vote, wire};
 
@@ -81,7 +82,11 @@ pub fn message(message: &proto::Message) -> Option<proto::Message> {
                 ..transfer
             })
         }
-        plain @ (Body::Transferred(_) | Body::Beat(_) | Body::Refused(_)) => plain,
+        Body::Refused(why) => {
+            let status = Rejection::from(why).into();
+            Body::Refused(rejection::in_status(&status)?)
+        }
+        plain @ (Body::Transferred(_) | Body::Beat(_)) => plain,
     };
     Some(proto::Message { body: Some(body) })
 }

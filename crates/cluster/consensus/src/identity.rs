@@ -1,12 +1,11 @@
 //! Node identity, and the rules for accepting peers.
 
 use bytes::Bytes;
-use quipu_types::marker::rejection::{
-    DUPLICATE_NODE, NOT_ALLOWED, NOT_JOINED, SAME_PROCESS, WRONG_ADDRESS, WRONG_CLUSTER, WRONG_NODE,
-};
 use quipu_types::{
     ClusterId, DirectoryId, Incarnation, NodeId, ReplicaId, ShardId, StartHistory, StartId,
 };
+
+use crate::rejection::{DuplicateNode, Process, Rejection};
 
 /// A node's identity. The cluster id is nil until the node belongs to a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -48,26 +47,6 @@ pub struct Hello {
     pub receiver: NodeId,
 }
 
-/// Why a peer was rejected.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Rejection {
-    /// The sender addressed a different node, or its claimed identity is wrong.
-    #[error("{WRONG_NODE}: {0}")]
-    WrongNode(String),
-    /// The sender belongs to another cluster.
-    #[error("{WRONG_CLUSTER}: {0}")]
-    WrongCluster(String),
-    /// According to this node's current metadata, the sender is not allowed to make this request.
-    #[error("{NOT_ALLOWED}: {0}")]
-    NotAllowed(String),
-    /// Another process with the sender's node id and data directory is running and responsive.
-    #[error("{DUPLICATE_NODE}: {0}")]
-    Duplicate(String),
-    /// The sender connected to itself.
-    #[error("{SAME_PROCESS}: the process has connected to itself")]
-    SameProcess,
-}
-
 /// A request from a peer whose hello was accepted.
 #[derive(Clone, Copy, Debug)]
 pub enum PeerRequest<'a> {
@@ -102,7 +81,7 @@ pub trait HelloPolicy: Send + Sync + 'static {
     /// Checks that a peer is allowed to make a request.
     ///
     /// # Errors
-    /// [`Rejection::NotAllowed`] if the request is not allowed. Callers retry, because the request
+    /// A [`Rejection`] if the request is not allowed. Callers retry, because the request
     /// may be valid and this node's metadata stale.
     fn check_request(
         &self,
@@ -149,10 +128,11 @@ impl HelloPolicy for MembersOnly {
         if own.cluster == hello.sender.cluster && !is_nil(own.cluster) {
             return Ok(());
         }
-        Err(Rejection::WrongCluster(format!(
-            "node {} has cluster {}, this node has {}",
-            hello.sender.node, hello.sender.cluster, own.cluster
-        )))
+        Err(Rejection::NoCluster {
+            sender: hello.sender.node,
+            theirs: hello.sender.cluster,
+            ours: own.cluster,
+        })
     }
 }
 
@@ -186,13 +166,10 @@ pub(crate) fn check_hello(
 ) -> Result<(), Rejection> {
     if own.node == NodeId::UNASSIGNED {
         policy.check(own, hello)?;
-        return Err(Rejection::WrongNode(format!("the process there {NOT_JOINED}: see its log")));
+        return Err(Rejection::NotJoined);
     }
     if hello.receiver != own.node {
-        return Err(Rejection::WrongNode(format!(
-            "this is node {}, not node {}: {WRONG_ADDRESS}",
-            own.node, hello.receiver
-        )));
+        return Err(Rejection::WrongReceiver { expected: hello.receiver, found: own.node });
     }
     if hello.sender.node == own.node {
         return Err(same_node(own, &hello.sender));
@@ -201,10 +178,12 @@ pub(crate) fn check_hello(
     let ours = own.cluster;
     let theirs = hello.sender.cluster;
     if ours != theirs && !is_nil(ours) && !is_nil(theirs) {
-        return Err(Rejection::WrongCluster(format!(
-            "node {} belongs to cluster {theirs}, node {} to {ours}",
-            hello.sender.node, own.node
-        )));
+        return Err(Rejection::WrongCluster {
+            sender: hello.sender.node,
+            theirs,
+            receiver: own.node,
+            ours,
+        });
     }
 
     policy.check(own, hello)
@@ -222,20 +201,15 @@ fn same_node(own: &PeerIdentity, sender: &PeerIdentity) -> Rejection {
 
 /// Rejects the second of two processes that claim to be the same node.
 pub(crate) fn duplicate(running: &PeerIdentity, second: &PeerIdentity) -> Rejection {
-    let at = |identity: &PeerIdentity| match identity.address.as_str() {
-        "" => "an unknown address".to_owned(),
-        address => address.to_owned(),
+    let process = |identity: &PeerIdentity| Process {
+        address: identity.address.clone(),
+        incarnation: identity.incarnation,
     };
-    Rejection::Duplicate(format!(
-        "node {} is already running at {} (start {}); a second process that claims to be this \
-         node, at {} (start {}), must not take part: stop it, and never start a copy of a data \
-         directory",
-        running.node,
-        at(running),
-        running.incarnation,
-        at(second),
-        second.incarnation,
-    ))
+    Rejection::Duplicate(DuplicateNode {
+        node: running.node,
+        running: process(running),
+        second: process(second),
+    })
 }
 
 /// Checks that the response to a hello came from the intended node. The rest of the response is
@@ -244,10 +218,7 @@ pub(crate) fn check_welcome(expected: NodeId, welcome: &PeerIdentity) -> Result<
     if welcome.node == expected {
         return Ok(());
     }
-    Err(Rejection::WrongNode(format!(
-        "node {} responded where node {expected} was expected: {WRONG_ADDRESS}",
-        welcome.node
-    )))
+    Err(Rejection::WrongResponder { expected, found: welcome.node })
 }
 
 #[cfg(test)]
@@ -290,11 +261,11 @@ mod tests {
         let own = identity(1, 1);
         assert_eq!(check_hello(&own, &hello(1, 2, 1), &MembersOnly), Ok(()));
         let wrong_node = check_hello(&own, &hello(1, 2, 3), &AcceptAll);
-        assert!(matches!(wrong_node, Err(Rejection::WrongNode(_))));
+        assert!(matches!(wrong_node, Err(Rejection::WrongReceiver { .. })));
         let twin = check_hello(&own, &hello(1, 1, 1), &AcceptAll);
         assert!(matches!(twin, Err(Rejection::Duplicate(_))));
         let foreign = check_hello(&own, &hello(2, 2, 1), &AcceptAll);
-        assert!(matches!(foreign, Err(Rejection::WrongCluster(_))));
+        assert!(matches!(foreign, Err(Rejection::WrongCluster { .. })));
     }
 
     #[test]
@@ -313,7 +284,7 @@ mod tests {
         let own = identity(1, 1);
         assert_eq!(check_hello(&own, &hello(0, 2, 1), &AcceptAll), Ok(()));
         let refused = check_hello(&own, &hello(0, 2, 1), &MembersOnly);
-        assert!(matches!(refused, Err(Rejection::WrongCluster(_))));
+        assert!(matches!(refused, Err(Rejection::NoCluster { .. })));
         assert!(check_hello(&identity(0, 1), &hello(0, 2, 1), &MembersOnly).is_err());
         assert_eq!(check_hello(&identity(0, 1), &hello(0, 2, 1), &AcceptAll), Ok(()));
     }

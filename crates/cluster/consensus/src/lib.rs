@@ -47,6 +47,7 @@ mod offline;
 mod peer_channel;
 mod peer_service;
 mod peers;
+mod rejection;
 mod secure;
 mod snapshot;
 mod state_machine;
@@ -68,9 +69,7 @@ pub use error::{
     ProposeError, ReadIndexError, StoppedAt, TransferError,
 };
 pub use group::{COMMAND_BYTES_MAX, Proposed, RaftGroup};
-pub use identity::{
-    AddressBook, Hello, HelloPolicy, MembersOnly, PeerIdentity, PeerRequest, Rejection,
-};
+pub use identity::{AddressBook, Hello, HelloPolicy, MembersOnly, PeerIdentity, PeerRequest};
 pub use listen::{serve_peers, serve_peers_on};
 pub use metrics::describe as describe_metrics;
 pub use offline::{OfflineError, OfflineLog, membership_since};
@@ -78,6 +77,7 @@ pub use peer_channel::{Connector, PeerChannel, ResponseFuture};
 pub use peer_service::PeerService;
 pub use peers::PeerStatus;
 pub use quipu_types::health::Full;
+pub use rejection::{DuplicateNode, IdentityConflict, Rejection};
 pub use state_machine::{
     AppliedState, CheckpointCleanup, CheckpointJob, CommandCheck, InvalidCommand, Payload, Reply,
     SnapshotCursor, SnapshotReceiver, SnapshotSource, StateMachine, StateMachineError,

@@ -12,13 +12,12 @@ use quipu_tls::{EXCHANGE, FIRST_BYTE, Session, Stream, close_after_reply};
 use tokio::io::AsyncRead;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::Code;
 
 use crate::consensus::Consensus;
 use crate::exchange::{Frames, GREETING, Reader, codec, send};
 use crate::link::message;
 use crate::peer_service::{self, HELLO_WAIT};
-use crate::{secure, transport};
+use crate::{rejection, secure, transport};
 
 /// Maximum number of accepted call connections that the gRPC server has not picked up yet.
 const ACCEPTED_MAX: usize = 16;
@@ -132,13 +131,17 @@ async fn exchange(
                 () = send(answers, target) => {}
             }
         }
-        Err(status) if status.code() == Code::FailedPrecondition => {
-            let refused = message(Body::Refused(status.message().to_owned()));
+        Err(status) => {
+            let Some(rejection) = rejection::in_status(&status) else {
+                tracing::debug!(%status, "an exchange could not be started");
+                return;
+            };
+
+            let refused = message(Body::Refused(rejection));
             let frame = proto::Frame { messages: vec![refused] };
             let answer = futures::stream::iter([frame]);
             // The rejected peer may already have disconnected.
             let _ = codec::write(answer, target).await;
         }
-        Err(status) => tracing::debug!(%status, "an exchange could not be started"),
     }
 }

@@ -72,7 +72,7 @@ impl Service {
         let checked = policy.check_request(sender, wanted);
         checked.map_err(|rejection| {
             tracing::debug!(node = %sender.node, %rejection, "refused a peer's request");
-            Status::failed_precondition(rejection.to_string())
+            rejection.into()
         })
     }
 }
@@ -92,9 +92,8 @@ fn admit(
     let peers = consensus.peer_table();
 
     // Check the certificate first, so that a false hello leaves no trace in the state of a real peer.
-    let verdict = secure::check_sender(&peers.config().encryption, session, hello.sender.node)
-        .and_then(|()| peers.check_hello(&hello));
-    verdict.map_err(|rejection| Status::failed_precondition(rejection.to_string()))?;
+    secure::check_sender(&peers.config().encryption, session, hello.sender.node)?;
+    peers.check_hello(&hello)?;
     quipu_connections::mark_valid();
     Ok(hello)
 }
@@ -201,8 +200,7 @@ impl PeerRpc for Service {
         let from = if request.kind == CALL_BY_ADDRESS {
             // The holder of one node's certificate must not obtain other ids.
             let encryption = &self.consensus.peer_table().config().encryption;
-            secure::check_sender(encryption, session_of(&call), NodeId::UNASSIGNED)
-                .map_err(|rejection| Status::failed_precondition(rejection.to_string()))?;
+            secure::check_sender(encryption, session_of(&call), NodeId::UNASSIGNED)?;
             quipu_connections::mark_valid();
             NodeId::UNASSIGNED
         } else {

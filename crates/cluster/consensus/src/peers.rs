@@ -27,10 +27,11 @@ use crate::config::Config;
 use crate::dial;
 use crate::disk_space::{DiskSpace, DiskState};
 use crate::identity::{
-    AddressBook, Hello, HelloPolicy, MembersOnly, PeerIdentity, Rejection, check_hello, duplicate,
+    AddressBook, Hello, HelloPolicy, MembersOnly, PeerIdentity, check_hello, duplicate,
 };
 use crate::metrics::TrafficMetrics;
 use crate::peer_channel::{Connector, PeerChannel, Tcp};
+use crate::rejection::Rejection;
 use crate::status::LeaderHint;
 use crate::throttle::TransferThrottle;
 
@@ -237,7 +238,7 @@ impl Peers {
         {
             // A rejected peer retries every second, so a reason is logged only when it is new.
             let known = self.peer(hello.sender.node).map(|it| it.status(self.clock.monotonic()));
-            let reason = Some(rejection.to_string());
+            let reason = Some(rejection.clone());
             if known.is_none_or(|it| it.rejected != reason && it.duplicate != reason) {
                 tracing::warn!(node = %hello.sender.node, %rejection, "rejected a peer");
             }
@@ -247,9 +248,9 @@ impl Peers {
             match &verdict {
                 Err(duplicate @ Rejection::Duplicate(_)) => {
                     let start = hello.sender.starts.current();
-                    peer.note_duplicate(start, duplicate.to_string(), self.clock.monotonic());
+                    peer.note_duplicate(start, duplicate.clone(), self.clock.monotonic());
                 }
-                Err(rejection) => peer.set_rejected(Some(rejection.to_string())),
+                Err(rejection) => peer.set_rejected(Some(rejection.clone())),
                 Ok(()) => peer.set_rejected(None),
             }
         }

@@ -4,12 +4,11 @@ use std::io;
 
 use quipu_tls::{Encryption, HandshakeError, Session, Stream};
 use quipu_types::NodeId;
-use quipu_types::marker::rejection::WRONG_ADDRESS;
 use tokio::net::TcpStream;
 
 use crate::config::Config;
-use crate::identity::Rejection;
 use crate::metrics;
+use crate::rejection::Rejection;
 
 /// Checks that a connection may come from a node. Returns the node that its certificate names, or
 /// `None` if the connection may claim to be any node.
@@ -19,18 +18,13 @@ pub(crate) fn certified_node(
 ) -> Result<Option<NodeId>, Rejection> {
     match (encryption.port(), session) {
         (Some(port), Some(session)) => port.node_of(session).map_err(|wrong| {
-            let rejection = if wrong.is_of_other_cluster {
-                Rejection::WrongCluster
+            if wrong.is_of_other_cluster {
+                Rejection::CertificateOfOtherCluster(wrong)
             } else {
-                Rejection::WrongNode
-            };
-            rejection(wrong.to_string())
+                Rejection::CertificateOfNoNode(wrong)
+            }
         }),
-        _ if encryption.is_required() => Err(Rejection::NotAllowed(
-            "the receiver has tls.peer = require, but the sender connected without TLS: give the \
-             sender a certificate, and set its tls.peer to accept or require"
-                .to_owned(),
-        )),
+        _ if encryption.is_required() => Err(Rejection::TlsRequired),
         _ => Ok(None),
     }
 }
@@ -42,9 +36,9 @@ pub(crate) fn check_sender(
     claimed: NodeId,
 ) -> Result<(), Rejection> {
     match certified_node(encryption, session)? {
-        Some(node) if node != claimed => Err(Rejection::WrongNode(format!(
-            "the certificate is for node {node}, not for node {claimed}"
-        ))),
+        Some(certified) if certified != claimed => {
+            Err(Rejection::CertificateOfOtherNode { certified, claimed })
+        }
         Some(_) | None => Ok(()),
     }
 }
@@ -70,8 +64,9 @@ pub(crate) async fn connect(
                 NodeId::UNASSIGNED => certified_node(&config.encryption, session).map(drop),
                 _ => check_sender(&config.encryption, session, node),
             };
-            checked
-                .map_err(|rejection| io::Error::other(format!("{rejection}: {WRONG_ADDRESS}")))?;
+            checked.map_err(|rejection| {
+                io::Error::other(format!("{rejection}: check the addresses"))
+            })?;
             Ok(stream)
         }
         Err(HandshakeError::NotTls) if config.encryption.is_required() => Err(io::Error::other(

@@ -3,13 +3,11 @@
 use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
-use quipu_consensus::{Hello, HelloPolicy, PeerIdentity, PeerRequest, Rejection};
-use quipu_types::marker::rejection::TRY_AGAIN;
+use quipu_consensus::{Hello, HelloPolicy, IdentityConflict, PeerIdentity, PeerRequest, Rejection};
 use quipu_types::{ClusterId, DirectoryId, NodeId};
 
 use crate::identity::Identity;
 use crate::permission;
-use crate::refusal::Refusal;
 use crate::replica::Images;
 
 /// The admission policy for peers. A node is admitted only if it presents the data directory that
@@ -50,12 +48,12 @@ impl Admission {
         let node = sender.node;
         let given = sender.directory;
         if self.images.image().is_shut_out(node) {
-            return Err(refused(&Refusal::NodeRemoved { node }));
+            return Err(Rejection::Conflict(IdentityConflict::Removed { node }));
         }
 
         match self.known_directory(node) {
             Some(known) if known != given => {
-                Err(refused(&Refusal::NodeIdTaken { node, known, given }))
+                Err(Rejection::Conflict(IdentityConflict::OtherDirectory { node, known, given }))
             }
             Some(_) => Ok(()),
             // An unknown id belongs to a joining node. Admit the joining node only after the local
@@ -63,10 +61,7 @@ impl Admission {
             None if self.images.image().is_formed() => Ok(()),
             // That metadata may have to come from a member that is not a founder.
             None if sender.cluster != ClusterId::default() => Ok(()),
-            None => Err(Rejection::WrongNode(format!(
-                "node {node} is not known here yet: this node has not received the cluster \
-                 metadata; {TRY_AGAIN}"
-            ))),
+            None => Err(Rejection::NoMetadata { sender: node }),
         }
     }
 
@@ -90,7 +85,7 @@ impl Admission {
             .flatten()
             .find(|(number, start)| !sender.starts.follows(*number, *start));
         if let Some((known, _)) = missing {
-            return Err(refused(&Refusal::OldDirectory { node, known, given }));
+            return Err(Rejection::Conflict(IdentityConflict::OldDirectory { node, known, given }));
         }
 
         // A sender can claim any node id, so only ids of cluster members are remembered.
@@ -99,10 +94,6 @@ impl Admission {
         }
         Ok(())
     }
-}
-
-fn refused(refusal: &Refusal) -> Rejection {
-    Rejection::WrongNode(refusal.to_string())
 }
 
 impl HelloPolicy for Admission {
@@ -201,7 +192,7 @@ mod tests {
         node: u64,
         of: u8,
         incarnation: u64,
-    ) -> Result<(), String> {
+    ) -> Result<(), Rejection> {
         let sender = PeerIdentity {
             cluster,
             node: NodeId::new(node),
@@ -213,7 +204,7 @@ mod tests {
         };
         let hello = Hello { sender, receiver: NodeId::new(1) };
         let own = admission.identity.peer_identity();
-        admission.check(&own, &hello).map_err(|rejection| rejection.to_string())
+        admission.check(&own, &hello)
     }
 
     #[test]
@@ -229,7 +220,7 @@ mod tests {
         );
         assert_eq!(send_hello(&admission, nil, 4, 4, 1), Ok(()), "a node that joins");
         for (given, node) in [(cluster(), 2), (nil, 2), (cluster(), 3), (nil, 3)] {
-            let refused = send_hello(&admission, given, node, 7, 9).unwrap_err();
+            let refused = send_hello(&admission, given, node, 7, 9).unwrap_err().to_string();
             assert!(
                 refused.starts_with("WRONG_NODE: ") && refused.contains("was wiped"),
                 "{refused}"
@@ -244,16 +235,16 @@ mod tests {
         let admission = admission(image);
         assert!(admission.is_shut_out(NodeId::new(2)) && !admission.is_shut_out(NodeId::new(3)));
         let refused = send_hello(&admission, cluster(), 2, 2, 1).unwrap_err();
-        assert!(refused.contains(quipu_types::marker::rejection::REMOVED), "{refused}");
+        assert!(refused.is_removal(), "{refused}");
     }
 
     #[test]
     fn an_older_incarnation_is_rejected() {
         let admission = admission(image());
-        let refused = send_hello(&admission, cluster(), 3, 3, 4).unwrap_err();
+        let refused = send_hello(&admission, cluster(), 3, 3, 4).unwrap_err().to_string();
         assert!(refused.contains("it is an old copy"), "{refused}");
         assert_eq!(send_hello(&admission, cluster(), 2, 2, 8), Ok(()));
-        let refused = send_hello(&admission, cluster(), 2, 2, 7).unwrap_err();
+        let refused = send_hello(&admission, cluster(), 2, 2, 7).unwrap_err().to_string();
         assert!(refused.contains("at start 7, that has no record"), "{refused}");
     }
 
@@ -315,7 +306,7 @@ mod tests {
     fn unknown_nodes_wait_until_this_node_has_the_cluster_metadata() {
         let admission = admission(Image::default());
         let refused = send_hello(&admission, ClusterId::default(), 4, 4, 1).unwrap_err();
-        assert!(refused.contains("try again"), "{refused}");
+        assert_eq!(refused, Rejection::NoMetadata { sender: NodeId::new(4) });
         assert_eq!(send_hello(&admission, cluster(), 4, 4, 1), Ok(()), "it may be the controller");
         assert_eq!(
             send_hello(&admission, ClusterId::default(), 2, 2, 1),

@@ -33,10 +33,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quipu_consensus::{Consensus, InitializeError, OpenRaftGroupError, PeerStatus, RaftGroup};
+use quipu_consensus::{
+    Consensus, InitializeError, OpenRaftGroupError, PeerStatus, RaftGroup, Rejection,
+};
 use quipu_journal::RaftGroupJournal;
-use quipu_runtime::{Clock, Deadline, OnExit, TaskGroup};
-use quipu_types::marker::rejection::{DUPLICATE_NODE, TRY_AGAIN};
+use quipu_runtime::{Clock, Deadline, OnExit, StopReason, TaskGroup};
 use quipu_types::{ClusterId, NodeId, ReplicaId, ShardId};
 
 use crate::admission::Admission;
@@ -159,7 +160,8 @@ impl Bootstrap {
         level::keeper::spawn_level_recorder(node.identity.clone(), &metadata, &tasks);
         let fatal = tasks.fatal().clone();
         tasks.spawn("rejections", OnExit::StopNode, async move {
-            fatal.stop_node(node.wait_for_permanent_rejection(&images).await.to_string());
+            let error = node.wait_for_permanent_rejection(&images).await;
+            fatal.stop(stop_reason(&error));
         });
         Ok(metadata)
     }
@@ -282,10 +284,11 @@ impl Node {
 
         peers.retain(|peer| {
             others.contains(&peer.node)
-                && peer.rejected_by.as_ref().is_some_and(|why| !why.contains(TRY_AGAIN))
+                && peer.rejected_by.as_ref().is_some_and(Rejection::is_final)
         });
         let is_removed = peers.iter().all(PeerStatus::reports_removal);
-        let rejections: Vec<(NodeId, String)> = peers.into_iter().filter_map(rejection).collect();
+        let rejections: Vec<(NodeId, Rejection)> =
+            peers.into_iter().filter_map(rejection).collect();
 
         let since = |node: &NodeId| self.rejected.get(node).copied().unwrap_or(now);
         self.rejected = rejections.iter().map(|(node, _)| (*node, since(node))).collect();
@@ -294,8 +297,8 @@ impl Node {
 
         // This process may be running on a copy of the data directory. Peers may have admitted this
         // process at first, and have started to reject it since the legitimate process connected.
-        let is_copy = |(node, why): &&(NodeId, String)| {
-            stage == NodeStage::Starting && is_permanent(node) && why.starts_with(DUPLICATE_NODE)
+        let is_copy = |(node, why): &&(NodeId, Rejection)| {
+            stage == NodeStage::Starting && is_permanent(node) && why.is_duplicate()
         };
         if let Some((_, why)) = rejections.iter().find(is_copy) {
             return Err(BootstrapError::Duplicate { why: why.clone() });
@@ -322,6 +325,14 @@ impl Node {
         let own = self.identity.node();
         others.retain(|node| *node != own && !image.removed.contains_key(node));
         others
+    }
+}
+
+fn stop_reason(error: &BootstrapError) -> StopReason {
+    if matches!(error, BootstrapError::RejectedByPeer { why, .. } if why.is_removal()) {
+        StopReason::Removed(error.to_string())
+    } else {
+        StopReason::Failed(error.to_string())
     }
 }
 

@@ -5,13 +5,12 @@
 //! TLS any process can send a hello. An unregistered node is limited to the requests that it needs to join.
 
 use bytes::Bytes;
-use quipu_consensus::{PeerIdentity, PeerRequest, Rejection};
+use quipu_consensus::{IdentityConflict, PeerIdentity, PeerRequest, Rejection};
 use quipu_types::{NodeId, ReplicaId, ShardId};
 
 use crate::calls;
 use crate::command::Command;
 use crate::image::Image;
-use crate::refusal::Refusal;
 
 /// Authorizes one request. `is_known` is whether the sender is registered or is a founder.
 ///
@@ -30,25 +29,24 @@ pub(crate) fn check(
     let node = sender.node;
     if image.is_shut_out(node) {
         // The node was removed after its stream was opened.
-        return Err(Rejection::WrongNode(Refusal::NodeRemoved { node }.to_string()));
+        return Err(Rejection::Conflict(IdentityConflict::Removed { node }));
     }
 
-    let what = match request {
+    match request {
         PeerRequest::Raft { shard: ShardId::METADATA, .. }
-        | PeerRequest::Call { kind: calls::BOOTSTRAP_STATUS } => return Ok(()),
-        PeerRequest::Raft { shard, replica } => return check_replica(image, node, shard, replica),
-        PeerRequest::Forward { .. } | PeerRequest::Call { .. } if is_known => return Ok(()),
+        | PeerRequest::Call { kind: calls::BOOTSTRAP_STATUS } => Ok(()),
+        PeerRequest::Raft { shard, replica } => check_replica(image, node, shard, replica),
+        PeerRequest::Forward { .. } | PeerRequest::Call { .. } if is_known => Ok(()),
         PeerRequest::Forward { shard: ShardId::METADATA, command }
             if is_own_registration(sender, command) =>
         {
-            return Ok(());
+            Ok(())
         }
-        PeerRequest::Forward { shard, .. } => format!("propose to shard {shard}"),
-        PeerRequest::Call { kind } => format!("make calls of kind {kind}"),
-    };
-    Err(Rejection::NotAllowed(format!(
-        "node {node} is not registered here yet, and only registered nodes may {what}"
-    )))
+        PeerRequest::Forward { shard, .. } => {
+            Err(Rejection::ProposalNotAllowed { sender: node, shard })
+        }
+        PeerRequest::Call { kind } => Err(Rejection::CallNotAllowed { sender: node, kind }),
+    }
 }
 
 /// Checks that a replica of a data shard is on `node`. An outgoing replica counts until its Raft
@@ -67,9 +65,7 @@ fn check_replica(
     if is_held {
         return Ok(());
     }
-    Err(Rejection::NotAllowed(format!(
-        "node {node} holds no replica {replica} of shard {shard}, as far as this node knows"
-    )))
+    Err(Rejection::NoReplica { sender: node, shard, replica })
 }
 
 /// Whether a command is the registration of the node that sends it.

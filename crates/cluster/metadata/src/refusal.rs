@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use quipu_access::InvalidAccess;
-use quipu_types::marker::rejection::REMOVED;
+use quipu_consensus::IdentityConflict;
 use quipu_types::queue::QueueError;
 use quipu_types::{
     ClusterId, DirectoryId, FormatLevel, Incarnation, LevelRange, MoveId, NodeId, OperationError,
@@ -184,11 +184,7 @@ pub enum Refusal {
         max: u64,
     },
     /// The node id belongs to another data directory.
-    #[error(
-        "node {node} is known with data directory {known}, this one is {given}: it was wiped or \
-         swapped. Start the node on its own directory; if that is permanently lost, {}",
-        replacement_steps(*node)
-    )]
+    #[error("{}", IdentityConflict::OtherDirectory { node: *node, known: *known, given: *given })]
     #[op(WrongNode, node, expected = known, found = given)]
     NodeIdTaken {
         /// The node.
@@ -199,12 +195,7 @@ pub enum Refusal {
         given: DirectoryId,
     },
     /// The directory is older than the one that registered.
-    #[error(
-        "node {node} has a data directory, now at start {given}, that has no record of the node's \
-         start {known}: it is an old copy. Start the node on the directory it used last; if that \
-         is permanently lost, {}",
-        replacement_steps(*node)
-    )]
+    #[error("{}", IdentityConflict::OldDirectory { node: *node, known: *known, given: *given })]
     #[op(WrongNode, node, expected = known, found = given)]
     OldDirectory {
         /// The node.
@@ -236,10 +227,7 @@ pub enum Refusal {
         node: NodeId,
     },
     /// The node was decommissioned.
-    #[error(
-        "node {node} {REMOVED}, and its id is never used again: start a new node with another id \
-         and an empty directory"
-    )]
+    #[error("{}", IdentityConflict::Removed { node: *node })]
     #[op(WrongNode, node)]
     NodeRemoved {
         /// The node.
@@ -398,18 +386,6 @@ pub enum Refusal {
         /// The id in the command.
         given: ClusterId,
     },
-}
-
-/// The instructions for replacing a node whose directory is lost. Even a directory that was empty
-/// cannot be reused as it is, because the node wrote its old id into the directory before the
-/// cluster rejected it.
-fn replacement_steps(node: NodeId) -> String {
-    format!(
-        "move this directory away (it is marked as node {node}'s, even if it was empty), set a \
-         node.id that is new to the cluster, list that id instead of {node} in cluster.bootstrap \
-         together with the other nodes, start the node, then use `quipu node replace {node}`. A \
-         node without node.id needs only an empty directory"
-    )
 }
 
 fn describe_unsupported_nodes(behind: &[(NodeId, LevelRange)]) -> String {

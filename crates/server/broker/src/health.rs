@@ -8,13 +8,10 @@ mod stopping;
 
 use std::collections::BTreeMap;
 
-use quipu_consensus::{Full, PeerStatus, Role};
+use quipu_consensus::{Full, PeerStatus, Rejection, Role};
 use quipu_metadata::Image;
 use quipu_shard::Shard;
 use quipu_types::health::{MissingVoters, Problem, RejectionCause};
-use quipu_types::marker::rejection::{
-    DUPLICATE_NODE, NOT_ALLOWED, SAME_PROCESS, WRONG_CLUSTER, WRONG_NODE,
-};
 use quipu_types::{NodeId, ShardId};
 
 pub use self::quorum::{Isolation, LostMajority, TargetDown};
@@ -183,14 +180,13 @@ impl HealthSnapshot {
     }
 }
 
-fn rejection_cause(rejection: &str) -> RejectionCause {
-    let of_identity = [WRONG_NODE, WRONG_CLUSTER, NOT_ALLOWED, SAME_PROCESS];
-    if rejection.contains(DUPLICATE_NODE) {
+const fn rejection_cause(rejection: &Rejection) -> RejectionCause {
+    if rejection.is_duplicate() {
         RejectionCause::Duplicate
-    } else if of_identity.iter().any(|code| rejection.contains(code)) {
-        RejectionCause::Identity
-    } else {
+    } else if matches!(rejection, Rejection::Unknown { .. }) {
         RejectionCause::Other
+    } else {
+        RejectionCause::Identity
     }
 }
 
@@ -260,7 +256,7 @@ impl Broker {
         let node = peer.node;
         if let Some(reason) = peer.rejected_by {
             let cause = rejection_cause(&reason);
-            return Some(Problem::RejectedByPeer { node, cause, reason });
+            return Some(Problem::RejectedByPeer { node, cause, reason: reason.to_string() });
         }
 
         // Ignore this node's rejection of a peer that is alive. Either the rejection is out of
@@ -269,12 +265,12 @@ impl Broker {
             && !self.node.consensus.is_alive(node)
         {
             let cause = rejection_cause(&reason);
-            return Some(Problem::PeerRejected { node, cause, reason });
+            return Some(Problem::PeerRejected { node, cause, reason: reason.to_string() });
         }
 
         // Report a duplicate node id even if the peer is healthy, because a second process with
         // the same id keeps reconnecting.
-        peer.duplicate.map(|reason| Problem::DuplicatePeer { node, reason })
+        peer.duplicate.map(|reason| Problem::DuplicatePeer { node, reason: reason.to_string() })
     }
 
     /// Another node that is alive and advertises this address to clients.

@@ -34,8 +34,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use quipu_listener::kafka::Address;
-use quipu_runtime::{Clock, Fatal, TaskGroup};
-use quipu_types::marker::rejection::REMOVED;
+use quipu_runtime::{Clock, Fatal, StopReason, TaskGroup};
 
 use config::Config;
 use progress::StartProgress;
@@ -133,11 +132,13 @@ async fn node(config: Config, on_ready: impl FnOnce(Ready) + Send + 'static) -> 
 
     tokio::select! {
         reason = reason.wait() => {
-            ensure!(config.cluster.rejoins && reason.contains(REMOVED), "{reason}");
+            let is_removed = matches!(reason, StopReason::Removed(_));
+            ensure!(config.cluster.rejoins && is_removed, "{reason}");
             // A process that exited would be restarted, and would undo the removal by joining.
-            progress.idle(&format!(
-                "this node {REMOVED} and is idle: stop it, or restart it to join as a new node"
-            ));
+            progress.idle(
+                "this node was removed from the cluster and is idle: stop it, or restart it to \
+                 join as a new node",
+            );
             shutdown::close(node, &config, &tasks).await?;
             signals.wait().await;
             return Ok(());

@@ -75,7 +75,7 @@ async fn exchange(
     stream.read_exact(&mut frame).await?;
     match proto::Frame::decode(&frame[..])?.messages.swap_remove(0).body {
         Some(Body::Welcome(_)) => Ok("welcome".to_owned()),
-        Some(Body::Refused(why)) => until_closed(stream).await.map(|_| why),
+        Some(Body::Refused(why)) => until_closed(stream).await.map(|_| why.message),
         other => bail!("{other:?}"),
     }
 }

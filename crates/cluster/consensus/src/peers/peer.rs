@@ -6,13 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard, RwLock};
-use quipu_types::marker::rejection::REMOVED;
 use quipu_types::{Incarnation, NodeId, StartId};
 use tokio::sync::Notify;
 
 use crate::identity::PeerIdentity;
 use crate::link::Link;
 use crate::metrics::PeerMetrics;
+use crate::rejection::Rejection;
 
 /// The status of a peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,16 +27,16 @@ pub struct PeerStatus {
     pub incarnation: Option<Incarnation>,
     /// The peer's reason for rejecting this node, or `None` if the peer does not currently reject
     /// it.
-    pub rejected_by: Option<String>,
+    pub rejected_by: Option<Rejection>,
     /// This node's reason for rejecting the peer, or `None` if this node does not currently reject
     /// it.
-    pub rejected: Option<String>,
+    pub rejected: Option<Rejection>,
     /// Why there is no connection to the peer, including the addresses that were tried. `None`
     /// while connected, and before the first attempt has finished.
     pub unreachable: Option<String>,
     /// Describes a second process with the peer's node id, if such a process was rejected within
     /// the last minute.
-    pub duplicate: Option<String>,
+    pub duplicate: Option<Rejection>,
 }
 
 impl PeerStatus {
@@ -52,7 +52,7 @@ impl PeerStatus {
     /// Whether the peer rejects this node because it was removed from the cluster.
     #[must_use]
     pub fn reports_removal(&self) -> bool {
-        self.rejected_by.as_ref().is_some_and(|why| why.contains(REMOVED))
+        self.rejected_by.as_ref().is_some_and(Rejection::is_removal)
     }
 }
 
@@ -84,8 +84,8 @@ pub(super) struct Health {
     /// The nodes from which the peer reports recent messages.
     pub(super) heard: BTreeSet<NodeId>,
     pub(super) is_short_of_disk: bool,
-    rejected_by: Option<String>,
-    rejected: Option<String>,
+    rejected_by: Option<Rejection>,
+    rejected: Option<Rejection>,
     unreachable: Option<String>,
     duplicate: Option<Duplicate>,
     /// The address at which the peer last responded.
@@ -101,7 +101,7 @@ pub(super) struct Health {
 struct Duplicate {
     start: StartId,
     at: Duration,
-    which: String,
+    which: Rejection,
     /// Whether the process was seen more than once. A single hello may be a late message from a
     /// process that has exited.
     is_there: bool,
@@ -255,19 +255,19 @@ impl Peer {
     }
 
     /// Records that a second process of the peer was rejected.
-    pub(crate) fn note_duplicate(&self, start: StartId, which: String, at: Duration) {
+    pub(crate) fn note_duplicate(&self, start: StartId, which: Rejection, at: Duration) {
         let mut health = self.health();
         let is_there = health.duplicate.as_ref().is_some_and(|last| last.start == start);
         health.duplicate = Some(Duplicate { start, at, which, is_there });
     }
 
     /// Returns whether the reason differs from the previous one.
-    pub(crate) fn set_rejected_by(&self, why: Option<String>) -> bool {
+    pub(crate) fn set_rejected_by(&self, why: Option<Rejection>) -> bool {
         let mut health = self.health();
         std::mem::replace(&mut health.rejected_by, why) != health.rejected_by
     }
 
-    pub(crate) fn set_rejected(&self, why: Option<String>) {
+    pub(crate) fn set_rejected(&self, why: Option<Rejection>) {
         self.health().rejected = why;
     }
 
@@ -316,17 +316,18 @@ mod tests {
     #[test]
     fn a_message_that_a_dead_process_left_is_no_second_process() {
         let peer = Peer::new(NodeId::new(2));
+        let rejection = Rejection::Unknown { message: "another process".to_owned() };
         let told = |at| peer.status(Duration::from_secs(at)).duplicate;
         let turned_away = |start, at| {
             let start = StartId::from_bytes([start; 16]);
-            peer.note_duplicate(start, "another process".to_owned(), Duration::from_secs(at));
+            peer.note_duplicate(start, rejection.clone(), Duration::from_secs(at));
         };
         turned_away(1, 10);
         assert_eq!(told(10), None);
         turned_away(3, 11);
         assert_eq!(told(11), None);
         turned_away(3, 12);
-        assert_eq!(told(72).as_deref(), Some("another process"));
+        assert_eq!(told(72), Some(rejection));
         assert_eq!(told(73), None);
     }
 }

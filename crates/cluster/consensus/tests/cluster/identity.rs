@@ -8,7 +8,7 @@ use quipu_types::{ClusterId, NodeId};
 use crate::cluster::{Cluster, until};
 use crate::node::Node;
 
-fn rejected(node: &Node, of: NodeId) -> Option<String> {
+fn rejected(node: &Node, of: NodeId) -> Option<Rejection> {
     let statuses = node.consensus.peers();
     statuses.into_iter().find(|status| status.node == of)?.rejected_by
 }
@@ -21,7 +21,7 @@ async fn a_node_of_another_cluster_is_rejected() {
     let two = Node::start(cluster.plan_of(2).clone()).await;
     two.consensus.connect_peer(one.id());
     let why = until("a rejection", || rejected(&two, one.id())).await;
-    assert!(why.starts_with("WRONG_CLUSTER"), "{why}");
+    assert!(matches!(why, Rejection::WrongCluster { .. }), "{why}");
     assert!(!two.consensus.is_alive(one.id()));
     assert!(!one.consensus.is_alive(two.id()));
 }
@@ -36,7 +36,7 @@ async fn a_node_at_anothers_address_is_not_taken_for_it() {
     plan.addresses.set(NodeId::new(3), address[0].parse().unwrap());
     one.consensus.connect_peer(NodeId::new(3));
     let why = until("a rejection", || rejected(&one, NodeId::new(3))).await;
-    assert!(why.starts_with("WRONG_NODE"), "{why}");
+    assert_eq!(why, Rejection::WrongReceiver { expected: NodeId::new(3), found: two.id() });
     assert!(!one.consensus.is_alive(NodeId::new(3)));
 }
 
@@ -80,7 +80,7 @@ async fn a_node_without_a_cluster_waits_for_a_policy_that_takes_it() {
     let two = Node::start(cluster.plan_of(2).clone()).await;
     two.consensus.connect_peer(one.id());
     let why = until("a rejection", || rejected(&two, one.id())).await;
-    assert!(why.starts_with("WRONG_CLUSTER"), "{why}");
+    assert!(matches!(why, Rejection::NoCluster { .. }), "{why}");
     one.consensus.set_hello_policy(Arc::new(Open));
     two.consensus.set_hello_policy(Arc::new(Open));
     until("the nodes to connect", || two.consensus.is_alive(one.id()).then_some(())).await;

@@ -9,8 +9,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use quipu_consensus::{PeerStatus, ProbeResult};
-use quipu_types::marker::rejection::DUPLICATE_NODE;
+use quipu_consensus::{PeerStatus, ProbeResult, Rejection};
 
 use super::error::BootstrapError;
 use super::phase::Phase;
@@ -60,7 +59,7 @@ impl Node {
     async fn find_duplicate(&self, images: &Images) -> Option<DuplicateProcess> {
         let peers = self.consensus.peers().into_iter();
         let mut rejections = peers.filter_map(|peer| peer.rejected_by);
-        if let Some(why) = rejections.find(|why| why.starts_with(DUPLICATE_NODE)) {
+        if let Some(why) = rejections.find(Rejection::is_duplicate) {
             return Some(DuplicateProcess::Responding(why));
         }
 
@@ -90,7 +89,7 @@ impl Node {
 enum DuplicateProcess {
     /// The process identifies itself as this node, or another node reports that such a process
     /// exists.
-    Responding(String),
+    Responding(Rejection),
     /// The process at this address accepts connections but does not respond.
     Silent(String),
 }

@@ -1,6 +1,6 @@
 //! Errors that prevent a node from joining its cluster.
 
-use quipu_consensus::{InitializeError, OpenRaftGroupError};
+use quipu_consensus::{InitializeError, OpenRaftGroupError, Rejection};
 use quipu_types::{ClusterId, NodeId};
 
 use crate::identity::IdentityError;
@@ -18,13 +18,13 @@ pub enum BootstrapError {
         /// The peer.
         node: NodeId,
         /// The reason that the peer gave.
-        why: String,
+        why: Rejection,
     },
     /// Another process is running as this node.
     #[error("{why}")]
     Duplicate {
         /// The reason that the rejecting node gave.
-        why: String,
+        why: Rejection,
     },
     /// The data directory was last used at another address of the same installation.
     #[error(

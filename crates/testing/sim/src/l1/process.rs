@@ -392,7 +392,7 @@ impl Process {
         tokio::select! {
             biased;
             () = self.life.over() => None,
-            reason = fatal.wait() => Some(reason),
+            reason = fatal.wait() => Some(reason.to_string()),
         }
     }
 
