@@ -5,9 +5,7 @@
 
 use std::time::Duration;
 
-use quipu_tls::{
-    Encryption, FIRST_BYTE, HandshakeError, PortTls, Stream, TLS_REQUIRED, close_after_reply,
-};
+use quipu_tls::{Encryption, FIRST_BYTE, HandshakeError, PortTls, Stream, close_after_reply};
 use tokio::io::{self, AsyncRead, AsyncReadExt, AsyncWrite};
 
 use crate::connection::Connection;
@@ -19,6 +17,9 @@ const PREFACE_BYTES: u64 = 24;
 const SETTINGS: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
 /// The rest of a GOAWAY frame's header, last stream 0, and the error INADEQUATE_SECURITY (§6.8).
 const GOAWAY: [u8; 14] = [7, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0xC];
+/// The reason that a client without TLS receives.
+const TLS_REQUIRED: &str =
+    "this port requires TLS: connect with quipus:// and the CA of the cluster";
 
 /// The application protocols that a handshake accepts.
 #[derive(Clone, Copy)]

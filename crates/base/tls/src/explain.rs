@@ -2,8 +2,7 @@
 
 use std::io;
 
-use quipu_types::marker::tls::HANDSHAKE;
-use rustls::{AlertDescription, CertificateError, Error, InvalidMessage};
+use rustls::{AlertDescription, CertificateError, Error, InvalidMessage, OtherError};
 
 use crate::RejectedCertificate;
 
@@ -14,7 +13,7 @@ pub enum HandshakeError {
     #[error("the other side does not use TLS")]
     NotTls,
     /// This side accepted the connection, but not the other side's certificate.
-    #[error("{HANDSHAKE}: {error}; {}", certificate.identity)]
+    #[error("TLS handshake: {error}; {}", certificate.identity)]
     Rejected {
         /// The certificate.
         certificate: RejectedCertificate,
@@ -22,7 +21,7 @@ pub enum HandshakeError {
         error: io::Error,
     },
     /// Any other failure, with a remedy if one is known.
-    #[error("{HANDSHAKE}: {0}")]
+    #[error("TLS handshake: {0}")]
     Failed(io::Error),
 }
 
@@ -66,10 +65,14 @@ pub(crate) fn unusable(error: &Error) -> Option<&'static str> {
     if let CertificateError::UnsupportedSignatureAlgorithmContext { .. } = error {
         return Some("it is signed with an unsupported algorithm: issue it again with SHA-256");
     }
-    // rustls has no variant for this error.
-    format!("{error:?}").contains("CaUsedAsEndEntity").then_some(
-        "it is the certificate of a CA (CA:TRUE): use a certificate that this CA has signed",
-    )
+    if let CertificateError::Other(OtherError(cause)) = error
+        && let Some(webpki::Error::CaUsedAsEndEntity) = cause.downcast_ref()
+    {
+        return Some(
+            "it is the certificate of a CA (CA:TRUE): use a certificate that this CA has signed",
+        );
+    }
+    None
 }
 
 fn remedy(error: &Error) -> Option<&'static str> {

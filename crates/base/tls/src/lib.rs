@@ -30,7 +30,6 @@ pub use files::{FileError, Files, read_certificates};
 pub use grpc::{Connector, tcp};
 pub use names::{PeerNames, WrongName};
 pub use port::{Encryption, PortTls, Usage};
-pub use quipu_types::marker::tls::REQUIRED as TLS_REQUIRED;
 pub use rejected::RejectedCertificate;
 pub use stream::{Rejection, Session, Stream, close_after_reply};
 

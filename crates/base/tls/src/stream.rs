@@ -9,7 +9,6 @@ use std::time::Duration;
 use arc_swap::cache::Cache;
 use arc_swap::{ArcSwap, ArcSwapOption};
 use jiff::Timestamp;
-use quipu_types::marker::tls::HANDSHAKE;
 use rustls::CertificateError::{BadSignature, Revoked, UnknownIssuer};
 use rustls::Error;
 use rustls::pki_types::{CertificateDer, UnixTime};
@@ -18,7 +17,7 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, BufReader, ReadBuf};
 use tokio_rustls::TlsStream;
 
 use crate::certificate::Certificate;
-use crate::explain::explained;
+use crate::explain::{HandshakeError, explained};
 
 /// rustls reads 4 KiB at a time, so without this buffer a record would take several system calls.
 const READ_BUFFER_BYTES: usize = 64 << 10;
@@ -57,13 +56,13 @@ struct Encrypted<S> {
 /// Why the other side rejected the latest connection after the handshake. In TLS 1.3, a client
 /// learns from its first read that its certificate was rejected, and hyper may drop that error.
 #[derive(Clone, Debug, Default)]
-pub struct Rejection(Arc<ArcSwapOption<String>>);
+pub struct Rejection(Arc<ArcSwapOption<HandshakeError>>);
 
 impl Rejection {
     /// The reason, unless the latest connection was accepted.
     #[must_use]
-    pub fn reason(&self) -> Option<String> {
-        self.0.load().as_deref().cloned()
+    pub fn reason(&self) -> Option<Arc<HandshakeError>> {
+        self.0.load_full()
     }
 }
 
@@ -208,8 +207,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Stream<S> {
                 let read = ready!(Pin::new(&mut encrypted.stream).poll_read(context, into));
                 let read = read.map_err(explained);
                 if let Some(Rejection(reason)) = encrypted.rejection.take() {
-                    let error = read.as_ref().err();
-                    reason.store(error.map(|error| format!("{HANDSHAKE}: {error}").into()));
+                    let copy =
+                        read.as_ref().err().map(|it| io::Error::new(it.kind(), it.to_string()));
+                    reason.store(copy.map(|error| Arc::new(HandshakeError::Failed(error))));
                 }
                 Poll::Ready(read)
             }

@@ -4,6 +4,10 @@ use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
 use quipu_types::NodeId;
+use rustls::RootCertStore;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::server::WebPkiClientVerifier;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -277,4 +281,19 @@ fn a_root_stays_trusted_if_a_revoked_certificate_has_its_serial_number() {
     let crl = dir.path().join("crl");
     std::fs::write(&crl, ca.1.revoke(None, &revoked, now).unwrap()).unwrap();
     PortTls::load(Files { crl: Some(crl), ..files }, peers(1, "prod"), now).unwrap();
+}
+
+/// This also fails if rustls uses another version of `rustls-webpki` than this crate.
+#[test]
+fn the_certificate_of_a_ca_is_reported_as_unusable_for_a_connection() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = write_node(dir.path(), &authority(), 1).ca.unwrap();
+    let ca = CertificateDer::from_pem_file(path).unwrap();
+    let mut roots = RootCertStore::empty();
+    roots.add(ca.clone()).unwrap();
+    let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), provider::provider());
+
+    let error =
+        verifier.build().unwrap().verify_client_cert(&ca, &[], UnixTime::now()).unwrap_err();
+    assert!(explain::unusable(&error).is_some_and(|why| why.contains("CA:TRUE")), "{error}");
 }

@@ -8,22 +8,6 @@
 /// heads of the audit log.
 pub const LOG_ALWAYS: &str = "node";
 
-/// Parts of the messages for connections that fail because of TLS settings. These messages reach
-/// the client as the text of an HTTP/2 frame or of a gRPC status.
-pub mod tls {
-    /// Prefix: the handshake failed, or the server rejected the client's certificate.
-    pub const HANDSHAKE: &str = "TLS handshake";
-    /// A port's response to a client without TLS. Clients of other releases match it.
-    pub const REQUIRED: &str =
-        "this port requires TLS: connect with quipus:// and the CA of the cluster";
-    /// Prefix: the client uses TLS, but the server does not.
-    pub const NOT_OFFERED: &str = "the server does not use TLS";
-    /// Prefix: the client refuses to send its token in plain text.
-    pub const TOKEN_EXPOSED: &str = "the token would cross the network without TLS";
-    /// All of the above.
-    pub const ALL: [&str; 4] = [HANDSHAKE, REQUIRED, NOT_OFFERED, TOKEN_EXPOSED];
-}
-
 /// The request header in which a gateway names the IP address of its own client. Nodes record it in
 /// the audit log, and decide nothing by it.
 pub const CLAIMED_ADDRESS: &str = "quipu-claimed-address";

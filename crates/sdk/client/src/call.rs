@@ -190,8 +190,8 @@ impl Shared {
             let stops = is_stale || (is_unknown && !call.is_repeatable);
             // A call for a group's coordinator or a shard's leader is retried as usual. No metadata
             // request precedes it, so the response may be that of a proxy that has no route yet.
-            let is_unimplemented = matches!(&error, Error::Transport(it) if it.is_unimplemented)
-                && !matches!(call.target, Target::Node(_));
+            let is_unimplemented =
+                error.is_unimplemented() && !matches!(call.target, Target::Node(_));
             let pause = match error.retry() {
                 _ if stops => return Err(error),
                 _ if is_unimplemented && called.is_some() => {

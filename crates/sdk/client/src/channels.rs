@@ -21,15 +21,13 @@ use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::{Code, Request, Status};
 
+use crate::error::{Mismatch, TransportErrorKind};
 use crate::transport::{Channel, Transport};
 use crate::{Error, tasks};
 
 /// The number of streams or long polls on one connection. A node allows 256 concurrent calls, and
 /// any further call would wait behind them. The rest is for short calls.
 const LONG_CALLS_MAX: usize = 200;
-
-/// The start of the cause with which a node of another cluster is rejected.
-const FOREIGN: &str = "it belongs to cluster";
 
 /// Each long call holds a clone for its connection, and locks it while it opens the connection.
 pub(crate) type Slot = Arc<tokio::sync::Mutex<()>>;
@@ -177,10 +175,7 @@ impl Channels {
             return Ok(());
         }
 
-        let foreign = std::io::Error::other(format!(
-            "{FOREIGN} {found}, this client is connected to {known}; after `quipu backup restore` \
-             or `quipu recover`, restart the client"
-        ));
+        let foreign = Mismatch::OtherCluster { found: found.to_owned(), known: known.clone() };
         Err(Error::unreachable(address, &foreign))
     }
 
@@ -188,7 +183,10 @@ impl Channels {
     pub(crate) fn note_failures(&self, failed: &[(String, Error)]) {
         *self.replaced.lock() = failed.iter().find_map(|(address, error)| {
             let Error::Transport(error) = error else { return None };
-            let cause = error.causes.iter().find(|it| it.contains(FOREIGN))?;
+            if error.kind != TransportErrorKind::OtherCluster {
+                return None;
+            }
+            let cause = error.causes.first()?;
             Some(Error::invalid(format!("connect to {address}: {cause}")))
         });
     }

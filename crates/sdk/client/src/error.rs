@@ -16,7 +16,8 @@ mod transport;
 pub use consuming::{AckError, NoPosition, ProcessingTimeout, RunError, StepError};
 pub use server::ServerError;
 pub(crate) use server::rejected;
-pub use transport::{ConnectError, TransportError};
+pub(crate) use transport::Mismatch;
+pub use transport::{ConnectError, TransportError, TransportErrorKind};
 
 /// The reason why a call failed. Cheap to clone, because all records of a batch share one error.
 ///

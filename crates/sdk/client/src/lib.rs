@@ -90,7 +90,7 @@ pub use consumer::{
 pub use convert::{IntoName, IntoPayload};
 pub use error::{
     AckError, ConnectError, Corrupt, Error, NoPosition, OffsetOutOfRange, ProcessingTimeout,
-    RunError, ServerError, StepError, TimeoutError, TooLarge, TransportError,
+    RunError, ServerError, StepError, TimeoutError, TooLarge, TransportError, TransportErrorKind,
 };
 #[doc(hidden)]
 pub use metrics::describe as describe_metrics;

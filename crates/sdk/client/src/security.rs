@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use quipu_tls::{ClientFiles, ClientTls, HandshakeError, Stream};
 use quipu_types::Secret;
-use quipu_types::marker::tls::{NOT_OFFERED, TOKEN_EXPOSED};
 use tokio::net::TcpStream;
 
 use crate::address::Bootstrap;
+use crate::error::Mismatch;
 use crate::token::{CurrentToken, TokenSource};
 
 /// The TLS files and the token of a client. The files are PEM. They are read again for each new
@@ -131,10 +131,7 @@ impl Protection {
             match Box::pin(tls.connect(socket, host)).await {
                 Err(HandshakeError::NotTls) if self.settings.accepts_plain => {}
                 Err(HandshakeError::NotTls) => {
-                    return Err(io::Error::other(format!(
-                        "{NOT_OFFERED}: check the port and the node's tls.client, or connect with \
-                         quipu:// and without a CA"
-                    )));
+                    return Err(io::Error::other(Mismatch::TlsNotOffered));
                 }
                 connected => return connected.map_err(io::Error::other),
             }
@@ -143,10 +140,7 @@ impl Protection {
 
         let is_local = socket.peer_addr()?.ip().to_canonical().is_loopback();
         if self.settings.token.is_some() && !is_local && !self.settings.is_insecure {
-            return Err(io::Error::other(format!(
-                "{TOKEN_EXPOSED}: connect with quipus://, or pass --insecure if the network itself \
-                 is encrypted"
-            )));
+            return Err(io::Error::other(Mismatch::TokenExposed));
         }
         Ok(Stream::plain(socket))
     }

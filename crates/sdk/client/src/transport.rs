@@ -10,7 +10,7 @@ use std::{fmt, io};
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use quipu_tls::Connector;
+use quipu_tls::{Connector, HandshakeError};
 use quipu_types::TimestampMs;
 use tokio::sync::watch;
 use tonic::Status;
@@ -102,6 +102,13 @@ fn is_connect_error(error: &tonic::transport::Error) -> bool {
     causes.any(<dyn std::error::Error>::is::<tonic::ConnectError>)
 }
 
+/// The status of a call whose connection the server rejected after the handshake.
+pub(crate) fn rejected(reason: Arc<HandshakeError>) -> Status {
+    let mut status = Status::unavailable(reason.to_string());
+    status.set_source(reason);
+    status
+}
+
 impl Tcp {
     async fn dial(self, address: String) -> Result<Channel, tonic::transport::Error> {
         let Self { connect_timeout, user_agent, protection } = self;
@@ -146,7 +153,7 @@ impl Tcp {
                 };
                 let mut response = calling.await.map_err(|error| match rejection.reason() {
                     // Without a connection, the error already has the reason.
-                    Some(reason) if !is_connect_error(&error) => Status::unavailable(reason),
+                    Some(reason) if !is_connect_error(&error) => rejected(reason),
                     _ => Status::from_error(error.into()),
                 })?;
 

@@ -106,7 +106,7 @@ fn connect_errors_list_every_address_and_why() {
 }
 
 #[test]
-fn only_a_marked_cause_makes_a_connect_error_one_about_tls() {
+fn only_the_type_of_a_cause_makes_a_connect_error_one_about_tls() {
     let is_about_tls = |address: &str, cause: &(dyn std::error::Error + 'static)| {
         let attempts = vec![(address.to_owned(), Error::unreachable(address, cause))];
         ConnectError { attempts }.is_about_tls()
@@ -114,6 +114,29 @@ fn only_a_marked_cause_makes_a_connect_error_one_about_tls() {
     let handshake = quipu_tls::HandshakeError::Failed(std::io::Error::other("unknown issuer"));
     assert!(is_about_tls("a:1", &handshake));
     assert!(!is_about_tls("TLS-proxy:1", &std::io::Error::other("TLS-proxy is unknown")));
+    assert!(!is_about_tls("a:1", &std::io::Error::other(handshake.to_string())));
+
+    for mismatch in [Mismatch::TlsNotOffered, Mismatch::TokenExposed] {
+        let wrapped = tonic::ConnectError(std::io::Error::other(mismatch).into());
+        assert!(is_about_tls("a:1", &std::io::Error::other(wrapped)));
+    }
+}
+
+#[test]
+fn a_port_that_requires_tls_is_recognised_by_its_http2_code() {
+    let error = |code| Error::from_status(&h2::Error::from(code).into(), "call", "a:1");
+    assert!(error(h2::Reason::INADEQUATE_SECURITY).is_about_tls());
+    assert!(!error(h2::Reason::PROTOCOL_ERROR).is_about_tls());
+}
+
+#[test]
+fn a_rejection_after_the_handshake_is_about_tls_and_is_shown_once() {
+    let reason = quipu_tls::HandshakeError::Failed(std::io::Error::other("revoked"));
+    let status = crate::transport::rejected(reason.into());
+
+    let error = Error::from_status(&status, "call", "a:1");
+    assert!(error.is_about_tls());
+    assert_eq!(error.to_string().matches("revoked").count(), 1, "{error}");
 }
 
 #[test]

@@ -1,10 +1,11 @@
 //! Connection errors, which occur below the level of the API.
 
 use std::error::Error as StdError;
-use std::fmt;
 use std::sync::Arc;
+use std::{fmt, io};
 
-use quipu_types::{Effect, marker};
+use quipu_tls::HandshakeError;
+use quipu_types::Effect;
 use tonic::{Code, Status};
 
 use super::{Error, ServerError};
@@ -23,8 +24,66 @@ pub struct TransportError {
     pub hint: Option<String>,
     /// The transport's error messages, outermost first.
     pub causes: Vec<String>,
-    /// Whether the server responded that it has no such method.
-    pub is_unimplemented: bool,
+    /// The cause, for programs.
+    pub kind: TransportErrorKind,
+}
+
+/// The cause of a [`TransportError`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum TransportErrorKind {
+    /// The TLS settings of client and server do not match.
+    Tls,
+    /// The node belongs to another cluster than the one to which this client first connected.
+    OtherCluster,
+    /// The server responded that it has no such method.
+    Unimplemented,
+    /// Any other cause, such as a connection that was refused or broke.
+    Other,
+}
+
+impl TransportErrorKind {
+    /// Finds the kind in a chain of causes.
+    fn of(error: &(dyn StdError + 'static)) -> Self {
+        if let Some(mismatch) = error.downcast_ref() {
+            return match mismatch {
+                Mismatch::TlsNotOffered | Mismatch::TokenExposed => Self::Tls,
+                Mismatch::OtherCluster { .. } => Self::OtherCluster,
+            };
+        }
+
+        // A port that requires TLS closes other connections with this code.
+        let http2_code = error.downcast_ref().and_then(h2::Error::reason);
+        if http2_code == Some(h2::Reason::INADEQUATE_SECURITY) || error.is::<HandshakeError>() {
+            return Self::Tls;
+        }
+
+        // `source` skips the error that an `io::Error` wraps.
+        match error.downcast_ref().and_then(io::Error::get_ref) {
+            Some(wrapped) => Self::of(wrapped),
+            None => error.source().map_or(Self::Other, Self::of),
+        }
+    }
+}
+
+/// Why the client does not use a server that it has reached.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Mismatch {
+    #[error(
+        "the server does not use TLS: check the port and the node's tls.client, or connect with \
+         quipu:// and without a CA"
+    )]
+    TlsNotOffered,
+    #[error(
+        "the token would cross the network without TLS: connect with quipus://, or pass --insecure \
+         if the network itself is encrypted"
+    )]
+    TokenExposed,
+    #[error(
+        "it belongs to cluster {found}, this client is connected to {known}; after `quipu backup \
+         restore` or `quipu recover`, restart the client"
+    )]
+    OtherCluster { found: String, known: String },
 }
 
 impl StdError for TransportError {}
@@ -92,7 +151,7 @@ impl Error {
             effect: Effect::None,
             hint: None,
             causes: causes(cause),
-            is_unimplemented: false,
+            kind: TransportErrorKind::of(cause),
         }))
     }
 
@@ -104,7 +163,10 @@ impl Error {
         }
 
         let mut causes = vec![format!("{:?}: {}", status.code(), status.message())];
-        if let Some(source) = status.source() {
+        // The error of a handshake is already the message of its status.
+        if let Some(source) = status.source()
+            && !source.is::<HandshakeError>()
+        {
             causes.extend(self::causes(source));
         }
         causes.dedup();
@@ -117,6 +179,12 @@ impl Error {
         );
         let effect = if is_certain { Effect::None } else { Effect::Unknown };
         let is_unimplemented = status.code() == Code::Unimplemented;
+        let kind = if is_unimplemented {
+            TransportErrorKind::Unimplemented
+        } else {
+            TransportErrorKind::of(status)
+        };
+
         let hint = "this is probably not the client port of a Quipu node, 9192 by default";
         Self::Transport(Arc::new(TransportError {
             address: address.to_owned(),
@@ -124,7 +192,7 @@ impl Error {
             effect,
             hint: is_unimplemented.then(|| hint.to_owned()),
             causes,
-            is_unimplemented,
+            kind,
         }))
     }
 
@@ -136,14 +204,18 @@ impl Error {
             effect: Effect::Unknown,
             hint: None,
             causes: vec![why.to_owned()],
-            is_unimplemented: false,
+            kind: TransportErrorKind::Other,
         }))
     }
 
     /// Whether the TLS settings of client and server do not match.
     pub(crate) fn is_about_tls(&self) -> bool {
-        let is_marked = |cause: &String| marker::tls::ALL.iter().any(|part| cause.contains(part));
-        matches!(self, Self::Transport(error) if error.causes.iter().any(is_marked))
+        matches!(self, Self::Transport(error) if error.kind == TransportErrorKind::Tls)
+    }
+
+    /// Whether the server responded that it has no such method.
+    pub(crate) fn is_unimplemented(&self) -> bool {
+        matches!(self, Self::Transport(error) if error.kind == TransportErrorKind::Unimplemented)
     }
 
     /// Adds a troubleshooting hint.
