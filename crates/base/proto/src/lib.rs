@@ -38,3 +38,9 @@ pub mod v1 {
 
 /// All files of `proto/`, as an encoded `FileDescriptorSet`.
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
+
+/// The request header in which a gateway names the IP address of its own client. Nodes record it in
+/// the audit log, and decide nothing by it.
+pub const CLAIMED_ADDRESS: &str = "quipu-claimed-address";
+/// The response header with the milliseconds for which the node still accepts the call's token.
+pub const EXPIRES_IN_HEADER: &str = "quipu-token-expires-in-ms";

@@ -28,3 +28,7 @@ pub use ports::free_ports;
 pub use rng::Rng;
 pub use seeds::{Seeds, first_seed, seeds};
 pub use task_group::{OnExit, TaskGroup, panic_message};
+
+/// The target of the log lines that no filter removes: fatal errors, changes of the filter, and the
+/// heads of the audit log.
+pub const LOG_ALWAYS: &str = "node";

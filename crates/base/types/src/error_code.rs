@@ -3,6 +3,11 @@
 
 use std::fmt;
 
+/// The field of a `CREDENTIAL_EXPIRED` error that has its cause.
+pub const REASON_FIELD: &str = "reason";
+/// The value of that field if the credential has reached the end of its lifetime.
+pub const EXPIRED: &str = "expired";
+
 /// Defines the codes, each with a number, a wire name and a one-sentence summary.
 macro_rules! error_codes {
     ($($variant:ident = $number:literal, $name:literal, $summary:literal;)+) => {

@@ -25,7 +25,6 @@ mod ids;
 mod level;
 pub mod limits;
 mod list;
-pub mod marker;
 mod name;
 mod offset;
 mod operation_error;

@@ -66,7 +66,7 @@ pub fn comma_separated(items: impl IntoIterator<Item: ToString>) -> String {
 mod tests {
     use std::time::Duration;
 
-    use crate::marker::credential::REASON_FIELD;
+    use crate::error_code::REASON_FIELD;
     use crate::{NodeId, OperationError};
 
     #[derive(Debug, thiserror::Error, OperationError)]

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quipu_types::OperationError;
-use quipu_types::marker::credential::{EXPIRED, REASON_FIELD};
+use quipu_types::error_code::{EXPIRED, REASON_FIELD};
 use serde::{Deserialize, Serialize};
 
 use crate::{Permission, Principal};

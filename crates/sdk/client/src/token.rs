@@ -9,9 +9,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use prost::Message;
-use quipu_proto::v1;
+use quipu_proto::{EXPIRES_IN_HEADER, v1};
 use quipu_types::ErrorCode;
-use quipu_types::marker::credential::{EXPIRED, EXPIRES_IN_HEADER, REASON_FIELD};
+use quipu_types::error_code::{EXPIRED, REASON_FIELD};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::codegen::http::{HeaderValue, Response};

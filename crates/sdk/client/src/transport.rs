@@ -22,7 +22,7 @@ use tonic::transport::Endpoint;
 
 use crate::security::Protection;
 
-pub use quipu_types::marker::CLAIMED_ADDRESS;
+pub use quipu_proto::CLAIMED_ADDRESS;
 
 /// Flow-control windows: hyper's defaults stall streams of batches on a fast network.
 const STREAM_WINDOW_BYTES: u32 = 8 << 20;

@@ -4,8 +4,7 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use quipu_broker::Broker;
-use quipu_runtime::{OnExit, TaskGroup};
-use quipu_types::marker::LOG_ALWAYS;
+use quipu_runtime::{LOG_ALWAYS, OnExit, TaskGroup};
 use tokio::sync::watch;
 use tracing_subscriber::filter::LevelFilter;
 use tracing_subscriber::{EnvFilter, Registry, reload};

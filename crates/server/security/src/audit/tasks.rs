@@ -8,8 +8,7 @@ use bytes::Bytes;
 use quipu_audit::{ChainId, Head, Kind, Outcome, Record};
 use quipu_metadata::MetadataError;
 use quipu_node::{Node, calls};
-use quipu_runtime::{Deadline, OnExit, Rng, run_blocking};
-use quipu_types::marker::LOG_ALWAYS;
+use quipu_runtime::{Deadline, LOG_ALWAYS, OnExit, Rng, run_blocking};
 use quipu_types::{FormatLevel, NodeId, TimestampMs};
 
 use super::recorder::{AuditConfig, Recorder, STALL_WARNING, WhenFull};
