@@ -9,7 +9,7 @@ use quipu_types::record::BatchHeader;
 use quipu_types::{Offset, TimestampMs};
 
 use crate::batches::Batches;
-use crate::error::{Corruption, FileFailure, ReadError};
+use crate::error::{Corruption, FileFailure, ScanError};
 use crate::index::{SparseIndex, StoredPlace};
 use crate::open_files::SegmentFile;
 use crate::scan;
@@ -183,7 +183,7 @@ impl Active {
     pub(crate) fn take_tail_or_find(
         &self,
         out: &mut Batches,
-    ) -> Result<Option<FileRun>, ReadError> {
+    ) -> Result<Option<FileRun>, ScanError> {
         self.index_up_to(out.next)?;
         let state = self.read();
         if out.next < state.tail_start() {
@@ -203,7 +203,7 @@ impl Active {
     }
 
     /// Makes sure that the index covers an offset.
-    pub(crate) fn index_up_to(&self, offset: Offset) -> Result<(), ReadError> {
+    pub(crate) fn index_up_to(&self, offset: Offset) -> Result<(), ScanError> {
         let is_covered = |state: &State| state.unscanned.is_none_or(|part| offset >= part.next);
         if is_covered(&self.read()) {
             return Ok(());
@@ -220,7 +220,7 @@ impl Active {
         Ok(())
     }
 
-    fn scan(&self, part: Unscanned) -> Result<SparseIndex, ReadError> {
+    fn scan(&self, part: Unscanned) -> Result<SparseIndex, ScanError> {
         let path = self.file.path();
         let open = self.file.open().map_err(|error| FileFailure::new("open", path, error))?;
         let mut window = Window::new(&*open.file, path, part.bytes, READ_AHEAD_BYTES);

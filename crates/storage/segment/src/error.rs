@@ -102,3 +102,21 @@ pub enum ReadError {
     #[error(transparent)]
     Io(#[from] FileFailure),
 }
+
+/// Why the batches of one file cannot be read.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ScanError {
+    #[error(transparent)]
+    Corruption(#[from] Corruption),
+    #[error(transparent)]
+    Io(#[from] FileFailure),
+}
+
+impl From<ScanError> for ReadError {
+    fn from(error: ScanError) -> Self {
+        match error {
+            ScanError::Corruption(corruption) => Self::Corruption(corruption),
+            ScanError::Io(failure) => Self::Io(failure),
+        }
+    }
+}

@@ -68,6 +68,6 @@ impl SegmentReader {
     /// [`ReadError`], as for any read.
     pub fn index_active_segment(&self) -> Result<(), ReadError> {
         let active = Arc::clone(&self.view().active);
-        active.index_up_to(active.base)
+        Ok(active.index_up_to(active.base)?)
     }
 }

@@ -6,11 +6,11 @@ use std::path::Path;
 use quipu_disk::{Disk, OpenMode};
 use quipu_types::Offset;
 
-use crate::config::Config;
-use crate::error::{Corruption, FileFailure, ReadError};
+use crate::error::{Corruption, FileFailure, ScanError};
 use crate::file_name::{self, Kind};
+use crate::index::SparseIndex;
 use crate::prefix::pending_merge;
-use crate::scan;
+use crate::scan::{self, Found};
 use crate::window::{READ_AHEAD_BYTES, Window};
 
 /// The contents of a log's files, according to the batch headers.
@@ -24,7 +24,7 @@ pub struct LogReport {
     pub start: Offset,
     /// The offset after the last whole batch.
     pub end: Offset,
-    /// The sealed segments that are damaged or do not end where the next one starts, in order.
+    /// The segments that are damaged or do not end where the next one starts, in order.
     pub damaged: Vec<Corruption>,
     /// The torn tail of the last segment, as a crash leaves it. The next start truncates the tail,
     /// or fails if a checkpoint covers data after the tear.
@@ -57,56 +57,99 @@ pub fn inspect(disk: &dyn Disk, dir: &Path, reads_all: bool) -> Result<LogReport
 
     let start = logs.keys().next().copied().unwrap_or_default();
     let mut report = LogReport { segments: logs.len(), start, end: start, ..LogReport::default() };
-    let nexts = logs.keys().skip(1).copied().map(Some).chain([None]);
-    for ((base, bytes), next) in logs.iter().zip(nexts) {
+    let mut segments = logs.into_iter().peekable();
+    while let Some((base, bytes)) = segments.next() {
         report.bytes += bytes;
-        let path = file_name::path(dir, *base, kind_of(*base));
-        let reads = reads_all.then_some(Verify { is_active: next.is_none() });
-        match (walk(disk, &path, *base, *bytes, reads)?, next) {
-            (Ok(end), Some(next)) if end != next => {
-                let values = (next.get(), end.get());
-                report.damaged.push(Corruption::new(&path, *bytes, "end", values));
+        let path = file_name::path(dir, base, kind_of(base));
+        let file = disk
+            .open(&path, OpenMode::Read)
+            .map_err(|error| FileFailure::new("open", &path, error))?;
+        let mut window = Window::new(&*file, &path, bytes, READ_AHEAD_BYTES);
+        let next_base = segments.peek().map(|(base, _)| *base);
+
+        match scan_segment(&mut window, base, reads_all)? {
+            Condition::Intact { end } => {
+                if let Some(next) = next_base
+                    && next != end
+                {
+                    let values = (next.get(), end.get());
+                    report.damaged.push(Corruption::new(&path, bytes, "end", values));
+                } else {
+                    report.end = end;
+                }
             }
-            (Ok(end), _) => report.end = end,
-            (Err(damage), Some(_)) => report.damaged.push(damage),
-            (Err(damage), None) if damage.field == scan::CHECKSUM => report.damaged.push(damage),
-            (Err(torn), None) => {
-                report.end = walk(disk, &path, *base, torn.position, None)?.unwrap_or(*base);
-                report.torn = Some(torn);
+            // In a sealed segment, an incomplete batch is damage.
+            Condition::Torn { end, corruption } if next_base.is_none() => {
+                report.end = end;
+                report.torn = Some(corruption);
+            }
+            Condition::Torn { corruption, .. } | Condition::Damaged(corruption) => {
+                report.damaged.push(corruption);
             }
         }
     }
     Ok(report)
 }
 
-/// Requests checksum verification of a segment.
-struct Verify {
-    is_active: bool,
+/// The result of scanning one segment. `end` is the offset after its last valid batch.
+enum Condition {
+    Intact {
+        end: Offset,
+    },
+    /// The last batch that can be found is invalid, as after an interrupted write.
+    Torn {
+        end: Offset,
+        corruption: Corruption,
+    },
+    /// An invalid batch is followed by another batch.
+    Damaged(Corruption),
 }
 
-fn walk(
-    disk: &dyn Disk,
-    path: &Path,
+/// Scans a segment up to its first invalid batch.
+fn scan_segment(
+    window: &mut Window<'_>,
     base: Offset,
-    bytes: u64,
-    reads: Option<Verify>,
-) -> Result<Result<Offset, Corruption>, FileFailure> {
-    let file =
-        disk.open(path, OpenMode::Read).map_err(|error| FileFailure::new("open", path, error))?;
-    let mut window = Window::new(&*file, path, bytes, READ_AHEAD_BYTES);
-    let interval = Config::default().index_interval_bytes.into();
-    let walked = scan::index_all(&mut window, base, interval);
-    let walked = walked.and_then(|(index, end)| {
-        if let Some(Verify { is_active }) = reads {
-            scan::verify_all(&mut window, base, &index, is_active)?;
+    reads_all: bool,
+) -> Result<Condition, FileFailure> {
+    // The index files are not read, so leader epochs are not verified.
+    let no_epochs = SparseIndex::default();
+    let mut position = 0;
+    let mut end = base;
+    while position < window.end() {
+        let batch = match scan::find(window, position, end) {
+            Ok(batch) => batch,
+            Err(ScanError::Corruption(corruption)) => {
+                return Ok(Condition::Torn { end, corruption });
+            }
+            Err(ScanError::Io(failure)) => return Err(failure),
+        };
+        if reads_all {
+            match scan::verified(window, &batch, &no_epochs) {
+                Ok(_) => {}
+                Err(ScanError::Corruption(corruption)) => {
+                    return classify(window, &batch, corruption);
+                }
+                Err(ScanError::Io(failure)) => return Err(failure),
+            }
         }
-        Ok(end)
-    });
 
-    match walked {
-        Ok(end) => Ok(Ok(end)),
-        Err(ReadError::Corruption(damage)) => Ok(Err(damage)),
-        Err(ReadError::Io(failure)) => Err(failure),
-        Err(ReadError::OutOfRange { .. }) => Ok(Err(Corruption::new(path, 0, "range", (0, bytes)))),
+        position = batch.end();
+        end = batch.next;
+    }
+    Ok(Condition::Intact { end })
+}
+
+/// Classifies a batch with a valid header and corrupt records, by whether another batch follows it.
+fn classify(
+    window: &mut Window<'_>,
+    batch: &Found,
+    corruption: Corruption,
+) -> Result<Condition, FileFailure> {
+    match scan::find(window, batch.end(), batch.next) {
+        Ok(_) => Ok(Condition::Damaged(corruption)),
+        Err(ScanError::Corruption(_)) => {
+            Ok(Condition::Torn { end: batch.header.base_offset, corruption })
+        }
+        Err(ScanError::Io(failure)) => Err(failure),
     }
 }

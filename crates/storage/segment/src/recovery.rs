@@ -12,7 +12,7 @@ use quipu_types::Offset;
 
 use crate::active::Active;
 use crate::config::Config;
-use crate::error::{FileFailure, OpenError, ReadError};
+use crate::error::{FileFailure, OpenError, ScanError};
 use crate::file_name::{self, Kind};
 use crate::handover::{self, HandoverDirState};
 use crate::index_file::{self, Summary};
@@ -272,9 +272,9 @@ impl Opener<'_> {
         let mut window = Window::new(&*open.file, &path, sealed.bytes, READ_AHEAD_BYTES);
         let (index, reached) = match scan::index_all(&mut window, sealed.base, sealed.interval) {
             Ok(walked) => walked,
-            Err(ReadError::Io(failure)) => return Err(failure.into()),
+            Err(ScanError::Io(failure)) => return Err(failure.into()),
             // Reads of this segment will return an error. The rest of the log stays usable.
-            Err(error @ (ReadError::Corruption(_) | ReadError::OutOfRange { .. })) => {
+            Err(ScanError::Corruption(error)) => {
                 tracing::error!(segment = %path.display(), %error, "segment is damaged");
                 return Ok(());
             }

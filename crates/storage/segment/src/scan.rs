@@ -4,13 +4,10 @@ use bytes::Bytes;
 use quipu_types::Offset;
 use quipu_types::record::{BatchHeader, HEADER_BYTES};
 
-use crate::error::{Corruption, ReadError};
+use crate::error::{Corruption, ScanError};
 use crate::index::{SparseIndex, StoredPlace};
 use crate::window::{Window, to_usize, widen};
 
-/// The field name in the [`Corruption`] of a batch whose header is valid but whose checksum does
-/// not match.
-pub(crate) const CHECKSUM: &str = "checksum";
 /// The position in a batch at which the checksummed bytes start: the attributes field.
 const CHECKED_FROM: usize = 21;
 const MAGIC_AT: usize = 16;
@@ -48,9 +45,9 @@ pub(crate) fn find(
     window: &mut Window<'_>,
     position: u64,
     expected: Offset,
-) -> Result<Found, ReadError> {
+) -> Result<Found, ScanError> {
     let path = window.path();
-    let damage = |field, values| ReadError::from(Corruption::new(path, position, field, values));
+    let damage = |field, values| ScanError::from(Corruption::new(path, position, field, values));
     let left = window.end() - position;
     if left < widen(HEADER_BYTES) {
         return Err(damage("bytes of a batch header", (widen(HEADER_BYTES), left)));
@@ -86,7 +83,7 @@ pub(crate) fn verified(
     window: &mut Window<'_>,
     found: &Found,
     index: &SparseIndex,
-) -> Result<Bytes, ReadError> {
+) -> Result<Bytes, ScanError> {
     let path = window.path();
     let header = &found.header;
     let damage = |field, values| Corruption::new(path, found.position, field, values);
@@ -94,7 +91,7 @@ pub(crate) fn verified(
     let bytes = window.get(found.position, found.length)?;
     let computed = crc32c::crc32c(&bytes[CHECKED_FROM..]);
     if computed != header.crc {
-        return Err(damage(CHECKSUM, (computed.into(), header.crc.into())).into());
+        return Err(damage("checksum", (computed.into(), header.crc.into())).into());
     }
 
     // The leader epoch is the only field outside the checksum that no other check covers.
@@ -108,34 +105,13 @@ pub(crate) fn verified(
     Ok(bytes)
 }
 
-/// Verifies the checksums of all batches from `base` on. The last batch of an active segment is
-/// skipped, because its write may be torn.
-pub(crate) fn verify_all(
-    window: &mut Window<'_>,
-    base: Offset,
-    index: &SparseIndex,
-    is_active: bool,
-) -> Result<(), ReadError> {
-    let mut position = 0;
-    let mut next = base;
-    while position < window.end() {
-        let found = find(window, position, next)?;
-        if !is_active || found.end() < window.end() {
-            verified(window, &found, index)?;
-        }
-        position = found.end();
-        next = found.next;
-    }
-    Ok(())
-}
-
 /// Indexes the batches from `base` to the window's end. Also returns the offset after the last
 /// batch.
 pub(crate) fn index_all(
     window: &mut Window<'_>,
     base: Offset,
     interval: u64,
-) -> Result<(SparseIndex, Offset), ReadError> {
+) -> Result<(SparseIndex, Offset), ScanError> {
     let mut index = SparseIndex::default();
     let mut position = 0;
     let mut next = base;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use quipu_types::{Offset, TimestampMs};
 
-use crate::error::{Corruption, FileFailure, ReadError};
+use crate::error::{Corruption, FileFailure, ScanError};
 use crate::index::SparseIndex;
 use crate::index_file::{self, Summary};
 use crate::metrics;
@@ -30,7 +30,7 @@ pub(crate) struct Sealed {
 
 impl Sealed {
     /// The file, open for reading, and its index.
-    pub(crate) fn open(&self) -> Result<(Arc<OpenFile>, Arc<SparseIndex>), ReadError> {
+    pub(crate) fn open(&self) -> Result<(Arc<OpenFile>, Arc<SparseIndex>), ScanError> {
         let open = self.file.open().map_err(|error| self.failure("open", error))?;
         let index = match open.index.get() {
             Some(index) => Arc::clone(index),
@@ -43,7 +43,7 @@ impl Sealed {
     }
 
     /// Loads the index from its files, or rebuilds it from the log.
-    fn load_index(&self, open: &OpenFile) -> Result<SparseIndex, ReadError> {
+    fn load_index(&self, open: &OpenFile) -> Result<SparseIndex, ScanError> {
         let path = self.file.path();
         if let Some(summary) = self.summary() {
             let read = index_file::read(self.file.disk(), path, &summary)
@@ -57,7 +57,7 @@ impl Sealed {
     }
 
     /// Rebuilds the index by scanning the whole segment.
-    pub(crate) fn rebuild_index(&self, open: &OpenFile) -> Result<SparseIndex, ReadError> {
+    pub(crate) fn rebuild_index(&self, open: &OpenFile) -> Result<SparseIndex, ScanError> {
         metrics::count_index_rebuilt();
         let mut window = Window::new(&*open.file, self.file.path(), self.bytes, READ_AHEAD_BYTES);
         let (index, next) = scan::index_all(&mut window, self.base, self.interval)?;

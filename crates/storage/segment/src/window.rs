@@ -5,7 +5,7 @@ use std::path::Path;
 use bytes::{Bytes, BytesMut};
 use quipu_disk::{DiskFile, is_unreadable};
 
-use crate::error::{Corruption, FileFailure, ReadError};
+use crate::error::{Corruption, FileFailure, ScanError};
 
 /// Read-ahead size when the amount needed is unknown.
 pub(crate) const READ_AHEAD_BYTES: usize = 64 << 10;
@@ -35,7 +35,7 @@ impl<'a> Window<'a> {
     }
 
     /// Returns `length` bytes at `at`. The range must not extend beyond the window's end.
-    pub(crate) fn get(&mut self, at: u64, length: usize) -> Result<Bytes, ReadError> {
+    pub(crate) fn get(&mut self, at: u64, length: usize) -> Result<Bytes, ScanError> {
         if !self.covers(at, length) {
             self.fill(at, length)?;
         }
@@ -47,7 +47,7 @@ impl<'a> Window<'a> {
         at >= self.start && at + widen(length) <= self.start + widen(self.bytes.len())
     }
 
-    fn fill(&mut self, at: u64, length: usize) -> Result<(), ReadError> {
+    fn fill(&mut self, at: u64, length: usize) -> Result<(), ScanError> {
         assert!(at + widen(length) <= self.end, "a read beyond the end of the log");
 
         let wanted = length.max(self.ahead).min(to_usize(self.end - at));
@@ -65,7 +65,7 @@ impl<'a> Window<'a> {
                 // Report unreadable bytes as corruption, so that they are repaired like any other
                 // damage.
                 let sizes = (widen(length), 0);
-                return ReadError::from(Corruption::new(self.path, at, "readable bytes", sizes));
+                return ScanError::from(Corruption::new(self.path, at, "readable bytes", sizes));
             }
             FileFailure::new("read", self.path, error).into()
         })?;

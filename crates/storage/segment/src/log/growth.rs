@@ -11,7 +11,7 @@ use quipu_types::{Offset, TimestampMs};
 use super::pending::Unflushed;
 use super::{Folder, SegmentLog};
 use crate::active::Active;
-use crate::error::{FileFailure, ReadError, WriteError};
+use crate::error::{FileFailure, ScanError, WriteError};
 use crate::handover::HandoverDirState;
 use crate::index_file;
 use crate::metrics;
@@ -93,16 +93,14 @@ impl SegmentLog {
         // A damaged first batch has no known age, so its segment is sealed by size only.
         let known = match read {
             Ok(timestamp) => timestamp,
-            Err(ReadError::Io(failure)) => return Err(self.stop(failure)),
-            Err(ReadError::Corruption(_) | ReadError::OutOfRange { .. }) => {
-                TimestampMs::new(i64::MAX)
-            }
+            Err(ScanError::Io(failure)) => return Err(self.stop(failure)),
+            Err(ScanError::Corruption(_)) => TimestampMs::new(i64::MAX),
         };
         self.first_timestamp = Some(known);
         Ok(known)
     }
 
-    fn read_first_timestamp(&self) -> Result<TimestampMs, ReadError> {
+    fn read_first_timestamp(&self) -> Result<TimestampMs, ScanError> {
         let file = &self.active.file;
         let open = file.open().map_err(|error| FileFailure::new("open", file.path(), error))?;
         let end = self.active.read().file_bytes;
@@ -261,9 +259,9 @@ impl SegmentLog {
 
         match indexed {
             Ok(()) => sealed.max_timestamp = state.index.max_timestamp,
-            Err(ReadError::Io(failure)) => return Err(failure),
+            Err(ScanError::Io(failure)) => return Err(failure),
             // Reads of the damaged part will return an error. Writes can continue.
-            Err(error @ (ReadError::Corruption(_) | ReadError::OutOfRange { .. })) => {
+            Err(ScanError::Corruption(error)) => {
                 tracing::error!(%error, "segment is sealed without index");
             }
         }

@@ -18,7 +18,7 @@ use bytes::{Buf, BufMut, BytesMut};
 use quipu_disk::{Disk, OpenMode, write_atomic};
 use quipu_types::Offset;
 
-use crate::error::{FileFailure, ReadError};
+use crate::error::{FileFailure, ScanError};
 use crate::file_name::{self, Kind, sibling};
 use crate::index_file::{self, remove_if_there};
 use crate::reader::SegmentReader;
@@ -247,8 +247,8 @@ fn write_index(sealed: &Sealed) -> Result<(), FileFailure> {
     let open = sealed.file.open().map_err(|error| fail("open", error))?;
     let index = match sealed.rebuild_index(&open) {
         Ok(index) => index,
-        Err(ReadError::Io(failure)) => return Err(failure),
-        Err(error @ (ReadError::Corruption(_) | ReadError::OutOfRange { .. })) => {
+        Err(ScanError::Io(failure)) => return Err(failure),
+        Err(ScanError::Corruption(error)) => {
             tracing::error!(%error, "a repaired segment is damaged again");
             return Ok(());
         }

@@ -59,3 +59,35 @@ fn damage_is_distinguished_from_a_torn_tail() {
     assert_eq!(report.end, Offset::new(8));
     assert_eq!(model.next(), Offset::new(9));
 }
+
+#[test]
+fn checksums_are_verified_before_a_torn_tail() {
+    let disk = faulty(42);
+    let (mut log, _, _) = four_per_segment(&disk, 4);
+    let end = log.flush().unwrap();
+    drop(log);
+
+    let byte_in_first_record = 70;
+    disk.flip_bit(&log_path(0), byte_in_first_record, 0);
+    let file = disk.open(&log_path(0), quipu_disk::OpenMode::ReadWrite).unwrap();
+    file.set_len(end.bytes - 1).unwrap();
+
+    let report = look(&disk);
+    assert_eq!(report.segments, 1);
+    let found: Vec<_> = report.damaged.iter().map(|it| (it.file.clone(), it.field)).collect();
+    assert_eq!(found, [(log_path(0), "checksum")]);
+}
+
+#[test]
+fn a_last_batch_with_a_wrong_checksum_is_a_torn_tail() {
+    let disk = faulty(43);
+    let (mut log, _, _) = four_per_segment(&disk, 4);
+    let end = log.flush().unwrap();
+    drop(log);
+    disk.flip_bit(&log_path(0), end.bytes - 1, 0);
+
+    let report = look(&disk);
+    assert_eq!(report.damaged, []);
+    assert!(report.torn.is_some());
+    assert_eq!(report.end, Offset::new(3));
+}
