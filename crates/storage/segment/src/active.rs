@@ -9,7 +9,7 @@ use quipu_types::record::BatchHeader;
 use quipu_types::{Offset, TimestampMs};
 
 use crate::batches::Batches;
-use crate::error::{Corruption, FileFailure, ScanError};
+use crate::error::{Corruption, Defect, FileFailure, ScanError};
 use crate::index::{SparseIndex, StoredPlace};
 use crate::open_files::SegmentFile;
 use crate::scan;
@@ -226,8 +226,12 @@ impl Active {
         let mut window = Window::new(&*open.file, path, part.bytes, READ_AHEAD_BYTES);
         let (index, next) = scan::index_all(&mut window, self.base, self.interval)?;
         if next != part.next {
-            let ends = (part.next.get(), next.get());
-            return Err(Corruption::new(path, part.bytes, "end offset", ends).into());
+            let defect = Defect::Mismatch {
+                field: "end offset",
+                expected: part.next.get(),
+                found: next.get(),
+            };
+            return Err(Corruption::at_byte(path, part.bytes, defect).into());
         }
         Ok(index)
     }

@@ -30,11 +30,11 @@ mod rewrite;
 
 use std::sync::Arc;
 
-use quipu_types::record::{BatchHeader, Record, ValidatedBatch};
+use quipu_types::record::{BatchHeader, Record, RecordError, ValidatedBatch};
 use quipu_types::{Offset, TimestampMs};
 
 use crate::contents;
-use crate::error::{Corruption, ReadError};
+use crate::error::{Corruption, Defect, ReadError};
 use crate::metrics;
 use crate::prefix::finish_pending_replacement;
 use crate::reader::SegmentReader;
@@ -317,9 +317,7 @@ pub(crate) fn each_batch(
     let mut offset = sealed.base;
     while position < sealed.bytes {
         let found = scan::find(&mut window, position, offset)?;
-        let bytes = scan::verified(&mut window, &found, &index)?;
-        let batch = ValidatedBatch::parse(bytes)
-            .map_err(|_| Corruption::new(path, position, "batch layout", (1, 0)))?;
+        let batch = scan::read_validated(&mut window, &found, &index)?;
         take(&batch)?;
         position = found.end();
         offset = found.next;
@@ -369,9 +367,12 @@ fn each_record(
 ) -> Result<bool, ReadError> {
     let Some(section) = contents::plain(batch) else { return Ok(false) };
     for record in batch.records_of(section) {
-        let damage = |_| Corruption::new(sealed.file.path(), sealed.base.get(), "records", (1, 0));
-        let (offset, record) = record.map_err(damage)?;
+        let (offset, record) = record.map_err(|error| invalid_records(sealed, batch, error))?;
         take(offset, &record);
     }
     Ok(true)
+}
+
+fn invalid_records(sealed: &Sealed, batch: &ValidatedBatch, error: RecordError) -> Corruption {
+    Corruption::at_offset(sealed.file.path(), batch.header().base_offset, Defect::Records(error))
 }

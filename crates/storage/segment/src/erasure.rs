@@ -6,10 +6,10 @@
 use std::sync::Arc;
 
 use quipu_types::Offset;
-use quipu_types::record::{Record, ValidatedBatch};
+use quipu_types::record::{BatchHeader, Record, ValidatedBatch};
 
 use crate::compaction::each_batch;
-use crate::error::{Corruption, FileFailure, ReadError};
+use crate::error::{Defect, FileFailure, ReadError};
 use crate::file_name::{self, Kind};
 use crate::prefix::finish_pending_replacement;
 use crate::reader::SegmentReader;
@@ -69,10 +69,11 @@ impl Eraser {
         }
 
         for stored in self.0.read(from, until, STEP_BYTES)? {
-            let damage = |_| Corruption::new(&self.0.shared().dir, 0, "batch layout", (1, 0));
-            let batch = ValidatedBatch::parse(stored).map_err(damage)?;
-            found.next = batch.header().end_offset();
-            if batch.header().is_control() {
+            let header = BatchHeader::decode(&stored).expect("a stored batch has a header");
+            let batch = ValidatedBatch::parse(stored)
+                .map_err(|error| self.0.corruption_at(header.base_offset, Defect::Header(error)))?;
+            found.next = header.end_offset();
+            if header.is_control() {
                 continue;
             }
 

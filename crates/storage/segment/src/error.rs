@@ -1,9 +1,10 @@
 //! The error types, one per operation.
 
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fmt, io};
 
 use quipu_types::Offset;
+use quipu_types::record::{InvalidBatch, RecordError};
 
 use crate::metrics;
 
@@ -28,30 +29,60 @@ impl FileFailure {
 /// The bytes on disk differ from those that were written. Corrupt data is never skipped and never
 /// served.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{} is damaged at byte {position}: {field} is {found:#x}, expected {expected:#x}", .file.display())]
+#[error("{} is damaged at {location}: {defect}", .file.display())]
 pub struct Corruption {
     /// The damaged file.
     pub file: PathBuf,
-    /// Where the damaged batch begins.
-    pub position: u64,
-    /// The field that does not match.
-    pub field: &'static str,
-    /// The expected value.
-    pub expected: u64,
-    /// The actual value.
-    pub found: u64,
+    pub location: Location,
+    pub defect: Defect,
+}
+
+/// Where a damaged batch begins.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Location {
+    /// Its position in the file.
+    Byte(u64),
+    /// Its offset in the log, if the damage was found after the batch had been read.
+    Offset(Offset),
+}
+
+/// What is wrong with a damaged batch.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Defect {
+    #[error("{field} is {found:#x}, expected {expected:#x}")]
+    Mismatch { field: &'static str, expected: u64, found: u64 },
+    /// The checksum matches, but the header is invalid.
+    #[error(transparent)]
+    Header(InvalidBatch),
+    /// The checksum matches, but a record is invalid.
+    #[error("in the records of that batch, {0}")]
+    Records(RecordError),
+    #[error("the marker has no valid page of aborted transactions")]
+    AbortedPage,
 }
 
 impl Corruption {
+    pub(crate) fn at_byte(file: &Path, position: u64, defect: Defect) -> Self {
+        Self::new(file, Location::Byte(position), defect)
+    }
+
+    pub(crate) fn at_offset(file: &Path, offset: Offset, defect: Defect) -> Self {
+        Self::new(file, Location::Offset(offset), defect)
+    }
+
     /// Creates the error and increments the corruption metric.
-    pub(crate) fn new(
-        file: &Path,
-        position: u64,
-        field: &'static str,
-        (expected, found): (u64, u64),
-    ) -> Self {
+    fn new(file: &Path, location: Location, defect: Defect) -> Self {
         metrics::count_corruption();
-        Self { file: file.to_owned(), position, field, expected, found }
+        Self { file: file.to_owned(), location, defect }
+    }
+}
+
+impl fmt::Display for Location {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Byte(position) => write!(f, "byte {position}"),
+            Self::Offset(offset) => write!(f, "offset {offset}"),
+        }
     }
 }
 

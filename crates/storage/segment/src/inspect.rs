@@ -6,7 +6,7 @@ use std::path::Path;
 use quipu_disk::{Disk, OpenMode};
 use quipu_types::Offset;
 
-use crate::error::{Corruption, FileFailure, ScanError};
+use crate::error::{Corruption, Defect, FileFailure, ScanError};
 use crate::file_name::{self, Kind};
 use crate::index::SparseIndex;
 use crate::prefix::pending_merge;
@@ -72,8 +72,9 @@ pub fn inspect(disk: &dyn Disk, dir: &Path, reads_all: bool) -> Result<LogReport
                 if let Some(next) = next_base
                     && next != end
                 {
-                    let values = (next.get(), end.get());
-                    report.damaged.push(Corruption::new(&path, bytes, "end", values));
+                    let defect =
+                        Defect::Mismatch { field: "end", expected: next.get(), found: end.get() };
+                    report.damaged.push(Corruption::at_byte(&path, bytes, defect));
                 } else {
                     report.end = end;
                 }

@@ -49,7 +49,7 @@ mod window;
 pub use compaction::{CompactionReport, CompactionRule, IsAborted};
 pub use config::Config;
 pub use erasure::{Eraser, Matches};
-pub use error::{Corruption, FileFailure, OpenError, ReadError, WriteError};
+pub use error::{Corruption, Defect, FileFailure, Location, OpenError, ReadError, WriteError};
 pub use extent::Extent;
 pub use handover::HandoverError;
 pub use inspect::{LogReport, inspect};

@@ -10,7 +10,7 @@ use quipu_types::{Offset, TimestampMs, limits};
 
 use crate::active::Active;
 use crate::batches::Batches;
-use crate::error::{FileFailure, ReadError};
+use crate::error::{Corruption, Defect, FileFailure, ReadError};
 use crate::index::SparseIndex;
 use crate::scan;
 use crate::sealed::Sealed;
@@ -146,6 +146,18 @@ impl SegmentReader {
     fn out_of_range(&self, from: Offset) -> ReadError {
         let view = self.shared.view.load();
         ReadError::OutOfRange { from, start: view.start(), end: view.active.read().next }
+    }
+
+    /// The error for a defect that the caller has found in the batch at `offset`. It is
+    /// [`ReadError::OutOfRange`] if the batch's segment was removed in the meantime.
+    #[must_use]
+    pub fn corruption_at(&self, offset: Offset, defect: Defect) -> ReadError {
+        let file = match self.view().locate(offset) {
+            Some(Segment::Sealed(sealed)) => Arc::clone(&sealed.file),
+            Some(Segment::Active(active)) => Arc::clone(&active.file),
+            None => return self.out_of_range(offset),
+        };
+        Corruption::at_offset(file.path(), offset, defect).into()
     }
 
     /// Returns the offset and the timestamp of the first record in `[from, until)` whose timestamp

@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 use quipu_types::Offset;
-use quipu_types::record::{BatchHeader, HEADER_BYTES};
+use quipu_types::record::{BatchHeader, HEADER_BYTES, ValidatedBatch};
 
-use crate::error::{Corruption, ScanError};
+use crate::error::{Corruption, Defect, ScanError};
 use crate::index::{SparseIndex, StoredPlace};
 use crate::window::{Window, to_usize, widen};
 
@@ -47,31 +47,35 @@ pub(crate) fn find(
     expected: Offset,
 ) -> Result<Found, ScanError> {
     let path = window.path();
-    let damage = |field, values| ScanError::from(Corruption::new(path, position, field, values));
+    let damage = |field, expected, found| {
+        let defect = Defect::Mismatch { field, expected, found };
+        ScanError::from(Corruption::at_byte(path, position, defect))
+    };
+
     let left = window.end() - position;
     if left < widen(HEADER_BYTES) {
-        return Err(damage("bytes of a batch header", (widen(HEADER_BYTES), left)));
+        return Err(damage("bytes of a batch header", widen(HEADER_BYTES), left));
     }
 
     let bytes = window.get(position, HEADER_BYTES)?;
     let header = BatchHeader::decode(&bytes).expect("enough bytes for a header were read");
     if header.base_offset != expected {
-        return Err(damage("base offset", (expected.get(), header.base_offset.get())));
+        return Err(damage("base offset", expected.get(), header.base_offset.get()));
     }
     if bytes[MAGIC_AT] != MAGIC {
-        return Err(damage("magic", (MAGIC.into(), bytes[MAGIC_AT].into())));
+        return Err(damage("magic", MAGIC.into(), bytes[MAGIC_AT].into()));
     }
 
     let count = u64::try_from(header.record_count).unwrap_or(0);
     if count == 0 || header.last_offset_delta != header.record_count - 1 {
         let delta = u64::try_from(header.last_offset_delta).unwrap_or(u64::MAX);
-        return Err(damage("record count", (delta.wrapping_add(1), count)));
+        return Err(damage("record count", delta.wrapping_add(1), count));
     }
 
     let declared = i64::from(header.batch_length) + widen_prefix();
     let length = u64::try_from(declared).unwrap_or(0);
     if length < widen(HEADER_BYTES) || length > left {
-        return Err(damage("batch length", (left, length)));
+        return Err(damage("batch length", left, length));
     }
 
     let length = to_usize(length);
@@ -86,12 +90,15 @@ pub(crate) fn verified(
 ) -> Result<Bytes, ScanError> {
     let path = window.path();
     let header = &found.header;
-    let damage = |field, values| Corruption::new(path, found.position, field, values);
+    let position = found.position;
+    let damage = |field, expected, found| {
+        Corruption::at_byte(path, position, Defect::Mismatch { field, expected, found })
+    };
 
     let bytes = window.get(found.position, found.length)?;
     let computed = crc32c::crc32c(&bytes[CHECKED_FROM..]);
     if computed != header.crc {
-        return Err(damage("checksum", (computed.into(), header.crc.into())).into());
+        return Err(damage("checksum", computed.into(), header.crc.into()).into());
     }
 
     // The leader epoch is the only field outside the checksum that no other check covers.
@@ -99,10 +106,21 @@ pub(crate) fn verified(
     if stored_under.is_some_and(|epoch| epoch != header.leader_epoch) {
         let expected = stored_under.map_or(0, |epoch| i64::from(epoch.get()));
         let found = i64::from(header.leader_epoch.get());
-        let values = (expected.cast_unsigned(), found.cast_unsigned());
-        return Err(damage("leader epoch", values).into());
+        return Err(damage("leader epoch", expected.cast_unsigned(), found.cast_unsigned()).into());
     }
     Ok(bytes)
+}
+
+/// Like [`verified`], but also validates the other fields of the header.
+pub(crate) fn read_validated(
+    window: &mut Window<'_>,
+    found: &Found,
+    index: &SparseIndex,
+) -> Result<ValidatedBatch, ScanError> {
+    let bytes = verified(window, found, index)?;
+    ValidatedBatch::parse(bytes).map_err(|error| {
+        Corruption::at_byte(window.path(), found.position, Defect::Header(error)).into()
+    })
 }
 
 /// Indexes the batches from `base` to the window's end. Also returns the offset after the last

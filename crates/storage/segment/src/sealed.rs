@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use quipu_types::{Offset, TimestampMs};
 
-use crate::error::{Corruption, FileFailure, ScanError};
+use crate::error::{Corruption, Defect, FileFailure, ScanError};
 use crate::index::SparseIndex;
 use crate::index_file::{self, Summary};
 use crate::metrics;
@@ -62,8 +62,12 @@ impl Sealed {
         let mut window = Window::new(&*open.file, self.file.path(), self.bytes, READ_AHEAD_BYTES);
         let (index, next) = scan::index_all(&mut window, self.base, self.interval)?;
         if next != self.next {
-            let ends = (self.next.get(), next.get());
-            return Err(Corruption::new(self.file.path(), self.bytes, "end offset", ends).into());
+            let defect = Defect::Mismatch {
+                field: "end offset",
+                expected: self.next.get(),
+                found: next.get(),
+            };
+            return Err(Corruption::at_byte(self.file.path(), self.bytes, defect).into());
         }
         Ok(index)
     }

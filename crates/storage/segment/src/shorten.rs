@@ -8,9 +8,8 @@
 use std::sync::Arc;
 
 use quipu_types::Offset;
-use quipu_types::record::ValidatedBatch;
 
-use crate::error::{Corruption, ReadError};
+use crate::error::ReadError;
 use crate::file_name::{self, Kind, sibling};
 use crate::prefix::finish_pending_replacement;
 use crate::reader::SegmentReader;
@@ -106,9 +105,7 @@ impl SegmentReader {
 
         let mut next = Some(found);
         while let Some(found) = next {
-            let bytes = scan::verified(&mut window, &found, &index)?;
-            let batch = ValidatedBatch::parse(bytes)
-                .map_err(|_| Corruption::new(path, found.position, "batch layout", (1, 0)))?;
+            let batch = scan::read_validated(&mut window, &found, &index)?;
             rewrite.put(&batch)?;
             let end = found.end();
             next = if end < first.bytes {

@@ -1,13 +1,12 @@
 //! Finds the first record that is not older than a timestamp.
 
-use bytes::Bytes;
 use quipu_disk::DiskFile;
 use quipu_types::record::ValidatedBatch;
 use quipu_types::{Offset, TimestampMs};
 
-use crate::active::Active;
+use crate::active::{Active, TailBatch};
 use crate::contents::plain;
-use crate::error::{Corruption, FileFailure, ReadError};
+use crate::error::{Corruption, Defect, FileFailure, ReadError};
 use crate::index::{IndexEntry, SparseIndex};
 use crate::scan;
 use crate::sealed::Sealed;
@@ -56,7 +55,7 @@ pub(crate) fn in_active(
         }
         let start = start(&state.index, at, from).filter(|start| start.position < state.file_bytes);
         let run = start.map(|start| (start, state.run(start.position, start.offset)));
-        let tail: Vec<Bytes> = state.tail_from(from).map(|batch| batch.bytes.clone()).collect();
+        let tail: Vec<TailBatch> = state.tail_from(from).cloned().collect();
         (run, tail)
     };
 
@@ -71,8 +70,11 @@ pub(crate) fn in_active(
         }
     }
 
-    for bytes in tail {
-        let found = in_batch(parse(bytes, active.file.path(), 0)?, wanted);
+    for TailBatch { base, bytes, .. } in tail {
+        let batch = ValidatedBatch::parse(bytes).map_err(|error| {
+            Corruption::at_offset(active.file.path(), base, Defect::Header(error))
+        })?;
+        let found = in_batch(batch, wanted);
         if found.is_some() {
             return Ok(found);
         }
@@ -97,8 +99,7 @@ fn in_file(
     while position < window.end() && offset < wanted.until {
         let found = scan::find(window, position, offset)?;
         if found.header.max_timestamp >= wanted.at && found.next > wanted.from {
-            let bytes = scan::verified(window, &found, epochs)?;
-            let hit = in_batch(parse(bytes, window.path(), position)?, wanted);
+            let hit = in_batch(scan::read_validated(window, &found, epochs)?, wanted);
             if hit.is_some() {
                 return Ok(hit);
             }
@@ -130,9 +131,4 @@ fn in_batch(batch: ValidatedBatch, wanted: Wanted) -> Hit {
             })
         }
     }
-}
-
-fn parse(bytes: Bytes, path: &std::path::Path, position: u64) -> Result<ValidatedBatch, ReadError> {
-    ValidatedBatch::parse(bytes)
-        .map_err(|_| Corruption::new(path, position, "batch layout", (1, 0)).into())
 }

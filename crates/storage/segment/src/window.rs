@@ -5,7 +5,7 @@ use std::path::Path;
 use bytes::{Bytes, BytesMut};
 use quipu_disk::{DiskFile, is_unreadable};
 
-use crate::error::{Corruption, FileFailure, ScanError};
+use crate::error::{Corruption, Defect, FileFailure, ScanError};
 
 /// Read-ahead size when the amount needed is unknown.
 pub(crate) const READ_AHEAD_BYTES: usize = 64 << 10;
@@ -64,14 +64,19 @@ impl<'a> Window<'a> {
             if is_unreadable(&error) {
                 // Report unreadable bytes as corruption, so that they are repaired like any other
                 // damage.
-                let sizes = (widen(length), 0);
-                return ScanError::from(Corruption::new(self.path, at, "readable bytes", sizes));
+                let defect =
+                    Defect::Mismatch { field: "readable bytes", expected: widen(length), found: 0 };
+                return ScanError::from(Corruption::at_byte(self.path, at, defect));
             }
             FileFailure::new("read", self.path, error).into()
         })?;
         if count < length {
-            let sizes = (at + widen(length), at + widen(count));
-            return Err(Corruption::new(self.path, at, "file length", sizes).into());
+            let defect = Defect::Mismatch {
+                field: "file length",
+                expected: at + widen(length),
+                found: at + widen(count),
+            };
+            return Err(Corruption::at_byte(self.path, at, defect).into());
         }
 
         buffer.truncate(count);

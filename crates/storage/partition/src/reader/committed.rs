@@ -1,12 +1,11 @@
 //! The committed read, through which no reader sees an open or aborted transaction.
 
 use std::cell::RefCell;
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use quipu_segment::{Corruption, ReadError as LogError};
+use quipu_segment::{Defect, ReadError as LogError};
 use quipu_types::record::{BatchHeader, ValidatedBatch};
 use quipu_types::{Offset, Progress};
 
@@ -162,9 +161,7 @@ impl PartitionHandle {
             Ok(is_aborted) => Ok(is_aborted),
             Err(PageError::Log(error)) => Err(error),
             Err(PageError::Invalid(InvalidPage(at))) => {
-                let file = PathBuf::from(format!("the marker at offset {at} of {}", self.id));
-                let field = "the validity of its aborted ranges";
-                Err(Corruption { file, position: 0, field, expected: 1, found: 0 }.into())
+                Err(self.log.corruption_at(at, Defect::AbortedPage))
             }
         }
     }

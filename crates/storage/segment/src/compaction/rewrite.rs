@@ -7,14 +7,13 @@ use quipu_types::Offset;
 use quipu_types::record::{Record, RecordError, ValidatedBatch};
 
 use super::cleaned::RemainingContents;
-use super::{CompactionReport, IsAborted, each_batch, each_record, has_keys};
+use super::{CompactionReport, IsAborted, each_batch, each_record, has_keys, invalid_records};
 use crate::contents;
-use crate::error::{Corruption, FileFailure, ReadError};
+use crate::error::{FileFailure, ReadError};
 use crate::metrics;
 use crate::reader::SegmentReader;
 use crate::rewrite::Rewrite;
 use crate::sealed::Sealed;
-use crate::window::widen;
 
 impl SegmentReader {
     /// Rewrites a segment without the records that `is_kept` rejects, if there are any. Points
@@ -87,9 +86,7 @@ impl SegmentReader {
         is_aborted: IsAborted<'_>,
         mut is_kept: impl FnMut(Offset, &Record) -> bool,
     ) -> Result<(u64, u64), ReadError> {
-        let log = old.file.path();
         let mut thinned = Joining::new(Rewrite::begin(Arc::clone(old))?);
-        let mut position = 0;
         let mut opaque = 0;
 
         each_batch(old, |batch| {
@@ -98,13 +95,12 @@ impl SegmentReader {
                     batch.page().is_none().then(|| ValidatedBatch::emptied(batch.header()))
                 }
                 Some(section) => without(batch, &section, &mut is_kept)
-                    .map_err(|_| Corruption::new(log, position, "records", (1, 0)))?,
+                    .map_err(|error| invalid_records(old, batch, error))?,
                 None => {
                     opaque += 1;
                     None
                 }
             };
-            position += widen(batch.bytes().len());
             Ok(thinned.put(rewritten.as_ref().unwrap_or(batch))?)
         })?;
 

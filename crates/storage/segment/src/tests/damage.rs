@@ -68,11 +68,46 @@ fn damage_names_file_and_byte() {
     disk.flip_bit(&log_path(4), 2 * one + 70, 1);
     let refused = log.reader().read(Offset::new(6), Offset::new(9), 1000).unwrap_err();
     let ReadError::Corruption(damage) = refused else { panic!("{refused}") };
-    assert_eq!((damage.file, damage.position), (log_path(4), 2 * one));
-    assert_eq!(damage.field, "checksum");
-    assert_ne!(damage.expected, damage.found);
+    assert_eq!((damage.file, damage.location), (log_path(4), Location::Byte(2 * one)));
+    let Defect::Mismatch { field, expected, found } = damage.defect else {
+        panic!("{}", damage.defect)
+    };
+    assert_eq!(field, "checksum");
+    assert_ne!(expected, found);
     let read = log.reader().read(Offset::new(4), Offset::new(9), 1000).unwrap();
     assert_eq!(read.len(), 2, "the batches before the damage are served");
+}
+
+#[test]
+fn an_invalid_header_with_a_matching_checksum_is_reported_with_its_cause() {
+    const CRC_AT: usize = 17;
+    const ATTRIBUTES_AT: usize = 21;
+    const UNKNOWN_CODEC: u8 = 7;
+
+    let disk = faulty(36);
+    let (mut log, model, _) = four_per_segment(&disk, 9);
+    log.flush().unwrap();
+
+    let mut stored = model.batches[5].stored.to_vec();
+    stored[ATTRIBUTES_AT + 1] |= UNKNOWN_CODEC;
+    let crc = crc32c::crc32c(&stored[ATTRIBUTES_AT..]);
+    stored[CRC_AT..ATTRIBUTES_AT].copy_from_slice(&crc.to_be_bytes());
+    let position = u64::try_from(model.batches[4].stored.len()).unwrap();
+    let file = disk.open(&log_path(4), quipu_disk::OpenMode::ReadWrite).unwrap();
+    file.write_all_at(&stored, position).unwrap();
+
+    let cause = quipu_types::record::ValidatedBatch::parse(stored.into()).unwrap_err();
+    let path = log_path(4).display().to_string();
+
+    let lookup =
+        log.reader().offset_for_timestamp(TimestampMs::new(500), Offset::ZERO, model.next());
+    assert_eq!(
+        lookup.unwrap_err().to_string(),
+        format!("{path} is damaged at byte {position}: {cause}")
+    );
+
+    let search = crate::Eraser::new(log.reader()).find(Offset::ZERO, model.next(), |_, _| false);
+    assert_eq!(search.unwrap_err().to_string(), format!("{path} is damaged at offset 5: {cause}"));
 }
 
 #[test]
@@ -129,7 +164,8 @@ fn an_unreadable_sector_is_damage_and_blocks_nothing_else() {
     assert!(read.len() == 2 && whole > 2, "{} of {whole}", read.len());
     let refused = log.reader().read(Offset::new(2), model.next(), 1 << 20).unwrap_err();
     let ReadError::Corruption(damage) = refused else { panic!("{refused}") };
-    assert_eq!((damage.file, damage.field), (log_path(0), "readable bytes"));
+    assert_eq!(damage.file, log_path(0));
+    assert!(matches!(damage.defect, Defect::Mismatch { field: "readable bytes", .. }), "{damage}");
     assert_eq!(log.reader().read(Offset::new(3), Offset::new(4), 1 << 20).unwrap().len(), 1);
 }
 

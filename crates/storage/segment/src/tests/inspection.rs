@@ -1,10 +1,15 @@
 //! Inspection of files without a checkpoint.
 
 use super::*;
-use crate::{LogReport, inspect};
+use crate::{Corruption, LogReport, inspect};
 
 fn look(disk: &FaultyDisk) -> LogReport {
     inspect(disk, &dir(), true).expect("the files can be read")
+}
+
+fn mismatched_field(damage: &Corruption) -> &'static str {
+    let Defect::Mismatch { field, .. } = damage.defect else { panic!("{damage}") };
+    field
 }
 
 #[test]
@@ -31,7 +36,8 @@ fn damage_is_distinguished_from_a_torn_tail() {
     let disk = clean.restart();
     disk.flip_bit(&log_path(4), 3, 0);
     let report = look(&disk);
-    let found: Vec<_> = report.damaged.iter().map(|it| (it.file.clone(), it.field)).collect();
+    let found: Vec<_> =
+        report.damaged.iter().map(|it| (it.file.clone(), mismatched_field(it))).collect();
     assert_eq!(found, [(log_path(4), "base offset")]);
     assert_eq!(report.torn, None, "the last segment is intact");
 
@@ -47,15 +53,19 @@ fn damage_is_distinguished_from_a_torn_tail() {
     let disk = clean.restart();
     disk.remove_file(&log_path(4)).unwrap();
     let report = look(&disk);
-    let found: Vec<_> = report.damaged.iter().map(|it| (it.field, it.expected, it.found)).collect();
-    assert_eq!(found, [("end", 8, 4)], "offsets 4 to 8 are in no file");
+    let found: Vec<_> = report.damaged.iter().map(|it| it.defect.clone()).collect();
+    assert_eq!(
+        found,
+        [Defect::Mismatch { field: "end", expected: 8, found: 4 }],
+        "offsets 4 to 8 are in no file"
+    );
 
     let disk = clean.restart();
     let file = disk.open(&log_path(8), quipu_disk::OpenMode::ReadWrite).unwrap();
     file.set_len(file.len().unwrap() - 1).unwrap();
     let report = look(&disk);
     assert_eq!(report.damaged, []);
-    assert_eq!(report.torn.map(|torn| torn.position), Some(0));
+    assert_eq!(report.torn.map(|torn| torn.location), Some(Location::Byte(0)));
     assert_eq!(report.end, Offset::new(8));
     assert_eq!(model.next(), Offset::new(9));
 }
@@ -74,7 +84,8 @@ fn checksums_are_verified_before_a_torn_tail() {
 
     let report = look(&disk);
     assert_eq!(report.segments, 1);
-    let found: Vec<_> = report.damaged.iter().map(|it| (it.file.clone(), it.field)).collect();
+    let found: Vec<_> =
+        report.damaged.iter().map(|it| (it.file.clone(), mismatched_field(it))).collect();
     assert_eq!(found, [(log_path(0), "checksum")]);
 }
 
