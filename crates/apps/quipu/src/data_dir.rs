@@ -8,6 +8,7 @@ use quipu_cli::exit::{CONFLICT, Failure};
 use quipu_cli::output;
 use quipu_disk::Disk;
 use quipu_insight::doctor::finding::{Finding, Place, Severity};
+use quipu_segment::InspectDepth;
 use quipu_server::inspect::IdentityError;
 use quipu_types::{ByteCount, Offset, Progress};
 
@@ -223,9 +224,10 @@ fn partitions(
         ProgressDrawTarget::stderr(),
     );
 
+    let depth = if reads_all { InspectDepth::Checksums } else { InspectDepth::Headers };
     for path in bar.wrap_iter(logs.into_iter()) {
         let expected = expected.remove(&path);
-        let report = match quipu_segment::inspect(disk, &path, reads_all) {
+        let report = match quipu_segment::inspect(disk, &path, depth) {
             Ok(report) => report,
             Err(error) => {
                 found.push(unreadable(&path, &error.to_string()));

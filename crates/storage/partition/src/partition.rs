@@ -394,7 +394,7 @@ impl Partition {
             self.checkpointed <= self.progress.log_start(),
             "only trimmed records are deleted"
         );
-        self.log.settle(self.checkpointed_end);
+        self.log.mark_checkpoint_durable(self.checkpointed_end);
         self.handle.transactions.settle(self.checkpointed, self.checkpointed_stable);
 
         // While a reader holds the log's files, trimmed segments are not deleted. Mark the

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use quipu_delivery::Queues;
 use quipu_segment::{
     CompactionReport, CompactionRule, Eraser, Extent, HandoverError, Hold, Prefix, Repair,
-    RepairError, SegmentReader,
+    RepairError, SegmentReader, TrimPoint,
 };
 use quipu_types::record::BatchHeader;
 use quipu_types::{Offset, PartitionId, Progress, TimestampMs};
@@ -357,15 +357,21 @@ impl PartitionHandle {
     /// Returns the deletable prefix of a segment that is itself larger than the size limit.
     fn cut_within(&self, progress: Progress, kept: u64) -> Result<Option<Cut>, ReadError> {
         let log_start = progress.log_start();
-        let found = self.log.offset_retaining(log_start, kept, retention::GAIN_MIN);
-        let found = found.map_err(|error| self.map_read_error(error, log_start))?;
-        let found = found.filter(|(to, _)| *to <= progress.high_watermark());
-        Ok(found.map(|(to, bytes_by_size)| Cut {
-            to,
+        let point = self
+            .log
+            .find_trim_point(log_start, kept, retention::GAIN_MIN)
+            .map_err(|error| self.map_read_error(error, log_start))?;
+        let Some(TrimPoint { offset, freed_bytes }) = point else { return Ok(None) };
+        if offset > progress.high_watermark() {
+            return Ok(None);
+        }
+
+        Ok(Some(Cut {
+            to: offset,
             records_by_age: 0,
-            records_by_size: to.get() - log_start.get(),
+            records_by_size: offset.get() - log_start.get(),
             bytes_by_age: 0,
-            bytes_by_size,
+            bytes_by_size: freed_bytes,
         }))
     }
 

@@ -3,20 +3,20 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use quipu_types::record::BatchHeader;
 use quipu_types::{Offset, TimestampMs};
 
 use crate::batches::Batches;
 use crate::error::{Corruption, Defect, FileFailure, ScanError};
-use crate::index::{SparseIndex, StoredPlace};
+use crate::index::{BatchPlacement, SparseIndex};
 use crate::open_files::SegmentFile;
 use crate::scan;
-use crate::window::{READ_AHEAD_BYTES, Window, to_usize, widen};
+use crate::window::{READ_AHEAD_BYTES, Window, to_u64, to_usize};
 
 /// Maximum bytes per log that stay cached in memory after they have been written.
-const KEPT_BYTES_MAX: usize = 8 << 20;
+const CACHED_BYTES_MAX: usize = 8 << 20;
 
 /// The active segment: a file and an in-memory tail. The tail holds the most recently written
 /// batches, followed by the batches that are not written yet. Reads near the end of the log
@@ -28,7 +28,8 @@ const KEPT_BYTES_MAX: usize = 8 << 20;
 pub(crate) struct Active {
     pub(crate) base: Offset,
     pub(crate) file: Arc<SegmentFile>,
-    pub(crate) interval: u64,
+    /// The distance between two index entries, in bytes.
+    pub(crate) index_interval: u64,
     state: RwLock<State>,
     /// Held by the thread that indexes the data that was already in the file at open. Other threads
     /// wait for that scan to finish.
@@ -37,13 +38,14 @@ pub(crate) struct Active {
 
 #[derive(Debug)]
 pub(crate) struct State {
+    /// The next offset to append.
     pub(crate) next: Offset,
     /// Bytes in the file plus bytes waiting to be written.
     pub(crate) bytes: u64,
     /// Bytes of the batches that are completely in the file.
     pub(crate) file_bytes: u64,
     /// Bytes in the file, which may end with a partial batch.
-    pub(crate) written: u64,
+    pub(crate) written_bytes: u64,
     /// The index of everything except `unscanned`.
     pub(crate) index: SparseIndex,
     /// The data that was in the file at open and is not indexed yet. Indexing is lazy, so
@@ -53,9 +55,9 @@ pub(crate) struct State {
     /// unwritten ones.
     tail: VecDeque<TailBatch>,
     /// The number of batches at the end of the tail that are not completely written.
-    waiting: usize,
+    unwritten_batches: usize,
     /// Bytes of the tail that are already written but still cached.
-    kept: usize,
+    cached_bytes: usize,
 }
 
 /// The part of the file that already existed when the log was opened.
@@ -73,6 +75,13 @@ pub(crate) struct TailBatch {
     pub(crate) bytes: Bytes,
 }
 
+/// The bytes of the tail that are not in the file yet.
+pub(crate) struct Unwritten {
+    pub(crate) pieces: Vec<Bytes>,
+    /// The file position of the first piece.
+    pub(crate) position: u64,
+}
+
 /// Where to read in the file, and how far.
 pub(crate) struct FileRun {
     pub(crate) position: u64,
@@ -85,15 +94,15 @@ pub(crate) struct FileRun {
 
 impl Active {
     /// An empty segment.
-    pub(crate) fn empty(base: Offset, file: SegmentFile, interval: u64) -> Self {
-        Self::recovered(base, file, interval, 0, base)
+    pub(crate) fn empty(base: Offset, file: SegmentFile, index_interval: u64) -> Self {
+        Self::recovered(base, file, index_interval, 0, base)
     }
 
     /// A segment whose file is `bytes` long and whose next offset is `next`.
     pub(crate) fn recovered(
         base: Offset,
         file: SegmentFile,
-        interval: u64,
+        index_interval: u64,
         bytes: u64,
         next: Offset,
     ) -> Self {
@@ -101,15 +110,15 @@ impl Active {
             next,
             bytes,
             file_bytes: bytes,
-            written: bytes,
+            written_bytes: bytes,
             index: SparseIndex::default(),
             unscanned: (bytes > 0).then_some(Unscanned { bytes, next }),
             tail: VecDeque::new(),
-            waiting: 0,
-            kept: 0,
+            unwritten_batches: 0,
+            cached_bytes: 0,
         };
         let file = Arc::new(file);
-        Self { base, file, interval, state: RwLock::new(state), scanning: Mutex::new(()) }
+        Self { base, file, index_interval, state: RwLock::new(state), scanning: Mutex::new(()) }
     }
 
     pub(crate) fn read(&self) -> RwLockReadGuard<'_, State> {
@@ -121,66 +130,69 @@ impl Active {
     }
 
     /// Adds a stored batch to the tail.
-    pub(crate) fn push(&self, place: StoredPlace, next: Offset, bytes: Bytes) {
+    pub(crate) fn push(&self, placement: BatchPlacement, next: Offset, bytes: Bytes) {
         let mut state = self.write();
-        assert_eq!(place.offset, state.next, "batches are appended without a gap");
-        assert_eq!(place.position, state.bytes, "batches are stored contiguously");
+        assert_eq!(placement.offset, state.next, "batches are appended without a gap");
+        assert_eq!(placement.position, state.bytes, "batches are stored contiguously");
 
-        state.index.push(place, self.interval);
+        state.index.push(placement, self.index_interval);
         state.next = next;
-        state.bytes += widen(bytes.len());
-        state.tail.push_back(TailBatch { base: place.offset, next, bytes });
-        state.waiting += 1;
+        state.bytes += to_u64(bytes.len());
+        state.tail.push_back(TailBatch { base: placement.offset, next, bytes });
+        state.unwritten_batches += 1;
     }
 
-    /// The unwritten bytes, in order, and the file position at which they belong.
-    pub(crate) fn waiting(&self) -> (Vec<Bytes>, u64) {
+    pub(crate) fn unwritten(&self) -> Unwritten {
         let state = self.read();
-        let waiting = state.tail.range(state.tail.len() - state.waiting..);
-        let mut waiting: Vec<Bytes> = waiting.map(|batch| batch.bytes.clone()).collect();
-        if let Some(first) = waiting.first_mut() {
-            let _ = first.split_to(to_usize(state.written - state.file_bytes));
+        let mut pieces: Vec<Bytes> =
+            state.tail.range(state.cached_batches()..).map(|batch| batch.bytes.clone()).collect();
+        if let Some(first) = pieces.first_mut() {
+            // The previous write may have ended within this batch.
+            first.advance(to_usize(state.written_bytes - state.file_bytes));
         }
-        (waiting, state.written)
+        Unwritten { pieces, position: state.written_bytes }
     }
 
     /// Records that the file is written up to `end`. The most recent batches stay cached as far as
     /// the memory limits allow.
-    pub(crate) fn is_written(&self, end: u64) {
+    pub(crate) fn mark_written(&self, end: u64) {
         let mut state = self.write();
         let files = self.file.files();
-        state.written = end;
+        state.written_bytes = end;
 
-        while state.waiting > 0 {
-            let length = state.tail[state.tail.len() - state.waiting].bytes.len();
-            if state.file_bytes + widen(length) > end {
+        while state.unwritten_batches > 0 {
+            let length = state.tail[state.cached_batches()].bytes.len();
+            if state.file_bytes + to_u64(length) > end {
                 break;
             }
-            state.file_bytes += widen(length);
-            state.waiting -= 1;
-            state.kept += length;
-            files.take_kept(length);
+            state.file_bytes += to_u64(length);
+            state.unwritten_batches -= 1;
+            state.cached_bytes += length;
+            files.add_cached_bytes(length);
         }
 
-        while state.kept > KEPT_BYTES_MAX || (state.kept > 0 && files.is_cache_over_limit()) {
-            let freed = state.tail.pop_front().map_or(0, |batch| batch.bytes.len());
-            state.kept -= freed;
-            files.give_kept(freed);
+        while state.cached_bytes > CACHED_BYTES_MAX
+            || (state.cached_bytes > 0 && files.is_cache_over_limit())
+        {
+            let freed_bytes = state.tail.pop_front().map_or(0, |batch| batch.bytes.len());
+            state.cached_bytes -= freed_bytes;
+            files.release_cached_bytes(freed_bytes);
         }
     }
 
     /// Drops the cached batches that are already in the file.
     pub(crate) fn drop_cached_tail(&self) {
         let mut state = self.write();
-        let kept = state.tail.len() - state.waiting;
-        state.tail.drain(..kept);
-        self.file.files().give_kept(std::mem::take(&mut state.kept));
+        let cached_batches = state.cached_batches();
+        state.tail.drain(..cached_batches);
+        self.file.files().release_cached_bytes(state.cached_bytes);
+        state.cached_bytes = 0;
     }
 
     /// Reads batches from the tail if the next batch is there, and otherwise returns the range of
     /// the file to read. The check and the read happen under one lock, because batches can move
     /// from the tail to the file at any time.
-    pub(crate) fn take_tail_or_find(
+    pub(crate) fn read_tail_or_locate(
         &self,
         out: &mut Batches,
     ) -> Result<Option<FileRun>, ScanError> {
@@ -190,28 +202,29 @@ impl Active {
             let entry = state.index.floor(out.next);
             return Ok(entry.map(|entry| state.run(entry.position, entry.offset)));
         }
-        state.take_tail(out);
+        state.read_tail(out);
         Ok(None)
     }
 
     /// Reads batches from the tail, if the next batch is in it.
-    pub(crate) fn take_tail(&self, out: &mut Batches) {
+    pub(crate) fn read_tail(&self, out: &mut Batches) {
         let state = self.read();
         if out.next >= state.tail_start() {
-            state.take_tail(out);
+            state.read_tail(out);
         }
     }
 
     /// Makes sure that the index covers an offset.
     pub(crate) fn index_up_to(&self, offset: Offset) -> Result<(), ScanError> {
-        let is_covered = |state: &State| state.unscanned.is_none_or(|part| offset >= part.next);
-        if is_covered(&self.read()) {
+        let is_indexed = self.read().unscanned.is_none_or(|unscanned| offset >= unscanned.next);
+        if is_indexed {
             return Ok(());
         }
 
         let _guard = self.scanning.lock();
-        let Some(part) = self.read().unscanned else { return Ok(()) };
-        let mut index = self.scan(part)?;
+        // Another thread may have finished the scan while this one waited.
+        let Some(unscanned) = self.read().unscanned else { return Ok(()) };
+        let mut index = self.scan(unscanned)?;
 
         let mut state = self.write();
         index.extend(&state.index);
@@ -220,18 +233,18 @@ impl Active {
         Ok(())
     }
 
-    fn scan(&self, part: Unscanned) -> Result<SparseIndex, ScanError> {
+    fn scan(&self, unscanned: Unscanned) -> Result<SparseIndex, ScanError> {
         let path = self.file.path();
         let open = self.file.open().map_err(|error| FileFailure::new("open", path, error))?;
-        let mut window = Window::new(&*open.file, path, part.bytes, READ_AHEAD_BYTES);
-        let (index, next) = scan::index_all(&mut window, self.base, self.interval)?;
-        if next != part.next {
+        let mut window = Window::new(&*open.file, path, unscanned.bytes, READ_AHEAD_BYTES);
+        let (index, next) = scan::index_all(&mut window, self.base, self.index_interval)?;
+        if next != unscanned.next {
             let defect = Defect::Mismatch {
                 field: "end offset",
-                expected: part.next.get(),
+                expected: unscanned.next.get(),
                 found: next.get(),
             };
-            return Err(Corruption::at_byte(path, part.bytes, defect).into());
+            return Err(Corruption::at_byte(path, unscanned.bytes, defect).into());
         }
         Ok(index)
     }
@@ -239,7 +252,7 @@ impl Active {
 
 impl Drop for Active {
     fn drop(&mut self) {
-        self.file.files().give_kept(self.read().kept);
+        self.file.files().release_cached_bytes(self.read().cached_bytes);
     }
 }
 
@@ -254,13 +267,18 @@ impl State {
         self.tail.front().map_or(self.next, |batch| batch.base)
     }
 
+    /// The number of batches at the start of the tail that are completely written.
+    fn cached_batches(&self) -> usize {
+        self.tail.len() - self.unwritten_batches
+    }
+
     /// The batches of the tail, starting with the one that contains `from`.
     pub(crate) fn tail_from(&self, from: Offset) -> impl Iterator<Item = &TailBatch> {
         let start = self.tail.partition_point(|batch| batch.next <= from);
         self.tail.range(start..)
     }
 
-    fn take_tail(&self, out: &mut Batches) {
+    fn read_tail(&self, out: &mut Batches) {
         for batch in self.tail_from(out.next) {
             if batch.base >= out.until {
                 break;

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use quipu_types::Offset;
 use quipu_types::record::{BatchHeader, HEADER_BYTES, ValidatedBatch};
 
-use crate::window::widen;
+use crate::window::to_u64;
 
 /// Whole stored batches, in order, without a gap.
 #[derive(Debug)]
@@ -66,7 +66,7 @@ impl Batches {
 
     /// The remaining capacity in bytes.
     pub(crate) fn remaining_bytes(&self) -> u64 {
-        widen(self.bytes_max.saturating_sub(self.bytes))
+        to_u64(self.bytes_max.saturating_sub(self.bytes))
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -95,7 +95,12 @@ fn cut_if_empty(stored: Bytes, from: Offset, until: Offset) -> Bytes {
     if stored.len() != HEADER_BYTES {
         return stored;
     }
-    let batch = ValidatedBatch::parse(stored.clone()).ok();
-    let part = batch.and_then(|batch| batch.cut_to(from, until));
-    part.map_or(stored, |part| part.bytes().clone())
+
+    // An invalid batch is passed on unchanged, and fails when the caller parses it.
+    if let Ok(batch) = ValidatedBatch::parse(stored.clone())
+        && let Some(part) = batch.cut_to(from, until)
+    {
+        return part.bytes().clone();
+    }
+    stored
 }

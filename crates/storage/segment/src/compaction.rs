@@ -20,12 +20,13 @@
 //!
 //! A round of compaction reads the oldest uncompacted segments and records the last offset of each
 //! key. It reads as many segments as it can while their keys fit in memory. It then rewrites every
-//! segment up to the last segment that it read. A marker file next to each segment ([`Cleaned`])
-//! records that the segment is compacted. Losing a marker only costs another round.
+//! segment up to the last segment that it read. A marker file next to each segment
+//! ([`CompactionMarker`]) records that the segment is compacted. Losing a marker only costs another
+//! round.
 
 mod cleaned;
-mod join;
 mod keys;
+mod merge;
 mod rewrite;
 
 use std::sync::Arc;
@@ -41,7 +42,7 @@ use crate::reader::SegmentReader;
 use crate::scan;
 use crate::sealed::Sealed;
 use crate::window::{READ_AHEAD_BYTES, Window};
-use cleaned::{Cleaned, RemainingContents};
+use cleaned::{CompactionMarker, RemainingContents};
 use keys::{KeyHasher, LastOffsets};
 
 /// A round processes at most this much uncompacted data, plus one segment, because other partitions
@@ -91,32 +92,38 @@ pub struct CompactionReport {
 /// A segment that may be compacted.
 struct Candidate {
     sealed: Arc<Sealed>,
-    cleaned: Option<Cleaned>,
+    /// `None` if the segment is *dirty*: it has not been compacted yet.
+    marker: Option<CompactionMarker>,
     /// When the segment's newest record was written; `None` if the segment is too damaged to
     /// determine that.
-    youngest: Option<TimestampMs>,
+    newest_record_at: Option<TimestampMs>,
 }
 
 impl Candidate {
     fn is_old(&self, age_ms: u64, now: TimestampMs) -> bool {
-        self.youngest.is_some_and(|youngest| has_passed(youngest, age_ms, now))
+        self.newest_record_at.is_some_and(|time| has_passed(time, age_ms, now))
     }
 
-    fn note(&mut self, cleaned: Cleaned) -> Result<(), ReadError> {
-        cleaned.write(&self.sealed)?;
-        self.cleaned = Some(cleaned);
+    fn has_opaque_batches(&self) -> bool {
+        self.marker.is_some_and(|marker| marker.remaining.opaque > 0)
+    }
+
+    fn write_marker(&mut self, marker: CompactionMarker) -> Result<(), ReadError> {
+        marker.write(&self.sealed)?;
+        self.marker = Some(marker);
         Ok(())
     }
 
     /// Whether the segment's tombstones have been kept long enough.
     fn may_drop_tombstones(&self, rule: &CompactionRule) -> bool {
-        self.cleaned.is_some_and(|cleaned| has_passed(cleaned.at, rule.tombstone_ms, rule.now))
+        self.marker
+            .is_some_and(|marker| has_passed(marker.compacted_at, rule.tombstone_ms, rule.now))
     }
 }
 
-fn has_passed(since: TimestampMs, ms: u64, now: TimestampMs) -> bool {
-    let ms = i64::try_from(ms).unwrap_or(i64::MAX);
-    since.get().saturating_add(ms) <= now.get()
+fn has_passed(since: TimestampMs, duration_ms: u64, now: TimestampMs) -> bool {
+    let duration_ms = i64::try_from(duration_ms).unwrap_or(i64::MAX);
+    since.get().saturating_add(duration_ms) <= now.get()
 }
 
 impl SegmentReader {
@@ -141,14 +148,17 @@ impl SegmentReader {
         let mut candidates = self.candidates(rule)?;
 
         let mut report = CompactionReport::default();
-        let dirty = candidates.iter().position(|it| it.cleaned.is_none());
-        match dirty.filter(|dirty| is_worth_it(&candidates, *dirty, rule)) {
-            Some(dirty) => self.round(&mut candidates, dirty, rule, is_aborted, &mut report)?,
-            None => self.drop_tombstones(&mut candidates, rule, is_aborted, &mut report)?,
+        let first_dirty = candidates.iter().position(|candidate| candidate.marker.is_none());
+        if let Some(first_dirty) = first_dirty
+            && is_round_due(&candidates, first_dirty, rule)
+        {
+            self.run_round(&mut candidates, first_dirty, rule, is_aborted, &mut report)?;
+        } else {
+            self.drop_tombstones(&mut candidates, rule, is_aborted, &mut report)?;
         }
 
         if rule.joins {
-            self.join_small(&mut candidates)?;
+            self.merge_small(&mut candidates)?;
         }
         Ok(report)
     }
@@ -156,13 +166,13 @@ impl SegmentReader {
     /// The segments that may be compacted now, oldest first.
     fn candidates(&self, rule: &CompactionRule) -> Result<Vec<Candidate>, ReadError> {
         let view = self.view();
-        let settled = self.settled();
+        let end = self.durable_sealed_end().min(rule.until);
+
         let mut candidates = Vec::new();
-        let end = settled.min(rule.until);
         for sealed in view.sealed.iter().take_while(|sealed| sealed.next <= end) {
-            let cleaned = Cleaned::read(sealed)?;
-            let youngest = self.youngest(sealed, cleaned, rule.now);
-            let candidate = Candidate { sealed: Arc::clone(sealed), cleaned, youngest };
+            let marker = CompactionMarker::read(sealed)?;
+            let newest_record_at = self.newest_record_at(sealed, marker, rule.now);
+            let candidate = Candidate { sealed: Arc::clone(sealed), marker, newest_record_at };
             if !candidate.is_old(rule.lag_min_ms, rule.now) {
                 break;
             }
@@ -174,85 +184,91 @@ impl SegmentReader {
     /// When the newest record of a segment was written. A timestamp in the future would block
     /// compaction of all later segments. Such a timestamp is therefore replaced by the time of the
     /// segment's first compaction, or by the modification time of the segment's file.
-    fn youngest(
+    fn newest_record_at(
         &self,
         sealed: &Sealed,
-        cleaned: Option<Cleaned>,
+        marker: Option<CompactionMarker>,
         now: TimestampMs,
     ) -> Option<TimestampMs> {
-        let stamp = sealed.max_timestamp?;
-        if stamp <= now {
-            return Some(stamp);
+        let timestamp = sealed.max_timestamp?;
+        if timestamp <= now {
+            return Some(timestamp);
         }
-        let known = cleaned.map(|cleaned| cleaned.at).or_else(|| self.written_at(sealed.base));
-        Some(known.map_or(now, |at| at.min(now)))
+        let estimate =
+            marker.map(|marker| marker.compacted_at).or_else(|| self.written_at(sealed.base));
+        Some(estimate.map_or(now, |time| time.min(now)))
     }
 
-    /// Collects keys from segment `dirty` onward, as far as they fit in memory, then compacts all
-    /// segments up to that point.
-    fn round(
+    /// Collects keys from segment `first_dirty` onward, as far as they fit in memory, then compacts
+    /// all segments up to that point.
+    fn run_round(
         &self,
         candidates: &mut [Candidate],
-        dirty: usize,
+        first_dirty: usize,
         rule: &CompactionRule,
         is_aborted: IsAborted<'_>,
         report: &mut CompactionReport,
     ) -> Result<(), ReadError> {
         let hasher = KeyHasher::default();
-        let mut last = LastOffsets::new(&hasher, 0, 1, rule.keys_max);
-        let mut end = dirty;
-        let mut bytes = 0;
-        while bytes < ROUND_BYTES_MAX
+        let mut last_offsets = LastOffsets::bounded(&hasher, rule.keys_max);
+        let mut end = first_dirty;
+        let mut dirty_bytes = 0;
+        while dirty_bytes < ROUND_BYTES_MAX
             && let Some(next) = candidates.get(end)
         {
             // If a segment's keys do not all fit, the round ends before that segment. The keys
             // already recorded from it are still valid for compacting the earlier segments.
-            if !note_keys(&mut last, &next.sealed, is_aborted)? {
+            collect_keys(&mut last_offsets, &next.sealed, is_aborted)?;
+            if !last_offsets.has_all() {
                 break;
             }
-            bytes += next.sealed.bytes;
+            dirty_bytes += next.sealed.bytes;
             end += 1;
         }
 
         // A single segment may have more keys than fit in memory. In that case, process it in
         // several passes.
-        let passes = if end == dirty { last.parts() } else { 1 };
-        end = end.max(dirty + 1);
+        let passes = if end == first_dirty { last_offsets.parts() } else { 1 };
+        end = end.max(first_dirty + 1);
         report.has_more = end < candidates.len();
 
-        let opaque = opaque_from(candidates);
-        let mut kept = vec![RemainingContents::default(); end - dirty];
+        let first_opaque = first_opaque_segment(candidates);
+        let mut remaining_in_dirty = vec![RemainingContents::default(); end - first_dirty];
         for pass in 0..passes {
             if passes > 1 {
-                last = LastOffsets::new(&hasher, pass, passes, usize::MAX);
-                note_keys(&mut last, &candidates[dirty].sealed, is_aborted)?;
+                last_offsets = LastOffsets::for_part(&hasher, pass, passes);
+                collect_keys(&mut last_offsets, &candidates[first_dirty].sealed, is_aborted)?;
             }
-            for (at, candidate) in candidates[..end].iter_mut().enumerate() {
-                let is_behind = at >= dirty.min(opaque);
-                let drops = !is_behind && candidate.may_drop_tombstones(rule);
+            for (index, candidate) in candidates[..end].iter_mut().enumerate() {
+                // A tombstone stays while an older record of its key may remain, either in a dirty
+                // segment or in an opaque batch.
+                let drops_tombstones =
+                    index < first_dirty.min(first_opaque) && candidate.may_drop_tombstones(rule);
                 let is_kept = |offset, record: &Record| {
                     let Some(key) = &record.key else { return true };
-                    let is_newest = last.of(key).is_none_or(|newest| newest <= offset);
-                    is_newest && !(drops && record.value.is_none())
+                    let is_newest = last_offsets.get(key).is_none_or(|newest| newest <= offset);
+                    is_newest && !(drops_tombstones && record.value.is_none())
                 };
-                let left =
+                let remaining =
                     self.compact_segment(&mut candidate.sealed, report, is_aborted, is_kept)?;
-                match at.checked_sub(dirty) {
-                    Some(place) => kept[place] = left,
-                    None => {
-                        let at = candidate
-                            .cleaned
-                            .expect("segments before the first dirty one have a marker")
-                            .at;
-                        candidate.note(Cleaned { at, left })?;
-                    }
+
+                if index < first_dirty {
+                    let marker = candidate
+                        .marker
+                        .expect("segments before the first dirty one have a marker");
+                    candidate.write_marker(CompactionMarker { remaining, ..marker })?;
+                } else {
+                    remaining_in_dirty[index - first_dirty] = remaining;
                 }
             }
         }
 
-        for (candidate, left) in candidates[dirty..end].iter_mut().zip(kept) {
-            metrics::count_opaque(left.opaque);
-            candidate.note(Cleaned { at: rule.now, left })?;
+        // A dirty segment is marked as compacted only after all passes.
+        for (candidate, remaining) in
+            candidates[first_dirty..end].iter_mut().zip(remaining_in_dirty)
+        {
+            metrics::count_opaque(remaining.opaque);
+            candidate.write_marker(CompactionMarker { compacted_at: rule.now, remaining })?;
         }
         Ok(())
     }
@@ -266,22 +282,21 @@ impl SegmentReader {
         is_aborted: IsAborted<'_>,
         report: &mut CompactionReport,
     ) -> Result<(), ReadError> {
-        let end = opaque_from(candidates);
+        let end = first_opaque_segment(candidates);
         for candidate in &mut candidates[..end] {
-            let Some(cleaned) = candidate.cleaned else { break };
-            if cleaned.left.tombstones > 0 && candidate.may_drop_tombstones(rule) {
+            let Some(marker) = candidate.marker else { break };
+            if marker.remaining.tombstones > 0 && candidate.may_drop_tombstones(rule) {
                 let is_kept = |_, record: &Record| record.key.is_none() || record.value.is_some();
-                let left =
+                let remaining =
                     self.compact_segment(&mut candidate.sealed, report, is_aborted, is_kept)?;
-                candidate.note(Cleaned { left, ..cleaned })?;
+                candidate.write_marker(CompactionMarker { remaining, ..marker })?;
             }
         }
         Ok(())
     }
 
-    /// CRC32C over the newest record of each key in `[from, until)`, excluding tombstones, in
-    /// offset order. Replicas with equal bounds have equal checksums, regardless of how far each
-    /// replica has compacted.
+    /// CRC32C over the newest record of each key in `[from, until)`, excluding tombstones. Replicas
+    /// with equal bounds have equal checksums, regardless of how far each replica has compacted.
     ///
     /// # Errors
     /// As [`Self::read`].
@@ -298,16 +313,20 @@ impl SegmentReader {
 
 /// Whether a round is worthwhile: at least half of the data is uncompacted, or some of it has
 /// reached the maximum lag.
-fn is_worth_it(candidates: &[Candidate], dirty: usize, rule: &CompactionRule) -> bool {
-    let bytes = |of: &[Candidate]| of.iter().map(|it| it.sealed.bytes).sum::<u64>();
-    let is_late = candidates[dirty..].iter().any(|it| it.is_old(rule.lag_max_ms, rule.now));
-    is_late || bytes(&candidates[dirty..]) * 2 >= bytes(candidates)
+fn is_round_due(candidates: &[Candidate], first_dirty: usize, rule: &CompactionRule) -> bool {
+    let dirty = &candidates[first_dirty..];
+    let is_overdue = dirty.iter().any(|candidate| candidate.is_old(rule.lag_max_ms, rule.now));
+    is_overdue || total_bytes(dirty) * 2 >= total_bytes(candidates)
+}
+
+fn total_bytes(candidates: &[Candidate]) -> u64 {
+    candidates.iter().map(|candidate| candidate.sealed.bytes).sum()
 }
 
 /// Iterates over the batches of a sealed segment, validating each one.
 pub(crate) fn each_batch(
     sealed: &Sealed,
-    mut take: impl FnMut(&ValidatedBatch) -> Result<(), ReadError>,
+    mut visit: impl FnMut(&ValidatedBatch) -> Result<(), ReadError>,
 ) -> Result<(), ReadError> {
     let (open, index) = sealed.open()?;
     let path = sealed.file.path();
@@ -318,32 +337,29 @@ pub(crate) fn each_batch(
     while position < sealed.bytes {
         let found = scan::find(&mut window, position, offset)?;
         let batch = scan::read_validated(&mut window, &found, &index)?;
-        take(&batch)?;
+        visit(&batch)?;
         position = found.end();
         offset = found.next;
     }
     Ok(())
 }
 
-/// Records the last offset of each key in a segment. Returns false if the keys do not all fit in
-/// memory.
-fn note_keys(
-    last: &mut LastOffsets<'_>,
+/// Records the last offset of each key in a segment, as far as the keys fit in memory.
+fn collect_keys(
+    last_offsets: &mut LastOffsets<'_>,
     sealed: &Sealed,
     is_aborted: IsAborted<'_>,
-) -> Result<bool, ReadError> {
+) -> Result<(), ReadError> {
     each_batch(sealed, |batch| {
-        if !has_keys(batch, is_aborted)? {
-            return Ok(());
+        if has_keys(batch, is_aborted)? {
+            each_record(batch, sealed, |offset, record| {
+                if let Some(key) = &record.key {
+                    last_offsets.insert(key, offset);
+                }
+            })?;
         }
-        let note = |offset, record: &Record| {
-            if let Some(key) = &record.key {
-                last.note(key, offset);
-            }
-        };
-        each_record(batch, sealed, note).map(drop)
-    })?;
-    Ok(last.has_all())
+        Ok(())
+    })
 }
 
 /// Whether the records of a batch count: it is neither a marker nor aborted.
@@ -353,22 +369,21 @@ fn has_keys(batch: &ValidatedBatch, is_aborted: IsAborted<'_>) -> Result<bool, R
 
 /// The index of the first segment with an opaque batch, or the number of candidates if there is
 /// none.
-fn opaque_from(candidates: &[Candidate]) -> usize {
-    let is_opaque = |it: &Candidate| it.cleaned.is_some_and(|cleaned| cleaned.left.opaque > 0);
-    candidates.iter().position(is_opaque).unwrap_or(candidates.len())
+fn first_opaque_segment(candidates: &[Candidate]) -> usize {
+    candidates.iter().position(Candidate::has_opaque_batches).unwrap_or(candidates.len())
 }
 
-/// Iterates over the records of a batch. Returns false if the batch is opaque, in which case it is
-/// left unchanged.
+/// Iterates over the records of a batch. Returns false if the batch is opaque, in which case no
+/// record is visited.
 fn each_record(
     batch: &ValidatedBatch,
     sealed: &Sealed,
-    mut take: impl FnMut(Offset, &Record),
+    mut visit: impl FnMut(Offset, &Record),
 ) -> Result<bool, ReadError> {
     let Some(section) = contents::plain(batch) else { return Ok(false) };
     for record in batch.records_of(section) {
         let (offset, record) = record.map_err(|error| invalid_records(sealed, batch, error))?;
-        take(offset, &record);
+        visit(offset, &record);
     }
     Ok(true)
 }

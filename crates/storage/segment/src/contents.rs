@@ -13,7 +13,8 @@ pub(crate) fn plain(batch: &ValidatedBatch) -> Option<Bytes> {
         Codec::None => Some(batch.section()),
         codec @ (Codec::Gzip | Codec::Snappy | Codec::Lz4 | Codec::Zstd) => {
             let section = decompress(codec, &batch.section(), BATCH_PLAIN_BYTES_MAX).ok()?;
-            batch.check_records_of(&section).ok().map(|()| section)
+            batch.check_records_of(&section).ok()?;
+            Some(section)
         }
     }
 }

@@ -21,7 +21,9 @@ const STEP_BYTES: usize = 1 << 20;
 
 /// Searches and rewrites the files of one log. All calls block.
 #[derive(Clone, Debug)]
-pub struct Eraser(SegmentReader);
+pub struct Eraser {
+    log: SegmentReader,
+}
 
 /// The result of [`Eraser::find`].
 #[derive(Debug, Default)]
@@ -36,20 +38,20 @@ pub struct Matches {
 impl Eraser {
     #[must_use]
     pub const fn new(log: SegmentReader) -> Self {
-        Self(log)
+        Self { log }
     }
 
     /// Whether a snapshot or a backup is reading the log.
     #[must_use]
     pub fn is_held(&self) -> bool {
-        self.0.is_held()
+        self.log.is_held()
     }
 
-    /// Whether `at` is in a segment that was sealed as of a durable checkpoint, or before all
+    /// Whether `offset` is in a segment that was sealed as of a durable checkpoint, or before all
     /// segments.
     #[must_use]
-    pub fn is_rewritable(&self, at: Offset) -> bool {
-        at < self.0.settled().max(self.0.view().start())
+    pub fn is_rewritable(&self, offset: Offset) -> bool {
+        offset < self.log.durable_sealed_end().max(self.log.view().start())
     }
 
     /// Searches some batches of `from..until`. Trimmed records count as long as a file has them.
@@ -62,55 +64,63 @@ impl Eraser {
         until: Offset,
         is_match: impl Fn(Offset, &Record) -> bool,
     ) -> Result<Matches, ReadError> {
-        let from = from.max(self.0.view().start());
-        let mut found = Matches { next: until, ..Matches::default() };
+        let from = from.max(self.log.view().start());
+        let mut matches = Matches { next: until, ..Matches::default() };
         if from >= until {
-            return Ok(found);
+            return Ok(matches);
         }
 
-        for stored in self.0.read(from, until, STEP_BYTES)? {
+        for stored in self.log.read(from, until, STEP_BYTES)? {
             let header = BatchHeader::decode(&stored).expect("a stored batch has a header");
-            let batch = ValidatedBatch::parse(stored)
-                .map_err(|error| self.0.corruption_at(header.base_offset, Defect::Header(error)))?;
-            found.next = header.end_offset();
+            let batch = ValidatedBatch::parse(stored).map_err(|error| {
+                self.log.corruption_at(header.base_offset, Defect::Header(error))
+            })?;
+            matches.next = header.end_offset();
             if header.is_control() {
                 continue;
             }
 
             let Some(section) =
-                contents::plain(&batch).filter(|it| batch.check_records_of(it).is_ok())
+                contents::plain(&batch).filter(|section| batch.check_records_of(section).is_ok())
             else {
-                found.opaque += 1;
+                matches.opaque += 1;
                 continue;
             };
-            let records = batch.records_of(section).flatten();
-            found.offsets.extend(records.filter(|(at, it)| is_match(*at, it)).map(|(at, _)| at));
+            // The records were validated above, so `flatten` skips none.
+            for (offset, record) in batch.records_of(section).flatten() {
+                if is_match(offset, &record) {
+                    matches.offsets.push(offset);
+                }
+            }
         }
-        Ok(found)
+        Ok(matches)
     }
 
-    /// Rewrites the segment that contains `at`, if that [is allowed](Self::is_rewritable). Must not
-    /// run concurrently with compaction or a repair.
+    /// Rewrites the segment that contains `offset`, if that [is allowed](Self::is_rewritable). Must
+    /// not run concurrently with compaction or a repair.
     ///
     /// # Errors
     /// [`ReadError`]. After a failure or a crash, the segment is either unchanged or rewritten.
     pub fn erase(
         &self,
-        at: Offset,
+        offset: Offset,
         is_match: impl Fn(Offset, &Record) -> bool,
     ) -> Result<(), ReadError> {
-        finish_pending_replacement(&self.0)?;
-        let view = self.0.view();
-        let settled = self.0.settled();
-        let found = view.sealed.iter().find(|it| (it.base..it.next).contains(&at));
-        let Some(old) = found.filter(|it| it.next <= settled) else { return Ok(()) };
+        finish_pending_replacement(&self.log)?;
+        let view = self.log.view();
+        let Some(old) = view.sealed.iter().find(|sealed| sealed.contains(offset)) else {
+            return Ok(());
+        };
+        if old.next > self.log.durable_sealed_end() {
+            return Ok(());
+        }
 
         let mut rewrite = Rewrite::begin(Arc::clone(old))?;
         each_batch(old, |batch| {
             let erased = quipu_compression::erase(batch, &is_match);
             Ok(rewrite.put(erased.as_ref().unwrap_or(batch))?)
         })?;
-        rewrite.install(&self.0)?;
+        rewrite.install(&self.log)?;
         Ok(())
     }
 
@@ -123,9 +133,9 @@ impl Eraser {
     /// # Errors
     /// Fails if a file cannot be removed.
     pub fn remove_copies(&self) -> Result<bool, ReadError> {
-        finish_pending_replacement(&self.0)?;
-        let view = self.0.view();
-        let dir = &self.0.shared().dir;
+        finish_pending_replacement(&self.log)?;
+        let view = self.log.view();
+        let dir = &self.log.shared().dir;
         let disk = view.active.file.disk();
         if !disk.exists(dir) {
             return Ok(true);
@@ -135,12 +145,11 @@ impl Eraser {
         let fail = |error| FileFailure::new("remove copies in", dir, error);
         let mut is_clean = true;
         for entry in disk.read_dir(dir).map_err(fail)? {
-            match file_name::parse(&entry.name) {
-                Some((_, Kind::Rewritten | Kind::Copied)) => {
-                    index_file::remove_if_there(disk, &dir.join(entry.name)).map_err(fail)?;
-                }
-                Some((base, Kind::Log)) => is_clean &= base >= view.start(),
-                Some(_) | None => {}
+            let Some((base, kind)) = file_name::parse(&entry.name) else { continue };
+            if matches!(kind, Kind::Rewritten | Kind::Copied) {
+                index_file::remove_if_exists(disk, &dir.join(entry.name)).map_err(fail)?;
+            } else if kind == Kind::Log && base < view.start() {
+                is_clean = false;
             }
         }
         Ok(is_clean)

@@ -10,10 +10,10 @@ use crate::metrics;
 
 /// A failed file operation.
 #[derive(Debug, thiserror::Error)]
-#[error("{doing} {}: {source}", .file.display())]
+#[error("{operation} {}: {source}", .file.display())]
 pub struct FileFailure {
     /// The operation, as a verb.
-    pub doing: &'static str,
+    pub operation: &'static str,
     /// The affected file or directory.
     pub file: PathBuf,
     /// The operating system's error.
@@ -21,8 +21,8 @@ pub struct FileFailure {
 }
 
 impl FileFailure {
-    pub(crate) fn new(doing: &'static str, file: &Path, source: io::Error) -> Self {
-        Self { doing, file: file.to_owned(), source }
+    pub(crate) fn new(operation: &'static str, file: &Path, source: io::Error) -> Self {
+        Self { operation, file: file.to_owned(), source }
     }
 }
 

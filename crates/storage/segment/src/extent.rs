@@ -29,24 +29,26 @@ impl SegmentReader {
     #[must_use]
     pub fn extents(&self) -> Vec<Extent> {
         let view = self.view();
-        let sealed = view.sealed.iter().map(|sealed| Extent {
+        let mut extents = Vec::with_capacity(view.sealed.len() + 1);
+        extents.extend(view.sealed.iter().map(|sealed| Extent {
             base: sealed.base,
             next: sealed.next,
             bytes: sealed.bytes,
             max_timestamp: sealed.max_timestamp,
             is_sealed: true,
-        });
-        let active = {
-            let state = view.active.read();
-            (state.bytes > 0).then(|| Extent {
+        }));
+
+        let state = view.active.read();
+        if state.bytes > 0 {
+            extents.push(Extent {
                 base: view.active.base,
                 next: state.next,
                 bytes: state.bytes,
                 max_timestamp: state.max_timestamp(),
                 is_sealed: false,
-            })
-        };
-        sealed.chain(active).collect()
+            });
+        }
+        extents
     }
 
     /// When a segment's file was last modified, by this machine's clock. For a copied or rewritten
@@ -56,9 +58,9 @@ impl SegmentReader {
         let view = self.view();
         let sealed = view.sealed.iter().find(|sealed| sealed.base == base);
         let file = sealed.map_or(&view.active.file, |sealed| &sealed.file);
-        let written = file.disk().modified(file.path())?;
-        let since = written.duration_since(UNIX_EPOCH).ok()?;
-        Some(TimestampMs::new(i64::try_from(since.as_millis()).ok()?))
+        let modified = file.disk().modified(file.path())?;
+        let since_epoch = modified.duration_since(UNIX_EPOCH).ok()?;
+        Some(TimestampMs::new(i64::try_from(since_epoch.as_millis()).ok()?))
     }
 
     /// Determines the largest timestamp of the active segment, if it is still unknown since the

@@ -17,25 +17,33 @@ pub(crate) enum Kind {
     /// The time index, which maps the largest timestamp so far to an offset.
     TimeIndex,
     /// The compaction marker.
-    Cleaned,
+    CompactionMarker,
     /// The pending replacement of a log file. A crash can leave it behind.
     Rewritten,
-    /// Another replica's copy that is to replace a log file; see `prefix.rs`.
+    /// A staged copy that is to replace log files: another replica's data, or merged segments; see
+    /// `prefix.rs`.
     Copied,
 }
 
 impl Kind {
-    pub(crate) const ALL: [Self; 6] =
-        [Self::Log, Self::Index, Self::TimeIndex, Self::Cleaned, Self::Rewritten, Self::Copied];
+    pub(crate) const ALL: [Self; 6] = [
+        Self::Log,
+        Self::Index,
+        Self::TimeIndex,
+        Self::CompactionMarker,
+        Self::Rewritten,
+        Self::Copied,
+    ];
     /// The files that make up a sealed segment.
-    pub(crate) const SEALED: [Self; 4] = [Self::Log, Self::Index, Self::TimeIndex, Self::Cleaned];
+    pub(crate) const SEALED: [Self; 4] =
+        [Self::Log, Self::Index, Self::TimeIndex, Self::CompactionMarker];
 
     const fn extension(self) -> &'static str {
         match self {
             Self::Log => "log",
             Self::Index => "index",
             Self::TimeIndex => "timeindex",
-            Self::Cleaned => "cleaned",
+            Self::CompactionMarker => "cleaned",
             Self::Rewritten => "rewritten",
             Self::Copied => "copied",
         }

@@ -17,11 +17,12 @@ use quipu_types::Offset;
 use crate::error::FileFailure;
 use crate::file_name::{self, Kind, sibling};
 use crate::reader::SegmentReader;
+use crate::sealed::Sealed;
 
 /// Prefix of handover directory names. It is followed by the offset at which the files end.
-const FOLDER: &str = "handover-";
+const DIR_PREFIX: &str = "handover-";
 /// Name suffix of an incomplete handover directory.
-const HALF: &str = "half";
+const STAGING_SUFFIX: &str = "half";
 /// Maximum number of segments to hand over. It is limited because the target log is blocked while
 /// it takes the segments over.
 const SEGMENTS_MAX: usize = 1_000;
@@ -50,12 +51,12 @@ pub enum HandoverError {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum HandoverDirState {
     #[default]
-    Nothing,
+    Absent,
     /// The directories exist, and a restart may still need them.
     Needed,
     /// A flush has begun since the takeover. The directories are removed once the checkpoint of
     /// that flush is durable.
-    Spent,
+    Removable,
 }
 
 impl SegmentReader {
@@ -70,71 +71,79 @@ impl SegmentReader {
     pub fn hand_over(&self, target: &Self, until: Offset) -> Result<(), HandoverError> {
         let dir = target.shared().dir.as_path();
         // The lock keeps compaction and repair from renaming files meanwhile.
-        let unchanged = self.shared().lock();
+        let view_guard = self.shared().lock();
         let view = self.view();
         let disk = view.active.file.disk();
-        let whole = folder(dir, until);
-        let half = dir.join(format!("{FOLDER}{HALF}"));
+        let complete_dir = handover_dir(dir, until);
+        let staging_dir = dir.join(format!("{DIR_PREFIX}{STAGING_SUFFIX}"));
 
-        let flush_names = || {
-            let flushed = disk.sync_dir(dir);
-            flushed.map_err(|error| FileFailure::new("flush", dir, error))
-        };
-        if disk.exists(&whole) {
+        if disk.exists(&complete_dir) {
             // The directory exists already, but the process that created it may have been killed
             // before it flushed the directory entry.
-            return Ok(flush_names()?);
+            return Ok(flush_dir(disk, dir)?);
         }
 
         let segments = view.sealed.partition_point(|sealed| sealed.next <= until);
-        let ends_there = view.sealed[..segments].last().is_some_and(|last| last.next == until);
-        if !ends_there || until > self.settled() {
+        let is_segment_boundary =
+            view.sealed[..segments].last().is_some_and(|last| last.next == until);
+        if !is_segment_boundary || until > self.durable_sealed_end() {
             return Err(HandoverError::NotSealed { until });
         }
         if segments > SEGMENTS_MAX {
             return Err(HandoverError::TooMany { segments });
         }
 
-        let fail = |doing, error| FileFailure::new(doing, &half, error);
-        if disk.exists(&half) {
-            disk.remove_dir_all(&half).map_err(|error| fail("remove", error))?;
+        let fail = |operation, error| FileFailure::new(operation, &staging_dir, error);
+        if disk.exists(&staging_dir) {
+            disk.remove_dir_all(&staging_dir).map_err(|error| fail("remove", error))?;
         }
-        disk.create_dir_all(&half).map_err(|error| fail("make", error))?;
+        disk.create_dir_all(&staging_dir).map_err(|error| fail("make", error))?;
 
         for sealed in &view.sealed[..segments] {
-            let log = sealed.file.path();
-            for kind in Kind::SEALED {
-                let name = file_name::path(&half, sealed.base, kind);
-                let file = if kind == Kind::Log { log.to_owned() } else { sibling(log, kind) };
-                match disk.link(&file, &name) {
-                    // Derived files may be missing.
-                    Err(error) if kind != Kind::Log && error.kind() == io::ErrorKind::NotFound => {}
-                    linked => linked.map_err(|error| FileFailure::new("link", &file, error))?,
-                }
-            }
+            link_segment(sealed, &staging_dir)?;
         }
-        drop(unchanged);
+        drop(view_guard);
 
-        disk.sync_dir(&half).map_err(|error| fail("flush", error))?;
+        flush_dir(disk, &staging_dir)?;
         quipu_failpoint::hit("segment.handover.linked");
-        disk.rename(&half, &whole).map_err(|error| fail("rename", error))?;
-        Ok(flush_names()?)
+        disk.rename(&staging_dir, &complete_dir).map_err(|error| fail("rename", error))?;
+        Ok(flush_dir(disk, dir)?)
     }
 }
 
-fn folder(dir: &Path, until: Offset) -> PathBuf {
-    dir.join(format!("{FOLDER}{until}"))
+fn handover_dir(dir: &Path, until: Offset) -> PathBuf {
+    dir.join(format!("{DIR_PREFIX}{until}"))
+}
+
+fn flush_dir(disk: &dyn Disk, dir: &Path) -> Result<(), FileFailure> {
+    disk.sync_dir(dir).map_err(|error| FileFailure::new("flush", dir, error))
+}
+
+/// Creates a hard link in `dir` for each file of a segment.
+fn link_segment(sealed: &Sealed, dir: &Path) -> Result<(), FileFailure> {
+    let log = sealed.file.path();
+    for kind in Kind::SEALED {
+        let source = if kind == Kind::Log { log.to_owned() } else { sibling(log, kind) };
+        let target = file_name::path(dir, sealed.base, kind);
+        match sealed.file.disk().link(&source, &target) {
+            Ok(()) => {}
+            // Derived files may be missing.
+            Err(error) if kind != Kind::Log && error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => return Err(FileFailure::new("link", &source, error)),
+        }
+    }
+    Ok(())
 }
 
 /// Links the files that were handed over up to `until` into the log's directory as its own
 /// segments. Blocks only for creating the links, which are flushed later with the log.
-pub(crate) fn put_in_place(
+pub(crate) fn link_into_log(
     disk: &dyn Disk,
     dir: &Path,
     log_start: Offset,
     until: Offset,
 ) -> Result<(), FileFailure> {
-    let folder = folder(dir, until);
+    let folder = handover_dir(dir, until);
     let files = match disk.read_dir(&folder) {
         Ok(files) => files,
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -146,8 +155,8 @@ pub(crate) fn put_in_place(
 
     for file in files {
         let source = folder.join(&file.name);
-        let name = dir.join(&file.name);
-        disk.link(&source, &name).map_err(|error| FileFailure::new("link", &source, error))?;
+        let target = dir.join(&file.name);
+        disk.link(&source, &target).map_err(|error| FileFailure::new("link", &source, error))?;
     }
     Ok(())
 }
@@ -160,23 +169,23 @@ pub(crate) fn create_damaged_placeholder(
     base: Offset,
 ) -> Result<(), FileFailure> {
     let path = file_name::path(dir, base, Kind::Log);
-    let put = || {
-        disk.create_dir_all(dir)?;
-        disk.open(&path, OpenMode::CreateNew)?.write_all_at(&[0], 0)
-    };
-    put().map_err(|error| FileFailure::new("make", &path, error))
+    let fail = |error| FileFailure::new("make", &path, error);
+    disk.create_dir_all(dir).map_err(fail)?;
+    let file = disk.open(&path, OpenMode::CreateNew).map_err(fail)?;
+    // A single byte is too short for a batch header.
+    file.write_all_at(&[0], 0).map_err(fail)
 }
 
 /// Determines from a directory listing whether earlier handovers left directories behind.
-pub(crate) fn remains<'a>(mut names: impl Iterator<Item = &'a str>) -> HandoverDirState {
-    let is_there = names.any(|name| name.starts_with(FOLDER));
-    if is_there { HandoverDirState::Needed } else { HandoverDirState::Nothing }
+pub(crate) fn dir_state<'a>(mut names: impl Iterator<Item = &'a str>) -> HandoverDirState {
+    let has_dirs = names.any(|name| name.starts_with(DIR_PREFIX));
+    if has_dirs { HandoverDirState::Needed } else { HandoverDirState::Absent }
 }
 
 /// Removes the handover directories.
 pub(crate) fn clear(disk: &dyn Disk, dir: &Path) -> Result<(), FileFailure> {
     let entries = disk.read_dir(dir).map_err(|error| FileFailure::new("list", dir, error))?;
-    for entry in entries.into_iter().filter(|entry| entry.name.starts_with(FOLDER)) {
+    for entry in entries.into_iter().filter(|entry| entry.name.starts_with(DIR_PREFIX)) {
         let path = dir.join(&entry.name);
         disk.remove_dir_all(&path).map_err(|error| FileFailure::new("remove", &path, error))?;
     }

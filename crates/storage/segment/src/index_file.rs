@@ -18,7 +18,12 @@ const TIME_MAGIC: [u8; 4] = *b"QTIX";
 /// a number.
 const VERSION: u8 = 1;
 const INDEX_HEADER_BYTES: usize = 64;
+/// The position of the numbers of epochs and entries in the header of the offset index.
+const COUNTS_AT: usize = 48;
 const TIME_HEADER_BYTES: usize = 40;
+/// The magic, the version and three reserved bytes.
+const PREAMBLE_BYTES: usize = 8;
+const CRC_BYTES: usize = 4;
 const EPOCH_BYTES: usize = 12;
 const ENTRY_BYTES: usize = 16;
 /// Maximum size of an index file, which bounds how much is read from a damaged one. It is larger
@@ -33,6 +38,12 @@ pub(crate) struct Summary {
     /// Bytes of the log file.
     pub(crate) bytes: u64,
     pub(crate) max_timestamp: TimestampMs,
+}
+
+/// An entry of the offset index. The time index has the rest of its [`IndexEntry`].
+struct OffsetEntry {
+    offset: Offset,
+    position: u64,
 }
 
 /// Encodes the offset index and the time index. Both headers contain the segment's offset range and
@@ -61,15 +72,15 @@ fn encode_index(summary: &Summary, index: &SparseIndex) -> Vec<u8> {
     file.put_u64(summary.bytes);
     file.put_i64(summary.max_timestamp.get());
     file.put_bytes(0, 8);
-    file.put_u32(count(index.epochs.len()));
-    file.put_u32(count(index.entries.len()));
-    seal(file, &body)
+    file.put_u32(stored_count(index.epochs.len()));
+    file.put_u32(stored_count(index.entries.len()));
+    finish_file(file, &body)
 }
 
 fn encode_times(summary: &Summary, index: &SparseIndex) -> Vec<u8> {
     let mut body = BytesMut::new();
     for entry in &index.entries {
-        body.put_i64(entry.max_before.get());
+        body.put_i64(entry.max_timestamp_before.get());
         body.put_u64(entry.offset.get());
     }
 
@@ -79,14 +90,14 @@ fn encode_times(summary: &Summary, index: &SparseIndex) -> Vec<u8> {
     file.put_bytes(0, 3);
     file.put_u64(summary.base.get());
     file.put_u64(summary.next.get());
-    file.put_u32(count(index.entries.len()));
+    file.put_u32(stored_count(index.entries.len()));
     file.put_bytes(0, 4);
-    seal(file, &body)
+    finish_file(file, &body)
 }
 
 /// Completes a file: appends the body's checksum and the header's own checksum to the header, then
 /// appends the body.
-fn seal(mut file: BytesMut, body: &[u8]) -> Vec<u8> {
+fn finish_file(mut file: BytesMut, body: &[u8]) -> Vec<u8> {
     file.put_u32(crc32c::crc32c(body));
     file.put_u32(crc32c::crc32c(&file));
     file.extend_from_slice(body);
@@ -96,7 +107,7 @@ fn seal(mut file: BytesMut, body: &[u8]) -> Vec<u8> {
 /// Decodes the summary in an index file's header. Returns `None` if it is damaged or has another
 /// version.
 pub(crate) fn decode_summary(header: &[u8]) -> Option<Summary> {
-    let mut fields = unseal(header.get(..INDEX_HEADER_BYTES)?, INDEX_MAGIC)?;
+    let mut fields = header_fields(header.get(..INDEX_HEADER_BYTES)?, INDEX_MAGIC)?;
     Some(Summary {
         base: Offset::new(fields.get_u64()),
         next: Offset::new(fields.get_u64()),
@@ -113,85 +124,99 @@ pub(crate) fn decode(summary: &Summary, index: &[u8], times: &[u8]) -> Option<Sp
     }
 
     let (header, mut body) = index.split_at_checked(INDEX_HEADER_BYTES)?;
-    check_body(header, body)?;
-    let mut counts = &header[48..];
-    let epochs = size(counts.get_u32());
-    let entries = size(counts.get_u32());
-    if body.len() != epochs.checked_mul(EPOCH_BYTES)? + entries.checked_mul(ENTRY_BYTES)? {
+    if !is_body_intact(header, body) {
+        return None;
+    }
+    let mut counts = &header[COUNTS_AT..];
+    let epoch_count = loaded_count(counts.get_u32());
+    let entry_count = loaded_count(counts.get_u32());
+    if body.len() != epoch_count.checked_mul(EPOCH_BYTES)? + entry_count.checked_mul(ENTRY_BYTES)? {
         return None;
     }
 
-    let epochs = (0..epochs)
+    let epochs = (0..epoch_count)
         .map(|_| EpochStart {
             start: Offset::new(body.get_u64()),
             epoch: LeaderEpoch::new(body.get_i32()),
         })
         .collect();
-    let places: Vec<(Offset, u64)> =
-        (0..entries).map(|_| (Offset::new(body.get_u64()), body.get_u64())).collect();
-    if !entries_are_valid(summary, &places) {
+    let offset_entries: Vec<OffsetEntry> = (0..entry_count)
+        .map(|_| OffsetEntry { offset: Offset::new(body.get_u64()), position: body.get_u64() })
+        .collect();
+    if !entries_are_valid(summary, &offset_entries) {
         return None;
     }
 
-    let entries = join_times(summary, &places, times)?;
+    let entries = join_times(summary, &offset_entries, times)?;
     Some(SparseIndex { entries, epochs, max_timestamp: Some(summary.max_timestamp) })
 }
 
 /// Whether the entries start at the beginning of the segment, ascend, and stay within the segment.
 /// The checksum is not enough, because a buggy release may have written the file, and reads start
 /// at the positions that the entries give.
-fn entries_are_valid(summary: &Summary, places: &[(Offset, u64)]) -> bool {
-    let first = places.first();
-    let last = places.last();
-    let is_ascending = places.windows(2).all(|pair| pair[0].0 < pair[1].0 && pair[0].1 < pair[1].1);
-    is_ascending
-        && first.is_none_or(|first| *first == (summary.base, 0))
-        && last.is_none_or(|last| last.0 < summary.next && last.1 < summary.bytes)
+fn entries_are_valid(summary: &Summary, offset_entries: &[OffsetEntry]) -> bool {
+    let is_ascending =
+        offset_entries.is_sorted_by(|a, b| a.offset < b.offset && a.position < b.position);
+    let starts_at_base = offset_entries
+        .first()
+        .is_none_or(|first| first.offset == summary.base && first.position == 0);
+    let ends_within_segment = offset_entries
+        .last()
+        .is_none_or(|last| last.offset < summary.next && last.position < summary.bytes);
+    is_ascending && starts_at_base && ends_within_segment
 }
 
+/// Decodes the time index, and combines its entries with the entries of the offset index.
 fn join_times(
     summary: &Summary,
-    places: &[(Offset, u64)],
+    offset_entries: &[OffsetEntry],
     times: &[u8],
 ) -> Option<Vec<IndexEntry>> {
     let (header, mut body) = times.split_at_checked(TIME_HEADER_BYTES)?;
-    let mut fields = unseal(header, TIME_MAGIC)?;
-    check_body(header, body)?;
-
-    let base = Offset::new(fields.get_u64());
-    let next = Offset::new(fields.get_u64());
-    let is_same = base == summary.base
-        && next == summary.next
-        && size(fields.get_u32()) == places.len()
-        && body.len() == places.len().checked_mul(ENTRY_BYTES)?;
-    if !is_same {
+    let mut fields = header_fields(header, TIME_MAGIC)?;
+    if !is_body_intact(header, body) {
         return None;
     }
 
-    let entries = places.iter().map(|(offset, position)| {
-        let max_before = TimestampMs::new(body.get_i64());
-        let is_same = body.get_u64() == offset.get();
-        is_same.then_some(IndexEntry { offset: *offset, position: *position, max_before })
-    });
-    entries.collect()
+    let base = Offset::new(fields.get_u64());
+    let next = Offset::new(fields.get_u64());
+    let matches_offset_index = base == summary.base
+        && next == summary.next
+        && loaded_count(fields.get_u32()) == offset_entries.len()
+        && body.len() == offset_entries.len().checked_mul(ENTRY_BYTES)?;
+    if !matches_offset_index {
+        return None;
+    }
+
+    let mut entries = Vec::with_capacity(offset_entries.len());
+    for &OffsetEntry { offset, position } in offset_entries {
+        let max_timestamp_before = TimestampMs::new(body.get_i64());
+        if body.get_u64() != offset.get() {
+            return None;
+        }
+        entries.push(IndexEntry { offset, position, max_timestamp_before });
+    }
+    Some(entries)
 }
 
 /// Returns the fields of a header after the magic and the version, or `None` if the header is
 /// invalid.
-fn unseal(header: &[u8], magic: [u8; 4]) -> Option<&[u8]> {
-    let (fields, mut crc) = header.split_at_checked(header.len().checked_sub(4)?)?;
-    let is_right = crc.get_u32() == crc32c::crc32c(fields)
+fn header_fields(header: &[u8], magic: [u8; 4]) -> Option<&[u8]> {
+    let (fields, mut crc) = header.split_at_checked(header.len().checked_sub(CRC_BYTES)?)?;
+    let is_valid = crc.get_u32() == crc32c::crc32c(fields)
         && fields.starts_with(&magic)
-        && fields.get(4) == Some(&VERSION);
-    if is_right { fields.get(8..) } else { None }
+        && fields.get(magic.len()) == Some(&VERSION);
+    if is_valid { fields.get(PREAMBLE_BYTES..) } else { None }
 }
 
-fn check_body(header: &[u8], body: &[u8]) -> Option<()> {
-    let mut crc = &header[header.len() - 8..];
-    (crc.get_u32() == crc32c::crc32c(body)).then_some(())
+fn is_body_intact(header: &[u8], body: &[u8]) -> bool {
+    // The header ends with the body's checksum and its own checksum.
+    let mut crc = &header[header.len() - 2 * CRC_BYTES..];
+    crc.get_u32() == crc32c::crc32c(body)
 }
 
-/// Writes both files, replacing older ones. They are not flushed, because a lost index is rebuilt.
+/// Writes both files, replacing older ones. Returns the open files. Flushing them is optional,
+/// because a lost index is rebuilt.
 pub(crate) fn write(
     disk: &dyn Disk,
     log: &Path,
@@ -199,33 +224,33 @@ pub(crate) fn write(
     index: &SparseIndex,
 ) -> io::Result<Vec<Box<dyn DiskFile>>> {
     let (offsets, times) = encode(summary, index);
-    let mut written = Vec::with_capacity(2);
+    let mut files = Vec::with_capacity(2);
     for (kind, bytes) in [(Kind::Index, offsets), (Kind::TimeIndex, times)] {
         let path = sibling(log, kind);
-        remove_if_there(disk, &path)?;
+        remove_if_exists(disk, &path)?;
         let file = disk.open(&path, OpenMode::CreateNew)?;
         quipu_failpoint::hit("segment.index.write.before");
         file.write_all_at(&bytes, 0)?;
         quipu_failpoint::hit("segment.index.write.after");
-        written.push(file);
+        files.push(file);
     }
-    Ok(written)
+    Ok(files)
 }
 
 /// Removes a file that need not exist.
-pub(crate) fn remove_if_there(disk: &dyn Disk, path: &Path) -> io::Result<()> {
+pub(crate) fn remove_if_exists(disk: &dyn Disk, path: &Path) -> io::Result<()> {
     match disk.remove_file(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        Err(_) | Ok(()) => Ok(()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        result => result,
     }
 }
 
 /// Reads the summary from a log file's index. Returns `None` if it is missing or invalid.
 pub(crate) fn read_summary(disk: &dyn Disk, log: &Path) -> io::Result<Option<Summary>> {
-    let Some(file) = open_if_there(disk, &sibling(log, Kind::Index))? else { return Ok(None) };
+    let Some(file) = open_if_exists(disk, &sibling(log, Kind::Index))? else { return Ok(None) };
     let mut header = [0; INDEX_HEADER_BYTES];
-    let count = read_start(&*file, &mut header)?;
-    Ok(decode_summary(&header[..count]))
+    let read_bytes = read_start(&*file, &mut header)?;
+    Ok(decode_summary(&header[..read_bytes]))
 }
 
 /// Reads the index of a log file. Returns `None` if it is missing or invalid.
@@ -240,15 +265,15 @@ pub(crate) fn read(
 }
 
 fn read_whole(disk: &dyn Disk, path: &Path) -> io::Result<Option<Vec<u8>>> {
-    let Some(file) = open_if_there(disk, path)? else { return Ok(None) };
+    let Some(file) = open_if_exists(disk, path)? else { return Ok(None) };
     let length = file.len()?;
     if length > FILE_BYTES_MAX {
         return Ok(None);
     }
 
     let mut bytes = vec![0; to_usize(length)];
-    let count = read_start(&*file, &mut bytes)?;
-    bytes.truncate(count);
+    let read_bytes = read_start(&*file, &mut bytes)?;
+    bytes.truncate(read_bytes);
     Ok(Some(bytes))
 }
 
@@ -261,7 +286,7 @@ fn read_start(file: &dyn DiskFile, buffer: &mut [u8]) -> io::Result<usize> {
     }
 }
 
-fn open_if_there(disk: &dyn Disk, path: &Path) -> io::Result<Option<Box<dyn DiskFile>>> {
+fn open_if_exists(disk: &dyn Disk, path: &Path) -> io::Result<Option<Box<dyn DiskFile>>> {
     match disk.open(path, OpenMode::Read) {
         Ok(file) => Ok(Some(file)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -269,11 +294,11 @@ fn open_if_there(disk: &dyn Disk, path: &Path) -> io::Result<Option<Box<dyn Disk
     }
 }
 
-fn count(length: usize) -> u32 {
+fn stored_count(length: usize) -> u32 {
     u32::try_from(length).expect("a segment of 1 GiB has fewer than 2^32 batches")
 }
 
-fn size(count: u32) -> usize {
+fn loaded_count(count: u32) -> usize {
     to_usize(count.into())
 }
 
@@ -292,10 +317,10 @@ mod tests {
             bytes: 5000,
             max_timestamp: TimestampMs::new(1_700_000_000_000),
         };
-        let entry = |offset, position, max_before| IndexEntry {
+        let entry = |offset, position, max_timestamp_before| IndexEntry {
             offset: Offset::new(offset),
             position,
-            max_before: TimestampMs::new(max_before),
+            max_timestamp_before: TimestampMs::new(max_timestamp_before),
         };
         let epoch =
             |start, epoch| EpochStart { start: Offset::new(start), epoch: LeaderEpoch::new(epoch) };

@@ -10,8 +10,16 @@ use crate::error::{Corruption, Defect, FileFailure, ScanError};
 use crate::file_name::{self, Kind};
 use crate::index::SparseIndex;
 use crate::prefix::pending_merge;
-use crate::scan::{self, Found};
+use crate::scan::{self, LocatedBatch};
 use crate::window::{READ_AHEAD_BYTES, Window};
+
+/// How much of each batch an inspection verifies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum InspectDepth {
+    Headers,
+    /// The headers and the checksums, for which every byte is read.
+    Checksums,
+}
 
 /// The contents of a log's files, according to the batch headers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -31,33 +39,35 @@ pub struct LogReport {
     pub torn: Option<Corruption>,
 }
 
-/// Scans the headers of all batches in `dir`. With `reads_all`, it also verifies the batch
-/// checksums, which reads every byte. It changes nothing, and may see a partially written batch if
-/// the log is in use.
+/// Scans all batches in `dir`. It changes nothing, and may see a partially written batch if the log
+/// is in use.
 ///
 /// # Errors
 /// Fails if a file or the directory cannot be read. Damage is included in the report instead.
-pub fn inspect(disk: &dyn Disk, dir: &Path, reads_all: bool) -> Result<LogReport, FileFailure> {
+pub fn inspect(disk: &dyn Disk, dir: &Path, depth: InspectDepth) -> Result<LogReport, FileFailure> {
     let entries = disk.read_dir(dir).map_err(|error| FileFailure::new("list", dir, error))?;
-    let joined = pending_merge(disk, dir)?;
 
     // A merge copies adjacent segments into one file, which then replaces them. If a crash
-    // interrupted the replacement, inspect the merged file instead of the originals.
-    let kind_of = |base: Offset| match joined {
-        Some((from, until)) if from <= base && base < until => Kind::Copied,
-        Some(_) | None => Kind::Log,
+    // interrupted the replacement, inspect that copy instead of the originals.
+    let merged_range = pending_merge(disk, dir)?;
+    let kind_of = |base: Offset| {
+        let is_merged = merged_range.as_ref().is_some_and(|range| range.contains(&base));
+        if is_merged { Kind::Copied } else { Kind::Log }
     };
-    let logs: BTreeMap<Offset, u64> = entries
-        .iter()
-        .filter_map(|entry| {
-            let (base, kind) = file_name::parse(&entry.name)?;
-            (kind == kind_of(base)).then_some((base, entry.bytes))
-        })
-        .collect();
 
-    let start = logs.keys().next().copied().unwrap_or_default();
-    let mut report = LogReport { segments: logs.len(), start, end: start, ..LogReport::default() };
-    let mut segments = logs.into_iter().peekable();
+    let mut bytes_by_base: BTreeMap<Offset, u64> = BTreeMap::new();
+    for entry in entries {
+        if let Some((base, kind)) = file_name::parse(&entry.name)
+            && kind == kind_of(base)
+        {
+            bytes_by_base.insert(base, entry.bytes);
+        }
+    }
+
+    let start = bytes_by_base.keys().next().copied().unwrap_or_default();
+    let mut report =
+        LogReport { segments: bytes_by_base.len(), start, end: start, ..LogReport::default() };
+    let mut segments = bytes_by_base.into_iter().peekable();
     while let Some((base, bytes)) = segments.next() {
         report.bytes += bytes;
         let path = file_name::path(dir, base, kind_of(base));
@@ -67,7 +77,7 @@ pub fn inspect(disk: &dyn Disk, dir: &Path, reads_all: bool) -> Result<LogReport
         let mut window = Window::new(&*file, &path, bytes, READ_AHEAD_BYTES);
         let next_base = segments.peek().map(|(base, _)| *base);
 
-        match scan_segment(&mut window, base, reads_all)? {
+        match scan_segment(&mut window, base, depth)? {
             Condition::Intact { end } => {
                 if let Some(next) = next_base
                     && next != end
@@ -110,7 +120,7 @@ enum Condition {
 fn scan_segment(
     window: &mut Window<'_>,
     base: Offset,
-    reads_all: bool,
+    depth: InspectDepth,
 ) -> Result<Condition, FileFailure> {
     // The index files are not read, so leader epochs are not verified.
     let no_epochs = SparseIndex::default();
@@ -124,8 +134,8 @@ fn scan_segment(
             }
             Err(ScanError::Io(failure)) => return Err(failure),
         };
-        if reads_all {
-            match scan::verified(window, &batch, &no_epochs) {
+        if depth == InspectDepth::Checksums {
+            match scan::read_verified(window, &batch, &no_epochs) {
                 Ok(_) => {}
                 Err(ScanError::Corruption(corruption)) => {
                     return classify(window, &batch, corruption);
@@ -143,7 +153,7 @@ fn scan_segment(
 /// Classifies a batch with a valid header and corrupt records, by whether another batch follows it.
 fn classify(
     window: &mut Window<'_>,
-    batch: &Found,
+    batch: &LocatedBatch,
     corruption: Corruption,
 ) -> Result<Condition, FileFailure> {
     match scan::find(window, batch.end(), batch.next) {

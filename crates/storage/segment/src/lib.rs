@@ -52,13 +52,14 @@ pub use erasure::{Eraser, Matches};
 pub use error::{Corruption, Defect, FileFailure, Location, OpenError, ReadError, WriteError};
 pub use extent::Extent;
 pub use handover::HandoverError;
-pub use inspect::{LogReport, inspect};
+pub use inspect::{InspectDepth, LogReport, inspect};
 pub use log::{Flush, LogEnd, SegmentLog, TrimReport};
 pub use metrics::describe;
 pub use open_files::OpenFiles;
 pub use prefix::{Prefix, PrefixCopy};
 pub use reader::SegmentReader;
 pub use repair::{Repair, RepairError};
+pub use shorten::TrimPoint;
 pub use view::Hold;
 
 #[cfg(test)]

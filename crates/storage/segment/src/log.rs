@@ -12,16 +12,16 @@ use quipu_runtime::BackgroundJob;
 use quipu_types::record::ValidatedBatch;
 use quipu_types::{LeaderEpoch, Offset, TimestampMs};
 
-use self::growth::Written;
+use self::growth::WriteResult;
+pub(crate) use self::pending::DirState;
 pub use self::pending::Flush;
-pub(crate) use self::pending::Folder;
 use self::pending::{Retired, Unflushed};
 use crate::active::Active;
 use crate::config::Config;
 use crate::error::{FileFailure, OpenError, WriteError};
 use crate::file_name::{Kind, sibling};
 use crate::handover::{self, HandoverDirState};
-use crate::index::StoredPlace;
+use crate::index::BatchPlacement;
 use crate::index_file;
 use crate::metrics;
 use crate::open_files::{WriteFile, buffer_for};
@@ -74,18 +74,19 @@ pub struct SegmentLog {
     active: Arc<Active>,
     /// Timestamp of the active segment's first batch, once known.
     first_timestamp: Option<TimestampMs>,
-    /// The active segment's file, opened by the first write after the last flush. `None` while the
-    /// background write in `writing` owns the file.
+    /// The active segment's file, opened by the first write after the last flush. `None` while
+    /// `background_write` owns the file.
     writer: Option<WriteFile>,
     /// A background write that runs concurrently with appends.
-    writing: Option<BackgroundJob<Written>>,
+    background_write: Option<BackgroundJob<WriteResult>>,
     unflushed: Vec<Unflushed>,
     /// Segments discarded by a reset since the last flush began. The durable checkpoint may still
     /// refer to them.
     retired: Vec<Retired>,
     /// Segments discarded before the last flush began. The next trim removes them.
     removable: Vec<Retired>,
-    folder: Folder,
+    dir_state: DirState,
+    /// Whether files were created or removed since the directory was last flushed.
     is_dir_dirty: bool,
     /// Whether the active segment's file existed before the log was opened and has not been flushed
     /// since. The file may have been truncated at open, by this process or by an earlier process
@@ -93,7 +94,7 @@ pub struct SegmentLog {
     is_inherited: bool,
     /// The state of the handover directories, which hold hard links to the files that were handed
     /// over to this log.
-    remains: HandoverDirState,
+    handover_dirs: HandoverDirState,
     is_stopped: bool,
 }
 
@@ -125,14 +126,14 @@ impl SegmentLog {
             "the log end is consistent"
         );
 
-        let Recovered { view, folder, is_dir_dirty, remains, damaged } =
+        let Recovered { view, dir_state, is_dir_dirty, handover_dirs, damaged } =
             recovery::recover(&disk, &dir, &config, log_start, end)?;
         let is_inherited = view.active.read().bytes > 0;
         let active = Arc::clone(&view.active);
         let shared = Shared::new(dir, view, end.segment, damaged);
         if !shared.damaged_at_open.is_empty() {
             // A repair must not request trimmed offsets, which other replicas may have removed.
-            shared.trim(log_start);
+            shared.advance_durable_log_start(log_start);
         }
 
         Ok(Self {
@@ -142,14 +143,14 @@ impl SegmentLog {
             shared: Arc::new(shared),
             first_timestamp: None,
             writer: None,
-            writing: None,
+            background_write: None,
             unflushed: Vec::new(),
             retired: Vec::new(),
             removable: Vec::new(),
-            folder,
+            dir_state,
             is_dir_dirty,
             is_inherited,
-            remains,
+            handover_dirs,
             is_stopped: false,
         })
     }
@@ -166,7 +167,7 @@ impl SegmentLog {
         log_start: Offset,
         until: Offset,
     ) -> Result<Self, OpenError> {
-        handover::put_in_place(&*disk, &dir, log_start, until)?;
+        handover::link_into_log(&*disk, &dir, log_start, until)?;
         let end = LogEnd { segment: until, bytes: 0, next: until };
         let mut log = Self::open(disk, dir, config, log_start, end)?;
         log.is_dir_dirty = true;
@@ -218,8 +219,8 @@ impl SegmentLog {
         let header = stored.header();
         // Years of data may arrive at once, so start a new segment by age at most once per day of
         // data.
-        let age_ms = self.config.segment_age_ms().max(STORED_AGE_MIN_MS);
-        self.put(header.base_offset, header.leader_epoch, stored, header.max_timestamp, age_ms)
+        let age_max_ms = self.config.segment_age_ms().max(STORED_AGE_MIN_MS);
+        self.put(header.base_offset, header.leader_epoch, stored, header.max_timestamp, age_max_ms)
     }
 
     fn put(
@@ -228,11 +229,11 @@ impl SegmentLog {
         epoch: LeaderEpoch,
         batch: &ValidatedBatch,
         now: TimestampMs,
-        age_ms: i64,
+        age_max_ms: i64,
     ) -> Result<(), WriteError> {
         self.check_running()?;
         let length = batch.bytes().len();
-        if self.is_roll_due(length, now, age_ms)? {
+        if self.is_roll_due(length, now, age_max_ms)? {
             self.roll()?;
         }
         self.first_timestamp.get_or_insert(now);
@@ -243,16 +244,17 @@ impl SegmentLog {
         bytes.extend_from_slice(&batch.stamped_prefix(base, epoch));
         bytes.extend_from_slice(&batch.bytes()[PREFIX_BYTES..]);
         let max_timestamp = batch.header().max_timestamp;
-        let place = StoredPlace { offset: base, position, epoch, max_timestamp };
+        let placement = BatchPlacement { offset: base, position, epoch, max_timestamp };
 
         // Account for the memory before the push, because a write that is in flight may write the
         // batch and release its memory as soon as it is pushed.
-        self.config.open_files.take_tail(length);
-        self.active.push(place, base.plus(batch.record_count().into()), bytes.freeze());
+        self.config.open_files.add_tail_bytes(length);
+        self.active.push(placement, base.plus(batch.record_count().into()), bytes.freeze());
 
         self.finish_if_written()?;
-        let writes = if self.writing.is_some() { BACKLOG_WRITES } else { 1 };
-        if self.waiting_bytes() >= writes * self.config.open_files.write_bytes() {
+        let backlog_factor = if self.background_write.is_some() { BACKLOG_WRITES } else { 1 };
+        if self.unwritten_bytes() >= backlog_factor * self.config.open_files.write_threshold_bytes()
+        {
             self.begin_write()?;
         }
         Ok(())
@@ -283,8 +285,8 @@ impl SegmentLog {
         self.removable.append(&mut self.retired);
         // If the log is still empty, it may not have taken over the handed-over files yet, so the
         // handover directories must be kept.
-        if self.remains == HandoverDirState::Needed && self.end().next > Offset::ZERO {
-            self.remains = HandoverDirState::Spent;
+        if self.handover_dirs == HandoverDirState::Needed && self.end().next > Offset::ZERO {
+            self.handover_dirs = HandoverDirState::Removable;
         }
         Ok((self.end(), self.take_flush()))
     }
@@ -292,15 +294,19 @@ impl SegmentLog {
     /// Collects everything that currently needs flushing.
     fn take_flush(&mut self) -> Flush {
         let mut files = std::mem::take(&mut self.unflushed);
-        files.extend(self.writer.take().map(Unflushed::Log));
-        let is_dir_dirty = std::mem::take(&mut self.is_dir_dirty);
-        let is_new = self.folder == Folder::Unflushed;
-        if is_new {
-            self.folder = Folder::Flushed;
+        if let Some(writer) = self.writer.take() {
+            files.push(Unflushed::Log(writer));
         }
+
+        let is_dir_dirty = std::mem::take(&mut self.is_dir_dirty);
+        let is_dir_new = self.dir_state == DirState::Unflushed;
+        if is_dir_new {
+            self.dir_state = DirState::Flushed;
+        }
+
         let disk = Arc::clone(&self.disk);
         let dir = self.shared.dir.clone();
-        Flush { disk, dir, files, is_dir_dirty, is_new }
+        Flush { disk, dir, files, is_dir_dirty, is_dir_new }
     }
 
     fn flush_files(&mut self) -> Result<(), FileFailure> {
@@ -319,7 +325,7 @@ impl SegmentLog {
     /// file.
     pub fn trim(&mut self, log_start: Offset) -> Result<TrimReport, WriteError> {
         self.check_running()?;
-        self.shared.trim(log_start);
+        self.shared.advance_durable_log_start(log_start);
         if self.is_held() {
             return Ok(TrimReport::default());
         }
@@ -332,28 +338,28 @@ impl SegmentLog {
 
         let removable = &mut self.removable;
         self.shared.change(|view| {
-            let kept = view.sealed.partition_point(|sealed| sealed.next <= log_start);
-            removable.extend(view.sealed[..kept].iter().map(|sealed| Retired::of(sealed)));
-            view.with_sealed(view.sealed[kept..].to_vec())
+            let first_kept = view.sealed.partition_point(|sealed| sealed.next <= log_start);
+            removable.extend(view.sealed[..first_kept].iter().map(|sealed| Retired::of(sealed)));
+            view.with_sealed(view.sealed[first_kept..].to_vec())
         });
         self.remove_discarded()
     }
 
     fn remove_discarded(&mut self) -> Result<TrimReport, WriteError> {
         let mut report = TrimReport::default();
-        if self.remains == HandoverDirState::Spent {
+        if self.handover_dirs == HandoverDirState::Removable {
             handover::clear(&*self.disk, &self.shared.dir)?;
-            self.remains = HandoverDirState::Nothing;
+            self.handover_dirs = HandoverDirState::Absent;
         }
 
         for Retired { file, bytes } in std::mem::take(&mut self.removable) {
             quipu_failpoint::hit("segment.remove.before");
             for kind in Kind::ALL {
                 let path = sibling(file.path(), kind);
-                index_file::remove_if_there(&*self.disk, &path)
+                index_file::remove_if_exists(&*self.disk, &path)
                     .map_err(|error| FileFailure::new("remove", &path, error))?;
             }
-            self.is_dir_dirty = self.folder != Folder::Missing;
+            self.is_dir_dirty = self.dir_state != DirState::Missing;
             report.segments += 1;
             report.bytes += bytes;
             quipu_failpoint::hit("segment.remove.after");
@@ -371,15 +377,16 @@ impl SegmentLog {
     /// When `base` is below the log's end: offsets are never used twice.
     pub fn reset(&mut self, base: Offset) {
         assert!(base >= self.end().next, "a reset must not move the log end backwards");
-        self.end_write();
+        self.finish_write_or_log();
 
         // In one statement, the two read locks would overlap, and deadlock with a waiting writer.
-        let bytes = self.active.read().written;
-        let waiting = self.waiting_bytes();
-        if bytes > 0 {
-            self.retired.push(Retired { file: Arc::clone(&self.active.file), bytes });
+        let written_bytes = self.active.read().written_bytes;
+        let unwritten_bytes = self.unwritten_bytes();
+        if written_bytes > 0 {
+            self.retired
+                .push(Retired { file: Arc::clone(&self.active.file), bytes: written_bytes });
         }
-        self.config.open_files.give_tail(to_usize(waiting));
+        self.config.open_files.release_tail_bytes(to_usize(unwritten_bytes));
         self.writer = None;
         self.unflushed.clear();
 
@@ -393,8 +400,8 @@ impl SegmentLog {
 
     /// Records that the owner's checkpoint ending at `end` is durable. Segments sealed by then may
     /// be compacted.
-    pub fn settle(&self, end: LogEnd) {
-        self.shared.settle(end.segment);
+    pub fn mark_checkpoint_durable(&self, end: LogEnd) {
+        self.shared.advance_durable_sealed_end(end.segment);
     }
 
     /// Changes the segment size and age limits from now on. Sealed segments are unaffected. If the
@@ -443,16 +450,16 @@ impl SegmentLog {
         failure.into()
     }
 
-    fn waiting_bytes(&self) -> u64 {
+    fn unwritten_bytes(&self) -> u64 {
         let state = self.active.read();
-        state.bytes - state.written
+        state.bytes - state.written_bytes
     }
 }
 
 impl Drop for SegmentLog {
     fn drop(&mut self) {
         // No write may still be in flight when the directory is opened again.
-        self.end_write();
-        self.config.open_files.give_tail(to_usize(self.waiting_bytes()));
+        self.finish_write_or_log();
+        self.config.open_files.release_tail_bytes(to_usize(self.unwritten_bytes()));
     }
 }

@@ -84,8 +84,8 @@ pub(crate) fn count_index_rebuilt() {
 }
 
 /// Counts a write, and records how many bytes are still buffered across all logs.
-pub(crate) fn count_written(bytes: u64, waiting: usize) {
+pub(crate) fn count_written(bytes: u64, buffered_bytes: usize) {
     counter!(WRITTEN_BYTES).increment(bytes);
-    let waiting = u32::try_from(waiting).unwrap_or(u32::MAX);
-    gauge!(TAIL_BYTES).set(f64::from(waiting));
+    let buffered_bytes = u32::try_from(buffered_bytes).unwrap_or(u32::MAX);
+    gauge!(TAIL_BYTES).set(f64::from(buffered_bytes));
 }

@@ -13,20 +13,20 @@ use parking_lot::{Mutex, MutexGuard};
 use quipu_disk::{Disk, DiskFile, OpenMode, PAGE_BYTES, PageBuffer, Writeback};
 
 use crate::index::SparseIndex;
-use crate::window::{to_usize, widen};
+use crate::window::{to_u64, to_usize};
 
 /// Maximum number of files kept open for readers. Each also keeps its index in memory (up to 192
 /// KiB at the default sizes).
-const READ_MAX: usize = 256;
-/// Default number of files that writers may keep open. Together with [`READ_MAX`] it stays below
-/// the usual limit of 1,024 descriptors.
-const WRITE_MAX_DEFAULT: usize = 512;
+const READ_HANDLES_MAX: usize = 256;
+/// Default number of files that writers may keep open. Together with [`READ_HANDLES_MAX`] it stays
+/// below the usual limit of 1,024 descriptors.
+const WRITERS_MAX_DEFAULT: usize = 512;
 /// Maximum unwritten bytes in memory across all logs. Beyond it, appends are written immediately.
 const TAIL_BYTES_MAX: usize = 64 << 20;
 /// Maximum bytes, across all logs, that stay in memory after being written, to serve tail reads.
-const KEPT_BYTES_MAX: usize = 64 << 20;
+const CACHED_BYTES_MAX: usize = 64 << 20;
 /// Maximum concurrent background writes across all logs. More would not make the disk faster.
-const WRITES_MAX: usize = 16;
+const BACKGROUND_WRITES_MAX: usize = 16;
 /// How much memory a pooled direct I/O buffer may retain.
 const PAGE_BUFFER_BYTES: usize = 2 << 20;
 
@@ -46,21 +46,23 @@ pub struct OpenFiles {
 }
 
 struct Shared {
-    reads: Mutex<Reads>,
+    reads: Mutex<ReadHandles>,
     writers: AtomicUsize,
     writers_max: usize,
     tail_bytes: AtomicUsize,
-    kept_bytes: AtomicUsize,
+    cached_bytes: AtomicUsize,
     /// The number of background writes in flight.
-    writes: AtomicUsize,
+    background_writes: AtomicUsize,
     /// The pool of direct I/O buffers. It is emptied when no file is open for writing.
     buffers: Mutex<Vec<PageBuffer>>,
     last_id: AtomicU64,
 }
 
+/// The files that are open for reading, by id. The least recently used file is closed first.
 #[derive(Default)]
-struct Reads {
+struct ReadHandles {
     open: HashMap<u64, Entry>,
+    /// Counts lookups, and serves as the clock of [`Entry::last_use`].
     uses: u64,
 }
 
@@ -87,8 +89,8 @@ impl OpenFiles {
                 writers: AtomicUsize::new(0),
                 writers_max,
                 tail_bytes: AtomicUsize::new(0),
-                kept_bytes: AtomicUsize::new(0),
-                writes: AtomicUsize::new(0),
+                cached_bytes: AtomicUsize::new(0),
+                background_writes: AtomicUsize::new(0),
                 buffers: Mutex::default(),
                 last_id: AtomicU64::new(0),
             }),
@@ -97,7 +99,7 @@ impl OpenFiles {
 
     /// How many bytes a log buffers before it writes them. Large writes cost less per byte, and
     /// small ones let many logs share the memory.
-    pub(crate) fn write_bytes(&self) -> u64 {
+    pub(crate) fn write_threshold_bytes(&self) -> u64 {
         if self.is_memory_full() {
             0
         } else if self.tail_bytes() > TAIL_BYTES_MAX / 2 {
@@ -116,51 +118,54 @@ impl OpenFiles {
         self.shared.tail_bytes.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn take_tail(&self, bytes: usize) {
+    pub(crate) fn add_tail_bytes(&self, bytes: usize) {
         self.shared.tail_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    pub(crate) fn give_tail(&self, bytes: usize) {
+    pub(crate) fn release_tail_bytes(&self, bytes: usize) {
         self.shared.tail_bytes.fetch_sub(bytes, Ordering::Relaxed);
     }
 
     /// Whether cached data that is already written must be evicted.
     pub(crate) fn is_cache_over_limit(&self) -> bool {
-        self.kept_bytes() > KEPT_BYTES_MAX
+        self.cached_bytes() > CACHED_BYTES_MAX
     }
 
-    pub(crate) fn kept_bytes(&self) -> usize {
-        self.shared.kept_bytes.load(Ordering::Relaxed)
+    pub(crate) fn cached_bytes(&self) -> usize {
+        self.shared.cached_bytes.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn take_kept(&self, bytes: usize) {
-        self.shared.kept_bytes.fetch_add(bytes, Ordering::Relaxed);
+    pub(crate) fn add_cached_bytes(&self, bytes: usize) {
+        self.shared.cached_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    pub(crate) fn give_kept(&self, bytes: usize) {
-        self.shared.kept_bytes.fetch_sub(bytes, Ordering::Relaxed);
+    pub(crate) fn release_cached_bytes(&self, bytes: usize) {
+        self.shared.cached_bytes.fetch_sub(bytes, Ordering::Relaxed);
     }
 
     /// Returns a permit for one background write. Dropping the permit releases it. `None` means
     /// that the caller should write synchronously.
-    pub(crate) fn begin_write(&self) -> Option<WritePermit> {
+    pub(crate) fn try_write_permit(&self) -> Option<WritePermit> {
         let permit = WritePermit(self.clone());
-        let others = self.shared.writes.fetch_add(1, Ordering::Relaxed);
-        (others < WRITES_MAX && !self.is_memory_full()).then_some(permit)
+        let writes_in_flight = self.shared.background_writes.fetch_add(1, Ordering::Relaxed);
+        if writes_in_flight >= BACKGROUND_WRITES_MAX || self.is_memory_full() {
+            // Dropping the permit undoes the increment.
+            return None;
+        }
+        Some(permit)
     }
 
     /// Runs `act` with an empty pooled buffer.
     pub(crate) fn with_buffer<T>(&self, act: impl FnOnce(&mut PageBuffer) -> T) -> T {
-        let buffers = || self.shared.buffers.lock();
-        let mut buffer = buffers().pop().unwrap_or_default();
-        let done = act(&mut buffer);
+        let mut buffer = self.shared.buffers.lock().pop().unwrap_or_default();
+        let result = act(&mut buffer);
 
         buffer.clear(PAGE_BUFFER_BYTES);
-        let mut kept = buffers();
-        if kept.len() < WRITES_MAX {
-            kept.push(buffer);
+        let mut pool = self.shared.buffers.lock();
+        if pool.len() < BACKGROUND_WRITES_MAX {
+            pool.push(buffer);
         }
-        done
+        result
     }
 
     /// Number of files open for writing.
@@ -168,7 +173,7 @@ impl OpenFiles {
         self.shared.writers.load(Ordering::Relaxed)
     }
 
-    fn reads(&self) -> MutexGuard<'_, Reads> {
+    fn reads(&self) -> MutexGuard<'_, ReadHandles> {
         self.shared.reads.lock()
     }
 }
@@ -178,11 +183,11 @@ pub(crate) struct WritePermit(OpenFiles);
 
 impl Drop for WritePermit {
     fn drop(&mut self) {
-        self.0.shared.writes.fetch_sub(1, Ordering::Relaxed);
+        self.0.shared.background_writes.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
-impl Reads {
+impl ReadHandles {
     fn find(&mut self, id: u64) -> Option<Arc<OpenFile>> {
         self.uses += 1;
         let entry = self.open.get_mut(&id)?;
@@ -190,12 +195,11 @@ impl Reads {
         Some(Arc::clone(&entry.file))
     }
 
-    fn keep(&mut self, id: u64, file: Arc<OpenFile>) {
-        if self.open.len() >= READ_MAX {
-            let oldest = self.open.iter().min_by_key(|(_, entry)| entry.last_use);
-            if let Some(oldest) = oldest.map(|(id, _)| *id) {
-                self.open.remove(&oldest);
-            }
+    fn insert(&mut self, id: u64, file: Arc<OpenFile>) {
+        if self.open.len() >= READ_HANDLES_MAX
+            && let Some((&oldest, _)) = self.open.iter().min_by_key(|(_, entry)| entry.last_use)
+        {
+            self.open.remove(&oldest);
         }
         self.open.insert(id, Entry { file, last_use: self.uses });
     }
@@ -203,7 +207,7 @@ impl Reads {
 
 impl Default for OpenFiles {
     fn default() -> Self {
-        Self::new(WRITE_MAX_DEFAULT)
+        Self::new(WRITERS_MAX_DEFAULT)
     }
 }
 
@@ -213,7 +217,7 @@ impl fmt::Debug for OpenFiles {
             .field("reads", &self.reads().open.len())
             .field("writers", &self.writers())
             .field("tail_bytes", &self.tail_bytes())
-            .field("kept_bytes", &self.kept_bytes())
+            .field("cached_bytes", &self.cached_bytes())
             .finish()
     }
 }
@@ -266,7 +270,7 @@ impl SegmentFile {
         }
 
         let open = Arc::new(OpenFile { file, index: OnceLock::new() });
-        self.files.reads().keep(self.id, Arc::clone(&open));
+        self.files.reads().insert(self.id, Arc::clone(&open));
         Ok(open)
     }
 
@@ -280,11 +284,11 @@ impl SegmentFile {
 
     /// A handle for the file that will take over this name.
     pub(crate) fn successor(&self) -> Self {
-        self.at(self.path.clone())
+        self.for_path(self.path.clone())
     }
 
     /// A handle for another file that shares this one's disk and budget.
-    pub(crate) fn at(&self, path: PathBuf) -> Self {
+    pub(crate) fn for_path(&self, path: PathBuf) -> Self {
         Self::new(Arc::clone(&self.disk), path, self.files.clone())
     }
 
@@ -312,7 +316,7 @@ impl fmt::Debug for SegmentFile {
 
 /// How much of the buffered data to write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Extent {
+pub(crate) enum WriteScope {
     /// All of it.
     All,
     /// As much as can be written efficiently. A partial last page may stay buffered.
@@ -334,12 +338,13 @@ pub(crate) fn buffer_for(position: u64, length: usize) -> BytesMut {
 
 /// Returns the byte range `part` of the concatenation of `pieces`.
 fn slices(pieces: &[Bytes], part: Range<usize>) -> Vec<IoSlice<'_>> {
-    let mut at = 0;
+    let mut piece_start = 0;
     let mut slices = Vec::with_capacity(pieces.len());
     for piece in pieces {
-        let within = |place: usize| place.clamp(at, at + piece.len()) - at;
-        slices.push(IoSlice::new(&piece[within(part.start)..within(part.end)]));
-        at += piece.len();
+        let index_in_piece =
+            |position: usize| position.clamp(piece_start, piece_start + piece.len()) - piece_start;
+        slices.push(IoSlice::new(&piece[index_in_piece(part.start)..index_in_piece(part.end)]));
+        piece_start += piece.len();
     }
     slices.retain(|slice| !slice.is_empty());
     slices
@@ -355,35 +360,44 @@ pub(crate) struct WriteFile {
 }
 
 impl WriteFile {
-    /// Writes `bytes` at position `at` and returns the position after the last byte written. With
-    /// [`Extent::Pages`], a partial last page may be left unwritten.
+    /// Writes `pieces` at position `at` and returns the position after the last byte written. With
+    /// [`WriteScope::Pages`], a partial last page may be left unwritten.
     ///
     /// The whole pages of a large write bypass the page cache. Going through the cache would copy
     /// them into cold memory and evict data that readers need.
-    pub(crate) fn write(&mut self, bytes: &[Bytes], at: u64, extent: Extent) -> io::Result<u64> {
-        let length: usize = bytes.iter().map(Bytes::len).sum();
-        let head = to_usize(at.next_multiple_of(PAGE) - at).min(length);
-        let pages = (length - head) - (length - head) % PAGE_BYTES;
-        if pages < DIRECT_BYTES_MIN {
-            self.file.write_all_vectored_at(&slices(bytes, 0..length), at)?;
-            self.writeback.grown(&*self.file, at + widen(length));
-            return Ok(at + widen(length));
+    pub(crate) fn write(
+        &mut self,
+        pieces: &[Bytes],
+        at: u64,
+        scope: WriteScope,
+    ) -> io::Result<u64> {
+        let length: usize = pieces.iter().map(Bytes::len).sum();
+        // The head extends to the first page boundary, and whole pages follow it.
+        let head_bytes = to_usize(at.next_multiple_of(PAGE) - at).min(length);
+        let whole_page_bytes = (length - head_bytes) - (length - head_bytes) % PAGE_BYTES;
+        if whole_page_bytes < DIRECT_BYTES_MIN {
+            self.file.write_all_vectored_at(&slices(pieces, 0..length), at)?;
+            self.writeback.grown(&*self.file, at + to_u64(length));
+            return Ok(at + to_u64(length));
         }
 
-        self.file.write_all_vectored_at(&slices(bytes, 0..head), at)?;
-        let from = at + widen(head);
-        let end = at + widen(head + pages);
+        self.file.write_all_vectored_at(&slices(pieces, 0..head_bytes), at)?;
+        let pages_start = at + to_u64(head_bytes);
+        let pages_end = at + to_u64(head_bytes + whole_page_bytes);
         self.files.with_buffer(|buffer| {
-            let middle = slices(bytes, head..head + pages);
-            self.file.write_pages(&buffer.gather(&middle), from)
+            let middle = slices(pieces, head_bytes..head_bytes + whole_page_bytes);
+            self.file.write_pages(&buffer.gather(&middle), pages_start)
         })?;
-        self.writeback = Writeback::starting_at(end);
+        self.writeback = Writeback::starting_at(pages_end);
 
-        if extent == Extent::Pages {
-            return Ok(end);
+        if scope == WriteScope::Pages {
+            return Ok(pages_end);
         }
-        self.file.write_all_vectored_at(&slices(bytes, head + pages..length), end)?;
-        Ok(at + widen(length))
+        self.file.write_all_vectored_at(
+            &slices(pieces, head_bytes + whole_page_bytes..length),
+            pages_end,
+        )?;
+        Ok(at + to_u64(length))
     }
 
     /// Whether the limit of open writers is exceeded, so that this file must be closed.
@@ -394,7 +408,8 @@ impl WriteFile {
 
 impl Drop for WriteFile {
     fn drop(&mut self) {
-        if self.files.shared.writers.fetch_sub(1, Ordering::Relaxed) == 1 {
+        let writers_before = self.files.shared.writers.fetch_sub(1, Ordering::Relaxed);
+        if writers_before == 1 {
             self.files.shared.buffers.lock().clear();
         }
     }
@@ -412,7 +427,7 @@ mod tests {
         let mut batches = Vec::new();
         let mut expected = Vec::new();
         for length in [100, 40_000, 70_001, 5, 9_000, 32_768, 44_734] {
-            let mut batch = buffer_for(widen(expected.len()), length);
+            let mut batch = buffer_for(to_u64(expected.len()), length);
             batch.extend((0..251).cycle().skip(expected.len()).take(length));
             expected.extend_from_slice(&batch);
             batches.push(batch.freeze());
@@ -435,7 +450,7 @@ mod tests {
         let disk: Arc<dyn Disk> = Arc::new(FaultyDisk::new(1, Faults::default()));
         disk.create_dir_all(Path::new("/d")).unwrap();
         let files = OpenFiles::default();
-        let mut made: Vec<SegmentFile> = (0..READ_MAX + 50)
+        let mut made: Vec<SegmentFile> = (0..READ_HANDLES_MAX + 50)
             .map(|n| {
                 let path = PathBuf::from(format!("/d/{n}"));
                 disk.open(&path, OpenMode::CreateNew).unwrap();
@@ -446,7 +461,7 @@ mod tests {
             file.open().unwrap();
             made[0].open().unwrap();
         }
-        assert_eq!(files.reads().open.len(), READ_MAX);
+        assert_eq!(files.reads().open.len(), READ_HANDLES_MAX);
         assert!(files.reads().find(made[0].id).is_some(), "the most recently used file stays open");
         assert!(
             files.reads().find(made[1].id).is_none(),

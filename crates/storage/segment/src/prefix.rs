@@ -13,11 +13,11 @@ use std::sync::Arc;
 use quipu_types::record::{BatchHeader, ValidatedBatch};
 use quipu_types::{LeaderEpoch, Offset};
 
-pub(crate) use self::names::{finish_pending_replacement, join, pending_merge, resume};
+pub(crate) use self::names::{finish_pending_replacement, install_merged, pending_merge, resume};
 use crate::compaction::each_batch;
 use crate::error::ReadError;
 use crate::file_name::{Kind, sibling};
-use crate::index_file::remove_if_there;
+use crate::index_file::remove_if_exists;
 use crate::metrics;
 use crate::reader::SegmentReader;
 use crate::repair::RepairError;
@@ -26,6 +26,7 @@ use crate::sealed::Sealed;
 
 /// Size of each read.
 const READ_BYTES: usize = 1 << 20;
+const BEFORE_ALL_EPOCHS: LeaderEpoch = LeaderEpoch::new(-1);
 
 /// Whether the local prefix can be replaced now, and if so the copy that replaces it.
 pub enum Prefix {
@@ -47,8 +48,11 @@ pub struct PrefixCopy {
     old: Vec<Arc<Sealed>>,
     /// The copied segments that are complete and flushed, but not installed yet.
     staged: Vec<Arc<Sealed>>,
+    /// The segment that is being copied.
     current: Option<Rewrite>,
+    /// The offset at which the next batch must begin.
     next: Offset,
+    /// The leader epoch of the previous batch.
     epoch: LeaderEpoch,
 }
 
@@ -69,25 +73,29 @@ impl SegmentReader {
     pub fn copy_prefix(&self, at: Offset) -> Result<Prefix, RepairError> {
         finish_pending_replacement(self)?;
         let view = self.view();
-        let settled = self.settled();
-        let count = view.sealed.partition_point(|sealed| sealed.next <= settled);
+        let durable_end = self.durable_sealed_end();
+        let durable_count = view.sealed.partition_point(|sealed| sealed.next <= durable_end);
 
-        let holds = |it: &Arc<Sealed>| it.base <= at && at < it.next;
-        let Some(damaged) = view.sealed[..count].iter().position(holds) else {
+        let Some(damaged_index) =
+            view.sealed[..durable_count].iter().position(|sealed| sealed.contains(at))
+        else {
             return Ok(Prefix::Growing(at));
         };
-        if let Some(touched) = self.first_compacted_or_damaged(view.sealed[count - 1].next)? {
-            return Ok(Prefix::Growing(touched));
+        if let Some(offset) =
+            self.first_compacted_or_damaged(view.sealed[durable_count - 1].next)?
+        {
+            return Ok(Prefix::Growing(offset));
         }
 
-        let mut end = count;
-        while end > damaged + 1 && is_untouched(&view.sealed[end - 1])? {
+        // After the damaged segment, trailing segments that compaction never changed can stay.
+        let mut end = durable_count;
+        while end > damaged_index + 1 && is_untouched(&view.sealed[end - 1])? {
             end -= 1;
         }
 
         let old = view.sealed[..end].to_vec();
         let next = old[0].base;
-        let epoch = LeaderEpoch::new(-1);
+        let epoch = BEFORE_ALL_EPOCHS;
         let reader = self.clone();
         let staged = Vec::new();
         let copy = PrefixCopy { reader, old, staged, current: None, next, epoch };
@@ -97,12 +105,12 @@ impl SegmentReader {
     /// The offset of the first batch from `from` on that is damaged, or from which compaction
     /// removed a record.
     fn first_compacted_or_damaged(&self, from: Offset) -> Result<Option<Offset>, ReadError> {
-        let mut at = from;
+        let mut offset = from;
         let end = self.view().active.read().next;
-        while at < end {
-            let batches = match self.read(at, end, READ_BYTES) {
+        while offset < end {
+            let batches = match self.read(offset, end, READ_BYTES) {
                 Ok(batches) => batches,
-                Err(ReadError::Corruption(_)) => return Ok(Some(at)),
+                Err(ReadError::Corruption(_)) => return Ok(Some(offset)),
                 Err(error) => return Err(error),
             };
             for bytes in batches {
@@ -110,7 +118,7 @@ impl SegmentReader {
                 if header.has_gaps() {
                     return Ok(Some(header.base_offset));
                 }
-                at = header.end_offset();
+                offset = header.end_offset();
             }
         }
         Ok(None)
@@ -120,17 +128,16 @@ impl SegmentReader {
 /// Whether compaction never removed anything from a segment. A removed record would have left a
 /// gap.
 fn is_untouched(sealed: &Sealed) -> Result<bool, ReadError> {
-    let note = sibling(sealed.file.path(), Kind::Cleaned);
-    if sealed.file.disk().exists(&note) {
+    if sealed.has_compaction_marker() {
         return Ok(false);
     }
 
     let mut has_gaps = false;
-    let read = each_batch(sealed, |batch| {
+    let result = each_batch(sealed, |batch| {
         has_gaps |= batch.header().has_gaps();
         Ok(())
     });
-    match read {
+    match result {
         Ok(()) => Ok(!has_gaps),
         Err(ReadError::Corruption(_)) => Ok(false),
         Err(error) => Err(error),
@@ -157,10 +164,12 @@ impl PrefixCopy {
     /// [`RepairError::Gap`] if the batch is not the next one, or extends past the end of a segment.
     pub fn put(&mut self, batch: &ValidatedBatch) -> Result<(), RepairError> {
         if !batch.header().is_empty() {
-            return self.put_whole(batch);
+            return self.put_in_segment(batch);
         }
         let found = batch.header().base_offset;
-        if let Some((expected, _)) = self.missing().filter(|(expected, _)| found > *expected) {
+        if let Some((expected, _)) = self.missing()
+            && found > expected
+        {
             return Err(RepairError::Gap { expected, found });
         }
 
@@ -169,20 +178,20 @@ impl PrefixCopy {
         while let Some((expected, _)) = self.missing() {
             let end = self.old[self.staged.len()].next;
             let Some(part) = batch.cut_to(expected, end) else { break };
-            self.put_whole(&part)?;
+            self.put_in_segment(&part)?;
         }
         Ok(())
     }
 
-    fn put_whole(&mut self, batch: &ValidatedBatch) -> Result<(), RepairError> {
+    fn put_in_segment(&mut self, batch: &ValidatedBatch) -> Result<(), RepairError> {
         let Some((expected, _)) = self.missing() else { return Ok(()) };
 
-        let place = self.staged.len();
+        let segment_index = self.staged.len();
         let found = batch.header().base_offset;
         let epoch = batch.header().leader_epoch;
         let next = found.plus(batch.record_count().into());
-        let end = self.old[place].next;
-        if found != expected || next > end {
+        let segment_end = self.old[segment_index].next;
+        if found != expected || next > segment_end {
             return Err(RepairError::Gap { expected, found });
         }
         if epoch < self.epoch {
@@ -191,13 +200,13 @@ impl PrefixCopy {
 
         let mut current = match self.current.take() {
             Some(current) => current,
-            None => Rewrite::begin_as(Arc::clone(&self.old[place]), Kind::Copied)?,
+            None => Rewrite::begin_as(Arc::clone(&self.old[segment_index]), Kind::Copied)?,
         };
         current.put(batch)?;
         self.next = next;
         self.epoch = epoch;
 
-        if next == end {
+        if next == segment_end {
             self.staged.push(Arc::new(current.stage()?));
         } else {
             self.current = Some(current);
@@ -212,7 +221,9 @@ impl PrefixCopy {
     /// # Errors
     /// As [`Self::put`], and if the local data is damaged.
     pub fn put_own(&mut self, until: Offset) -> Result<(), RepairError> {
-        while let Some((from, _)) = self.missing().filter(|(from, _)| *from < until) {
+        while let Some((from, _)) = self.missing()
+            && from < until
+        {
             for bytes in self.reader.read(from, until, READ_BYTES)? {
                 let batch =
                     ValidatedBatch::parse(bytes).expect("the batch was verified when it was read");
@@ -245,7 +256,7 @@ impl Drop for PrefixCopy {
         for old in copies {
             // A file that cannot be removed now is removed by the next copy or the next start.
             let path = sibling(old.file.path(), Kind::Copied);
-            let _ = remove_if_there(old.file.disk(), &path);
+            let _ = remove_if_exists(old.file.disk(), &path);
         }
     }
 }

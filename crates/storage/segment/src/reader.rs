@@ -68,23 +68,25 @@ impl SegmentReader {
         self.gather(Batches::within(from, until, bytes_max.min(limits::FETCH_RESPONSE_BYTES_MAX)))
     }
 
-    /// Reads only the header of the batch that contains `at`. Its checksum is not verified.
+    /// Reads only the header of the batch that contains `offset`. Its checksum is not verified.
     ///
     /// # Errors
     /// As [`Self::read`].
-    pub fn header_at(&self, at: Offset) -> Result<BatchHeader, ReadError> {
-        let mut out = Batches::within(at, at.plus(1), 0);
+    pub fn header_at(&self, offset: Offset) -> Result<BatchHeader, ReadError> {
+        // No batch fits in 0 bytes, so the read stops at the first header and keeps that header.
+        let mut out = Batches::within(offset, offset.plus(1), 0);
         self.read_segment(&mut out)?;
-        out.too_large.ok_or_else(|| self.out_of_range(at))
+        out.too_large.ok_or_else(|| self.out_of_range(offset))
     }
 
     fn gather(&self, mut out: Batches) -> Result<Vec<Bytes>, ReadError> {
         let from = out.next;
         while !out.is_done() {
-            let at = out.next;
+            let next_before = out.next;
             match self.read_segment(&mut out) {
-                Ok(()) if out.next > at => {}
+                Ok(()) if out.next > next_before => {}
                 Ok(()) => break,
+                // The next read starts at the failed batch, and reports the error.
                 Err(_) if !out.is_empty() => break,
                 Err(error) => return Err(error),
             }
@@ -107,24 +109,24 @@ impl SegmentReader {
     ) -> Option<Vec<Bytes>> {
         let bytes_max = bytes_max.min(limits::FETCH_RESPONSE_BYTES_MAX);
         let mut out = Batches::new(from, until, bytes_max);
-        self.shared.view.load().active.take_tail(&mut out);
-        (!out.is_empty()).then(|| out.finish())
+        self.shared.view.load().active.read_tail(&mut out);
+        if out.is_empty() { None } else { Some(out.finish()) }
     }
 
     /// Reads from the segment that contains the next offset.
     fn read_segment(&self, out: &mut Batches) -> Result<(), ReadError> {
-        let located = self.shared.view.load().locate(out.next);
-        match located {
+        let segment = self.shared.view.load().locate(out.next);
+        match segment {
             None => Err(self.out_of_range(out.next)),
             Some(Segment::Active(active)) => read_active(&active, out),
             Some(Segment::Sealed(sealed)) => {
-                let read = read_sealed(&sealed, out);
+                let result = read_sealed(&sealed, out);
                 if out.next == sealed.next
                     && quipu_failpoint::is_planted("plant.fetch.skips-at-boundary")
                 {
                     out.forget_last();
                 }
-                read.map_err(|error| self.map_read_error(error, out.next))
+                result.map_err(|error| self.map_read_error(error, out.next))
             }
         }
     }
@@ -132,15 +134,13 @@ impl SegmentReader {
     /// Reports a missing file as an out-of-range offset if its segment was removed concurrently,
     /// because that is not a disk failure.
     fn map_read_error(&self, error: ReadError, from: Offset) -> ReadError {
-        match &error {
-            ReadError::Io(failure)
-                if failure.source.kind() == std::io::ErrorKind::NotFound
-                    && from < self.shared.view.load().start() =>
-            {
-                self.out_of_range(from)
-            }
-            ReadError::Io(_) | ReadError::Corruption(_) | ReadError::OutOfRange { .. } => error,
+        if let ReadError::Io(failure) = &error
+            && failure.source.kind() == std::io::ErrorKind::NotFound
+            && from < self.shared.view.load().start()
+        {
+            return self.out_of_range(from);
         }
+        error
     }
 
     fn out_of_range(&self, from: Offset) -> ReadError {
@@ -161,7 +161,7 @@ impl SegmentReader {
     }
 
     /// Returns the offset and the timestamp of the first record in `[from, until)` whose timestamp
-    /// is at least `at`, or `None` if there is no such record.
+    /// is at least `timestamp`, or `None` if there is no such record.
     ///
     /// For a compressed batch that is too large to decompress, returns its first offset and its
     /// largest timestamp.
@@ -170,28 +170,27 @@ impl SegmentReader {
     /// As [`Self::read`].
     pub fn offset_for_timestamp(
         &self,
-        at: TimestampMs,
+        timestamp: TimestampMs,
         from: Offset,
         until: Offset,
     ) -> Result<Option<(Offset, TimestampMs)>, ReadError> {
         let mut from = from;
         while from < until {
-            let located = self.shared.view.load().locate(from);
-            let (found, next) = match located {
+            let segment = self.shared.view.load().locate(from);
+            match segment {
                 None => return Err(self.out_of_range(from)),
-                Some(Segment::Sealed(sealed)) => {
-                    let found = time_lookup::in_sealed(&sealed, at, from, until)
-                        .map_err(|error| self.map_read_error(error, from))?;
-                    (found, sealed.next)
-                }
                 Some(Segment::Active(active)) => {
-                    (time_lookup::in_active(&active, at, from, until)?, until)
+                    return time_lookup::in_active(&active, timestamp, from, until);
                 }
-            };
-            if found.is_some() {
-                return Ok(found);
+                Some(Segment::Sealed(sealed)) => {
+                    let hit = time_lookup::in_sealed(&sealed, timestamp, from, until)
+                        .map_err(|error| self.map_read_error(error, from))?;
+                    if hit.is_some() {
+                        return Ok(hit);
+                    }
+                    from = sealed.next;
+                }
             }
-            from = next;
         }
         Ok(None)
     }
@@ -210,14 +209,15 @@ impl SegmentReader {
             let mut from = from.max(extent.base);
             let until = until.min(extent.next);
 
-            // The segment's maximum may be that of a marker, or of a record that is removed or out
-            // of range. A binary search handles that, after the two bounds, which usually suffice.
+            // The segment's largest timestamp may belong to a marker, or to a record that is
+            // removed or out of range. A binary search finds the largest timestamp that counts. It
+            // probes its two bounds first, because they usually decide the search.
             let mut low = best.map_or(0, |(_, time)| time.get());
             let mut high = extent.max_timestamp.map_or(i64::MAX, TimestampMs::get);
-            let mut bounds = [high, low].into_iter();
+            let mut first_probes = [high, low].into_iter();
             while low <= high {
-                let at = bounds.next().unwrap_or_else(|| low.midpoint(high));
-                let found = self.offset_for_timestamp(TimestampMs::new(at), from, until)?;
+                let probe = first_probes.next().unwrap_or_else(|| low.midpoint(high));
+                let found = self.offset_for_timestamp(TimestampMs::new(probe), from, until)?;
                 best = found.or(best);
                 match found {
                     Some((_, time)) if time.get() >= high => break,
@@ -225,7 +225,7 @@ impl SegmentReader {
                         from = offset;
                         low = time.get() + 1;
                     }
-                    None => high = at - 1,
+                    None => high = probe - 1,
                 }
             }
         }
@@ -239,10 +239,10 @@ impl SegmentReader {
     /// As [`Self::read`].
     pub fn checksum(&self, from: Offset, until: Offset) -> Result<u32, ReadError> {
         let mut crc = 0;
-        let mut at = from;
-        while at < until {
-            let batches = self.read(at, until, CHECKSUM_BYTES)?;
-            at = batches.last().map_or(until, |last| end_of(last));
+        let mut offset = from;
+        while offset < until {
+            let batches = self.read(offset, until, CHECKSUM_BYTES)?;
+            offset = batches.last().map_or(until, |last| end_of(last));
             crc = batches.iter().fold(crc, |crc, batch| crc32c::crc32c_append(crc, batch));
         }
         Ok(crc)
@@ -275,7 +275,7 @@ struct Run<'a> {
     position: u64,
     offset: Offset,
     end: u64,
-    interval: u64,
+    index_interval: u64,
     epochs: &'a SparseIndex,
 }
 
@@ -287,35 +287,37 @@ fn read_sealed(sealed: &Sealed, out: &mut Batches) -> Result<(), ReadError> {
         position: entry.position,
         offset: entry.offset,
         end: sealed.bytes,
-        interval: sealed.interval,
+        index_interval: sealed.index_interval,
         epochs: &index,
     };
     read_run(&*open.file, &run, out)
 }
 
 fn read_active(active: &Active, out: &mut Batches) -> Result<(), ReadError> {
-    let Some(found) = active.take_tail_or_find(out)? else { return Ok(()) };
+    let Some(file_run) = active.read_tail_or_locate(out)? else { return Ok(()) };
     let path = active.file.path();
     let open = active.file.open().map_err(|error| FileFailure::new("open", path, error))?;
     let run = Run {
         path,
-        position: found.position,
-        offset: found.offset,
-        end: found.end,
-        interval: active.interval,
-        epochs: &found.epochs,
+        position: file_run.position,
+        offset: file_run.offset,
+        end: file_run.end,
+        index_interval: active.index_interval,
+        epochs: &file_run.epochs,
     };
     read_run(&*open.file, &run, out)
 }
 
 /// Reads batches from a file. One large read is enough, unless a batch extends beyond it.
 fn read_run(file: &dyn DiskFile, run: &Run<'_>, out: &mut Batches) -> Result<(), ReadError> {
-    let ahead =
-        to_usize(out.remaining_bytes().saturating_add(run.interval).min(run.end - run.position));
+    let read_ahead_bytes = to_usize(
+        out.remaining_bytes().saturating_add(run.index_interval).min(run.end - run.position),
+    );
     // If the first batch may exceed the size limit, initially read only as far as its header.
-    let probe_bytes = to_usize(run.interval).saturating_add(HEADER_BYTES).min(ahead);
+    let probe_bytes =
+        to_usize(run.index_interval).saturating_add(HEADER_BYTES).min(read_ahead_bytes);
     let mut is_probing = out.may_return_nothing();
-    let first_bytes = if is_probing { probe_bytes } else { ahead };
+    let first_bytes = if is_probing { probe_bytes } else { read_ahead_bytes };
     let mut window = Window::new(file, run.path, run.end, first_bytes);
 
     let mut position = run.position;
@@ -327,10 +329,11 @@ fn read_run(file: &dyn DiskFile, run: &Run<'_>, out: &mut Batches) -> Result<(),
                 out.too_large = Some(found.header);
                 break;
             }
-            if std::mem::take(&mut is_probing) {
-                window = Window::new(file, run.path, run.end, ahead);
+            if is_probing {
+                is_probing = false;
+                window = Window::new(file, run.path, run.end, read_ahead_bytes);
             }
-            let batch = scan::verified(&mut window, &found, run.epochs)?;
+            let batch = scan::read_verified(&mut window, &found, run.epochs)?;
             out.push(batch, found.next);
         }
         position = found.end();

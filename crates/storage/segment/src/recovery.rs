@@ -16,7 +16,7 @@ use crate::error::{FileFailure, OpenError, ScanError};
 use crate::file_name::{self, Kind};
 use crate::handover::{self, HandoverDirState};
 use crate::index_file::{self, Summary};
-use crate::log::{Folder, LogEnd};
+use crate::log::{DirState, LogEnd};
 use crate::metrics;
 use crate::open_files::SegmentFile;
 use crate::prefix;
@@ -28,11 +28,11 @@ use crate::window::{READ_AHEAD_BYTES, Window};
 /// The state of a recovered log.
 pub(crate) struct Recovered {
     pub(crate) view: View,
-    pub(crate) folder: Folder,
+    pub(crate) dir_state: DirState,
     /// Whether recovery removed files. Until the directory is flushed, a power cut could restore
     /// those files.
     pub(crate) is_dir_dirty: bool,
-    pub(crate) remains: HandoverDirState,
+    pub(crate) handover_dirs: HandoverDirState,
     /// The last offset of each segment that was found to be damaged.
     pub(crate) damaged: Vec<Offset>,
 }
@@ -53,20 +53,35 @@ impl From<FileFailure> for Interrupted {
 /// What to do with the files of a directory. The plan is computed before any file is changed.
 #[derive(Debug, PartialEq, Eq)]
 struct Plan {
-    /// Sealed segments to keep: first offset, end, bytes of the file.
-    sealed: Vec<(Offset, Offset, u64)>,
-    active: Offset,
-    /// The required and the actual size of the active segment's file, if there is one.
-    active_bytes: Option<(u64, u64)>,
+    /// The sealed segments to keep.
+    sealed: Vec<SealedFile>,
+    active_base: Offset,
+    /// `None` if the active segment is empty.
+    active_file: Option<ActiveFile>,
     remove: Vec<(Offset, Kind)>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct SealedFile {
+    base: Offset,
+    /// The base of the next segment.
+    next: Offset,
+    found_bytes: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct ActiveFile {
+    checkpoint_bytes: u64,
+    found_bytes: u64,
 }
 
 /// The files in a log's directory.
 #[derive(Debug, Default)]
 struct Listing {
+    /// The size of each log file, by its base offset.
     logs: BTreeMap<Offset, u64>,
     names: BTreeSet<(Offset, Kind)>,
-    remains: HandoverDirState,
+    handover_dirs: HandoverDirState,
 }
 
 /// Opens the segments in `dir` as of a checkpoint.
@@ -86,21 +101,24 @@ pub(crate) fn recover(
     // The loop repeats only after it has created a placeholder file in a gap, so it terminates.
     let (listing, plan, sealed) = loop {
         let listing = Listing::read(&**disk, dir)?;
-        let opened = Plan::make(&listing, log_start, end)
+        let opened = Plan::new(&listing, log_start, end)
             .and_then(|plan| Ok((opener.open_sealed(&plan)?, plan)));
         match opened {
             Ok((sealed, plan)) => break (listing, plan, sealed),
-            Err(Interrupted::Gap(gap)) => opener.cover(&listing, gap)?,
+            Err(Interrupted::Gap(gap)) => opener.create_placeholders(&listing, gap)?,
             Err(Interrupted::Failed(failure)) => return Err(failure.into()),
         }
         has_placeholders = true;
     };
 
-    let is_damaged = |it: &&Arc<Sealed>| {
-        it.max_timestamp.is_none() || listing.logs.get(&it.base) != Some(&it.bytes)
-    };
-    let damaged = sealed.iter().filter(is_damaged).map(|it| Offset::new(it.next.get() - 1));
-    let damaged = damaged.collect();
+    let mut damaged = Vec::new();
+    for segment in &sealed {
+        let has_expected_size = listing.logs.get(&segment.base) == Some(&segment.bytes);
+        if segment.max_timestamp.is_none() || !has_expected_size {
+            damaged.push(Offset::new(segment.next.get() - 1));
+        }
+    }
+
     let active = opener.open_active(&plan, end)?;
 
     for (base, kind) in &plan.remove {
@@ -112,8 +130,8 @@ pub(crate) fn recover(
     let is_dir_dirty = has_placeholders || !plan.remove.is_empty();
     let view = View::new(sealed, Arc::new(active));
     // An existing directory may have been created by a process that was killed before flushing it.
-    let folder = if disk.exists(dir) { Folder::Unflushed } else { Folder::Missing };
-    Ok(Recovered { view, folder, is_dir_dirty, remains: listing.remains, damaged })
+    let dir_state = if disk.exists(dir) { DirState::Unflushed } else { DirState::Missing };
+    Ok(Recovered { view, dir_state, is_dir_dirty, handover_dirs: listing.handover_dirs, damaged })
 }
 
 impl Listing {
@@ -124,7 +142,8 @@ impl Listing {
         }
 
         let entries = disk.read_dir(dir).map_err(|error| FileFailure::new("list", dir, error))?;
-        listing.remains = handover::remains(entries.iter().map(|entry| entry.name.as_str()));
+        listing.handover_dirs =
+            handover::dir_state(entries.iter().map(|entry| entry.name.as_str()));
         for entry in entries {
             let Some((base, kind)) = file_name::parse(&entry.name) else { continue };
             listing.names.insert((base, kind));
@@ -143,51 +162,60 @@ impl Listing {
 }
 
 impl Plan {
-    fn make(listing: &Listing, log_start: Offset, end: LogEnd) -> Result<Self, Interrupted> {
+    fn new(listing: &Listing, log_start: Offset, end: LogEnd) -> Result<Self, Interrupted> {
         if log_start >= end.next {
             // No data is retained: any existing file was trimmed or never reached a checkpoint.
             let remove = listing.names.iter().copied().collect();
-            return Ok(Self { sealed: Vec::new(), active: end.next, active_bytes: None, remove });
+            return Ok(Self {
+                sealed: Vec::new(),
+                active_base: end.next,
+                active_file: None,
+                remove,
+            });
         }
 
-        let (end, active_bytes) = match listing.logs.get(&end.segment) {
-            _ if end.bytes == 0 => (end, None),
-            Some(found) if *found >= end.bytes => (end, Some((end.bytes, *found))),
-            // Nothing can be appended to a file that is too short, so it counts as sealed.
-            Some(_) => (LogEnd { segment: end.next, bytes: 0, next: end.next }, None),
-            None => return Err(Interrupted::Gap(end.segment..end.next)),
-        };
+        let mut active_base = end.segment;
+        let mut active_file = None;
+        if end.bytes > 0 {
+            let Some(&found_bytes) = listing.logs.get(&end.segment) else {
+                return Err(Interrupted::Gap(end.segment..end.next));
+            };
+            if found_bytes >= end.bytes {
+                active_file = Some(ActiveFile { checkpoint_bytes: end.bytes, found_bytes });
+            } else {
+                // Nothing can be appended to a file that is too short, so it counts as sealed.
+                active_base = end.next;
+            }
+        }
 
-        let sealed = Self::kept_sealed(listing, log_start, end);
-        let start = sealed.first().map_or(end.segment, |(base, _, _)| *base);
+        let sealed = Self::kept_sealed(listing, log_start, active_base);
+        let start = sealed.first().map_or(active_base, |first| first.base);
         if start > log_start {
             return Err(Interrupted::Gap(listing.base_of(log_start)..start));
         }
 
-        let mut kept: BTreeSet<(Offset, Kind)> = BTreeSet::new();
-        for (base, _, _) in &sealed {
-            kept.extend(Kind::SEALED.map(|kind| (*base, kind)));
+        let mut kept_files: BTreeSet<(Offset, Kind)> = BTreeSet::new();
+        for segment in &sealed {
+            kept_files.extend(Kind::SEALED.map(|kind| (segment.base, kind)));
         }
-        if active_bytes.is_some() {
-            kept.insert((end.segment, Kind::Log));
+        if active_file.is_some() {
+            kept_files.insert((active_base, Kind::Log));
         }
-        let remove = listing.names.difference(&kept).copied().collect();
-        Ok(Self { sealed, active: end.segment, active_bytes, remove })
+        let remove = listing.names.difference(&kept_files).copied().collect();
+        Ok(Self { sealed, active_base, active_file, remove })
     }
 
     /// Sealed segments that hold something at or above the log start.
-    fn kept_sealed(
-        listing: &Listing,
-        log_start: Offset,
-        end: LogEnd,
-    ) -> Vec<(Offset, Offset, u64)> {
-        let bases = listing.logs.range(..end.segment);
-        let nexts = bases.clone().skip(1).map(|(base, _)| *base).chain([end.segment]);
-        bases
-            .zip(nexts)
-            .map(|((base, bytes), next)| (*base, next, *bytes))
-            .filter(|(_, next, _)| *next > log_start)
-            .collect()
+    fn kept_sealed(listing: &Listing, log_start: Offset, active_base: Offset) -> Vec<SealedFile> {
+        let mut sealed = Vec::new();
+        let mut logs = listing.logs.range(..active_base).peekable();
+        while let Some((&base, &found_bytes)) = logs.next() {
+            let next = logs.peek().map_or(active_base, |(next_base, _)| **next_base);
+            if next > log_start {
+                sealed.push(SealedFile { base, next, found_bytes });
+            }
+        }
+        sealed
     }
 }
 
@@ -209,32 +237,35 @@ impl Opener<'_> {
 
     /// Creates a placeholder for each lost segment of a gap. The remaining index files show where
     /// the segments began. Placeholders need no flush, because the next open finds the gap again.
-    fn cover(&self, listing: &Listing, gap: Range<Offset>) -> Result<(), FileFailure> {
+    fn create_placeholders(
+        &self,
+        listing: &Listing,
+        gap: Range<Offset>,
+    ) -> Result<(), FileFailure> {
         let dir = self.dir.display();
         let start = gap.start;
         let end = gap.end;
         tracing::error!(%dir, %start, %end, "no file contains these offsets; treating them as damaged");
 
-        let known = listing.names.iter().map(|(base, _)| *base).filter(|base| gap.contains(base));
-        let bases: BTreeSet<Offset> = known.chain([gap.start]).collect();
+        let known_bases =
+            listing.names.iter().map(|(base, _)| *base).filter(|base| gap.contains(base));
+        let bases: BTreeSet<Offset> = known_bases.chain([gap.start]).collect();
         // The first placeholder is created last, so that after an interruption the next open still
         // finds a gap.
-        let mut lost =
-            bases.into_iter().rev().filter(|it| *it == start || !listing.logs.contains_key(it));
-        lost.try_for_each(|base| handover::create_damaged_placeholder(&**self.disk, self.dir, base))
+        for base in bases.into_iter().rev() {
+            if base == start || !listing.logs.contains_key(&base) {
+                handover::create_damaged_placeholder(&**self.disk, self.dir, base)?;
+            }
+        }
+        Ok(())
     }
 
     fn open_sealed(&self, plan: &Plan) -> Result<Vec<Arc<Sealed>>, Interrupted> {
-        let sealed = plan.sealed.iter();
-        sealed.map(|(base, next, bytes)| self.open_one(*base, *next, *bytes)).collect()
+        plan.sealed.iter().map(|file| self.open_one(*file)).collect()
     }
 
-    fn open_one(
-        &self,
-        base: Offset,
-        next: Offset,
-        found_bytes: u64,
-    ) -> Result<Arc<Sealed>, Interrupted> {
+    fn open_one(&self, file: SealedFile) -> Result<Arc<Sealed>, Interrupted> {
+        let SealedFile { base, next, found_bytes } = file;
         let path = self.path(base);
         let summary = index_file::read_summary(&**self.disk, &path)
             .map_err(|error| FileFailure::new("read the index of", &path, error))?
@@ -253,8 +284,8 @@ impl Opener<'_> {
         }
 
         let file = Arc::new(self.file(base));
-        let interval = self.config.index_interval_bytes.into();
-        let mut sealed = Sealed { base, next, bytes, max_timestamp, file, interval };
+        let index_interval = self.config.index_interval_bytes.into();
+        let mut sealed = Sealed { base, next, bytes, max_timestamp, file, index_interval };
         if max_timestamp.is_none() {
             self.reindex(&mut sealed)?;
         }
@@ -267,18 +298,19 @@ impl Opener<'_> {
         let path = self.path(sealed.base);
         tracing::warn!(segment = %path.display(), "index is missing or damaged, rebuilding it");
 
-        let fail = |doing, error| FileFailure::new(doing, &path, error);
+        let fail = |operation, error| FileFailure::new(operation, &path, error);
         let open = sealed.file.open().map_err(|error| fail("open", error))?;
         let mut window = Window::new(&*open.file, &path, sealed.bytes, READ_AHEAD_BYTES);
-        let (index, reached) = match scan::index_all(&mut window, sealed.base, sealed.interval) {
-            Ok(walked) => walked,
-            Err(ScanError::Io(failure)) => return Err(failure.into()),
-            // Reads of this segment will return an error. The rest of the log stays usable.
-            Err(ScanError::Corruption(error)) => {
-                tracing::error!(segment = %path.display(), %error, "segment is damaged");
-                return Ok(());
-            }
-        };
+        let (index, reached) =
+            match scan::index_all(&mut window, sealed.base, sealed.index_interval) {
+                Ok(scanned) => scanned,
+                Err(ScanError::Io(failure)) => return Err(failure.into()),
+                // Reads of this segment will return an error. The rest of the log stays usable.
+                Err(ScanError::Corruption(error)) => {
+                    tracing::error!(segment = %path.display(), %error, "segment is damaged");
+                    return Ok(());
+                }
+            };
 
         if sealed.base < reached && reached < sealed.next {
             return Err(Interrupted::Gap(reached..sealed.next));
@@ -296,20 +328,20 @@ impl Opener<'_> {
     }
 
     fn open_active(&self, plan: &Plan, end: LogEnd) -> Result<Active, OpenError> {
-        let file = self.file(plan.active);
-        let interval = self.config.index_interval_bytes.into();
-        let Some((bytes, found_bytes)) = plan.active_bytes else {
-            return Ok(Active::empty(plan.active, file, interval));
+        let file = self.file(plan.active_base);
+        let index_interval = self.config.index_interval_bytes.into();
+        let Some(ActiveFile { checkpoint_bytes, found_bytes }) = plan.active_file else {
+            return Ok(Active::empty(plan.active_base, file, index_interval));
         };
-        if found_bytes > bytes {
-            self.cut(file.path(), bytes)?;
+        if found_bytes > checkpoint_bytes {
+            self.truncate(file.path(), checkpoint_bytes)?;
         }
-        Ok(Active::recovered(plan.active, file, interval, bytes, end.next))
+        Ok(Active::recovered(plan.active_base, file, index_interval, checkpoint_bytes, end.next))
     }
 
     /// Truncates data that no checkpoint covers. The truncation is not flushed: if a power cut
     /// undoes it while the segment is active, the next open repeats it.
-    fn cut(&self, path: &Path, bytes: u64) -> Result<(), FileFailure> {
+    fn truncate(&self, path: &Path, bytes: u64) -> Result<(), FileFailure> {
         let file = self
             .disk
             .open(path, OpenMode::ReadWrite)

@@ -11,6 +11,7 @@ use crate::metrics;
 use crate::reader::SegmentReader;
 use crate::rewrite::Rewrite;
 use crate::sealed::Sealed;
+use crate::view::Replacement;
 
 /// Why a copy cannot repair a segment. The segment is left unchanged.
 #[derive(Debug, thiserror::Error)]
@@ -81,16 +82,19 @@ impl SegmentReader {
     /// Fails if the replacement file cannot be created.
     pub fn repair(&self, at: Offset) -> Result<Option<Repair>, RepairError> {
         let view = self.view();
-        let settled = self.settled();
-        let holds = |base: Offset, next: Offset| base <= at && at < next && next <= settled;
-        let Some(damaged) = view.sealed.iter().find(|it| holds(it.base, it.next)) else {
+        let Some(damaged) = view.sealed.iter().find(|sealed| sealed.contains(at)) else {
             return Ok(None);
         };
+        if damaged.next > self.durable_sealed_end() {
+            return Ok(None);
+        }
 
         let rewrite = Rewrite::begin(Arc::clone(damaged))?;
         let is_at_log_start = damaged.base == view.start();
-        let may_shorten = is_at_log_start && self.trimmed() < damaged.next && !self.is_held();
-        let next = if may_shorten { damaged.base.max(self.trimmed()) } else { damaged.base };
+        let may_shorten =
+            is_at_log_start && self.durable_log_start() < damaged.next && !self.is_held();
+        let next =
+            if may_shorten { damaged.base.max(self.durable_log_start()) } else { damaged.base };
         let reader = self.clone();
         let damaged = Arc::clone(damaged);
         Ok(Some(Repair { reader, damaged, is_at_log_start, has_gaps: false, rewrite, next }))
@@ -113,19 +117,21 @@ impl Repair {
         let Some((expected, end)) = self.missing() else { return Ok(()) };
         let found = batch.header().base_offset;
         let next = found.plus(batch.record_count().into());
-        let is_first = self.is_at_log_start && found < expected && expected < next;
-        if (found != expected && !is_first) || next > end {
+        let contains_log_start = self.is_at_log_start && found < expected && expected < next;
+        if (found != expected && !contains_log_start) || next > end {
             return Err(RepairError::Gap { expected, found });
         }
 
-        if std::mem::take(&mut self.is_at_log_start) && found != self.damaged.base {
+        let is_first_batch = self.is_at_log_start;
+        self.is_at_log_start = false;
+        if is_first_batch && found != self.damaged.base {
             // The repaired segment gets a new file name, so a crash may leave both files. Recovery
             // takes the end of a segment from the name of the next file. The earlier file then
             // appears to end at or below the log start, so the next start removes it.
-            let log = file_name::path(&self.reader.shared().dir, found, Kind::Log);
-            let file = Arc::new(self.damaged.file.at(log));
-            let moved = Sealed { base: found, file, max_timestamp: None, ..self.damaged.copy() };
-            self.rewrite = Rewrite::begin(Arc::new(moved))?;
+            let path = file_name::path(&self.reader.shared().dir, found, Kind::Log);
+            let file = Arc::new(self.damaged.file.for_path(path));
+            let rebased = Sealed { base: found, file, max_timestamp: None, ..self.damaged.copy() };
+            self.rewrite = Rewrite::begin(Arc::new(rebased))?;
         }
 
         self.rewrite.put(batch)?;
@@ -152,12 +158,13 @@ impl Repair {
             return Err(RepairError::Size { expected: old.bytes, found });
         }
 
-        let is_done = if old.base == self.damaged.base {
+        let replacement = if old.base == self.damaged.base {
             self.rewrite.install(&self.reader)?
         } else {
-            self.rewrite.install_for(&self.reader, &self.damaged)?
+            self.rewrite.install_and_remove(&self.reader, &self.damaged)?
         };
-        metrics::count_repaired(u64::from(is_done));
-        Ok(is_done)
+        let is_repaired = replacement == Replacement::Installed;
+        metrics::count_repaired(u64::from(is_repaired));
+        Ok(is_repaired)
     }
 }

@@ -15,12 +15,12 @@ use quipu_types::record::ValidatedBatch;
 
 use crate::error::FileFailure;
 use crate::file_name::{Kind, sibling};
-use crate::index::{SparseIndex, StoredPlace};
+use crate::index::{BatchPlacement, SparseIndex};
 use crate::index_file;
 use crate::reader::SegmentReader;
 use crate::sealed::{BYTES_MAX, Sealed};
-use crate::view::Swap;
-use crate::window::widen;
+use crate::view::{Replacement, Swap};
+use crate::window::to_u64;
 
 /// Size of each write.
 const WRITE_BYTES: usize = 1 << 20;
@@ -31,9 +31,9 @@ pub(crate) struct Rewrite {
     old: Arc<Sealed>,
     path: PathBuf,
     file: Box<dyn DiskFile>,
-    written: u64,
+    written_bytes: u64,
     writeback: Writeback,
-    waiting: BytesMut,
+    buffer: BytesMut,
     index: SparseIndex,
     max_timestamp: Option<TimestampMs>,
 }
@@ -48,17 +48,17 @@ impl Rewrite {
     pub(crate) fn begin_as(old: Arc<Sealed>, kind: Kind) -> Result<Self, FileFailure> {
         let disk = old.file.disk();
         let path = sibling(old.file.path(), kind);
-        let fail = |doing, error| FileFailure::new(doing, &path, error);
-        index_file::remove_if_there(disk, &path).map_err(|error| fail("remove", error))?;
+        let fail = |operation, error| FileFailure::new(operation, &path, error);
+        index_file::remove_if_exists(disk, &path).map_err(|error| fail("remove", error))?;
         let file = disk.open(&path, OpenMode::CreateNew).map_err(|error| fail("create", error))?;
 
         Ok(Self {
             old,
             path,
             file,
-            written: 0,
+            written_bytes: 0,
             writeback: Writeback::default(),
-            waiting: BytesMut::new(),
+            buffer: BytesMut::new(),
             index: SparseIndex::default(),
             max_timestamp: None,
         })
@@ -71,100 +71,101 @@ impl Rewrite {
 
     /// Bytes added so far.
     pub(crate) fn bytes(&self) -> u64 {
-        self.written + widen(self.waiting.len())
+        self.written_bytes + to_u64(self.buffer.len())
     }
 
     /// Appends a batch.
     pub(crate) fn put(&mut self, batch: &ValidatedBatch) -> Result<(), FileFailure> {
         // The size can exceed the limit when the old segment is a placeholder that represents many
         // lost segments.
-        if self.bytes() + widen(batch.bytes().len()) > BYTES_MAX {
-            let why = "the lost data exceeds the 4 GiB of one segment: run `quipu node replace`";
-            return Err(FileFailure::new("write", &self.path, io::Error::other(why)));
+        if self.bytes() + to_u64(batch.bytes().len()) > BYTES_MAX {
+            let reason = "the lost data exceeds the 4 GiB of one segment: run `quipu node replace`";
+            return Err(FileFailure::new("write", &self.path, io::Error::other(reason)));
         }
 
         let header = batch.header();
-        let place = StoredPlace {
+        let placement = BatchPlacement {
             offset: header.base_offset,
             position: self.bytes(),
             epoch: header.leader_epoch,
             max_timestamp: header.max_timestamp,
         };
-        self.index.push(place, self.old.interval);
+        self.index.push(placement, self.old.index_interval);
         self.max_timestamp = self.max_timestamp.max(Some(header.max_timestamp));
-        self.waiting.extend_from_slice(batch.bytes());
-        if self.waiting.len() >= WRITE_BYTES { self.write() } else { Ok(()) }
+        self.buffer.extend_from_slice(batch.bytes());
+        if self.buffer.len() >= WRITE_BYTES { self.write() } else { Ok(()) }
     }
 
     fn write(&mut self) -> Result<(), FileFailure> {
-        let bytes: Bytes = self.waiting.split().freeze();
-        let written = self.file.write_all_at(&bytes, self.written);
-        written.map_err(|error| FileFailure::new("write", &self.path, error))?;
-        self.written += widen(bytes.len());
-        self.writeback.grown(&*self.file, self.written);
+        let bytes: Bytes = self.buffer.split().freeze();
+        self.file
+            .write_all_at(&bytes, self.written_bytes)
+            .map_err(|error| FileFailure::new("write", &self.path, error))?;
+        self.written_bytes += to_u64(bytes.len());
+        self.writeback.grown(&*self.file, self.written_bytes);
         Ok(())
     }
 
     /// Makes the file durable under its temporary name.
     pub(crate) fn stage(mut self) -> Result<Sealed, FileFailure> {
         self.write()?;
-        let Self { old, path, file, written, max_timestamp, .. } = self;
+        let Self { old, path, file, written_bytes, max_timestamp, .. } = self;
         file.sync_all().map_err(|error| FileFailure::new("flush", &path, error))?;
-        let file = Arc::new(old.file.at(path));
-        Ok(Sealed { bytes: written, file, max_timestamp, ..old.copy() })
+        let file = Arc::new(old.file.for_path(path));
+        Ok(Sealed { bytes: written_bytes, file, max_timestamp, ..old.copy() })
     }
 
-    /// Makes the file durable and replaces the old segment with it. Returns false if that segment
-    /// was removed in the meantime.
-    pub(crate) fn install(self, reader: &SegmentReader) -> Result<bool, FileFailure> {
+    /// Makes the file durable and replaces the old segment with it.
+    pub(crate) fn install(self, reader: &SegmentReader) -> Result<Replacement, FileFailure> {
         let old = Arc::clone(&self.old);
-        self.put_for(reader, &old)
+        self.swap_in(reader, &old)
     }
 
     /// Makes the file durable and swaps it in for `replaced`, which has a different name and is
-    /// deleted. Returns false if `replaced` was removed in the meantime.
-    pub(crate) fn install_for(
+    /// deleted.
+    pub(crate) fn install_and_remove(
         self,
         reader: &SegmentReader,
         replaced: &Arc<Sealed>,
-    ) -> Result<bool, FileFailure> {
-        if !self.put_for(reader, replaced)? {
-            return Ok(false);
+    ) -> Result<Replacement, FileFailure> {
+        if self.swap_in(reader, replaced)? == Replacement::SegmentRemoved {
+            return Ok(Replacement::SegmentRemoved);
         }
 
         let disk = replaced.file.disk();
         let log = replaced.file.path();
         for kind in Kind::ALL {
             let path = sibling(log, kind);
-            index_file::remove_if_there(disk, &path)
+            index_file::remove_if_exists(disk, &path)
                 .map_err(|error| FileFailure::new("remove", &path, error))?;
         }
-        Ok(true)
+        Ok(Replacement::Installed)
     }
 
-    fn put_for(
+    /// Flushes the file, gives it the old segment's name, and replaces `replaced` in the view.
+    fn swap_in(
         mut self,
         reader: &SegmentReader,
         replaced: &Arc<Sealed>,
-    ) -> Result<bool, FileFailure> {
+    ) -> Result<Replacement, FileFailure> {
         self.write()?;
-        let Self { old, path, file, written, index, max_timestamp, .. } = self;
+        let Self { old, path, file, written_bytes, index, max_timestamp, .. } = self;
         let disk = old.file.disk();
         let log = old.file.path();
 
-        let fail = |doing, error| FileFailure::new(doing, &path, error);
+        let fail = |operation, error| FileFailure::new(operation, &path, error);
         file.sync_all().map_err(|error| fail("flush", error))?;
 
         for kind in [Kind::Index, Kind::TimeIndex] {
             let path = sibling(log, kind);
-            index_file::remove_if_there(disk, &path)
+            index_file::remove_if_exists(disk, &path)
                 .map_err(|error| FileFailure::new("remove", &path, error))?;
         }
-        sync_folder(&old)?;
+        flush_dir(&old)?;
 
         let file = Arc::new(old.file.successor());
         let max_timestamp = old.max_timestamp.or(max_timestamp);
-        let new = Sealed { bytes: written, file, max_timestamp, ..old.copy() };
+        let new = Sealed { bytes: written_bytes, file, max_timestamp, ..old.copy() };
         // Readers that still hold the old segment keep reading the old file.
         let swapped = match replaced.file.pin() {
             Ok(()) => reader.swap(replaced, new, || disk.rename(&path, log)),
@@ -174,21 +175,21 @@ impl Rewrite {
         let new = match swapped.map_err(|error| fail("rename", error))? {
             Swap::Done(new) => new,
             Swap::Gone => {
-                index_file::remove_if_there(disk, &path).map_err(|error| fail("remove", error))?;
-                return Ok(false);
+                index_file::remove_if_exists(disk, &path).map_err(|error| fail("remove", error))?;
+                return Ok(Replacement::SegmentRemoved);
             }
         };
 
-        sync_folder(&old)?;
+        flush_dir(&old)?;
         if let Some(summary) = new.summary() {
             index_file::write(disk, log, &summary, &index)
                 .map_err(|error| FileFailure::new("write the index of", log, error))?;
         }
-        Ok(true)
+        Ok(Replacement::Installed)
     }
 }
 
-fn sync_folder(segment: &Sealed) -> Result<(), FileFailure> {
+fn flush_dir(segment: &Sealed) -> Result<(), FileFailure> {
     let log = segment.file.path();
     let dir = log.parent().unwrap_or_else(|| Path::new("."));
     segment.file.disk().sync_dir(dir).map_err(|error| FileFailure::new("flush", dir, error))

@@ -10,80 +10,99 @@ use std::sync::Arc;
 use quipu_types::Offset;
 
 use crate::error::ReadError;
-use crate::file_name::{self, Kind, sibling};
+use crate::file_name::{self, Kind};
+use crate::index::IndexEntry;
 use crate::prefix::finish_pending_replacement;
 use crate::reader::SegmentReader;
 use crate::rewrite::Rewrite;
-use crate::scan::{self, Found};
+use crate::scan::{self, LocatedBatch};
 use crate::sealed::Sealed;
+use crate::view::Replacement;
 use crate::window::{READ_AHEAD_BYTES, Window};
+
+/// A batch boundary within a segment, up to which the log can be trimmed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TrimPoint {
+    /// The first offset to keep.
+    pub offset: Offset,
+    /// The bytes of the segment before that offset.
+    pub freed_bytes: u64,
+}
 
 impl SegmentReader {
     /// Whether the log start is inside a sealed segment.
     #[must_use]
     pub fn has_trimmed_prefix(&self) -> bool {
-        let start = self.trimmed();
-        self.view().sealed.first().is_some_and(|first| first.base < start && start < first.next)
+        let log_start = self.durable_log_start();
+        self.view()
+            .sealed
+            .first()
+            .is_some_and(|first| first.base < log_start && log_start < first.next)
     }
 
-    /// Finds where to trim an oversized segment, so that [`Self::shorten`] can reclaim most of it.
-    /// This applies if the first segment from `log_start` on is by itself larger than `kept` bytes.
-    /// Returns the offset from which at least `kept` bytes of the log remain, and the number of the
-    /// segment's bytes before that offset. Returns `None` for smaller segments, which are deleted
-    /// whole.
+    /// Finds where to trim the segment that contains `log_start`, so that the log keeps at least
+    /// `retained_bytes`. [`Self::shorten`] can then reclaim the trimmed part.
+    ///
+    /// Returns `None` in these cases:
+    /// - The segment is not larger than `retained_bytes`. Retention deletes such segments whole.
+    /// - The trim would free less than `freed_bytes_min`, or less than half of the segment.
+    /// - The segment is active or compacted.
     ///
     /// # Errors
     /// As [`Self::read`].
-    pub fn offset_retaining(
+    pub fn find_trim_point(
         &self,
         log_start: Offset,
-        kept: u64,
-        gain_min: u64,
-    ) -> Result<Option<(Offset, u64)>, ReadError> {
+        retained_bytes: u64,
+        freed_bytes_min: u64,
+    ) -> Result<Option<TrimPoint>, ReadError> {
         let view = self.view();
-        let at = view.sealed.partition_point(|sealed| sealed.next <= log_start);
-        let Some(first) = view.sealed.get(at).filter(|first| first.bytes > kept) else {
+        let first_index = view.sealed.partition_point(|sealed| sealed.next <= log_start);
+        let Some(first) = view.sealed.get(first_index) else { return Ok(None) };
+        if first.bytes <= retained_bytes {
             return Ok(None);
-        };
+        }
 
-        let behind: u64 = view.sealed[at + 1..].iter().map(|sealed| sealed.bytes).sum();
-        let behind = behind + view.active.read().bytes;
-        let until = first.bytes - kept.saturating_sub(behind);
-        let gain_min = gain_min.max(first.bytes / 2);
-        let note = sibling(first.file.path(), Kind::Cleaned);
-        if until < gain_min || first.file.disk().exists(&note) {
+        let later_sealed_bytes: u64 =
+            view.sealed[first_index + 1..].iter().map(|sealed| sealed.bytes).sum();
+        let later_bytes = later_sealed_bytes + view.active.read().bytes;
+        let excess_bytes = first.bytes - retained_bytes.saturating_sub(later_bytes);
+        let freed_bytes_min = freed_bytes_min.max(first.bytes / 2);
+        if excess_bytes < freed_bytes_min || first.has_compaction_marker() {
             return Ok(None);
         }
 
         let (open, index) = first.open()?;
         let mut window = Window::new(&*open.file, first.file.path(), first.bytes, READ_AHEAD_BYTES);
-        let near = index.floor_of_position(until);
-        let found = batch_of(&mut window, first, near, |found| found.end() > until)?;
-        let base = found.header.base_offset;
-        let is_worth = base > log_start && found.position >= gain_min;
-        Ok(is_worth.then_some((base, found.position)))
+        let start_entry = index.floor_of_position(excess_bytes);
+        let batch =
+            find_batch(&mut window, first, start_entry, |batch| batch.end() > excess_bytes)?;
+        let base = batch.header.base_offset;
+        if base <= log_start || batch.position < freed_bytes_min {
+            return Ok(None);
+        }
+        Ok(Some(TrimPoint { offset: base, freed_bytes: batch.position }))
     }
 
     /// Copies the retained part of the first segment and removes the rest, if that frees most of
-    /// the segment and at least `gain_min` bytes. Returns the bytes freed.
+    /// the segment and at least `freed_bytes_min` bytes. Returns the bytes freed.
     ///
     /// Considers only what was trimmed as of a durable checkpoint, and skips compacted segments.
     /// Must not run concurrently with compaction, repair or itself.
     ///
     /// # Errors
     /// [`ReadError`]. No retained data is lost by a crash or a failure.
-    pub fn shorten(&self, gain_min: u64) -> Result<u64, ReadError> {
+    pub fn shorten(&self, freed_bytes_min: u64) -> Result<u64, ReadError> {
         finish_pending_replacement(self)?;
         let view = self.view();
-        let start = self.trimmed();
+        let log_start = self.durable_log_start();
         let Some(first) = view.sealed.first() else { return Ok(0) };
 
-        let is_cut_through = first.base < start && start < first.next;
-        let disk = first.file.disk();
-        if !is_cut_through
-            || first.next > self.settled()
+        let has_trimmed_prefix = first.base < log_start && log_start < first.next;
+        if !has_trimmed_prefix
+            || first.next > self.durable_sealed_end()
             || self.is_held()
-            || disk.exists(&sibling(first.file.path(), Kind::Cleaned))
+            || first.has_compaction_marker()
         {
             return Ok(0);
         }
@@ -91,49 +110,51 @@ impl SegmentReader {
         let (open, index) = first.open()?;
         let path = first.file.path();
         let mut window = Window::new(&*open.file, path, first.bytes, READ_AHEAD_BYTES);
-        let found = batch_of(&mut window, first, index.floor(start), |found| found.next > start)?;
-        let gain = found.position;
-        if gain < gain_min.max(first.bytes / 2) {
+        let first_retained =
+            find_batch(&mut window, first, index.floor(log_start), |batch| batch.next > log_start)?;
+        let freed_bytes = first_retained.position;
+        if freed_bytes < freed_bytes_min.max(first.bytes / 2) {
             return Ok(0);
         }
 
-        let base = found.header.base_offset;
-        let log = file_name::path(&self.shared().dir, base, Kind::Log);
-        let file = Arc::new(first.file.at(log));
-        let kept = Sealed { base, file, max_timestamp: None, ..first.copy() };
-        let mut rewrite = Rewrite::begin(Arc::new(kept))?;
+        let base = first_retained.header.base_offset;
+        let new_path = file_name::path(&self.shared().dir, base, Kind::Log);
+        let file = Arc::new(first.file.for_path(new_path));
+        let shortened = Sealed { base, file, max_timestamp: None, ..first.copy() };
+        let mut rewrite = Rewrite::begin(Arc::new(shortened))?;
 
-        let mut next = Some(found);
-        while let Some(found) = next {
-            let batch = scan::read_validated(&mut window, &found, &index)?;
-            rewrite.put(&batch)?;
-            let end = found.end();
-            next = if end < first.bytes {
-                Some(scan::find(&mut window, end, found.next)?)
-            } else {
-                None
-            };
+        let mut position = first_retained.position;
+        let mut offset = base;
+        while position < first.bytes {
+            let batch = scan::find(&mut window, position, offset)?;
+            rewrite.put(&scan::read_validated(&mut window, &batch, &index)?)?;
+            position = batch.end();
+            offset = batch.next;
         }
 
-        Ok(if rewrite.install_for(self, first)? { gain } else { 0 })
+        match rewrite.install_and_remove(self, first)? {
+            Replacement::Installed => Ok(freed_bytes),
+            Replacement::SegmentRemoved => Ok(0),
+        }
     }
 }
 
-/// Scans a segment from the index entry `near`, and returns the first batch that satisfies `is_match`,
-/// or else the last batch.
-fn batch_of(
+/// Scans a segment from the index entry `start_entry`, and returns the first batch that satisfies
+/// `is_match`, or else the last batch.
+fn find_batch(
     window: &mut Window<'_>,
     segment: &Sealed,
-    near: Option<crate::index::IndexEntry>,
-    is_match: impl Fn(&Found) -> bool,
-) -> Result<Found, ReadError> {
-    let (mut position, mut at) = near.map_or((0, segment.base), |it| (it.position, it.offset));
+    start_entry: Option<IndexEntry>,
+    is_match: impl Fn(&LocatedBatch) -> bool,
+) -> Result<LocatedBatch, ReadError> {
+    let mut position = start_entry.map_or(0, |entry| entry.position);
+    let mut offset = start_entry.map_or(segment.base, |entry| entry.offset);
     loop {
-        let found = scan::find(window, position, at)?;
-        if is_match(&found) || found.end() >= segment.bytes {
-            return Ok(found);
+        let batch = scan::find(window, position, offset)?;
+        if is_match(&batch) || batch.end() >= segment.bytes {
+            return Ok(batch);
         }
-        position = found.end();
-        at = found.next;
+        position = batch.end();
+        offset = batch.next;
     }
 }

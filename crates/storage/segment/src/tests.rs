@@ -8,7 +8,7 @@ use quipu_disk::{Disk, Faults, FaultyDisk};
 use quipu_types::{LeaderEpoch, Offset, TimestampMs};
 
 use crate::test_batch::{Model, ModelBatch, batch};
-use crate::{Config, Defect, Location, LogEnd, OpenError, ReadError, SegmentLog};
+use crate::{Config, Defect, InspectDepth, Location, LogEnd, OpenError, ReadError, SegmentLog};
 
 mod appends;
 mod compaction;

@@ -12,12 +12,13 @@ use crate::scan;
 use crate::sealed::Sealed;
 use crate::window::{READ_AHEAD_BYTES, Window};
 
+/// The offset and the timestamp of the matching record, if there is one.
 type Hit = Option<(Offset, TimestampMs)>;
 
 /// The search criteria.
 #[derive(Clone, Copy)]
-struct Wanted {
-    at: TimestampMs,
+struct Query {
+    timestamp_min: TimestampMs,
     from: Offset,
     until: Offset,
 }
@@ -25,35 +26,39 @@ struct Wanted {
 /// Searches a sealed segment.
 pub(crate) fn in_sealed(
     sealed: &Sealed,
-    at: TimestampMs,
+    timestamp_min: TimestampMs,
     from: Offset,
     until: Offset,
 ) -> Result<Hit, ReadError> {
-    if sealed.max_timestamp.is_some_and(|max| max < at) {
+    if sealed.max_timestamp.is_some_and(|max| max < timestamp_min) {
         return Ok(None);
     }
 
     let (open, index) = sealed.open()?;
-    let Some(start) = start(&index, at, from) else { return Ok(None) };
+    let Some(start) = start_entry(&index, timestamp_min, from) else { return Ok(None) };
     let mut window = Window::new(&*open.file, sealed.file.path(), sealed.bytes, READ_AHEAD_BYTES);
-    in_file(&mut window, start, &index, Wanted { at, from, until })
+    in_file(&mut window, start, &index, Query { timestamp_min, from, until })
 }
 
 /// Searches the file of the active segment, then its tail.
 pub(crate) fn in_active(
     active: &Active,
-    at: TimestampMs,
+    timestamp_min: TimestampMs,
     from: Offset,
     until: Offset,
 ) -> Result<Hit, ReadError> {
     active.index_up_to(from)?;
-    let wanted = Wanted { at, from, until };
+    let query = Query { timestamp_min, from, until };
+
+    // Get the range of the file and the tail under one lock, because batches can move from the tail
+    // to the file at any time.
     let (run, tail) = {
         let state = active.read();
-        if state.index.max_timestamp.is_none_or(|max| max < at) {
+        if state.index.max_timestamp.is_none_or(|max| max < timestamp_min) {
             return Ok(None);
         }
-        let start = start(&state.index, at, from).filter(|start| start.position < state.file_bytes);
+        let start = start_entry(&state.index, timestamp_min, from)
+            .filter(|start| start.position < state.file_bytes);
         let run = start.map(|start| (start, state.run(start.position, start.offset)));
         let tail: Vec<TailBatch> = state.tail_from(from).cloned().collect();
         (run, tail)
@@ -64,9 +69,9 @@ pub(crate) fn in_active(
         let open = active.file.open().map_err(|error| FileFailure::new("open", path, error))?;
         let file: &dyn DiskFile = &*open.file;
         let mut window = Window::new(file, path, run.end, READ_AHEAD_BYTES);
-        let found = in_file(&mut window, start, &run.epochs, wanted)?;
-        if found.is_some() {
-            return Ok(found);
+        let hit = in_file(&mut window, start, &run.epochs, query)?;
+        if hit.is_some() {
+            return Ok(hit);
         }
     }
 
@@ -74,17 +79,21 @@ pub(crate) fn in_active(
         let batch = ValidatedBatch::parse(bytes).map_err(|error| {
             Corruption::at_offset(active.file.path(), base, Defect::Header(error))
         })?;
-        let found = in_batch(batch, wanted);
-        if found.is_some() {
-            return Ok(found);
+        let hit = in_batch(batch, query);
+        if hit.is_some() {
+            return Ok(hit);
         }
     }
     Ok(None)
 }
 
 /// The index entry to start from. Everything before it is too old or below `from`.
-fn start(index: &SparseIndex, at: TimestampMs, from: Offset) -> Option<IndexEntry> {
-    let by_time = index.floor_of_time(at);
+fn start_entry(
+    index: &SparseIndex,
+    timestamp_min: TimestampMs,
+    from: Offset,
+) -> Option<IndexEntry> {
+    let by_time = index.floor_of_time(timestamp_min);
     by_time.into_iter().chain(index.floor(from)).max_by_key(|entry| entry.position)
 }
 
@@ -92,14 +101,14 @@ fn in_file(
     window: &mut Window<'_>,
     start: IndexEntry,
     epochs: &SparseIndex,
-    wanted: Wanted,
+    query: Query,
 ) -> Result<Hit, ReadError> {
     let mut position = start.position;
     let mut offset = start.offset;
-    while position < window.end() && offset < wanted.until {
+    while position < window.end() && offset < query.until {
         let found = scan::find(window, position, offset)?;
-        if found.header.max_timestamp >= wanted.at && found.next > wanted.from {
-            let hit = in_batch(scan::read_validated(window, &found, epochs)?, wanted);
+        if found.header.max_timestamp >= query.timestamp_min && found.next > query.from {
+            let hit = in_batch(scan::read_validated(window, &found, epochs)?, query);
             if hit.is_some() {
                 return Ok(hit);
             }
@@ -112,23 +121,29 @@ fn in_file(
 
 /// The first matching record of a batch. A batch whose records cannot be decoded counts as one
 /// record.
-fn in_batch(batch: ValidatedBatch, wanted: Wanted) -> Hit {
+fn in_batch(batch: ValidatedBatch, query: Query) -> Hit {
     let header = *batch.header();
     let end = header.end_offset();
-    if header.max_timestamp < wanted.at || end <= wanted.from || header.base_offset >= wanted.until
+    if header.max_timestamp < query.timestamp_min
+        || end <= query.from
+        || header.base_offset >= query.until
     {
         return None;
     }
 
-    match plain(&batch) {
-        // The time of a marker is the leader's, and says nothing about the records around it.
-        _ if header.is_control() => None,
-        None => Some((header.base_offset.max(wanted.from), header.max_timestamp)),
-        Some(section) => {
-            batch.records_of(section).filter_map(Result::ok).find_map(|(offset, record)| {
-                let is_wanted = offset >= wanted.from && record.timestamp >= wanted.at;
-                is_wanted.then_some((offset, record.timestamp))
-            })
+    // The time of a marker is the leader's, and says nothing about the records around it.
+    if header.is_control() {
+        return None;
+    }
+
+    let Some(section) = plain(&batch) else {
+        return Some((header.base_offset.max(query.from), header.max_timestamp));
+    };
+    // A record that cannot be decoded has no timestamp, so it cannot match.
+    for (offset, record) in batch.records_of(section).flatten() {
+        if offset >= query.from && record.timestamp >= query.timestamp_min {
+            return Some((offset, record.timestamp));
         }
     }
+    None
 }

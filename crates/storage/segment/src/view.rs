@@ -1,6 +1,7 @@
 //! The set of segments as readers see it: immutable, replaced as a whole.
 
 use std::io;
+use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,6 +13,9 @@ use quipu_types::Offset;
 use crate::active::Active;
 use crate::reader::SegmentReader;
 use crate::sealed::Sealed;
+
+/// A base offset that no segment has.
+const NO_SEGMENT: u64 = u64::MAX;
 
 /// The sealed segments in order, and the active one.
 #[derive(Clone, Debug)]
@@ -44,14 +48,19 @@ impl View {
         self.sealed.first().map_or(self.active.base, |sealed| sealed.base)
     }
 
+    /// The sealed segment that holds exactly these offsets.
+    pub(crate) fn sealed_with_range(&self, offsets: Range<Offset>) -> Option<Arc<Sealed>> {
+        self.sealed.iter().find(|sealed| (sealed.base..sealed.next) == offsets).cloned()
+    }
+
     /// The segment that an offset belongs to; `None` if the offset is before the first segment.
     pub(crate) fn locate(&self, offset: Offset) -> Option<Segment> {
         if offset >= self.active.base {
             return Some(Segment::Active(Arc::clone(&self.active)));
         }
         let after = self.sealed.partition_point(|sealed| sealed.base <= offset);
-        let sealed = after.checked_sub(1).map(|place| &self.sealed[place]);
-        sealed.map(|sealed| Segment::Sealed(Arc::clone(sealed)))
+        let sealed = self.sealed[..after].last()?;
+        Some(Segment::Sealed(Arc::clone(sealed)))
     }
 }
 
@@ -65,10 +74,11 @@ pub(crate) struct Shared {
     changing: Mutex<()>,
     /// Segments below this offset were sealed as of a durable checkpoint, so a restart does not
     /// change them.
-    settled: AtomicU64,
+    durable_sealed_end: AtomicU64,
     /// The log start of the last durable checkpoint.
-    trimmed: AtomicU64,
-    /// The base offset of an active segment that must be sealed regardless of its size.
+    durable_log_start: AtomicU64,
+    /// The base offset of an active segment that must be sealed regardless of its size, or
+    /// [`NO_SEGMENT`].
     to_seal: AtomicU64,
     /// Shared with each [`Hold`] on the log.
     held: Arc<()>,
@@ -83,7 +93,15 @@ pub struct Hold {
     _held: Arc<()>,
 }
 
-/// The result of a segment replacement.
+/// Whether a new file has replaced its segments.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Replacement {
+    Installed,
+    /// A segment was removed while its replacement was being written.
+    SegmentRemoved,
+}
+
+/// The result of [`SegmentReader::swap`].
 pub(crate) enum Swap {
     /// The new segment is installed.
     Done(Arc<Sealed>),
@@ -103,14 +121,14 @@ impl SegmentReader {
         let shared = self.shared();
         let _guard = shared.lock();
         let view = shared.view.load_full();
-        let Some(place) = view.sealed.iter().position(|it| Arc::ptr_eq(it, old)) else {
+        let Some(index) = view.sealed.iter().position(|it| Arc::ptr_eq(it, old)) else {
             return Ok(Swap::Gone);
         };
 
         rename()?;
         let new = Arc::new(new);
         let mut sealed = view.sealed.clone();
-        sealed[place] = Arc::clone(&new);
+        sealed[index] = Arc::clone(&new);
         shared.store(view.with_sealed(sealed));
         Ok(Swap::Done(new))
     }
@@ -118,36 +136,40 @@ impl SegmentReader {
     /// Atomically replaces each old segment that still exists with its new segment, and returns how
     /// many were replaced.
     pub(crate) fn swap_all(&self, pairs: &[(Arc<Sealed>, Arc<Sealed>)]) -> u64 {
-        let mut swapped = 0;
+        let mut swapped_count = 0;
         self.shared().change(|view| {
             let mut sealed = view.sealed.clone();
-            for place in &mut sealed {
-                let found = pairs.binary_search_by_key(&place.base, |(old, _)| old.base);
-                let pair = found.ok().map(|at| &pairs[at]);
-                if let Some((_, new)) = pair.filter(|(old, _)| Arc::ptr_eq(old, place)) {
-                    *place = Arc::clone(new);
-                    swapped += 1;
+            for segment in &mut sealed {
+                let Ok(index) = pairs.binary_search_by_key(&segment.base, |(old, _)| old.base)
+                else {
+                    continue;
+                };
+                let (old, new) = &pairs[index];
+                if Arc::ptr_eq(old, segment) {
+                    *segment = Arc::clone(new);
+                    swapped_count += 1;
                 }
             }
             view.with_sealed(sealed)
         });
-        swapped
+        swapped_count
     }
 
     /// Replaces several adjacent segments with one, if all of them still exist.
-    pub(crate) fn swap_run(&self, old: &[Arc<Sealed>], new: Sealed) -> bool {
-        let is_run =
-            |run: &[Arc<Sealed>]| run.iter().zip(old).all(|(it, old)| Arc::ptr_eq(it, old));
-        let mut is_done = false;
+    pub(crate) fn swap_run(&self, old: &[Arc<Sealed>], new: Sealed) -> Replacement {
+        let is_old_run = |run: &[Arc<Sealed>]| {
+            run.iter().zip(old).all(|(segment, old)| Arc::ptr_eq(segment, old))
+        };
+        let mut replacement = Replacement::SegmentRemoved;
         self.shared().change(|view| {
             let mut sealed = view.sealed.clone();
-            if let Some(place) = sealed.windows(old.len()).position(is_run) {
-                sealed.splice(place..place + old.len(), [Arc::new(new)]);
-                is_done = true;
+            if let Some(index) = sealed.windows(old.len()).position(is_old_run) {
+                sealed.splice(index..index + old.len(), [Arc::new(new)]);
+                replacement = Replacement::Installed;
             }
             view.with_sealed(sealed)
         });
-        is_done
+        replacement
     }
 
     /// If the segment that contains `at` is still active, makes the next append seal it.
@@ -177,13 +199,13 @@ impl SegmentReader {
     }
 
     /// The log start of the last durable checkpoint.
-    pub(crate) fn trimmed(&self) -> Offset {
-        Offset::new(self.shared().trimmed.load(Ordering::Acquire))
+    pub(crate) fn durable_log_start(&self) -> Offset {
+        Offset::new(self.shared().durable_log_start.load(Ordering::Acquire))
     }
 
     /// Segments that end at or below this offset were sealed as of a durable checkpoint.
-    pub(crate) fn settled(&self) -> Offset {
-        Offset::new(self.shared().settled.load(Ordering::Acquire))
+    pub(crate) fn durable_sealed_end(&self) -> Offset {
+        Offset::new(self.shared().durable_sealed_end.load(Ordering::Acquire))
     }
 }
 
@@ -191,17 +213,17 @@ impl Shared {
     pub(crate) fn new(
         dir: PathBuf,
         view: View,
-        settled: Offset,
+        durable_sealed_end: Offset,
         damaged_at_open: Vec<Offset>,
     ) -> Self {
-        let settled = AtomicU64::new(settled.get());
+        let durable_sealed_end = AtomicU64::new(durable_sealed_end.get());
         Self {
             dir,
             view: ArcSwap::from_pointee(view),
             changing: Mutex::new(()),
-            settled,
-            trimmed: AtomicU64::new(0),
-            to_seal: AtomicU64::new(u64::MAX),
+            durable_sealed_end,
+            durable_log_start: AtomicU64::new(0),
+            to_seal: AtomicU64::new(NO_SEGMENT),
             held: Arc::default(),
             damaged_at_open,
         }
@@ -228,13 +250,13 @@ impl Shared {
     }
 
     /// Records that a checkpoint ending in the segment with this base is durable.
-    pub(crate) fn settle(&self, active: Offset) {
-        self.settled.fetch_max(active.get(), Ordering::AcqRel);
+    pub(crate) fn advance_durable_sealed_end(&self, active_base: Offset) {
+        self.durable_sealed_end.fetch_max(active_base.get(), Ordering::AcqRel);
     }
 
     /// Records that a checkpoint with this log start is durable.
-    pub(crate) fn trim(&self, log_start: Offset) {
-        self.trimmed.fetch_max(log_start.get(), Ordering::AcqRel);
+    pub(crate) fn advance_durable_log_start(&self, log_start: Offset) {
+        self.durable_log_start.fetch_max(log_start.get(), Ordering::AcqRel);
     }
 
     /// Whether the segment that begins at `base` is to be sealed.

@@ -16,14 +16,20 @@ pub(crate) struct Window<'a> {
     path: &'a Path,
     end: u64,
     /// Minimum size of the next read. It is reduced after the first read.
-    ahead: usize,
+    read_ahead_bytes: usize,
+    /// The file position of `bytes`.
     start: u64,
     bytes: Bytes,
 }
 
 impl<'a> Window<'a> {
-    pub(crate) fn new(file: &'a dyn DiskFile, path: &'a Path, end: u64, ahead: usize) -> Self {
-        Self { file, path, end, ahead, start: 0, bytes: Bytes::new() }
+    pub(crate) fn new(
+        file: &'a dyn DiskFile,
+        path: &'a Path,
+        end: u64,
+        read_ahead_bytes: usize,
+    ) -> Self {
+        Self { file, path, end, read_ahead_bytes, start: 0, bytes: Bytes::new() }
     }
 
     pub(crate) fn path(&self) -> &'a Path {
@@ -34,61 +40,65 @@ impl<'a> Window<'a> {
         self.end
     }
 
-    /// Returns `length` bytes at `at`. The range must not extend beyond the window's end.
-    pub(crate) fn get(&mut self, at: u64, length: usize) -> Result<Bytes, ScanError> {
-        if !self.covers(at, length) {
-            self.fill(at, length)?;
+    /// Returns `length` bytes at `position`. The range must not extend beyond the window's end.
+    pub(crate) fn get(&mut self, position: u64, length: usize) -> Result<Bytes, ScanError> {
+        if !self.covers(position, length) {
+            self.fill(position, length)?;
         }
-        let skip = to_usize(at - self.start);
+        let skip = to_usize(position - self.start);
         Ok(self.bytes.slice(skip..skip + length))
     }
 
-    fn covers(&self, at: u64, length: usize) -> bool {
-        at >= self.start && at + widen(length) <= self.start + widen(self.bytes.len())
+    fn covers(&self, position: u64, length: usize) -> bool {
+        position >= self.start && position + to_u64(length) <= self.start + to_u64(self.bytes.len())
     }
 
-    fn fill(&mut self, at: u64, length: usize) -> Result<(), ScanError> {
-        assert!(at + widen(length) <= self.end, "a read beyond the end of the log");
+    fn fill(&mut self, position: u64, length: usize) -> Result<(), ScanError> {
+        assert!(position + to_u64(length) <= self.end, "a read beyond the end of the log");
 
-        let wanted = length.max(self.ahead).min(to_usize(self.end - at));
-        let mut buffer = BytesMut::zeroed(wanted);
-        let mut read = self.file.read_at(&mut buffer, at);
-        if wanted > length && read.as_ref().is_err_and(is_unreadable) {
+        let wanted_bytes = length.max(self.read_ahead_bytes).min(to_usize(self.end - position));
+        let mut buffer = BytesMut::zeroed(wanted_bytes);
+        let mut result = self.file.read_at(&mut buffer, position);
+        if wanted_bytes > length && result.as_ref().is_err_and(is_unreadable) {
             // Retry without read-ahead, so that a bad sector does not make the data before it
             // unreadable.
             buffer.truncate(length);
-            read = self.file.read_at(&mut buffer, at);
+            result = self.file.read_at(&mut buffer, position);
         }
 
-        let count = read.map_err(|error| {
-            if is_unreadable(&error) {
+        let read_bytes = match result {
+            Ok(read_bytes) => read_bytes,
+            Err(error) if is_unreadable(&error) => {
                 // Report unreadable bytes as corruption, so that they are repaired like any other
                 // damage.
-                let defect =
-                    Defect::Mismatch { field: "readable bytes", expected: widen(length), found: 0 };
-                return ScanError::from(Corruption::at_byte(self.path, at, defect));
+                let defect = Defect::Mismatch {
+                    field: "readable bytes",
+                    expected: to_u64(length),
+                    found: 0,
+                };
+                return Err(Corruption::at_byte(self.path, position, defect).into());
             }
-            FileFailure::new("read", self.path, error).into()
-        })?;
-        if count < length {
+            Err(error) => return Err(FileFailure::new("read", self.path, error).into()),
+        };
+        if read_bytes < length {
             let defect = Defect::Mismatch {
                 field: "file length",
-                expected: at + widen(length),
-                found: at + widen(count),
+                expected: position + to_u64(length),
+                found: position + to_u64(read_bytes),
             };
-            return Err(Corruption::at_byte(self.path, at, defect).into());
+            return Err(Corruption::at_byte(self.path, position, defect).into());
         }
 
-        buffer.truncate(count);
-        self.start = at;
+        buffer.truncate(read_bytes);
+        self.start = position;
         self.bytes = buffer.freeze();
-        self.ahead = self.ahead.min(READ_AHEAD_BYTES);
+        self.read_ahead_bytes = self.read_ahead_bytes.min(READ_AHEAD_BYTES);
         Ok(())
     }
 }
 
 /// Converts an in-memory length to a file position.
-pub(crate) fn widen(length: usize) -> u64 {
+pub(crate) fn to_u64(length: usize) -> u64 {
     u64::try_from(length).expect("a length in memory fits in 64 bits")
 }
 

@@ -20,11 +20,11 @@ const BYTES: usize = 52;
 /// Marks a segment as compacted: it holds at most one record per key, and no earlier segment holds
 /// an older record of those keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Cleaned {
+pub(super) struct CompactionMarker {
     /// When the segment was first compacted.
-    pub(super) at: TimestampMs,
+    pub(super) compacted_at: TimestampMs,
     /// The tombstones and opaque batches that the segment still holds.
-    pub(super) left: RemainingContents,
+    pub(super) remaining: RemainingContents,
 }
 
 /// The contents of a segment that later rounds have to take into account.
@@ -36,11 +36,11 @@ pub(super) struct RemainingContents {
     pub(super) opaque: u64,
 }
 
-impl Cleaned {
+impl CompactionMarker {
     /// Reads a segment's marker. Returns `None` if it is missing or invalid. The segment is then
     /// compacted again, and its tombstones are kept longer.
     pub(super) fn read(sealed: &Sealed) -> Result<Option<Self>, FileFailure> {
-        let path = sibling(sealed.file.path(), Kind::Cleaned);
+        let path = sibling(sealed.file.path(), Kind::CompactionMarker);
         let fail = |error| FileFailure::new("read", &path, error);
         let file = match sealed.file.disk().open(&path, OpenMode::Read) {
             Ok(file) => file,
@@ -49,34 +49,44 @@ impl Cleaned {
         };
 
         let mut bytes = [0; BYTES];
-        let count = file.read_at(&mut bytes, 0).map_err(fail)?;
-        Ok(Self::decode(&bytes[..count], sealed))
+        let read_bytes = file.read_at(&mut bytes, 0).map_err(fail)?;
+        Ok(Self::decode(&bytes[..read_bytes], sealed))
     }
 
-    fn decode(bytes: &[u8], of: &Sealed) -> Option<Self> {
+    fn decode(bytes: &[u8], segment: &Sealed) -> Option<Self> {
         let (fields, mut crc) = bytes.split_at_checked(BYTES - 4)?;
         if crc.len() != 4 || crc.get_u32() != crc32c::crc32c(fields) {
             return None;
         }
 
-        let mut fields = fields.strip_prefix(&MAGIC).filter(|rest| rest[0] == VERSION)?;
-        fields.advance(4);
-        let is_same = fields.get_u64() == of.base.get() && fields.get_u64() == of.next.get();
-        let at = TimestampMs::new(fields.get_i64());
-        let left = RemainingContents { tombstones: fields.get_u64(), opaque: fields.get_u64() };
-        is_same.then_some(Self { at, left })
+        let mut fields = fields.strip_prefix(&MAGIC)?;
+        if fields.get_u8() != VERSION {
+            return None;
+        }
+        fields.advance(3); // Reserved.
+
+        let base = fields.get_u64();
+        let next = fields.get_u64();
+        if base != segment.base.get() || next != segment.next.get() {
+            return None;
+        }
+
+        let compacted_at = TimestampMs::new(fields.get_i64());
+        let remaining =
+            RemainingContents { tombstones: fields.get_u64(), opaque: fields.get_u64() };
+        Some(Self { compacted_at, remaining })
     }
 
-    fn encode(self, of: &Sealed) -> BytesMut {
+    fn encode(self, segment: &Sealed) -> BytesMut {
         let mut bytes = BytesMut::with_capacity(BYTES);
         bytes.extend_from_slice(&MAGIC);
         bytes.put_u8(VERSION);
         bytes.put_bytes(0, 3);
-        bytes.put_u64(of.base.get());
-        bytes.put_u64(of.next.get());
-        bytes.put_i64(self.at.get());
-        bytes.put_u64(self.left.tombstones);
-        bytes.put_u64(self.left.opaque);
+        bytes.put_u64(segment.base.get());
+        bytes.put_u64(segment.next.get());
+        bytes.put_i64(self.compacted_at.get());
+        bytes.put_u64(self.remaining.tombstones);
+        bytes.put_u64(self.remaining.opaque);
         bytes.put_u32(crc32c::crc32c(&bytes));
         bytes
     }
@@ -84,11 +94,11 @@ impl Cleaned {
     /// Writes the marker without flushing it. A lost marker is equivalent to one that was never
     /// written.
     pub(super) fn write(self, sealed: &Sealed) -> Result<(), FileFailure> {
-        let path = sibling(sealed.file.path(), Kind::Cleaned);
+        let path = sibling(sealed.file.path(), Kind::CompactionMarker);
         let disk = sealed.file.disk();
-        let written = index_file::remove_if_there(disk, &path)
+        index_file::remove_if_exists(disk, &path)
             .and_then(|()| disk.open(&path, OpenMode::CreateNew))
-            .and_then(|file| file.write_all_at(&self.encode(sealed), 0));
-        written.map_err(|error| FileFailure::new("write", &path, error))
+            .and_then(|file| file.write_all_at(&self.encode(sealed), 0))
+            .map_err(|error| FileFailure::new("write", &path, error))
     }
 }

@@ -15,17 +15,18 @@ use crate::reader::SegmentReader;
 /// Size of each read when computing a checksum.
 const READ_BYTES: usize = 1 << 20;
 
-/// Hashes keys to 128 bits with two random per-process secrets. Among a billion keys, the
-/// probability of a collision is below 10^-20, and an attacker cannot construct one.
+/// Hashes keys to 128 bits with two random secrets. Among a billion keys, the probability of a
+/// collision is below 10^-20, and an attacker cannot construct one.
 #[derive(Debug, Default)]
 pub(super) struct KeyHasher {
-    secrets: (RandomState, RandomState),
+    high_secret: RandomState,
+    low_secret: RandomState,
 }
 
 impl KeyHasher {
     fn digest(&self, key: &[u8]) -> u128 {
-        let high = self.secrets.0.hash_one(key);
-        let low = self.secrets.1.hash_one(key);
+        let high = self.high_secret.hash_one(key);
+        let low = self.low_secret.hash_one(key);
         (u128::from(high) << 64) | u128::from(low)
     }
 }
@@ -39,19 +40,22 @@ pub(super) struct LastOffsets<'a> {
     keys_max: usize,
     offsets: HashMap<u128, Offset>,
     /// The number of records whose keys did not fit.
-    left_out: usize,
+    untracked_records: usize,
 }
 
 impl<'a> LastOffsets<'a> {
-    /// Tracks part `part` of `parts` equal parts of the key space, with at most `keys_max` keys.
-    pub(super) fn new(hasher: &'a KeyHasher, part: u64, parts: u64, keys_max: usize) -> Self {
-        let part = u128::from(part);
-        let parts = u128::from(parts);
-        Self { hasher, part, parts, keys_max, offsets: HashMap::new(), left_out: 0 }
+    /// Tracks at most `keys_max` keys, from the whole key space.
+    pub(super) fn bounded(hasher: &'a KeyHasher, keys_max: usize) -> Self {
+        Self { hasher, part: 0, parts: 1, keys_max, offsets: HashMap::new(), untracked_records: 0 }
+    }
+
+    /// Divides the key space into `parts` equal parts, and tracks all keys of part number `part`.
+    pub(super) fn for_part(hasher: &'a KeyHasher, part: u64, parts: u64) -> Self {
+        Self { part: part.into(), parts: parts.into(), ..Self::bounded(hasher, usize::MAX) }
     }
 
     /// Records a key's offset. Offsets must be passed in ascending order.
-    pub(super) fn note(&mut self, key: &[u8], offset: Offset) {
+    pub(super) fn insert(&mut self, key: &[u8], offset: Offset) {
         let digest = self.hasher.digest(key);
         if digest % self.parts != self.part {
             return;
@@ -59,25 +63,30 @@ impl<'a> LastOffsets<'a> {
 
         let has_capacity = self.offsets.len() < self.keys_max;
         match self.offsets.entry(digest) {
-            Entry::Occupied(mut known) => drop(known.insert(offset)),
-            Entry::Vacant(new) if has_capacity => drop(new.insert(offset)),
-            Entry::Vacant(_) => self.left_out += 1,
+            Entry::Occupied(mut entry) => {
+                entry.insert(offset);
+            }
+            Entry::Vacant(entry) if has_capacity => {
+                entry.insert(offset);
+            }
+            Entry::Vacant(_) => self.untracked_records += 1,
         }
     }
 
     /// Whether all keys fit.
     pub(super) fn has_all(&self) -> bool {
-        self.left_out == 0
+        self.untracked_records == 0
     }
 
     /// The number of parts into which the key space must be split so that the keys of each part fit
     /// in memory.
     pub(super) fn parts(&self) -> u64 {
-        1 + u64::try_from(self.left_out.div_ceil(self.keys_max.max(1))).unwrap_or(u64::MAX - 1)
+        1 + u64::try_from(self.untracked_records.div_ceil(self.keys_max.max(1)))
+            .unwrap_or(u64::MAX - 1)
     }
 
     /// The last offset of a key, if it was seen and belongs to this part.
-    pub(super) fn of(&self, key: &[u8]) -> Option<Offset> {
+    pub(super) fn get(&self, key: &[u8]) -> Option<Offset> {
         self.offsets.get(&self.hasher.digest(key)).copied()
     }
 }
@@ -99,18 +108,19 @@ pub(super) fn checksum(
     let mut sum = 0_u64;
     let mut count = 0_u64;
     for part in 0..parts {
-        let mut last = LastOffsets::new(&hasher, part, parts, usize::MAX);
+        let mut last_offsets = LastOffsets::for_part(&hasher, part, parts);
         each_record(reader, from, until, is_aborted, |offset, record| {
             if let Some(key) = &record.key {
-                last.note(key, offset);
+                last_offsets.insert(key, offset);
             }
         })?;
         each_record(reader, from, until, is_aborted, |offset, record| {
-            let is_newest = match &record.key {
-                Some(key) => last.of(key) == Some(offset) && record.value.is_some(),
+            let is_counted = match &record.key {
+                Some(key) => last_offsets.get(key) == Some(offset) && record.value.is_some(),
+                // A record without a key is in no part, and must be counted only once.
                 None => part == 0,
             };
-            if is_newest {
+            if is_counted {
                 sum = sum.wrapping_add(record_sum(offset, record));
                 count += 1;
             }
@@ -127,6 +137,7 @@ fn record_sum(offset: Offset, record: &Record) -> u64 {
     bytes.extend(record.timestamp.get().to_be_bytes());
 
     let mut put = |field: Option<&[u8]>| {
+        // As in a record, the length -1 means null.
         let length = field.map_or(-1, |field| i64::try_from(field.len()).unwrap_or(i64::MAX));
         bytes.extend(length.to_be_bytes());
         bytes.extend(field.unwrap_or_default());
@@ -148,31 +159,32 @@ fn each_record(
     from: Offset,
     until: Offset,
     is_aborted: IsAborted<'_>,
-    mut take: impl FnMut(Offset, &Record),
+    mut visit: impl FnMut(Offset, &Record),
 ) -> Result<(), ReadError> {
-    let mut at = from;
-    while at < until {
-        let batches = reader.read(at, until, READ_BYTES)?;
+    let mut next = from;
+    while next < until {
+        let batches = reader.read(next, until, READ_BYTES)?;
         for bytes in batches {
             let batch =
                 ValidatedBatch::parse(bytes).expect("the batch was verified when it was read");
             let base = batch.header().base_offset;
-            at = base.plus(batch.record_count().into());
+            next = base.plus(batch.record_count().into());
             if !has_keys(&batch, is_aborted)? {
                 continue;
             }
 
             match contents::plain(&batch) {
                 Some(section) => {
+                    // A record that cannot be decoded is skipped, in the same way on every replica.
                     for (offset, record) in batch.records_of(section).flatten() {
                         if offset >= from && offset < until {
-                            take(offset, &record);
+                            visit(offset, &record);
                         }
                     }
                 }
                 None => {
                     let value = Some(batch.section());
-                    take(base, &Record { value, ..Record::default() });
+                    visit(base, &Record { value, ..Record::default() });
                 }
             }
         }

@@ -17,17 +17,17 @@ use crate::sealed::Sealed;
 
 impl SegmentReader {
     /// Rewrites a segment without the records that `is_kept` rejects, if there are any. Points
-    /// `known` at the new segment, because the old file occupies disk space as long as it is
+    /// `segment` at the new segment, because the old file occupies disk space as long as it is
     /// referenced. Returns the number of tombstones and opaque batches that remain.
     pub(super) fn compact_segment(
         &self,
-        known: &mut Arc<Sealed>,
+        segment: &mut Arc<Sealed>,
         report: &mut CompactionReport,
         is_aborted: IsAborted<'_>,
         mut is_kept: impl FnMut(Offset, &Record) -> bool,
     ) -> Result<RemainingContents, ReadError> {
         // The segment may have been replaced by an earlier pass of this round, or trimmed.
-        let Some(sealed) = self.current(known) else { return Ok(RemainingContents::default()) };
+        let Some(sealed) = self.current(segment) else { return Ok(RemainingContents::default()) };
 
         let mut removed = 0_u64;
         let mut left = RemainingContents::default();
@@ -66,7 +66,7 @@ impl SegmentReader {
             report.bytes += sealed.bytes.saturating_sub(bytes);
             metrics::count_compacted(removed, sealed.bytes.saturating_sub(bytes));
             if let Some(new) = self.current(&sealed) {
-                *known = new;
+                *segment = new;
             }
         }
         Ok(left)
@@ -74,8 +74,7 @@ impl SegmentReader {
 
     /// The current segment that covers the same offset range as `sealed`.
     fn current(&self, sealed: &Arc<Sealed>) -> Option<Arc<Sealed>> {
-        let view = self.view();
-        view.sealed.iter().find(|it| (it.base, it.next) == (sealed.base, sealed.next)).cloned()
+        self.view().sealed_with_range(sealed.base..sealed.next)
     }
 
     /// Rewrites a segment with only the records that `is_kept` accepts. Returns the size of the new
@@ -86,61 +85,64 @@ impl SegmentReader {
         is_aborted: IsAborted<'_>,
         mut is_kept: impl FnMut(Offset, &Record) -> bool,
     ) -> Result<(u64, u64), ReadError> {
-        let mut thinned = Joining::new(Rewrite::begin(Arc::clone(old))?);
-        let mut opaque = 0;
+        let mut output = CoalescingRewrite::new(Rewrite::begin(Arc::clone(old))?);
+        let mut opaque_batches = 0;
 
         each_batch(old, |batch| {
-            let rewritten = match contents::plain(batch) {
-                _ if !has_keys(batch, is_aborted)? => {
-                    batch.page().is_none().then(|| ValidatedBatch::emptied(batch.header()))
-                }
-                Some(section) => without(batch, &section, &mut is_kept)
-                    .map_err(|error| invalid_records(old, batch, error))?,
-                None => {
-                    opaque += 1;
+            let rewritten = if !has_keys(batch, is_aborted)? {
+                // Readers still need a transaction marker that holds a page of aborted ranges.
+                if batch.page().is_some() {
                     None
+                } else {
+                    Some(ValidatedBatch::emptied(batch.header()))
                 }
+            } else if let Some(section) = contents::plain(batch) {
+                retain_records(batch, &section, &mut is_kept)
+                    .map_err(|error| invalid_records(old, batch, error))?
+            } else {
+                opaque_batches += 1;
+                None
             };
-            Ok(thinned.put(rewritten.as_ref().unwrap_or(batch))?)
+            Ok(output.put(rewritten.as_ref().unwrap_or(batch))?)
         })?;
 
-        let thinned = thinned.finish()?;
-        let bytes = thinned.bytes();
-        thinned.install(self)?;
-        Ok((bytes, opaque))
+        let rewrite = output.finish()?;
+        let bytes = rewrite.bytes();
+        rewrite.install(self)?;
+        Ok((bytes, opaque_batches))
     }
 }
 
 /// Writes a segment, merging consecutive empty batches into one.
-pub(super) struct Joining {
+pub(super) struct CoalescingRewrite {
     rewrite: Rewrite,
-    empty: Option<ValidatedBatch>,
+    /// An empty batch that is not written yet, because the next batch may extend it.
+    pending_empty: Option<ValidatedBatch>,
 }
 
-impl Joining {
+impl CoalescingRewrite {
     pub(super) fn new(rewrite: Rewrite) -> Self {
-        Self { rewrite, empty: None }
+        Self { rewrite, pending_empty: None }
     }
 
     pub(super) fn put(&mut self, batch: &ValidatedBatch) -> Result<(), FileFailure> {
-        let before = self.empty.take();
-        if let Some(joined) = before.as_ref().and_then(|before| before.joined(batch)) {
-            self.empty = Some(joined);
-            return Ok(());
+        if let Some(previous) = self.pending_empty.take() {
+            if let Some(merged) = previous.joined(batch) {
+                self.pending_empty = Some(merged);
+                return Ok(());
+            }
+            self.rewrite.put(&previous)?;
         }
 
-        if let Some(before) = before {
-            self.rewrite.put(&before)?;
-        }
         if batch.header().is_empty() {
-            self.empty = Some(batch.clone());
+            self.pending_empty = Some(batch.clone());
             return Ok(());
         }
         self.rewrite.put(batch)
     }
 
     pub(super) fn finish(mut self) -> Result<Rewrite, FileFailure> {
-        if let Some(last) = self.empty.take() {
+        if let Some(last) = self.pending_empty.take() {
             self.rewrite.put(&last)?;
         }
         Ok(self.rewrite)
@@ -149,15 +151,16 @@ impl Joining {
 
 /// Returns the batch without the records that `is_kept` rejects, using the same codec. `None` if
 /// all records are kept.
-fn without(
+fn retain_records(
     batch: &ValidatedBatch,
     section: &Bytes,
     is_kept: impl FnMut(Offset, &Record) -> bool,
 ) -> Result<Option<ValidatedBatch>, RecordError> {
-    let plain = batch.with_gaps(section, is_kept)?;
-    Ok(plain.map(|plain| {
-        if plain.header().is_empty() { plain } else { contents::compressed(plain, batch.codec()) }
-    }))
+    let Some(plain) = batch.with_gaps(section, is_kept)? else { return Ok(None) };
+    if plain.header().is_empty() {
+        return Ok(Some(plain));
+    }
+    Ok(Some(contents::compressed(plain, batch.codec())))
 }
 
 fn is_tombstone(record: &Record) -> bool {

@@ -5,57 +5,67 @@ use std::path::Path;
 use std::sync::Arc;
 
 use quipu_disk::{Disk, OpenMode};
-use quipu_runtime::{BackgroundJob, JobLost, spawn_background};
+use quipu_runtime::{JobLost, spawn_background};
+use quipu_types::record::HEADER_BYTES;
 use quipu_types::{Offset, TimestampMs};
 
 use super::pending::Unflushed;
-use super::{Folder, SegmentLog};
-use crate::active::Active;
+use super::{DirState, SegmentLog};
+use crate::active::{Active, Unwritten};
 use crate::error::{FileFailure, ScanError, WriteError};
 use crate::handover::HandoverDirState;
 use crate::index_file;
 use crate::metrics;
-use crate::open_files::{Extent, WriteFile};
+use crate::open_files::{WriteFile, WriteScope};
 use crate::recovery::segment_file;
 use crate::scan;
 use crate::sealed::Sealed;
 use crate::view::View;
-use crate::window::{Window, to_usize, widen};
+use crate::window::{Window, to_u64, to_usize};
 
 /// Maximum number of sealed files waiting for the next flush.
 const UNFLUSHED_MAX: usize = 8;
 
-/// Creates a log's directory. The directory entry is not flushed until the log's next flush, so
-/// that starting a thousand logs does not slow down their first writes. Returns false if the
-/// directory already exists, which means that files were handed over.
-fn make_folder(disk: &dyn Disk, dir: &Path) -> io::Result<bool> {
-    match (disk.create_dir(dir), dir.parent()) {
-        (Err(error), _) if error.kind() == io::ErrorKind::AlreadyExists => return Ok(false),
-        (Err(error), Some(parent)) if error.kind() == io::ErrorKind::NotFound => {
-            disk.create_dir_all(parent)?;
-            disk.create_dir(dir)?;
-        }
-        (made, _) => made?,
+/// Creates a log's directory, and its parents if necessary. The directory entry is not flushed
+/// until the log's next flush, so that starting a thousand logs does not slow down their first
+/// writes.
+fn create_log_dir(disk: &dyn Disk, dir: &Path) -> io::Result<DirCreation> {
+    let Err(error) = disk.create_dir(dir) else { return Ok(DirCreation::Created) };
+    if error.kind() == io::ErrorKind::AlreadyExists {
+        return Ok(DirCreation::AlreadyExisted);
     }
-    Ok(true)
+    if error.kind() == io::ErrorKind::NotFound
+        && let Some(parent) = dir.parent()
+    {
+        disk.create_dir_all(parent)?;
+        disk.create_dir(dir)?;
+        return Ok(DirCreation::Created);
+    }
+    Err(error)
+}
+
+#[derive(PartialEq, Eq)]
+enum DirCreation {
+    Created,
+    AlreadyExisted,
 }
 
 /// The result of a write: the file that was written to, or `None` if it was flushed and closed.
-pub(super) type Written = Result<Option<WriteFile>, FileFailure>;
+pub(super) type WriteResult = Result<Option<WriteFile>, FileFailure>;
 
 /// Writes a segment's buffered data. The caller must be the segment's only writer.
-fn write(mut writer: WriteFile, active: &Active, dir: &Path, extent: Extent) -> Written {
-    let (waiting, at) = active.waiting();
+fn write(mut writer: WriteFile, active: &Active, dir: &Path, scope: WriteScope) -> WriteResult {
+    let Unwritten { pieces, position } = active.unwritten();
     quipu_failpoint::hit("segment.append.before");
     let end = writer
-        .write(&waiting, at, extent)
+        .write(&pieces, position, scope)
         .map_err(|error| FileFailure::new("write", &writer.path, error))?;
     quipu_failpoint::hit("segment.append.after");
 
-    active.is_written(end);
+    active.mark_written(end);
     let files = active.file.files();
-    files.give_tail(to_usize(end - at));
-    metrics::count_written(end - at, files.tail_bytes());
+    files.release_tail_bytes(to_usize(end - position));
+    metrics::count_written(end - position, files.tail_bytes());
 
     if writer.exceeds_writer_limit() {
         Unflushed::Log(writer).flush(dir)?;
@@ -65,46 +75,47 @@ fn write(mut writer: WriteFile, active: &Active, dir: &Path, extent: Extent) -> 
 }
 
 impl SegmentLog {
+    /// Whether the active segment is too large or too old for a batch of `length` bytes, or a
+    /// repair has asked for it to be sealed.
     pub(super) fn is_roll_due(
         &mut self,
         length: usize,
         now: TimestampMs,
-        age_ms: i64,
+        age_max_ms: i64,
     ) -> Result<bool, WriteError> {
         let bytes = self.active.read().bytes;
         if bytes == 0 {
             return Ok(false);
         }
-        if bytes + widen(length) > self.config.segment_bytes()
+        if bytes + to_u64(length) > self.config.segment_bytes()
             || self.shared.is_to_be_sealed(self.active.base)
         {
             return Ok(true);
         }
-        let first = self.first_timestamp()?;
-        Ok(now.get().saturating_sub(first.get()) >= age_ms)
+        let first = self.load_first_timestamp()?;
+        Ok(now.get().saturating_sub(first.get()) >= age_max_ms)
     }
 
     /// The timestamp of the active segment's first batch. After a restart it is read from the file.
-    fn first_timestamp(&mut self) -> Result<TimestampMs, WriteError> {
-        if let Some(known) = self.first_timestamp {
-            return Ok(known);
+    fn load_first_timestamp(&mut self) -> Result<TimestampMs, WriteError> {
+        if let Some(timestamp) = self.first_timestamp {
+            return Ok(timestamp);
         }
-        let read = self.read_first_timestamp();
         // A damaged first batch has no known age, so its segment is sealed by size only.
-        let known = match read {
+        let timestamp = match self.read_first_timestamp() {
             Ok(timestamp) => timestamp,
             Err(ScanError::Io(failure)) => return Err(self.stop(failure)),
             Err(ScanError::Corruption(_)) => TimestampMs::new(i64::MAX),
         };
-        self.first_timestamp = Some(known);
-        Ok(known)
+        self.first_timestamp = Some(timestamp);
+        Ok(timestamp)
     }
 
     fn read_first_timestamp(&self) -> Result<TimestampMs, ScanError> {
         let file = &self.active.file;
         let open = file.open().map_err(|error| FileFailure::new("open", file.path(), error))?;
         let end = self.active.read().file_bytes;
-        let mut window = Window::new(&*open.file, file.path(), end, 0);
+        let mut window = Window::new(&*open.file, file.path(), end, HEADER_BYTES);
         let first = scan::find(&mut window, 0, self.active.base)?;
         Ok(first.header.max_timestamp)
     }
@@ -119,42 +130,43 @@ impl SegmentLog {
 
         let active = Arc::clone(&self.active);
         let shared = Arc::clone(&self.shared);
-        let permit = self.config.open_files.begin_write();
+        let permit = self.config.open_files.try_write_permit();
         let is_background = permit.is_some();
-        let write = move || {
+        let job = move || {
             let _permit = permit;
-            write(writer, &active, &shared.dir, Extent::Pages)
+            write(writer, &active, &shared.dir, WriteScope::Pages)
         };
 
         if is_background {
-            self.writing = Some(spawn_background(write));
+            self.background_write = Some(spawn_background(job));
             self.finish_if_written()
         } else {
-            self.take_back(write())
+            self.restore_writer(job())
         }
     }
 
     /// Stores the file handle that a finished write returned. Stops the log if the write failed.
-    fn take_back(&mut self, written: Written) -> Result<(), WriteError> {
-        self.writer = written.map_err(|failure| self.stop(failure))?;
+    fn restore_writer(&mut self, result: WriteResult) -> Result<(), WriteError> {
+        self.writer = result.map_err(|failure| self.stop(failure))?;
         Ok(())
     }
 
     /// Collects the result of the background write, if that write has finished.
     pub(super) fn finish_if_written(&mut self) -> Result<(), WriteError> {
-        if self.writing.as_mut().is_some_and(BackgroundJob::is_done) {
-            self.finish_write()
-        } else {
-            Ok(())
+        if let Some(job) = &mut self.background_write
+            && job.is_done()
+        {
+            self.finish_write()?;
         }
+        Ok(())
     }
 
     /// Waits for the background write, if there is one.
     fn finish_write(&mut self) -> Result<(), WriteError> {
-        match self.writing.take().map(BackgroundJob::wait) {
-            None => Ok(()),
-            Some(Ok(written)) => self.take_back(written),
-            Some(Err(JobLost)) => {
+        let Some(job) = self.background_write.take() else { return Ok(()) };
+        match job.wait() {
+            Ok(result) => self.restore_writer(result),
+            Err(JobLost) => {
                 tracing::error!(dir = %self.shared.dir.display(), "a background write did not complete");
                 self.is_stopped = true;
                 self.check_running()
@@ -163,7 +175,7 @@ impl SegmentLog {
     }
 
     /// Waits for the background write when the file is no longer needed. A failure is only logged.
-    pub(super) fn end_write(&mut self) {
+    pub(super) fn finish_write_or_log(&mut self) {
         if let Err(error) = self.finish_write() {
             tracing::error!(%error, "the last write of a log failed");
         }
@@ -173,26 +185,26 @@ impl SegmentLog {
     pub(super) fn write_tail(&mut self) -> Result<(), WriteError> {
         self.finish_write()?;
         let Some(writer) = self.take_writer()? else { return Ok(()) };
-        let written = write(writer, &self.active, &self.shared.dir, Extent::All);
-        self.take_back(written)
+        let result = write(writer, &self.active, &self.shared.dir, WriteScope::All);
+        self.restore_writer(result)
     }
 
     /// The file to write to, if there is anything to write.
     fn take_writer(&mut self) -> Result<Option<WriteFile>, WriteError> {
-        if self.waiting_bytes() == 0 {
+        if self.unwritten_bytes() == 0 {
             return Ok(None);
         }
         if let Some(writer) = self.writer.take() {
             return Ok(Some(writer));
         }
-        let written = self.active.read().written;
-        self.open_writer(written).map(Some).map_err(|failure| self.stop(failure))
+        let written_bytes = self.active.read().written_bytes;
+        self.open_writer(written_bytes).map(Some).map_err(|failure| self.stop(failure))
     }
 
     fn open_writer(&mut self, file_bytes: u64) -> Result<WriteFile, FileFailure> {
         let mode = if file_bytes > 0 { OpenMode::ReadWrite } else { OpenMode::CreateNew };
         if mode == OpenMode::CreateNew {
-            self.make_dir()?;
+            self.ensure_dir()?;
             self.is_dir_dirty = true;
             quipu_failpoint::hit("segment.create.before");
         }
@@ -201,14 +213,16 @@ impl SegmentLog {
             .map_err(|error| FileFailure::new("open", file.path(), error))
     }
 
-    fn make_dir(&mut self) -> Result<(), FileFailure> {
-        if self.folder == Folder::Missing {
+    fn ensure_dir(&mut self) -> Result<(), FileFailure> {
+        if self.dir_state == DirState::Missing {
             let dir = &self.shared.dir;
-            let made = make_folder(&*self.disk, dir);
-            if !made.map_err(|error| FileFailure::new("make", dir, error))? {
-                self.remains = HandoverDirState::Needed;
+            let creation = create_log_dir(&*self.disk, dir)
+                .map_err(|error| FileFailure::new("make", dir, error))?;
+            if creation == DirCreation::AlreadyExisted {
+                // A handover has created the directory since the log was opened.
+                self.handover_dirs = HandoverDirState::Needed;
             }
-            self.folder = Folder::Unflushed;
+            self.dir_state = DirState::Unflushed;
         }
         Ok(())
     }
@@ -222,21 +236,22 @@ impl SegmentLog {
             // Flush the file even though nothing was written to it since the log was opened.
             // Otherwise a power cut could undo the truncation that was done at open.
             let file_bytes = self.active.read().file_bytes;
-            let writer = self.open_writer(file_bytes);
-            self.writer = Some(writer.map_err(|failure| self.stop(failure))?);
+            let writer = self.open_writer(file_bytes).map_err(|failure| self.stop(failure))?;
+            self.writer = Some(writer);
         }
 
         quipu_failpoint::hit("segment.roll.before");
         let sealed = self.seal().map_err(|failure| self.stop(failure))?;
-        self.unflushed.extend(self.writer.take().map(Unflushed::Log));
+        if let Some(writer) = self.writer.take() {
+            self.unflushed.push(Unflushed::Log(writer));
+        }
         if self.unflushed.len() > UNFLUSHED_MAX {
             self.flush_files().map_err(|failure| self.stop(failure))?;
         }
 
         let next = sealed.next;
         self.start_segment(next, |segments| {
-            let sealed = std::iter::once(Arc::new(sealed));
-            segments.iter().cloned().chain(sealed).collect()
+            segments.iter().cloned().chain([Arc::new(sealed)]).collect()
         });
         quipu_failpoint::hit("segment.roll.after");
         metrics::count_sealed();
@@ -246,7 +261,7 @@ impl SegmentLog {
     /// Converts the active segment into a sealed one and writes its index.
     fn seal(&mut self) -> Result<Sealed, FileFailure> {
         let active = &self.active;
-        let indexed = active.index_up_to(active.base);
+        let index_result = active.index_up_to(active.base);
         let state = active.read();
         let mut sealed = Sealed {
             base: active.base,
@@ -254,10 +269,10 @@ impl SegmentLog {
             bytes: state.file_bytes,
             max_timestamp: None,
             file: Arc::clone(&active.file),
-            interval: active.interval,
+            index_interval: active.index_interval,
         };
 
-        match indexed {
+        match index_result {
             Ok(()) => sealed.max_timestamp = state.index.max_timestamp,
             Err(ScanError::Io(failure)) => return Err(failure),
             // Reads of the damaged part will return an error. Writes can continue.
@@ -276,19 +291,19 @@ impl SegmentLog {
         Ok(sealed)
     }
 
-    /// Starts a new active segment at `base`. `sealed` computes the new list of sealed segments
-    /// from the current one.
+    /// Starts a new active segment at `base`. `update_sealed` computes the new list of sealed
+    /// segments from the current one.
     pub(super) fn start_segment(
         &mut self,
         base: Offset,
-        sealed: impl FnOnce(&[Arc<Sealed>]) -> Vec<Arc<Sealed>>,
+        update_sealed: impl FnOnce(&[Arc<Sealed>]) -> Vec<Arc<Sealed>>,
     ) {
         let file = segment_file(&self.disk, &self.shared.dir, &self.config, base);
-        let interval = self.config.index_interval_bytes.into();
-        self.active = Arc::new(Active::empty(base, file, interval));
+        let index_interval = self.config.index_interval_bytes.into();
+        self.active = Arc::new(Active::empty(base, file, index_interval));
         self.first_timestamp = None;
         self.is_inherited = false;
         let active = Arc::clone(&self.active);
-        self.shared.change(|view| View::new(sealed(&view.sealed), active));
+        self.shared.change(|view| View::new(update_sealed(&view.sealed), active));
     }
 }

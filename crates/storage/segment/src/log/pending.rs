@@ -11,7 +11,7 @@ use crate::sealed::Sealed;
 
 /// The durability state of a log's directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Folder {
+pub(crate) enum DirState {
     /// The directory does not exist, because the log was never appended to.
     Missing,
     /// The directory exists, but a power cut may lose its entry.
@@ -29,7 +29,7 @@ pub struct Flush {
     pub(super) files: Vec<Unflushed>,
     pub(super) is_dir_dirty: bool,
     /// Whether the directory's own entry is not durable yet.
-    pub(super) is_new: bool,
+    pub(super) is_dir_new: bool,
 }
 
 impl Flush {
@@ -38,7 +38,7 @@ impl Flush {
     /// # Errors
     /// [`FileFailure`]: must not be retried; the process should exit.
     pub fn run(self) -> Result<(), FileFailure> {
-        let Self { disk, dir, files, is_dir_dirty, is_new } = self;
+        let Self { disk, dir, files, is_dir_dirty, is_dir_new } = self;
         for unflushed in files {
             unflushed.flush(&dir)?;
         }
@@ -47,7 +47,7 @@ impl Flush {
         if is_dir_dirty {
             disk.sync_dir(&dir).map_err(|error| FileFailure::new("flush", &dir, error))?;
         }
-        if is_new {
+        if is_dir_new {
             let parent = dir.parent().unwrap_or(&dir);
             disk.sync_dir(parent).map_err(|error| FileFailure::new("flush", parent, error))?;
         }

@@ -11,6 +11,7 @@
 //! 5. The replacement marker is durably removed.
 
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -20,31 +21,38 @@ use quipu_types::Offset;
 
 use crate::error::{FileFailure, ScanError};
 use crate::file_name::{self, Kind, sibling};
-use crate::index_file::{self, remove_if_there};
+use crate::index_file::{self, remove_if_exists};
 use crate::reader::SegmentReader;
 use crate::sealed::Sealed;
-use crate::view::Swap;
+use crate::view::{Replacement, Swap};
 
 /// The marker's file name. It belongs to no segment, so trimming never removes it.
-const MARK: &str = "mending";
+const MARKER_NAME: &str = "mending";
 const MAGIC: [u8; 4] = *b"QMND";
 /// The marker version for a replacement in which each copy replaces one segment. It is stored on
 /// disk, so never reuse the number.
-const VERSION_EACH: u8 = 1;
+const VERSION_ONE_FOR_ONE: u8 = 1;
 /// The marker version for a merge, in which one copy replaces all segments. It is stored on disk,
 /// so never reuse the number.
-const VERSION_JOINED: u8 = 2;
+const VERSION_MERGE: u8 = 2;
 const BYTES: usize = 28;
 
 /// The contents of the marker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Mark {
+struct Marker {
     /// The first offset that is replaced.
     from: Offset,
     /// The end of the replaced range, exclusive.
     until: Offset,
-    /// Whether one copy replaces all segments.
-    is_joined: bool,
+    mode: Mode,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Mode {
+    /// Each copy replaces one segment.
+    OneForOne,
+    /// One copy replaces all segments.
+    Merge,
 }
 
 /// Replaces old segments with their copies, and returns how many were replaced.
@@ -56,29 +64,29 @@ pub(super) fn install(
     let disk = first.file.disk();
     let dir = reader.shared().dir.as_path();
 
-    sync(disk, dir)?;
-    write_mark(disk, dir, Mark { from: first.base, until: last.next, is_joined: false })?;
+    flush_dir(disk, dir)?;
+    write_marker(disk, dir, Marker { from: first.base, until: last.next, mode: Mode::OneForOne })?;
 
     for (old, _) in &pairs {
-        forget(disk, old.file.path())?;
+        remove_derived_files(disk, old.file.path())?;
     }
-    sync(disk, dir)?;
+    flush_dir(disk, dir)?;
 
     let replaced = reader.swap_all(&pairs);
     for (old, new) in &pairs {
-        rename(reader, new, Some(old))?;
+        pin(old)?;
+        rename(reader, new)?;
     }
-    end(disk, dir)?;
+    finish(disk, dir)?;
     Ok(replaced)
 }
 
-/// Replaces several adjacent segments with their merged copy. Returns false if one of them was
-/// removed in the meantime.
-pub(crate) fn join(
+/// Replaces several adjacent segments with their merged copy.
+pub(crate) fn install_merged(
     reader: &SegmentReader,
     old: &[Arc<Sealed>],
     copy: Sealed,
-) -> Result<bool, FileFailure> {
+) -> Result<Replacement, FileFailure> {
     let disk = old[0].file.disk();
     let dir = reader.shared().dir.as_path();
 
@@ -86,12 +94,12 @@ pub(crate) fn join(
         pin(sealed)?;
     }
     pin(&copy)?;
-    sync(disk, dir)?;
-    write_mark(disk, dir, Mark { from: copy.base, until: copy.next, is_joined: true })?;
+    flush_dir(disk, dir)?;
+    write_marker(disk, dir, Marker { from: copy.base, until: copy.next, mode: Mode::Merge })?;
 
-    let is_done = reader.swap_run(old, copy);
+    let replacement = reader.swap_run(old, copy);
     finish_pending_replacement(reader)?;
-    Ok(is_done)
+    Ok(replacement)
 }
 
 /// Finishes a replacement that this process left incomplete, for example after a disk error.
@@ -100,49 +108,50 @@ pub(crate) fn finish_pending_replacement(reader: &SegmentReader) -> Result<(), F
     let view = reader.view();
     let Some(disk) = view.sealed.first().map(|first| first.file.disk()) else { return Ok(()) };
     let dir = reader.shared().dir.as_path();
-    let Some(mark) = read_mark(disk, dir)? else { return Ok(()) };
+    let Some(marker) = read_marker(disk, dir)? else { return Ok(()) };
 
-    if mark.is_joined {
-        let copy = file_name::path(dir, mark.from, Kind::Copied);
+    if marker.mode == Mode::Merge {
+        let copy = file_name::path(dir, marker.from, Kind::Copied);
         if view.sealed.iter().any(|sealed| sealed.file.path() == copy) {
-            forget_joined(disk, dir, mark)?;
+            remove_merged_segments(disk, dir, marker)?;
         } else {
             // One of the segments to merge was removed before the swap, so discard the merged copy
             // and keep the other segments.
-            remove_if_there(disk, &copy)
+            remove_if_exists(disk, &copy)
                 .map_err(|error| FileFailure::new("remove", &copy, error))?;
         }
-        sync(disk, dir)?;
+        flush_dir(disk, dir)?;
     }
 
     for sealed in &view.sealed {
-        if sealed.file.path() == sibling(sealed.file.path(), Kind::Copied) {
-            rename(reader, sealed, None)?;
+        let has_staging_name = sealed.file.path() == sibling(sealed.file.path(), Kind::Copied);
+        if has_staging_name {
+            rename(reader, sealed)?;
         }
     }
-    end(disk, dir)
+    finish(disk, dir)
 }
 
 /// Finishes a replacement that a crash interrupted. Must run before the directory is read.
 pub(crate) fn resume(disk: &dyn Disk, dir: &Path) -> Result<(), FileFailure> {
-    let Some(mark) = read_mark(disk, dir)? else { return Ok(()) };
+    let Some(marker) = read_marker(disk, dir)? else { return Ok(()) };
     tracing::info!(dir = %dir.display(), "resuming the replacement of segments by their copies");
 
-    let copies = copies(disk, dir, mark)?;
+    let copies = staged_copies(disk, dir, marker)?;
     for copy in &copies {
-        forget(disk, copy)?;
-        if mark.is_joined {
-            forget_joined(disk, dir, mark)?;
+        remove_derived_files(disk, copy)?;
+        if marker.mode == Mode::Merge {
+            remove_merged_segments(disk, dir, marker)?;
         }
     }
-    sync(disk, dir)?;
+    flush_dir(disk, dir)?;
 
     for copy in &copies {
         before_rename();
         disk.rename(copy, &sibling(copy, Kind::Log))
             .map_err(|error| FileFailure::new("rename", copy, error))?;
     }
-    end(disk, dir)
+    finish(disk, dir)
 }
 
 /// The offset range of a merged copy that was not renamed because of a crash. The next start
@@ -150,51 +159,51 @@ pub(crate) fn resume(disk: &dyn Disk, dir: &Path) -> Result<(), FileFailure> {
 pub(crate) fn pending_merge(
     disk: &dyn Disk,
     dir: &Path,
-) -> Result<Option<(Offset, Offset)>, FileFailure> {
-    let mark = read_mark(disk, dir)?.filter(|mark| mark.is_joined);
-    let is_there = |mark: &Mark| disk.exists(&file_name::path(dir, mark.from, Kind::Copied));
-    Ok(mark.filter(is_there).map(|mark| (mark.from, mark.until)))
+) -> Result<Option<Range<Offset>>, FileFailure> {
+    let Some(marker) = read_marker(disk, dir)? else { return Ok(None) };
+    if marker.mode == Mode::Merge && disk.exists(&file_name::path(dir, marker.from, Kind::Copied)) {
+        return Ok(Some(marker.from..marker.until));
+    }
+    Ok(None)
 }
 
-fn copies(disk: &dyn Disk, dir: &Path, mark: Mark) -> Result<Vec<PathBuf>, FileFailure> {
-    let Mark { from, until, is_joined } = mark;
-    let until = if is_joined { from.plus(1) } else { until };
-    let entries = disk.read_dir(dir).map_err(|error| FileFailure::new("list", dir, error))?;
-    let copies = entries.iter().filter_map(|entry| match file_name::parse(&entry.name)? {
-        (base, Kind::Copied) if from <= base && base < until => Some(dir.join(&entry.name)),
-        (
-            _,
-            Kind::Log
-            | Kind::Index
-            | Kind::TimeIndex
-            | Kind::Cleaned
-            | Kind::Rewritten
-            | Kind::Copied,
-        ) => None,
-    });
-    let mut copies: Vec<PathBuf> = copies.collect();
+/// The paths of the copies that the marker covers and that are not renamed yet, in order.
+fn staged_copies(disk: &dyn Disk, dir: &Path, marker: Marker) -> Result<Vec<PathBuf>, FileFailure> {
+    let bases = match marker.mode {
+        Mode::OneForOne => marker.from..marker.until,
+        Mode::Merge => marker.from..marker.from.plus(1),
+    };
+
+    let mut copies = Vec::new();
+    for entry in disk.read_dir(dir).map_err(|error| FileFailure::new("list", dir, error))? {
+        if let Some((base, Kind::Copied)) = file_name::parse(&entry.name)
+            && bases.contains(&base)
+        {
+            copies.push(dir.join(&entry.name));
+        }
+    }
     copies.sort();
     Ok(copies)
 }
 
 /// Removes the indexes and the compaction marker of the replaced segment.
-fn forget(disk: &dyn Disk, log: &Path) -> Result<(), FileFailure> {
-    for kind in [Kind::Index, Kind::TimeIndex, Kind::Cleaned] {
+fn remove_derived_files(disk: &dyn Disk, log: &Path) -> Result<(), FileFailure> {
+    for kind in [Kind::Index, Kind::TimeIndex, Kind::CompactionMarker] {
         let path = sibling(log, kind);
-        remove_if_there(disk, &path).map_err(|error| FileFailure::new("remove", &path, error))?;
+        remove_if_exists(disk, &path).map_err(|error| FileFailure::new("remove", &path, error))?;
     }
     Ok(())
 }
 
 /// Removes the files that a merged copy replaces, except the log file whose name it takes over.
-fn forget_joined(disk: &dyn Disk, dir: &Path, mark: Mark) -> Result<(), FileFailure> {
-    forget(disk, &file_name::path(dir, mark.from, Kind::Log))?;
+fn remove_merged_segments(disk: &dyn Disk, dir: &Path, marker: Marker) -> Result<(), FileFailure> {
+    remove_derived_files(disk, &file_name::path(dir, marker.from, Kind::Log))?;
     let entries = disk.read_dir(dir).map_err(|error| FileFailure::new("list", dir, error))?;
     for entry in entries {
-        let base = file_name::parse(&entry.name).map(|(base, _)| base);
-        if base.is_some_and(|base| mark.from < base && base < mark.until) {
+        let Some((base, _)) = file_name::parse(&entry.name) else { continue };
+        if marker.from < base && base < marker.until {
             let path = dir.join(&entry.name);
-            remove_if_there(disk, &path)
+            remove_if_exists(disk, &path)
                 .map_err(|error| FileFailure::new("remove", &path, error))?;
         }
     }
@@ -205,10 +214,10 @@ fn forget_joined(disk: &dyn Disk, dir: &Path, mark: Mark) -> Result<(), FileFail
 /// name.
 fn pin(sealed: &Sealed) -> Result<(), FileFailure> {
     match sealed.file.pin() {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            Err(FileFailure::new("open", sealed.file.path(), error))
-        }
-        Err(_) | Ok(()) => Ok(()),
+        Ok(()) => Ok(()),
+        // The segment was trimmed, so there is no file to keep open.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        Err(error) => Err(FileFailure::new("open", sealed.file.path(), error)),
     }
 }
 
@@ -218,23 +227,16 @@ fn before_rename() {
 
 /// Gives a copy the file name of the segment that it replaced. Readers already use the copy at this
 /// point. Does nothing if the copy was trimmed in the meantime.
-fn rename(
-    reader: &SegmentReader,
-    copy: &Arc<Sealed>,
-    old: Option<&Arc<Sealed>>,
-) -> Result<(), FileFailure> {
+fn rename(reader: &SegmentReader, copy: &Arc<Sealed>) -> Result<(), FileFailure> {
     let path = copy.file.path();
     let log = sibling(copy.file.path(), Kind::Log);
-    if let Some(old) = old {
-        pin(old)?;
-    }
     pin(copy)?;
-    let named = Sealed { file: Arc::new(copy.file.at(log.clone())), ..copy.copy() };
+    let renamed = Sealed { file: Arc::new(copy.file.for_path(log.clone())), ..copy.copy() };
 
     before_rename();
-    let swapped = reader.swap(copy, named, || copy.file.disk().rename(path, &log));
+    let swapped = reader.swap(copy, renamed, || copy.file.disk().rename(path, &log));
     match swapped.map_err(|error| FileFailure::new("rename", path, error))? {
-        Swap::Done(named) => write_index(&named),
+        Swap::Done(renamed) => write_index(&renamed),
         Swap::Gone => Ok(()),
     }
 }
@@ -243,7 +245,7 @@ fn rename(
 /// build the index themselves.
 fn write_index(sealed: &Sealed) -> Result<(), FileFailure> {
     let log = sealed.file.path();
-    let fail = |doing, error| FileFailure::new(doing, log, error);
+    let fail = |operation, error| FileFailure::new(operation, log, error);
     let open = sealed.file.open().map_err(|error| fail("open", error))?;
     let index = match sealed.rebuild_index(&open) {
         Ok(index) => index,
@@ -261,59 +263,62 @@ fn write_index(sealed: &Sealed) -> Result<(), FileFailure> {
 }
 
 /// Makes the renames durable and removes the marker.
-fn end(disk: &dyn Disk, dir: &Path) -> Result<(), FileFailure> {
-    sync(disk, dir)?;
+fn finish(disk: &dyn Disk, dir: &Path) -> Result<(), FileFailure> {
+    flush_dir(disk, dir)?;
     quipu_failpoint::hit("segment.replace.renamed");
-    let mark = dir.join(MARK);
-    remove_if_there(disk, &mark).map_err(|error| FileFailure::new("remove", &mark, error))?;
-    sync(disk, dir)
+    let marker = dir.join(MARKER_NAME);
+    remove_if_exists(disk, &marker).map_err(|error| FileFailure::new("remove", &marker, error))?;
+    flush_dir(disk, dir)
 }
 
-fn sync(disk: &dyn Disk, dir: &Path) -> Result<(), FileFailure> {
+fn flush_dir(disk: &dyn Disk, dir: &Path) -> Result<(), FileFailure> {
     disk.sync_dir(dir).map_err(|error| FileFailure::new("flush", dir, error))
 }
 
-fn write_mark(disk: &dyn Disk, dir: &Path, mark: Mark) -> Result<(), FileFailure> {
-    write_atomic(disk, &dir.join(MARK), &encode(mark))
+fn write_marker(disk: &dyn Disk, dir: &Path, marker: Marker) -> Result<(), FileFailure> {
+    write_atomic(disk, &dir.join(MARKER_NAME), &encode(marker))
         .map_err(|error| FileFailure::new("mark", dir, error))?;
     quipu_failpoint::hit("segment.replace.marked");
     Ok(())
 }
 
-fn encode(mark: Mark) -> BytesMut {
+fn encode(marker: Marker) -> BytesMut {
     let mut bytes = BytesMut::with_capacity(BYTES);
     bytes.extend_from_slice(&MAGIC);
-    bytes.put_u8(if mark.is_joined { VERSION_JOINED } else { VERSION_EACH });
+    bytes.put_u8(match marker.mode {
+        Mode::OneForOne => VERSION_ONE_FOR_ONE,
+        Mode::Merge => VERSION_MERGE,
+    });
     bytes.put_bytes(0, 3);
-    bytes.put_u64(mark.from.get());
-    bytes.put_u64(mark.until.get());
+    bytes.put_u64(marker.from.get());
+    bytes.put_u64(marker.until.get());
     bytes.put_u32(crc32c::crc32c(&bytes));
     bytes
 }
 
-fn decode(bytes: &[u8]) -> Option<Mark> {
+fn decode(bytes: &[u8]) -> Option<Marker> {
     let (fields, mut crc) = bytes.split_at_checked(BYTES - 4)?;
     if crc.len() != 4 || crc.get_u32() != crc32c::crc32c(fields) {
         return None;
     }
 
     let mut fields = fields.strip_prefix(&MAGIC)?;
-    let is_joined = match fields[0] {
-        VERSION_EACH => false,
-        VERSION_JOINED => true,
+    let mode = match fields.get_u8() {
+        VERSION_ONE_FOR_ONE => Mode::OneForOne,
+        VERSION_MERGE => Mode::Merge,
         _ => return None,
     };
+    fields.advance(3); // Reserved.
 
-    fields.advance(4);
     let from = Offset::new(fields.get_u64());
     let until = Offset::new(fields.get_u64());
-    Some(Mark { from, until, is_joined })
+    Some(Marker { from, until, mode })
 }
 
 /// Reads the marker, if there is one. The marker is written atomically, so an unreadable marker
 /// means corruption.
-fn read_mark(disk: &dyn Disk, dir: &Path) -> Result<Option<Mark>, FileFailure> {
-    let path = dir.join(MARK);
+fn read_marker(disk: &dyn Disk, dir: &Path) -> Result<Option<Marker>, FileFailure> {
+    let path = dir.join(MARKER_NAME);
     let fail = |error| FileFailure::new("read", &path, error);
     let file = match disk.open(&path, OpenMode::Read) {
         Ok(file) => file,
@@ -321,11 +326,14 @@ fn read_mark(disk: &dyn Disk, dir: &Path) -> Result<Option<Mark>, FileFailure> {
         Err(error) => return Err(fail(error)),
     };
 
+    // The extra byte reveals a file that is too long.
     let mut bytes = [0; BYTES + 1];
-    let count = file.read_at(&mut bytes, 0).map_err(fail)?;
-    let damage =
-        || fail(io::Error::new(io::ErrorKind::InvalidData, "it is not a valid replacement marker"));
-    decode(&bytes[..count]).map(Some).ok_or_else(damage)
+    let read_bytes = file.read_at(&mut bytes, 0).map_err(fail)?;
+    let Some(marker) = decode(&bytes[..read_bytes]) else {
+        let reason = "it is not a valid replacement marker";
+        return Err(fail(io::Error::new(io::ErrorKind::InvalidData, reason)));
+    };
+    Ok(Some(marker))
 }
 
 #[cfg(test)]
@@ -334,10 +342,10 @@ mod tests {
 
     #[test]
     fn a_marker_round_trips_and_damage_is_rejected() {
-        for is_joined in [false, true] {
-            let mark = Mark { from: Offset::new(7), until: Offset::new(900), is_joined };
-            let bytes = encode(mark);
-            assert_eq!((bytes.len(), decode(&bytes)), (BYTES, Some(mark)));
+        for mode in [Mode::OneForOne, Mode::Merge] {
+            let marker = Marker { from: Offset::new(7), until: Offset::new(900), mode };
+            let bytes = encode(marker);
+            assert_eq!((bytes.len(), decode(&bytes)), (BYTES, Some(marker)));
             for at in 0..BYTES {
                 let mut bad = bytes.to_vec();
                 bad[at] ^= 4;

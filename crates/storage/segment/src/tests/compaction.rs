@@ -89,7 +89,7 @@ impl World {
 
     pub(super) fn checkpoint(&mut self) -> Result<(), crate::WriteError> {
         self.durable = self.log.flush()?;
-        self.log.settle(self.durable);
+        self.log.mark_checkpoint_durable(self.durable);
         Ok(())
     }
 
@@ -247,7 +247,7 @@ fn settled(keys: &[(&str, Option<&str>)]) -> (FaultyDisk, SegmentLog) {
         append(&mut log, model.push(builder.finish_plain(), 1)).unwrap();
     }
     let end = log.flush().unwrap();
-    log.settle(end);
+    log.mark_checkpoint_durable(end);
     (disk, log)
 }
 
@@ -347,7 +347,7 @@ fn what_no_checkpoint_covers_is_not_touched() {
         "no durable checkpoint covers the segments yet"
     );
     let end = log.end();
-    log.settle(end);
+    log.mark_checkpoint_durable(end);
     log.reader().compact(&rule(9_000), NONE_ABORTED).unwrap();
     assert_eq!(files(&disk).iter().filter(|name| name.ends_with(".cleaned")).count(), 3);
 }
@@ -375,7 +375,7 @@ fn the_size_of_a_log_depends_on_its_keys_and_not_on_their_updates() {
         }
         log.cut().unwrap();
         let end = log.flush().unwrap();
-        log.settle(end);
+        log.mark_checkpoint_durable(end);
         assert_eq!(
             log.reader().compact(&rule, NONE_ABORTED).unwrap().records,
             5_000 - u64::from(sizes.is_empty()) * 5
@@ -398,7 +398,7 @@ fn an_empty_batch_is_trimmed_to_the_requested_range() {
     }
     log.cut().unwrap();
     let end = log.flush().unwrap();
-    log.settle(end);
+    log.mark_checkpoint_durable(end);
     log.reader().compact(&rule(9_000), NONE_ABORTED).unwrap();
     let covers = |from, until| {
         let read = log.reader().read(Offset::new(from), Offset::new(until), 1_000).unwrap();
@@ -446,7 +446,7 @@ fn a_crash_during_a_merge_leaves_the_originals_or_the_merged_segment() {
         }
         drop(log);
         let disk = if step % 2 == 0 { disk.power_cut() } else { disk.restart() };
-        let report = inspect(&disk, &dir(), true).unwrap();
+        let report = inspect(&disk, &dir(), InspectDepth::Checksums).unwrap();
         assert_eq!((report.damaged, report.end), (Vec::new(), end.next), "step {step}");
         let log = open(&disk, &config(1, 0), 0, end);
         no_trace_is_left(&disk);
@@ -456,7 +456,7 @@ fn a_crash_during_a_merge_leaves_the_originals_or_the_merged_segment() {
             1 => outcomes[1] += 1,
             count => panic!("step {step}: {count} segments"),
         }
-        log.settle(end);
+        log.mark_checkpoint_durable(end);
         log.reader().compact(&rule(9_000), NONE_ABORTED).unwrap();
         assert_eq!((log.reader().view().sealed.len(), kept(&log)), (1, vec![18, 19]));
         if is_over {
@@ -478,7 +478,8 @@ fn a_merge_is_abandoned_if_one_of_its_segments_is_removed() {
     }
     let copy = copy.stage().unwrap();
     log.trim(Offset::new(1)).unwrap();
-    assert!(!prefix::join(&log.reader(), &old, copy).unwrap());
+    let replacement = prefix::install_merged(&log.reader(), &old, copy).unwrap();
+    assert_eq!(replacement, crate::view::Replacement::SegmentRemoved);
     no_trace_is_left(&disk);
     assert_eq!(log.reader().view().sealed.len(), 18);
     assert_eq!(log.reader().read(Offset::new(1), Offset::new(20), 10_000).unwrap().len(), 19);

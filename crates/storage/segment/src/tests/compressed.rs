@@ -38,7 +38,7 @@ fn settled(batches: &[ValidatedBatch]) -> SegmentLog {
         append(&mut log, model.push(batch.clone(), 1)).unwrap();
     }
     let end = log.flush().unwrap();
-    log.settle(end);
+    log.mark_checkpoint_durable(end);
     log
 }
 

@@ -30,7 +30,7 @@ fn cut(disk: &FaultyDisk, count: u64) -> (SegmentLog, Model, Config) {
     let (mut log, model, config) = four_per_segment(disk, count);
     log.cut().unwrap();
     let end = log.flush().unwrap();
-    log.settle(end);
+    log.mark_checkpoint_durable(end);
     (log, model, config)
 }
 
@@ -87,7 +87,7 @@ fn only_durably_sealed_segments_are_handed_over() {
     refused(&log, 10);
     let end = log.flush().unwrap();
     refused(&log, 10);
-    log.settle(end);
+    log.mark_checkpoint_durable(end);
     refused(&log, 9);
     refused(&log, 0);
     assert_eq!(handovers(&disk), 0);

@@ -4,7 +4,7 @@ use super::*;
 use crate::{Corruption, LogReport, inspect};
 
 fn look(disk: &FaultyDisk) -> LogReport {
-    inspect(disk, &dir(), true).expect("the files can be read")
+    inspect(disk, &dir(), InspectDepth::Checksums).expect("the files can be read")
 }
 
 fn mismatched_field(damage: &Corruption) -> &'static str {
@@ -43,9 +43,9 @@ fn damage_is_distinguished_from_a_torn_tail() {
 
     let disk = clean.restart();
     disk.flip_bit(&log_path(0), 70, 0);
-    let damaged = |reads_all| inspect(&disk, &dir(), reads_all).unwrap().damaged.len();
+    let damaged = |depth| inspect(&disk, &dir(), depth).unwrap().damaged.len();
     assert_eq!(
-        (damaged(false), damaged(true)),
+        (damaged(InspectDepth::Headers), damaged(InspectDepth::Checksums)),
         (0, 1),
         "damage inside a record is found only by a full read"
     );

@@ -86,13 +86,13 @@ fn what_was_just_written_is_read_without_the_disk_until_a_flush() {
     };
     disk.set_faults(Faults { read_fails_at: Some(1), ..Faults::default() });
     assert_eq!(in_memory(&log), Some(20));
-    assert!(files.kept_bytes() > 4_500_000);
+    assert!(files.cached_bytes() > 4_500_000);
     log.flush().unwrap();
-    assert_eq!((in_memory(&log), files.kept_bytes()), (None, 0));
+    assert_eq!((in_memory(&log), files.cached_bytes()), (None, 0));
     append(&mut log, model.push(batch(&[20], 400_000), 1)).unwrap();
-    assert!(files.kept_bytes() > 0 || files.tail_bytes() > 0);
+    assert!(files.cached_bytes() > 0 || files.tail_bytes() > 0);
     drop(log);
-    assert_eq!((files.kept_bytes(), files.tail_bytes()), (0, 0), "the memory is released");
+    assert_eq!((files.cached_bytes(), files.tail_bytes()), (0, 0), "the memory is released");
 }
 
 #[test]
@@ -104,7 +104,7 @@ fn memory_for_what_is_written_has_a_bound() {
     for n in 0..60 {
         append(&mut log, model.push(batch(&[n], 400_000), 1)).unwrap();
     }
-    let kept = config.open_files.kept_bytes();
+    let kept = config.open_files.cached_bytes();
     assert!((4_000_000..=8 << 20).contains(&kept), "{kept}");
     assert_holds(&log, &model, Offset::ZERO);
 }

@@ -87,7 +87,7 @@ fn a_short_or_missing_file_is_damage_that_a_copy_repairs() {
         );
         append(&mut log, model.push(batch(&[1400], 30), 9)).unwrap();
         let end = log.flush().unwrap();
-        log.settle(end);
+        log.mark_checkpoint_durable(end);
         repair_all(&log, &model).unwrap();
         assert_holds(&log, &model, Offset::ZERO);
         drop(log);
@@ -103,7 +103,7 @@ fn a_compacted_log_that_lost_a_file_is_replaced_from_its_start() {
         let (disk, model, config, end) = after(lose);
         let mut log = open(&disk, &config, 0, end);
         let end = log.flush().unwrap();
-        log.settle(end);
+        log.mark_checkpoint_durable(end);
         let at = log.reader().damaged_at_open()[0];
         let Prefix::Copy(mut prefix) = log.reader().copy_prefix(at).unwrap() else { panic!() };
         assert_eq!(prefix.missing().unwrap().0, Offset::ZERO);
@@ -147,7 +147,7 @@ fn a_lost_first_segment_is_repaired_from_the_log_start() {
 fn an_inspection_shows_every_loss() {
     for (case, (lose, _)) in LOSSES.into_iter().enumerate() {
         let (disk, _, _, end) = after(lose);
-        let report = crate::inspect(&disk, &dir(), false).unwrap_or_default();
+        let report = crate::inspect(&disk, &dir(), InspectDepth::Headers).unwrap_or_default();
         let is_whole = report.start == Offset::ZERO && report.end == end.next;
         assert!(!is_whole || !report.damaged.is_empty(), "case {case}");
     }

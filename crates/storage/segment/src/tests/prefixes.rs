@@ -126,7 +126,7 @@ fn run(seed: u64) {
     mine.check();
     mine.disk = mine.disk.power_cut();
     mine.log = open(&mine.disk, &config(500, 100), 0, mine.durable);
-    mine.log.settle(mine.durable);
+    mine.log.mark_checkpoint_durable(mine.durable);
     goes_on(&mut mine);
 }
 
@@ -163,7 +163,7 @@ fn crash_everywhere(seed: u64) -> [u64; 2] {
         let opened = open(&mine.disk, &config(500, 100), 0, mine.durable);
         mine.log = opened;
         no_trace_is_left(&mine.disk);
-        mine.log.settle(mine.durable);
+        mine.log.mark_checkpoint_durable(mine.durable);
         if contents(&mine.disk, until) == before {
             assert!(!is_over, "done: {done:?}");
             outcomes[0] += 1;
@@ -218,7 +218,7 @@ fn log_of(records: &[(&str, Option<&str>)]) -> (FaultyDisk, SegmentLog, LogEnd) 
         append(&mut log, model.push(builder.finish_plain(), 1)).unwrap();
     }
     let end = log.flush().unwrap();
-    log.settle(end);
+    log.mark_checkpoint_durable(end);
     (disk, log, end)
 }
 
@@ -271,7 +271,7 @@ fn an_active_segment_with_removed_records_must_be_sealed_first() {
     waits(&log, Offset::ZERO, at);
     waits(&log, at, at);
     let end = log.flush().unwrap();
-    log.settle(end);
+    log.mark_checkpoint_durable(end);
     waits(&log, Offset::ZERO, at);
 }
 

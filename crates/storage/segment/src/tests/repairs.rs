@@ -10,7 +10,7 @@ fn damaged(seed: u64) -> (FaultyDisk, SegmentLog, Model, Config, LogEnd) {
     let disk = faulty(seed);
     let (mut log, model, config) = four_per_segment(&disk, 14);
     let end = log.flush().unwrap();
-    log.settle(end);
+    log.mark_checkpoint_durable(end);
     disk.flip_bit(&log_path(4), 100, 3);
     (disk, log, model, config, end)
 }
@@ -137,7 +137,7 @@ fn a_power_cut_at_any_step_leaves_the_segment_damaged_or_repaired() {
             assert!(done.unwrap());
             break;
         }
-        log.settle(end);
+        log.mark_checkpoint_durable(end);
         assert!(repair(&log, &model, 4).unwrap(), "step {step}");
         assert_holds(&log, &model, Offset::ZERO);
     }
@@ -149,7 +149,7 @@ fn a_power_cut_at_any_step_leaves_the_segment_damaged_or_repaired() {
 fn a_segment_is_repaired_from_a_replica_that_has_erased_a_record() {
     let (mut source, ..) = four_per_segment(&faulty(57), 14);
     let end = source.flush().unwrap();
-    source.settle(end);
+    source.mark_checkpoint_durable(end);
     let (at, eraser) = (Offset::new(5), crate::Eraser::new(source.reader()));
     let found = || eraser.find(Offset::new(4), end.next, |it, _| it == at).unwrap().offsets;
     assert_eq!(found(), [at]);

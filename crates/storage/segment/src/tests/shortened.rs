@@ -15,7 +15,7 @@ fn trimmed(disk: &FaultyDisk, start: u64) -> (SegmentLog, Model, Config, LogEnd)
     log.cut().unwrap();
     append(&mut log, model.push(batch(&[500], 30), 1)).unwrap();
     let end = log.flush().unwrap();
-    log.settle(end);
+    log.mark_checkpoint_durable(end);
     log.trim(Offset::new(start)).unwrap();
     (log, model, config, end)
 }

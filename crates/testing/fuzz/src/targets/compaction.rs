@@ -46,7 +46,7 @@ fn check(input: &[u8]) -> Verdict {
         append(&mut log, base, EPOCH, batch);
     }
     let end = log.flush().expect("the disk has no faults");
-    log.settle(end);
+    log.mark_checkpoint_durable(end);
     let before = stored(&log);
     // At most one round for each of the three segments, plus rounds for the tombstones.
     for round in 1..=ROUNDS {
