@@ -390,7 +390,7 @@ impl Applier {
 
     fn end_round(&self, hosted: &mut MachineState, unsent: &mut Unsent) -> Result<(), io::Error> {
         if let Some(applied) = &hosted.applied {
-            self.1.applied(entry_id(applied).index);
+            self.1.mark_applied(entry_id(applied).index);
         }
         let ended = end_round(hosted, unsent);
         self.0.checked("end a round", ended).map_err(io::Error::other)

@@ -40,59 +40,60 @@ pub struct DumpFrame {
     pub is_cut_off: bool,
 }
 
-/// Calls `each` for every frame of every file in `dir`, in order. It changes nothing and takes no
+/// Calls `visit` for every frame of every file in `dir`, in order. It changes nothing and takes no
 /// lock, so it may see partial writes of a running journal.
 ///
 /// # Errors
 /// `Io` if a file or the directory cannot be read. Damage is reported as a line, not as an error.
-pub fn dump(disk: &dyn Disk, dir: &Path, each: &mut dyn FnMut(DumpLine)) -> Result<(), OpenError> {
-    let failed =
+pub fn dump(disk: &dyn Disk, dir: &Path, visit: &mut dyn FnMut(DumpLine)) -> Result<(), OpenError> {
+    let io_error =
         |action, path: &Path, source| OpenError::Io { action, path: path.to_owned(), source };
-    let entries = disk.read_dir(dir).map_err(|error| failed("list", dir, error))?;
+    let entries = disk.read_dir(dir).map_err(|error| io_error("list", dir, error))?;
     for id in entries.iter().filter_map(|entry| JournalFileId::from_file_name(&entry.name)) {
         let path = dir.join(id.file_name());
-        let bytes = load(disk, &path).map_err(|error| failed("read", &path, error))?;
-        dump_file(&bytes, id, each);
+        let bytes = load(disk, &path).map_err(|error| io_error("read", &path, error))?;
+        dump_file(&bytes, id, visit);
     }
     Ok(())
 }
 
-fn dump_file(bytes: &[u8], file: JournalFileId, each: &mut dyn FnMut(DumpLine)) {
+fn dump_file(bytes: &[u8], file: JournalFileId, visit: &mut dyn FnMut(DumpLine)) {
     let mut byte = 0;
-    loop {
+    let damage = loop {
         match Frame::read(bytes, file, byte) {
-            Ok(frame) => {
-                each(line(&frame.header, None, false));
-                byte = frame.header.end();
-            }
-            Err(damage) => {
-                let position = JournalPosition { file, byte };
-                each(match read_header(bytes, file, byte) {
-                    Ok(header) => line(&header, Some(damage), false),
-                    Err(_) => DumpLine { position, frame: None, damage: Some(damage) },
+            Ok(Frame { header, .. }) => {
+                visit(DumpLine {
+                    position: header.position,
+                    frame: Some(describe(&header)),
+                    damage: None,
                 });
-                break;
+                byte = header.end();
             }
+            Err(damage) => break damage,
         }
-    }
+    };
+
+    // If the header is invalid too, `damage` has the reason.
+    let frame = read_header(bytes, file, byte).ok().map(|header| describe(&header));
+    visit(DumpLine { position: JournalPosition { file, byte }, frame, damage: Some(damage) });
 
     for header in later_frames(bytes, file, byte) {
-        each(line(&header, None, true));
+        let frame = DumpFrame { is_cut_off: true, ..describe(&header) };
+        visit(DumpLine { position: header.position, frame: Some(frame), damage: None });
     }
 }
 
-fn line(header: &Header, damage: Option<Damage>, is_cut_off: bool) -> DumpLine {
-    let subject = header.subject;
-    let frame = DumpFrame {
-        kind: subject.kind.name(),
-        shard: subject.kind.has_shard().then_some(subject.shard),
-        id: subject.id,
+fn describe(header: &Header) -> DumpFrame {
+    let meta = header.meta;
+    DumpFrame {
+        kind: meta.kind.name(),
+        shard: meta.kind.has_shard().then_some(meta.shard),
+        id: meta.id,
         payload_bytes: header.payload_bytes,
-        durable: header.durable,
+        durable: header.durable_end,
         end: header.end(),
-        is_cut_off,
-    };
-    DumpLine { position: header.place, frame: Some(frame), damage }
+        is_cut_off: false,
+    }
 }
 
 impl fmt::Display for DumpLine {

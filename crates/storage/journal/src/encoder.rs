@@ -12,7 +12,7 @@ use crate::width::to_u64;
 use crate::{JournalPosition, Payload};
 
 /// Maximum size of the page buffer that is kept between writes. It fits a full write.
-const PAGES_KEPT: usize = BATCH_BYTES_MAX + (2 << 20);
+const PAGE_BUFFER_BYTES_MAX: usize = BATCH_BYTES_MAX + (2 << 20);
 
 /// Collects frames. Headers and small payloads are copied into one buffer, and large payloads are
 /// referenced in place.
@@ -21,7 +21,7 @@ pub(crate) struct Encoder {
     buffer: Vec<u8>,
     pieces: Vec<Piece>,
     /// Start of the part of `buffer` that no piece refers to yet.
-    unnamed: usize,
+    next_piece_start: usize,
     bytes: u64,
     frames: usize,
     /// The buffer in which a write is assembled.
@@ -53,15 +53,15 @@ impl Encoder {
         self.frames
     }
 
-    /// Adds a frame that will be written at `place`.
+    /// Adds a frame that will be written at `position`.
     pub(crate) fn push(
         &mut self,
-        subject: FrameMeta,
+        meta: FrameMeta,
         payload: &Payload,
-        place: JournalPosition,
-        durable: u64,
+        position: JournalPosition,
+        durable_end: u64,
     ) {
-        let header = Header::new(subject, place, durable, payload);
+        let header = Header::new(meta, position, durable_end, payload);
         self.buffer.extend_from_slice(&header.encode());
         if payload.len() >= SHARED_PAYLOAD_BYTES_MIN {
             self.push_buffered_piece();
@@ -72,7 +72,7 @@ impl Encoder {
 
         let padding = payload.len().next_multiple_of(ALIGNMENT) - payload.len();
         self.buffer.resize(self.buffer.len() + padding, 0);
-        self.bytes += header.end() - place.byte;
+        self.bytes += header.end() - position.byte;
         self.frames += 1;
     }
 
@@ -82,16 +82,18 @@ impl Encoder {
     ///
     /// Writes to one file must be contiguous. A write with `at` 0 begins the next file.
     pub(crate) fn write(&mut self, file: &dyn DiskFile, at: u64) -> io::Result<()> {
-        let page = to_u64(PAGE_BYTES);
-        let begun = usize::try_from(at % page).expect("the remainder is less than a page");
-        self.last_page.truncate(begun);
-        assert_eq!(self.last_page.len(), begun, "writes must be contiguous");
+        let page_bytes = to_u64(PAGE_BYTES);
+        let page_prefix_bytes =
+            usize::try_from(at % page_bytes).expect("the remainder is less than a page");
+        self.last_page.truncate(page_prefix_bytes);
+        assert_eq!(self.last_page.len(), page_prefix_bytes, "writes must be contiguous");
 
         self.push_buffered_piece();
-        self.pages.clear(PAGES_KEPT);
+        self.pages.clear(PAGE_BUFFER_BYTES_MAX);
         self.pages.extend_from_slice(&self.last_page);
-        let total = usize::try_from(self.bytes).expect("the size of data in memory fits in usize");
-        self.pages.reserve(total + PAGE_BYTES);
+        let frame_bytes =
+            usize::try_from(self.bytes).expect("the size of data in memory fits in usize");
+        self.pages.reserve(frame_bytes + PAGE_BYTES);
         for piece in &self.pieces {
             match piece {
                 Piece::Buffered(range) => self.pages.extend_from_slice(&self.buffer[range.clone()]),
@@ -99,7 +101,7 @@ impl Encoder {
             }
         }
 
-        let end = begun + total;
+        let end = page_prefix_bytes + frame_bytes;
         assert_eq!(
             self.pages.as_slice().len(),
             end,
@@ -109,25 +111,25 @@ impl Encoder {
         self.last_page.clear();
         self.last_page.extend_from_slice(&self.pages.as_slice()[end - end % PAGE_BYTES..]);
         self.pages.fill_page();
-        let written = file.write_pages(&[IoSlice::new(self.pages.as_slice())], at - at % page);
+        let result = file.write_pages(&[IoSlice::new(self.pages.as_slice())], at - at % page_bytes);
         self.clear();
-        written
+        result
     }
 
     fn clear(&mut self) {
-        const BUFFER_KEPT: usize = 1 << 20;
+        const BUFFER_BYTES_MAX: usize = 1 << 20;
         self.buffer.clear();
-        self.buffer.shrink_to(BUFFER_KEPT);
+        self.buffer.shrink_to(BUFFER_BYTES_MAX);
         self.pieces.clear();
-        self.unnamed = 0;
+        self.next_piece_start = 0;
         self.bytes = 0;
         self.frames = 0;
     }
 
     fn push_buffered_piece(&mut self) {
-        if self.unnamed < self.buffer.len() {
-            self.pieces.push(Piece::Buffered(self.unnamed..self.buffer.len()));
-            self.unnamed = self.buffer.len();
+        if self.next_piece_start < self.buffer.len() {
+            self.pieces.push(Piece::Buffered(self.next_piece_start..self.buffer.len()));
+            self.next_piece_start = self.buffer.len();
         }
     }
 }

@@ -97,7 +97,7 @@ pub enum OpenError {
         "journal file {path} is damaged at byte {}: {damage}; later entries of shards {}, and \
          votes, may be lost on this node, but not on the other replicas",
         position.byte,
-        listed(shards)
+        comma_separated(shards)
     )]
     Damaged {
         /// The file.
@@ -156,7 +156,7 @@ pub enum OpenError {
     },
 }
 
-fn listed(shards: &[ShardId]) -> String {
+fn comma_separated(shards: &[ShardId]) -> String {
     let shards: Vec<String> = shards.iter().map(ToString::to_string).collect();
     shards.join(", ")
 }

@@ -155,10 +155,10 @@ impl<'a> Frame<'a> {
         Ok(frame)
     }
 
-    /// Reads the frame at the start of `bytes`, which are located at `place` in the journal.
-    pub(crate) fn read_alone(bytes: &'a [u8], place: JournalPosition) -> Result<Self, Damage> {
+    /// Reads the frame at the start of `bytes`, which are located at `position` in the journal.
+    pub(crate) fn read_alone(bytes: &'a [u8], position: JournalPosition) -> Result<Self, Damage> {
         let header = bytes.first_chunk::<HEADER_BYTES>().ok_or(Damage::Short)?;
-        let header = Header::decode(header, place)?;
+        let header = Header::decode(header, position)?;
         let end = HEADER_BYTES + to_usize(u64::from(header.payload_bytes));
         let payload = bytes.get(HEADER_BYTES..end).ok_or(Damage::Short)?;
         header.check_payload(payload)?;
@@ -175,8 +175,8 @@ pub(crate) fn read_header(bytes: &[u8], file: JournalFileId, byte: u64) -> Resul
 
 /// Bytes of a frame with its padding.
 pub(crate) fn frame_bytes(payload_bytes: u32) -> u64 {
-    let whole = HEADER_BYTES + usize::try_from(payload_bytes).expect("usize has 64 bits");
-    to_u64(whole.next_multiple_of(ALIGNMENT))
+    let unpadded_bytes = HEADER_BYTES + usize::try_from(payload_bytes).expect("usize has 64 bits");
+    to_u64(unpadded_bytes.next_multiple_of(ALIGNMENT))
 }
 
 #[cfg(test)]

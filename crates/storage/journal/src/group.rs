@@ -50,8 +50,16 @@ pub(crate) struct RaftGroupInner {
     pub(crate) is_removed: bool,
 }
 
+/// Which durable payloads may be evicted from memory.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Evictable {
+    /// Only the applied payloads. If the Raft group has not reported any apply, all payloads.
+    Applied,
+    All,
+}
+
 /// Where to find one entry.
-pub(crate) enum Found {
+pub(crate) enum EntryLocation {
     Memory(JournalEntry),
     Disk { id: EntryId, position: JournalPosition, payload_bytes: usize },
 }
@@ -131,11 +139,13 @@ impl RaftGroupInner {
             return false;
         }
 
-        let before = self.index.len();
+        let entries_before = self.index.len();
         self.index.truncate(end);
-        for _ in self.index.len()..before {
-            let dropped = self.tail.pop_back();
-            self.forget(dropped.as_ref());
+        for _ in self.index.len()..entries_before {
+            // Older entries may already be evicted from memory.
+            if let Some(payload) = self.tail.pop_back() {
+                self.release_memory(&payload);
+            }
         }
 
         self.written_end = self.written_end.min(end);
@@ -177,15 +187,14 @@ impl RaftGroupInner {
             return;
         }
 
-        let bound = self.truncations.iter().copied().min().unwrap_or(u64::MAX);
-        let bound = bound.min(self.index.end());
-        for (index, position) in (first.get()..bound).zip(positions) {
+        let live_end = self.truncations.iter().copied().fold(self.index.end(), u64::min);
+        for (index, position) in (first.get()..live_end).zip(positions) {
             if let Some(slot) = self.index.get_mut(LogIndex::new(index)) {
-                slot.place(*position);
+                slot.set_position(*position);
             }
         }
 
-        let end = (first.get() + to_u64(positions.len())).min(bound);
+        let end = (first.get() + to_u64(positions.len())).min(live_end);
         self.written_end = self.written_end.max(end);
     }
 
@@ -195,55 +204,58 @@ impl RaftGroupInner {
     }
 
     /// Records that everything written is durable.
-    pub(crate) fn flushed(&mut self) {
+    pub(crate) fn mark_flushed(&mut self) {
         self.durable_end = self.durable_end.max(self.written_end);
     }
 
     pub(crate) fn mark_applied(&mut self, upto: LogIndex) {
         let end = upto.next().get();
-        self.applied_end = Some(self.applied_end.map_or(end, |known| known.max(end)));
+        self.applied_end = Some(self.applied_end.map_or(end, |previous_end| previous_end.max(end)));
     }
 
-    /// Evicts about `bytes` bytes of durable payloads from memory, oldest first. Payloads that are
-    /// not yet applied are evicted only if `is_needed` is set, meaning that the memory is needed
-    /// urgently.
-    pub(crate) fn evict(&mut self, bytes: usize, is_needed: bool) {
-        let applied_end = if is_needed { u64::MAX } else { self.applied_end.unwrap_or(u64::MAX) };
-        let end = self.durable_end.min(applied_end);
-        let mut rest = bytes;
-        while rest > 0 && self.tail_start() < end {
+    /// Evicts about `bytes` bytes of durable payloads from memory, oldest first.
+    pub(crate) fn evict(&mut self, bytes: usize, evictable: Evictable) {
+        let mut end = self.durable_end;
+        if evictable == Evictable::Applied
+            && let Some(applied_end) = self.applied_end
+        {
+            end = end.min(applied_end);
+        }
+
+        let mut remaining_bytes = bytes;
+        while remaining_bytes > 0 && self.tail_start() < end {
             let Some(evicted) = self.tail.pop_front() else { break };
-            rest = rest.saturating_sub(evicted.len().max(1));
-            self.forget(Some(&evicted));
+            remaining_bytes = remaining_bytes.saturating_sub(evicted.len().max(1));
+            self.release_memory(&evicted);
         }
     }
 
     /// Finds consecutive entries from the start of `range`, up to `bytes_max` payload bytes.
     /// Returns at least one entry if the first entry of the range is live (neither purged nor
     /// truncated).
-    pub(crate) fn find(&self, range: Range<u64>, bytes_max: usize) -> Vec<Found> {
+    pub(crate) fn locate(&self, range: Range<u64>, bytes_max: usize) -> Vec<EntryLocation> {
         let tail_start = self.tail_start();
-        let mut found = Vec::new();
+        let mut locations = Vec::new();
         let mut bytes = 0_usize;
         if range.start < self.index.range().start {
-            return found;
+            return locations;
         }
 
         for at in range.start..range.end.min(self.index.end()) {
             let index = LogIndex::new(at);
             let slot = self.index.get(index).expect("within the live range");
             bytes = bytes.saturating_add(slot.payload_bytes());
-            if bytes > bytes_max && !found.is_empty() {
+            if bytes > bytes_max && !locations.is_empty() {
                 break;
             }
 
             let id = EntryId::new(slot.term(), index);
-            found.push(match at.checked_sub(tail_start) {
+            locations.push(match at.checked_sub(tail_start) {
                 Some(offset) => {
                     let payload = self.tail[to_usize(offset)].clone();
-                    Found::Memory(JournalEntry { id, payload })
+                    EntryLocation::Memory(JournalEntry { id, payload })
                 }
-                None => Found::Disk {
+                None => EntryLocation::Disk {
                     id,
                     position: slot
                         .position()
@@ -252,7 +264,7 @@ impl RaftGroupInner {
                 },
             });
         }
-        found
+        locations
     }
 
     /// Index of the first entry that is in memory.
@@ -261,14 +273,15 @@ impl RaftGroupInner {
     }
 
     fn trim_tail(&mut self) {
-        while self.tail.len() > self.index.len() {
-            let dropped = self.tail.pop_front();
-            self.forget(dropped.as_ref());
+        while self.tail.len() > self.index.len()
+            && let Some(payload) = self.tail.pop_front()
+        {
+            self.release_memory(&payload);
         }
     }
 
-    fn forget(&mut self, payload: Option<&Payload>) {
-        let bytes = payload.map_or(0, |payload| payload.len());
+    fn release_memory(&mut self, payload: &Payload) {
+        let bytes = payload.len();
         self.tail_bytes -= bytes;
         self.all_tail_bytes.fetch_sub(bytes, Ordering::Relaxed);
     }

@@ -6,9 +6,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quipu_types::{EntryId, LogIndex, ShardId};
 
-use crate::frame::HEADER_BYTES;
-use crate::frame::{Frame, Kind};
-use crate::group::{Found, RaftGroup, RaftGroupInner};
+use crate::frame::{Frame, HEADER_BYTES, Kind};
+use crate::group::{EntryLocation, RaftGroup, RaftGroupInner};
 use crate::queue::Op;
 use crate::shared::{Expiry, Shared};
 use crate::{Damage, FlushFailed, JournalPosition, Payload, ReadError};
@@ -78,7 +77,7 @@ impl RaftGroupJournal {
             committed: inner.committed.clone(),
             purged: inner.purged,
             last: inner.last(),
-            first: (!inner.index.is_empty()).then(|| LogIndex::new(inner.index.range().start)),
+            first: inner.index.first_index(),
             doubted: inner.doubted.filter(|doubted| inner.last() < Some(*doubted)),
         }
     }
@@ -135,8 +134,12 @@ impl RaftGroupJournal {
             if let (Some(purged), Some(last_kept)) = (inner.purged, last_kept) {
                 assert!(last_kept >= purged.index, "truncate after {last_kept}, purged {purged}");
             }
-            let group = Arc::clone(&self.group);
-            inner.truncate_after(last_kept).then_some(Op::Truncate { group, last_kept })
+
+            let has_truncated = inner.truncate_after(last_kept);
+            if !has_truncated {
+                return None;
+            }
+            Some(Op::Truncate { group: Arc::clone(&self.group), last_kept })
         });
     }
 
@@ -147,7 +150,8 @@ impl RaftGroupJournal {
     /// files on disk whose other entries were purged long ago.
     #[must_use]
     pub fn last_in_old_files(&self, bytes: u64) -> Option<LogIndex> {
-        let mut end = self.shared.files.before(bytes, self.shared.file_age_max).map(|it| it.next());
+        let newest_old = self.shared.files.newest_old(bytes, self.shared.file_age_max);
+        let mut end = newest_old.map(|file| file.next());
         if let Expiry::Before(file) = *self.shared.expiry.lock() {
             end = end.max(Some(file));
         }
@@ -176,13 +180,18 @@ impl RaftGroupJournal {
             if inner.is_removed {
                 return None;
             }
-            inner.purge(upto).then_some(Op::Purge { shard: self.group.shard, upto })
+
+            let has_purged = inner.purge(upto);
+            if !has_purged {
+                return None;
+            }
+            Some(Op::Purge { shard: self.group.shard, upto })
         });
     }
 
     /// Reports that the entries up to `upto` were applied. From then on, applied entries are
     /// evicted from memory first, because the entries after `upto` will be read again.
-    pub fn applied(&self, upto: LogIndex) {
+    pub fn mark_applied(&self, upto: LogIndex) {
         self.group.lock().mark_applied(upto);
     }
 
@@ -203,7 +212,7 @@ impl RaftGroupJournal {
         });
         // The shard id is released only now, so that the first record of a new Raft group with this
         // id is written after the removal.
-        self.shared.forget(&self.group);
+        self.shared.unregister(&self.group);
     }
 
     /// Whether [`Self::read`] can serve the entries from `start` on from memory. Otherwise it
@@ -227,12 +236,12 @@ impl RaftGroupJournal {
         end: LogIndex,
         bytes_max: usize,
     ) -> Result<Vec<JournalEntry>, ReadError> {
-        let found = self.group.lock().find(start.get()..end.get(), bytes_max);
-        let mut entries = Vec::with_capacity(found.len());
-        for one in found {
-            match one {
-                Found::Memory(entry) => entries.push(entry),
-                Found::Disk { id, position, payload_bytes } => {
+        let locations = self.group.lock().locate(start.get()..end.get(), bytes_max);
+        let mut entries = Vec::with_capacity(locations.len());
+        for location in locations {
+            match location {
+                EntryLocation::Memory(entry) => entries.push(entry),
+                EntryLocation::Disk { id, position, payload_bytes } => {
                     match self.read_from_disk(id, position, payload_bytes) {
                         Ok(entry) => entries.push(entry),
                         // The entry was purged or truncated concurrently, and its file was
@@ -272,6 +281,8 @@ impl RaftGroupJournal {
         let mut inner = self.group.lock();
         let Some(op) = change(&mut inner) else { return };
         let pushed = self.shared.queue.push(op);
+
+        // The callback must not run under the lock.
         drop(inner);
         if let Err(op) = pushed {
             op.fail(&FlushFailed::new("the journal is closed"));
@@ -305,8 +316,8 @@ impl RaftGroupJournal {
         })?;
 
         let frame = Frame::read_alone(&bytes, position).map_err(corruption)?;
-        let subject = frame.header.subject;
-        if (subject.kind, subject.shard, subject.id) != (Kind::Entry, shard, id)
+        let meta = frame.header.meta;
+        if (meta.kind, meta.shard, meta.id) != (Kind::Entry, shard, id)
             || frame.payload.len() != payload_bytes
         {
             return Err(corruption(Damage::Misplaced));

@@ -6,13 +6,17 @@ use std::ops::Range;
 
 use quipu_types::{EntryId, LogIndex, Term};
 
+use crate::width::{to_u64, to_usize};
 use crate::{JournalFileId, JournalPosition};
+
+/// No journal file has this number.
+const UNWRITTEN: u64 = 0;
 
 /// One entry. It takes 32 bytes, so the index of a million entries uses 32 MB.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Slot {
     term: u64,
-    /// The id of the file that holds the entry, or 0 until its frame is written.
+    /// The id of the file that holds the entry, or [`UNWRITTEN`] until its frame is written.
     file: u64,
     byte: u64,
     payload_bytes: u32,
@@ -21,7 +25,7 @@ pub(crate) struct Slot {
 impl Slot {
     pub(crate) fn new(term: Term, payload_bytes: usize) -> Self {
         let payload_bytes = u32::try_from(payload_bytes).expect("payloads are bounded");
-        Self { term: term.get(), file: 0, byte: 0, payload_bytes }
+        Self { term: term.get(), file: UNWRITTEN, byte: 0, payload_bytes }
     }
 
     pub(crate) fn term(&self) -> Term {
@@ -33,11 +37,13 @@ impl Slot {
     }
 
     pub(crate) fn position(&self) -> Option<JournalPosition> {
-        (self.file != 0)
-            .then(|| JournalPosition { file: JournalFileId::new(self.file), byte: self.byte })
+        if self.file == UNWRITTEN {
+            return None;
+        }
+        Some(JournalPosition { file: JournalFileId::new(self.file), byte: self.byte })
     }
 
-    pub(crate) fn place(&mut self, position: JournalPosition) {
+    pub(crate) fn set_position(&mut self, position: JournalPosition) {
         self.file = position.file.get();
         self.byte = position.byte;
     }
@@ -64,8 +70,12 @@ impl Index {
         self.first..self.end()
     }
 
+    pub(crate) fn first_index(&self) -> Option<LogIndex> {
+        if self.is_empty() { None } else { Some(LogIndex::new(self.first)) }
+    }
+
     pub(crate) fn end(&self) -> u64 {
-        self.first + crate::width::to_u64(self.slots.len())
+        self.first + to_u64(self.slots.len())
     }
 
     pub(crate) fn get(&self, index: LogIndex) -> Option<&Slot> {
@@ -77,7 +87,7 @@ impl Index {
     }
 
     fn offset(&self, index: LogIndex) -> Option<usize> {
-        index.get().checked_sub(self.first).map(crate::width::to_usize)
+        index.get().checked_sub(self.first).map(to_usize)
     }
 
     /// Adds the entry after the last one. Any index is allowed if there are no entries.
@@ -91,15 +101,14 @@ impl Index {
 
     /// Drops entries from `end` on.
     pub(crate) fn truncate(&mut self, end: u64) {
-        let kept = crate::width::to_usize(end.saturating_sub(self.first));
-        self.slots.truncate(kept);
+        let kept_count = to_usize(end.saturating_sub(self.first));
+        self.slots.truncate(kept_count);
     }
 
     /// Drops entries before `first`.
     pub(crate) fn drop_before(&mut self, first: u64) {
-        let dropped = crate::width::to_usize(first.saturating_sub(self.first));
-        let dropped = dropped.min(self.slots.len());
-        self.slots.drain(..dropped);
+        let dropped_count = to_usize(first.saturating_sub(self.first)).min(self.slots.len());
+        self.slots.drain(..dropped_count);
         self.first = self.first.max(first);
         // The purged prefix may have been most of the index, so release excess capacity.
         if self.slots.capacity() > 4 * (self.slots.len() + 256) {
@@ -110,8 +119,8 @@ impl Index {
     /// The last entry that was written to a file with a number below `file`.
     pub(crate) fn last_before(&self, file: u64) -> Option<LogIndex> {
         // File ids never decrease along a log, and unwritten entries are at its end.
-        let count = self.slots.partition_point(|slot| slot.file != 0 && slot.file < file);
-        count.checked_sub(1).map(|last| LogIndex::new(self.first + crate::width::to_u64(last)))
+        let count = self.slots.partition_point(|slot| slot.file != UNWRITTEN && slot.file < file);
+        count.checked_sub(1).map(|last| LogIndex::new(self.first + to_u64(last)))
     }
 
     pub(crate) fn entry_id(&self, index: LogIndex) -> Option<EntryId> {
@@ -128,7 +137,7 @@ impl Index {
         let mut starts = Vec::new();
         let mut at = 0;
         while let Some(slot) = self.slots.get(at) {
-            let index = LogIndex::new(self.first + crate::width::to_u64(at));
+            let index = LogIndex::new(self.first + to_u64(at));
             starts.push(EntryId::new(slot.term(), index));
             at = self.slots.partition_point(|other| other.term <= slot.term);
         }
@@ -144,7 +153,7 @@ mod tests {
         let mut index = Index::default();
         for (at, term) in (first..).zip(terms) {
             let mut slot = Slot::new(Term::new(*term), 10);
-            slot.place(JournalPosition { file: JournalFileId::new(1), byte: at });
+            slot.set_position(JournalPosition { file: JournalFileId::new(1), byte: at });
             index.push(LogIndex::new(at), slot);
         }
         index
@@ -165,7 +174,7 @@ mod tests {
         for (at, file) in (10..).zip([3, 3, 5, 0]) {
             let mut slot = Slot::new(Term::new(1), 10);
             if file != 0 {
-                slot.place(JournalPosition { file: JournalFileId::new(file), byte: at });
+                slot.set_position(JournalPosition { file: JournalFileId::new(file), byte: at });
             }
             index.push(LogIndex::new(at), slot);
         }

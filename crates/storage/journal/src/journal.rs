@@ -15,7 +15,7 @@ use crate::group::{RaftGroup, TailBytes};
 use crate::ledger::RaftGroupLedger;
 use crate::prepare::Preparer;
 use crate::queue::Op;
-use crate::recovery::{Found, Gap, Recovered, find, recover};
+use crate::recovery::{Gap, Recovered, Salvage, recover, salvage};
 use crate::shared::Shared;
 use crate::writer::Writer;
 use crate::{
@@ -32,7 +32,7 @@ pub type OnFatal = Arc<dyn Fn(String) + Send + Sync>;
 pub struct Journal {
     shared: Arc<Shared>,
     preparer: Arc<Preparer>,
-    drive: Driver,
+    driver: Driver,
 }
 
 /// How the journal's work is executed.
@@ -59,8 +59,8 @@ impl Journal {
     ) -> Result<(Self, RecoveryReport), OpenError> {
         let (mut journal, mut writer, report) = Self::prepare(disk, dir, config, on_fatal)?;
         let preparer = Arc::clone(&journal.preparer);
-        journal.drive = Driver::Threads {
-            writer: spawn("journal-writer", move || write(&mut writer))?,
+        journal.driver = Driver::Threads {
+            writer: spawn("journal-writer", move || run_writer(&mut writer))?,
             preparer: spawn("journal-files", move || preparer.run())?,
         };
         Ok((journal, report))
@@ -77,7 +77,7 @@ impl Journal {
         on_fatal: OnFatal,
     ) -> Result<(Self, RecoveryReport), OpenError> {
         let (mut journal, writer, report) = Self::prepare(disk, dir, config, on_fatal)?;
-        journal.drive = Driver::Steps(Box::new(Mutex::new(writer)));
+        journal.driver = Driver::Steps(Box::new(Mutex::new(writer)));
         Ok((journal, report))
     }
 
@@ -92,29 +92,35 @@ impl Journal {
         dir: PathBuf,
         checkpoints: &BTreeMap<ShardId, EntryId>,
     ) -> Result<(Self, SalvagedJournal), OpenError> {
-        let Found { ids, next, files, ledger, indexes, gaps } = find(&*disk, &dir, checkpoints)?;
+        let Salvage { ids, next, files, ledger, indexes, gaps } =
+            salvage(&*disk, &dir, checkpoints)?;
 
         let tail_bytes = TailBytes::default();
-        let groups = groups(&ledger.groups, indexes, &tail_bytes);
+        let groups = recovered_groups(&ledger.groups, indexes, &tail_bytes);
         let config = Config::default();
         let shared = Arc::new(Shared::new(&config, Arc::clone(&tail_bytes), groups, files));
         // There is no writer, so mutating calls fail.
         drop(shared.queue.close());
 
-        let part = |shard, index| {
-            let nothing = RaftGroupLedger::default();
-            let group = RaftGroup::recovered(shard, &nothing, index, Arc::clone(&tail_bytes));
-            RaftGroupJournal::new(Arc::clone(&shared), Arc::new(group))
-        };
-        let lost = gaps.into_iter().map(|(shard, Gap { first, last, rest })| {
-            let readable = rest.into_iter().map(|index| part(shard, index)).collect();
-            (shard, LostEntries { first, last, readable })
-        });
-        let lost = lost.collect();
+        let mut lost = BTreeMap::new();
+        for (shard, Gap { first, last, later_runs }) in gaps {
+            // Each run of entries is read through a Raft group of its own.
+            let mut readable = Vec::new();
+            for run in later_runs {
+                let group = RaftGroup::recovered(
+                    shard,
+                    &RaftGroupLedger::default(),
+                    run,
+                    Arc::clone(&tail_bytes),
+                );
+                readable.push(RaftGroupJournal::new(Arc::clone(&shared), Arc::new(group)));
+            }
+            lost.insert(shard, LostEntries { first, last, readable });
+        }
 
         let preparer = Preparer::new(Arc::clone(&disk), dir.clone(), &config, next, Vec::new());
-        let remains = SalvagedJournal { disk, dir, files: ids, next, ledger, lost };
-        Ok((Self { shared, preparer: Arc::new(preparer), drive: Driver::Closed }, remains))
+        let salvaged = SalvagedJournal { disk, dir, files: ids, next, ledger, lost };
+        Ok((Self { shared, preparer: Arc::new(preparer), driver: Driver::Closed }, salvaged))
     }
 
     fn prepare(
@@ -124,15 +130,15 @@ impl Journal {
         on_fatal: OnFatal,
     ) -> Result<(Self, Writer, RecoveryReport), OpenError> {
         config.validate().map_err(OpenError::Config)?;
-        let failed = |action, source| OpenError::Io { action, path: dir.clone(), source };
-        disk.create_dir_all(&dir).map_err(|error| failed("make", error))?;
+        let io_error = |action, source| OpenError::Io { action, path: dir.clone(), source };
+        disk.create_dir_all(&dir).map_err(|error| io_error("make", error))?;
 
         let recovered = recover(&*disk, &dir)?;
         let Recovered { ledger, indexes, files, newest, spares, next, report } = recovered;
         log_report(&dir, &report);
 
         let tail_bytes = TailBytes::default();
-        let groups = groups(&ledger.groups, indexes, &tail_bytes);
+        let groups = recovered_groups(&ledger.groups, indexes, &tail_bytes);
         for ambiguous in &report.ambiguous {
             if let Some(group) = groups.get(&ambiguous.shard) {
                 group.lock().doubted = ambiguous.entry;
@@ -140,8 +146,7 @@ impl Journal {
         }
 
         let shared = Arc::new(Shared::new(&config, tail_bytes, groups, files));
-        let preparer = Preparer::new(disk, dir.clone(), &config, next, spares);
-        let preparer = Arc::new(preparer);
+        let preparer = Arc::new(Preparer::new(disk, dir.clone(), &config, next, spares));
         let writer = Writer::new(
             Arc::clone(&shared),
             Arc::clone(&preparer),
@@ -150,8 +155,8 @@ impl Journal {
             ledger,
             newest,
         )
-        .map_err(|error| failed("start a file in", error))?;
-        Ok((Self { shared, preparer, drive: Driver::Closed }, writer, report))
+        .map_err(|error| io_error("start a file in", error))?;
+        Ok((Self { shared, preparer, driver: Driver::Closed }, writer, report))
     }
 
     /// The handle of a Raft group, which is created if it is new.
@@ -163,14 +168,15 @@ impl Journal {
     /// The Raft groups that have any state, in order.
     #[must_use]
     pub fn groups(&self) -> Vec<ShardId> {
-        let all = self.shared.all_groups().into_iter();
-        all.map(|group| RaftGroupJournal::new(Arc::clone(&self.shared), group))
-            .filter(|group| {
-                let held = RaftGroupState { doubted: None, ..group.state() };
-                held != RaftGroupState::default()
-            })
-            .map(|group| group.shard())
-            .collect()
+        let mut shards = Vec::new();
+        for group in self.shared.all_groups() {
+            let handle = RaftGroupJournal::new(Arc::clone(&self.shared), group);
+            let stored_state = RaftGroupState { doubted: None, ..handle.state() };
+            if stored_state != RaftGroupState::default() {
+                shards.push(handle.shard());
+            }
+        }
+        shards
     }
 
     /// Counters since the start.
@@ -181,10 +187,11 @@ impl Journal {
 
     /// Does the pending work of a journal without threads. Returns whether there was any.
     pub fn step(&self) -> bool {
-        match &self.drive {
+        match &self.driver {
             Driver::Steps(writer) => {
                 let has_written = writer.lock().step();
-                self.preparer.work() || has_written
+                let has_prepared = self.preparer.step();
+                has_written || has_prepared
             }
             Driver::Threads { .. } | Driver::Closed => false,
         }
@@ -196,14 +203,15 @@ impl Journal {
     /// # Errors
     /// When this or an earlier write or flush failed, or the journal was closed.
     pub fn flush(&self) -> Result<(), FlushFailed> {
-        let (sender, flushed) = mpsc::channel();
+        let (sender, receiver) = mpsc::channel();
+        // The send cannot fail, because this function waits for it.
         let on_flushed = Box::new(move |result| drop(sender.send(result)));
         if let Err(op) = self.shared.queue.push(Op::Barrier { on_flushed }) {
             op.fail(&FlushFailed::new("the journal is closed"));
         }
 
         while self.step() {}
-        flushed.recv().unwrap_or_else(|_| Err(FlushFailed::new("the journal has stopped")))
+        receiver.recv().unwrap_or_else(|_| Err(FlushFailed::new("the journal has stopped")))
     }
 
     /// Writes and flushes all queued operations, then stops. Later calls on handles fail.
@@ -217,7 +225,7 @@ impl Journal {
     fn finish(&mut self) -> Result<(), FlushFailed> {
         self.shared.queue.stop();
         self.preparer.stop();
-        match std::mem::replace(&mut self.drive, Driver::Closed) {
+        match std::mem::replace(&mut self.driver, Driver::Closed) {
             Driver::Threads { writer, preparer } => {
                 let result = writer.join();
                 // The thread exits on its own. A panic in it was already reported.
@@ -243,7 +251,7 @@ impl fmt::Debug for Journal {
     }
 }
 
-fn groups(
+fn recovered_groups(
     ledgers: &BTreeMap<ShardId, RaftGroupLedger>,
     mut indexes: BTreeMap<ShardId, crate::index::Index>,
     tail_bytes: &TailBytes,
@@ -259,8 +267,8 @@ fn groups(
 }
 
 /// The body of the writer thread. A panic in it fails the journal in the same way as a failed
-/// flush.
-fn write(writer: &mut Writer) -> Result<(), FlushFailed> {
+/// flush. The writer then runs again, so that later operations get that failure.
+fn run_writer(writer: &mut Writer) -> Result<(), FlushFailed> {
     loop {
         match catch_unwind(AssertUnwindSafe(|| writer.run())) {
             Ok(result) => return result,

@@ -13,12 +13,12 @@ use crate::JournalFileId;
 
 /// An inclusive range of log indexes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Live {
+pub(crate) struct LiveRange {
     pub(crate) first: LogIndex,
     pub(crate) last: LogIndex,
 }
 
-impl Live {
+impl LiveRange {
     fn extend(live: Option<Self>, index: LogIndex) -> Self {
         let first = live.map_or(index, |live| live.first);
         Self { first, last: index }
@@ -47,7 +47,7 @@ pub(crate) struct RaftGroupLedger {
     pub(crate) vote: Option<Bytes>,
     pub(crate) committed: Option<Bytes>,
     pub(crate) purged: Option<EntryId>,
-    pub(crate) live: Option<Live>,
+    pub(crate) live: Option<LiveRange>,
 }
 
 /// The state of one file.
@@ -56,7 +56,7 @@ pub(crate) struct FileLedger {
     /// The byte after its last frame; `None` while it is being written.
     pub(crate) end: Option<u64>,
     /// Each Raft group's live entries in this file. The file is needed as long as there are any.
-    pub(crate) residents: BTreeMap<ShardId, Live>,
+    pub(crate) live_ranges: BTreeMap<ShardId, LiveRange>,
 }
 
 /// Every Raft group, and every file that holds live entries.
@@ -69,10 +69,10 @@ pub(crate) struct Ledger {
 impl Ledger {
     pub(crate) fn append(&mut self, file: JournalFileId, shard: ShardId, index: LogIndex) {
         let group = self.groups.entry(shard).or_default();
-        group.live = Some(Live::extend(group.live, index));
-        let residents = &mut self.files.entry(file).or_default().residents;
-        let extended = Live::extend(residents.get(&shard).copied(), index);
-        residents.insert(shard, extended);
+        group.live = Some(LiveRange::extend(group.live, index));
+        let live_ranges = &mut self.files.entry(file).or_default().live_ranges;
+        let extended = LiveRange::extend(live_ranges.get(&shard).copied(), index);
+        live_ranges.insert(shard, extended);
     }
 
     pub(crate) fn save_vote(&mut self, shard: ShardId, vote: Bytes) {
@@ -109,9 +109,13 @@ impl Ledger {
     /// Removes and returns the sealed files without live entries. They may be recycled once the
     /// records that freed them are durable.
     pub(crate) fn take_free_files(&mut self) -> Vec<JournalFileId> {
-        let is_free = |file: &FileLedger| file.end.is_some() && file.residents.is_empty();
-        let free: Vec<_> =
-            self.files.iter().filter(|(_, file)| is_free(file)).map(|(id, _)| *id).collect();
+        let mut free = Vec::new();
+        for (id, file) in &self.files {
+            if file.end.is_some() && file.live_ranges.is_empty() {
+                free.push(*id);
+            }
+        }
+
         for id in &free {
             self.files.remove(id);
         }
@@ -120,21 +124,23 @@ impl Ledger {
 
     /// The file that should hold an entry.
     pub(crate) fn file_of(&self, shard: ShardId, index: LogIndex) -> Option<JournalFileId> {
-        let holds =
-            |file: &FileLedger| file.residents.get(&shard).is_some_and(|live| live.contains(index));
-        self.files.iter().find(|(_, file)| holds(file)).map(|(id, _)| *id)
+        for (id, file) in &self.files {
+            if file.live_ranges.get(&shard).is_some_and(|live| live.contains(index)) {
+                return Some(*id);
+            }
+        }
+        None
     }
 
     /// Applies `cut` to the Raft group's live range and to its range in every file.
-    fn narrow(&mut self, shard: ShardId, cut: impl Fn(Live) -> Option<Live>) {
+    fn narrow(&mut self, shard: ShardId, cut: impl Fn(LiveRange) -> Option<LiveRange>) {
         if let Some(group) = self.groups.get_mut(&shard) {
             group.live = group.live.and_then(&cut);
         }
         for file in self.files.values_mut() {
-            if let Some(live) = file.residents.remove(&shard)
-                && let Some(rest) = cut(live)
-            {
-                file.residents.insert(shard, rest);
+            let Some(live) = file.live_ranges.remove(&shard) else { continue };
+            if let Some(rest) = cut(live) {
+                file.live_ranges.insert(shard, rest);
             }
         }
     }

@@ -28,21 +28,21 @@ pub fn describe() {
     metrics::describe_gauge!(FILES, "Journal files with live entries, and the one being written.");
 }
 
-pub(crate) fn flushed(took: Duration) {
-    metrics::histogram!(FLUSH_SECONDS).record(took.as_secs_f64());
+pub(crate) fn record_flush(duration: Duration) {
+    metrics::histogram!(FLUSH_SECONDS).record(duration.as_secs_f64());
     metrics::counter!(FLUSHES_TOTAL).increment(1);
 }
 
-pub(crate) fn written(bytes: u64) {
+pub(crate) fn count_written(bytes: u64) {
     metrics::counter!(BYTES_TOTAL).increment(bytes);
 }
 
-pub(crate) fn batch(records: usize) {
+pub(crate) fn record_batch(records: usize) {
     let records = u32::try_from(records).unwrap_or(u32::MAX);
     metrics::histogram!(BATCH_RECORDS).record(f64::from(records));
 }
 
-pub(crate) fn files(count: usize) {
+pub(crate) fn set_files(count: usize) {
     let count = u32::try_from(count).unwrap_or(u32::MAX);
     metrics::gauge!(FILES).set(f64::from(count));
 }

@@ -8,6 +8,8 @@ use std::fmt;
 pub struct JournalFileId(u64);
 
 impl JournalFileId {
+    /// The number of a journal's first file.
+    pub(crate) const FIRST: Self = Self(1);
     const SUFFIX: &str = ".journal";
 
     /// Wraps a number.

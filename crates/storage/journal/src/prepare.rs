@@ -29,7 +29,7 @@ use crate::{Config, JournalFileId};
 const LARGE_FLUSH_BYTES: u64 = 64 << 10;
 /// Limits the disk space of spares: together they may use at most the free space divided by this
 /// number.
-const SPARES_PART_OF_FREE: u64 = 8;
+const FREE_SPACE_DIVISOR: u64 = 8;
 /// Interval at which the free space is checked while the helper thread is idle.
 const FREE_SPACE_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -79,14 +79,14 @@ struct State {
     /// Purged files with a lower number must not keep their contents.
     expired_before: JournalFileId,
     /// How the blocks of a new file are initialized.
-    new: Blocks,
+    new_blocks: Blocks,
     is_stopping: bool,
 }
 
 /// The source of the next file.
 #[derive(Clone, Copy)]
 enum Source {
-    Spare { id: JournalFileId, is_erased: bool },
+    Spare { id: JournalFileId, must_erase: bool },
     New(Blocks),
 }
 
@@ -116,7 +116,7 @@ impl Preparer {
             spares: spares.into(),
             is_filling_slowly: false,
             expired_before: JournalFileId::new(0),
-            new: Blocks::Zeros,
+            new_blocks: Blocks::Zeros,
             is_stopping: false,
         };
         Self {
@@ -145,8 +145,8 @@ impl Preparer {
     /// Takes the next file, creating it now if none is ready.
     pub(crate) fn take(&self, last: LastFile) -> io::Result<Prepared> {
         let mut state = self.state();
-        let is_small = last.flush_bytes < LARGE_FLUSH_BYTES;
-        state.new = if is_small { Blocks::Zeros } else { Blocks::Reserved };
+        let are_flushes_small = last.flush_bytes < LARGE_FLUSH_BYTES;
+        state.new_blocks = if are_flushes_small { Blocks::Zeros } else { Blocks::Reserved };
         state.is_filling_slowly = !last.filled_quickly;
 
         while state.ready.is_empty() && state.is_creating {
@@ -154,11 +154,7 @@ impl Preparer {
         }
         let prepared = match state.ready.pop_front() {
             Some(prepared) => prepared,
-            None => {
-                let made;
-                (state, made) = self.make_next(state, Self::make_now);
-                made?
-            }
+            None => self.make_next(&mut state, Self::make_or_grow)?,
         };
 
         state.has_failed = false;
@@ -166,8 +162,9 @@ impl Preparer {
         Ok(prepared)
     }
 
-    /// Whether a file without leftover data is ready. If not, requests one.
-    pub(crate) fn has_clean(&self) -> bool {
+    /// Requests a file without leftover data, and returns whether one is ready. Prepared files with
+    /// leftover data become spares again.
+    pub(crate) fn request_clean(&self) -> bool {
         let mut state = self.state();
         state.is_filling_slowly = true;
         let ready = std::mem::take(&mut state.ready);
@@ -189,28 +186,35 @@ impl Preparer {
     pub(crate) fn has_cleared(&self, end: JournalFileId) -> bool {
         // A spare is renamed before it is erased. The lock keeps that from starting meanwhile.
         let state = self.state();
-        let is_old = |name: &str| JournalFileId::from_file_name(name).is_some_and(|id| id < end);
-        !state.is_creating
-            && !state.has_failed
-            && self.disk.read_dir(&self.dir).is_ok_and(|all| !all.iter().any(|it| is_old(&it.name)))
+        if state.is_creating || state.has_failed {
+            return false;
+        }
+
+        // After an error nothing is known to be cleared, and the writer checks again later.
+        let Ok(entries) = self.disk.read_dir(&self.dir) else { return false };
+        entries
+            .iter()
+            .filter_map(|entry| JournalFileId::from_file_name(&entry.name))
+            .all(|id| id >= end)
     }
 
-    /// Creates the next file without holding the lock.
-    fn make_next<'a>(
-        &'a self,
-        mut state: MutexGuard<'a, State>,
+    /// Creates the next file with `make`. The lock is released while `make` runs.
+    fn make_next(
+        &self,
+        state: &mut MutexGuard<'_, State>,
         make: fn(&Self, JournalFileId, Source) -> io::Result<Prepared>,
-    ) -> (MutexGuard<'a, State>, io::Result<Prepared>) {
-        let (id, source) = state.begin_next();
-        drop(state);
-        let made = make(self, id, source);
+    ) -> io::Result<Prepared> {
+        let id = state.next;
+        let source = state.take_source();
 
-        let mut state = self.state();
+        state.is_creating = true;
+        let result = MutexGuard::unlocked(state, || make(self, id, source));
         state.is_creating = false;
-        if made.is_ok() {
+
+        if result.is_ok() {
             state.next = id.next();
         }
-        (state, made)
+        result
     }
 
     /// Accepts purged files for recycling. The journal frames that freed these files must already
@@ -223,29 +227,30 @@ impl Preparer {
     }
 
     /// Releases the space after the last frame of a file that will never be written again.
-    pub(crate) fn cut(&self, id: JournalFileId, end: u64) {
-        let cut = || -> io::Result<()> {
-            let file = self.disk.open(&self.path(id), OpenMode::ReadWrite)?;
-            // Keep whole pages, so that durable data is not rewritten.
-            let end = end.next_multiple_of(to_u64(PAGE_BYTES));
-            if end < file.len()? {
-                file.set_len(end)?;
-                // Flush the new length. No later start shortens this file, so if the truncation
-                // were lost, the file would keep its full length.
-                file.sync_data()?;
-            }
-            Ok(())
-        };
-        if let Err(error) = cut() {
+    pub(crate) fn shorten(&self, id: JournalFileId, end: u64) {
+        if let Err(error) = self.try_shorten(id, end) {
             tracing::warn!(file = %id, %error, "cannot shorten a journal file that ends in a torn write");
         }
+    }
+
+    fn try_shorten(&self, id: JournalFileId, end: u64) -> io::Result<()> {
+        let file = self.disk.open(&self.path(id), OpenMode::ReadWrite)?;
+        // Keep whole pages, so that durable data is not rewritten.
+        let end = end.next_multiple_of(to_u64(PAGE_BYTES));
+        if end < file.len()? {
+            file.set_len(end)?;
+            // Flush the new length. No later start shortens this file, so if the truncation
+            // were lost, the file would keep its full length.
+            file.sync_data()?;
+        }
+        Ok(())
     }
 
     /// The body of the helper thread. Prepares the next file and removes excess spares until it is
     /// stopped.
     pub(crate) fn run(&self) {
         loop {
-            while self.work() {}
+            while self.step() {}
             let mut state = self.state();
             if state.is_stopping {
                 return;
@@ -260,7 +265,9 @@ impl Preparer {
             }
             // Other writers may fill the disk or free space in the meantime.
             self.changed.wait_for(&mut state, FREE_SPACE_POLL_INTERVAL);
-            state.has_failed &= !self.has_free_space();
+            if self.has_free_space() {
+                state.has_failed = false;
+            }
         }
     }
 
@@ -270,13 +277,13 @@ impl Preparer {
 
     /// How many purged files may be kept without erasing them. The number shrinks as the free disk
     /// space shrinks.
-    fn spares_kept(&self, is_filling_slowly: bool) -> usize {
+    fn spares_allowed(&self, is_filling_slowly: bool) -> usize {
         if is_filling_slowly {
             return 0;
         }
         let Ok(space) = self.disk.free_space(&self.dir) else { return self.spares_max };
-        let kept = space.free / SPARES_PART_OF_FREE / self.file_bytes;
-        usize::try_from(kept).unwrap_or(usize::MAX).min(self.spares_max)
+        let affordable_files = space.free / FREE_SPACE_DIVISOR / self.file_bytes;
+        usize::try_from(affordable_files).unwrap_or(usize::MAX).min(self.spares_max)
     }
 
     pub(crate) fn stop(&self) {
@@ -286,15 +293,14 @@ impl Preparer {
 
     /// Does one step of the helper thread's work: prepares a file or removes a spare. Returns
     /// whether there was any work.
-    pub(crate) fn work(&self) -> bool {
+    pub(crate) fn step(&self) -> bool {
         let mut state = self.state();
         if state.is_stopping {
             return false;
         }
 
         if state.wants_next() {
-            let (mut state, made) = self.make_next(state, Self::make);
-            match made {
+            match self.make_next(&mut state, Self::make) {
                 Ok(prepared) => state.ready.push_back(prepared),
                 Err(error) => {
                     let file = state.next;
@@ -306,20 +312,23 @@ impl Preparer {
             return true;
         }
 
-        let spare = match state.spares.iter().position(|id| *id < state.expired_before) {
-            Some(expired) => state.spares.remove(expired),
-            None if state.spares.is_empty()
-                || state.spares.len() <= self.spares_kept(state.is_filling_slowly) =>
-            {
-                return false;
-            }
-            None => state.spares.pop_back(),
-        };
+        let Some(spare) = self.take_unwanted_spare(&mut state) else { return false };
         drop(state);
-        if let Some(spare) = spare {
-            self.discard(spare);
-        }
+        self.discard(spare);
         true
+    }
+
+    /// Takes a spare that has expired, or else the newest spare if there are too many.
+    fn take_unwanted_spare(&self, state: &mut State) -> Option<JournalFileId> {
+        if let Some(index) = state.spares.iter().position(|id| *id < state.expired_before) {
+            return state.spares.remove(index);
+        }
+        if state.spares.is_empty()
+            || state.spares.len() <= self.spares_allowed(state.is_filling_slowly)
+        {
+            return None;
+        }
+        state.spares.pop_back()
     }
 
     fn discard(&self, spare: JournalFileId) {
@@ -335,29 +344,29 @@ impl Preparer {
     /// Creates a file while the writer is waiting for it. If the disk is too full to allocate the
     /// whole file, creates an empty file that grows as it is written, although such a file is
     /// slower to write.
-    fn make_now(&self, id: JournalFileId, source: Source) -> io::Result<Prepared> {
+    fn make_or_grow(&self, id: JournalFileId, source: Source) -> io::Result<Prepared> {
         match self.make(id, source) {
             Err(error) if error.kind() == io::ErrorKind::StorageFull => {
                 tracing::warn!(file = %id, "not enough disk space for a whole journal file: it will grow as it is written");
                 self.make(id, Source::New(Blocks::Missing))
             }
-            made => made,
+            result => result,
         }
     }
 
     fn make(&self, id: JournalFileId, source: Source) -> io::Result<Prepared> {
         let path = self.path(id);
         let (file, is_clean) = match source {
-            Source::Spare { id: spare, is_erased } => match self.rename_spare(spare, &path) {
+            Source::Spare { id: spare, must_erase } => match self.rename_spare(spare, &path) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {
                     (self.create(&path, Blocks::Zeros)?, true)
                 }
-                renamed => {
-                    let file = renamed?;
-                    if is_erased {
+                Err(error) => return Err(error),
+                Ok(file) => {
+                    if must_erase {
                         erase(&*file)?;
                     }
-                    (file, is_erased)
+                    (file, must_erase)
                 }
             },
             Source::New(blocks) => (self.create(&path, blocks)?, true),
@@ -379,7 +388,7 @@ impl Preparer {
         let file: Arc<dyn DiskFile> = self.disk.open(path, OpenMode::ReadWrite)?.into();
         let bytes = file.len()?;
         if bytes < self.file_bytes {
-            fill(&*file, bytes, self.file_bytes)?;
+            fill_zeros(&*file, bytes, self.file_bytes)?;
         }
         Ok(file)
     }
@@ -394,7 +403,7 @@ impl Preparer {
         let file: Arc<dyn DiskFile> = self.disk.open(&temporary, OpenMode::CreateNew)?.into();
         quipu_failpoint::hit("journal.create.fill.before");
         let filled = match blocks {
-            Blocks::Zeros => fill(&*file, 0, self.file_bytes),
+            Blocks::Zeros => fill_zeros(&*file, 0, self.file_bytes),
             Blocks::Reserved => file.reserve(self.file_bytes).and_then(|()| file.sync_all()),
             Blocks::Missing => file.sync_all(),
         };
@@ -414,18 +423,19 @@ impl Preparer {
 }
 
 /// Number of bytes filled per step.
-const STEP: u64 = 2 << 20;
+const STEP_BYTES: u64 = 2 << 20;
 
 /// Zeroes the leftover data from a file's previous use. There is usually little of it.
 fn erase(file: &dyn DiskFile) -> io::Result<()> {
     let bytes = file.len()?;
-    let mut found = Vec::new();
-    for at in (0..bytes).step_by(to_usize(STEP)) {
-        let end = bytes.min(at + STEP);
-        found.resize(to_usize(end - at), 0);
-        let read = file.read_exact_at(&mut found, at);
-        if read.is_err() || found.iter().any(|byte| *byte != 0) {
-            fill(file, at, end)?;
+    let mut contents = Vec::new();
+    for at in (0..bytes).step_by(to_usize(STEP_BYTES)) {
+        let end = bytes.min(at + STEP_BYTES);
+        contents.resize(to_usize(end - at), 0);
+        // A part that cannot be read may hold data, so it is overwritten too.
+        let read = file.read_exact_at(&mut contents, at);
+        if read.is_err() || contents.iter().any(|byte| *byte != 0) {
+            fill_zeros(file, at, end)?;
         }
     }
     Ok(())
@@ -433,10 +443,10 @@ fn erase(file: &dyn DiskFile) -> io::Result<()> {
 
 /// Fills a range of the file with zeros. The zeros are written and flushed in small steps, so that
 /// the writer's flushes never wait behind a large amount of unflushed data.
-fn fill(file: &dyn DiskFile, from: u64, to: u64) -> io::Result<()> {
+fn fill_zeros(file: &dyn DiskFile, from: u64, to: u64) -> io::Result<()> {
     let mut at = from;
     while at < to {
-        let end = to.min(at + STEP);
+        let end = to.min(at + STEP_BYTES);
         file.fill_zero(at, end)?;
         file.sync_data()?;
         at = end;
@@ -445,13 +455,10 @@ fn fill(file: &dyn DiskFile, from: u64, to: u64) -> io::Result<()> {
 }
 
 impl State {
-    /// Records that a file is being created, and returns the number and the source of that file.
-    fn begin_next(&mut self) -> (JournalFileId, Source) {
-        self.is_creating = true;
-        let spare = self.spares.pop_front();
-        let is_erased = |id| self.is_filling_slowly || id < self.expired_before;
-        let spare = spare.map(|id| Source::Spare { id, is_erased: is_erased(id) });
-        (self.next, spare.unwrap_or(Source::New(self.new)))
+    /// Takes the oldest spare as the source of the next file. Without a spare, the file is new.
+    fn take_source(&mut self) -> Source {
+        let Some(id) = self.spares.pop_front() else { return Source::New(self.new_blocks) };
+        Source::Spare { id, must_erase: self.is_filling_slowly || id < self.expired_before }
     }
 
     /// Whether another file should be prepared. One prepared file is normally enough. The exception

@@ -168,7 +168,7 @@ impl Queue {
             }
 
             state.is_writer_waiting = true;
-            let is_late = match timeout {
+            let has_timed_out = match timeout {
                 None => {
                     self.arrived.wait(&mut state);
                     false
@@ -177,7 +177,7 @@ impl Queue {
             };
             state.is_writer_waiting = false;
 
-            if is_late && state.ops.is_empty() && !state.is_stopping {
+            if has_timed_out && state.ops.is_empty() && !state.is_stopping {
                 return Work::TimedOut;
             }
         }
@@ -218,7 +218,7 @@ fn take_batch(state: &mut QueueState) -> Option<Batch> {
         if bytes > BATCH_BYTES_MAX && !batch.ops.is_empty() {
             return Some(batch);
         }
-        batch.ops.extend(state.ops.pop_front());
+        batch.ops.push(state.ops.pop_front().expect("the queue has a first operation"));
     }
     // Take the committed ids only when the queue is empty. A committed id refers to entries that
     // were enqueued before it, and it must not be written before them.

@@ -21,7 +21,7 @@ mod runs;
 mod salvage;
 mod scan;
 
-pub(crate) use self::salvage::{Found, Gap, find};
+pub(crate) use self::salvage::{Gap, Salvage, salvage};
 pub use self::salvage::{LostEntries, SalvagedJournal};
 pub(crate) use self::scan::later_frames;
 
@@ -33,12 +33,12 @@ use std::sync::Arc;
 use quipu_disk::{Disk, DiskFile, OpenMode, PAGE_BYTES};
 use quipu_types::ShardId;
 
-use self::replay::Replay;
+use self::replay::{Replay, Stop};
 use self::runs::Runs;
 use self::scan::DamagedTail;
 use crate::frame::{FORMAT_VERSION, Frame, Kind};
 use crate::index::Index;
-use crate::ledger::{FileLedger, Ledger};
+use crate::ledger::Ledger;
 use crate::shared::OpenFiles;
 use crate::width::{to_u64, to_usize};
 use crate::witness::{self, Witness};
@@ -65,7 +65,7 @@ pub(crate) struct Newest {
     pub(crate) end: u64,
     /// The state needed to continue writing, or `None` if a write was torn, in which case the file
     /// is never written again.
-    pub(crate) rest: Option<Resumed>,
+    pub(crate) resumed: Option<Resumed>,
 }
 
 /// The state needed to continue writing a file.
@@ -74,7 +74,7 @@ pub(crate) struct Resumed {
     /// The length of the file.
     pub(crate) bytes: u64,
     /// The position after the file's start frame.
-    pub(crate) first: u64,
+    pub(crate) start_frame_end: u64,
     /// The existing content of the page in which the next write begins.
     pub(crate) page: Vec<u8>,
 }
@@ -82,7 +82,7 @@ pub(crate) struct Resumed {
 /// Recovers the journal in `dir`. Recovery is safe to repeat, because none of its changes on disk
 /// affects the recovered state.
 pub(crate) fn recover(disk: &dyn Disk, dir: &Path) -> Result<Recovered, OpenError> {
-    rebuild(&Folder { disk, dir, is_read_only: false })
+    rebuild(&JournalDir { disk, dir, is_read_only: false })
 }
 
 /// Reports what [`Journal::open`](crate::Journal::open) would find in `dir`. It changes nothing and
@@ -91,60 +91,58 @@ pub(crate) fn recover(disk: &dyn Disk, dir: &Path) -> Result<Recovered, OpenErro
 /// # Errors
 /// The errors with which opening the journal would fail.
 pub fn inspect(disk: &dyn Disk, dir: &Path) -> Result<RecoveryReport, OpenError> {
-    rebuild(&Folder { disk, dir, is_read_only: true }).map(|recovered| recovered.report)
+    rebuild(&JournalDir { disk, dir, is_read_only: true }).map(|recovered| recovered.report)
 }
 
-fn rebuild(folder: &Folder<'_>) -> Result<Recovered, OpenError> {
-    let ids = folder.list()?;
+fn rebuild(journal_dir: &JournalDir<'_>) -> Result<Recovered, OpenError> {
+    let ids = journal_dir.list()?;
     let mut report = RecoveryReport::default();
     let mut replay = Replay::default();
     let mut indexes = BTreeMap::new();
-    let mut last = None;
+    let mut newest = None;
 
-    let found = folder.find_newest(&ids, &mut report)?;
-    let reached = found.as_ref().map(|(id, bytes)| Witness::of(*id, bytes));
-    if let Some(Witness { file, bytes }) = folder.lost_newest(reached)? {
-        return Err(OpenError::NewestLost { path: folder.path(file), bytes });
+    let newest_file = journal_dir.find_newest(&ids, &mut report)?;
+    let reached = newest_file.as_ref().map(|(id, bytes)| Witness::of(*id, bytes));
+    if let Some(Witness { file, bytes }) = journal_dir.lost_newest(reached)? {
+        return Err(OpenError::NewestLost { path: journal_dir.path(file), bytes });
     }
 
-    if let Some((newest, bytes)) = found {
-        folder.replay_sealed(newest, &bytes, &mut replay)?;
-        let end = folder.replay_newest(newest, &bytes, &mut replay, &mut report)?;
-        folder.rewrite_unflushed_tail(newest, &bytes, replay.durable, end)?;
+    if let Some((newest_id, bytes)) = newest_file {
+        journal_dir.replay_sealed(newest_id, &bytes, &mut replay)?;
+        let end = journal_dir.replay_newest(newest_id, &bytes, &mut replay, &mut report)?;
+        journal_dir.rewrite_unflushed_tail(newest_id, &bytes, replay.durable_end, end)?;
 
         let is_torn = report.torn.is_some() || !report.ambiguous.is_empty();
-        let rest = if is_torn || folder.is_read_only {
-            replay.ledger.seal(newest, end);
+        let resumed = if is_torn || journal_dir.is_read_only {
+            replay.ledger.seal(newest_id, end);
             None
         } else {
-            Some(folder.resume(newest, &bytes, end)?)
+            Some(journal_dir.resume(newest_id, &bytes, end)?)
         };
-        last = Some(Newest { id: newest, end, rest });
+        newest = Some(Newest { id: newest_id, end, resumed });
 
-        indexes = complete(&replay.ledger, std::mem::take(&mut replay.found))?;
+        indexes = build_indexes(&replay.ledger, std::mem::take(&mut replay.found))?;
         // Drop the files without live entries. This is safe because the frames that freed those
         // files are durable. The newest file is always kept. Even if writing does not continue in
         // the newest file, it can be freed only after the next file has a start frame.
-        let is_kept =
-            |id: &JournalFileId, file: &mut FileLedger| *id == newest || !file.residents.is_empty();
-        replay.ledger.files.retain(is_kept);
+        replay.ledger.files.retain(|id, file| *id == newest_id || !file.live_ranges.is_empty());
     }
 
-    report.files = replay.ledger.files.values().filter(|file| !file.residents.is_empty()).count();
+    report.files = replay.ledger.files.values().filter(|file| !file.live_ranges.is_empty()).count();
     report.entries = indexes.values().map(|index| to_u64(index.len())).sum();
     report.bytes = replay.bytes;
     report.groups = replay.ledger.groups.len();
 
     let (needed, spares): (BTreeSet<_>, BTreeSet<_>) =
         ids.iter().copied().partition(|id| replay.ledger.files.contains_key(id));
-    let files = folder.open_all(&needed, &replay.ledger)?;
-    let next = ids.last().map_or(JournalFileId::new(1), |last| last.next());
+    let files = journal_dir.open_all(&needed, &replay.ledger)?;
+    let next = ids.last().map_or(JournalFileId::FIRST, |id| id.next());
     let spares = spares.into_iter().collect();
-    Ok(Recovered { ledger: replay.ledger, indexes, files, newest: last, spares, next, report })
+    Ok(Recovered { ledger: replay.ledger, indexes, files, newest, spares, next, report })
 }
 
 /// Builds each Raft group's index. Fails if an entry that should be live was not found in any file.
-fn complete(
+fn build_indexes(
     ledger: &Ledger,
     mut found: BTreeMap<ShardId, Runs>,
 ) -> Result<BTreeMap<ShardId, Index>, OpenError> {
@@ -152,7 +150,8 @@ fn complete(
     for (shard, group) in &ledger.groups {
         let runs = found.remove(shard).unwrap_or_default();
         let index = runs.into_index(group.live).map_err(|index| {
-            let file = ledger.file_of(*shard, index).unwrap_or(JournalFileId::new(0));
+            let unknown_file = JournalFileId::new(0);
+            let file = ledger.file_of(*shard, index).unwrap_or(unknown_file);
             OpenError::Missing { file, shard: *shard, index }
         })?;
         indexes.insert(*shard, index);
@@ -160,14 +159,14 @@ fn complete(
     Ok(indexes)
 }
 
-struct Folder<'a> {
+struct JournalDir<'a> {
     disk: &'a dyn Disk,
     dir: &'a Path,
     /// Read-only mode, in which nothing is written or removed.
     is_read_only: bool,
 }
 
-impl Folder<'_> {
+impl JournalDir<'_> {
     fn path(&self, id: JournalFileId) -> PathBuf {
         self.dir.join(id.file_name())
     }
@@ -176,7 +175,7 @@ impl Folder<'_> {
     /// except in read-only mode.
     fn list(&self) -> Result<Vec<JournalFileId>, OpenError> {
         let entries =
-            self.disk.read_dir(self.dir).map_err(|error| failed("list", self.dir, error))?;
+            self.disk.read_dir(self.dir).map_err(|error| io_error("list", self.dir, error))?;
         let mut ids = Vec::new();
         for entry in entries.into_iter().filter(|entry| !entry.is_dir) {
             if let Some(id) = JournalFileId::from_file_name(&entry.name) {
@@ -185,7 +184,7 @@ impl Folder<'_> {
                 let path = self.dir.join(&entry.name);
                 self.disk
                     .remove_file(&path)
-                    .map_err(|error| failed("remove unfinished", &path, error))?;
+                    .map_err(|error| io_error("remove unfinished", &path, error))?;
             }
         }
         ids.sort_unstable();
@@ -193,7 +192,7 @@ impl Folder<'_> {
     }
 
     fn load(&self, id: JournalFileId) -> Result<Vec<u8>, OpenError> {
-        load(self.disk, &self.path(id)).map_err(|error| failed("read", &self.path(id), error))
+        load(self.disk, &self.path(id)).map_err(|error| io_error("read", &self.path(id), error))
     }
 
     /// The newest file that has a start frame. Newer files were prepared but never durably written
@@ -211,9 +210,9 @@ impl Folder<'_> {
                     return Ok(Some((id, bytes)));
                 }
                 Err(damage) => {
-                    let rest = DamagedTail::examine(&bytes, id, 0, damage);
-                    self.check_torn(&rest, BTreeSet::new)?;
-                    note(report, &rest);
+                    let tail = DamagedTail::examine(&bytes, id, 0, damage);
+                    self.check_torn(&tail, BTreeSet::new)?;
+                    report_tail(report, &tail);
                 }
             }
         }
@@ -227,9 +226,12 @@ impl Folder<'_> {
         if !self.disk.exists(&path) {
             return Ok(None);
         }
-        let stored = load(self.disk, &path).map_err(|error| failed("read", &path, error))?;
+        let stored = load(self.disk, &path).map_err(|error| io_error("read", &path, error))?;
         let witness = Witness::decode(&stored);
-        Ok((Some(witness) > reached).then_some(witness))
+        if reached.is_some_and(|reached| reached >= witness) {
+            return Ok(None);
+        }
+        Ok(Some(witness))
     }
 
     fn check_start(&self, id: JournalFileId, start: Frame<'_>) -> Result<(), OpenError> {
@@ -242,9 +244,9 @@ impl Folder<'_> {
                 expected: FORMAT_VERSION,
             });
         }
-        if header.subject.kind != Kind::Start {
+        if header.meta.kind != Kind::Start {
             let damage = Damage::Contradiction("a file does not begin with a start frame");
-            return Err(self.damaged(header.place, damage, BTreeSet::new()));
+            return Err(self.damaged(header.position, damage, BTreeSet::new()));
         }
         Ok(())
     }
@@ -256,31 +258,33 @@ impl Folder<'_> {
         newest_bytes: &[u8],
         replay: &mut Replay,
     ) -> Result<(), OpenError> {
+        // The newest file's start frame lists the files that are needed.
         let mut needed = Replay::default();
         let start = Frame::read(newest_bytes, newest, 0)
             .expect("the start frame has already been read successfully");
         needed
-            .frame(start)
-            .map_err(|damage| self.damaged(start.header.place, damage, BTreeSet::new()))?;
+            .apply(start)
+            .map_err(|damage| self.damaged(start.header.position, damage, BTreeSet::new()))?;
 
         for (id, file) in &needed.ledger.files {
-            let Some(end) = file.end.filter(|_| self.disk.exists(&self.path(*id))) else {
-                // The file has been recycled. Either a later purge covers its entries, or they are
-                // reported as missing below.
+            let Some(end) = file.end else { continue };
+            if !self.disk.exists(&self.path(*id)) {
+                // The file has been recycled. Either a later purge covers its entries, or
+                // `build_indexes` reports them as missing.
                 continue;
-            };
+            }
 
             let bytes = self.load(*id)?;
-            let shards = || file.residents.keys().copied().collect::<BTreeSet<_>>();
-            let (stopped, damage) = replay.run(&bytes, *id, 0..end);
+            let shards = || file.live_ranges.keys().copied().collect::<BTreeSet<_>>();
+            let Stop { byte: stop_byte, damage } = replay.run(&bytes, *id, 0..end);
             if let Some(damage) = damage {
-                let place = JournalPosition { file: *id, byte: stopped };
-                return Err(self.damaged(place, damage, shards()));
+                let position = JournalPosition { file: *id, byte: stop_byte };
+                return Err(self.damaged(position, damage, shards()));
             }
-            if stopped != end {
+            if stop_byte != end {
                 let damage = Damage::Contradiction("the last frame crosses the file's end");
-                let place = JournalPosition { file: *id, byte: end };
-                return Err(self.damaged(place, damage, shards()));
+                let position = JournalPosition { file: *id, byte: end };
+                return Err(self.damaged(position, damage, shards()));
             }
         }
         Ok(())
@@ -294,17 +298,21 @@ impl Folder<'_> {
         replay: &mut Replay,
         report: &mut RecoveryReport,
     ) -> Result<u64, OpenError> {
-        replay.durable = 0;
-        let (end, damage) = replay.run(bytes, id, 0..to_u64(bytes.len()));
+        replay.durable_end = 0;
+        let Stop { byte: end, damage } = replay.run(bytes, id, 0..to_u64(bytes.len()));
         let Some(damage) = damage else { return Ok(end) };
 
-        let known = || replay.ledger.groups.keys().copied().collect();
+        let known_shards = || replay.ledger.groups.keys().copied().collect();
         if let Damage::Contradiction(_) = damage {
-            return Err(self.damaged(JournalPosition { file: id, byte: end }, damage, known()));
+            return Err(self.damaged(
+                JournalPosition { file: id, byte: end },
+                damage,
+                known_shards(),
+            ));
         }
-        let rest = DamagedTail::examine(bytes, id, end, damage);
-        self.check_torn(&rest, known)?;
-        note(report, &rest);
+        let tail = DamagedTail::examine(bytes, id, end, damage);
+        self.check_torn(&tail, known_shards)?;
+        report_tail(report, &tail);
         Ok(end)
     }
 
@@ -312,22 +320,22 @@ impl Folder<'_> {
     /// durable, because durable data must not be truncated.
     fn check_torn(
         &self,
-        rest: &DamagedTail,
-        known: impl FnOnce() -> BTreeSet<ShardId>,
+        tail: &DamagedTail,
+        known_shards: impl FnOnce() -> BTreeSet<ShardId>,
     ) -> Result<(), OpenError> {
-        if rest.durable <= rest.place.byte
+        if tail.durable_end <= tail.position.byte
             || quipu_failpoint::is_planted("plant.journal.damage-cut")
         {
             return Ok(());
         }
 
-        let mut shards = rest.shards();
-        if rest.bad_header.is_none() {
+        let mut shards = tail.shards();
+        if tail.bad_header.is_none() {
             // The damaged frame's header is unreadable, so the frame may have belonged to any Raft
             // group.
-            shards.extend(known());
+            shards.extend(known_shards());
         }
-        Err(self.damaged(rest.place, rest.damage, shards))
+        Err(self.damaged(tail.position, tail.damage, shards))
     }
 
     /// Rewrites data that may never have reached the disk. After a failed flush, the kernel may
@@ -337,38 +345,38 @@ impl Folder<'_> {
         &self,
         id: JournalFileId,
         bytes: &[u8],
-        durable: u64,
+        durable_end: u64,
         end: u64,
     ) -> Result<(), OpenError> {
-        if durable >= end || self.is_read_only {
+        if durable_end >= end || self.is_read_only {
             return Ok(());
         }
 
         let path = self.path(id);
-        let rewrite = || -> io::Result<()> {
-            let file = self.disk.open(&path, OpenMode::ReadWrite)?;
-            quipu_failpoint::hit("journal.recover.rewrite.before");
-            file.write_all_at(&bytes[to_usize(durable)..to_usize(end)], durable)?;
-            quipu_failpoint::hit("journal.recover.flush.before");
-            file.sync_data()?;
-            quipu_failpoint::hit("journal.recover.flush.after");
-            Ok(())
-        };
-        rewrite().map_err(|error| failed("rewrite the end of", &path, error))
+        rewrite_and_flush(
+            self.disk,
+            &path,
+            &bytes[to_usize(durable_end)..to_usize(end)],
+            durable_end,
+        )
+        .map_err(|error| io_error("rewrite the end of", &path, error))
     }
 
     /// Prepares to write after the last frame.
     fn resume(&self, id: JournalFileId, bytes: &[u8], end: u64) -> Result<Resumed, OpenError> {
         let path = self.path(id);
-        let file = self.disk.open(&path, OpenMode::ReadWrite);
+        let file = self
+            .disk
+            .open(&path, OpenMode::ReadWrite)
+            .map_err(|error| io_error("open", &path, error))?;
         let start =
             Frame::read(bytes, id, 0).expect("the start frame has already been read successfully");
-        let page = end - end % to_u64(PAGE_BYTES);
+        let page_start = end - end % to_u64(PAGE_BYTES);
         Ok(Resumed {
-            file: file.map_err(|error| failed("open", &path, error))?.into(),
+            file: file.into(),
             bytes: to_u64(bytes.len()),
-            first: start.header.end(),
-            page: bytes[to_usize(page)..to_usize(end)].to_vec(),
+            start_frame_end: start.header.end(),
+            page: bytes[to_usize(page_start)..to_usize(end)].to_vec(),
         })
     }
 
@@ -383,7 +391,7 @@ impl Folder<'_> {
             let file: Arc<dyn DiskFile> = self
                 .disk
                 .open(&path, OpenMode::Read)
-                .map_err(|error| failed("open", &path, error))?
+                .map_err(|error| io_error("open", &path, error))?
                 .into();
             files.insert(*id, file);
             if let Some(end) = ledger.files.get(id).and_then(|file| file.end) {
@@ -404,16 +412,27 @@ impl Folder<'_> {
     }
 }
 
-fn note(report: &mut RecoveryReport, rest: &DamagedTail) {
-    if rest.is_torn() {
-        report.torn = Some(rest.place);
+/// Adds a truncated tail to the report, which has at most one ambiguous frame per Raft group.
+fn report_tail(report: &mut RecoveryReport, tail: &DamagedTail) {
+    if tail.is_torn() {
+        report.torn = Some(tail.position);
     }
-    for fresh in rest.ambiguous() {
-        match report.ambiguous.iter_mut().find(|known| known.shard == fresh.shard) {
-            Some(known) => known.entry = known.entry.max(fresh.entry),
-            None => report.ambiguous.push(fresh),
+    for frame in tail.ambiguous() {
+        match report.ambiguous.iter_mut().find(|reported| reported.shard == frame.shard) {
+            Some(reported) => reported.entry = reported.entry.max(frame.entry),
+            None => report.ambiguous.push(frame),
         }
     }
+}
+
+fn rewrite_and_flush(disk: &dyn Disk, path: &Path, bytes: &[u8], at: u64) -> io::Result<()> {
+    let file = disk.open(path, OpenMode::ReadWrite)?;
+    quipu_failpoint::hit("journal.recover.rewrite.before");
+    file.write_all_at(bytes, at)?;
+    quipu_failpoint::hit("journal.recover.flush.before");
+    file.sync_data()?;
+    quipu_failpoint::hit("journal.recover.flush.after");
+    Ok(())
 }
 
 /// Reads a whole file.
@@ -424,6 +443,6 @@ pub(crate) fn load(disk: &dyn Disk, path: &Path) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-fn failed(action: &'static str, path: &Path, source: io::Error) -> OpenError {
+fn io_error(action: &'static str, path: &Path, source: io::Error) -> OpenError {
     OpenError::Io { action, path: path.to_owned(), source }
 }

@@ -67,9 +67,9 @@ pub(crate) struct Counters {
 
 impl Counters {
     /// Counts a flush. Only the writer's thread calls it.
-    pub(crate) fn flushed(&self, took: Duration) {
+    pub(crate) fn count_flush(&self, duration: Duration) {
         self.flushes.fetch_add(1, Ordering::Relaxed);
-        if took > JournalStats::SLOW_FLUSH {
+        if duration > JournalStats::SLOW_FLUSH {
             self.slow_flushes.fetch_add(1, Ordering::Relaxed);
         } else {
             self.slow_flushes.store(0, Ordering::Relaxed);
@@ -113,9 +113,9 @@ impl Shared {
 
     /// Unregisters a removed Raft group, unless a new Raft group has already been registered under
     /// the same shard id.
-    pub(crate) fn forget(&self, group: &Arc<RaftGroup>) {
+    pub(crate) fn unregister(&self, group: &Arc<RaftGroup>) {
         let mut groups = self.groups();
-        if groups.get(&group.shard).is_some_and(|known| Arc::ptr_eq(known, group)) {
+        if groups.get(&group.shard).is_some_and(|registered| Arc::ptr_eq(registered, group)) {
             groups.remove(&group.shard);
         }
     }
@@ -142,14 +142,14 @@ impl OpenFiles {
 
     /// Returns the newest sealed file that is old by either measure: at least `bytes` were written
     /// to later sealed files, or it was sealed at least `age` ago.
-    pub(crate) fn before(&self, bytes: u64, age: Duration) -> Option<JournalFileId> {
-        let mut written = 0_u64;
+    pub(crate) fn newest_old(&self, bytes: u64, age: Duration) -> Option<JournalFileId> {
+        let mut later_bytes = 0_u64;
         for (id, open) in self.files().iter().rev() {
             let Some(sealed) = &open.sealed else { continue };
-            if written >= bytes || sealed.since.elapsed() >= age {
+            if later_bytes >= bytes || sealed.since.elapsed() >= age {
                 return Some(*id);
             }
-            written = written.saturating_add(sealed.bytes.max(FILE_WEIGHT_MIN));
+            later_bytes = later_bytes.saturating_add(sealed.bytes.max(FILE_WEIGHT_MIN));
         }
         None
     }

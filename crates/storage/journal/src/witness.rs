@@ -10,6 +10,7 @@
 use std::io;
 use std::path::Path;
 
+use bytes::Buf;
 use quipu_disk::{Disk, OpenMode};
 
 use crate::JournalFileId;
@@ -34,12 +35,17 @@ impl Witness {
     /// Decodes the contents of the witness file. Invalid contents may be the result of an
     /// interrupted write, and prove only that some journal file was started.
     pub(crate) fn decode(stored: &[u8]) -> Self {
-        let number = |at: usize| Some(u64::from_le_bytes(*stored.get(at..)?.first_chunk()?));
-        let found = number(0).zip(number(8));
-        found
-            .map(|(file, bytes)| Self { file: JournalFileId::new(file), bytes })
-            .filter(|witness| stored.starts_with(&witness.encode()))
-            .unwrap_or_else(|| Self { file: JournalFileId::new(1), bytes: 0 })
+        Self::decode_valid(stored).unwrap_or(Self { file: JournalFileId::FIRST, bytes: 0 })
+    }
+
+    fn decode_valid(stored: &[u8]) -> Option<Self> {
+        let mut fields = stored;
+        let file = JournalFileId::new(fields.try_get_u64_le().ok()?);
+        let bytes = fields.try_get_u64_le().ok()?;
+        let witness = Self { file, bytes };
+
+        // Encoding the witness again verifies the checksum.
+        if stored.starts_with(&witness.encode()) { Some(witness) } else { None }
     }
 
     fn encode(self) -> Vec<u8> {

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use quipu_runtime::Clock;
 
-use self::active::Active;
+use self::active::{Active, RollReason};
 use crate::encoder::Encoder;
 use crate::frame::{FrameMeta, Kind};
 use crate::ledger::Ledger;
@@ -36,7 +36,7 @@ pub(crate) struct Writer {
     active: Active,
     encoder: Encoder,
     /// The positions of the current batch's entries, in order.
-    placed: Vec<JournalPosition>,
+    entry_positions: Vec<JournalPosition>,
     /// When the oldest frame that is not durable was written.
     unflushed_since: Option<Instant>,
     /// Whether frames were flushed since the last mark, which is the frame that records how far the
@@ -59,19 +59,21 @@ impl Writer {
     ) -> io::Result<Self> {
         let mut encoder = Encoder::default();
         let (active, torn) = match newest {
-            Some(Newest { id, end, rest: Some(resumed) }) => {
+            Some(Newest { id, end, resumed: Some(resumed) }) => {
                 let active = Active::resumed(id, end, &resumed, config.file_bytes);
                 shared.files.insert(id, Arc::clone(&resumed.file));
                 encoder.resume(resumed.page);
                 (active, None)
             }
             torn => {
+                // There are no statistics yet. With these values, a spare is reused without being
+                // erased, and a new file is zeroed.
                 let first = preparer.take(LastFile { flush_bytes: 0, filled_quickly: true })?;
                 (Active::new(first, Some(Clock::thread_instant())), torn)
             }
         };
 
-        let is_resumed = active.written > 0;
+        let is_resumed = active.written_end > 0;
         let mut writer = Self {
             shared,
             preparer,
@@ -80,7 +82,7 @@ impl Writer {
             ledger,
             active,
             encoder,
-            placed: Vec::new(),
+            entry_positions: Vec::new(),
             unflushed_since: None,
             // The recovered data is flushed, but no frame in the file records that yet.
             is_mark_due: is_resumed,
@@ -90,7 +92,7 @@ impl Writer {
         if is_resumed {
             // Recovery has flushed the file. Its witness may be missing or behind.
             writer.write_witness()?;
-            writer.count_files();
+            writer.update_file_count();
         } else {
             writer.start_file();
         }
@@ -102,8 +104,10 @@ impl Writer {
 
         // Shorten the torn file only now. Until the new file's start frame was durable, the torn
         // file was still the newest file.
-        if let Some(torn) = torn.filter(|torn| writer.ledger.files.contains_key(&torn.id)) {
-            writer.preparer.cut(torn.id, torn.end);
+        if let Some(torn) = torn
+            && writer.ledger.files.contains_key(&torn.id)
+        {
+            writer.preparer.shorten(torn.id, torn.end);
         }
         Ok(writer)
     }
@@ -113,11 +117,11 @@ impl Writer {
         loop {
             // Delay the mark briefly. A write that arrives in the meantime records the durable
             // position just as well, and does not have to wait for the mark to be written.
-            let has_mark = self.has_mark();
-            let pause = if has_mark { Some(MARK_DELAY) } else { self.time_to_work() };
-            match self.shared.queue.wait(pause) {
+            let needs_mark = self.needs_mark();
+            let timeout = if needs_mark { Some(MARK_DELAY) } else { self.time_to_work() };
+            match self.shared.queue.wait(timeout) {
                 Work::Write(batch) => self.process_batch(batch),
-                Work::TimedOut if has_mark => self.mark(),
+                Work::TimedOut if needs_mark => self.write_mark(),
                 Work::TimedOut => self.flush_or_fail(),
                 Work::Stop => return self.finish(),
             }
@@ -131,9 +135,10 @@ impl Writer {
         let has_worked = batch.is_some();
         if let Some(batch) = batch {
             self.process_batch(batch);
-            self.mark();
+            self.write_mark();
         }
-        self.roll_if_old() || has_worked
+        let has_rolled = self.roll_if_old();
+        has_worked || has_rolled
     }
 
     /// Makes everything durable. Afterwards the queue is empty and rejects further operations.
@@ -144,11 +149,15 @@ impl Writer {
         }
 
         self.flush_or_fail();
-        self.mark();
+        self.write_mark();
         // The final mark gets a flush of its own.
-        self.active.awaited = self.active.written;
+        self.active.awaited_end = self.active.written_end;
         self.flush_or_fail();
-        self.failure.clone().map_or(Ok(()), Err)
+
+        match &self.failure {
+            Some(failure) => Err(failure.clone()),
+            None => Ok(()),
+        }
     }
 
     /// Fails the journal, after which nothing more is written.
@@ -166,7 +175,7 @@ impl Writer {
         if self.failure.is_none()
             && let Err(error) = self.store(&batch)
         {
-            self.fail_here(&error);
+            self.fail_at_write_position(&error);
         }
         match self.failure.clone() {
             Some(failure) => {
@@ -174,9 +183,9 @@ impl Writer {
                     op.fail(&failure);
                 }
             }
-            None => self.settle(batch),
+            None => self.complete_batch(batch),
         }
-        self.placed.clear();
+        self.entry_positions.clear();
     }
 
     /// Rolls over to a new file if the active file has reached its maximum age or must expire. The
@@ -192,14 +201,19 @@ impl Writer {
         }
 
         let is_requested = expiry == Expiry::Requested && self.failure.is_none();
-        let is_due = is_requested || self.time_to_renew().is_some_and(|left| left.is_zero());
-        if !is_due || !self.preparer.has_clean() {
+        let is_due =
+            is_requested || self.time_to_roll().is_some_and(|remaining| remaining.is_zero());
+        if !is_due {
+            return false;
+        }
+        let has_clean_file = self.preparer.request_clean();
+        if !has_clean_file {
             return false;
         }
 
-        match self.roll(false).and_then(|()| self.write()) {
+        match self.roll(RollReason::Old).and_then(|()| self.write()) {
             Ok(()) => self.flush_or_fail(),
-            Err(error) => self.fail_here(&error),
+            Err(error) => self.fail_at_write_position(&error),
         }
 
         if is_requested && self.failure.is_none() {
@@ -217,9 +231,9 @@ impl Writer {
         }
     }
 
-    fn fail_here(&mut self, error: &io::Error) {
-        let place = JournalPosition { file: self.active.id, byte: self.active.written };
-        self.fail(format!("write or flush journal file at {place}: {error}"));
+    fn fail_at_write_position(&mut self, error: &io::Error) {
+        let position = JournalPosition { file: self.active.id, byte: self.active.written_end };
+        self.fail(format!("write or flush journal file at {position}: {error}"));
     }
 
     fn store(&mut self, batch: &Batch) -> io::Result<()> {
@@ -234,7 +248,9 @@ impl Writer {
         self.write()?;
         let is_urgent = match self.config.flush {
             FlushPolicy::Always => true,
-            FlushPolicy::Interval(_) => batch.ops.iter().any(Op::is_urgent) || self.is_late(),
+            FlushPolicy::Interval(_) => {
+                batch.ops.iter().any(Op::is_urgent) || self.is_flush_overdue()
+            }
         };
         if is_urgent { self.flush() } else { Ok(()) }
     }
@@ -243,11 +259,11 @@ impl Writer {
         match op {
             Op::Append { group, entries, .. } => {
                 for entry in entries {
-                    let subject = FrameMeta::entry(group.shard, entry.id);
-                    let place = self.put(subject, &entry.payload)?;
-                    self.ledger.append(place.file, group.shard, entry.id.index);
-                    self.placed.push(place);
-                    self.active.holds_since.get_or_insert_with(Clock::thread_instant);
+                    let meta = FrameMeta::entry(group.shard, entry.id);
+                    let position = self.put(meta, &entry.payload)?;
+                    self.ledger.append(position.file, group.shard, entry.id.index);
+                    self.entry_positions.push(position);
+                    self.active.holds_data_since.get_or_insert_with(Clock::thread_instant);
                 }
             }
             Op::Vote { shard, vote, .. } => {
@@ -276,7 +292,7 @@ impl Writer {
             return;
         }
         match self.flush() {
-            Ok(()) => self.settle_flush(),
+            Ok(()) => self.mark_groups_flushed(),
             Err(error) => self.fail(format!("flush journal file {}: {error}", self.active.id)),
         }
     }
@@ -291,24 +307,31 @@ impl Writer {
     /// How much longer written data may stay unflushed. `None` if there is no such data or no
     /// deadline.
     fn time_to_flush(&self) -> Option<Duration> {
-        let since = self.unflushed_since.filter(|_| self.failure.is_none())?;
+        if self.failure.is_some() {
+            return None;
+        }
+        let since = self.unflushed_since?;
         Some(self.interval()?.saturating_sub(since.elapsed()))
     }
 
     /// How much longer the active file may be written to, or `None` if there is currently no limit.
-    fn time_to_renew(&self) -> Option<Duration> {
-        let since = self.active.holds_since.filter(|_| self.failure.is_none())?;
+    fn time_to_roll(&self) -> Option<Duration> {
+        if self.failure.is_some() {
+            return None;
+        }
+        let since = self.active.holds_data_since?;
         Some(self.config.file_age_max().saturating_sub(since.elapsed()))
     }
 
     /// How long the writer may wait for more operations.
     fn time_to_work(&self) -> Option<Duration> {
         // The next file may still have to be prepared, in which case the writer checks again later.
-        let renewal = self.time_to_renew().map(|left| left.max(self.config.fast_fill_threshold()));
-        [self.time_to_flush(), renewal].into_iter().flatten().min()
+        let roll_timeout =
+            self.time_to_roll().map(|remaining| remaining.max(self.config.fast_fill_threshold()));
+        [self.time_to_flush(), roll_timeout].into_iter().flatten().min()
     }
 
-    fn is_late(&self) -> bool {
-        self.time_to_flush().is_some_and(|left| left.is_zero())
+    fn is_flush_overdue(&self) -> bool {
+        self.time_to_flush().is_some_and(|remaining| remaining.is_zero())
     }
 }

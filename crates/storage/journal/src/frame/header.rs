@@ -26,20 +26,20 @@ pub(crate) mod offset {
 /// The header of one frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Header {
-    pub(crate) subject: FrameMeta,
+    pub(crate) meta: FrameMeta,
     pub(crate) version: u16,
-    pub(crate) place: JournalPosition,
+    pub(crate) position: JournalPosition,
     /// The byte up to which the file was durable when this frame was written.
-    pub(crate) durable: u64,
+    pub(crate) durable_end: u64,
     pub(crate) payload_bytes: u32,
     pub(crate) payload_crc: u32,
 }
 
 impl Header {
     pub(crate) fn new(
-        subject: FrameMeta,
-        place: JournalPosition,
-        durable: u64,
+        meta: FrameMeta,
+        position: JournalPosition,
+        durable_end: u64,
         payload: &Payload,
     ) -> Self {
         assert!(
@@ -47,13 +47,13 @@ impl Header {
             "a payload of {} bytes exceeds the limit",
             payload.len()
         );
-        assert!(durable <= place.byte, "durable up to {durable}, writing at {place}");
+        assert!(durable_end <= position.byte, "durable up to {durable_end}, writing at {position}");
 
         Self {
-            subject,
+            meta,
             version: FORMAT_VERSION,
-            place,
-            durable,
+            position,
+            durable_end,
             payload_bytes: u32::try_from(payload.len()).expect("checked against the bound"),
             payload_crc: payload.crc(),
         }
@@ -62,16 +62,16 @@ impl Header {
     pub(crate) fn encode(&self) -> [u8; HEADER_BYTES] {
         let mut bytes = [0; HEADER_BYTES];
         put(&mut bytes, offset::MAGIC, MAGIC);
-        put(&mut bytes, offset::KIND, [self.subject.kind.number()]);
-        put(&mut bytes, offset::FLAGS, [self.subject.flags]);
+        put(&mut bytes, offset::KIND, [self.meta.kind.number()]);
+        put(&mut bytes, offset::FLAGS, [self.meta.flags]);
         put(&mut bytes, offset::VERSION, self.version.to_le_bytes());
-        put(&mut bytes, offset::FILE, self.place.file.get().to_le_bytes());
-        put(&mut bytes, offset::POSITION, self.place.byte.to_le_bytes());
-        put(&mut bytes, offset::DURABLE, self.durable.to_le_bytes());
-        put(&mut bytes, offset::SHARD, self.subject.shard.get().to_le_bytes());
+        put(&mut bytes, offset::FILE, self.position.file.get().to_le_bytes());
+        put(&mut bytes, offset::POSITION, self.position.byte.to_le_bytes());
+        put(&mut bytes, offset::DURABLE, self.durable_end.to_le_bytes());
+        put(&mut bytes, offset::SHARD, self.meta.shard.get().to_le_bytes());
         put(&mut bytes, offset::PAYLOAD_BYTES, self.payload_bytes.to_le_bytes());
-        put(&mut bytes, offset::TERM, self.subject.id.term.get().to_le_bytes());
-        put(&mut bytes, offset::INDEX, self.subject.id.index.get().to_le_bytes());
+        put(&mut bytes, offset::TERM, self.meta.id.term.get().to_le_bytes());
+        put(&mut bytes, offset::INDEX, self.meta.id.index.get().to_le_bytes());
         put(&mut bytes, offset::PAYLOAD_CRC, self.payload_crc.to_le_bytes());
 
         let crc = crc32c::crc32c(&bytes[..offset::HEADER_CRC]);
@@ -79,10 +79,10 @@ impl Header {
         bytes
     }
 
-    /// Reads the header of the frame that should start at `place`.
+    /// Reads the header of the frame that should start at `position`.
     pub(crate) fn decode(
         bytes: &[u8; HEADER_BYTES],
-        place: JournalPosition,
+        position: JournalPosition,
     ) -> Result<Self, Damage> {
         if get::<4>(bytes, offset::MAGIC) != MAGIC {
             return Err(Damage::NoFrame);
@@ -94,18 +94,18 @@ impl Header {
             return Err(Damage::Header { expected, found });
         }
 
-        let named = JournalPosition {
+        let stored_position = JournalPosition {
             file: JournalFileId::new(u64::from_le_bytes(get(bytes, offset::FILE))),
             byte: u64::from_le_bytes(get(bytes, offset::POSITION)),
         };
-        if named != place {
+        if stored_position != position {
             return Err(Damage::Misplaced);
         }
 
         let kind = Kind::from_number(bytes[offset::KIND])
             .ok_or(Damage::Contradiction("the kind is unknown"))?;
         Ok(Self {
-            subject: FrameMeta {
+            meta: FrameMeta {
                 kind,
                 flags: bytes[offset::FLAGS],
                 shard: ShardId::new(u32::from_le_bytes(get(bytes, offset::SHARD))),
@@ -115,8 +115,8 @@ impl Header {
                 ),
             },
             version: u16::from_le_bytes(get(bytes, offset::VERSION)),
-            place,
-            durable: u64::from_le_bytes(get(bytes, offset::DURABLE)),
+            position,
+            durable_end: u64::from_le_bytes(get(bytes, offset::DURABLE)),
             payload_bytes: u32::from_le_bytes(get(bytes, offset::PAYLOAD_BYTES)),
             payload_crc: u32::from_le_bytes(get(bytes, offset::PAYLOAD_CRC)),
         })
@@ -133,7 +133,7 @@ impl Header {
 
     /// The position of the first byte after the frame and its padding.
     pub(crate) fn end(&self) -> u64 {
-        self.place.byte + frame_bytes(self.payload_bytes)
+        self.position.byte + frame_bytes(self.payload_bytes)
     }
 }
 

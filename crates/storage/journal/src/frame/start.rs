@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use bytes::{BufMut, Bytes, BytesMut};
 use quipu_types::{EntryId, LogIndex, ShardId, Term};
 
-use crate::ledger::{FileLedger, Ledger, Live, RaftGroupLedger};
+use crate::ledger::{FileLedger, Ledger, LiveRange, RaftGroupLedger};
 use crate::{Damage, JournalFileId};
 
 const HAS_VOTE: u8 = 1;
@@ -17,22 +17,23 @@ const HAS_LIVE: u8 = 8;
 /// Encodes the `Ledger`: the state of each Raft group, and the live entries in each sealed file.
 pub(crate) fn encode(ledger: &Ledger) -> Bytes {
     let mut out = BytesMut::with_capacity(64 * (ledger.groups.len() + ledger.files.len()) + 8);
-    out.put_u32_le(count(ledger.groups.len()));
+    out.put_u32_le(stored_count(ledger.groups.len()));
     for (shard, group) in &ledger.groups {
         encode_group(&mut out, *shard, group);
     }
 
-    let sealed: Vec<_> = ledger
-        .files
-        .iter()
-        .filter_map(|(id, file)| file.end.map(|end| (*id, end, &file.residents)))
-        .collect();
-    out.put_u32_le(count(sealed.len()));
-    for (id, end, residents) in sealed {
+    let mut sealed = Vec::new();
+    for (id, file) in &ledger.files {
+        if let Some(end) = file.end {
+            sealed.push((*id, end, &file.live_ranges));
+        }
+    }
+    out.put_u32_le(stored_count(sealed.len()));
+    for (id, end, live_ranges) in sealed {
         out.put_u64_le(id.get());
         out.put_u64_le(end);
-        out.put_u32_le(count(residents.len()));
-        for (shard, live) in residents {
+        out.put_u32_le(stored_count(live_ranges.len()));
+        for (shard, live) in live_ranges {
             out.put_u32_le(shard.get());
             put_live(&mut out, *live);
         }
@@ -51,7 +52,7 @@ fn encode_group(out: &mut BytesMut, shard: ShardId, group: &RaftGroupLedger) {
     );
 
     for blob in [&group.vote, &group.committed].into_iter().flatten() {
-        out.put_u32_le(count(blob.len()));
+        out.put_u32_le(stored_count(blob.len()));
         out.put_slice(blob);
     }
     if let Some(purged) = group.purged {
@@ -63,12 +64,12 @@ fn encode_group(out: &mut BytesMut, shard: ShardId, group: &RaftGroupLedger) {
     }
 }
 
-fn put_live(out: &mut BytesMut, live: Live) {
+fn put_live(out: &mut BytesMut, live: LiveRange) {
     out.put_u64_le(live.first.get());
     out.put_u64_le(live.last.get());
 }
 
-fn count(count: usize) -> u32 {
+fn stored_count(count: usize) -> u32 {
     u32::try_from(count)
         .expect("the numbers of groups and files, and the sizes of votes, are far below 2^32")
 }
@@ -76,7 +77,7 @@ fn count(count: usize) -> u32 {
 /// Decodes a ledger. The checksum has already been verified, so a failure indicates a bug in the
 /// writer.
 pub(crate) fn decode(payload: &[u8]) -> Result<Ledger, Damage> {
-    let mut input = Input(payload);
+    let mut input = Input { unread: payload };
     let mut ledger = Ledger::default();
     for _ in 0..input.u32()? {
         let shard = ShardId::new(input.u32()?);
@@ -87,14 +88,14 @@ pub(crate) fn decode(payload: &[u8]) -> Result<Ledger, Damage> {
     for _ in 0..input.u32()? {
         let id = JournalFileId::new(input.u64()?);
         let end = Some(input.u64()?);
-        let mut residents = BTreeMap::new();
+        let mut live_ranges = BTreeMap::new();
         for _ in 0..input.u32()? {
-            residents.insert(ShardId::new(input.u32()?), input.live()?);
+            live_ranges.insert(ShardId::new(input.u32()?), input.live()?);
         }
-        ledger.files.insert(id, FileLedger { end, residents });
+        ledger.files.insert(id, FileLedger { end, live_ranges });
     }
 
-    if !input.0.is_empty() {
+    if !input.unread.is_empty() {
         return Err(Damage::Contradiction("bytes after the last file"));
     }
     Ok(ledger)
@@ -119,15 +120,17 @@ pub(crate) fn check_index(index: LogIndex) -> Result<(), Damage> {
     Ok(())
 }
 
-struct Input<'a>(&'a [u8]);
+struct Input<'a> {
+    unread: &'a [u8],
+}
 
 impl<'a> Input<'a> {
     fn take(&mut self, bytes: usize) -> Result<&'a [u8], Damage> {
         let (taken, rest) = self
-            .0
+            .unread
             .split_at_checked(bytes)
             .ok_or(Damage::Contradiction("the start frame is too short"))?;
-        self.0 = rest;
+        self.unread = rest;
         Ok(taken)
     }
 
@@ -158,13 +161,13 @@ impl<'a> Input<'a> {
         Ok(id)
     }
 
-    fn live(&mut self) -> Result<Live, Damage> {
+    fn live(&mut self) -> Result<LiveRange, Damage> {
         let first = LogIndex::new(self.u64()?);
         let last = LogIndex::new(self.u64()?);
         if last < first {
             return Err(Damage::Contradiction("a range ends before it starts"));
         }
         check_index(last)?;
-        Ok(Live { first, last })
+        Ok(LiveRange { first, last })
     }
 }

@@ -4,16 +4,16 @@ use super::*;
 
 const PAGE: &str = include_str!("../../../../../docs/formats/journal.md");
 
-fn place(file: u64, byte: u64) -> JournalPosition {
+fn position(file: u64, byte: u64) -> JournalPosition {
     JournalPosition { file: JournalFileId::new(file), byte }
 }
 
 /// A header in which every field has distinct bytes.
 fn sample() -> Header {
     let id = EntryId::new(Term::new(0x4142_4344_4546_4748), LogIndex::new(0x5152_5354_5556_5758));
-    let subject = FrameMeta { flags: 0x21, ..FrameMeta::entry(ShardId::new(0x3132_3334), id) };
-    let place = place(0x0102_0304_0506_0708, 0x1112_1314_1516_1718);
-    Header::new(subject, place, 0x0912_1314_1516_1718, &b"payload"[..].into())
+    let meta = FrameMeta { flags: 0x21, ..FrameMeta::entry(ShardId::new(0x3132_3334), id) };
+    let position = position(0x0102_0304_0506_0708, 0x1112_1314_1516_1718);
+    Header::new(meta, position, 0x0912_1314_1516_1718, &b"payload"[..].into())
 }
 
 /// Cells of the table under a heading.
@@ -37,13 +37,13 @@ fn the_page_describes_the_bytes_of_a_frame() {
         ("kind", vec![2]),
         ("flags", vec![0x21]),
         ("version", vec![1, 0]),
-        ("file", header.place.file.get().to_le_bytes().to_vec()),
-        ("position", header.place.byte.to_le_bytes().to_vec()),
-        ("durable", header.durable.to_le_bytes().to_vec()),
-        ("shard", header.subject.shard.get().to_le_bytes().to_vec()),
+        ("file", header.position.file.get().to_le_bytes().to_vec()),
+        ("position", header.position.byte.to_le_bytes().to_vec()),
+        ("durable", header.durable_end.to_le_bytes().to_vec()),
+        ("shard", header.meta.shard.get().to_le_bytes().to_vec()),
         ("payload_bytes", 7_u32.to_le_bytes().to_vec()),
-        ("term", header.subject.id.term.get().to_le_bytes().to_vec()),
-        ("index", header.subject.id.index.get().to_le_bytes().to_vec()),
+        ("term", header.meta.id.term.get().to_le_bytes().to_vec()),
+        ("index", header.meta.id.index.get().to_le_bytes().to_vec()),
         ("payload_crc", crc32c::crc32c(b"payload").to_le_bytes().to_vec()),
         ("header_crc", crc32c::crc32c(&bytes[..60]).to_le_bytes().to_vec()),
     ]
@@ -76,7 +76,7 @@ fn the_page_names_every_kind() {
 #[test]
 fn a_header_reads_back() {
     let header = sample();
-    assert_eq!(Header::decode(&header.encode(), header.place), Ok(header));
+    assert_eq!(Header::decode(&header.encode(), header.position), Ok(header));
 }
 
 #[test]
@@ -85,7 +85,7 @@ fn any_flipped_bit_is_noticed() {
     for bit in 0..HEADER_BYTES * 8 {
         let mut bytes = header.encode();
         bytes[bit / 8] ^= 1 << (bit % 8);
-        assert!(Header::decode(&bytes, header.place).is_err(), "bit {bit}");
+        assert!(Header::decode(&bytes, header.position).is_err(), "bit {bit}");
     }
 }
 
@@ -93,20 +93,20 @@ fn any_flipped_bit_is_noticed() {
 fn a_frame_is_only_valid_in_its_own_place() {
     let header = sample();
     let elsewhere = [
-        place(header.place.file.get() + 1, header.place.byte),
-        place(header.place.file.get(), header.place.byte + 8),
+        position(header.position.file.get() + 1, header.position.byte),
+        position(header.position.file.get(), header.position.byte + 8),
     ];
-    for place in elsewhere {
-        assert_eq!(Header::decode(&header.encode(), place), Err(Damage::Misplaced));
+    for position in elsewhere {
+        assert_eq!(Header::decode(&header.encode(), position), Err(Damage::Misplaced));
     }
-    assert_eq!(Header::decode(&[0; HEADER_BYTES], header.place), Err(Damage::NoFrame));
+    assert_eq!(Header::decode(&[0; HEADER_BYTES], header.position), Err(Damage::NoFrame));
 }
 
 #[test]
 fn a_frame_cut_anywhere_is_short_or_damaged() {
     let header = Header::new(
         FrameMeta::entry(ShardId::new(1), EntryId::default()),
-        place(1, 0),
+        position(1, 0),
         0,
         &b"abc"[..].into(),
     );

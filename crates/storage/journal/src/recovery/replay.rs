@@ -7,7 +7,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use quipu_types::{LogIndex, ShardId};
 
-use crate::frame::{FLAG_NONE_KEPT, Frame, Kind, start};
+use crate::frame::{FLAG_NONE_KEPT, Frame, FrameMeta, Kind, start};
 use crate::index::Slot;
 use crate::ledger::Ledger;
 use crate::recovery::runs::Runs;
@@ -21,73 +21,53 @@ pub(crate) struct Replay {
     /// Bytes of frames replayed.
     pub(crate) bytes: u64,
     /// The furthest byte of the current file that is known to be durable.
-    pub(crate) durable: u64,
+    pub(crate) durable_end: u64,
     /// Whether frames may be missing.
     pub(crate) has_gaps: bool,
 }
 
+/// Where a replay has stopped.
+pub(crate) struct Stop {
+    pub(crate) byte: u64,
+    /// The damage at that byte, or `None` if the replay has reached the end of its range.
+    pub(crate) damage: Option<Damage>,
+}
+
 impl Replay {
-    /// Replays the frames in part of a file. Returns the position at which replay stopped. If it
-    /// stopped before the end of `part`, also returns the damage that stopped it.
-    pub(crate) fn run(
-        &mut self,
-        bytes: &[u8],
-        file: JournalFileId,
-        part: Range<u64>,
-    ) -> (u64, Option<Damage>) {
-        let mut at = part.start;
-        while at < part.end {
-            let replayed = Frame::read(bytes, file, at).and_then(|frame| {
-                self.frame(frame)?;
-                Ok(frame.header)
-            });
-            match replayed {
-                Ok(header) => {
-                    self.durable = self.durable.max(header.durable);
-                    self.bytes += header.end() - at;
-                    at = header.end();
-                }
-                Err(damage) => return (at, Some(damage)),
+    /// Replays the frames in part of a file, up to the first damaged frame.
+    pub(crate) fn run(&mut self, bytes: &[u8], file: JournalFileId, part: Range<u64>) -> Stop {
+        let mut byte = part.start;
+        while byte < part.end {
+            let frame = match Frame::read(bytes, file, byte) {
+                Ok(frame) => frame,
+                Err(damage) => return Stop { byte, damage: Some(damage) },
+            };
+            if let Err(damage) = self.apply(frame) {
+                return Stop { byte, damage: Some(damage) };
             }
+
+            self.durable_end = self.durable_end.max(frame.header.durable_end);
+            self.bytes += frame.header.end() - byte;
+            byte = frame.header.end();
         }
-        (at, None)
+        Stop { byte, damage: None }
     }
 
-    pub(crate) fn frame(&mut self, frame: Frame<'_>) -> Result<(), Damage> {
+    pub(crate) fn apply(&mut self, frame: Frame<'_>) -> Result<(), Damage> {
         let Frame { header, payload } = frame;
-        let shard = header.subject.shard;
-        let id = header.subject.id;
+        let shard = header.meta.shard;
+        let id = header.meta.id;
         start::check_index(id.index)?;
 
-        match header.subject.kind {
-            Kind::Start => self.restate(header.place.file, payload)?,
-            Kind::Entry => {
-                let live = self.ledger.groups.get(&shard).and_then(|group| group.live);
-                if let Some(live) = live.filter(|live| id.index != live.last.next()) {
-                    if !self.has_gaps {
-                        let why = "an entry does not follow the one before";
-                        return Err(Damage::Contradiction(why));
-                    }
-                    if id.index <= live.last {
-                        // The index went backwards, so a truncation frame was lost. The frames
-                        // between that truncation and this entry may be lost too. The entry that
-                        // was found at the preceding index may therefore predate the truncation, so
-                        // drop it as well.
-                        let last_kept = id.index.get().checked_sub(2).map(LogIndex::new);
-                        self.truncate(shard, last_kept);
-                    }
-                }
-
-                let mut slot = Slot::new(id.term, payload.len());
-                slot.place(header.place);
-                self.found.entry(shard).or_default().push(id.index, slot);
-                self.ledger.append(header.place.file, shard, id.index);
-            }
+        match header.meta.kind {
+            Kind::Start => self.restate(header.position.file, payload)?,
+            Kind::Entry => self.append(frame)?,
             Kind::Vote => self.ledger.save_vote(shard, Bytes::copy_from_slice(payload)),
             Kind::Committed => self.ledger.save_committed(shard, Bytes::copy_from_slice(payload)),
             Kind::Truncate => {
-                let is_none_kept = header.subject.flags & FLAG_NONE_KEPT != 0;
-                self.truncate(shard, (!is_none_kept).then_some(id.index));
+                let is_none_kept = header.meta.flags & FLAG_NONE_KEPT != 0;
+                let last_kept = if is_none_kept { None } else { Some(id.index) };
+                self.truncate(shard, last_kept);
             }
             Kind::Purge => {
                 self.found.entry(shard).or_default().drop_before(id.index.next().get());
@@ -99,6 +79,35 @@ impl Replay {
             }
             Kind::Mark => {}
         }
+        Ok(())
+    }
+
+    fn append(&mut self, frame: Frame<'_>) -> Result<(), Damage> {
+        let Frame { header, payload } = frame;
+        let FrameMeta { shard, id, .. } = header.meta;
+
+        let live = self.ledger.groups.get(&shard).and_then(|group| group.live);
+        if let Some(live) = live
+            && id.index != live.last.next()
+        {
+            if !self.has_gaps {
+                let reason = "an entry does not follow the one before";
+                return Err(Damage::Contradiction(reason));
+            }
+            if id.index <= live.last {
+                // The index went backwards, so a truncation frame was lost. The frames
+                // between that truncation and this entry may be lost too. The entry that
+                // was found at the preceding index may therefore predate the truncation, so
+                // drop it as well.
+                let last_kept = id.index.get().checked_sub(2).map(LogIndex::new);
+                self.truncate(shard, last_kept);
+            }
+        }
+
+        let mut slot = Slot::new(id.term, payload.len());
+        slot.set_position(header.position);
+        self.found.entry(shard).or_default().push(id.index, slot);
+        self.ledger.append(header.position.file, shard, id.index);
         Ok(())
     }
 

@@ -9,67 +9,69 @@ use std::collections::VecDeque;
 use quipu_types::LogIndex;
 
 use crate::index::{Index, Slot};
-use crate::ledger::Live;
+use crate::ledger::LiveRange;
 
 /// Contiguous runs of entries, in order. No run is empty, and no two are adjacent.
 #[derive(Debug, Default)]
-pub(crate) struct Runs(VecDeque<Index>);
+pub(crate) struct Runs {
+    runs: VecDeque<Index>,
+}
 
 impl Runs {
     /// Adds an entry after all others.
     pub(crate) fn push(&mut self, index: LogIndex, slot: Slot) {
-        if self.0.back().is_none_or(|last| last.end() != index.get()) {
-            self.0.push_back(Index::default());
+        if self.runs.back().is_none_or(|last| last.end() != index.get()) {
+            self.runs.push_back(Index::default());
         }
-        self.0.back_mut().expect("a run was just added if there was none").push(index, slot);
+        self.runs.back_mut().expect("a run was just added if there was none").push(index, slot);
     }
 
     /// Drops entries from `end` on.
     pub(crate) fn truncate(&mut self, end: u64) {
-        for run in self.0.iter_mut().rev().take_while(|run| run.end() > end) {
+        for run in self.runs.iter_mut().rev().take_while(|run| run.end() > end) {
             run.truncate(end);
         }
-        self.0.retain(|run| !run.is_empty());
+        self.runs.retain(|run| !run.is_empty());
     }
 
     /// Drops entries before `first`.
     pub(crate) fn drop_before(&mut self, first: u64) {
-        for run in self.0.iter_mut().take_while(|run| run.range().start < first) {
+        for run in self.runs.iter_mut().take_while(|run| run.range().start < first) {
             run.drop_before(first);
         }
-        self.0.retain(|run| !run.is_empty());
+        self.runs.retain(|run| !run.is_empty());
     }
 
     /// Keeps only the entries that a start frame lists as live.
-    pub(crate) fn keep(&mut self, live: Option<Live>) {
+    pub(crate) fn keep(&mut self, live: Option<LiveRange>) {
         match live {
-            Some(Live { first, last }) => {
+            Some(LiveRange { first, last }) => {
                 self.drop_before(first.get());
                 self.truncate(last.next().get());
             }
-            None => self.0.clear(),
+            None => self.runs.clear(),
         }
     }
 
     /// Takes the entries from `start` up to the first gap, and discards earlier ones.
     pub(crate) fn take_from(&mut self, start: u64) -> Index {
         self.drop_before(start);
-        let begins_there = self.0.front().is_some_and(|run| run.range().start == start);
-        if begins_there { self.0.pop_front().unwrap_or_default() } else { Index::default() }
+        let begins_there = self.runs.front().is_some_and(|run| run.range().start == start);
+        if begins_there { self.runs.pop_front().unwrap_or_default() } else { Index::default() }
     }
 
     /// The remaining runs.
     pub(crate) fn into_rest(self) -> impl Iterator<Item = Index> {
-        self.0.into_iter()
+        self.runs.into_iter()
     }
 
     /// The index of a Raft group's live entries.
     ///
     /// # Errors
     /// Returns the index of the first live entry that was not found in any file.
-    pub(crate) fn into_index(mut self, live: Option<Live>) -> Result<Index, LogIndex> {
-        let index = self.0.pop_front().unwrap_or_default();
-        let Some(Live { first, last }) = live else { return Ok(index) };
+    pub(crate) fn into_index(mut self, live: Option<LiveRange>) -> Result<Index, LogIndex> {
+        let index = self.runs.pop_front().unwrap_or_default();
+        let Some(LiveRange { first, last }) = live else { return Ok(index) };
         if index.is_empty() || index.range().start > first.get() {
             return Err(first);
         }
@@ -84,8 +86,8 @@ mod tests {
 
     use super::*;
 
-    fn live(first: u64, last: u64) -> Option<Live> {
-        Some(Live { first: LogIndex::new(first), last: LogIndex::new(last) })
+    fn live(first: u64, last: u64) -> Option<LiveRange> {
+        Some(LiveRange { first: LogIndex::new(first), last: LogIndex::new(last) })
     }
 
     fn runs(ranges: &[std::ops::Range<u64>]) -> Runs {
@@ -97,7 +99,7 @@ mod tests {
     }
 
     fn ranges(runs: &Runs) -> Vec<std::ops::Range<u64>> {
-        runs.0.iter().map(Index::range).collect()
+        runs.runs.iter().map(Index::range).collect()
     }
 
     #[test]

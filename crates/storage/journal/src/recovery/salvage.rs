@@ -14,8 +14,8 @@ use std::sync::Arc;
 use quipu_disk::{Disk, DiskFile, OpenMode};
 use quipu_types::{EntryId, LogIndex, ShardId};
 
-use super::Folder;
-use super::replay::Replay;
+use super::JournalDir;
+use super::replay::{Replay, Stop};
 use super::scan::DamagedTail;
 use crate::encoder::Encoder;
 use crate::frame::{Frame, FrameMeta, Kind, start};
@@ -56,7 +56,7 @@ pub struct SalvagedJournal {
 }
 
 /// The result of scanning a damaged journal.
-pub(crate) struct Found {
+pub(crate) struct Salvage {
     pub(crate) ids: Vec<JournalFileId>,
     /// A file number that has never been used, not even by a file that is lost.
     pub(crate) next: JournalFileId,
@@ -67,47 +67,54 @@ pub(crate) struct Found {
     pub(crate) gaps: BTreeMap<ShardId, Gap>,
 }
 
+/// The part of a [`Salvage`] that describes the Raft groups.
+struct SalvagedGroups {
+    ledger: Ledger,
+    indexes: BTreeMap<ShardId, Index>,
+    gaps: BTreeMap<ShardId, Gap>,
+}
+
 /// A range of missing entries, and the runs after it.
 pub(crate) struct Gap {
     pub(crate) first: LogIndex,
     pub(crate) last: Option<LogIndex>,
-    pub(crate) rest: Vec<Index>,
+    pub(crate) later_runs: Vec<Index>,
 }
 
 /// Reads all intact frames in `dir` without changing anything.
-pub(crate) fn find(
+pub(crate) fn salvage(
     disk: &dyn Disk,
     dir: &Path,
     checkpoints: &BTreeMap<ShardId, EntryId>,
-) -> Result<Found, OpenError> {
-    let folder = Folder { disk, dir, is_read_only: true };
+) -> Result<Salvage, OpenError> {
+    let journal_dir = JournalDir { disk, dir, is_read_only: true };
     // The whole directory may be lost.
-    let ids = if disk.exists(dir) { folder.list()? } else { Vec::new() };
+    let ids = if disk.exists(dir) { journal_dir.list()? } else { Vec::new() };
 
-    let mut reading = SalvageScan::default();
-    reading.replay.has_gaps = true;
+    let mut scan = SalvageScan::default();
+    scan.replay.has_gaps = true;
     let mut reached = None;
     for id in &ids {
-        let bytes = folder.load(*id)?;
+        let bytes = journal_dir.load(*id)?;
         if let Ok(first) = Frame::read(&bytes, *id, 0) {
-            folder.check_start(*id, first)?;
+            journal_dir.check_start(*id, first)?;
             // A start frame restates the full state, which resolves any earlier uncertainty.
-            reading.doubted.clear();
+            scan.doubted.clear();
             reached = Some(Witness::of(*id, &bytes));
         }
-        reading.file(&bytes, *id);
+        scan.scan_file(&bytes, *id);
     }
 
-    let files = folder.open_all(&ids.iter().copied().collect(), &Ledger::default())?;
-    let lost = folder.lost_newest(reached)?.map(|witness| witness.file);
-    if ids.is_empty() || lost.is_some() {
-        reading.doubted.extend(checkpoints.keys().map(|shard| (*shard, None)));
-        reading.doubt_all();
+    let files = journal_dir.open_all(&ids.iter().copied().collect(), &Ledger::default())?;
+    let lost_file = journal_dir.lost_newest(reached)?.map(|witness| witness.file);
+    if ids.is_empty() || lost_file.is_some() {
+        scan.doubted.extend(checkpoints.keys().map(|shard| (*shard, None)));
+        scan.doubt_all();
     }
 
-    let next = ids.last().copied().max(lost).map_or(JournalFileId::new(1), JournalFileId::next);
-    let (ledger, indexes, gaps) = reading.settle(checkpoints);
-    Ok(Found { ids, next, files, ledger, indexes, gaps })
+    let next = ids.last().copied().max(lost_file).map_or(JournalFileId::FIRST, JournalFileId::next);
+    let SalvagedGroups { ledger, indexes, gaps } = scan.finish(checkpoints);
+    Ok(Salvage { ids, next, files, ledger, indexes, gaps })
 }
 
 /// The state of reading the files in order, continuing past damage.
@@ -116,7 +123,7 @@ struct SalvageScan {
     replay: Replay,
     /// For each Raft group, the index of the last entry whose header is intact but whose body is
     /// damaged.
-    named: BTreeMap<ShardId, LogIndex>,
+    last_damaged_entries: BTreeMap<ShardId, LogIndex>,
     /// The Raft groups that may have lost entries, because the scan reached a damaged frame that
     /// could have belonged to any of them. The value is the Raft group's last index at that point
     /// of the scan.
@@ -124,32 +131,40 @@ struct SalvageScan {
 }
 
 impl SalvageScan {
-    fn file(&mut self, bytes: &[u8], id: JournalFileId) {
+    fn scan_file(&mut self, bytes: &[u8], id: JournalFileId) {
         let end = to_u64(bytes.len());
         let mut at = 0;
-        while let (stopped, Some(damage)) = self.replay.run(bytes, id, at..end) {
-            let rest = DamagedTail::examine(bytes, id, stopped, damage);
-            self.record_damage(&rest);
-            let Some(next) = rest.later.first() else { return };
-            at = next.place.byte;
+        while let Stop { byte: stop_byte, damage: Some(damage) } =
+            self.replay.run(bytes, id, at..end)
+        {
+            let tail = DamagedTail::examine(bytes, id, stop_byte, damage);
+            self.record_damage(&tail);
+            let Some(next) = tail.later.first() else { return };
+            at = next.position.byte;
         }
     }
 
     /// Records what may have been lost with a damaged frame.
-    fn record_damage(&mut self, rest: &DamagedTail) {
-        let next = rest.later.first().map(|next| next.place.byte);
-        match rest.bad_header {
-            // Only this frame is damaged, and its intact header identifies what was lost.
-            Some(header) if next.is_none_or(|next| next == header.end()) => {
-                let FrameMeta { kind, shard, id, .. } = header.subject;
-                if kind == Kind::Entry {
-                    let named = self.named.entry(shard).or_insert(id.index);
-                    *named = id.index.max(*named);
-                }
+    fn record_damage(&mut self, tail: &DamagedTail) {
+        let next_intact_byte = tail.later.first().map(|header| header.position.byte);
+        let Some(header) = tail.bad_header else {
+            // Without a later frame, this is the end of the written data, or a torn write.
+            if next_intact_byte.is_some() {
+                self.doubt_all();
             }
-            // This is the end of the written data, or a torn write.
-            None if next.is_none() => {}
-            Some(_) | None => self.doubt_all(),
+            return;
+        };
+        if next_intact_byte.is_some_and(|byte| byte != header.end()) {
+            // The frame that follows is damaged too.
+            self.doubt_all();
+            return;
+        }
+
+        // Only this frame is damaged, and its intact header identifies what was lost.
+        let FrameMeta { kind, shard, id, .. } = header.meta;
+        if kind == Kind::Entry {
+            let last_index = self.last_damaged_entries.entry(shard).or_insert(id.index);
+            *last_index = id.index.max(*last_index);
         }
     }
 
@@ -169,11 +184,8 @@ impl SalvageScan {
     }
 
     /// Finishes the scan. Each Raft group keeps the entries from its checkpoint up to the first
-    /// gap. Returns the ledger, the kept entries and the gaps.
-    fn settle(
-        mut self,
-        checkpoints: &BTreeMap<ShardId, EntryId>,
-    ) -> (Ledger, BTreeMap<ShardId, Index>, BTreeMap<ShardId, Gap>) {
+    /// gap.
+    fn finish(mut self, checkpoints: &BTreeMap<ShardId, EntryId>) -> SalvagedGroups {
         let mut indexes = BTreeMap::new();
         let mut gaps = BTreeMap::new();
         let mut groups = std::mem::take(&mut self.replay.ledger.groups);
@@ -183,25 +195,32 @@ impl SalvageScan {
 
         for (shard, group) in &mut groups {
             let checkpoint = checkpoints.get(shard).copied();
-            let start = checkpoint.map_or(0, |at| at.index.next().get());
+            let start = checkpoint.map_or(0, |entry| entry.index.next().get());
             let mut runs = self.replay.found.remove(shard).unwrap_or_default();
             let index = runs.take_from(start);
-            let first = if index.is_empty() { start } else { index.end() };
+            let first_missing = if index.is_empty() { start } else { index.end() };
 
-            let live = group.live.map(|live| live.last);
-            let known = live.max(group.purged.map(|purged| purged.index));
-            let last = known.max(self.named.get(shard).copied()).filter(|at| at.get() >= first);
-            let is_doubted = self.doubted.get(shard).is_some_and(|noted| known <= *noted);
-            if last.is_some() || is_doubted {
-                let rest = runs.into_rest().collect();
-                gaps.insert(*shard, Gap { first: LogIndex::new(first), last, rest });
+            let last_live = group.live.map(|live| live.last);
+            let last_known = last_live.max(group.purged.map(|purged| purged.index));
+            let last_missing = last_known
+                .max(self.last_damaged_entries.get(shard).copied())
+                .filter(|index| index.get() >= first_missing);
+            // A later entry of the Raft group ends the doubt, because a loss then shows as a gap.
+            let is_doubted =
+                self.doubted.get(shard).is_some_and(|last_at_damage| last_known <= *last_at_damage);
+            if last_missing.is_some() || is_doubted {
+                let later_runs = runs.into_rest().collect();
+                gaps.insert(
+                    *shard,
+                    Gap { first: LogIndex::new(first_missing), last: last_missing, later_runs },
+                );
             }
 
             group.purged = checkpoint;
             group.live = None;
             indexes.insert(*shard, index);
         }
-        (Ledger { groups, files: BTreeMap::new() }, indexes, gaps)
+        SalvagedGroups { ledger: Ledger { groups, files: BTreeMap::new() }, indexes, gaps }
     }
 }
 
@@ -219,12 +238,12 @@ impl SalvagedJournal {
     }
 
     /// Writes the contents of `journal` as the new journal of this directory, and moves the damaged
-    /// files to `aside`, which must be on the same disk. Nothing changes until the new file has
-    /// been renamed into place. This call blocks.
+    /// files to `damaged_dir`, which must be on the same disk. Nothing changes until the new file
+    /// has been renamed into place. This call blocks.
     ///
     /// # Errors
     /// If a disk operation fails. The replacement must then be started again.
-    pub fn replace(&self, journal: &Journal, aside: &Path) -> io::Result<()> {
+    pub fn replace(&self, journal: &Journal, damaged_dir: &Path) -> io::Result<()> {
         self.disk.create_dir_all(&self.dir)?;
         let id = self.next;
         let path = self.dir.join(id.file_name());
@@ -234,7 +253,7 @@ impl SalvagedJournal {
         }
 
         let file = self.disk.open(&unfinished, OpenMode::CreateNew)?;
-        let mut output = Output { file, id, encoder: Encoder::default(), written: 0 };
+        let mut output = Output { file, id, encoder: Encoder::default(), written_bytes: 0 };
         let start = FrameMeta::new(Kind::Start, ShardId::default());
         output.put(start, &start::encode(&self.ledger).into());
         for shard in self.ledger.groups.keys() {
@@ -250,12 +269,12 @@ impl SalvagedJournal {
 
         // Recovery no longer needs the old files. If the journal is opened before they have been
         // moved, the journal recycles them.
-        self.disk.create_dir_all(aside)?;
+        self.disk.create_dir_all(damaged_dir)?;
         for old in &self.files {
             let name = old.file_name();
-            self.disk.rename(&self.dir.join(&name), &aside.join(&name))?;
+            self.disk.rename(&self.dir.join(&name), &damaged_dir.join(&name))?;
         }
-        self.disk.sync_dir(aside)?;
+        self.disk.sync_dir(damaged_dir)?;
         self.disk.sync_dir(&self.dir)
     }
 }
@@ -265,21 +284,23 @@ struct Output {
     file: Box<dyn DiskFile>,
     id: JournalFileId,
     encoder: Encoder,
-    written: u64,
+    written_bytes: u64,
 }
 
 impl Output {
-    fn put(&mut self, subject: FrameMeta, payload: &Payload) {
-        let byte = self.written + self.encoder.bytes();
-        self.encoder.push(subject, payload, JournalPosition { file: self.id, byte }, 0);
+    fn put(&mut self, meta: FrameMeta, payload: &Payload) {
+        let byte = self.written_bytes + self.encoder.bytes();
+        // The file is flushed only once, at its end.
+        let durable_end = 0;
+        self.encoder.push(meta, payload, JournalPosition { file: self.id, byte }, durable_end);
     }
 
     fn write(&mut self) -> io::Result<()> {
         let bytes = self.encoder.bytes();
         if bytes > 0 {
-            self.encoder.write(&*self.file, self.written)?;
+            self.encoder.write(&*self.file, self.written_bytes)?;
         }
-        self.written += bytes;
+        self.written_bytes += bytes;
         Ok(())
     }
 
@@ -287,8 +308,9 @@ impl Output {
         let state = group.state();
         let (Some(mut next), Some(last)) = (state.first, state.last) else { return Ok(()) };
         while next <= last.index {
-            let read = group.read(next, last.index.next(), STEP_BYTES).map_err(io::Error::other)?;
-            for JournalEntry { id, payload } in read {
+            let entries =
+                group.read(next, last.index.next(), STEP_BYTES).map_err(io::Error::other)?;
+            for JournalEntry { id, payload } in entries {
                 self.put(FrameMeta::entry(group.shard(), id), &payload);
                 next = id.index.next();
             }

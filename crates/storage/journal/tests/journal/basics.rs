@@ -474,7 +474,7 @@ fn what_is_still_to_be_applied_stays_in_memory_for_longer() {
     let disk = faulty();
     let (journal, _) = open_stepped(&disk, config).expect("open");
     let group = journal.group(A);
-    group.applied(LogIndex::new(4));
+    group.mark_applied(LogIndex::new(4));
     let append = |range: std::ops::Range<u64>| {
         for index in range {
             group.append(vec![entry(1, index, vec![1; 1_000])], ignore_result());
@@ -494,7 +494,7 @@ fn what_is_still_to_be_applied_stays_in_memory_for_longer() {
     );
     append(300..500);
     assert!(!is_in_memory(5) && is_in_memory(200), "unapplied entries have a memory limit too");
-    group.applied(LogIndex::new(499));
+    group.mark_applied(LogIndex::new(499));
     append(500..501);
     assert!(
         !is_in_memory(390) && is_in_memory(450),
