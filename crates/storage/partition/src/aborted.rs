@@ -1,8 +1,8 @@
 //! The ranges of aborted transactions, and the check whether a batch is in one.
-//!
-//! Their number has no bound, so the partition's state has only the newest ones. A full *page* of
-//! them is stored in the log, in the marker of its last range, and names the page before it. A page
-//! follows all its ranges, so retention never deletes it before them.
+//! The number of ranges has no bound, so the partition's state has only the newest ranges. When
+//! these fill a *page*, the page is stored in the log, in the marker that ends its last range. Each
+//! page has the offset of the previous page. A page comes after all its ranges in the log, so
+//! retention never deletes a page that is still needed.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -19,6 +19,10 @@ use crate::Transactions;
 const VERSION: u8 = 1;
 /// The number of ranges in a full page.
 pub(crate) const PAGE_RANGES: usize = 1_000;
+/// The version, and the offset of the previous page.
+const HEADER_BYTES: usize = 9;
+/// The producer id, the first offset and the offset of the marker.
+const RANGE_BYTES: usize = 24;
 
 /// For each aborted transaction, its producer and first offset, and the offset of its marker.
 type Ranges = BTreeMap<(ProducerId, Offset), Offset>;
@@ -31,12 +35,12 @@ pub(crate) struct Page {
     pub(crate) ranges: Ranges,
 }
 
-/// The marker at this offset does not hold the page that a later one names.
+/// The marker at this offset does not hold the page that a later page refers to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the marker at offset {0} has no valid page of aborted transactions")]
 pub struct InvalidPage(pub Offset);
 
-/// What a reader needs in order to pass a stored page without reading it again.
+/// What a reader needs in order to skip a stored page without reading it again.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Link {
     previous: Option<Offset>,
@@ -53,12 +57,12 @@ pub struct AbortedBatches {
     state: Arc<Transactions>,
     links: Links,
     /// The ranges from stored pages that overlap `window`.
-    stored: Ranges,
+    stored_ranges: Ranges,
     window: Range<Offset>,
 }
 
 impl Page {
-    pub(crate) const BYTES_MAX: usize = 9 + PAGE_RANGES * 24;
+    pub(crate) const BYTES_MAX: usize = HEADER_BYTES + PAGE_RANGES * RANGE_BYTES;
 
     pub(crate) fn put(&self, bytes: &mut Vec<u8>) {
         bytes.put_u8(VERSION);
@@ -73,39 +77,54 @@ impl Page {
     /// Decodes a page whose markers are all below `end`.
     pub(crate) fn decode(mut bytes: &[u8], end: Offset) -> Option<Self> {
         bytes = bytes.strip_prefix(&[VERSION])?;
-        let mut page = Self { previous: take_offset(&mut bytes, end)?, ranges: Ranges::new() };
+        let mut page = Self { previous: take_offset(&mut bytes, end).ok()?, ranges: Ranges::new() };
         while bytes.has_remaining() {
             let producer = ProducerId::new(bytes.try_get_i64().ok()?);
             let first = Offset::new(bytes.try_get_u64().ok()?);
             let marker = Offset::new(bytes.try_get_u64().ok()?);
 
-            let is_next =
-                page.ranges.last_key_value().is_none_or(|(it, _)| *it < (producer, first));
-            if !is_next || first >= marker || marker >= end {
+            let is_ascending = page
+                .ranges
+                .last_key_value()
+                .is_none_or(|(last_key, _)| *last_key < (producer, first));
+            if !is_ascending || first >= marker || marker >= end {
                 return None;
             }
             page.ranges.insert((producer, first), marker);
         }
         Some(page)
     }
+
+    /// Reads and validates the page in the marker at `offset`.
+    fn read<E: From<InvalidPage>>(
+        offset: Offset,
+        read_page: &mut impl FnMut(Offset) -> Result<Bytes, E>,
+    ) -> Result<Self, E> {
+        let page = Self::decode(&read_page(offset)?, offset.plus(1)).ok_or(InvalidPage(offset))?;
+        // Links must lead backwards, so that following them terminates.
+        if page.previous.is_some_and(|previous| previous >= offset) {
+            return Err(InvalidPage(offset).into());
+        }
+        Ok(page)
+    }
 }
 
 impl AbortedBatches {
-    /// For the log whose state this is.
+    /// Creates the check for the log that has these transactions.
     #[must_use]
     pub fn new(state: Arc<Transactions>) -> Self {
         Self::with_links(state, Links::default())
     }
 
     pub(crate) fn with_links(state: Arc<Transactions>, links: Links) -> Self {
-        Self { state, links, stored: Ranges::new(), window: Offset::ZERO..Offset::ZERO }
+        Self { state, links, stored_ranges: Ranges::new(), window: Offset::ZERO..Offset::ZERO }
     }
 
     /// Whether the batch has records of an aborted transaction. `read_page` returns the
     /// [page](quipu_types::record::ValidatedBatch::page) of the marker at an offset.
     ///
     /// # Errors
-    /// Those of `read_page`, and [`InvalidPage`].
+    /// The errors of `read_page`, and [`InvalidPage`].
     pub fn contains<E: From<InvalidPage>>(
         &mut self,
         batch: &BatchHeader,
@@ -116,54 +135,60 @@ impl AbortedBatches {
         }
 
         let producer = batch.producer_id;
-        let at = batch.base_offset;
-        if !self.window.contains(&at) {
-            self.load(at, read_page)?;
+        let offset = batch.base_offset;
+        if !self.window.contains(&offset) {
+            self.load(offset, read_page)?;
         }
 
         let covers = |ranges: &Ranges| {
-            let before = ranges.range((producer, Offset::ZERO)..=(producer, at)).next_back();
-            before.is_some_and(|(_, marker)| at < *marker)
+            let latest_range =
+                ranges.range((producer, Offset::ZERO)..=(producer, offset)).next_back();
+            latest_range.is_some_and(|(_, marker)| offset < *marker)
         };
-        Ok(covers(&self.state.aborted().ranges) || covers(&self.stored))
+        Ok(covers(&self.state.aborted().ranges) || covers(&self.stored_ranges))
     }
 
-    /// Loads the ranges that overlap the offsets from `at` to the next page. These are at most that
-    /// page, and the transactions that were open when it was written.
+    /// Loads the ranges that overlap the offsets from `window_start` to the next page. These are at
+    /// most that page, and the transactions that were open when it was written.
     fn load<E: From<InvalidPage>>(
         &mut self,
-        at: Offset,
+        window_start: Offset,
         mut read_page: impl FnMut(Offset) -> Result<Bytes, E>,
     ) -> Result<(), E> {
-        let mut read = |offset: Offset| -> Result<Page, E> {
-            let page = Page::decode(&read_page(offset)?, offset.plus(1));
-            Ok(page.filter(|it| it.previous < Some(offset)).ok_or(InvalidPage(offset))?)
-        };
-
+        // Follow the links from the newest page back to the first page after `window_start`.
         let mut chain = Vec::new();
         let mut next = self.state.aborted().previous;
-        while let Some(offset) = next.filter(|offset| *offset > at) {
-            let known = self.links.lock().get(&offset).copied();
-            let link = match known {
+        while let Some(offset) = next
+            && offset > window_start
+        {
+            let cached_link = self.links.lock().get(&offset).copied();
+            let link = match cached_link {
                 Some(link) => link,
                 None => {
-                    let Page { previous, ranges } = read(offset)?;
+                    let Page { previous, ranges } = Page::read(offset, &mut read_page)?;
                     let first = ranges.keys().map(|(_, first)| *first).min().unwrap_or(offset);
                     *self.links.lock().entry(offset).or_insert(Link { previous, first })
                 }
             };
-            chain.push((offset, link.first));
+            chain.push((offset, link));
             next = link.previous;
         }
 
-        let end = chain.last().map_or(Offset::new(u64::MAX), |(offset, _)| *offset);
-        let mut stored = Ranges::new();
-        for (offset, _) in chain.into_iter().filter(|(_, first)| *first < end) {
-            stored.extend(read(offset)?.ranges.into_iter().filter(|((_, first), _)| *first < end));
+        let window_end = chain.last().map_or(Offset::new(u64::MAX), |(offset, _)| *offset);
+        let mut stored_ranges = Ranges::new();
+        for (offset, link) in chain {
+            if link.first >= window_end {
+                continue;
+            }
+            for ((producer, first), marker) in Page::read(offset, &mut read_page)?.ranges {
+                if first < window_end {
+                    stored_ranges.insert((producer, first), marker);
+                }
+            }
         }
 
-        self.stored = stored;
-        self.window = at..end;
+        self.stored_ranges = stored_ranges;
+        self.window = window_start..window_end;
         Ok(())
     }
 }
@@ -174,7 +199,13 @@ pub(crate) fn put_offset(bytes: &mut Vec<u8>, offset: Option<Offset>) {
 }
 
 /// Reads what [`put_offset`] wrote. Fails unless the offset is below `end`.
-pub(crate) fn take_offset(bytes: &mut &[u8], end: Offset) -> Option<Option<Offset>> {
-    let raw = bytes.try_get_u64().ok().filter(|raw| *raw <= end.get())?;
-    Some(raw.checked_sub(1).map(Offset::new))
+pub(crate) fn take_offset(bytes: &mut &[u8], end: Offset) -> Result<Option<Offset>, InvalidOffset> {
+    let raw = bytes.try_get_u64().map_err(|_| InvalidOffset)?;
+    if raw > end.get() {
+        return Err(InvalidOffset);
+    }
+    Ok(raw.checked_sub(1).map(Offset::new))
 }
+
+/// A stored offset is incomplete or out of range.
+pub(crate) struct InvalidOffset;

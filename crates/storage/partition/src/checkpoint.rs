@@ -15,7 +15,7 @@ use quipu_types::{
 
 use crate::producers::{KeptBatch, Producer, Producers, SequenceCheck};
 use crate::slots::{SlotCheck, Slots};
-use crate::transactions::{OpenTransaction, Transactions};
+use crate::transactions::{OpenTransaction, Outcome, Transactions};
 
 /// The format version of a checkpoint without sections. Persisted; never reuse.
 const VERSION: u8 = 1;
@@ -109,7 +109,7 @@ impl PartitionCheckpoint {
     /// is being copied from elsewhere.
     #[must_use]
     pub fn bare(progress: Progress) -> Self {
-        Self { progress, end: fileless(progress), ..Self::default() }
+        Self { progress, end: end_without_file(progress), ..Self::default() }
     }
 
     /// Updates the state for a batch as [`crate::Partition::apply_append`] does, but without
@@ -129,7 +129,7 @@ impl PartitionCheckpoint {
 
     /// Like [`Self::follow`], for [`crate::Partition::apply_append_if`].
     pub fn follow_if(&mut self, check: SlotCheck, batch: &ValidatedBatch) {
-        if self.slots.allow(check, self.progress.high_watermark()) {
+        if self.slots.satisfies(check, self.progress.high_watermark()) {
             self.follow(batch);
             self.slots.record(check.slot, self.progress.high_watermark());
         }
@@ -138,8 +138,10 @@ impl PartitionCheckpoint {
     /// Like [`Self::follow`], for [`crate::Partition::apply_to_transactions`].
     pub fn follow_participant(&mut self, command: ParticipantCommand) {
         let end = self.progress.high_watermark();
+        // The marker is only counted, so its time does not matter.
         let now = TimestampMs::default();
-        if let (_, Some(_marker)) = Arc::make_mut(&mut self.transactions).apply(command, end, now) {
+        let outcome = Arc::make_mut(&mut self.transactions).apply(command, end, now);
+        if let Outcome::Marker(_) = outcome {
             self.progress.advance_high_watermark_to(end.plus(1));
         }
     }
@@ -153,12 +155,13 @@ impl PartitionCheckpoint {
         now: TimestampMs,
     ) -> Vec<Bytes> {
         let mut markers = Vec::new();
-        for (open, _) in self.open_transactions() {
-            let command = ParticipantCommand::End(open.key, result(open.key));
+        for OpenTransaction { enlistment, .. } in self.open_transactions() {
+            let command = ParticipantCommand::End(enlistment.key, result(enlistment.key));
             let end = self.progress.high_watermark();
-            if let (_, Some(it)) = Arc::make_mut(&mut self.transactions).apply(command, end, now) {
-                let prefix = it.stamped_prefix(end, epoch);
-                markers.push([&prefix[..], &it.bytes()[prefix.len()..]].concat().into());
+            let outcome = Arc::make_mut(&mut self.transactions).apply(command, end, now);
+            if let Outcome::Marker(marker) = outcome {
+                let prefix = marker.stamped_prefix(end, epoch);
+                markers.push([&prefix[..], &marker.bytes()[prefix.len()..]].concat().into());
                 self.skip_offsets(1);
             }
         }
@@ -191,7 +194,7 @@ impl PartitionCheckpoint {
     /// Moves the end past `count` offsets without records. The result names no segment file.
     pub fn skip_offsets(&mut self, count: u32) {
         self.progress.advance_high_watermark_to(self.progress.high_watermark().plus(count.into()));
-        self.end = fileless(self.progress);
+        self.end = end_without_file(self.progress);
     }
 
     /// Clears the producer table.
@@ -284,12 +287,13 @@ impl PartitionCheckpoint {
         for _ in 0..count {
             let (id, producer) =
                 get_producer(&mut fields).ok_or_else(|| inconsistent("producer row"))?;
-            let is_below = producer.batches.iter().all(|batch| {
+            let is_within_log = producer.batches.iter().all(|batch| {
                 batch.base_offset.plus(batch.record_count.into()) <= progress.high_watermark()
             });
-            if !is_below || producers.restore(id, producer).is_none() {
+            if !is_within_log {
                 return Err(inconsistent("producer table"));
             }
+            producers.restore(id, producer).ok_or_else(|| inconsistent("producer table"))?;
         }
 
         let mut queues = Queues::default();
@@ -319,11 +323,12 @@ impl PartitionCheckpoint {
     }
 }
 
-fn fileless(progress: Progress) -> LogEnd {
+fn end_without_file(progress: Progress) -> LogEnd {
     let next = progress.high_watermark();
     LogEnd { segment: next, bytes: 0, next }
 }
 
+/// Verifies the length, the checksum and the version. Returns the bytes without the checksum.
 fn unseal(bytes: &[u8]) -> Result<&[u8], InvalidCheckpoint> {
     let needed = HEADER_BYTES + CRC_BYTES;
     if bytes.len() < needed {
@@ -398,10 +403,11 @@ fn get_producer(bytes: &mut &[u8]) -> Option<(ProducerId, Producer)> {
     }
 
     let batches: VecDeque<KeptBatch> = (0..count).map(|_| get_batch(bytes)).collect();
-    let is_set = id.get() >= 0
-        && epoch.get() >= 0
-        && batches.iter().all(|batch| batch.base_sequence.get() >= 0);
-    is_set.then_some((id, Producer { epoch, batches }))
+    let has_negative_sequence = batches.iter().any(|batch| batch.base_sequence.get() < 0);
+    if id.get() < 0 || epoch.get() < 0 || has_negative_sequence {
+        return None;
+    }
+    Some((id, Producer { epoch, batches }))
 }
 
 fn get_batch(bytes: &mut &[u8]) -> KeptBatch {

@@ -19,7 +19,7 @@ use crate::metrics;
 use crate::producers::{Producers, SequenceCheck};
 use crate::reader::{PartitionHandle, SharedTransactions};
 use crate::slots::{SlotCheck, Slots};
-use crate::transactions::Transactions;
+use crate::transactions::{Outcome, Transactions};
 
 /// The environment that a partition needs.
 #[derive(Clone, Debug)]
@@ -62,12 +62,12 @@ pub struct Partition {
     queues: watch::Sender<Arc<Queues>>,
     slots: Slots,
     transactions: Arc<Transactions>,
-    published: watch::Sender<Progress>,
+    published_progress: watch::Sender<Progress>,
     handle: PartitionHandle,
     is_dirty: bool,
     /// The log start of the last checkpoint. Segments below it are deleted once that checkpoint is
     /// durable.
-    checkpointed: Offset,
+    checkpointed_log_start: Offset,
     /// The log end of the last checkpoint.
     checkpointed_end: LogEnd,
     /// The last stable offset of the last checkpoint.
@@ -91,7 +91,7 @@ impl Partition {
         let dir = env.root_dir.join(id.to_string());
         let log =
             SegmentLog::open(Arc::clone(&env.disk), dir, env.segment.clone(), log_start, end)?;
-        Ok(Self::around(id, log, checkpoint))
+        Ok(Self::from_log(id, log, checkpoint))
     }
 
     /// Opens a partition that has no records yet from the files that were handed over to it
@@ -110,10 +110,10 @@ impl Partition {
         let dir = env.root_dir.join(id.to_string());
         let disk = Arc::clone(&env.disk);
         let log = SegmentLog::take_over(disk, dir, env.segment.clone(), log_start, until)?;
-        Ok(Self { is_dirty: true, ..Self::around(id, log, PartitionCheckpoint::bare(progress)) })
+        Ok(Self { is_dirty: true, ..Self::from_log(id, log, PartitionCheckpoint::bare(progress)) })
     }
 
-    fn around(id: PartitionId, log: SegmentLog, checkpoint: PartitionCheckpoint) -> Self {
+    fn from_log(id: PartitionId, log: SegmentLog, checkpoint: PartitionCheckpoint) -> Self {
         let PartitionCheckpoint { progress, end, producers, queues, slots, transactions } =
             checkpoint;
         debug_assert_eq!(
@@ -122,13 +122,13 @@ impl Partition {
             "the log ends at its checkpoint"
         );
 
-        let published = watch::Sender::new(progress);
+        let published_progress = watch::Sender::new(progress);
         let queues = watch::Sender::new(queues);
         let checkpointed_stable = transactions.last_stable(progress);
         let shared = SharedTransactions::new(Arc::clone(&transactions), checkpointed_stable);
         let handle = PartitionHandle::new(
             id,
-            published.subscribe(),
+            published_progress.subscribe(),
             queues.subscribe(),
             shared,
             log.reader(),
@@ -142,10 +142,10 @@ impl Partition {
             queues,
             slots,
             transactions,
-            published,
+            published_progress,
             handle,
             is_dirty: false,
-            checkpointed: progress.log_start(),
+            checkpointed_log_start: progress.log_start(),
             checkpointed_end: end,
             checkpointed_stable,
         }
@@ -165,26 +165,27 @@ impl Partition {
         batch: &ValidatedBatch,
     ) -> Result<Result<Appended, AppendRefused>, StorageError> {
         let header = batch.header();
-        let checked = match self.producers.check(header) {
-            // The topic may have been created again during a transaction. After this error the client
-            // aborts and continues, while librdkafka takes the other one as being fenced.
+        let check = match self.producers.check(header) {
+            // The topic may have been created again during a transaction. After `UnknownProducer` a
+            // client aborts and continues, whereas librdkafka treats `NotInTransaction` as being
+            // fenced.
             Err(AppendRefused::UnknownProducer) => Err(AppendRefused::UnknownProducer),
-            checked => self.transactions.check(header).and(checked),
+            check => self.transactions.check(header).and(check),
         };
 
-        match checked {
+        match check {
             Err(refused) => {
                 metrics::count_refused(&refused);
                 return Ok(Err(refused));
             }
-            Ok(SequenceCheck::Duplicate(before)) => {
+            Ok(SequenceCheck::Duplicate(original)) => {
                 debug_assert!(
-                    before.base_offset.plus(before.record_count.into())
+                    original.base_offset.plus(original.record_count.into())
                         <= self.progress.high_watermark(),
                     "a duplicate repeats a batch that is stored"
                 );
                 metrics::count_duplicate();
-                let mut appended = self.appended(before.base_offset, before.max_timestamp);
+                let mut appended = self.append_result(original.base_offset, original.max_timestamp);
                 if quipu_failpoint::is_planted("plant.dedupe.new-offset") {
                     appended.base_offset = self.progress.high_watermark();
                 }
@@ -204,7 +205,7 @@ impl Partition {
                 || matches!(self.producers.check(header), Ok(SequenceCheck::Duplicate(kept)) if kept.base_offset == base),
             "a retry gets the offset of the first attempt"
         );
-        Ok(Ok(self.appended(base, header.max_timestamp)))
+        Ok(Ok(self.append_result(base, header.max_timestamp)))
     }
 
     /// Like [`Self::apply_append`], but only if `check` holds.
@@ -217,19 +218,19 @@ impl Partition {
         check: SlotCheck,
         batch: &ValidatedBatch,
     ) -> Result<Result<Appended, AppendRefused>, StorageError> {
-        if !self.slots.allow(check, self.progress.high_watermark()) {
+        if !self.slots.satisfies(check, self.progress.high_watermark()) {
             metrics::count_refused(&AppendRefused::SlotChanged);
             return Ok(Err(AppendRefused::SlotChanged));
         }
 
-        let applied = self.apply_append(epoch, batch)?;
-        if applied.is_ok_and(|appended| !appended.is_duplicate) {
+        let result = self.apply_append(epoch, batch)?;
+        if result.is_ok_and(|appended| !appended.is_duplicate) {
             self.slots.record(check.slot, self.progress.high_watermark());
         }
-        Ok(applied)
+        Ok(result)
     }
 
-    fn appended(&self, base_offset: Offset, max_timestamp: TimestampMs) -> Appended {
+    fn append_result(&self, base_offset: Offset, max_timestamp: TimestampMs) -> Appended {
         Appended {
             base_offset,
             log_start: self.progress.log_start(),
@@ -265,8 +266,9 @@ impl Partition {
         command: ParticipantCommand,
     ) -> Result<bool, StorageError> {
         let end = self.progress.high_watermark();
-        let (is_accepted, marker) = Arc::make_mut(&mut self.transactions).apply(command, end, now);
-        if let Some(marker) = marker {
+        let outcome = Arc::make_mut(&mut self.transactions).apply(command, end, now);
+        let is_accepted = !matches!(outcome, Outcome::Rejected);
+        if let Outcome::Marker(marker) = outcome {
             self.log.append(end, epoch, &marker, marker.header().max_timestamp)?;
             self.progress.advance_high_watermark_to(end.plus(1));
         }
@@ -283,7 +285,9 @@ impl Partition {
         if quipu_failpoint::is_planted("plant.trim.ignored") {
             return Ok(self.progress);
         }
-        self.is_dirty |= self.progress.advance_log_start_to(to);
+
+        let has_advanced = self.progress.advance_log_start_to(to);
+        self.is_dirty |= has_advanced;
         self.queues.send_modify(|queues| Arc::make_mut(queues).trim(self.progress.log_start()));
         Ok(self.progress)
     }
@@ -291,7 +295,8 @@ impl Partition {
     /// Applies a committed command to the partition's queues. Readers see the result immediately.
     pub fn apply_to_queues(&mut self, command: &Command) -> Reply {
         let mut reply = Reply::Done;
-        self.queues.send_modify(|it| reply = Arc::make_mut(it).apply(command, self.progress));
+        self.queues
+            .send_modify(|queues| reply = Arc::make_mut(queues).apply(command, self.progress));
         self.is_dirty = true;
         reply
     }
@@ -316,19 +321,19 @@ impl Partition {
     /// each round of applied Raft entries.
     pub fn publish(&mut self) {
         let progress = self.progress;
-        self.published.send_if_modified(|published| {
+        self.published_progress.send_if_modified(|published_progress| {
             debug_assert!(
-                published.high_watermark() <= progress.high_watermark(),
+                published_progress.high_watermark() <= progress.high_watermark(),
                 "readers never see the high watermark fall"
             );
             debug_assert!(
-                published.log_start() <= progress.log_start(),
+                published_progress.log_start() <= progress.log_start(),
                 "readers never see the log start fall"
             );
             // Under the lock of the progress, so that readers get both from the same moment.
             self.handle.transactions.publish(&self.transactions);
-            let is_changed = *published != progress;
-            *published = progress;
+            let is_changed = *published_progress != progress;
+            *published_progress = progress;
             is_changed
         });
     }
@@ -340,7 +345,7 @@ impl Partition {
     /// [`StorageError`]: must not be retried; the process should exit.
     pub fn checkpoint(&mut self) -> Result<PartitionCheckpoint, StorageError> {
         let end = self.log.flush()?;
-        Ok(self.state_at(end))
+        Ok(self.record_checkpoint(end))
     }
 
     /// Like [`Self::checkpoint`], but returns the flush so that it can run concurrently with
@@ -351,10 +356,10 @@ impl Partition {
     /// As [`Self::checkpoint`].
     pub fn begin_checkpoint(&mut self) -> Result<(PartitionCheckpoint, Flush), StorageError> {
         let (end, flush) = self.log.begin_flush()?;
-        Ok((self.state_at(end), flush))
+        Ok((self.record_checkpoint(end), flush))
     }
 
-    fn state_at(&mut self, end: LogEnd) -> PartitionCheckpoint {
+    fn record_checkpoint(&mut self, end: LogEnd) -> PartitionCheckpoint {
         debug_assert_eq!(
             end.next,
             self.progress.high_watermark(),
@@ -363,7 +368,7 @@ impl Partition {
         debug_assert!(self.checkpointed_end.next <= end.next, "checkpoints never go back");
 
         self.is_dirty = false;
-        self.checkpointed = self.progress.log_start();
+        self.checkpointed_log_start = self.progress.log_start();
         self.checkpointed_end = end;
         self.checkpointed_stable = self.transactions.last_stable(self.progress);
 
@@ -391,16 +396,18 @@ impl Partition {
     /// durably. If the call is skipped, the next open deletes the segments.
     pub fn checkpoint_is_durable(&mut self) {
         debug_assert!(
-            self.checkpointed <= self.progress.log_start(),
+            self.checkpointed_log_start <= self.progress.log_start(),
             "only trimmed records are deleted"
         );
         self.log.mark_checkpoint_durable(self.checkpointed_end);
-        self.handle.transactions.settle(self.checkpointed, self.checkpointed_stable);
+        self.handle
+            .transactions
+            .mark_checkpoint_durable(self.checkpointed_log_start, self.checkpointed_stable);
 
         // While a reader holds the log's files, trimmed segments are not deleted. Mark the
         // partition dirty so that the next checkpoint tries again.
         self.is_dirty |= self.log.is_held();
-        if let Err(error) = self.log.trim(self.checkpointed) {
+        if let Err(error) = self.log.trim(self.checkpointed_log_start) {
             tracing::warn!(partition = %self.id, %error, "cannot remove trimmed segments");
         }
     }
@@ -467,7 +474,8 @@ impl Partition {
         let mut must_reset = self.progress.high_watermark() < target.log_start();
         for batch in batches {
             let batch = batch.map_err(|error| snapshot_mismatch(error.to_string()))?;
-            if std::mem::take(&mut must_reset) {
+            if must_reset {
+                must_reset = false;
                 self.reset(batch.header().base_offset, target.log_start())?;
             }
             self.install_batch(&batch)?;

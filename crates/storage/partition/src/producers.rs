@@ -15,8 +15,8 @@ use crate::metrics;
 /// Half of the sequence space, which wraps around. A sequence that is less than this far ahead of
 /// the expected sequence indicates a gap. A sequence that is less than this far behind indicates a
 /// duplicate.
-const HALF_RING: i64 = 1 << 30;
-const RING: i64 = 1 << 31;
+const HALF_SEQUENCE_SPACE: i64 = 1 << 30;
+const SEQUENCE_SPACE: i64 = 1 << 31;
 
 /// The producer table of one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,7 +25,7 @@ pub(crate) struct Producers {
     /// Producers by the offset of their last batch, which is unique. The first entry has been idle
     /// longest.
     by_last_offset: BTreeMap<Offset, ProducerId>,
-    kept_max: usize,
+    producers_max: usize,
 }
 
 /// One producer's epoch and its most recent batches.
@@ -61,8 +61,8 @@ impl Default for Producers {
 }
 
 impl Producers {
-    pub(crate) fn with_max(kept_max: usize) -> Self {
-        Self { by_id: BTreeMap::new(), by_last_offset: BTreeMap::new(), kept_max }
+    pub(crate) fn with_max(producers_max: usize) -> Self {
+        Self { by_id: BTreeMap::new(), by_last_offset: BTreeMap::new(), producers_max }
     }
 
     /// Checks a batch's epoch and sequence. Batches without a producer id are always new.
@@ -114,7 +114,7 @@ impl Producers {
             self.by_last_offset.len(),
             "both maps have every producer"
         );
-        debug_assert!(self.by_id.len() <= self.kept_max, "the producer table is bounded");
+        debug_assert!(self.by_id.len() <= self.producers_max, "the producer table is bounded");
     }
 
     fn take(&mut self, id: ProducerId) -> Option<Producer> {
@@ -131,7 +131,7 @@ impl Producers {
     /// Evicts the longest-idle producers while the table is over its size limit. Producers never
     /// expire by time, because that would need a clock.
     fn evict_idle(&mut self) {
-        while self.by_id.len() > self.kept_max {
+        while self.by_id.len() > self.producers_max {
             let Some((_, id)) = self.by_last_offset.pop_first() else { break };
             self.by_id.remove(&id);
             metrics::count_forgotten();
@@ -146,11 +146,15 @@ impl Producers {
     /// Restores a producer. Returns `None` if the row violates the table's invariants.
     pub(crate) fn restore(&mut self, id: ProducerId, producer: Producer) -> Option<()> {
         let is_after_last = self.by_id.last_key_value().is_none_or(|(last, _)| *last < id);
-        let is_free = producer
+        let is_offset_unique = producer
             .batches
             .back()
             .is_some_and(|last| !self.by_last_offset.contains_key(&last.base_offset));
-        if !is_after_last || !is_free || !producer.is_valid() || self.by_id.len() >= self.kept_max {
+        if !is_after_last
+            || !is_offset_unique
+            || !producer.is_valid()
+            || self.by_id.len() >= self.producers_max
+        {
             return None;
         }
         self.put(id, producer);
@@ -178,19 +182,22 @@ impl Producer {
 
         let count = u32::try_from(header.record_count)
             .expect("the record count was validated to be positive");
-        let same = |batch: &&KeptBatch| batch.base_sequence == found && batch.record_count == count;
-        if let Some(before) = self.batches.iter().find(same) {
-            return Ok(SequenceCheck::Duplicate(*before));
+        let original = self
+            .batches
+            .iter()
+            .find(|batch| batch.base_sequence == found && batch.record_count == count);
+        if let Some(original) = original {
+            return Ok(SequenceCheck::Duplicate(*original));
         }
         self.check_new(found, count)
     }
 
     fn check_new(&self, found: Sequence, count: u32) -> Result<SequenceCheck, AppendRefused> {
         let expected = self.next_sequence();
-        let behind = distance(found, expected);
-        if behind == 0 {
+        let sequences_behind = distance(found, expected);
+        if sequences_behind == 0 {
             Ok(SequenceCheck::Append)
-        } else if behind < HALF_RING && i64::from(count) <= behind {
+        } else if sequences_behind < HALF_SEQUENCE_SPACE && i64::from(count) <= sequences_behind {
             Err(AppendRefused::DuplicateSequence)
         } else {
             // A gap, or a batch that is partly new. Neither may be reported as stored.
@@ -198,8 +205,8 @@ impl Producer {
         }
     }
 
-    fn push(&mut self, epoch: ProducerEpoch, batch: KeptBatch, kept: usize) {
-        debug_assert!(kept > 0, "the newest batch is always kept");
+    fn push(&mut self, epoch: ProducerEpoch, batch: KeptBatch, batches_max: usize) {
+        debug_assert!(batches_max > 0, "the newest batch is always kept");
         debug_assert!(
             epoch >= self.epoch || quipu_failpoint::is_planted("plant.producer.stale-epoch"),
             "a producer epoch never falls"
@@ -209,7 +216,7 @@ impl Producer {
             self.epoch = epoch;
             self.batches.clear();
         }
-        while self.batches.len() >= kept {
+        while self.batches.len() >= batches_max {
             self.batches.pop_front();
         }
         self.batches.push_back(batch);
@@ -224,10 +231,10 @@ impl Producer {
     }
 
     fn is_valid(&self) -> bool {
-        let pairs = self.batches.iter().zip(self.batches.iter().skip(1));
-        (1..=limits::PRODUCER_BATCHES_KEPT).contains(&self.batches.len())
+        let has_valid_count = (1..=limits::PRODUCER_BATCHES_KEPT).contains(&self.batches.len());
+        has_valid_count
             && self.batches.iter().all(|batch| batch.record_count > 0)
-            && pairs.into_iter().all(|(earlier, later)| {
+            && self.batches.iter().is_sorted_by(|earlier, later| {
                 earlier.next_sequence() == later.base_sequence
                     && earlier.base_offset < later.base_offset
             })
@@ -249,7 +256,7 @@ fn batches_kept(producers: usize) -> usize {
 
 /// How far `later` is ahead of `earlier`, modulo the sequence space.
 fn distance(earlier: Sequence, later: Sequence) -> i64 {
-    (i64::from(later.get()) - i64::from(earlier.get())).rem_euclid(RING)
+    (i64::from(later.get()) - i64::from(earlier.get())).rem_euclid(SEQUENCE_SPACE)
 }
 
 #[cfg(test)]

@@ -17,6 +17,7 @@ use tokio::sync::watch;
 use crate::error::ReadError;
 use crate::retention::{self, Cut, Limits, SealRule};
 pub(crate) use committed::SharedTransactions;
+use committed::StableView;
 
 /// Reads a partition. Clones are cheap and never wait for apply; calls block on the disk.
 #[derive(Clone, Debug)]
@@ -81,9 +82,12 @@ impl PartitionHandle {
     pub fn read(&self, from: Offset, bytes_max: usize) -> Result<Vec<Bytes>, ReadError> {
         let progress = self.progress();
         check_range(from, progress)?;
-        let read = self.log.read(from, progress.high_watermark(), bytes_max);
-        debug_assert!(read.iter().all(|batches| is_published(batches, progress)));
-        read.map_err(|error| self.map_read_error(error, from))
+        let batches = self
+            .log
+            .read(from, progress.high_watermark(), bytes_max)
+            .map_err(|error| self.map_read_error(error, from))?;
+        debug_assert!(is_published(&batches, progress));
+        Ok(batches)
     }
 
     /// Like [`Self::read`], but returns nothing if the first batch exceeds `bytes_max`. That case
@@ -94,9 +98,12 @@ impl PartitionHandle {
     pub fn read_within(&self, from: Offset, bytes_max: usize) -> Result<Vec<Bytes>, ReadError> {
         let progress = self.progress();
         check_range(from, progress)?;
-        let read = self.log.read_within(from, progress.high_watermark(), bytes_max);
-        debug_assert!(read.iter().all(|batches| is_published(batches, progress)));
-        read.map_err(|error| self.map_read_error(error, from))
+        let batches = self
+            .log
+            .read_within(from, progress.high_watermark(), bytes_max)
+            .map_err(|error| self.map_read_error(error, from))?;
+        debug_assert!(is_published(&batches, progress));
+        Ok(batches)
     }
 
     /// Like [`Self::read_committed`], but only from memory. Returns `None` if a disk read may be
@@ -109,18 +116,25 @@ impl PartitionHandle {
         from: Offset,
         bytes_max: usize,
     ) -> Result<Option<Vec<Bytes>>, ReadError> {
-        let (progress, stable, _) = self.stable();
+        let StableView { progress, last_stable, .. } = self.stable_view();
         check_range(from, progress)?;
-        if from >= stable {
+        if from >= last_stable {
             return Ok(Some(Vec::new()));
         }
 
-        let read = self.log.read_in_memory(from, stable, bytes_max);
-        debug_assert!(read.iter().all(|batches| is_published(batches, progress)));
+        let Some(batches) = self.log.read_in_memory(from, last_stable, bytes_max) else {
+            return Ok(None);
+        };
+        debug_assert!(is_published(&batches, progress));
 
-        let is_plain =
-            |it: &Bytes| BatchHeader::decode(it).is_some_and(|it| !it.is_transactional());
-        Ok(read.filter(|batches| batches.iter().all(is_plain)))
+        // Checking whether a transactional batch is aborted may need the disk.
+        let has_transactional = batches
+            .iter()
+            .any(|batch| BatchHeader::decode(batch).is_none_or(|header| header.is_transactional()));
+        if has_transactional {
+            return Ok(None);
+        }
+        Ok(Some(batches))
     }
 
     /// The checksum of the batch that contains the offset before `from`, by which a reader
@@ -133,7 +147,7 @@ impl PartitionHandle {
             return None;
         }
         let header = self.log.header_at(Offset::new(from.get() - 1)).ok()?;
-        (!header.has_gaps()).then_some(header.crc)
+        if header.has_gaps() { None } else { Some(header.crc) }
     }
 
     /// Returns the offset and timestamp of the first record that is not older than `at`, or `None`
@@ -151,8 +165,9 @@ impl PartitionHandle {
         let progress = self.progress();
         let from = progress.log_start();
         let until = progress.high_watermark();
-        let found = self.log.offset_for_timestamp(at, from, until);
-        found.map_err(|error| self.map_read_error(error, from))
+        self.log
+            .offset_for_timestamp(at, from, until)
+            .map_err(|error| self.map_read_error(error, from))
     }
 
     /// Like [`Self::offset_for_timestamp`], for the largest timestamp of the records before `until`.
@@ -165,8 +180,9 @@ impl PartitionHandle {
     ) -> Result<Option<(Offset, TimestampMs)>, ReadError> {
         let progress = self.progress();
         let from = progress.log_start();
-        let found = self.log.offset_of_max_timestamp(from, until.min(progress.high_watermark()));
-        found.map_err(|error| self.map_read_error(error, from))
+        self.log
+            .offset_of_max_timestamp(from, until.min(progress.high_watermark()))
+            .map_err(|error| self.map_read_error(error, from))
     }
 
     /// CRC32C of everything that a reader can see. Replicas with equal progress have equal
@@ -189,10 +205,13 @@ impl PartitionHandle {
     /// # Errors
     /// As [`Self::read`].
     pub fn key_checksum(&self, keys_max: usize) -> Result<(Progress, u32), ReadError> {
-        let (progress, stable, transactions) = self.stable();
+        let StableView { progress, last_stable, transactions } = self.stable_view();
         let from = progress.log_start();
-        let crc = self.log.key_checksum(from, stable, keys_max, &self.is_aborted(transactions));
-        Ok((progress, crc.map_err(|error| self.map_read_error(error, from))?))
+        let crc = self
+            .log
+            .key_checksum(from, last_stable, keys_max, &self.aborted_check(transactions))
+            .map_err(|error| self.map_read_error(error, from))?;
+        Ok((progress, crc))
     }
 
     /// Runs a round of compaction if one is due; see `quipu_segment::SegmentReader::compact`. It
@@ -202,11 +221,12 @@ impl PartitionHandle {
     /// # Errors
     /// As [`Self::read`].
     pub fn compact(&self, rule: CompactionRule) -> Result<CompactionReport, ReadError> {
-        let (progress, stable, transactions) = self.stable();
-        let until = rule.until.min(stable).min(self.transactions.settled());
+        let StableView { progress, last_stable, transactions } = self.stable_view();
+        let until = rule.until.min(last_stable).min(self.transactions.durable_last_stable());
         let rule = CompactionRule { until, ..rule };
-        let done = self.log.compact(&rule, &self.is_aborted(transactions));
-        done.map_err(|error| self.map_read_error(error, progress.log_start()))
+        self.log
+            .compact(&rule, &self.aborted_check(transactions))
+            .map_err(|error| self.map_read_error(error, progress.log_start()))
     }
 
     /// Access to the partition's files, for an erasure.
@@ -228,8 +248,7 @@ impl PartitionHandle {
         bytes_max: usize,
     ) -> Result<Vec<Bytes>, ReadError> {
         let until = until.min(self.progress().high_watermark());
-        let read = self.log.read(from, until, bytes_max);
-        read.map_err(|error| self.map_read_error(error, from))
+        self.log.read(from, until, bytes_max).map_err(|error| self.map_read_error(error, from))
     }
 
     /// Prevents deletion of the partition's files while they are being copied, even of files that
@@ -304,9 +323,12 @@ impl PartitionHandle {
     /// Bytes of the segments that hold anything in `[from, until)`.
     #[must_use]
     pub fn bytes_between(&self, from: Offset, until: Offset) -> u64 {
-        let extents = self.log.extents().into_iter();
-        let within = extents.filter(|extent| extent.next > from && extent.base < until);
-        within.map(|extent| extent.bytes).sum()
+        self.log
+            .extents()
+            .into_iter()
+            .filter(|extent| extent.next > from && extent.base < until)
+            .map(|extent| extent.bytes)
+            .sum()
     }
 
     /// Returns the prefix that retention may delete at `now`; see [`retention::cut`]. `idle_since`
@@ -320,46 +342,51 @@ impl PartitionHandle {
         limits: Limits,
         now: TimestampMs,
         idle_since: Option<TimestampMs>,
-        aged_max: usize,
+        aged_segments_max: usize,
     ) -> Result<Option<Cut>, ReadError> {
         let progress = self.progress();
         let find_cut = || {
             let mut extents = self.log.extents();
-            let written = |segment: &Extent| self.log.written_at(segment.base);
             retention::correct_future_timestamps(
                 &mut extents,
                 now,
                 limits.ahead_ms,
                 idle_since,
-                written,
+                |segment| self.log.written_at(segment.base),
             );
-            retention::cut(&extents, progress, limits, now, aged_max)
+            retention::cut(&extents, progress, limits, now, aged_segments_max)
         };
 
-        let found = find_cut();
-        let has_unknown = |extents: &[Extent]| {
-            extents.last().is_some_and(|last| !last.is_sealed && last.max_timestamp.is_none())
-        };
+        if let Some(cut) = find_cut() {
+            return Ok(Some(cut));
+        }
+
         // Scan the active segment for its largest timestamp only if nothing else can be deleted. In
         // that case the active segment may be the only segment left.
-        if found.is_none() && limits.age_ms.is_some() && has_unknown(&self.log.extents()) {
+        if limits.age_ms.is_some()
+            && self.active_extent().is_some_and(|active| active.max_timestamp.is_none())
+        {
             let from = progress.log_start();
             self.log.index_active_segment().map_err(|error| self.map_read_error(error, from))?;
             return Ok(find_cut());
         }
 
-        match (found, limits.bytes) {
-            (None, Some(bytes)) => self.cut_within(progress, bytes),
-            (found, _) => Ok(found),
+        match limits.bytes {
+            Some(bytes) => self.cut_within(progress, bytes),
+            None => Ok(None),
         }
     }
 
     /// Returns the deletable prefix of a segment that is itself larger than the size limit.
-    fn cut_within(&self, progress: Progress, kept: u64) -> Result<Option<Cut>, ReadError> {
+    fn cut_within(
+        &self,
+        progress: Progress,
+        retained_bytes: u64,
+    ) -> Result<Option<Cut>, ReadError> {
         let log_start = progress.log_start();
         let point = self
             .log
-            .find_trim_point(log_start, kept, retention::GAIN_MIN)
+            .find_trim_point(log_start, retained_bytes, retention::FREED_BYTES_MIN)
             .map_err(|error| self.map_read_error(error, log_start))?;
         let Some(TrimPoint { offset, freed_bytes }) = point else { return Ok(None) };
         if offset > progress.high_watermark() {
@@ -388,8 +415,9 @@ impl PartitionHandle {
     /// # Errors
     /// As [`Self::read`].
     pub fn shorten(&self) -> Result<u64, ReadError> {
-        let done = self.log.shorten(retention::GAIN_MIN);
-        done.map_err(|error| self.map_read_error(error, self.progress().log_start()))
+        self.log
+            .shorten(retention::FREED_BYTES_MIN)
+            .map_err(|error| self.map_read_error(error, self.progress().log_start()))
     }
 
     /// Whether the active segment should be sealed although it is idle; see
@@ -398,15 +426,21 @@ impl PartitionHandle {
     /// # Errors
     /// As [`Self::read`].
     pub fn wants_seal(&self, rule: SealRule, now: TimestampMs) -> Result<bool, ReadError> {
-        let active = || self.log.extents().last().copied().filter(|last| !last.is_sealed);
-        let Some(found) = active() else { return Ok(false) };
-        if found.max_timestamp.is_none() && found.bytes <= rule.bytes && rule.age_ms.is_some() {
+        let Some(active) = self.active_extent() else { return Ok(false) };
+        if active.max_timestamp.is_none() && active.bytes <= rule.bytes && rule.age_ms.is_some() {
             let from = self.progress().log_start();
             self.log.index_active_segment().map_err(|error| self.map_read_error(error, from))?;
         }
 
         let start = self.progress().log_start();
-        Ok(active().is_some_and(|active| retention::wants_seal(&active, start, rule, now)))
+        Ok(self
+            .active_extent()
+            .is_some_and(|active| retention::wants_seal(&active, start, rule, now)))
+    }
+
+    /// The active segment, unless it is empty.
+    fn active_extent(&self) -> Option<Extent> {
+        self.log.extents().last().copied().filter(|last| !last.is_sealed)
     }
 
     /// Bytes of the partition's segments.
@@ -422,8 +456,9 @@ impl PartitionHandle {
             quipu_segment::ReadError::OutOfRange { .. } => out_of_range(from, self.progress()),
             quipu_segment::ReadError::Corruption(damage) => damage.into(),
             quipu_segment::ReadError::Io(failure) => {
-                let is_gone = failure.source.kind() == std::io::ErrorKind::NotFound;
-                if is_gone && self.published.has_changed().is_err() {
+                let is_file_missing = failure.source.kind() == std::io::ErrorKind::NotFound;
+                // The channel closes when the partition is dropped.
+                if is_file_missing && self.published.has_changed().is_err() {
                     ReadError::Closed
                 } else {
                     failure.into()

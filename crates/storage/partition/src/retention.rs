@@ -42,7 +42,7 @@ pub struct SealRule {
 }
 
 /// Minimum space to reclaim that justifies copying the retained part of a segment. Unit: bytes.
-pub const GAIN_MIN: u64 = 1 << 20;
+pub const FREED_BYTES_MIN: u64 = 1 << 20;
 
 /// Why records are deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -68,38 +68,45 @@ pub struct Cut {
     pub bytes_by_size: u64,
 }
 
-/// Returns the prefix that may be deleted, given the segments oldest first. `aged_max` limits how
-/// many segments one call deletes by age, so that a clock jump does not empty a log in one step.
+/// Returns the prefix that may be deleted, given the segments oldest first. `aged_segments_max`
+/// limits how many segments one call deletes by age, so that a clock jump does not empty a log in
+/// one step.
 #[must_use]
 pub fn cut(
     segments: &[Extent],
     progress: Progress,
     limits: Limits,
     now: TimestampMs,
-    aged_max: usize,
+    aged_segments_max: usize,
 ) -> Option<Cut> {
     let log_start = progress.log_start();
     // Segments below the log start are already due for deletion at the next checkpoint.
     let first = segments.partition_point(|segment| segment.next <= log_start);
     let segments = &segments[first..];
 
-    let is_aged = |segment: &&Extent| is_aged(segment, limits.age_ms, now);
-    let aged = segments.iter().take_while(is_aged).take(aged_max).count();
-    let large = aged + above_size(&segments[aged..], limits.bytes);
+    let aged_count = segments
+        .iter()
+        .take_while(|segment| is_aged(segment, limits.age_ms, now))
+        .take(aged_segments_max)
+        .count();
+    let deleted_count = aged_count + deletable_by_size(&segments[aged_count..], limits.bytes);
     debug_assert!(
-        segments[aged..large].iter().all(|segment| segment.is_sealed),
+        segments[aged_count..deleted_count].iter().all(|segment| segment.is_sealed),
         "the active segment is never deleted by size"
     );
 
-    let to = segments[..large].last()?.next.min(progress.high_watermark());
-    let aged_to = segments[..aged].last().map_or(log_start, |last| last.next.min(to));
-    let bytes = |segments: &[Extent]| segments.iter().map(|segment| segment.bytes).sum();
-    (to > log_start).then(|| Cut {
+    let to = segments[..deleted_count].last()?.next.min(progress.high_watermark());
+    if to <= log_start {
+        return None;
+    }
+
+    let aged_to = segments[..aged_count].last().map_or(log_start, |last| last.next.min(to));
+    Some(Cut {
         to,
         records_by_age: aged_to.get() - log_start.get(),
         records_by_size: to.get() - aged_to.get(),
-        bytes_by_age: bytes(&segments[..aged]),
-        bytes_by_size: bytes(&segments[aged..large]),
+        bytes_by_age: total_bytes(&segments[..aged_count]),
+        bytes_by_size: total_bytes(&segments[aged_count..deleted_count]),
     })
 }
 
@@ -117,22 +124,23 @@ pub fn correct_future_timestamps(
     now: TimestampMs,
     ahead_ms: u64,
     idle_since: Option<TimestampMs>,
-    written: impl Fn(&Extent) -> Option<TimestampMs>,
+    modified_at: impl Fn(&Extent) -> Option<TimestampMs>,
 ) {
-    let mut bound = idle_since;
+    let mut upper_bound = idle_since;
     for segment in segments.iter_mut().rev() {
-        let Some(youngest) = segment.max_timestamp else { continue };
-        if is_ahead(youngest, now, ahead_ms) {
-            let written = written(segment).filter(|at| !is_ahead(*at, now, ahead_ms));
-            segment.max_timestamp = written.or(bound);
+        let Some(timestamp) = segment.max_timestamp else { continue };
+        if is_ahead(timestamp, now, ahead_ms) {
+            let modified = modified_at(segment).filter(|at| !is_ahead(*at, now, ahead_ms));
+            segment.max_timestamp = modified.or(upper_bound);
         } else {
-            bound = Some(bound.map_or(youngest, |bound| bound.min(youngest)));
+            upper_bound =
+                Some(upper_bound.map_or(timestamp, |upper_bound| upper_bound.min(timestamp)));
         }
     }
 }
 
-fn is_ahead(stamp: TimestampMs, now: TimestampMs, ahead_ms: u64) -> bool {
-    stamp.get() > now.get().saturating_add_unsigned(ahead_ms)
+fn is_ahead(timestamp: TimestampMs, now: TimestampMs, ahead_ms: u64) -> bool {
+    timestamp.get() > now.get().saturating_add_unsigned(ahead_ms)
 }
 
 /// Whether the active segment should be sealed now. Only a sealed segment can be deleted by size or
@@ -140,32 +148,49 @@ fn is_ahead(stamp: TimestampMs, now: TimestampMs, ahead_ms: u64) -> bool {
 /// into a segment whose age is known.
 #[must_use]
 pub fn wants_seal(active: &Extent, log_start: Offset, rule: SealRule, now: TimestampMs) -> bool {
-    let trimmed = log_start.get().saturating_sub(active.base.get());
-    let is_trimmed = trimmed * 2 >= active.next.get() - active.base.get();
-    let is_due =
-        |youngest| is_ahead(youngest, now, rule.ahead_ms) || is_aged(active, rule.age_ms, now);
-    let is_old = rule.age_ms.is_some() && active.max_timestamp.is_some_and(is_due);
-    let is_worth = is_trimmed && trimmed > 0 && active.bytes >= 2 * GAIN_MIN;
-    !active.is_sealed && (active.bytes > rule.bytes || is_old || is_worth)
+    if active.is_sealed {
+        return false;
+    }
+
+    let is_too_large = active.bytes > rule.bytes;
+    let is_too_old = is_aged(active, rule.age_ms, now);
+    let has_wrong_clock = rule.age_ms.is_some()
+        && active.max_timestamp.is_some_and(|timestamp| is_ahead(timestamp, now, rule.ahead_ms));
+
+    // Only a sealed segment can be shortened, which frees the space of its trimmed records.
+    let records = active.next.get() - active.base.get();
+    let trimmed_records = log_start.get().saturating_sub(active.base.get());
+    let is_half_trimmed = trimmed_records > 0 && trimmed_records * 2 >= records;
+    let is_worth_shortening = is_half_trimmed && active.bytes >= 2 * FREED_BYTES_MIN;
+
+    is_too_large || is_too_old || has_wrong_clock || is_worth_shortening
 }
 
 /// Whether the newest record of a segment is too old. A damaged segment has no known age.
 fn is_aged(segment: &Extent, age_ms: Option<u64>, now: TimestampMs) -> bool {
-    let (Some(age_ms), Some(youngest)) = (age_ms, segment.max_timestamp) else { return false };
+    let (Some(age_ms), Some(max_timestamp)) = (age_ms, segment.max_timestamp) else { return false };
     let age_ms = i64::try_from(age_ms).unwrap_or(i64::MAX);
-    youngest.get().saturating_add(age_ms) <= now.get()
+    max_timestamp.get().saturating_add(age_ms) <= now.get()
 }
 
 /// How many sealed segments can be deleted while at least `limit` bytes remain.
-fn above_size(segments: &[Extent], limit: Option<u64>) -> usize {
+fn deletable_by_size(segments: &[Extent], limit: Option<u64>) -> usize {
     let Some(limit) = limit else { return 0 };
-    let mut left: u64 = segments.iter().map(|segment| segment.bytes).sum();
-    let is_deletable = |segment: &&Extent| {
-        let is_above = segment.is_sealed && left - segment.bytes >= limit;
-        left -= segment.bytes;
-        is_above
-    };
-    segments.iter().take_while(is_deletable).count()
+
+    let mut remaining_bytes = total_bytes(segments);
+    let mut count = 0;
+    for segment in segments {
+        remaining_bytes -= segment.bytes;
+        if !segment.is_sealed || remaining_bytes < limit {
+            break;
+        }
+        count += 1;
+    }
+    count
+}
+
+fn total_bytes(segments: &[Extent]) -> u64 {
+    segments.iter().map(|segment| segment.bytes).sum()
 }
 
 #[cfg(test)]

@@ -43,26 +43,28 @@ pub struct SlotCheck {
 
 /// For each slot that was ever used, the offset after its last append.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Slots(Arc<BTreeMap<Slot, Offset>>);
+pub(crate) struct Slots {
+    ends: Arc<BTreeMap<Slot, Offset>>,
+}
 
 impl Slots {
     pub(crate) const BYTES_MAX: usize = SLOTS as usize * (size_of::<u32>() + size_of::<u64>());
 
-    pub(crate) fn allow(&self, check: SlotCheck, high_watermark: Offset) -> bool {
-        let last = self.0.get(&check.slot).copied().unwrap_or(Offset::ZERO);
-        (last..=high_watermark).contains(&check.checked_at)
+    pub(crate) fn satisfies(&self, check: SlotCheck, high_watermark: Offset) -> bool {
+        let slot_end = self.ends.get(&check.slot).copied().unwrap_or(Offset::ZERO);
+        (slot_end..=high_watermark).contains(&check.checked_at)
             || quipu_failpoint::is_planted("plant.streams.slot-unchecked")
     }
 
     pub(crate) fn record(&mut self, slot: Slot, end: Offset) {
-        Arc::make_mut(&mut self.0).insert(slot, end);
+        Arc::make_mut(&mut self.ends).insert(slot, end);
     }
 
     /// Returns `None` if no slot was ever used.
     pub(crate) fn encode(&self) -> Option<Vec<u8>> {
         let mut bytes = Vec::new();
-        for (slot, end) in self.0.iter() {
-            bytes.put_u32(slot.0);
+        for (slot, end) in self.ends.iter() {
+            bytes.put_u32(slot.get());
             bytes.put_u64(end.get());
         }
         if bytes.is_empty() { None } else { Some(bytes) }
@@ -70,13 +72,15 @@ impl Slots {
 
     pub(crate) fn decode(mut bytes: &[u8], high_watermark: Offset) -> Option<Self> {
         let mut ends = BTreeMap::new();
+        // An empty table is never encoded, so at least one slot must follow.
         while ends.is_empty() || bytes.has_remaining() {
             let slot = Slot::new(bytes.try_get_u32().ok()?)?;
             let end = Offset::new(bytes.try_get_u64().ok()?);
-            if end > high_watermark || ends.insert(slot, end).is_some() {
+            if end > high_watermark || ends.contains_key(&slot) {
                 return None;
             }
+            ends.insert(slot, end);
         }
-        Some(Self(Arc::new(ends)))
+        Some(Self { ends: Arc::new(ends) })
     }
 }

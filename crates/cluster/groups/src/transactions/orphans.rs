@@ -46,7 +46,8 @@ fn open_in(shard: &Shard) -> Open {
     };
 
     for handle in shard.partitions().into_iter().filter_map(|it| shard.partition(it)) {
-        for (enlisted, _) in handle.open_transactions() {
+        for transaction in handle.open_transactions() {
+            let enlisted = transaction.enlistment;
             add(enlisted, Participant::Partition(handle.id()));
         }
     }

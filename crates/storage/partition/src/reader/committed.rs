@@ -19,16 +19,16 @@ use crate::transactions::{OpenTransaction, Transactions};
 pub(crate) struct SharedTransactions {
     published: Mutex<Arc<Transactions>>,
     /// The last stable offset of the durable checkpoint.
-    settled: Mutex<Offset>,
+    durable_last_stable: Mutex<Offset>,
     links: Links,
     damaged_page: Mutex<Option<Offset>>,
 }
 
 impl SharedTransactions {
-    pub(crate) fn new(state: Arc<Transactions>, settled: Offset) -> Self {
+    pub(crate) fn new(state: Arc<Transactions>, durable_last_stable: Offset) -> Self {
         Self {
             published: Mutex::new(state),
-            settled: Mutex::new(settled),
+            durable_last_stable: Mutex::new(durable_last_stable),
             links: Links::default(),
             damaged_page: Mutex::default(),
         }
@@ -39,14 +39,21 @@ impl SharedTransactions {
     }
 
     /// Notes the offsets of a checkpoint that has become durable.
-    pub(crate) fn settle(&self, log_start: Offset, last_stable: Offset) {
-        *self.settled.lock() = last_stable;
+    pub(crate) fn mark_checkpoint_durable(&self, log_start: Offset, last_stable: Offset) {
+        *self.durable_last_stable.lock() = last_stable;
         self.links.lock().retain(|page, _| *page >= log_start);
     }
 
-    pub(super) fn settled(&self) -> Offset {
-        *self.settled.lock()
+    pub(super) fn durable_last_stable(&self) -> Offset {
+        *self.durable_last_stable.lock()
     }
+}
+
+/// The published state of a partition at one moment.
+pub(super) struct StableView {
+    pub(super) progress: Progress,
+    pub(super) last_stable: Offset,
+    pub(super) transactions: Arc<Transactions>,
 }
 
 /// Why a page of aborted ranges cannot be read.
@@ -62,24 +69,28 @@ impl From<InvalidPage> for PageError {
 }
 
 impl PartitionHandle {
-    /// The progress, the last stable offset and the transactions, all of one moment.
-    pub(super) fn stable(&self) -> (Progress, Offset, Arc<Transactions>) {
+    /// Reads the transactions under the lock of the progress, so that both match.
+    pub(super) fn stable_view(&self) -> StableView {
         let progress = self.published.borrow();
         let transactions = Arc::clone(&self.transactions.published.lock());
-        (*progress, transactions.last_stable(*progress), transactions)
+        StableView {
+            progress: *progress,
+            last_stable: transactions.last_stable(*progress),
+            transactions,
+        }
     }
 
     /// The offset below which every transaction has ended. It is between the log start and the high
     /// watermark, and changes only together with them.
     #[must_use]
     pub fn last_stable(&self) -> Offset {
-        self.stable().1
+        self.stable_view().last_stable
     }
 
     /// The transactions that have not ended in the partition.
     #[must_use]
     pub fn open_transactions(&self) -> Vec<OpenTransaction> {
-        self.stable().2.open()
+        self.stable_view().transactions.open()
     }
 
     /// Like [`Self::read`], but ends at the last stable offset, and returns each aborted batch as an
@@ -89,7 +100,7 @@ impl PartitionHandle {
     /// As [`Self::read`]. An offset between the last stable offset and the high watermark is in
     /// range, and has no batches yet.
     pub fn read_committed(&self, from: Offset, bytes_max: usize) -> Result<Vec<Bytes>, ReadError> {
-        self.committed(from, |until| self.log.read(from, until, bytes_max))
+        self.read_without_aborted(from, |until| self.log.read(from, until, bytes_max))
     }
 
     /// Like [`Self::read_committed`], with the limit of [`Self::read_within`].
@@ -101,15 +112,15 @@ impl PartitionHandle {
         from: Offset,
         bytes_max: usize,
     ) -> Result<Vec<Bytes>, ReadError> {
-        self.committed(from, |until| self.log.read_within(from, until, bytes_max))
+        self.read_without_aborted(from, |until| self.log.read_within(from, until, bytes_max))
     }
 
-    fn committed(
+    fn read_without_aborted(
         &self,
         from: Offset,
         read_until: impl FnOnce(Offset) -> Result<Vec<Bytes>, LogError>,
     ) -> Result<Vec<Bytes>, ReadError> {
-        let (progress, mut until, transactions) = self.stable();
+        let StableView { progress, last_stable: mut until, transactions } = self.stable_view();
         check_range(from, progress)?;
         if from >= until {
             return Ok(Vec::new());
@@ -118,51 +129,56 @@ impl PartitionHandle {
             until = until.plus(1).min(progress.high_watermark());
         }
 
-        let is_aborted = self.is_aborted(transactions);
-        let hide_aborted = |mut batches: Vec<Bytes>| {
-            for batch in &mut batches {
-                let header = BatchHeader::decode(batch).expect("it was verified when it was read");
-                if is_aborted(&header)? {
-                    *batch = ValidatedBatch::emptied(&header).bytes().clone();
-                }
+        let is_aborted = self.aborted_check(transactions);
+        let read_error = |error| self.map_read_error(error, from);
+        let mut batches = read_until(until).map_err(read_error)?;
+        for batch in &mut batches {
+            let header = BatchHeader::decode(batch).expect("it was verified when it was read");
+            if is_aborted(&header).map_err(read_error)? {
+                *batch = ValidatedBatch::emptied(&header).bytes().clone();
             }
-            Ok(batches)
-        };
-
-        read_until(until).and_then(hide_aborted).map_err(|error| self.map_read_error(error, from))
+        }
+        Ok(batches)
     }
 
-    /// The offset of a page of aborted ranges that a reader has found damaged since the last call. That
-    /// reader reports its own offset, at which nothing needs repair.
+    /// The offset of a page of aborted ranges that a reader has found damaged since the last call.
+    /// The repair needs this offset, because the reader reports only the offset that it wanted to
+    /// read, where the log is intact.
     #[must_use]
     pub fn take_damaged_page(&self) -> Option<Offset> {
         self.transactions.damaged_page.lock().take()
     }
 
-    /// A check for the batches below the last stable offset of `state`. It may block on the disk.
-    pub(super) fn is_aborted(
+    /// Returns a function that checks whether a batch below the last stable offset of `state` is
+    /// aborted. That function may block on the disk.
+    pub(super) fn aborted_check(
         &self,
         state: Arc<Transactions>,
     ) -> impl Fn(&BatchHeader) -> Result<bool, LogError> {
         let links = Arc::clone(&self.transactions.links);
         let aborted = RefCell::new(AbortedBatches::with_links(state, links));
 
-        let read_page = |at: Offset| {
-            let read = self.log.read(at, at.plus(1), 1);
-            if let Err(LogError::Corruption(_)) = read {
-                *self.transactions.damaged_page.lock() = Some(at);
-            }
-            let marker = read.map_err(PageError::Log)?.pop();
-            let page = marker.and_then(|marker| ValidatedBatch::parse(marker).ok()?.page());
-            page.ok_or(PageError::Invalid(InvalidPage(at)))
-        };
-
-        move |batch| match aborted.borrow_mut().contains(batch, read_page) {
+        move |batch| match aborted.borrow_mut().contains(batch, |at| self.read_page(at)) {
             Ok(is_aborted) => Ok(is_aborted),
             Err(PageError::Log(error)) => Err(error),
             Err(PageError::Invalid(InvalidPage(at))) => {
                 Err(self.log.corruption_at(at, Defect::AbortedPage))
             }
         }
+    }
+
+    /// Reads the page of aborted ranges from the marker at `offset`.
+    fn read_page(&self, offset: Offset) -> Result<Bytes, PageError> {
+        // A read returns its first batch whatever the size limit.
+        let bytes_max = 1;
+        let result = self.log.read(offset, offset.plus(1), bytes_max);
+        if let Err(LogError::Corruption(_)) = result {
+            *self.transactions.damaged_page.lock() = Some(offset);
+        }
+
+        let invalid = InvalidPage(offset);
+        let stored = result.map_err(PageError::Log)?.pop().ok_or(invalid)?;
+        let marker = ValidatedBatch::parse(stored).map_err(|_| invalid)?;
+        Ok(marker.page().ok_or(invalid)?)
     }
 }

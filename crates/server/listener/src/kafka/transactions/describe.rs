@@ -103,10 +103,10 @@ async fn partition(
     };
     let open = open.await;
 
-    let producers = open.iter().flatten().map(|(enlisted, first)| ProducerState {
-        producer_id: enlisted.key.producer.get(),
-        producer_epoch: enlisted.epoch.get().into(),
-        current_txn_start_offset: first.map_or(-1, wire_offset),
+    let producers = open.iter().flatten().map(|transaction| ProducerState {
+        producer_id: transaction.enlistment.key.producer.get(),
+        producer_epoch: transaction.enlistment.epoch.get().into(),
+        current_txn_start_offset: transaction.first_offset.map_or(-1, wire_offset),
         ..Default::default()
     });
     DescribeProducersPartitionResponse {
