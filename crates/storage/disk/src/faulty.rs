@@ -24,6 +24,9 @@ use crate::{DirEntry, Disk, DiskFile, LockGuard, OpenMode, Space};
 
 pub use self::faults::Faults;
 
+/// The size that a disk without a planned capacity reports.
+const UNLIMITED_CAPACITY_BYTES: u64 = 1 << 40;
+
 /// An in-memory disk that loses unflushed data, tears writes, fills up and fails calls.
 ///
 /// - Clones share the disk. The same seed and sequence of calls always give the same outcome.
@@ -43,19 +46,19 @@ impl FaultyDisk {
     /// An empty disk.
     #[must_use]
     pub fn new(seed: u64, faults: Faults) -> Self {
-        Self::with(State {
+        Self::from_state(State {
             rng: Rng::seeded(seed ^ 0x05EE_DD15),
             faults,
             counts: Counts::default(),
             is_dead: false,
             names: Names::default(),
             inodes: BTreeMap::new(),
-            inodes_made: 0,
+            next_inode: 0,
             locked: BTreeSet::new(),
         })
     }
 
-    fn with(state: State) -> Self {
+    fn from_state(state: State) -> Self {
         Self { state: Arc::new(Mutex::new(state)) }
     }
 
@@ -102,13 +105,13 @@ impl FaultyDisk {
         state.is_dead = true;
 
         let mut rng = Rng::seeded(state.rng.next_u64());
-        let names = state.names.survive(&mut rng);
+        let names = state.names.after_power_cut(&mut rng);
         let mut inodes = BTreeMap::new();
         for id in names.files() {
             let inode = state.inodes.get(&id).expect("every name refers to an inode");
-            inodes.insert(id, inode.survive(&mut rng));
+            inodes.insert(id, inode.after_power_cut(&mut rng));
         }
-        Self::with(state.successor(rng, names, inodes))
+        Self::from_state(state.successor(rng, names, inodes))
     }
 
     /// Simulates killing the process. Returns the disk as the next start finds it, with its page
@@ -119,7 +122,7 @@ impl FaultyDisk {
         let rng = Rng::seeded(state.rng.next_u64());
         let names = state.names.clone();
         let inodes = state.inodes.clone();
-        Self::with(state.successor(rng, names, inodes))
+        Self::from_state(state.successor(rng, names, inodes))
     }
 
     /// Flips one bit of a file, both on the medium and in the cache.
@@ -151,9 +154,9 @@ impl Disk for FaultyDisk {
         let mut state = self.state();
         let id = if mode == OpenMode::CreateNew {
             state.change_names(|state| {
-                let id = InodeId(state.inodes_made);
+                let id = InodeId(state.next_inode);
                 state.names.create(path, id)?;
-                state.inodes_made += 1;
+                state.next_inode += 1;
                 state.inodes.insert(id, Inode::default());
                 Ok(id)
             })?
@@ -180,8 +183,8 @@ impl Disk for FaultyDisk {
             return Err(power_is_cut());
         }
 
-        let listed = state.names.list(path)?;
-        Ok(listed
+        let children = state.names.list(path)?;
+        Ok(children
             .into_iter()
             .map(|(name, node)| match node {
                 Node::Dir => DirEntry { name, is_dir: true, bytes: 0 },
@@ -214,10 +217,10 @@ impl Disk for FaultyDisk {
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
         let mut state = self.state();
-        match state.begin(Operation::Name)? {
+        match state.begin(Operation::DirChange)? {
             FaultDecision::Proceed => state.names.sync(path),
             FaultDecision::Fail => Err(input_output_error()),
-            FaultDecision::Die => Err(power_is_cut()),
+            FaultDecision::PowerCut => Err(power_is_cut()),
         }
     }
 
@@ -227,7 +230,7 @@ impl Disk for FaultyDisk {
 
     fn free_space(&self, _path: &Path) -> io::Result<Space> {
         let state = self.state();
-        let total = state.faults.capacity_bytes.unwrap_or(1 << 40);
+        let total = state.faults.capacity_bytes.unwrap_or(UNLIMITED_CAPACITY_BYTES);
         Ok(Space { free: total.saturating_sub(state.used_bytes()), total })
     }
 
@@ -235,7 +238,9 @@ impl Disk for FaultyDisk {
         if !self.state().names.contains(path) {
             self.open(path, OpenMode::CreateNew)?;
         }
-        if !self.state().locked.insert(path.to_owned()) {
+
+        let is_acquired = self.state().locked.insert(path.to_owned());
+        if !is_acquired {
             return Err(io::ErrorKind::WouldBlock.into());
         }
         Ok(Box::new(FaultyLock { state: Arc::clone(&self.state), path: path.to_owned() }))

@@ -38,12 +38,13 @@ pub trait DiskFile: Send + Sync + fmt::Debug {
     /// # Errors
     /// `UnexpectedEof` if the file ends before `buf` is full.
     fn read_exact_at(&self, buf: &mut [u8], at: u64) -> io::Result<()> {
-        let mut done = 0;
-        while done < buf.len() {
-            let position = at + u64::try_from(done).expect("a buffer's length fits in 64 bits");
-            match self.read_at(&mut buf[done..], position)? {
+        let mut read_bytes = 0;
+        while read_bytes < buf.len() {
+            let position =
+                at + u64::try_from(read_bytes).expect("a buffer's length fits in 64 bits");
+            match self.read_at(&mut buf[read_bytes..], position)? {
                 0 => return Err(io::ErrorKind::UnexpectedEof.into()),
-                count => done += count,
+                count => read_bytes += count,
             }
         }
         Ok(())
@@ -60,7 +61,8 @@ pub trait DiskFile: Send + Sync + fmt::Debug {
     /// # Errors
     /// As [`Self::write_all_at`].
     fn write_all_vectored_at(&self, bufs: &[IoSlice<'_>], at: u64) -> io::Result<()> {
-        self.write_all_at(&Vec::from_iter(bufs.iter().map(|slice| &**slice)).concat(), at)
+        let slices: Vec<&[u8]> = bufs.iter().map(|slice| &**slice).collect();
+        self.write_all_at(&slices.concat(), at)
     }
 
     /// Writes whole pages at a page boundary, bypassing the page cache if the file system supports

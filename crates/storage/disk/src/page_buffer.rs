@@ -17,22 +17,22 @@ pub struct PageBuffer {
 }
 
 impl PageBuffer {
-    /// Clears the buffer, and frees its memory if that exceeds `memory_kept`.
-    pub fn clear(&mut self, memory_kept: usize) {
+    /// Clears the buffer, and frees its memory if that exceeds `kept_bytes_max`.
+    pub fn clear(&mut self, kept_bytes_max: usize) {
         self.length = 0;
-        if self.memory.len() > memory_kept + PAGE_BYTES {
+        if self.memory.len() > kept_bytes_max + PAGE_BYTES {
             *self = Self::default();
         }
     }
 
     /// Reserves capacity for `bytes` more bytes, so that appending them does not reallocate.
     pub fn reserve(&mut self, bytes: usize) {
-        let needed = self.length + bytes;
-        if self.start + needed <= self.memory.len() {
+        let needed_bytes = self.length + bytes;
+        if self.start + needed_bytes <= self.memory.len() {
             return;
         }
 
-        let mut memory = vec![0; needed.next_multiple_of(PAGE_BYTES) + PAGE_BYTES];
+        let mut memory = vec![0; needed_bytes.next_multiple_of(PAGE_BYTES) + PAGE_BYTES];
         let start = memory.as_ptr().align_offset(PAGE_BYTES);
         memory[start..start + self.length].copy_from_slice(self.as_slice());
         self.memory = memory;
@@ -55,34 +55,37 @@ impl PageBuffer {
     pub fn gather<'a>(&'a mut self, pieces: &'a [IoSlice<'_>]) -> Vec<IoSlice<'a>> {
         assert_eq!(self.length, 0, "the buffer is empty");
 
-        let mut copied = 0_usize;
-        let parts = Vec::from_iter(pieces.iter().map(|piece| {
-            let to_boundary = copied.wrapping_neg() % PAGE_BYTES;
-            let (head, rest) = piece.split_at(to_boundary.min(piece.len()));
-            let is_aligned = rest.as_ptr().addr().is_multiple_of(PAGE_BYTES);
-            let whole = if is_aligned { rest.len() - rest.len() % PAGE_BYTES } else { 0 };
-            copied += piece.len() - whole;
-            (head, rest.split_at(whole))
-        }));
-        assert!(copied.is_multiple_of(PAGE_BYTES), "the pieces add up to whole pages");
+        let mut copied_bytes = 0;
+        let mut splits = Vec::with_capacity(pieces.len());
+        for piece in pieces {
+            let split = SplitPiece::new(piece, copied_bytes);
+            copied_bytes += split.head.len() + split.tail.len();
+            splits.push(split);
+        }
+        assert!(copied_bytes.is_multiple_of(PAGE_BYTES), "the pieces add up to whole pages");
 
-        self.reserve(copied);
+        self.reserve(copied_bytes);
         let mut in_place = Vec::new();
-        for (head, (pages, tail)) in parts {
+        for SplitPiece { head, pages, tail } in splits {
             self.extend_from_slice(head);
             if !pages.is_empty() {
                 in_place.push((self.length, pages));
             }
             self.extend_from_slice(tail);
         }
-        in_place.push((self.length, &[]));
 
+        // Alternate between copied bytes and pages that have stayed in place.
         let buffer = self.as_slice();
-        let mut from = 0;
-        let slices = in_place
-            .into_iter()
-            .flat_map(|(to, pages)| [&buffer[std::mem::replace(&mut from, to)..to], pages]);
-        slices.filter(|slice| !slice.is_empty()).map(IoSlice::new).collect()
+        let mut slices = Vec::with_capacity(2 * in_place.len() + 1);
+        let mut copied_start = 0;
+        for (copied_end, pages) in in_place {
+            slices.push(IoSlice::new(&buffer[copied_start..copied_end]));
+            slices.push(IoSlice::new(pages));
+            copied_start = copied_end;
+        }
+        slices.push(IoSlice::new(&buffer[copied_start..]));
+        slices.retain(|slice| !slice.is_empty());
+        slices
     }
 
     /// Adds zeros up to the next page boundary.
@@ -95,6 +98,28 @@ impl PageBuffer {
     #[must_use]
     pub fn as_slice(&self) -> &[u8] {
         &self.memory[self.start..self.start + self.length]
+    }
+}
+
+/// A piece of a write. Its head and its tail must be copied.
+struct SplitPiece<'a> {
+    /// The bytes that complete the buffer's last page.
+    head: &'a [u8],
+    /// Whole pages that are aligned in memory.
+    pages: &'a [u8],
+    tail: &'a [u8],
+}
+
+impl<'a> SplitPiece<'a> {
+    /// Splits a piece for a buffer that already has `copied_bytes`.
+    fn new(piece: &'a [u8], copied_bytes: usize) -> Self {
+        let bytes_to_boundary = copied_bytes.next_multiple_of(PAGE_BYTES) - copied_bytes;
+        let (head, rest) = piece.split_at(bytes_to_boundary.min(piece.len()));
+
+        let is_aligned = rest.as_ptr().addr().is_multiple_of(PAGE_BYTES);
+        let in_place_bytes = if is_aligned { rest.len() - rest.len() % PAGE_BYTES } else { 0 };
+        let (pages, tail) = rest.split_at(in_place_bytes);
+        Self { head, pages, tail }
     }
 }
 

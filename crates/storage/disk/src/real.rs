@@ -27,10 +27,13 @@ pub fn real() -> Arc<dyn Disk> {
 #[derive(Debug)]
 struct RealDisk;
 
-/// A file, and a second handle to it for direct I/O. That handle is opened on first use, and is
-/// `None` if the file system does not support direct I/O.
 #[derive(Debug)]
-struct RealFile(File, OnceLock<Option<File>>);
+struct RealFile {
+    file: File,
+    /// A second handle to the file, for direct I/O. It is opened on first use, and is `None` if the
+    /// file system does not support direct I/O.
+    direct: OnceLock<Option<File>>,
+}
 
 #[derive(Debug)]
 struct RealLock {
@@ -53,7 +56,7 @@ impl Disk for RealDisk {
                 options.write(true).create_new(true);
             }
         }
-        Ok(Box::new(RealFile(options.open(path)?, OnceLock::new())))
+        Ok(Box::new(RealFile { file: options.open(path)?, direct: OnceLock::new() }))
     }
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
@@ -61,13 +64,17 @@ impl Disk for RealDisk {
             return Ok(());
         }
 
-        let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
-        let parent = parent.unwrap_or_else(|| Path::new("."));
+        let parent = path
+            .parent()
+            .filter(|parent| !parent.as_os_str().is_empty())
+            .unwrap_or_else(|| Path::new("."));
         self.create_dir_all(parent)?;
 
         match fs::create_dir(path) {
-            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
-            Err(_) | Ok(()) => {}
+            Ok(()) => {}
+            // Another thread or process has created the directory in the meantime.
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
+            Err(error) => return Err(error),
         }
         self.sync_dir(parent)
     }
@@ -128,10 +135,10 @@ impl Disk for RealDisk {
     }
 
     fn free_space(&self, path: &Path) -> io::Result<Space> {
-        let found = rustix::fs::statvfs(path)?;
+        let stats = rustix::fs::statvfs(path)?;
         Ok(Space {
-            free: found.f_bavail.saturating_mul(found.f_frsize),
-            total: found.f_blocks.saturating_mul(found.f_frsize),
+            free: stats.f_bavail.saturating_mul(stats.f_frsize),
+            total: stats.f_blocks.saturating_mul(stats.f_frsize),
         })
     }
 
@@ -148,12 +155,14 @@ impl Disk for RealDisk {
 impl RealFile {
     /// A handle to the same file that bypasses the page cache.
     fn direct(&self) -> Option<&File> {
-        let open = || {
-            let path = format!("/proc/self/fd/{}", self.0.as_raw_fd());
-            let flags = i32::try_from(OFlags::DIRECT.bits()).ok()?;
-            OpenOptions::new().write(true).custom_flags(flags).open(path).ok()
-        };
-        self.1.get_or_init(open).as_ref()
+        self.direct.get_or_init(|| self.open_direct()).as_ref()
+    }
+
+    /// Returns `None` after any error, because writes can also go through the page cache.
+    fn open_direct(&self) -> Option<File> {
+        let path = format!("/proc/self/fd/{}", self.file.as_raw_fd());
+        let flags = i32::try_from(OFlags::DIRECT.bits()).ok()?;
+        OpenOptions::new().write(true).custom_flags(flags).open(path).ok()
     }
 }
 
@@ -190,85 +199,86 @@ fn write_zeros(file: &File, range: Range<u64>) -> io::Result<()> {
 
 impl DiskFile for RealFile {
     fn len(&self) -> io::Result<u64> {
-        Ok(self.0.metadata()?.len())
+        Ok(self.file.metadata()?.len())
     }
 
     fn read_at(&self, buf: &mut [u8], at: u64) -> io::Result<usize> {
-        let mut done = 0;
-        while done < buf.len() {
-            match self.0.read_at(&mut buf[done..], at + to_u64(done)) {
+        let mut read_bytes = 0;
+        while read_bytes < buf.len() {
+            match self.file.read_at(&mut buf[read_bytes..], at + to_u64(read_bytes)) {
                 Ok(0) => break,
-                Ok(count) => done += count,
+                Ok(count) => read_bytes += count,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(error),
             }
         }
-        Ok(done)
+        Ok(read_bytes)
     }
 
     fn write_all_at(&self, buf: &[u8], at: u64) -> io::Result<()> {
-        self.0.write_all_at(buf, at)
+        self.file.write_all_at(buf, at)
     }
 
     fn write_all_vectored_at(&self, bufs: &[IoSlice<'_>], at: u64) -> io::Result<()> {
-        write_vectored(&self.0, bufs, at)
+        write_vectored(&self.file, bufs, at)
     }
 
     fn write_pages(&self, pages: &[IoSlice<'_>], at: u64) -> io::Result<()> {
-        match self.direct() {
-            // A direct write blocks until the disk is done. That takes about a hundred times as
-            // long as a copy into the page cache, and longer during concurrent flushes.
-            Some(direct) => match run_in_place(|| write_vectored(direct, pages, at)) {
-                // The file system requires a larger alignment.
-                Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
-                    self.write_all_vectored_at(pages, at)
-                }
-                written => written,
-            },
-            None => self.write_all_vectored_at(pages, at),
+        let Some(direct) = self.direct() else { return self.write_all_vectored_at(pages, at) };
+
+        // A direct write blocks until the disk is done. That takes about a hundred times as
+        // long as a copy into the page cache, and longer during concurrent flushes.
+        match run_in_place(|| write_vectored(direct, pages, at)) {
+            // The file system requires a larger alignment.
+            Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
+                self.write_all_vectored_at(pages, at)
+            }
+            result => result,
         }
     }
 
     /// Uses direct I/O, because these pages will not be read and would waste page cache.
     fn fill_zero(&self, from: u64, to: u64) -> io::Result<()> {
-        let page = to_u64(PAGE_BYTES);
-        let whole = from.next_multiple_of(page)..to - to % page;
-        let Some(direct) = self.direct().filter(|_| !whole.is_empty()) else {
-            return write_zeros(&self.0, from..to);
-        };
-
-        write_zeros(&self.0, from..whole.start)?;
-        match write_zeros(direct, whole.clone()) {
-            Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
-                write_zeros(&self.0, whole.clone())?;
-            }
-            written => written?,
+        let page_bytes = to_u64(PAGE_BYTES);
+        let whole_pages = from.next_multiple_of(page_bytes)..to - to % page_bytes;
+        let Some(direct) = self.direct() else { return write_zeros(&self.file, from..to) };
+        if whole_pages.is_empty() {
+            return write_zeros(&self.file, from..to);
         }
-        write_zeros(&self.0, whole.end..to)
+
+        write_zeros(&self.file, from..whole_pages.start)?;
+        match write_zeros(direct, whole_pages.clone()) {
+            // The file system requires a larger alignment.
+            Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
+                write_zeros(&self.file, whole_pages.clone())?;
+            }
+            result => result?,
+        }
+        write_zeros(&self.file, whole_pages.end..to)
     }
 
     fn reserve(&self, bytes: u64) -> io::Result<()> {
-        let reserve = || rustix::fs::fallocate(&self.0, FallocateFlags::empty(), 0, bytes);
+        let reserve = || rustix::fs::fallocate(&self.file, FallocateFlags::empty(), 0, bytes);
         match rustix::io::retry_on_intr(reserve) {
             Err(rustix::io::Errno::OPNOTSUPP) => self.fill_zero(0, bytes),
-            reserved => Ok(reserved?),
+            result => Ok(result?),
         }
     }
 
     fn set_len(&self, bytes: u64) -> io::Result<()> {
-        self.0.set_len(bytes)
+        self.file.set_len(bytes)
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.0.sync_data()
+        self.file.sync_data()
     }
 
     fn sync_all(&self) -> io::Result<()> {
-        self.0.sync_all()
+        self.file.sync_all()
     }
 
     fn begin_writeback(&self, range: Range<u64>) {
-        begin_writeback(&self.0, &range);
+        begin_writeback(&self.file, &range);
     }
 }
 

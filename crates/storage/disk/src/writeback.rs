@@ -12,23 +12,23 @@ const PIECE_BYTES: u64 = 1 << 20;
 /// delays every journal flush.
 #[derive(Debug, Default)]
 pub struct Writeback {
-    begun: u64,
+    started_end: u64,
 }
 
 impl Writeback {
     /// Creates a tracker for a file whose first `bytes` bytes need no writeback.
     #[must_use]
     pub const fn starting_at(bytes: u64) -> Self {
-        Self { begun: bytes }
+        Self { started_end: bytes }
     }
 
-    /// Records that the file has grown to `end`.
-    pub fn grown(&mut self, file: &dyn DiskFile, end: u64) {
+    /// Records that the file has grown to `end`, and starts writeback if enough has accumulated.
+    pub fn advance(&mut self, file: &dyn DiskFile, end: u64) {
         // Exclude the last, partial page, because it would otherwise be written twice.
-        let whole = end - end % PAGE_BYTES as u64;
-        if whole.saturating_sub(self.begun) >= PIECE_BYTES {
-            file.begin_writeback(self.begun..whole);
-            self.begun = whole;
+        let pages_end = end - end % PAGE_BYTES as u64;
+        if pages_end.saturating_sub(self.started_end) >= PIECE_BYTES {
+            file.begin_writeback(self.started_end..pages_end);
+            self.started_end = pages_end;
         }
     }
 }
@@ -81,7 +81,7 @@ mod tests {
         let page = PAGE_BYTES as u64;
         let mut writeback = Writeback::starting_at(10);
         for end in (0..=3 * PIECE_BYTES).step_by(100_000) {
-            writeback.grown(&file, end);
+            writeback.advance(&file, end);
         }
         let begun = file.0.into_inner();
         assert_eq!(begun.len(), 2, "{begun:?}");

@@ -377,7 +377,7 @@ impl WriteFile {
         let whole_page_bytes = (length - head_bytes) - (length - head_bytes) % PAGE_BYTES;
         if whole_page_bytes < DIRECT_BYTES_MIN {
             self.file.write_all_vectored_at(&slices(pieces, 0..length), at)?;
-            self.writeback.grown(&*self.file, at + to_u64(length));
+            self.writeback.advance(&*self.file, at + to_u64(length));
             return Ok(at + to_u64(length));
         }
 

@@ -102,7 +102,7 @@ impl Rewrite {
             .write_all_at(&bytes, self.written_bytes)
             .map_err(|error| FileFailure::new("write", &self.path, error))?;
         self.written_bytes += to_u64(bytes.len());
-        self.writeback.grown(&*self.file, self.written_bytes);
+        self.writeback.advance(&*self.file, self.written_bytes);
         Ok(())
     }
 

@@ -78,7 +78,7 @@ impl Staged {
         staged.pieces.push((self.end, length));
         staged.end = end;
         self.end += u64::from(length);
-        self.writeback.grown(&*self.file, self.end);
+        self.writeback.advance(&*self.file, self.end);
         Ok(())
     }
 

@@ -32,7 +32,7 @@ pub(super) enum Operation {
     Read,
     Write,
     Sync,
-    Name,
+    DirChange,
 }
 
 /// The outcome of one call.
@@ -40,28 +40,36 @@ pub(super) enum Operation {
 pub(super) enum FaultDecision {
     Proceed,
     Fail,
-    Die,
+    PowerCut,
 }
 
 impl Counts {
-    pub(super) fn verdict(&mut self, faults: &Faults, operation: Operation) -> FaultDecision {
+    pub(super) fn count_and_decide(
+        &mut self,
+        faults: &Faults,
+        operation: Operation,
+    ) -> FaultDecision {
         let is_failing = match operation {
-            Operation::Read => count(&mut self.reads, faults.read_fails_at),
-            Operation::Write => count(&mut self.writes, faults.write_fails_at),
-            Operation::Sync => count(&mut self.syncs, faults.sync_fails_at),
-            Operation::Name => false,
+            Operation::Read => count_call(&mut self.reads, faults.read_fails_at),
+            Operation::Write => count_call(&mut self.writes, faults.write_fails_at),
+            Operation::Sync => count_call(&mut self.syncs, faults.sync_fails_at),
+            Operation::DirChange => false,
         };
-        if operation != Operation::Read && count(&mut self.mutations, faults.power_cut_at) {
-            return FaultDecision::Die;
+
+        if operation != Operation::Read {
+            let is_power_cut = count_call(&mut self.mutations, faults.power_cut_at);
+            if is_power_cut {
+                return FaultDecision::PowerCut;
+            }
         }
         if is_failing { FaultDecision::Fail } else { FaultDecision::Proceed }
     }
 }
 
-/// Increments the counter and returns whether it has reached `at`.
-fn count(counter: &mut u64, at: Option<u64>) -> bool {
+/// Increments the counter and returns whether it has reached `fault_at`.
+fn count_call(counter: &mut u64, fault_at: Option<u64>) -> bool {
     *counter += 1;
-    at == Some(*counter)
+    fault_at == Some(*counter)
 }
 
 pub(super) fn input_output_error() -> io::Error {

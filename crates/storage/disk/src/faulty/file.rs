@@ -45,7 +45,7 @@ impl FaultyFile {
                 inodes.get_mut(&self.id).expect("inodes are kept").sync_with_failure(rng);
                 Err(input_output_error())
             }
-            FaultDecision::Die => Err(power_is_cut()),
+            FaultDecision::PowerCut => Err(power_is_cut()),
         }
     }
 }
@@ -56,25 +56,29 @@ impl State {
     }
 
     fn write(&mut self, id: InodeId, bytes: &[u8], at: usize) -> io::Result<()> {
-        let verdict = self.begin(Operation::Write)?;
+        let decision = self.begin(Operation::Write)?;
         let length = self.inode(id).len();
         let limit = self.growth_limit(length, at + bytes.len());
-        let room = limit.saturating_sub(at).min(bytes.len());
+        let fitting_bytes = limit.saturating_sub(at).min(bytes.len());
 
-        match verdict {
+        match decision {
             FaultDecision::Fail => {
-                let drawn = self.rng.below(to_u64(room) + 1);
-                let part = usize::try_from(drawn).unwrap_or(room);
-                self.inode(id).write(&bytes[..part], at);
+                let drawn = self.rng.below(to_u64(fitting_bytes) + 1);
+                let written_bytes = usize::try_from(drawn).unwrap_or(fitting_bytes);
+                self.inode(id).write(&bytes[..written_bytes], at);
                 Err(input_output_error())
             }
-            FaultDecision::Die => {
-                self.inode(id).write(&bytes[..room], at);
+            FaultDecision::PowerCut => {
+                self.inode(id).write(&bytes[..fitting_bytes], at);
                 Err(power_is_cut())
             }
             FaultDecision::Proceed => {
-                self.inode(id).write(&bytes[..room], at);
-                if room < bytes.len() { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
+                self.inode(id).write(&bytes[..fitting_bytes], at);
+                if fitting_bytes < bytes.len() {
+                    Err(io::ErrorKind::StorageFull.into())
+                } else {
+                    Ok(())
+                }
             }
         }
     }
@@ -88,17 +92,15 @@ impl DiskFile for FaultyFile {
     fn read_at(&self, buf: &mut [u8], at: u64) -> io::Result<usize> {
         let mut state = self.state();
         match state.begin(Operation::Read)? {
-            FaultDecision::Proceed
-                if state.inode(self.id).has_bad_sector(position(at)?, buf.len()) =>
-            {
-                Err(input_output_error())
-            }
             FaultDecision::Proceed => {
-                let read = state.inode(self.id).read(buf, position(at)?);
-                state.counts.bytes_read += to_u64(read);
-                Ok(read)
+                if state.inode(self.id).has_bad_sector(position(at)?, buf.len()) {
+                    return Err(input_output_error());
+                }
+                let read_bytes = state.inode(self.id).read(buf, position(at)?);
+                state.counts.bytes_read += to_u64(read_bytes);
+                Ok(read_bytes)
             }
-            FaultDecision::Fail | FaultDecision::Die => Err(input_output_error()),
+            FaultDecision::Fail | FaultDecision::PowerCut => Err(input_output_error()),
         }
     }
 
@@ -116,7 +118,7 @@ impl DiskFile for FaultyFile {
                 Ok(())
             }
             FaultDecision::Fail => Err(input_output_error()),
-            FaultDecision::Die => {
+            FaultDecision::PowerCut => {
                 state.inode(self.id).set_len(position(bytes)?);
                 Err(power_is_cut())
             }

@@ -6,13 +6,13 @@ use std::mem;
 use quipu_runtime::Rng;
 
 /// The unit that a disk writes atomically.
-const SECTOR: usize = 512;
+const SECTOR_BYTES: usize = 512;
 /// Number of sectors that the page cache writes back together.
 const PAGE_SECTORS: usize = 8;
 /// Maximum number of versions kept for one sector between two flushes.
 const VERSIONS_MAX: usize = 4;
 
-type Sector = Box<[u8; SECTOR]>;
+type Sector = Box<[u8; SECTOR_BYTES]>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct InodeId(pub(super) u64);
@@ -29,7 +29,7 @@ pub(super) struct Inode {
     /// flushed content.
     lost: BTreeMap<usize, Sector>,
     /// Sectors that cannot be read.
-    spoiled: BTreeSet<usize>,
+    unreadable: BTreeSet<usize>,
 }
 
 /// How much of the unflushed data is persisted before the power fails.
@@ -60,7 +60,7 @@ impl Inode {
         }
 
         let end = at + bytes.len();
-        self.touch(at, end);
+        self.mark_dirty(at, end);
         if end > self.content.len() {
             self.content.resize(end, 0);
         }
@@ -69,7 +69,7 @@ impl Inode {
 
     pub(super) fn set_len(&mut self, bytes: usize) {
         if bytes < self.content.len() {
-            self.touch(bytes, self.content.len());
+            self.mark_dirty(bytes, self.content.len());
         }
         self.content.resize(bytes, 0);
     }
@@ -95,29 +95,33 @@ impl Inode {
         assert!(byte < self.content.len(), "byte {byte} of {}", self.content.len());
         let mask = 1 << (bit % 8);
         self.content[byte] ^= mask;
-        for version in self.dirty.get_mut(&(byte / SECTOR)).into_iter().flatten() {
-            version[byte % SECTOR] ^= mask;
+        for version in self.dirty.get_mut(&(byte / SECTOR_BYTES)).into_iter().flatten() {
+            version[byte % SECTOR_BYTES] ^= mask;
         }
     }
 
     pub(super) fn mark_unreadable(&mut self, byte: usize) {
         assert!(byte < self.content.len(), "byte {byte} of {}", self.content.len());
-        self.spoiled.insert(byte / SECTOR);
+        self.unreadable.insert(byte / SECTOR_BYTES);
     }
 
     /// Whether a read of this range touches an unreadable sector.
     pub(super) fn has_bad_sector(&self, at: usize, length: usize) -> bool {
-        self.spoiled.range(at / SECTOR..(at + length).div_ceil(SECTOR)).next().is_some()
+        self.unreadable
+            .range(at / SECTOR_BYTES..(at + length).div_ceil(SECTOR_BYTES))
+            .next()
+            .is_some()
     }
 
     /// The state after a power cut.
-    pub(super) fn survive(&self, rng: &mut Rng) -> Self {
-        let arrival = self.draw_arrival(rng);
+    pub(super) fn after_power_cut(&self, rng: &mut Rng) -> Self {
+        let persisted = self.draw_persisted(rng);
         let mut content = self.content.clone();
         content.resize(self.content.len().max(self.durable_len), 0);
 
-        for (order, (sector, versions)) in self.dirty.iter().enumerate() {
-            if let Some(version) = pick(versions, arrival, order, *sector, rng) {
+        for (dirty_index, (sector, versions)) in self.dirty.iter().enumerate() {
+            if let Some(version) = surviving_version(versions, persisted, dirty_index, *sector, rng)
+            {
                 restore(&mut content, *sector, version);
             }
         }
@@ -125,12 +129,12 @@ impl Inode {
             restore(&mut content, *sector, version);
         }
 
-        content.truncate(self.draw_len(arrival, rng));
-        let spoiled = self.spoiled.clone();
-        Self { durable_len: content.len(), content, spoiled, ..Self::default() }
+        content.truncate(self.draw_len(persisted, rng));
+        let unreadable = self.unreadable.clone();
+        Self { durable_len: content.len(), content, unreadable, ..Self::default() }
     }
 
-    fn draw_arrival(&self, rng: &mut Rng) -> PersistedSubset {
+    fn draw_persisted(&self, rng: &mut Rng) -> PersistedSubset {
         match rng.below(6) {
             0 => PersistedSubset::Nothing,
             1 => PersistedSubset::Everything,
@@ -143,10 +147,10 @@ impl Inode {
         }
     }
 
-    fn draw_len(&self, arrival: PersistedSubset, rng: &mut Rng) -> usize {
+    fn draw_len(&self, persisted: PersistedSubset, rng: &mut Rng) -> usize {
         let low = self.content.len().min(self.durable_len);
         let high = self.content.len().max(self.durable_len);
-        match arrival {
+        match persisted {
             PersistedSubset::Nothing => self.durable_len,
             PersistedSubset::Everything => self.content.len(),
             PersistedSubset::Sectors
@@ -163,9 +167,9 @@ impl Inode {
     }
 
     /// Saves the current content of the sectors in a range before they change.
-    fn touch(&mut self, from: usize, to: usize) {
-        for sector in from / SECTOR..to.div_ceil(SECTOR) {
-            self.spoiled.remove(&sector);
+    fn mark_dirty(&mut self, from: usize, to: usize) {
+        for sector in from / SECTOR_BYTES..to.div_ceil(SECTOR_BYTES) {
+            self.unreadable.remove(&sector);
             let current = self.sector(sector);
             match self.dirty.get_mut(&sector) {
                 Some(versions) if versions.len() < VERSIONS_MAX => versions.push(current),
@@ -179,24 +183,24 @@ impl Inode {
     }
 
     fn sector(&self, sector: usize) -> Sector {
-        let mut bytes = Box::new([0; SECTOR]);
-        self.read(&mut bytes[..], sector * SECTOR);
+        let mut bytes = Box::new([0; SECTOR_BYTES]);
+        self.read(&mut bytes[..], sector * SECTOR_BYTES);
         bytes
     }
 }
 
 /// The version that a dirty sector reverts to, or `None` if its newest content was persisted.
-fn pick<'a>(
+fn surviving_version<'a>(
     versions: &'a [Sector],
-    arrival: PersistedSubset,
-    order: usize,
+    persisted: PersistedSubset,
+    dirty_index: usize,
     sector: usize,
     rng: &mut Rng,
 ) -> Option<&'a Sector> {
-    let has_arrived = match arrival {
+    let is_persisted = match persisted {
         PersistedSubset::Nothing => false,
         PersistedSubset::Everything => true,
-        PersistedSubset::Prefix { sectors } => order < sectors,
+        PersistedSubset::Prefix { sectors } => dirty_index < sectors,
         PersistedSubset::Pages { salt } => {
             let page = u64::try_from(sector / PAGE_SECTORS).unwrap_or(0);
             Rng::seeded(salt ^ page).below(2) == 0
@@ -207,11 +211,11 @@ fn pick<'a>(
             return versions.get(drawn);
         }
     };
-    if has_arrived { None } else { versions.first() }
+    if is_persisted { None } else { versions.first() }
 }
 
 fn restore(content: &mut [u8], sector: usize, version: &Sector) {
-    let start = (sector * SECTOR).min(content.len());
-    let end = (start + SECTOR).min(content.len());
+    let start = (sector * SECTOR_BYTES).min(content.len());
+    let end = (start + SECTOR_BYTES).min(content.len());
     content[start..end].copy_from_slice(&version[..end - start]);
 }

@@ -32,18 +32,18 @@ type Tree = BTreeMap<OsString, Node>;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Names {
-    seen: Tree,
+    visible: Tree,
     durable: Tree,
     pending: Vec<Change>,
 }
 
 impl Names {
     pub(super) fn contains(&self, path: &Path) -> bool {
-        is_root(path) || self.seen.contains_key(path.as_os_str())
+        is_root(path) || self.visible.contains_key(path.as_os_str())
     }
 
     pub(super) fn file(&self, path: &Path) -> io::Result<InodeId> {
-        match self.seen.get(path.as_os_str()) {
+        match self.visible.get(path.as_os_str()) {
             Some(Node::File(id)) => Ok(*id),
             Some(Node::Dir) => Err(io::ErrorKind::IsADirectory.into()),
             None => Err(io::ErrorKind::NotFound.into()),
@@ -52,7 +52,7 @@ impl Names {
 
     /// Every file that is reachable through a visible or a durable name.
     pub(super) fn files(&self) -> impl Iterator<Item = InodeId> {
-        let nodes = self.seen.values().chain(self.durable.values());
+        let nodes = self.visible.values().chain(self.durable.values());
         let ids: BTreeSet<InodeId> = nodes
             .filter_map(|node| match node {
                 Node::File(id) => Some(*id),
@@ -63,12 +63,13 @@ impl Names {
     }
 
     pub(super) fn list(&self, path: &Path) -> io::Result<Vec<(String, Node)>> {
-        if !is_root(path) && self.seen.get(path.as_os_str()) != Some(&Node::Dir) {
+        if !is_root(path) && self.visible.get(path.as_os_str()) != Some(&Node::Dir) {
             return Err(io::ErrorKind::NotFound.into());
         }
 
-        let below = below(&self.seen, path).filter(|(child, _)| child.parent() == Some(path));
-        Ok(below
+        let children =
+            with_prefix(&self.visible, path).filter(|(child, _)| child.parent() == Some(path));
+        Ok(children
             .map(|(child, node)| {
                 let name = child.file_name().expect("a child has a name");
                 (name.to_string_lossy().into_owned(), node)
@@ -86,7 +87,7 @@ impl Names {
 
     fn create_node(&mut self, path: &Path, node: Node) -> io::Result<()> {
         self.check_parent(path)?;
-        if self.seen.contains_key(path.as_os_str()) {
+        if self.visible.contains_key(path.as_os_str()) {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
         self.record(Change::Set { path: path.to_owned(), node });
@@ -94,19 +95,18 @@ impl Names {
     }
 
     pub(super) fn create_dir_all(&mut self, path: &Path) -> io::Result<()> {
-        for folder in path.ancestors().filter(|folder| !is_root(folder)) {
-            match self.seen.get(folder.as_os_str()) {
-                Some(Node::File(_)) => return Err(io::ErrorKind::NotADirectory.into()),
-                Some(Node::Dir) | None => {}
+        for dir in path.ancestors().filter(|dir| !is_root(dir)) {
+            if let Some(Node::File(_)) = self.visible.get(dir.as_os_str()) {
+                return Err(io::ErrorKind::NotADirectory.into());
             }
-            self.seen.insert(folder.into(), Node::Dir);
-            self.durable.insert(folder.into(), Node::Dir);
+            self.visible.insert(dir.into(), Node::Dir);
+            self.durable.insert(dir.into(), Node::Dir);
         }
         Ok(())
     }
 
     pub(super) fn rename(&mut self, source: &Path, target: &Path) -> io::Result<()> {
-        let node = *self.seen.get(source.as_os_str()).ok_or(io::ErrorKind::NotFound)?;
+        let node = *self.visible.get(source.as_os_str()).ok_or(io::ErrorKind::NotFound)?;
         self.check_parent(target)?;
 
         let source = source.to_owned();
@@ -125,31 +125,33 @@ impl Names {
     }
 
     pub(super) fn remove_dir_all(&mut self, path: &Path) -> io::Result<()> {
-        if self.seen.get(path.as_os_str()) != Some(&Node::Dir) {
+        if self.visible.get(path.as_os_str()) != Some(&Node::Dir) {
             return Err(io::ErrorKind::NotFound.into());
         }
 
-        let doomed: Vec<(PathBuf, Node)> = below(&self.seen, path)
+        let subtree: Vec<(PathBuf, Node)> = with_prefix(&self.visible, path)
             .filter(|(child, _)| child.starts_with(path))
             .map(|(child, node)| (child.to_owned(), node))
             .collect();
-        for (path, node) in doomed.into_iter().rev() {
+        for (path, node) in subtree.into_iter().rev() {
             self.record(Change::Clear { path, node });
         }
         Ok(())
     }
 
     /// Makes a directory's changes durable.
-    pub(super) fn sync(&mut self, folder: &Path) -> io::Result<()> {
-        if !self.contains(folder) {
+    pub(super) fn sync(&mut self, dir: &Path) -> io::Result<()> {
+        if !self.contains(dir) {
             return Err(io::ErrorKind::NotFound.into());
         }
 
         for change in mem::take(&mut self.pending) {
-            if change.path().parent() == Some(folder) {
+            if change.path().parent() == Some(dir) {
                 // The entries of a removed directory must not appear in a new one of the same name.
                 if let Change::Clear { path, node: Node::Dir } = &change {
-                    for inner in self.pending.extract_if(.., |it| it.path().starts_with(path)) {
+                    for inner in
+                        self.pending.extract_if(.., |earlier| earlier.path().starts_with(path))
+                    {
                         inner.apply(&mut self.durable);
                     }
                 }
@@ -163,19 +165,21 @@ impl Names {
 
     /// The state after a power cut: the flushed names plus some of the later changes, either a
     /// prefix of them (as on a journaling file system) or an arbitrary subset.
-    pub(super) fn survive(&self, rng: &mut Rng) -> Self {
+    pub(super) fn after_power_cut(&self, rng: &mut Rng) -> Self {
         let mut tree = self.durable.clone();
         let is_ordered = rng.below(2) == 0;
-        let mut dropped = BTreeSet::new();
+        let mut files_with_lost_change = BTreeSet::new();
 
         for change in &self.pending {
             let is_kept = rng.below(2) == 0;
-            match change.node() {
-                Node::File(id) if dropped.contains(&id) => continue,
-                Node::File(id) if !is_kept => {
-                    dropped.insert(id);
+            if let Node::File(id) = change.node() {
+                // Once a change to a file is lost, the later changes to that file are lost too.
+                if files_with_lost_change.contains(&id) {
+                    continue;
                 }
-                Node::File(_) | Node::Dir => {}
+                if !is_kept {
+                    files_with_lost_change.insert(id);
+                }
             }
 
             if is_kept {
@@ -186,11 +190,11 @@ impl Names {
         }
 
         drop_orphans(&mut tree);
-        Self { seen: tree.clone(), durable: tree, pending: Vec::new() }
+        Self { visible: tree.clone(), durable: tree, pending: Vec::new() }
     }
 
     fn record(&mut self, change: Change) {
-        change.apply(&mut self.seen);
+        change.apply(&mut self.visible);
         self.pending.push(change);
     }
 
@@ -258,7 +262,7 @@ impl Change {
 
 /// The entries whose path starts with the bytes of `path`: the path itself, all its descendants,
 /// and any siblings whose names start with its name.
-fn below<'a>(tree: &'a Tree, path: &Path) -> impl Iterator<Item = (&'a Path, Node)> {
+fn with_prefix<'a>(tree: &'a Tree, path: &Path) -> impl Iterator<Item = (&'a Path, Node)> {
     let prefix = path.as_os_str().as_encoded_bytes();
     tree.range::<OsStr, _>((Bound::Included(path.as_os_str()), Bound::Unbounded))
         .take_while(move |(child, _)| child.as_encoded_bytes().starts_with(prefix))

@@ -18,7 +18,7 @@ pub(super) struct State {
     pub(super) is_dead: bool,
     pub(super) names: Names,
     pub(super) inodes: BTreeMap<InodeId, Inode>,
-    pub(super) inodes_made: u64,
+    pub(super) next_inode: u64,
     pub(super) locked: BTreeSet<PathBuf>,
 }
 
@@ -36,7 +36,7 @@ impl State {
             is_dead: false,
             names,
             inodes,
-            inodes_made: self.inodes_made,
+            next_inode: self.next_inode,
             locked: BTreeSet::new(),
         }
     }
@@ -46,9 +46,9 @@ impl State {
         if self.is_dead {
             return Err(power_is_cut());
         }
-        let verdict = self.counts.verdict(&self.faults, operation);
-        self.is_dead = verdict == FaultDecision::Die;
-        Ok(verdict)
+        let decision = self.counts.count_and_decide(&self.faults, operation);
+        self.is_dead = decision == FaultDecision::PowerCut;
+        Ok(decision)
     }
 
     /// Runs a directory change, subject to the planned faults.
@@ -56,11 +56,12 @@ impl State {
         &mut self,
         change: impl FnOnce(&mut Self) -> io::Result<T>,
     ) -> io::Result<T> {
-        match self.begin(Operation::Name)? {
+        match self.begin(Operation::DirChange)? {
             FaultDecision::Proceed => change(self),
             FaultDecision::Fail => Err(input_output_error()),
-            FaultDecision::Die => {
-                // The change may have been in progress when the power failed.
+            FaultDecision::PowerCut => {
+                // The change may have been in progress when the power failed. The caller sees the
+                // power cut, whatever the result of the change.
                 let _ = change(self);
                 Err(power_is_cut())
             }
@@ -69,8 +70,8 @@ impl State {
 
     /// Bytes of all files that have a name.
     pub(super) fn used_bytes(&self) -> u64 {
-        let sizes = self.names.files().filter_map(|id| self.inodes.get(&id));
-        sizes.map(|inode| to_u64(inode.len())).sum()
+        let named_inodes = self.names.files().filter_map(|id| self.inodes.get(&id));
+        named_inodes.map(|inode| to_u64(inode.len())).sum()
     }
 
     /// The size that a file of size `from` can reach when it tries to grow to `to`, given the
