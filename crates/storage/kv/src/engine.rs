@@ -11,7 +11,7 @@ use rocksdb::{
 #[cfg(feature = "sim")]
 use crate::sim::SimTables;
 use crate::write_batch::Change;
-use crate::{KvError, WriteBatch};
+use crate::{KvError, Operation, WriteBatch};
 
 /// The size of RocksDB's write buffer. It is large enough for the checkpoint of a shard with a few
 /// thousand partitions. At most two such buffers exist.
@@ -24,6 +24,8 @@ const OPEN_FILES_MAX: i32 = 64;
 const INDEX_CACHE_BYTES: usize = 64 << 20;
 /// Enough for 16 GiB. A larger index reopens files.
 const INDEX_OPEN_FILES_MAX: i32 = 256;
+/// Gives about 1 % of false positives.
+const BLOOM_BITS_PER_KEY: f64 = 10.0;
 
 /// A stored key and its value.
 pub(crate) type RawRow = (Box<[u8]>, Bytes);
@@ -38,7 +40,8 @@ pub(crate) enum Engine {
 impl Engine {
     /// Opens RocksDB in `dir`.
     pub(crate) fn open(dir: &Path) -> Result<Self, KvError> {
-        let db = DB::open(&options(), dir).map_err(|error| KvError::new("open", dir, &error))?;
+        let db = DB::open(&options(), dir)
+            .map_err(|error| KvError::new(Operation::Open, dir, &error))?;
         Ok(Self::Rocks(db))
     }
 
@@ -46,15 +49,18 @@ impl Engine {
     pub(crate) fn open_read_only(dir: &Path) -> Result<Self, KvError> {
         let mut options = options();
         options.create_if_missing(false);
-        let db = DB::open_for_read_only(&options, dir, false);
-        Ok(Self::Rocks(db.map_err(|error| KvError::new("open", dir, &error))?))
+        let error_if_wal_exists = false;
+        let db = DB::open_for_read_only(&options, dir, error_if_wal_exists)
+            .map_err(|error| KvError::new(Operation::Open, dir, &error))?;
+        Ok(Self::Rocks(db))
     }
 
     /// Opens RocksDB in `dir` for many rows, and for lookups of which most find nothing.
     pub(crate) fn open_index(dir: &Path) -> Result<Self, KvError> {
         let mut blocks = BlockBasedOptions::default();
         blocks.set_block_cache(&Cache::new_lru_cache(INDEX_CACHE_BYTES));
-        blocks.set_bloom_filter(10.0, false);
+        let is_block_based = false;
+        blocks.set_bloom_filter(BLOOM_BITS_PER_KEY, is_block_based);
         blocks.set_cache_index_and_filter_blocks(true);
         // Without partitions, a cache miss would read the filter of a whole file.
         blocks.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
@@ -65,27 +71,28 @@ impl Engine {
         options.set_write_buffer_size(2 * WRITE_BUFFER_BYTES);
         options.set_max_open_files(INDEX_OPEN_FILES_MAX);
 
-        // All databases share RocksDB's threads. A second one for flushes and for compactions
-        // keeps checkpoints from waiting for the index.
-        let failed = |error| KvError::new("open", dir, &error);
-        let mut threads = Env::new().map_err(failed)?;
+        // All databases share RocksDB's threads. A second flush thread and a second compaction
+        // thread keep checkpoints from waiting for the index.
+        let open_error = |error| KvError::new(Operation::Open, dir, &error);
+        let mut threads = Env::new().map_err(open_error)?;
         threads.set_high_priority_background_threads(2);
         threads.set_background_threads(2);
 
-        DB::open(&options, dir).map(Self::Rocks).map_err(failed)
+        DB::open(&options, dir).map(Self::Rocks).map_err(open_error)
     }
 
     pub(crate) fn destroy(dir: &Path) -> Result<(), KvError> {
         if !dir.exists() {
             return Ok(());
         }
-        DB::destroy(&options(), dir).map_err(|error| KvError::new("delete", dir, &error))
+        DB::destroy(&options(), dir).map_err(|error| KvError::new(Operation::Delete, dir, &error))
     }
 
     pub(crate) fn get(&self, dir: &Path, key: &[u8]) -> Result<Option<Bytes>, KvError> {
         match self {
             Self::Rocks(db) => {
-                let row = db.get(key).map_err(|error| KvError::new("read", dir, &error))?;
+                let row =
+                    db.get(key).map_err(|error| KvError::new(Operation::Read, dir, &error))?;
                 Ok(row.map(Bytes::from))
             }
             #[cfg(feature = "sim")]
@@ -121,10 +128,10 @@ impl Engine {
     ) -> Result<Vec<RawRow>, KvError> {
         match self {
             Self::Rocks(db) => {
-                let mut reading = ReadOptions::default();
-                reading.set_iterate_upper_bound(end);
+                let mut read_options = ReadOptions::default();
+                read_options.set_iterate_upper_bound(end);
                 let mode = IteratorMode::From(start, Direction::Forward);
-                rows(dir, db.iterator_opt(mode, reading)).take(rows_max).collect()
+                rows(dir, db.iterator_opt(mode, read_options)).take(rows_max).collect()
             }
             #[cfg(feature = "sim")]
             Self::Simulated(tables) => Ok(tables.range(start, &end, rows_max)),
@@ -143,10 +150,10 @@ impl Engine {
                     }
                 }
 
-                let mut writing = WriteOptions::default();
-                writing.disable_wal(true);
-                let written = db.write_opt(changes, &writing);
-                written.map_err(|error| KvError::new("write", dir, &error))
+                let mut write_options = WriteOptions::default();
+                write_options.disable_wal(true);
+                db.write_opt(changes, &write_options)
+                    .map_err(|error| KvError::new(Operation::Write, dir, &error))
             }
             #[cfg(feature = "sim")]
             Self::Simulated(tables) => tables.write(dir, batch),
@@ -156,10 +163,10 @@ impl Engine {
     pub(crate) fn flush(&self, dir: &Path) -> Result<(), KvError> {
         match self {
             Self::Rocks(db) => {
-                let mut flushing = FlushOptions::default();
-                flushing.set_wait(true);
-                let flushed = db.flush_opt(&flushing);
-                flushed.map_err(|error| KvError::new("flush", dir, &error))
+                let mut flush_options = FlushOptions::default();
+                flush_options.set_wait(true);
+                db.flush_opt(&flush_options)
+                    .map_err(|error| KvError::new(Operation::Flush, dir, &error))
             }
             #[cfg(feature = "sim")]
             Self::Simulated(tables) => tables.flush(dir),
@@ -173,7 +180,7 @@ fn rows<'a>(
     rows: impl Iterator<Item = Result<(Box<[u8]>, Box<[u8]>), rocksdb::Error>> + 'a,
 ) -> impl Iterator<Item = Result<RawRow, KvError>> + 'a {
     rows.map(move |row| {
-        let (key, value) = row.map_err(|error| KvError::new("scan", dir, &error))?;
+        let (key, value) = row.map_err(|error| KvError::new(Operation::Scan, dir, &error))?;
         Ok((key, Bytes::from(value)))
     })
 }

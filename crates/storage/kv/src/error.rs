@@ -1,6 +1,7 @@
 //! The errors of table operations.
 
-use std::path::PathBuf;
+use std::fmt;
+use std::path::{Path, PathBuf};
 
 use crate::InvalidKey;
 
@@ -41,7 +42,7 @@ pub enum KvError {
     #[error("{operation} tables in {}: {reason}", dir.display())]
     Io {
         /// The operation that failed.
-        operation: &'static str,
+        operation: Operation,
         /// The tables' directory.
         dir: PathBuf,
         /// The error message.
@@ -53,18 +54,16 @@ impl KvError {
     /// Whether only a write failed, as on a full disk, so that the flushed rows are still intact.
     #[must_use]
     pub fn is_failed_write(&self) -> bool {
-        matches!(self, Self::Io { operation: "write" | "flush", .. })
+        matches!(self, Self::Io { operation: Operation::Write | Operation::Flush, .. })
     }
 
     /// Classifies a RocksDB error.
-    pub(crate) fn new(
-        operation: &'static str,
-        dir: &std::path::Path,
-        error: &rocksdb::Error,
-    ) -> Self {
+    pub(crate) fn new(operation: Operation, dir: &Path, error: &rocksdb::Error) -> Self {
         let dir = dir.to_owned();
         let reason = error.to_string();
-        if operation == "open" && reason.contains("/LOCK") {
+
+        // RocksDB has no error kind for a lock that is held.
+        if operation == Operation::Open && reason.contains("/LOCK") {
             return Self::InUse { dir };
         }
         if error.kind() == rocksdb::ErrorKind::Corruption {
@@ -74,7 +73,31 @@ impl KvError {
     }
 
     /// The error for a stored key that neither this release nor an earlier one writes.
-    pub(crate) fn unknown_key(dir: &std::path::Path, invalid: &InvalidKey) -> Self {
+    pub(crate) fn unknown_key(dir: &Path, invalid: &InvalidKey) -> Self {
         Self::Corruption { dir: dir.to_owned(), reason: invalid.to_string() }
+    }
+}
+
+/// An operation on the tables.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Operation {
+    Open,
+    Delete,
+    Read,
+    Scan,
+    Write,
+    Flush,
+}
+
+impl fmt::Display for Operation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Open => "open",
+            Self::Delete => "delete",
+            Self::Read => "read",
+            Self::Scan => "scan",
+            Self::Write => "write",
+            Self::Flush => "flush",
+        })
     }
 }

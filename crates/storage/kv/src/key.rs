@@ -162,17 +162,17 @@ fn parse(bytes: &[u8]) -> Option<Key> {
     let (kind, rest) = bytes.split_first()?;
     match (*kind, rest.len()) {
         (kind::VERSION, 0) => Some(Key::Version),
-        (kind::SHARD_CHECKPOINT, 4) => Some(Key::ShardCheckpoint(shard(rest)?)),
+        (kind::SHARD_CHECKPOINT, 4) => Some(Key::ShardCheckpoint(parse_shard(rest)?)),
         (kind::PARTITION_CHECKPOINT, 24) => {
             let topic = TopicId::from_slice(&rest[4..20])?;
             let index = PartitionIndex::new(u32::from_be_bytes(rest[20..].try_into().ok()?));
-            Some(Key::PartitionCheckpoint(shard(&rest[..4])?, PartitionId::new(topic, index)))
+            Some(Key::PartitionCheckpoint(parse_shard(&rest[..4])?, PartitionId::new(topic, index)))
         }
         (kind::METADATA, 0) => Some(Key::Metadata),
-        (kind::SHARD_REPLICA, 4) => Some(Key::ShardReplica(shard(rest)?)),
+        (kind::SHARD_REPLICA, 4) => Some(Key::ShardReplica(parse_shard(rest)?)),
         (kind::CONSUMER_GROUP, 4..) => {
             let name = std::str::from_utf8(&rest[4..]).ok()?;
-            Some(Key::ConsumerGroup(shard(&rest[..4])?, name.into()))
+            Some(Key::ConsumerGroup(parse_shard(&rest[..4])?, name.into()))
         }
         (kind::METADATA_TOPIC, 16) => Some(Key::MetadataTopic(TopicId::from_slice(rest)?)),
         (kind::METADATA_SCHEMA, 4) => {
@@ -185,7 +185,7 @@ fn parse(bytes: &[u8]) -> Option<Key> {
     }
 }
 
-fn shard(bytes: &[u8]) -> Option<ShardId> {
+fn parse_shard(bytes: &[u8]) -> Option<ShardId> {
     Some(ShardId::new(u32::from_be_bytes(bytes.try_into().ok()?)))
 }
 

@@ -22,7 +22,7 @@ mod sim;
 mod store;
 mod write_batch;
 
-pub use error::KvError;
+pub use error::{KvError, Operation};
 pub use index::{IndexLocation, IndexTable};
 pub use key::{InvalidKey, Key, KeyPrefix};
 #[cfg(feature = "sim")]

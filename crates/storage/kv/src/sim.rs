@@ -11,10 +11,10 @@ use parking_lot::{Mutex, MutexGuard};
 
 use crate::engine::RawRow;
 use crate::write_batch::Change;
-use crate::{KvError, WriteBatch};
+use crate::{KvError, Operation, WriteBatch};
 
 /// Called before each write and flush. Returning an error simulates a disk failure.
-pub type FaultHook = Arc<dyn Fn(&'static str) -> Result<(), String> + Send + Sync>;
+pub type FaultHook = Arc<dyn Fn(Operation) -> Result<(), String> + Send + Sync>;
 
 type Rows = BTreeMap<Vec<u8>, Bytes>;
 
@@ -26,12 +26,12 @@ type Rows = BTreeMap<Vec<u8>, Bytes>;
 #[derive(Clone)]
 pub struct SimTables {
     rows: Arc<Mutex<Tables>>,
-    gate: FaultHook,
+    fault_hook: FaultHook,
 }
 
 #[derive(Clone, Default)]
 struct Tables {
-    seen: Rows,
+    visible: Rows,
     durable: Rows,
     unflushed: Vec<WriteBatch>,
 }
@@ -39,8 +39,8 @@ struct Tables {
 impl SimTables {
     /// Creates empty tables.
     #[must_use]
-    pub fn new(gate: FaultHook) -> Self {
-        Self { rows: Arc::default(), gate }
+    pub fn new(fault_hook: FaultHook) -> Self {
+        Self { rows: Arc::default(), fault_hook }
     }
 
     /// Number of writes that have not been flushed yet.
@@ -50,21 +50,21 @@ impl SimTables {
     }
 
     /// Simulates a process crash. Returns the tables as the next start finds them, with the first
-    /// `kept` unflushed writes.
+    /// `kept_writes` unflushed writes.
     #[must_use]
-    pub fn crash(&self, kept: usize, gate: FaultHook) -> Self {
+    pub fn crash(&self, kept_writes: usize, fault_hook: FaultHook) -> Self {
         let tables = self.lock();
         let mut durable = tables.durable.clone();
-        for batch in tables.unflushed.iter().take(kept) {
+        for batch in tables.unflushed.iter().take(kept_writes) {
             apply(batch, &mut durable);
         }
 
-        let rows = Tables { seen: durable.clone(), durable, unflushed: Vec::new() };
-        Self { rows: Arc::new(Mutex::new(rows)), gate }
+        let rows = Tables { visible: durable.clone(), durable, unflushed: Vec::new() };
+        Self { rows: Arc::new(Mutex::new(rows)), fault_hook }
     }
 
     pub(crate) fn get(&self, key: &[u8]) -> Option<Bytes> {
-        self.lock().seen.get(key).cloned()
+        self.lock().visible.get(key).cloned()
     }
 
     pub(crate) fn clear(&self) {
@@ -72,23 +72,23 @@ impl SimTables {
     }
 
     pub(crate) fn first(&self) -> Option<RawRow> {
-        self.lock().seen.iter().next().map(row)
+        self.lock().visible.iter().next().map(row)
     }
 
     pub(crate) fn range(&self, start: &[u8], end: &[u8], rows_max: usize) -> Vec<RawRow> {
-        self.lock().seen.range(start.to_vec()..end.to_vec()).take(rows_max).map(row).collect()
+        self.lock().visible.range(start.to_vec()..end.to_vec()).take(rows_max).map(row).collect()
     }
 
     pub(crate) fn write(&self, dir: &Path, batch: WriteBatch) -> Result<(), KvError> {
-        self.pass(dir, "write")?;
+        self.check_fault(dir, Operation::Write)?;
         let mut tables = self.lock();
-        apply(&batch, &mut tables.seen);
+        apply(&batch, &mut tables.visible);
         tables.unflushed.push(batch);
         Ok(())
     }
 
     pub(crate) fn flush(&self, dir: &Path) -> Result<(), KvError> {
-        self.pass(dir, "flush")?;
+        self.check_fault(dir, Operation::Flush)?;
         let mut tables = self.lock();
         for batch in mem::take(&mut tables.unflushed) {
             apply(&batch, &mut tables.durable);
@@ -96,8 +96,8 @@ impl SimTables {
         Ok(())
     }
 
-    fn pass(&self, dir: &Path, operation: &'static str) -> Result<(), KvError> {
-        (self.gate)(operation).map_err(|reason| KvError::Io {
+    fn check_fault(&self, dir: &Path, operation: Operation) -> Result<(), KvError> {
+        (self.fault_hook)(operation).map_err(|reason| KvError::Io {
             operation,
             dir: dir.to_owned(),
             reason,
@@ -111,7 +111,9 @@ impl SimTables {
 
 impl fmt::Debug for SimTables {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("SimTables").field("rows", &self.lock().seen.len()).finish_non_exhaustive()
+        f.debug_struct("SimTables")
+            .field("rows", &self.lock().visible.len())
+            .finish_non_exhaustive()
     }
 }
 
@@ -122,8 +124,12 @@ fn row((key, value): (&Vec<u8>, &Bytes)) -> RawRow {
 fn apply(batch: &WriteBatch, rows: &mut Rows) {
     for change in batch.changes() {
         match change {
-            Change::Put(key, value) => drop(rows.insert(key.clone(), value.clone())),
-            Change::Delete(key) => drop(rows.remove(key)),
+            Change::Put(key, value) => {
+                rows.insert(key.clone(), value.clone());
+            }
+            Change::Delete(key) => {
+                rows.remove(key);
+            }
             Change::DeleteRange(keys) => rows.retain(|key, _| !keys.contains(key)),
         }
     }

@@ -39,7 +39,7 @@ impl Store {
     /// `InUse` when they are open elsewhere; `NewerFormat` and `Corruption` when they cannot be
     /// trusted.
     pub fn open(dir: &Path) -> Result<Self, KvError> {
-        Self::with(Engine::open(dir)?, dir)
+        Self::from_engine(Engine::open(dir)?, dir)
     }
 
     /// Opens the tables in `dir`, which must exist, without changing any file. Writes fail.
@@ -52,7 +52,7 @@ impl Store {
         };
         // Tables without any row are new, and their format row cannot be written here.
         if store.first_row()?.is_some() {
-            store.check_format()?;
+            store.check_or_write_format()?;
         }
         Ok(store)
     }
@@ -63,7 +63,7 @@ impl Store {
     /// If the tables' fault hook fails the write or the flush of the format row.
     #[cfg(feature = "sim")]
     pub fn simulated(tables: &SimTables) -> Result<Self, KvError> {
-        Self::with(Engine::Simulated(tables.clone()), Path::new("simulated"))
+        Self::from_engine(Engine::Simulated(tables.clone()), Path::new("simulated"))
     }
 
     /// Reads every row, so that damage is detected at startup and not when a row is needed.
@@ -74,14 +74,14 @@ impl Store {
         self.inner.engine.verify(&self.inner.dir)
     }
 
-    fn with(engine: Engine, dir: &Path) -> Result<Self, KvError> {
+    fn from_engine(engine: Engine, dir: &Path) -> Result<Self, KvError> {
         let store = Self { inner: Arc::new(Inner { engine, dir: dir.to_owned() }) };
-        store.check_format()?;
+        store.check_or_write_format()?;
         Ok(store)
     }
 
     /// Checks the format row, or writes it if the tables are new.
-    fn check_format(&self) -> Result<(), KvError> {
+    fn check_or_write_format(&self) -> Result<(), KvError> {
         let dir = &self.inner.dir;
         let Some(row) = self.get(&Key::Version)? else {
             if let Some((key, _)) = self.first_row()? {
@@ -110,7 +110,7 @@ impl Store {
 
     fn first_row(&self) -> Result<Option<(Key, Bytes)>, KvError> {
         let first = self.inner.engine.first(&self.inner.dir)?;
-        first.map(|(key, value)| self.row(&key, value)).transpose()
+        first.map(|(key, value)| self.decode_row(&key, value)).transpose()
     }
 
     /// Reads one row.
@@ -128,10 +128,10 @@ impl Store {
     pub fn scan(&self, prefix: KeyPrefix) -> Result<Vec<(Key, Bytes)>, KvError> {
         let start = prefix.encode();
         let rows = self.inner.engine.range(&self.inner.dir, &start, end_of(&start), usize::MAX)?;
-        rows.into_iter().map(|(key, value)| self.row(&key, value)).collect()
+        rows.into_iter().map(|(key, value)| self.decode_row(&key, value)).collect()
     }
 
-    fn row(&self, key: &[u8], value: Bytes) -> Result<(Key, Bytes), KvError> {
+    fn decode_row(&self, key: &[u8], value: Bytes) -> Result<(Key, Bytes), KvError> {
         let key =
             Key::decode(key).map_err(|invalid| KvError::unknown_key(&self.inner.dir, &invalid))?;
         Ok((key, value))
