@@ -42,9 +42,9 @@ pub fn run_in_place<T>(job: impl FnOnce() -> T) -> T {
 /// A background job that runs concurrently with its caller.
 #[derive(Debug)]
 pub struct BackgroundJob<T> {
-    result: Receiver<T>,
+    receiver: Receiver<T>,
     /// The result, if it has already been received from the channel.
-    done: Option<Result<T, JobLost>>,
+    result: Option<Result<T, JobLost>>,
 }
 
 /// Starts `job` on the blocking pool, for callers that cannot await. Without a runtime, or on a
@@ -52,27 +52,35 @@ pub struct BackgroundJob<T> {
 pub fn spawn_background<T: Send + 'static>(
     job: impl FnOnce() -> T + Send + 'static,
 ) -> BackgroundJob<T> {
-    let (done, result) = std::sync::mpsc::sync_channel(1);
-    let job = move || drop(done.send(job()));
+    let (sender, receiver) = std::sync::mpsc::sync_channel(1);
+    // The send fails only if the caller has dropped the job, and so does not need its result.
+    let job = move || drop(sender.send(job()));
     match Handle::try_current() {
         Ok(runtime) if runtime.runtime_flavor() == RuntimeFlavor::MultiThread => {
+            // If the job panics or never runs, the closed channel reports that.
             drop(runtime.spawn_blocking(job));
         }
         _ => job(),
     }
-    BackgroundJob { result, done: None }
+    BackgroundJob { receiver, result: None }
 }
 
 impl<T> BackgroundJob<T> {
     /// Whether the job has finished or has been lost.
     pub fn is_done(&mut self) -> bool {
-        if self.done.is_none() {
-            self.done = match self.result.try_recv() {
-                Err(TryRecvError::Empty) => None,
-                done => Some(done.map_err(|_| JobLost)),
-            };
+        self.try_receive();
+        self.result.is_some()
+    }
+
+    fn try_receive(&mut self) {
+        if self.result.is_some() {
+            return;
         }
-        self.done.is_some()
+        self.result = match self.receiver.try_recv() {
+            Ok(value) => Some(Ok(value)),
+            Err(TryRecvError::Disconnected) => Some(Err(JobLost)),
+            Err(TryRecvError::Empty) => None,
+        };
     }
 
     /// Waits for the job and returns its result. Blocks, as [`run_in_place`] does.
@@ -80,8 +88,12 @@ impl<T> BackgroundJob<T> {
     /// # Errors
     /// [`JobLost`].
     pub fn wait(mut self) -> Result<T, JobLost> {
-        self.is_done();
-        self.done.unwrap_or_else(|| run_in_place(|| self.result.recv()).map_err(|_| JobLost))
+        // If the job has finished, avoid `run_in_place`, which moves the thread's other tasks.
+        self.try_receive();
+        if let Some(result) = self.result {
+            return result;
+        }
+        run_in_place(|| self.receiver.recv()).map_err(|_| JobLost)
     }
 }
 

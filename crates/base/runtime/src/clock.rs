@@ -49,8 +49,9 @@ impl Clock {
         self.origin.elapsed()
     }
 
-    /// Milliseconds since the Unix epoch by the clocks of most nodes, or by this machine's clock until
-    /// they have been compared. Use it for every time that is stored or compared with a stored one.
+    /// Milliseconds since the Unix epoch by the clocks of most nodes, or by this machine's clock
+    /// until the nodes have compared their clocks. Use it for every time that is stored, or that is
+    /// compared with a stored time.
     #[must_use]
     pub fn cluster_ms(&self) -> i64 {
         let elapsed_ms = i64::try_from(self.monotonic().as_millis()).unwrap_or(i64::MAX);
@@ -75,9 +76,9 @@ impl Clock {
     }
 
     /// Sets the wall time of a fixed clock. Has no effect on a system clock.
-    pub fn set_wall_ms(&self, to: i64) {
+    pub fn set_wall_ms(&self, wall_ms: i64) {
         if let Wall::Fixed(now) = &self.wall {
-            now.store(to, Ordering::Relaxed);
+            now.store(wall_ms, Ordering::Relaxed);
         }
     }
 
@@ -94,8 +95,8 @@ impl Clock {
 
 #[expect(clippy::disallowed_methods, reason = "this is the only place that reads the system clock")]
 fn system_wall_ms() -> i64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    i64::try_from(since.as_millis()).unwrap_or(i64::MAX)
+    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    i64::try_from(since_epoch.as_millis()).unwrap_or(i64::MAX)
 }
 
 impl fmt::Debug for Clock {

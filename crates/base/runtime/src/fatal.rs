@@ -43,10 +43,10 @@ impl Fatal {
     /// Reports that the node cannot continue. Returns immediately, and may be called from any
     /// thread.
     pub fn stop(&self, reason: StopReason) {
-        let is_first = self.reason.send_if_modified(|first| {
-            let is_first = first.is_none();
+        let is_first = self.reason.send_if_modified(|reported| {
+            let is_first = reported.is_none();
             if is_first {
-                *first = Some(reason.clone());
+                *reported = Some(reason.clone());
             }
             is_first
         });
@@ -68,7 +68,10 @@ impl FatalReceiver {
     /// Waits for the first reason. Cancel-safe. Never resolves if every [`Fatal`] is dropped
     /// without one.
     pub async fn wait(&mut self) -> StopReason {
-        let reason = self.reason.wait_for(Option::is_some).await.ok().and_then(|is| is.clone());
+        let reason = match self.reason.wait_for(Option::is_some).await {
+            Ok(reported) => reported.clone(),
+            Err(_all_senders_dropped) => None,
+        };
         match reason {
             Some(reason) => reason,
             None => std::future::pending().await,

@@ -20,21 +20,21 @@ static PROBED: AtomicU16 = AtomicU16::new(0);
 /// `AddrInUse` if there are not enough free ports.
 pub fn free_ports(count: usize) -> io::Result<Vec<SocketAddr>> {
     let ports: Vec<SocketAddr> =
-        (0..RANGE.len()).map(|_| next()).filter(is_free).take(count).collect();
+        (0..RANGE.len()).map(|_| next_candidate()).filter(is_free).take(count).collect();
     if ports.len() < count {
-        let few = format!("{} ports from {RANGE:?} are free, {count} are needed", ports.len());
-        return Err(io::Error::new(io::ErrorKind::AddrInUse, few));
+        let message = format!("{} ports from {RANGE:?} are free, {count} are needed", ports.len());
+        return Err(io::Error::new(io::ErrorKind::AddrInUse, message));
     }
     Ok(ports)
 }
 
-fn next() -> SocketAddr {
+fn next_candidate() -> SocketAddr {
     let width = u32::from(RANGE.end - RANGE.start);
     // Multiply by a prime, so that processes with adjacent ids do not get adjacent ports.
-    let begin = std::process::id().wrapping_mul(7919) % width;
-    let place = (begin + u32::from(PROBED.fetch_add(1, Ordering::Relaxed))) % width;
-    let port =
-        RANGE.start + u16::try_from(place).expect("the position is below the width of the range");
+    let process_start = std::process::id().wrapping_mul(7919) % width;
+    let position = (process_start + u32::from(PROBED.fetch_add(1, Ordering::Relaxed))) % width;
+    let port = RANGE.start
+        + u16::try_from(position).expect("the position is below the width of the range");
     SocketAddr::from((Ipv4Addr::LOCALHOST, port))
 }
 

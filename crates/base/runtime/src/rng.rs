@@ -34,15 +34,16 @@ impl Rng {
 
     /// A number in `0..bound`; 0 for a bound of 0.
     pub fn below(&mut self, bound: u64) -> u64 {
-        let wide = u128::from(self.next_u64()) * u128::from(bound);
-        u64::try_from(wide >> 64).expect("the high half of a 128-bit product has 64 bits")
+        let product = u128::from(self.next_u64()) * u128::from(bound);
+        u64::try_from(product >> 64).expect("the high half of a 128-bit product has 64 bits")
     }
 
     /// `base` plus or minus a random fraction of it: `jitter(1 s, 0.2)` is between 0.8 s and 1.2 s.
-    pub fn jitter(&mut self, base: Duration, share: f64) -> Duration {
-        let unit = f64::from(u32::try_from(self.next_u64() >> 32).expect("32 bits are left"))
-            / f64::from(u32::MAX);
-        base.mul_f64((1.0 + share * (2.0 * unit - 1.0)).max(0.0))
+    pub fn jitter(&mut self, base: Duration, fraction: f64) -> Duration {
+        let random_bits = u32::try_from(self.next_u64() >> 32).expect("32 bits are left");
+        let zero_to_one = f64::from(random_bits) / f64::from(u32::MAX);
+        let factor = 1.0 + fraction * (2.0 * zero_to_one - 1.0);
+        base.mul_f64(factor.max(0.0))
     }
 }
 

@@ -30,7 +30,7 @@ pub fn first_seed() -> u64 {
 }
 
 /// Returns the seeds at these offsets from the [`first_seed`]. The offsets of a long test start
-/// where those of its quick test end.
+/// where the offsets of its quick test end.
 #[must_use]
 pub fn seeds(offsets: Range<u64>) -> Seeds {
     Seeds::new(first_seed(), offsets)
@@ -39,10 +39,13 @@ pub fn seeds(offsets: Range<u64>) -> Seeds {
 /// The seeds of one test. If a panic or an error ends the loop over them, the seed is printed.
 #[derive(Debug)]
 pub struct Seeds {
+    /// The remaining seeds that the test always runs.
     usual: Range<u64>,
+    /// The remaining seeds that it may add to reach its coverage.
     extra: Range<u64>,
     usual_count: u64,
     first_offset: u64,
+    /// The seed that the test is running.
     running: Option<u64>,
 }
 
@@ -70,8 +73,8 @@ impl Seeds {
     /// Further seeds thus make up for bad luck, but not for an event that has become rarer.
     #[must_use]
     pub const fn scaled(&self, threshold: u64) -> u64 {
-        let further = self.extra.start - self.usual.end;
-        threshold * (self.usual_count + further) / self.usual_count
+        let extra_count = self.extra.start - self.usual.end;
+        threshold * (self.usual_count + extra_count) / self.usual_count
     }
 }
 
@@ -79,7 +82,8 @@ impl Iterator for Seeds {
     type Item = u64;
 
     fn next(&mut self) -> Option<u64> {
-        self.next_until(true)
+        self.running = self.usual.next();
+        self.running
     }
 }
 
