@@ -8,7 +8,7 @@ use flate2::bufread::MultiGzDecoder;
 use flate2::write::GzEncoder;
 use quipu_types::record::Codec;
 
-use super::output::Output;
+use super::output::{Output, TYPICAL_RATIO};
 use super::{CompressError, DecompressError};
 
 const CODEC: Codec = Codec::Gzip;
@@ -18,16 +18,22 @@ const MAGIC: [u8; 3] = [0x1F, 0x8B, 0x08];
 const CHUNK_BYTES: usize = 32 << 10;
 
 pub(super) fn compress(plain: &[u8]) -> Result<Bytes, CompressError> {
+    let failed = |error: std::io::Error| CompressError {
+        codec: CODEC,
+        bytes: plain.len(),
+        reason: error.to_string(),
+    };
+
     let mut encoder = GzEncoder::new(Vec::with_capacity(plain.len() / 2), Compression::default());
-    encoder.write_all(plain).and_then(|()| encoder.finish()).map(Bytes::from).map_err(|error| {
-        CompressError { codec: CODEC, bytes: plain.len(), reason: error.to_string() }
-    })
+    encoder.write_all(plain).map_err(failed)?;
+    let stream = encoder.finish().map_err(failed)?;
+    Ok(Bytes::from(stream))
 }
 
 pub(super) fn decompress(stream: &[u8], limit: usize) -> Result<Bytes, DecompressError> {
     check_magic(stream)?;
     let mut decoder = MultiGzDecoder::new(stream);
-    let mut output = Output::new(stream.len().saturating_mul(3), limit);
+    let mut output = Output::new(stream.len().saturating_mul(TYPICAL_RATIO), limit);
     let mut chunk = [0; CHUNK_BYTES];
 
     loop {

@@ -13,7 +13,7 @@ use std::cell::Cell;
 use bytes::Bytes;
 use quipu_types::Offset;
 use quipu_types::limits::{BATCH_PLAIN_BYTES_MAX, DECOMPRESSED_BYTES_MAX};
-use quipu_types::record::{BatchBuilder, Codec, Record, RecordsIter, ValidatedBatch};
+use quipu_types::record::{BatchBuilder, Codec, Record, RecordError, RecordsIter, ValidatedBatch};
 
 mod error;
 mod gzip;
@@ -140,6 +140,7 @@ pub fn erase(
     let Some(plain) = batch.with_gaps(&section, |at, record| !is_erased(at, record)).ok()? else {
         return Some(batch.clone());
     };
+    // If compression fails, the uncompressed batch has the same records.
     Some(plain.compressed(codec, |section| compress(codec, section)).unwrap_or(plain))
 }
 
@@ -152,15 +153,28 @@ pub fn is_retry_of(sent: &ValidatedBatch, stored: &ValidatedBatch) -> bool {
         return true;
     }
 
-    let contents = |batch: &ValidatedBatch| {
-        let base = batch.header().base_offset.get();
-        let records = records(batch, BATCH_PLAIN_BYTES_MAX).ok()?;
-        Some(records.map(move |record| {
-            let (offset, record) = record.ok()?;
-            Some((offset.get().wrapping_sub(base), (record.key, record.value, record.headers)))
-        }))
-    };
+    let Some(mut sent_records) = comparable_records(sent) else { return false };
+    let Some(stored_records) = comparable_records(stored) else { return false };
+    for stored_record in stored_records {
+        let Ok(stored_record) = stored_record else { return false };
+        // Both batches are in offset order, so each search continues after the previous match.
+        let was_sent = sent_records.any(|record| record.as_ref() == Ok(&stored_record));
+        if !was_sent {
+            return false;
+        }
+    }
+    true
+}
 
-    let Some((mut sent, mut stored)) = contents(sent).zip(contents(stored)) else { return false };
-    stored.all(|kept| kept.is_some() && sent.any(|record| record == kept))
+/// The records of a batch without their timestamps, each with its offset relative to the batch.
+/// Returns `None` if the batch cannot be decompressed.
+fn comparable_records(
+    batch: &ValidatedBatch,
+) -> Option<impl Iterator<Item = Result<(u64, Record), RecordError>>> {
+    let base = batch.header().base_offset.get();
+    let records = records(batch, BATCH_PLAIN_BYTES_MAX).ok()?;
+    Some(records.map(move |record| {
+        let (offset, Record { key, value, headers, .. }) = record?;
+        Ok((offset.get().wrapping_sub(base), Record { key, value, headers, ..Record::default() }))
+    }))
 }

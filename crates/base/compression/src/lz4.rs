@@ -13,7 +13,7 @@ use lz4_flex::block::{
 };
 use quipu_types::record::Codec;
 
-use super::output::Output;
+use super::output::{Output, TYPICAL_RATIO};
 use super::{CompressError, DecompressError};
 
 const CODEC: Codec = Codec::Lz4;
@@ -25,6 +25,21 @@ const BLOCK_BYTES: usize = 64 << 10;
 const WINDOW_BYTES: usize = 64 << 10;
 /// Top bit of a block's size, set if the block is uncompressed.
 const STORED: u32 = 1 << 31;
+/// The block size that ends a frame.
+const END_MARK: u32 = 0;
+const CHECKSUM_BYTES: usize = 4;
+/// The reserved bits of the descriptor's second byte, which has the code of the block size.
+const BLOCK_RESERVED_BITS: u8 = 0x8F;
+
+/// The bits of the descriptor's first byte, below the version.
+mod flag {
+    pub(super) const DICTIONARY: u8 = 0x01;
+    pub(super) const RESERVED: u8 = 0x02;
+    pub(super) const CONTENT_CHECKSUM: u8 = 0x04;
+    pub(super) const CONTENT_SIZE: u8 = 0x08;
+    pub(super) const BLOCK_CHECKSUMS: u8 = 0x10;
+    pub(super) const INDEPENDENT_BLOCKS: u8 = 0x20;
+}
 
 /// Each thread reuses its table and its buffer. The library's frame writer would allocate and zero
 /// them for every frame, and copy its input.
@@ -49,14 +64,15 @@ pub(super) fn compress(plain: &[u8]) -> Result<Bytes, CompressError> {
         frame.extend_from_slice(bytes);
     }
 
-    frame.extend_from_slice(&[0; 4]);
+    frame.extend_from_slice(&END_MARK.to_le_bytes());
     STATE.set(Some((table, buffer)));
     Ok(Bytes::from(frame))
 }
 
 pub(super) fn decompress(stream: &[u8], limit: usize) -> Result<Bytes, DecompressError> {
-    let mut output = Output::new(stream.len().saturating_mul(3), limit);
-    decompress_into(stream, &mut output, limit).map(|()| output.finish())
+    let mut output = Output::new(stream.len().saturating_mul(TYPICAL_RATIO), limit);
+    decompress_into(stream, &mut output, limit)?;
+    Ok(output.finish())
 }
 
 /// Like [`decompress`], into an empty output with the same limit.
@@ -65,21 +81,27 @@ pub(super) fn decompress_into(
     output: &mut Output,
     limit: usize,
 ) -> Result<(), DecompressError> {
-    let mut input = Input(stream);
+    let mut input = Input { unread: stream };
     let frame = Frame::read(&mut input)?;
     if frame.content_bytes.is_some_and(|bytes| bytes > limit as u64) {
         return Err(DecompressError::TooLarge { codec: CODEC, limit });
     }
 
-    while frame.read_block(&mut input, output, limit)? {}
+    loop {
+        let size = u32::from_le_bytes(input.array()?);
+        if size == END_MARK {
+            break;
+        }
+        frame.read_block(size, &mut input, output, limit)?;
+    }
     if frame.has_content_checksum {
-        input.take(4)?;
+        input.take(CHECKSUM_BYTES)?;
     }
 
     if frame.content_bytes.is_some_and(|bytes| bytes != output.len() as u64) {
         return Err(corrupt("declared content size does not match the size of the blocks"));
     }
-    match input.0.len() {
+    match input.unread.len() {
         0 => Ok(()),
         trailing => Err(DecompressError::TrailingBytes { codec: CODEC, trailing }),
     }
@@ -97,7 +119,7 @@ struct Frame {
 
 impl Frame {
     fn read(input: &mut Input<'_>) -> Result<Self, DecompressError> {
-        let length = input.0.len().min(MAGIC.len());
+        let length = input.unread.len().min(MAGIC.len());
         if input.take(length)? != &MAGIC[..length] {
             return Err(DecompressError::WrongFormat { codec: CODEC });
         }
@@ -106,39 +128,35 @@ impl Frame {
         if flags >> 6 != 1 {
             return Err(corrupt("frame version is not 1"));
         }
-        if flags & 0x02 != 0 || block & 0x8F != 0 {
+        if flags & flag::RESERVED != 0 || block & BLOCK_RESERVED_BITS != 0 {
             return Err(corrupt("reserved bits are set"));
         }
-        if flags & 0x01 != 0 {
+        if flags & flag::DICTIONARY != 0 {
             return Err(DecompressError::Dictionary { codec: CODEC });
         }
 
-        let has_content_size = flags & 0x08 != 0;
+        let has_content_size = flags & flag::CONTENT_SIZE != 0;
+        let content_bytes =
+            if has_content_size { Some(u64::from_le_bytes(input.array()?)) } else { None };
         let frame = Self {
-            is_linked: flags & 0x20 == 0,
-            has_block_checksums: flags & 0x10 != 0,
-            has_content_checksum: flags & 0x04 != 0,
-            content_bytes: has_content_size
-                .then(|| input.array().map(u64::from_le_bytes))
-                .transpose()?,
+            is_linked: flags & flag::INDEPENDENT_BLOCKS == 0,
+            has_block_checksums: flags & flag::BLOCK_CHECKSUMS != 0,
+            has_content_checksum: flags & flag::CONTENT_CHECKSUM != 0,
+            content_bytes,
             block_bytes_max: block_bytes(block >> 4)?,
         };
         input.take(1)?; // Header checksum.
         Ok(frame)
     }
 
-    /// Reads one block. Returns false at the end mark.
+    /// Reads the block that follows the field `size`, which includes the [`STORED`] bit.
     fn read_block(
         &self,
+        size: u32,
         input: &mut Input<'_>,
         output: &mut Output,
         limit: usize,
-    ) -> Result<bool, DecompressError> {
-        let size = u32::from_le_bytes(input.array()?);
-        if size == 0 {
-            return Ok(false);
-        }
-
+    ) -> Result<(), DecompressError> {
         let length = usize::try_from(size & !STORED).expect("31 bits fit in usize");
         if length > self.block_bytes_max {
             return Err(corrupt("block is larger than the frame allows"));
@@ -151,9 +169,9 @@ impl Frame {
             output.extend(block).map_err(|_| DecompressError::TooLarge { codec: CODEC, limit })?;
         }
         if self.has_block_checksums {
-            input.take(4)?;
+            input.take(CHECKSUM_BYTES)?;
         }
-        Ok(true)
+        Ok(())
     }
 
     fn decompress_block(
@@ -163,15 +181,15 @@ impl Frame {
         limit: usize,
     ) -> Result<(), DecompressError> {
         let start = output.len();
-        let room = self.block_bytes_max.min(output.room());
-        let (before, fresh) =
-            output.grow(room).expect("the length is at most the remaining capacity");
+        let capacity = self.block_bytes_max.min(output.remaining_bytes());
+        let (earlier_output, target) =
+            output.grow(capacity).expect("the length is at most the remaining capacity");
 
         let result = if self.is_linked {
-            let window = &before[start.saturating_sub(WINDOW_BYTES)..];
-            lz4_flex::block::decompress_into_with_dict(block, fresh, window)
+            let window = &earlier_output[start.saturating_sub(WINDOW_BYTES)..];
+            lz4_flex::block::decompress_into_with_dict(block, target, window)
         } else {
-            lz4_flex::block::decompress_into(block, fresh)
+            lz4_flex::block::decompress_into(block, target)
         };
 
         match result {
@@ -179,7 +197,7 @@ impl Frame {
                 output.truncate(start + length);
                 Ok(())
             }
-            Err(BlockError::OutputTooSmall { .. }) if room < self.block_bytes_max => {
+            Err(BlockError::OutputTooSmall { .. }) if capacity < self.block_bytes_max => {
                 Err(DecompressError::TooLarge { codec: CODEC, limit })
             }
             Err(error) => Err(corrupt(&error.to_string())),
@@ -200,13 +218,17 @@ fn block_bytes(code: u8) -> Result<usize, DecompressError> {
 
 /// The unread part of the stream.
 #[derive(Debug)]
-struct Input<'a>(&'a [u8]);
+struct Input<'a> {
+    unread: &'a [u8],
+}
 
 impl<'a> Input<'a> {
     fn take(&mut self, length: usize) -> Result<&'a [u8], DecompressError> {
-        let (taken, rest) =
-            self.0.split_at_checked(length).ok_or(DecompressError::Truncated { codec: CODEC })?;
-        self.0 = rest;
+        let (taken, rest) = self
+            .unread
+            .split_at_checked(length)
+            .ok_or(DecompressError::Truncated { codec: CODEC })?;
+        self.unread = rest;
         Ok(taken)
     }
 

@@ -5,6 +5,8 @@ use bytes::Bytes;
 
 /// Minimum size of the first allocation.
 const CAPACITY_MIN: usize = 4 << 10;
+/// The compression ratio from which a decoder estimates the size of its output.
+pub(super) const TYPICAL_RATIO: usize = 3;
 
 /// The output would exceed the limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,9 +22,9 @@ pub(super) struct Output {
 }
 
 impl Output {
-    /// Creates an empty buffer with capacity for `expected` bytes, capped at the limit.
-    pub(super) fn new(expected: usize, limit: usize) -> Self {
-        Self::reusing(Vec::with_capacity(expected.max(CAPACITY_MIN).min(limit)), limit)
+    /// Creates an empty buffer with capacity for `expected_bytes` bytes, capped at the limit.
+    pub(super) fn new(expected_bytes: usize, limit: usize) -> Self {
+        Self::reusing(Vec::with_capacity(expected_bytes.max(CAPACITY_MIN).min(limit)), limit)
     }
 
     /// An empty output that overwrites `bytes`, and so need not allocate or zero them.
@@ -40,7 +42,7 @@ impl Output {
     }
 
     /// Number of bytes that can still be added.
-    pub(super) const fn room(&self) -> usize {
+    pub(super) const fn remaining_bytes(&self) -> usize {
         self.limit - self.length
     }
 
@@ -61,8 +63,8 @@ impl Output {
         if self.bytes.len() < self.length {
             self.bytes.resize(self.length, 0);
         }
-        let (before, fresh) = self.bytes[..self.length].split_at_mut(start);
-        Ok((before, fresh))
+        let (earlier_output, added) = self.bytes[..self.length].split_at_mut(start);
+        Ok((earlier_output, added))
     }
 
     pub(super) fn truncate(&mut self, length: usize) {
@@ -71,14 +73,14 @@ impl Output {
 
     /// Doubles the capacity, up to the limit. A vector's default growth could reach twice the
     /// limit.
-    fn reserve(&mut self, more: usize) -> Result<(), Full> {
-        if more > self.room() {
+    fn reserve(&mut self, additional_bytes: usize) -> Result<(), Full> {
+        if additional_bytes > self.remaining_bytes() {
             return Err(Full);
         }
-        let needed = self.length + more;
+        let needed_bytes = self.length + additional_bytes;
         let capacity = self.bytes.capacity();
-        if needed > capacity {
-            let target = needed.max(capacity.saturating_mul(2)).min(self.limit);
+        if needed_bytes > capacity {
+            let target = needed_bytes.max(capacity.saturating_mul(2)).min(self.limit);
             self.bytes.reserve_exact(target - self.bytes.len());
         }
         Ok(())
@@ -86,13 +88,13 @@ impl Output {
 
     pub(super) fn finish(mut self) -> Bytes {
         self.bytes.truncate(self.length);
-        shrunk(self.bytes)
+        shrink_into_bytes(self.bytes)
     }
 }
 
 /// Converts a vector to `Bytes`. Excess capacity is released first, because a reader that keeps one
 /// record for a long time keeps the whole allocation alive.
-pub(super) fn shrunk(mut bytes: Vec<u8>) -> Bytes {
+pub(super) fn shrink_into_bytes(mut bytes: Vec<u8>) -> Bytes {
     if bytes.capacity() > bytes.len() + bytes.len() / 4 + 64 {
         bytes.shrink_to_fit();
     }

@@ -5,7 +5,7 @@
 //! version (u32). Chunks follow, each consisting of a length (u32) and a raw block. All numbers are
 //! big-endian.
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use quipu_types::record::Codec;
 use snap::raw::{Decoder, Encoder, decompress_len};
 
@@ -16,6 +16,7 @@ const CODEC: Codec = Codec::Snappy;
 const MAGIC: [u8; 8] = *b"\x82SNAPPY\0";
 const VERSION: u32 = 1;
 const HEADER_BYTES: usize = 16;
+const COMPATIBLE_VERSION_AT: usize = 12;
 /// The chunk size that the Java clients use.
 const CHUNK_BYTES: usize = 32 << 10;
 /// Maximum expansion ratio of any element of a raw block: a 64-byte copy is encoded in 3 bytes.
@@ -44,63 +45,63 @@ pub(super) fn compress(plain: &[u8]) -> Result<Bytes, CompressError> {
 pub(super) fn decompress(stream: &[u8], limit: usize) -> Result<Bytes, DecompressError> {
     let mut output = Output::new(0, limit);
     if stream.starts_with(&MAGIC) {
-        for block in chunks(stream)? {
-            raw(block?, &mut output, limit)?;
-        }
+        decompress_xerial(stream, &mut output, limit)?;
     } else if stream.is_empty() {
         return Err(DecompressError::Truncated { codec: CODEC });
     } else {
-        raw(stream, &mut output, limit)?;
+        decompress_block(stream, &mut output, limit)?;
     }
     Ok(output.finish())
 }
 
-type Chunk<'a> = Result<&'a [u8], DecompressError>;
-
-/// The raw blocks of a xerial stream.
-fn chunks(stream: &[u8]) -> Result<impl Iterator<Item = Chunk<'_>>, DecompressError> {
-    let cut = DecompressError::Truncated { codec: CODEC };
+fn decompress_xerial(
+    stream: &[u8],
+    output: &mut Output,
+    limit: usize,
+) -> Result<(), DecompressError> {
     let Some((header, mut rest)) = stream.split_at_checked(HEADER_BYTES) else {
-        return Err(cut);
+        return Err(DecompressError::Truncated { codec: CODEC });
     };
 
-    let compatible = u32::from_be_bytes(header[12..].try_into().expect("four bytes"));
+    let compatible =
+        u32::from_be_bytes(header[COMPATIBLE_VERSION_AT..].try_into().expect("four bytes"));
     if compatible > VERSION {
         let reason = format!("needs a reader of xerial version {compatible}");
         return Err(DecompressError::Corrupt { codec: CODEC, reason });
     }
 
-    Ok(std::iter::from_fn(move || {
-        if rest.is_empty() {
-            return None;
-        }
-        let Some((block, after)) = split_chunk(rest) else {
-            rest = &[];
-            return Some(Err(cut.clone()));
-        };
-        rest = after;
-        Some(Ok(block))
-    }))
+    while !rest.is_empty() {
+        let block = take_chunk(&mut rest).ok_or(DecompressError::Truncated { codec: CODEC })?;
+        decompress_block(block, output, limit)?;
+    }
+    Ok(())
 }
 
-fn split_chunk(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
-    let (length, rest) = bytes.split_first_chunk()?;
-    rest.split_at_checked(usize::try_from(u32::from_be_bytes(*length)).ok()?)
+/// Consumes one chunk and returns its raw block, or `None` if the chunk is incomplete.
+fn take_chunk<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let length = usize::try_from(bytes.try_get_u32().ok()?).ok()?;
+    bytes.split_off(..length)
 }
 
-fn raw(block: &[u8], output: &mut Output, limit: usize) -> Result<(), DecompressError> {
+fn decompress_block(
+    block: &[u8],
+    output: &mut Output,
+    limit: usize,
+) -> Result<(), DecompressError> {
     let corrupt =
         |error: snap::Error| DecompressError::Corrupt { codec: CODEC, reason: error.to_string() };
-    let declared = decompress_len(block).map_err(corrupt)?;
-    if declared > output.room() {
+    let declared_bytes = decompress_len(block).map_err(corrupt)?;
+    if declared_bytes > output.remaining_bytes() {
         return Err(DecompressError::TooLarge { codec: CODEC, limit });
     }
-    if declared > block.len().saturating_mul(EXPANSION_MAX) {
-        let reason =
-            format!("block of {} bytes declares a decompressed size of {declared}", block.len());
+    if declared_bytes > block.len().saturating_mul(EXPANSION_MAX) {
+        let reason = format!(
+            "block of {} bytes declares a decompressed size of {declared_bytes}",
+            block.len()
+        );
         return Err(DecompressError::Corrupt { codec: CODEC, reason });
     }
 
-    let (_, fresh) = output.grow(declared).expect("the remaining capacity was checked");
-    Decoder::new().decompress(block, fresh).map(drop).map_err(corrupt)
+    let (_, target) = output.grow(declared_bytes).expect("the remaining capacity was checked");
+    Decoder::new().decompress(block, target).map(drop).map_err(corrupt)
 }

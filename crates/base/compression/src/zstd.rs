@@ -10,7 +10,7 @@ use quipu_types::record::Codec;
 use zstd::bulk::Compressor;
 use zstd::zstd_safe::{self, DCtx, get_error_name, get_frame_content_size};
 
-use super::output::shrunk;
+use super::output::shrink_into_bytes;
 use super::{CompressError, DecompressError};
 
 const CODEC: Codec = Codec::Zstd;
@@ -18,7 +18,7 @@ const MAGIC: [u8; 4] = 0xFD2F_B528_u32.to_le_bytes();
 const LEVEL: i32 = 3;
 /// Size of the first allocation for a frame that does not declare its size.
 const CAPACITY_MIN: usize = 64 << 10;
-/// An encoder grows with its input, so it is freed after a larger one.
+/// An encoder grows with its input, so it is freed after an input that is larger than this.
 const REUSE_BYTES_MAX: usize = 128 << 10;
 
 thread_local! {
@@ -33,7 +33,10 @@ pub(super) fn compress(plain: &[u8]) -> Result<Bytes, CompressError> {
         reason: error.to_string(),
     };
 
-    let mut encoder = ENCODER.take().map_or_else(|| Compressor::new(LEVEL), Ok).map_err(failed)?;
+    let mut encoder = match ENCODER.take() {
+        Some(encoder) => encoder,
+        None => Compressor::new(LEVEL).map_err(failed)?,
+    };
     let stream = encoder.compress(plain).map_err(failed)?;
     if plain.len() <= REUSE_BYTES_MAX {
         ENCODER.set(Some(encoder));
@@ -48,7 +51,7 @@ pub(super) fn compress(plain: &[u8]) -> Result<Bytes, CompressError> {
 pub fn compress_file(plain: &[u8]) -> std::io::Result<Bytes> {
     let mut compressor = Compressor::new(LEVEL)?;
     compressor.set_parameter(zstd_safe::CParameter::ChecksumFlag(true))?;
-    compressor.compress(plain).map(shrunk)
+    compressor.compress(plain).map(shrink_into_bytes)
 }
 
 /// Decompresses a Zstandard file, which may be larger than any batch, to at most `limit` bytes.
@@ -66,12 +69,12 @@ pub fn decompress(stream: &[u8], limit: usize) -> Result<Bytes, DecompressError>
         match context.decompress(&mut output, stream) {
             Ok(_) => {
                 DECODER.set(Some(context));
-                return Ok(shrunk(output));
+                return Ok(shrink_into_bytes(output));
             }
             Err(code) if Failure::of(code) == Failure::OutputTooSmall && capacity < limit => {
                 capacity = capacity.saturating_mul(4).max(CAPACITY_MIN).min(limit);
             }
-            Err(code) => return Err(refusal(code, limit)),
+            Err(code) => return Err(decompress_error(code, limit)),
         }
     }
 }
@@ -102,27 +105,32 @@ fn first_capacity(stream: &[u8], limit: usize) -> Result<usize, DecompressError>
 enum Failure {
     Dictionary,
     OutputTooSmall,
-    InputCut,
+    InputTruncated,
     Other,
 }
 
 impl Failure {
     /// The library returns codes as negative numbers in a `usize`.
     const fn of(code: usize) -> Self {
+        const DICTIONARY_CORRUPTED: usize = 30;
+        const DICTIONARY_WRONG: usize = 32;
+        const DST_SIZE_TOO_SMALL: usize = 70;
+        const SRC_SIZE_WRONG: usize = 72;
+
         match code.wrapping_neg() {
-            30 | 32 => Self::Dictionary,
-            70 => Self::OutputTooSmall,
-            72 => Self::InputCut,
+            DICTIONARY_CORRUPTED | DICTIONARY_WRONG => Self::Dictionary,
+            DST_SIZE_TOO_SMALL => Self::OutputTooSmall,
+            SRC_SIZE_WRONG => Self::InputTruncated,
             _ => Self::Other,
         }
     }
 }
 
-fn refusal(code: usize, limit: usize) -> DecompressError {
+fn decompress_error(code: usize, limit: usize) -> DecompressError {
     match Failure::of(code) {
         Failure::Dictionary => DecompressError::Dictionary { codec: CODEC },
         Failure::OutputTooSmall => DecompressError::TooLarge { codec: CODEC, limit },
-        Failure::InputCut => DecompressError::Truncated { codec: CODEC },
+        Failure::InputTruncated => DecompressError::Truncated { codec: CODEC },
         Failure::Other => {
             DecompressError::Corrupt { codec: CODEC, reason: get_error_name(code).to_owned() }
         }
