@@ -6,8 +6,7 @@ use quote::{ToTokens, format_ident, quote};
 use syn::ext::IdentExt;
 use syn::parse::ParseStream;
 use syn::{
-    Attribute, Data, DeriveInput, Error, Expr, Field, Fields, Ident, Pat, Result, Token,
-    parse_quote,
+    Attribute, Data, DeriveInput, Error, Expr, Fields, Ident, Pat, Result, Token, parse_quote,
 };
 
 /// Implements `OperationError` from the `#[op(…)]` attributes of an enum's variants, or of a struct.
@@ -23,21 +22,39 @@ struct Arm {
     fields: TokenStream,
 }
 
+/// Where the effect of an error is stated.
+#[derive(Clone, Copy)]
+enum Effects {
+    /// Each `#[op(…)]` states its effect.
+    PerCase,
+    /// The enum is marked `#[op(no_effect)]`.
+    AllNone,
+}
+
 fn expand(mut input: DeriveInput) -> Result<TokenStream> {
     let arms = match &input.data {
         Data::Enum(data) => {
-            let has_no_effect = has_flag(&input.attrs, "op", "no_effect");
-            let arms = data.variants.iter().map(|variant| {
+            let effects = if has_flag(&input.attrs, "op", "no_effect") {
+                Effects::AllNone
+            } else {
+                Effects::PerCase
+            };
+
+            let mut arms = Vec::new();
+            for variant in &data.variants {
                 let name = &variant.ident;
-                variant_arm(&quote!(Self::#name), &variant.attrs, &variant.fields, has_no_effect)
-            });
-            arms.collect::<Result<Vec<_>>>()?
+                let path = quote!(Self::#name);
+                arms.push(variant_arm(&path, &variant.attrs, &variant.fields, effects)?);
+            }
+            arms
         }
-        Data::Struct(data) => vec![variant_arm(&quote!(Self), &input.attrs, &data.fields, false)?],
+        Data::Struct(data) => {
+            vec![variant_arm(&quote!(Self), &input.attrs, &data.fields, Effects::PerCase)?]
+        }
         Data::Union(_) => return Err(Error::new_spanned(&input, "use an enum or a struct")),
     };
 
-    let (classify, fields) = matches(&quote!(self), &arms);
+    let (classify, fields) = match_expressions(&quote!(self), &arms);
     for parameter in input.generics.type_params_mut() {
         parameter.bounds.push(parse_quote!(::quipu_types::OperationError));
     }
@@ -62,7 +79,7 @@ fn expand(mut input: DeriveInput) -> Result<TokenStream> {
 }
 
 /// The `match` expression of each of the two methods.
-fn matches(value: &TokenStream, arms: &[Arm]) -> (TokenStream, TokenStream) {
+fn match_expressions(value: &TokenStream, arms: &[Arm]) -> (TokenStream, TokenStream) {
     let classify = arms.iter().map(|Arm { pattern, classify, .. }| quote!(#pattern => #classify));
     let fields = arms.iter().map(|Arm { pattern, fields, .. }| quote!(#pattern => #fields));
     (quote!(match #value { #(#classify,)* }), quote!(match #value { #(#fields,)* }))
@@ -72,39 +89,42 @@ fn variant_arm(
     path: &TokenStream,
     attributes: &[Attribute],
     fields: &Fields,
-    has_no_effect: bool,
+    effects: Effects,
 ) -> Result<Arm> {
-    let name = |(index, field): (usize, &Field)| {
-        field.ident.clone().unwrap_or_else(|| format_ident!("_{index}"))
-    };
-    let names: Vec<Ident> = fields.iter().enumerate().map(name).collect();
+    let names: Vec<Ident> = fields
+        .iter()
+        .enumerate()
+        .map(|(index, field)| field.ident.clone().unwrap_or_else(|| format_ident!("_{index}")))
+        .collect();
     let pattern = match fields {
         Fields::Unnamed(_) => quote!(#path(#(#names),*)),
         Fields::Named(_) | Fields::Unit => quote!(#path { #(#names),* }),
     };
 
-    let last = names.last().map_or_else(|| quote!(()), |name| quote!(#name));
-    let ops = attributes.iter().filter(|attribute| attribute.path().is_ident("op"));
-    let cases =
-        ops.map(|op| op.parse_args_with(|input: ParseStream<'_>| case(input, has_no_effect)));
-    let mut cases = cases.collect::<Result<Vec<_>>>()?;
+    // The pattern of each case is matched against the variant's last field.
+    let last_field = names.last().map_or_else(|| quote!(()), |name| quote!(#name));
+    let mut cases = Vec::new();
+    for op in attributes.iter().filter(|attribute| attribute.path().is_ident("op")) {
+        cases.push(op.parse_args_with(|input: ParseStream<'_>| parse_case(input, effects))?);
+    }
     if cases.is_empty() {
         if !has_flag(attributes, "error", "transparent") {
             return Err(Error::new_spanned(path, "classify this error with `#[op(Code, …)]`"));
         }
-        cases.push(delegation(quote!(_), &last));
+        cases.push(delegation(quote!(_), &last_field));
     }
 
-    let (classify, fields) = matches(&last, &cases);
+    let (classify, fields) = match_expressions(&last_field, &cases);
     Ok(Arm { pattern, classify, fields })
 }
 
+/// An arm that takes its classification and its fields from another error.
 fn delegation(pattern: TokenStream, error: &TokenStream) -> Arm {
     Arm { pattern, classify: quote!((#error).classify()), fields: quote!((#error).fields()) }
 }
 
 /// Parses the arguments of one `#[op(…)]`.
-fn case(input: ParseStream<'_>, has_no_effect: bool) -> Result<Arm> {
+fn parse_case(input: ParseStream<'_>, effects: Effects) -> Result<Arm> {
     let span = input.span();
     let ahead = input.fork();
     let mut pattern = quote!(_);
@@ -129,11 +149,11 @@ fn case(input: ParseStream<'_>, has_no_effect: bool) -> Result<Arm> {
         match name.to_string().as_str() {
             "effect" => effect = Some(variant_of(&quote!(::quipu_types::Effect), &value)),
             "retry" => retry = quote!(::quipu_types::Retry::from(#value)),
-            _ => fields.push(field(&name, &value, is_optional)),
+            _ => fields.push(field_expression(&name, &value, is_optional)),
         }
     }
 
-    let effect = stated_effect(effect, has_no_effect, span)?;
+    let effect = stated_effect(effect, effects, span)?;
     let fields = if fields.is_empty() {
         quote!(Vec::new())
     } else {
@@ -143,8 +163,9 @@ fn case(input: ParseStream<'_>, has_no_effect: bool) -> Result<Arm> {
 }
 
 /// The expression for a field, of the type `Option<(&str, String)>`.
-fn field(name: &Ident, value: &Expr, is_optional: bool) -> TokenStream {
+fn field_expression(name: &Ident, value: &Expr, is_optional: bool) -> TokenStream {
     let text = name.to_string();
+    // A name in upper case is a constant that holds the name of the field.
     let name = if text.starts_with(char::is_uppercase) { quote!(#name) } else { quote!(#text) };
     if is_optional {
         quote!((#value).as_ref().map(|value| (#name, value.to_string())))
@@ -155,27 +176,25 @@ fn field(name: &Ident, value: &Expr, is_optional: bool) -> TokenStream {
 
 /// There is no implicit effect, because a caller repeats or abandons a write whose error has the
 /// effect `None`.
-fn stated_effect(
-    effect: Option<TokenStream>,
-    has_no_effect: bool,
-    span: Span,
-) -> Result<TokenStream> {
-    let problem = match (effect, has_no_effect) {
-        (Some(effect), false) => return Ok(effect),
-        (None, true) => return Ok(quote!(::quipu_types::Effect::None)),
-        (None, false) => {
+fn stated_effect(effect: Option<TokenStream>, effects: Effects, span: Span) -> Result<TokenStream> {
+    let problem = match (effect, effects) {
+        (Some(effect), Effects::PerCase) => return Ok(effect),
+        (None, Effects::AllNone) => return Ok(quote!(::quipu_types::Effect::None)),
+        (None, Effects::PerCase) => {
             "state `effect = None` or `effect = Unknown`; if no error of this enum can follow a \
              proposal, mark the enum with `#[op(no_effect)]` instead"
         }
-        (Some(_), true) => "remove `#[op(no_effect)]` from the enum, and state every effect",
+        (Some(_), Effects::AllNone) => {
+            "remove `#[op(no_effect)]` from the enum, and state every effect"
+        }
     };
     Err(Error::new(span, problem))
 }
 
-/// A single name is a variant of the enum `of`. Any other expression is evaluated.
-fn variant_of(of: &TokenStream, value: &Expr) -> TokenStream {
+/// A single name is a variant of the enum `enum_path`. Any other expression is evaluated.
+fn variant_of(enum_path: &TokenStream, value: &Expr) -> TokenStream {
     let is_name = matches!(value, Expr::Path(path) if path.path.get_ident().is_some());
-    if is_name { quote!(#of::#value) } else { quote!(#value) }
+    if is_name { quote!(#enum_path::#value) } else { quote!(#value) }
 }
 
 /// Whether one of the attributes is `#[name(flag)]`.
