@@ -53,13 +53,13 @@ pub enum ArmError {
 /// # Errors
 /// [`ArmError`], whose message is addressed to the user that set the variable.
 pub fn arm(text: &str, is_known: fn(&str) -> bool) -> Result<(), ArmError> {
-    for (name, action) in read(IS_BUILT_IN, text, is_known)? {
+    for (name, action) in parse(IS_BUILT_IN, text, is_known)? {
         let armed = match action {
             Action::Crash { after } => fail::cfg_callback(name, crash_after(after)),
             Action::Other(action) => fail::cfg(name, action),
         };
-        armed.map_err(|reason| refused(name, "", &reason))?;
-        reach::note_armed();
+        armed.map_err(|reason| invalid_action(name, "", &reason))?;
+        reach::mark_armed();
     }
     Ok(())
 }
@@ -71,7 +71,7 @@ enum Action<'a> {
     Other(&'a str),
 }
 
-fn read(
+fn parse(
     is_built_in: bool,
     text: &str,
     is_known: fn(&str) -> bool,
@@ -80,29 +80,30 @@ fn read(
         return Err(ArmError::NotBuiltIn);
     }
     let parts = text.split(';').map(str::trim).filter(|part| !part.is_empty());
-    parts.map(|part| read_one(part, is_known)).collect()
+    parts.map(|part| parse_entry(part, is_known)).collect()
 }
 
-fn read_one(text: &str, is_known: fn(&str) -> bool) -> Result<(&str, Action<'_>), ArmError> {
+fn parse_entry(text: &str, is_known: fn(&str) -> bool) -> Result<(&str, Action<'_>), ArmError> {
     let (name, action) =
         text.split_once('=').ok_or_else(|| ArmError::Malformed { text: text.to_owned() })?;
     if !is_known(name) {
         return Err(ArmError::Unknown { name: name.to_owned() });
     }
-    Ok((name, read_action(name, action)?))
+    Ok((name, parse_action(name, action)?))
 }
 
-fn read_action<'a>(name: &str, action: &'a str) -> Result<Action<'a>, ArmError> {
-    let Some(before) = action.strip_suffix(CRASH) else { return Ok(Action::Other(action)) };
-    if before.is_empty() {
+fn parse_action<'a>(name: &str, action: &'a str) -> Result<Action<'a>, ArmError> {
+    let Some(prefix) = action.strip_suffix(CRASH) else { return Ok(Action::Other(action)) };
+    if prefix.is_empty() {
         return Ok(Action::Crash { after: 0 });
     }
-    let passes = before.strip_suffix("*off->").and_then(|passes| passes.parse().ok());
-    let after = passes.ok_or_else(|| refused(name, action, "write crash or N*off->crash"))?;
+    let passes = prefix.strip_suffix("*off->").and_then(|passes| passes.parse().ok());
+    let after =
+        passes.ok_or_else(|| invalid_action(name, action, "write crash or N*off->crash"))?;
     Ok(Action::Crash { after })
 }
 
-fn refused(name: &str, action: &str, reason: &str) -> ArmError {
+fn invalid_action(name: &str, action: &str, reason: &str) -> ArmError {
     let name = name.to_owned();
     let action = action.to_owned();
     let reason = reason.to_owned();
@@ -110,10 +111,12 @@ fn refused(name: &str, action: &str, reason: &str) -> ArmError {
 }
 
 fn crash_after(passes: u64) -> impl Fn() + Send + Sync + 'static {
-    let left = AtomicU64::new(passes);
+    let remaining_passes = AtomicU64::new(passes);
     move || {
-        let is_pass = |left: u64| left.checked_sub(1);
-        if left.fetch_update(Ordering::AcqRel, Ordering::Acquire, is_pass).is_err() {
+        let decrement =
+            remaining_passes
+                .fetch_update(Ordering::AcqRel, Ordering::Acquire, |count| count.checked_sub(1));
+        if decrement.is_err() {
             crash();
         }
     }
@@ -122,9 +125,8 @@ fn crash_after(passes: u64) -> impl Fn() + Send + Sync + 'static {
 /// Terminates the process with no unwinding and no flush, to imitate a power failure as closely as
 /// a process can.
 fn crash() -> ! {
-    let killed =
-        rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::KILL);
-    killed.expect("a process may signal itself");
+    rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::KILL)
+        .expect("a process may signal itself");
     loop {
         std::thread::park();
     }
@@ -136,8 +138,8 @@ mod tests {
 
     const POINTS: [&str; 2] = ["journal.flush.after", "journal.flush.before"];
 
-    fn read(is_built_in: bool, text: &str) -> Result<Vec<(&str, Action<'_>)>, ArmError> {
-        super::read(is_built_in, text, |name| POINTS.contains(&name))
+    fn parse(is_built_in: bool, text: &str) -> Result<Vec<(&str, Action<'_>)>, ArmError> {
+        super::parse(is_built_in, text, |name| POINTS.contains(&name))
     }
 
     #[test]
@@ -146,22 +148,22 @@ mod tests {
         let text = format!("{first}=crash; {second}=3*off->crash;");
         let expected =
             vec![(first, Action::Crash { after: 0 }), (second, Action::Crash { after: 3 })];
-        assert_eq!(read(true, &text), Ok(expected));
-        assert_eq!(read(true, ""), Ok(Vec::new()));
+        assert_eq!(parse(true, &text), Ok(expected));
+        assert_eq!(parse(true, ""), Ok(Vec::new()));
         for (text, part) in [
             ("journal.flush.before", "is not name=action"),
             ("journal.flush.sideways=crash", "there is no failpoint \"journal.flush.sideways\""),
             ("journal.flush.before=x*off->crash", "write crash or N*off->crash"),
         ] {
-            let refused = read(true, text).expect_err(text).to_string();
+            let refused = parse(true, text).expect_err(text).to_string();
             assert!(refused.contains(part), "{refused}");
         }
     }
 
     #[test]
     fn a_build_without_failpoints_refuses_every_word() {
-        assert_eq!(read(false, "journal.flush.before=crash"), Err(ArmError::NotBuiltIn));
-        assert_eq!(read(false, ""), Err(ArmError::NotBuiltIn));
+        assert_eq!(parse(false, "journal.flush.before=crash"), Err(ArmError::NotBuiltIn));
+        assert_eq!(parse(false, ""), Err(ArmError::NotBuiltIn));
         assert_eq!(arm("", |_| true).is_ok(), IS_BUILT_IN);
     }
 }

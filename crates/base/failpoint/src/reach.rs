@@ -10,15 +10,17 @@ use fail::fail_point;
 static IS_ARMED: AtomicBool = AtomicBool::new(false);
 
 /// Makes failpoints check their actions from now on.
-pub(crate) fn note_armed() {
+pub(crate) fn mark_armed() {
     IS_ARMED.store(true, Ordering::Release);
 }
 
 /// Marks a point. Execution continues, or the process terminates here if the point is armed.
 #[inline]
 pub fn hit(point: &str) {
-    // An action's return value has no meaning at a point.
-    let _ = is_armed() && evaluate(point);
+    if is_armed() {
+        // An action's return value has no meaning at a point.
+        evaluate(point);
+    }
 }
 
 /// Marks a point at which a test may block the task, with the action `pause` or `sleep`. The other
@@ -38,10 +40,11 @@ pub fn hold(point: &str) {
 fn evaluate_blocking(point: &str) {
     use tokio::runtime::{Handle, RuntimeFlavor};
     let flavor = Handle::try_current().map(|runtime| runtime.runtime_flavor());
-    let _ = match flavor {
-        Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(|| evaluate(point)),
-        _ => evaluate(point),
-    };
+    if let Ok(RuntimeFlavor::MultiThread) = flavor {
+        tokio::task::block_in_place(|| evaluate(point));
+    } else {
+        evaluate(point);
+    }
 }
 
 #[cfg(not(feature = "failpoints"))]
@@ -63,10 +66,11 @@ pub fn is_emulated(emulation: &str) -> bool {
 
 #[inline]
 fn is_armed() -> bool {
-    crate::IS_BUILT_IN && {
-        arm_from_environment();
-        IS_ARMED.load(Ordering::Acquire)
+    if !crate::IS_BUILT_IN {
+        return false;
     }
+    arm_from_environment();
+    IS_ARMED.load(Ordering::Acquire)
 }
 
 /// Arms failpoints from the environment when the first one is reached. The tests of a single crate
@@ -82,8 +86,9 @@ fn arm_from_environment() {
     });
 }
 
+/// Runs the action of a failpoint. Returns whether that action is `return`.
 #[cfg_attr(not(feature = "failpoints"), expect(unused_variables, reason = "the macro is empty"))]
-fn evaluate(place: &str) -> bool {
-    fail_point!(place, |_| true);
+fn evaluate(name: &str) -> bool {
+    fail_point!(name, |_| true);
     false
 }
