@@ -9,7 +9,7 @@ pub const VARIABLE: &str = "QUIPU_FAILPOINTS";
 /// The action that terminates the process without unwinding.
 const CRASH: &str = "crash";
 
-/// Why nothing was armed.
+/// Why a specification was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ArmError {
     /// The build does not have the `failpoints` feature.
@@ -48,20 +48,27 @@ pub enum ArmError {
 ///
 /// There are two additional actions: `crash` terminates the process immediately, and
 /// `N*off->crash` terminates it after N hits have passed. Nothing is armed if any part is
-/// invalid, or has a name that `is_known` rejects.
+/// malformed, or has a name that `is_known` rejects. If the `fail` crate rejects an action, the
+/// earlier parts stay armed.
 ///
 /// # Errors
 /// [`ArmError`], whose message is addressed to the user that set the variable.
 pub fn arm(text: &str, is_known: fn(&str) -> bool) -> Result<(), ArmError> {
     for (name, action) in parse(IS_BUILT_IN, text, is_known)? {
-        let armed = match action {
-            Action::Crash { after } => fail::cfg_callback(name, crash_after(after)),
-            Action::Other(action) => fail::cfg(name, action),
-        };
-        armed.map_err(|reason| invalid_action(name, "", &reason))?;
+        configure(name, action)?;
         reach::mark_armed();
     }
     Ok(())
+}
+
+fn configure(name: &str, action: Action<'_>) -> Result<(), ArmError> {
+    match action {
+        Action::Crash { after } => fail::cfg_callback(name, crash_after(after))
+            .map_err(|reason| invalid_action(name, CRASH, &reason)),
+        Action::Other(text) => {
+            fail::cfg(name, text).map_err(|reason| invalid_action(name, text, &reason))
+        }
+    }
 }
 
 /// The action of a failpoint.
@@ -158,6 +165,15 @@ mod tests {
             let refused = parse(true, text).expect_err(text).to_string();
             assert!(refused.contains(part), "{refused}");
         }
+    }
+
+    #[test]
+    fn the_error_for_an_unknown_action_names_that_action() {
+        let error = configure(POINTS[0], Action::Other("explode")).unwrap_err();
+        assert!(
+            matches!(&error, ArmError::Action { action, .. } if action == "explode"),
+            "{error}"
+        );
     }
 
     #[test]
