@@ -82,22 +82,26 @@ impl Action {
         Self::ON_TOPICS.contains(&self)
     }
 
-    /// Splits `action:name`. An action on the cluster has no name.
+    /// Splits `action:name`. The name is empty for an action on the cluster.
     pub(crate) fn split(text: &str) -> Result<(Self, &str), String> {
-        let (word, name) =
-            text.split_once(':').map_or((text, None), |(word, name)| (word, Some(name)));
+        let (word, name) = match text.split_once(':') {
+            Some((word, name)) => (word, Some(name)),
+            None => (text, None),
+        };
         let Some(action) = Self::all().find(|action| action.name() == word) else {
-            let all: Vec<&str> = Self::all().map(Self::name).collect();
-            return Err(format!("the action is unknown; use one of {}", all.join(", ")));
+            let known_words: Vec<&str> = Self::all().map(Self::name).collect();
+            return Err(format!("the action is unknown; use one of {}", known_words.join(", ")));
         };
 
-        match (Self::ON_CLUSTER.contains(&action), name) {
-            (true, None) => Ok((action, "")),
-            (true, Some(_)) => {
-                Err(format!("{word} applies to the cluster; write it without a name"))
+        if Self::ON_CLUSTER.contains(&action) {
+            if name.is_some() {
+                return Err(format!("{word} applies to the cluster; write it without a name"));
             }
-            (false, None | Some("")) => Err(format!("the name is missing; write {word}:NAME")),
-            (false, Some(name)) => Ok((action, name)),
+            return Ok((action, ""));
+        }
+        match name {
+            None | Some("") => Err(format!("the name is missing; write {word}:NAME")),
+            Some(name) => Ok((action, name)),
         }
     }
 }
@@ -122,12 +126,13 @@ impl FromStr for Permission {
     type Err = InvalidAccess;
 
     fn from_str(text: &str) -> Result<Self, InvalidAccess> {
-        let invalid = |why| InvalidAccess::Invalid(format!("{:?}: {why}", format!("{text:.300}")));
-        let (action, name) = if text == Action::Create.name() {
-            (Action::Create, "")
-        } else {
-            Action::split(text).map_err(invalid)?
-        };
+        if text == Action::Create.name() {
+            return Ok(Self { action: Action::Create, name: String::new() });
+        }
+
+        let (action, name) = Action::split(text).map_err(|why| {
+            InvalidAccess::Invalid(format!("{:?}: {why}", format!("{text:.300}")))
+        })?;
         Ok(Self { action, name: name.to_owned() })
     }
 }
@@ -141,8 +146,13 @@ impl fmt::Display for Permission {
 
         f.write_str(":")?;
         // The name comes from a client, so it must not be able to forge a line in a log.
-        self.name.chars().try_for_each(|it| {
-            if it.is_control() { write!(f, "{}", it.escape_default()) } else { write!(f, "{it}") }
-        })
+        for character in self.name.chars() {
+            if character.is_control() {
+                write!(f, "{}", character.escape_default())?;
+            } else {
+                write!(f, "{character}")?;
+            }
+        }
+        Ok(())
     }
 }

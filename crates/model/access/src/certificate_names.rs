@@ -18,18 +18,38 @@ pub struct Names<'a> {
 /// The mappings from certificates to users. `spiffe://CLUSTER/user/NAME` always maps to `NAME`.
 #[derive(Clone, Debug)]
 pub struct CertificateNames {
-    user_uri: String,
+    user_uri_prefix: String,
     mappings: Vec<Mapping>,
 }
 
 #[derive(Clone, Debug)]
 struct Mapping {
-    field: &'static str,
+    field: Field,
     pattern: Regex,
     template: String,
 }
 
-const FIELDS: [&str; 3] = ["cn:", "uri:", "dns:"];
+/// The part of a certificate that a mapping reads.
+#[derive(Clone, Copy, Debug)]
+enum Field {
+    CommonName,
+    Uri,
+    DnsName,
+}
+
+impl Field {
+    /// Splits `FIELD:REST`. Returns `None` if the text does not start with a field.
+    fn split(text: &str) -> Option<(Self, &str)> {
+        let (label, rest) = text.split_once(':')?;
+        let field = match label {
+            "cn" => Self::CommonName,
+            "uri" => Self::Uri,
+            "dns" => Self::DnsName,
+            _ => return None,
+        };
+        Some((field, rest))
+    }
+}
 
 impl CertificateNames {
     /// Parses a comma-separated list of mappings such as `cn:(.+) -> corp/$1`. The regular
@@ -39,22 +59,12 @@ impl CertificateNames {
     /// # Errors
     /// Describes the first mapping that is invalid.
     pub fn new(cluster: &str, list: &str) -> Result<Self, String> {
-        // A comma separates two mappings only if a field follows it. Other commas belong to a
-        // regular expression.
-        let mut items: Vec<String> = Vec::new();
-        for piece in list.split(',').filter(|_| !list.trim().is_empty()) {
-            match items.last_mut() {
-                Some(item) if !FIELDS.iter().any(|field| piece.trim().starts_with(field)) => {
-                    item.extend([",", piece]);
-                }
-                _ => items.push(piece.to_owned()),
-            }
+        let mut mappings = Vec::new();
+        for item in split_list(list) {
+            let mapping = Mapping::parse(item.trim()).map_err(|why| format!("{item:?}: {why}"))?;
+            mappings.push(mapping);
         }
-
-        let parse =
-            |item: &String| Mapping::parse(item.trim()).map_err(|why| format!("{item:?}: {why}"));
-        let mappings = items.iter().map(parse).collect::<Result<_, _>>()?;
-        Ok(Self { user_uri: format!("spiffe://{cluster}/user/"), mappings })
+        Ok(Self { user_uri_prefix: format!("spiffe://{cluster}/user/"), mappings })
     }
 
     /// Whether a mapping gives names with this prefix.
@@ -63,52 +73,71 @@ impl CertificateNames {
         self.mappings.iter().any(|it| it.template.split('/').next() == Some(prefix))
     }
 
-    /// The user that a certificate identifies, by the first mapping that matches.
+    /// The user that a certificate identifies, by the first mapping that matches. A name that is
+    /// not a valid user name identifies no user.
     #[must_use]
     pub fn user(&self, names: Names<'_>) -> Option<Principal> {
-        let own = names.uris.iter().find_map(|uri| uri.strip_prefix(&self.user_uri));
-        match own {
+        let spiffe_name = names.uris.iter().find_map(|uri| uri.strip_prefix(&self.user_uri_prefix));
+        match spiffe_name {
             Some(name) if name.contains('/') => None,
             Some(name) => Principal::user(name).ok(),
             None => {
-                let name = self.mappings.iter().find_map(|it| it.apply(names))?;
+                let name = self.mappings.iter().find_map(|mapping| mapping.apply(names))?;
                 Principal::user(&name).ok()
             }
         }
     }
 }
 
+/// A comma separates two mappings only if a field follows it. Other commas belong to a regular
+/// expression.
+fn split_list(list: &str) -> Vec<String> {
+    if list.trim().is_empty() {
+        return Vec::new();
+    }
+
+    let mut items: Vec<String> = Vec::new();
+    for piece in list.split(',') {
+        let starts_mapping = Field::split(piece.trim()).is_some();
+        match items.last_mut() {
+            Some(item) if !starts_mapping => item.extend([",", piece]),
+            _ => items.push(piece.to_owned()),
+        }
+    }
+    items
+}
+
 impl Mapping {
     fn parse(text: &str) -> Result<Self, String> {
-        let form =
+        let syntax_error =
             || "write cn:, uri: or dns:, then a regular expression, then -> PREFIX/$1".to_owned();
-        let (source, template) = text.rsplit_once("->").ok_or_else(form)?;
-        let field = FIELDS.into_iter().find(|field| source.starts_with(field)).ok_or_else(form)?;
+        let (source, template) = text.rsplit_once("->").ok_or_else(syntax_error)?;
+        let (field, source) = Field::split(source).ok_or_else(syntax_error)?;
 
-        let source = source[field.len()..].trim();
+        let source = source.trim();
         let template = template.trim();
-        let has_prefix = |(prefix, _)| Principal::user(&format!("{prefix}/name")).is_ok();
-        if !template.split_once('/').is_some_and(has_prefix) {
+        // A prefix is valid if it gives a valid user name together with an ordinary name.
+        let has_valid_prefix = template
+            .split_once('/')
+            .is_some_and(|(prefix, _)| Principal::user(&format!("{prefix}/name")).is_ok());
+        if !has_valid_prefix {
             return Err(
                 "the result must start with a prefix such as corp/, but not node/ or rules/"
                     .to_owned(),
             );
         }
 
-        // Parse it alone first, so that a stray parenthesis cannot escape the anchors.
-        let pattern = Regex::new(source).and_then(|_| Regex::new(&format!("^(?:{source})$")));
-        Ok(Self {
-            field,
-            pattern: pattern.map_err(|error| error.to_string())?,
-            template: template.to_owned(),
-        })
+        // Parse the expression alone first, so that a stray parenthesis cannot escape the anchors.
+        Regex::new(source).map_err(|error| error.to_string())?;
+        let pattern = Regex::new(&format!("^(?:{source})$")).map_err(|error| error.to_string())?;
+        Ok(Self { field, pattern, template: template.to_owned() })
     }
 
     fn apply(&self, names: Names<'_>) -> Option<String> {
         let captures = match self.field {
-            "cn:" => self.pattern.captures(names.common_name?),
-            "uri:" => names.uris.iter().find_map(|name| self.pattern.captures(name)),
-            _ => names.dns_names.iter().find_map(|name| self.pattern.captures(name)),
+            Field::CommonName => self.pattern.captures(names.common_name?),
+            Field::Uri => names.uris.iter().find_map(|name| self.pattern.captures(name)),
+            Field::DnsName => names.dns_names.iter().find_map(|name| self.pattern.captures(name)),
         };
 
         let mut user = String::new();

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use quipu_types::FormatLevel;
 use serde::{Deserialize, Serialize};
 
-use self::logins::Revision;
+use self::logins::NamedRole;
 use crate::grants::SCOPES_ROLE;
 use crate::quota::{Quota, QuotaTarget, Quotas};
 use crate::role::{LIST_MAX, NODE_ROLE};
@@ -36,8 +36,8 @@ pub struct User {
     pub is_disabled: bool,
 }
 
-/// Roles, users, tokens, issuers and user groups. Clones share the entries. Names of fields are persisted; never reuse
-/// one.
+/// Roles, users, tokens, issuers and user groups. Clones share the entries. Names of fields are
+/// persisted; never reuse one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Directory {
@@ -195,38 +195,47 @@ impl Directory {
         scopes: Arc<[Rule]>,
         claims: Option<&Claims>,
     ) -> Grants {
-        let role = |name: &str| {
-            let found =
-                self.roles.get_key_value(name).or_else(|| BUILT_IN_ROLES.get_key_value(name));
-            found.map(|(name, role)| (Arc::clone(name), Arc::clone(role)))
-        };
-
         let roles = if is_admin {
-            role("admin").into_iter().collect()
+            self.named_role("admin").into_iter().collect()
         } else if principal.is_node() {
             vec![("node".into(), Arc::clone(&NODE_ROLE))]
         } else {
-            let names = self.users.get(principal).into_iter().flat_map(|user| &user.roles);
-            let mut roles: Vec<_> = names.filter_map(|name| role(name)).collect();
-
-            if let Some(Claims { groups, granted, .. }) = claims {
-                let groups = groups.iter().filter_map(|group| self.groups.get(group));
-                roles.extend(groups.flat_map(|names| names.iter()).filter_map(|name| role(name)));
-                roles.sort_by(|a, b| a.0.cmp(&b.0));
-                roles.dedup_by(|a, b| a.0 == b.0);
-                if !granted.allow.is_empty() {
-                    roles.push((SCOPES_ROLE.into(), Arc::clone(granted)));
-                }
-            }
-
-            if claims.is_none_or(|claims| claims.lacks_groups) {
-                roles.extend_from_slice(self.denials_of_any_group(principal));
-            }
-            roles
+            self.user_roles(principal, claims)
         };
 
         let tenant = claims.and_then(|claims| claims.tenant.clone());
         Grants { principal: principal.clone(), tenant, roles, scopes }
+    }
+
+    /// The roles of a user, and the roles that the claims of its JWT add.
+    fn user_roles(&self, principal: &Principal, claims: Option<&Claims>) -> Vec<NamedRole> {
+        let mut roles = Vec::new();
+        if let Some(user) = self.users.get(principal) {
+            roles.extend(user.roles.iter().filter_map(|name| self.named_role(name)));
+        }
+
+        if let Some(Claims { groups, granted, .. }) = claims {
+            for group in groups {
+                let Some(role_names) = self.groups.get(group) else { continue };
+                roles.extend(role_names.iter().filter_map(|name| self.named_role(name)));
+            }
+            roles.sort_by(|(name, _), (other_name, _)| name.cmp(other_name));
+            roles.dedup_by(|(name, _), (other_name, _)| name == other_name);
+            if !granted.allow.is_empty() {
+                roles.push((SCOPES_ROLE.into(), Arc::clone(granted)));
+            }
+        }
+
+        if claims.is_none_or(|claims| claims.lacks_groups) {
+            roles.extend_from_slice(self.denials_of_any_group(principal));
+        }
+        roles
+    }
+
+    fn named_role(&self, name: &str) -> Option<NamedRole> {
+        let (name, role) =
+            self.roles.get_key_value(name).or_else(|| BUILT_IN_ROLES.get_key_value(name))?;
+        Some((Arc::clone(name), Arc::clone(role)))
     }
 
     /// The directory after all changes.
@@ -245,9 +254,9 @@ impl Directory {
         match change {
             Change::SetRole(name, role) => {
                 check_role_name(&name)?;
-                at_most(role.allow.len() + role.deny.len(), LIST_MAX, "rules in a role")?;
+                check_limit(role.allow.len() + role.deny.len(), LIST_MAX, "rules in a role")?;
                 self.roles.insert(name, Arc::new(role));
-                at_most(self.roles.len(), ROLES_MAX, "roles")?;
+                check_limit(self.roles.len(), ROLES_MAX, "roles")?;
             }
             Change::DeleteRole(name) => {
                 check_role_name(&name)?;
@@ -260,16 +269,16 @@ impl Directory {
                 }
             }
             Change::SetUser(name, roles) => {
-                at_most(roles.len(), LIST_MAX, "roles of a user")?;
+                check_limit(roles.len(), LIST_MAX, "roles of a user")?;
                 self.check_roles_exist(&roles)?;
                 Arc::make_mut(self.users.entry(name).or_default()).roles = roles;
-                at_most(self.users.len(), USERS_MAX, "users")?;
+                check_limit(self.users.len(), USERS_MAX, "users")?;
             }
             Change::SetDisabled(name, is_disabled) => {
                 // The holder of a JWT can have rights without being a user.
                 if is_disabled && self.issuer_of(&name).is_some() {
                     self.users.entry(name.clone()).or_default();
-                    at_most(self.users.len(), USERS_MAX, "users")?;
+                    check_limit(self.users.len(), USERS_MAX, "users")?;
                 }
 
                 let user = self
@@ -291,23 +300,25 @@ impl Directory {
             }
             Change::SetIssuer(name, issuer) => self.set_issuer(&name, &issuer)?,
             Change::DeleteIssuer(name) => self.delete_issuer(&name),
-            Change::SetSuspended(name, is_suspended) => {
-                self.revise(&name, Revision::Suspended(is_suspended))?
-            }
-            Change::RefreshIssuer(name) => self.revise(&name, Revision::Refresh)?,
+            Change::SetSuspended(name, is_suspended) => self.set_suspended(&name, is_suspended)?,
+            Change::RefreshIssuer(name) => self.start_revision(&name)?,
             Change::SetGroup(name, roles) => self.set_group(name, roles)?,
             Change::SetQuota(target, quota) => self.quotas.set(target, quota)?,
             Change::DeleteQuota(target) => self.quotas.remove(&target),
-            Change::DeleteGroup(name) => drop(self.groups.remove(&name)),
+            Change::DeleteGroup(name) => {
+                self.groups.remove(&name);
+            }
         }
         Ok(())
     }
 
     fn check_roles_exist(&self, roles: &BTreeSet<Arc<str>>) -> Result<(), InvalidAccess> {
-        let exists =
-            |role: &str| self.roles.contains_key(role) || BUILT_IN_ROLES.contains_key(role);
-        let missing = roles.iter().find(|role| !exists(role));
-        missing.map_or(Ok(()), |role| Err(InvalidAccess::unknown("role", role)))
+        for role in roles {
+            if !self.roles.contains_key(role) && !BUILT_IN_ROLES.contains_key(role) {
+                return Err(InvalidAccess::unknown("role", role));
+            }
+        }
+        Ok(())
     }
 
     fn add_token(&mut self, id: TokenId, token: TokenRecord) -> Result<(), InvalidAccess> {
@@ -325,7 +336,7 @@ impl Directory {
         if !self.users.contains_key(&token.user) {
             return Err(InvalidAccess::unknown("user", &token.user));
         }
-        at_most(token.scopes.len(), LIST_MAX, "scopes of a token")?;
+        check_limit(token.scopes.len(), LIST_MAX, "scopes of a token")?;
 
         self.make_space(
             USER_TOKENS_MAX,
@@ -338,7 +349,8 @@ impl Directory {
         Ok(())
     }
 
-    /// If `limit` API tokens are counted, deletes the oldest of them that is revoked or has expired.
+    /// Makes space for one more of the API tokens that `is_counted` selects. At the limit, deletes
+    /// the oldest one that is revoked or has expired, and fails if all are valid.
     fn make_space(
         &mut self,
         limit: usize,
@@ -346,18 +358,23 @@ impl Directory {
         is_counted: impl Fn(&TokenRecord) -> bool,
         what: &str,
     ) -> Result<(), InvalidAccess> {
-        let counted = || self.tokens.iter().filter(|(_, it)| it.parent.is_none() && is_counted(it));
-        let count = counted().count();
-        let ended = counted().filter(|(_, token)| token.has_ended(now_ms));
-        match ended.min_by_key(|(_, token)| token.created_ms).map(|(id, _)| *id) {
-            Some(id) if count >= limit => drop(self.tokens.remove(&id)),
-            _ => at_most(count + 1, limit, what)?,
+        let counted_tokens =
+            || self.tokens.iter().filter(|(_, it)| it.parent.is_none() && is_counted(it));
+        let count = counted_tokens().count();
+        if count < limit {
+            return Ok(());
         }
+
+        let oldest_ended = counted_tokens()
+            .filter(|(_, token)| token.has_ended(now_ms))
+            .min_by_key(|(_, token)| token.created_ms);
+        let Some((&id, _)) = oldest_ended else { return check_limit(count + 1, limit, what) };
+        self.tokens.remove(&id);
         Ok(())
     }
 }
 
-fn at_most(count: usize, limit: usize, what: &str) -> Result<(), InvalidAccess> {
+fn check_limit(count: usize, limit: usize, what: &str) -> Result<(), InvalidAccess> {
     if count <= limit {
         return Ok(());
     }

@@ -78,8 +78,9 @@ impl Grants {
     #[must_use]
     pub fn has_any(&self, action: Action) -> bool {
         let includes = |rule: &Rule| {
-            [action, Action::Govern].contains(&rule.action)
-                || (action, rule.action) == (Action::Publish, Action::Subscribe)
+            // `subscribe:T` includes `publish:T.dlq`.
+            let is_implied = rule.action == Action::Subscribe && action == Action::Publish;
+            rule.action == action || rule.action == Action::Govern || is_implied
         };
         self.allow_rules().any(|(rule, _)| includes(rule))
             && (self.scopes.is_empty() || self.scopes.iter().any(includes))
@@ -135,12 +136,12 @@ impl Grants {
 
     /// What to add to the explanation that no rule allows a permission.
     fn hint(&self, Permission { action, name }: &Permission) -> String {
-        let is_relevant = |rule: &&Rule| rule.action == *action || *action == Action::Describe;
-        let mut rules = self.allow_rules().map(|(rule, _)| rule).filter(is_relevant);
-        let ambiguous =
-            rules.find_map(|rule| Some((rule, rule.ambiguity(self.placeholders(), name)?)));
+        let ambiguous_rule = self
+            .allow_rules()
+            .filter(|(rule, _)| rule.action == *action || *action == Action::Describe)
+            .find_map(|(rule, _)| Some((rule, rule.ambiguity(self.placeholders(), name)?)));
 
-        if let Some((rule, why)) = ambiguous {
+        if let Some((rule, why)) = ambiguous_rule {
             format!("; the rule {rule} does not apply, because {why}")
         } else if *action == Action::Describe {
             // Clients look a topic up before they use it, so this is the first denial they see.
@@ -168,51 +169,58 @@ impl Grants {
             return Verdict::Denied(rule, role);
         }
 
-        match self.allow_rules().find(|(rule, _)| includes(rule)) {
-            None if action == Action::Describe => {
-                // Name the deny rule that removed the action with which `describe` would come.
-                let mut covering = self.allow_rules().filter(|(rule, _)| {
-                    rule.action.is_on_topics() && rule.covers(self.placeholders(), target)
-                });
-                let denial = covering.find_map(|(rule, _)| self.denial_of(rule.action, target));
-                denial.map_or(Verdict::NoRule, |(rule, role)| Verdict::Denied(rule, role))
-            }
-            None => Verdict::NoRule,
-            Some(_) if !self.scopes.is_empty() && !self.scopes.iter().any(&includes) => {
-                Verdict::OutOfScope
-            }
-            Some((rule, role)) => Verdict::Allowed(rule, role),
+        if let Some((rule, role)) = self.allow_rules().find(|(rule, _)| includes(rule)) {
+            let is_in_scope = self.scopes.is_empty() || self.scopes.iter().any(&includes);
+            return if is_in_scope { Verdict::Allowed(rule, role) } else { Verdict::OutOfScope };
         }
+
+        if action == Action::Describe {
+            // Name the deny rule that removed the action with which `describe` would come.
+            for (allow_rule, _) in self.allow_rules() {
+                if allow_rule.action.is_on_topics()
+                    && allow_rule.covers(self.placeholders(), target)
+                    && let Some((deny_rule, role)) = self.denial_of(allow_rule.action, target)
+                {
+                    return Verdict::Denied(deny_rule, role);
+                }
+            }
+        }
+        Verdict::NoRule
     }
 
     fn placeholders(&self) -> Placeholders<'_> {
         Placeholders { user: self.principal.as_str(), tenant: self.tenant.as_deref() }
     }
 
+    /// Each allow rule, with the name of its role.
     fn allow_rules(&self) -> impl Iterator<Item = (&Rule, &str)> {
         self.roles.iter().flat_map(|(name, role)| role.allow.iter().map(|rule| (rule, &**name)))
     }
 
+    /// The first deny rule that forbids an action on a target, with the name of its role.
     fn denial_of(&self, action: Action, target: Target<'_>) -> Option<(&Rule, &str)> {
-        let mut rules =
-            self.roles.iter().flat_map(|(name, role)| role.deny.iter().map(|rule| (rule, &**name)));
-        let direct = rules
-            .find(|(rule, _)| rule.action == action && rule.touches(self.placeholders(), target));
+        for (role_name, role) in &self.roles {
+            for rule in &role.deny {
+                if rule.action == action && rule.touches(self.placeholders(), target) {
+                    return Some((rule, role_name));
+                }
+            }
+        }
 
         // Dead letters are copies of events, so a deny rule on reading or seeing a topic covers
         // them too. No topic has a longer name, and the limit bounds the recursion.
-        direct.or_else(|| match (action, target) {
-            (Action::Subscribe | Action::Describe, Target::Name(name))
-                if name.len() <= TOPIC_NAME_BYTES_MAX =>
-            {
-                self.denial_of(action, Target::Name(name.strip_suffix(TOPIC_SUFFIX)?))
-            }
-            _ => None,
-        })
+        if matches!(action, Action::Subscribe | Action::Describe)
+            && let Target::Name(name) = target
+            && name.len() <= TOPIC_NAME_BYTES_MAX
+            && let Some(source) = name.strip_suffix(TOPIC_SUFFIX)
+        {
+            return self.denial_of(action, Target::Name(source));
+        }
+        None
     }
 
     /// Whether an allow rule matches a target, and its own action is not denied there.
-    fn holds(&self, rule: &Rule, target: Target<'_>) -> bool {
+    fn is_effective(&self, rule: &Rule, target: Target<'_>) -> bool {
         rule.covers(self.placeholders(), target) && self.denial_of(rule.action, target).is_none()
     }
 
@@ -220,25 +228,34 @@ impl Grants {
     fn reads_source(&self, rule: &Rule, target: Target<'_>) -> bool {
         let Target::Name(name) = target else { return false };
         let Some(source) = name.strip_suffix(TOPIC_SUFFIX) else { return false };
-        rule.action == Action::Subscribe && self.holds(rule, Target::Name(source))
+        rule.action == Action::Subscribe && self.is_effective(rule, Target::Name(source))
+    }
+
+    /// Whether the target is the group that is named after the principal. The group that tracks dead
+    /// letters belongs to no principal.
+    fn is_own_group(&self, target: Target<'_>) -> bool {
+        let Target::Name(name) = target else { return false };
+        name == self.principal.as_str() && name != GROUP
     }
 
     /// Whether an allow rule includes an action, directly or because the action comes with the
     /// rule's own action. What comes with an action that is denied is not included.
     fn includes(&self, rule: &Rule, action: Action, target: Target<'_>) -> bool {
         use Action::{Describe, Govern, Inspect, Join, Operate, Publish, Subscribe};
-        let holds = |target| self.holds(rule, target);
-        let is_own_group = || matches!(target, Target::Name(name) if name == self.principal.as_str() && name != GROUP);
 
         match (rule.action, action) {
             // Without the next two cases, a missing rule would show only when the first dead letter
             // stops a service, or when it starts to consume.
             (Subscribe, Publish) => self.reads_source(rule, target),
-            (Subscribe, Join) => is_own_group(),
-            (Subscribe, Describe) => holds(target) || self.reads_source(rule, target),
-            (Govern, _) | (Operate, Inspect) => holds(Target::Name("")),
-            (own, Describe) if own.is_on_topics() => holds(target),
-            (own, _) => own == action && rule.covers(self.placeholders(), target),
+            (Subscribe, Join) => self.is_own_group(target),
+            (Subscribe, Describe) => {
+                self.is_effective(rule, target) || self.reads_source(rule, target)
+            }
+            (Govern, _) | (Operate, Inspect) => self.is_effective(rule, Target::CLUSTER),
+            (rule_action, Describe) if rule_action.is_on_topics() => {
+                self.is_effective(rule, target)
+            }
+            (rule_action, _) => rule_action == action && rule.covers(self.placeholders(), target),
         }
     }
 }

@@ -64,14 +64,15 @@ impl Issuer {
     }
 
     pub(crate) fn check(&self, name: &str) -> Result<(), InvalidAccess> {
-        let checked =
-            check_name(name).and_then(|()| self.check_sizes()).and_then(|()| self.check_keys());
-        checked.map_err(|why| {
-            InvalidAccess::Invalid(format!("issuer {:?}: {why}", format!("{name:.64}")))
-        })
+        let invalid =
+            |why| InvalidAccess::Invalid(format!("issuer {:?}: {why}", format!("{name:.64}")));
+        check_name(name).map_err(invalid)?;
+        self.check_token_requirements().map_err(invalid)?;
+        self.check_sizes().map_err(invalid)?;
+        self.check_keys().map_err(invalid)
     }
 
-    fn check_sizes(&self) -> Result<(), String> {
+    fn check_token_requirements(&self) -> Result<(), String> {
         if self.iss.is_empty() {
             return Err("iss is missing: copy it from the claim iss of a JWT".to_owned());
         }
@@ -88,9 +89,10 @@ impl Issuer {
             );
         }
 
-        if (1..self.algorithms.len()).any(|at| self.algorithms[..at].contains(&self.algorithms[at]))
-        {
-            return Err("an algorithm is listed twice".to_owned());
+        for (index, algorithm) in self.algorithms.iter().enumerate() {
+            if self.algorithms[..index].contains(algorithm) {
+                return Err("an algorithm is listed twice".to_owned());
+            }
         }
         if self.required_claims.len() > REQUIRED_CLAIMS_MAX
             || self.required_claims.iter().any(|it| it.is_empty() || it.starts_with('='))
@@ -99,7 +101,10 @@ impl Issuer {
                 "require at most {REQUIRED_CLAIMS_MAX} claims, each as CLAIM or CLAIM=VALUE"
             ));
         }
+        Ok(())
+    }
 
+    fn check_sizes(&self) -> Result<(), String> {
         let texts = [
             ("iss", &self.iss),
             ("keys-url", &self.keys_url),
@@ -152,9 +157,9 @@ impl Issuer {
 }
 
 fn is_https(url: &str) -> bool {
-    let host = url.strip_prefix("https://").and_then(|rest| rest.split(['/', '?']).next());
-    host.is_some_and(|host| !host.is_empty() && !host.contains('@'))
-        && url.bytes().all(|it| it.is_ascii_graphic())
+    let Some(rest) = url.strip_prefix("https://") else { return false };
+    let host = rest.split_once(['/', '?']).map_or(rest, |(host, _)| host);
+    !host.is_empty() && !host.contains('@') && url.bytes().all(|byte| byte.is_ascii_graphic())
 }
 
 fn check_name(name: &str) -> Result<(), String> {

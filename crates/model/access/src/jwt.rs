@@ -108,7 +108,8 @@ impl Jwt {
         let malformed = || rejected("the JWT is malformed, or has a header or a claim twice");
         let (message, signature) = text.rsplit_once('.').ok_or_else(malformed)?;
         let (header, claims) = message.split_once('.').ok_or_else(malformed)?;
-        let (header, claims) = object(header).zip(object(claims)).ok_or_else(malformed)?;
+        let header = decode_object(header).ok_or_else(malformed)?;
+        let claims = decode_object(claims).ok_or_else(malformed)?;
         if let Some(name) = REJECTED_HEADERS.into_iter().find(|name| header.get(name).is_some()) {
             return Err(rejected(format!("the JWT has the header {name}, which is not accepted")));
         }
@@ -141,29 +142,19 @@ impl Jwt {
         issuer: &Issuer,
         keys: &KeySet,
     ) -> Result<VerifiedJwt, InvalidJwt> {
-        let algorithm = self.algorithm;
-        let key_id = self.key_id.as_deref();
         if issuer.is_suspended {
             return Err(rejected("the issuer is suspended: `quipu issuer resume` ends that"));
         }
-        if !issuer.algorithms.is_empty() && !issuer.algorithms.contains(&algorithm) {
-            return Err(rejected(format!("the issuer does not allow {}", algorithm.name())));
-        }
-        if !keys.verify((algorithm, key_id), self.message.as_bytes(), &self.signature) {
-            return Err(if key_id.is_some_and(|id| keys.has(id)) {
-                InvalidJwt::WrongKey
-            } else {
-                InvalidJwt::UnknownKey
-            });
-        }
+        self.check_signature(issuer, keys)?;
 
         if self.iss() != issuer.iss {
             return Err(rejected("the claim iss names another issuer"));
         }
         let audiences = self.texts("aud")?;
         let is_for_console = self.is_for_console(issuer, &audiences);
-        if !is_for_console && !issuer.audiences.iter().any(|own| audiences.contains(&own.as_str()))
-        {
+        let has_accepted_audience =
+            issuer.audiences.iter().any(|accepted| audiences.contains(&accepted.as_str()));
+        if !is_for_console && !has_accepted_audience {
             return Err(rejected(format!(
                 "the claim aud is {:.300}, but must contain one of {:?}",
                 format!("{audiences:?}"),
@@ -175,21 +166,15 @@ impl Jwt {
         if self.claim("cnf").is_some() {
             return Err(rejected("the JWT is bound to a key (claim cnf): request a bearer token"));
         }
-        if !is_for_console {
-            self.check_type(issuer)?;
-        } else if self.claim("nonce").is_none() {
-            return Err(rejected(
-                "the JWT for the console has no nonce, so it is not from a login",
-            ));
-        } else if audiences.len() > 1 && self.claim("azp").is_none() {
-            return Err(rejected(
-                "the JWT for the console has several audiences, but no claim azp",
-            ));
+        if is_for_console {
+            self.check_console_token(&audiences)?;
+        } else {
+            self.check_access_token(issuer)?;
         }
         self.check_required(issuer, is_for_console)?;
 
         let scopes = self.scopes(issuer)?;
-        let groups_claim = or(&issuer.groups_claim, "groups");
+        let groups_claim = non_empty_or(&issuer.groups_claim, "groups");
         let granted = scopes.iter().filter(|rule| issuer.may_grant && rule.is_grantable());
         let claims = Claims {
             groups: self.groups(name, groups_claim)?,
@@ -200,7 +185,7 @@ impl Jwt {
 
         Ok(VerifiedJwt {
             identity: self.identity(claims.tenant.as_deref()).into(),
-            principal: self.principal(name, or(&issuer.name_claim, "sub"))?,
+            principal: self.principal(name, non_empty_or(&issuer.name_claim, "sub"))?,
             expires_ms: self.time_ms("exp")?.ok_or_else(|| rejected("the claim exp is missing"))?,
             not_before_ms: self.time_ms("nbf")?,
             scopes: scopes.into(),
@@ -209,20 +194,53 @@ impl Jwt {
         })
     }
 
+    fn check_signature(&self, issuer: &Issuer, keys: &KeySet) -> Result<(), InvalidJwt> {
+        let algorithm = self.algorithm;
+        if !issuer.algorithms.is_empty() && !issuer.algorithms.contains(&algorithm) {
+            return Err(rejected(format!("the issuer does not allow {}", algorithm.name())));
+        }
+
+        let key_id = self.key_id.as_deref();
+        if keys.verify(algorithm, key_id, self.message.as_bytes(), &self.signature) {
+            Ok(())
+        } else if key_id.is_some_and(|id| keys.has(id)) {
+            Err(InvalidJwt::WrongKey)
+        } else {
+            Err(InvalidJwt::UnknownKey)
+        }
+    }
+
+    fn check_console_token(&self, audiences: &[&str]) -> Result<(), InvalidJwt> {
+        if self.claim("nonce").is_none() {
+            return Err(rejected(
+                "the JWT for the console has no nonce, so it is not from a login",
+            ));
+        }
+        if audiences.len() > 1 && self.claim("azp").is_none() {
+            return Err(rejected(
+                "the JWT for the console has several audiences, but no claim azp",
+            ));
+        }
+        Ok(())
+    }
+
     fn identity(&self, tenant: Option<&str>) -> String {
         let claims = ["sub", "jti", "sid"].map(|name| (name, self.claims[name].as_str()));
-        let shown = claims
-            .into_iter()
-            .chain([("tenant", tenant)])
-            .filter_map(|(name, value)| Some(format!("{name} {:?}", format!("{:.100}", value?))));
-        Vec::from_iter(shown).join(", ")
+        let mut parts = Vec::new();
+        for (name, value) in claims.into_iter().chain([("tenant", tenant)]) {
+            if let Some(value) = value {
+                parts.push(format!("{name} {:?}", format!("{value:.100}")));
+            }
+        }
+        parts.join(", ")
     }
 
     /// Whether this is an ID token that was issued to the console (OpenID Connect Core §3.1.3.7). The
     /// audience is not enough, because Keycloak also adds it to the access tokens of other clients.
     fn is_for_console(&self, issuer: &Issuer, audiences: &[&str]) -> bool {
         let client = issuer.console_client.as_str();
-        let is_id = |it: &Value| it.as_str().is_some_and(|it| it.eq_ignore_ascii_case("id"));
+        let is_id =
+            |claim: &Value| claim.as_str().is_some_and(|text| text.eq_ignore_ascii_case("id"));
         !client.is_empty()
             && audiences.contains(&client)
             && self.claim("azp").is_none_or(|it| it.as_str() == Some(client))
@@ -233,51 +251,69 @@ impl Jwt {
 
     /// Rejects the other tokens that a provider signs with the same key, often for the same audience.
     /// They lack the claims that limit an access token, and are passed on with less care.
-    fn check_type(&self, issuer: &Issuer) -> Result<(), InvalidJwt> {
-        let has = |name: &str| self.claim(name).is_some();
-        let is_access = |it: &str| ACCESS_TYPES.iter().any(|known| known.eq_ignore_ascii_case(it));
-        let is_other_type =
-            |name: &&str| self.claim(name).is_some_and(|it| !it.as_str().is_some_and(is_access));
+    fn check_access_token(&self, issuer: &Issuer) -> Result<(), InvalidJwt> {
+        let is_access_type =
+            |value: &str| ACCESS_TYPES.iter().any(|known| known.eq_ignore_ascii_case(value));
+        let is_other_type = |name: &&str| {
+            self.claim(name).is_some_and(|value| !value.as_str().is_some_and(is_access_type))
+        };
 
-        // Keycloak before version 25 and Azure AD B2C copy the nonce into access tokens.
-        let is_marked = self.media_type.ends_with("at+jwt")
-            || TYPE_CLAIMS.into_iter().any(has)
-            || SCOPE_CLAIMS.into_iter().any(has);
-        let id_claim = ID_TOKEN_CLAIMS.into_iter().chain((!is_marked).then_some("nonce"));
         // The access tokens of some providers, such as Dex, cannot be told from their ID tokens.
-        let wants_id_tokens = issuer.required_claims.iter().any(|it| it == "at_hash");
+        let wants_id_tokens = issuer.required_claims.iter().any(|value| value == "at_hash");
 
-        let sign = if self.media_type.ends_with("+jwt") && !self.media_type.ends_with("at+jwt") {
+        let evidence = if self.media_type.ends_with("+jwt") && !self.media_type.ends_with("at+jwt")
+        {
             format!("its header typ is {:?}", format!("{:.64}", self.media_type))
         } else if let Some(name) = TYPE_CLAIMS.into_iter().find(is_other_type) {
             format!("its claim {name} is {:.64}", self.claims[name].to_string())
-        } else if has("events") {
+        } else if self.claim("events").is_some() {
             "it has the claim events, as a logout token does".to_owned()
-        } else if let Some(name) = id_claim.filter(|_| !wants_id_tokens).find(|name| has(name)) {
+        } else if !wants_id_tokens && let Some(name) = self.id_token_claim() {
             format!("it has the claim {name}, as an ID token does")
         } else {
             return Ok(());
         };
-        Err(rejected(format!("the JWT is not an access token ({sign}): send the access token")))
+        Err(rejected(format!("the JWT is not an access token ({evidence}): send the access token")))
+    }
+
+    /// The name of a claim which shows that this is an ID token.
+    fn id_token_claim(&self) -> Option<&'static str> {
+        let has_claim = |name: &str| self.claim(name).is_some();
+        if let Some(name) = ID_TOKEN_CLAIMS.into_iter().find(|name| has_claim(name)) {
+            return Some(name);
+        }
+
+        // Keycloak before version 25 and Azure AD B2C copy the nonce into access tokens.
+        let is_marked_as_access_token = self.media_type.ends_with("at+jwt")
+            || TYPE_CLAIMS.into_iter().any(has_claim)
+            || SCOPE_CLAIMS.into_iter().any(has_claim);
+        if has_claim("nonce") && !is_marked_as_access_token { Some("nonce") } else { None }
     }
 
     fn check_required(&self, issuer: &Issuer, is_for_console: bool) -> Result<(), InvalidJwt> {
-        let is_met = |required: &&String| {
-            if is_for_console && selects_access_tokens(required) {
-                return true;
+        let missing = |claim: &str| rejected(format!("the issuer requires the claim {claim}"));
+        for requirement in &issuer.required_claims {
+            let is_exempt = is_for_console && selects_access_tokens(requirement);
+            if !is_exempt && !self.meets(requirement) {
+                return Err(missing(requirement));
             }
-            let Some((name, wanted)) = required.split_once('=') else {
-                return self.claim(required).is_some();
-            };
-            let is_wanted =
-                |it: &Value| it.as_str().map_or_else(|| it.to_string(), str::to_owned) == wanted;
-            self.values(name).iter().any(is_wanted)
-        };
+        }
 
-        let scopes = Some(&issuer.scope_claim).filter(|it| !it.is_empty());
-        let missing = (issuer.required_claims.iter().find(|it| !is_met(it)))
-            .or_else(|| scopes.filter(|it| self.claim(it).is_none()));
-        missing.map_or(Ok(()), |it| Err(rejected(format!("the issuer requires the claim {it}"))))
+        if !issuer.scope_claim.is_empty() && self.claim(&issuer.scope_claim).is_none() {
+            return Err(missing(&issuer.scope_claim));
+        }
+        Ok(())
+    }
+
+    /// Whether the JWT meets a requirement of the form `CLAIM` or `CLAIM=VALUE`.
+    fn meets(&self, requirement: &str) -> bool {
+        let Some((name, required_text)) = requirement.split_once('=') else {
+            return self.claim(requirement).is_some();
+        };
+        self.values(name).iter().any(|value| {
+            let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+            text == required_text
+        })
     }
 
     fn claim(&self, name: &str) -> Option<&Value> {
@@ -300,32 +336,38 @@ impl Jwt {
 
     fn time_ms(&self, name: &str) -> Result<Option<i64>, InvalidJwt> {
         let Some(value) = self.claim(name) else { return Ok(None) };
-        let since = value.as_f64().and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
-        let ms = since.and_then(|since| i64::try_from(since.as_millis()).ok());
+        let since_1970 =
+            value.as_f64().and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
+        let ms = since_1970.and_then(|since_1970| i64::try_from(since_1970.as_millis()).ok());
         ms.map(Some).ok_or_else(|| rejected(format!("the claim {name} is not a time in seconds")))
     }
 
     fn principal(&self, prefix: &str, claim: &str) -> Result<Principal, InvalidJwt> {
-        let text = |name: &str| {
+        let required_text = |name: &str| {
             let found = self.claim(name).and_then(Value::as_str).filter(|it| !it.is_empty());
             found.ok_or_else(|| rejected(format!("the claim {name} is missing or not a text")))
         };
-        let subject = text("sub")?;
-        let name = text(claim)?;
+        let subject = required_text("sub")?;
+        let name = required_text(claim)?;
 
         // Many issuers let a person enter any address or number, and some copy it to other claims.
-        for (contact, sign) in [("email", '@'), ("phone_number", '+')] {
+        for (contact, typical_character) in [("email", '@'), ("phone_number", '+')] {
             let flag = format!("{contact}_verified");
-            let is_selected = claim.to_ascii_lowercase().ends_with(contact);
-            let own = self.claim(&format!("{claim}_verified")).filter(|_| is_selected);
-            let verified = own.or_else(|| self.claim(&flag));
-            let is_copy = verified.is_some()
-                && name != subject
-                && text(contact)
-                    .map_or_else(|_| name.contains(sign), |it| it.eq_ignore_ascii_case(name));
+            let is_contact_claim = claim.to_ascii_lowercase().ends_with(contact);
+            let mut flag_value = self.claim(&flag);
+            if is_contact_claim && let Some(value) = self.claim(&format!("{claim}_verified")) {
+                flag_value = Some(value);
+            }
+
+            let resembles_contact = match required_text(contact) {
+                Ok(address) => address.eq_ignore_ascii_case(name),
+                // Without the claim, only the form of the name can show that it is a copy.
+                Err(_) => name.contains(typical_character),
+            };
+            let is_copy = flag_value.is_some() && name != subject && resembles_contact;
 
             let is_true = |it: &Value| it.as_bool() == Some(true) || it.as_str() == Some("true");
-            if (is_selected || is_copy) && !verified.is_some_and(is_true) {
+            if (is_contact_claim || is_copy) && !flag_value.is_some_and(is_true) {
                 return Err(rejected(format!(
                     "the claim {claim} has the person's {contact}, but {flag} is not true: verify \
                      it at the provider, or use another --name-claim"
@@ -359,26 +401,23 @@ impl Jwt {
     /// Scopes that name no action, such as `openid`, are for other programs. A malformed rule is not
     /// skipped, because a JWT without scopes is not limited at all.
     fn scopes(&self, issuer: &Issuer) -> Result<Vec<Rule>, InvalidJwt> {
-        let [claim, other] = SCOPE_CLAIMS.map(|usual| or(&issuer.scope_claim, usual));
-        let more = if other == claim { Vec::new() } else { self.texts(other)? };
-        let words = self.texts(claim)?.into_iter().chain(more).flat_map(str::split_whitespace);
+        let [claim, second_claim] =
+            SCOPE_CLAIMS.map(|usual| non_empty_or(&issuer.scope_claim, usual));
+        let second_texts =
+            if second_claim == claim { Vec::new() } else { self.texts(second_claim)? };
+        let rules: Vec<&str> = self
+            .texts(claim)?
+            .into_iter()
+            .chain(second_texts)
+            .flat_map(str::split_whitespace)
+            .map(|scope| without_scope_prefix(scope, &issuer.audiences))
+            .filter(|scope| names_action(scope))
+            .collect();
 
-        // Amazon Cognito puts the name of the resource before each scope.
-        let words = words.map(|word| {
-            let bare = |audience: &String| word.strip_prefix(audience.as_str())?.strip_prefix('/');
-            issuer.audiences.iter().find_map(bare).unwrap_or(word)
-        });
-        let words = words.map(|word| word.strip_prefix("scope:").unwrap_or(word));
-        // The action `backup` takes no name, and other programs have scopes such as `backup:read`.
-        let words = words.filter(|word| !word.starts_with("backup:"));
-
-        let names_action =
-            |word: &&str| Action::all().any(|it| word.split(':').next() == Some(it.name()));
-        let words: Vec<&str> = words.filter(names_action).collect();
-        if words.len() > LIST_MAX {
+        if rules.len() > LIST_MAX {
             return Err(rejected(format!("the claim {claim} has more than {LIST_MAX} rules")));
         }
-        Rule::parse_all(&words).map_err(|error| rejected(format!("the claim {claim}: {error}")))
+        Rule::parse_all(&rules).map_err(|error| rejected(format!("the claim {claim}: {error}")))
     }
 }
 
@@ -402,12 +441,30 @@ fn selects_access_tokens(required: &str) -> bool {
     TYPE_CLAIMS.contains(&name) || CLIENT_CLAIMS.contains(&name) || SCOPE_CLAIMS.contains(&required)
 }
 
-fn or<'a>(text: &'a str, default: &'a str) -> &'a str {
+fn without_scope_prefix<'a>(scope: &'a str, audiences: &[String]) -> &'a str {
+    // Amazon Cognito puts the name of the resource before each scope.
+    let scope = audiences
+        .iter()
+        .find_map(|audience| scope.strip_prefix(audience.as_str())?.strip_prefix('/'))
+        .unwrap_or(scope);
+    scope.strip_prefix("scope:").unwrap_or(scope)
+}
+
+fn names_action(scope: &str) -> bool {
+    // The action `backup` takes no name, and other programs have scopes such as `backup:read`.
+    if scope.starts_with("backup:") {
+        return false;
+    }
+    let word = scope.split_once(':').map_or(scope, |(word, _)| word);
+    Action::all().any(|action| action.name() == word)
+}
+
+fn non_empty_or<'a>(text: &'a str, default: &'a str) -> &'a str {
     if text.is_empty() { default } else { text }
 }
 
 /// Decodes a JSON object in which no key appears twice. Parsers disagree about which one counts.
-fn object(encoded: &str) -> Option<Value> {
+fn decode_object(encoded: &str) -> Option<Value> {
     struct UniqueKeys;
 
     impl<'de> Visitor<'de> for UniqueKeys {
@@ -431,5 +488,6 @@ fn object(encoded: &str) -> Option<Value> {
     let json = URL_SAFE_NO_PAD.decode(encoded).ok()?;
     let mut parser = serde_json::Deserializer::from_slice(&json);
     let object = parser.deserialize_map(UniqueKeys).ok()?;
-    parser.end().ok().map(|()| object)
+    parser.end().ok()?;
+    Some(object)
 }

@@ -19,6 +19,8 @@ const ATTEMPTS_MAX: usize = 4;
 /// 2048 to 8192 bits.
 const MODULUS_BYTES: std::ops::RangeInclusive<usize> = 256..=1024;
 const COORDINATE_BYTES: usize = 32;
+/// The first byte of an uncompressed point (SEC 1 §2.3.3).
+const UNCOMPRESSED_POINT: u8 = 4;
 
 /// A signature algorithm. `none` and the algorithms with shared secrets are never accepted. Names
 /// are persisted; never reuse one.
@@ -92,12 +94,12 @@ impl KeySet {
     /// # Errors
     /// If the text is not a key set, or has more than 1,000 keys.
     pub fn parse(json: &[u8]) -> Result<Self, String> {
-        Ok(Self(entries(json)?.iter().filter_map(Key::parse).collect()))
+        Ok(Self(parse_entries(json)?.iter().filter_map(Key::parse).collect()))
     }
 
     /// Checks keys that will be stored in the metadata.
     pub(crate) fn check_inline(json: &str) -> Result<(), String> {
-        let entries = entries(json.as_bytes())?;
+        let entries = parse_entries(json.as_bytes())?;
         let why = if entries.iter().any(|key| key.get("d").is_some()) {
             "the key set contains a private key: give only public keys"
         } else if entries.iter().all(|key| Key::parse(key).is_none()) {
@@ -113,20 +115,24 @@ impl KeySet {
         self.0.iter().any(|key| key.id.as_deref() == Some(id))
     }
 
-    /// Whether a key with this id, or without an id any key, has made the signature.
+    /// Whether a key with this id has made the signature. If `id` is `None`, any key counts.
     pub(crate) fn verify(
         &self,
-        (algorithm, id): (Algorithm, Option<&str>),
+        algorithm: Algorithm,
+        id: Option<&str>,
         message: &[u8],
         signature: &[u8],
     ) -> bool {
-        let named = self.0.iter().filter(|key| id.is_none() || key.id.as_deref() == id);
-        let results = named.filter_map(|key| key.verify(algorithm, message, signature));
-        results.take(ATTEMPTS_MAX).any(|is_valid| is_valid)
+        self.0
+            .iter()
+            .filter(|key| id.is_none() || key.id.as_deref() == id)
+            .filter_map(|key| key.verify(algorithm, message, signature))
+            .take(ATTEMPTS_MAX)
+            .any(|is_valid| is_valid)
     }
 }
 
-fn entries(json: &[u8]) -> Result<Vec<Value>, String> {
+fn parse_entries(json: &[u8]) -> Result<Vec<Value>, String> {
     #[derive(Deserialize)]
     struct Document {
         keys: Vec<Value>,
@@ -148,6 +154,7 @@ fn entries(json: &[u8]) -> Result<Vec<Value>, String> {
 }
 
 impl Key {
+    /// Returns `None` if the key is malformed, or cannot verify a signature with an [`Algorithm`].
     fn parse(key: &Value) -> Option<Self> {
         let text = |name: &str| key.get(name).and_then(Value::as_str);
         let bytes = |name: &str| URL_SAFE_NO_PAD.decode(text(name)?.trim_end_matches('=')).ok();
@@ -159,7 +166,7 @@ impl Key {
 
         let operations = key.get("key_ops").and_then(Value::as_array);
         if text("use").is_some_and(|usage| usage != "sig")
-            || operations.is_some_and(|all| all.iter().all(|it| it.as_str() != Some("verify")))
+            || operations.is_some_and(|names| names.iter().all(|it| it.as_str() != Some("verify")))
         {
             return None;
         }
@@ -169,9 +176,9 @@ impl Key {
                 n: number("n").filter(|n| MODULUS_BYTES.contains(&n.len()))?,
                 e: number("e")?,
             },
-            ("EC", Some("P-256")) => {
-                Material::P256([vec![4], coordinate("x")?, coordinate("y")?].concat())
-            }
+            ("EC", Some("P-256")) => Material::P256(
+                [vec![UNCOMPRESSED_POINT], coordinate("x")?, coordinate("y")?].concat(),
+            ),
             ("OKP", Some("Ed25519")) => Material::Ed25519(coordinate("x")?),
             _ => return None,
         };
@@ -182,11 +189,11 @@ impl Key {
 
     /// Returns `None` if the key is not for this algorithm.
     fn verify(&self, algorithm: Algorithm, message: &[u8], signature: &[u8]) -> Option<bool> {
-        if self.algorithm.is_some_and(|own| own != algorithm) {
+        if self.algorithm.is_some_and(|key_algorithm| key_algorithm != algorithm) {
             return None;
         }
 
-        let verified =
+        let result =
             match (&self.material, algorithm) {
                 (Material::Rsa { n, e }, Algorithm::Rs256) => RsaPublicKeyComponents { n, e }
                     .verify(&RSA_PKCS1_2048_8192_SHA256, message, signature),
@@ -201,6 +208,6 @@ impl Key {
                 }
                 _ => return None,
             };
-        Some(verified.is_ok())
+        Some(result.is_ok())
     }
 }

@@ -94,7 +94,7 @@ impl FromStr for QuotaTarget {
             None if text == "default" => Ok(Self::Default),
             Some(("tenant", name)) => Ok(Self::Tenant(Claims::parse_tenant(name)?)),
             Some(("user", name)) => Ok(Self::User(Principal::user(name)?)),
-            None | Some(_) => Err(InvalidAccess::Invalid(format!(
+            _ => Err(InvalidAccess::Invalid(format!(
                 "{:?} cannot have a quota: write user:NAME, tenant:NAME or default",
                 format!("{text:.300}")
             ))),
@@ -155,11 +155,12 @@ impl Quota {
 
 impl fmt::Display for Quota {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let text = |limit: Limit| {
-            let value = self.get(limit)?;
-            Some(format!("{} {}", limit.name(), limit.format(value)))
-        };
-        let texts: Vec<String> = Limit::ALL.into_iter().filter_map(text).collect();
+        let mut texts = Vec::new();
+        for limit in Limit::ALL {
+            if let Some(value) = self.get(limit) {
+                texts.push(format!("{} {}", limit.name(), limit.format(value)));
+            }
+        }
         f.write_str(&texts.join(", "))
     }
 }
@@ -190,10 +191,10 @@ impl Quotas {
     /// The value of a limit that applies to a user or a tenant. The default applies only to users.
     #[must_use]
     pub fn limit(&self, target: &QuotaTarget, limit: Limit) -> Option<u64> {
-        let of = |target: &QuotaTarget| self.0.get(target)?.get(limit);
+        let value_of = |target: &QuotaTarget| self.0.get(target)?.get(limit);
         let is_user = matches!(target, QuotaTarget::User(_));
-        let own = of(target);
-        if own.is_none() && is_user { of(&QuotaTarget::Default) } else { own }
+        let own_value = value_of(target);
+        if own_value.is_none() && is_user { value_of(&QuotaTarget::Default) } else { own_value }
     }
 
     pub(crate) fn set(&mut self, target: QuotaTarget, quota: Quota) -> Result<(), InvalidAccess> {
@@ -256,8 +257,8 @@ impl Bucket {
     }
 
     fn refill(&mut self, rate: u64, now: Duration) {
-        let nanos = now.saturating_sub(self.updated_at).as_nanos();
-        let gained = i128::try_from(nanos).unwrap_or(i128::MAX).saturating_mul(rate.into());
+        let elapsed_nanos = now.saturating_sub(self.updated_at).as_nanos();
+        let gained = i128::try_from(elapsed_nanos).unwrap_or(i128::MAX).saturating_mul(rate.into());
         self.balance = self.balance.saturating_add(gained).min(i128::from(rate) * NANOS_PER_SECOND);
         self.rate = rate;
         self.updated_at = now.max(self.updated_at);

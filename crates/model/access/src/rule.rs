@@ -12,7 +12,7 @@ use crate::{Action, InvalidAccess};
 const BYTES_MAX: usize = 300;
 
 /// The prefixes of Quipu's own names and of schema subjects. A placeholder never stands for them.
-const RESERVED: [&str; 3] = ["__", "quipu.", "schema."];
+const RESERVED_PREFIXES: [&str; 3] = ["__", "quipu.", "schema."];
 
 /// A rule such as `publish:court.*`. The name is exact or ends in `*`. `{user}` stands for the
 /// caller and `{tenant}` for the caller's tenant. In the name of a group, `\` escapes the next
@@ -42,6 +42,11 @@ pub(crate) enum Target<'a> {
     Prefix(&'a str),
 }
 
+impl Target<'_> {
+    /// The target of an action on the cluster, whose rules have an empty name.
+    pub(crate) const CLUSTER: Self = Self::Name("");
+}
+
 /// The values of `{user}` and `{tenant}` for a caller.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Placeholders<'a> {
@@ -50,6 +55,11 @@ pub(crate) struct Placeholders<'a> {
 }
 
 impl Part {
+    const fn is_placeholder(&self) -> bool {
+        matches!(self, Self::User | Self::Tenant)
+    }
+
+    /// Returns `None` for `{tenant}` if the caller has no tenant.
     fn text<'a>(&'a self, values: Placeholders<'a>) -> Option<&'a str> {
         match self {
             Self::Text(text) => Some(text),
@@ -62,13 +72,15 @@ impl Part {
 impl Rule {
     /// Whether an issuer may grant this rule as a scope. It never may for an internal topic.
     pub(crate) fn is_grantable(&self) -> bool {
-        [Action::Publish, Action::Subscribe, Action::Describe].contains(&self.action)
-            && match self.parts.as_slice() {
-                [Part::Text(text)] => !TopicName::is_reserved(text),
-                // A placeholder could complete a reserved name.
-                [Part::Text(text), ..] => !text.starts_with("__"),
-                [] | [Part::User | Part::Tenant, ..] => true,
-            }
+        if !matches!(self.action, Action::Publish | Action::Subscribe | Action::Describe) {
+            return false;
+        }
+        match self.parts.as_slice() {
+            [Part::Text(text)] => !TopicName::is_reserved(text),
+            // A placeholder could complete a reserved name.
+            [Part::Text(text), ..] => !text.starts_with("__"),
+            [] | [Part::User | Part::Tenant, ..] => true,
+        }
     }
 
     pub(crate) fn has_tenant(&self) -> bool {
@@ -79,29 +91,40 @@ impl Rule {
     /// tenant, a rule with `{tenant}` matches nothing.
     pub(crate) fn covers(&self, values: Placeholders<'_>, target: Target<'_>) -> bool {
         let (Target::Name(name) | Target::Prefix(name)) = target;
-        let rest = self.rest(values, name).filter(|_| self.ambiguity(values, name).is_none());
-        match (rest, self.is_prefix) {
-            (None, _) => false,
-            (Some(rest), false) => rest.is_empty() && matches!(target, Target::Name(_)),
-            (Some(_), true) => !(self.action.is_on_topics() && TopicName::is_reserved(name)),
+        let Some(rest) = self.strip_from(values, name) else { return false };
+        if self.ambiguity(values, name).is_some() {
+            return false;
+        }
+
+        if self.is_prefix {
+            // `*` never matches an internal topic.
+            !(self.action.is_on_topics() && TopicName::is_reserved(name))
+        } else {
+            rest.is_empty() && matches!(target, Target::Name(_))
         }
     }
 
     /// Whether the rule, as a deny rule, matches any name of the target. For a caller without a
     /// tenant, a rule with `{tenant}` matches everything.
     pub(crate) fn touches(&self, values: Placeholders<'_>, target: Target<'_>) -> bool {
+        if values.tenant.is_none() && self.has_tenant() {
+            return true;
+        }
+
         let (Target::Name(name) | Target::Prefix(name)) = target;
-        let is_within = |prefix| {
-            let parts = self.parts.iter().filter_map(|part| part.text(values));
-            parts.collect::<String>().starts_with(prefix)
-        };
-        (values.tenant.is_none() && self.has_tenant())
-            || self.rest(values, name).is_some_and(|rest| self.is_prefix || rest.is_empty())
-            || matches!(target, Target::Prefix(prefix) if is_within(prefix))
+        if self.strip_from(values, name).is_some_and(|rest| self.is_prefix || rest.is_empty()) {
+            return true;
+        }
+
+        // The rule may be narrower than the target, as `court.fees` is for the prefix `court.`.
+        let Target::Prefix(prefix) = target else { return false };
+        let rule_name: String = self.parts.iter().filter_map(|part| part.text(values)).collect();
+        rule_name.starts_with(prefix)
     }
 
-    /// What is left of a name after the text and the placeholders of the rule.
-    fn rest<'a>(&self, values: Placeholders<'_>, name: &'a str) -> Option<&'a str> {
+    /// What is left of a name after the text and the placeholders of the rule. `None` if the name
+    /// does not start with them.
+    fn strip_from<'a>(&self, values: Placeholders<'_>, name: &'a str) -> Option<&'a str> {
         self.parts.iter().try_fold(name, |rest, part| rest.strip_prefix(part.text(values)?))
     }
 
@@ -115,34 +138,35 @@ impl Rule {
             }
             _ => false,
         };
-        let mut placeholders = self.parts.iter().filter(|part| !matches!(part, Part::Text(_)));
-        let is_suffix = |part: &Part| {
-            part.text(values).is_some_and(|it| it.rsplit('.').next() == TOPIC_SUFFIX.get(1..))
+        let is_dead_letter_suffix = |part: &Part| {
+            let Some(value) = part.text(values) else { return false };
+            part.is_placeholder() && value.rsplit('.').next() == TOPIC_SUFFIX.strip_prefix('.')
         };
 
         let why = if self.lacks_separator() {
             "a placeholder is not followed by a separator"
         } else if self.parts.windows(2).any(contains_separator) {
             "the value of a placeholder contains the character that follows it"
-        } else if matches!(self.parts.first(), Some(Part::User | Part::Tenant))
-            && RESERVED.iter().any(|prefix| name.starts_with(prefix))
+        } else if self.parts.first().is_some_and(Part::is_placeholder)
+            && RESERVED_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
         {
             "names that start with __, quipu. or schema. are reserved"
-        } else if TopicName::is_reserved(name) && placeholders.next().is_some() {
+        } else if TopicName::is_reserved(name) && self.parts.iter().any(Part::is_placeholder) {
             "a placeholder cannot complete the name of an internal topic"
-        } else if name.ends_with(TOPIC_SUFFIX) && placeholders.any(is_suffix) {
+        } else if name.ends_with(TOPIC_SUFFIX) && self.parts.iter().any(is_dead_letter_suffix) {
             "a placeholder cannot stand for the ending .dlq"
         } else {
             return None;
         };
-        self.rest(values, name).map(|_| why)
+
+        let matches_name = self.strip_from(values, name).is_some();
+        if matches_name { Some(why) } else { None }
     }
 
     /// Whether `*` or another placeholder follows a placeholder, so that its value has no end.
     fn lacks_separator(&self) -> bool {
-        let is_placeholder = |part: &Part| !matches!(part, Part::Text(_));
-        (self.is_prefix && self.parts.last().is_some_and(is_placeholder))
-            || self.parts.windows(2).any(|pair| pair.iter().all(is_placeholder))
+        (self.is_prefix && self.parts.last().is_some_and(Part::is_placeholder))
+            || self.parts.windows(2).any(|pair| pair.iter().all(Part::is_placeholder))
     }
 
     fn parse(text: &str) -> Result<Self, String> {
@@ -153,10 +177,13 @@ impl Rule {
         let (action, mut rest) = Action::split(text)?;
         let mut rule = Self { text: text.to_owned(), action, parts: Vec::new(), is_prefix: false };
         loop {
-            let placeholders = [("{user}", Part::User), ("{tenant}", Part::Tenant)];
-            let placeholder = |(word, part)| Some((rest.strip_prefix(word)?, part));
-            if let Some((after, part)) = placeholders.into_iter().find_map(placeholder) {
-                rule.parts.push(part);
+            if let Some(after) = rest.strip_prefix("{user}") {
+                rule.parts.push(Part::User);
+                rest = after;
+                continue;
+            }
+            if let Some(after) = rest.strip_prefix("{tenant}") {
+                rule.parts.push(Part::Tenant);
                 rest = after;
                 continue;
             }
@@ -171,9 +198,9 @@ impl Rule {
                 Some(other) => other,
             };
 
-            let is_of_topics =
+            let is_valid_in_topic_name =
                 literal.is_ascii_alphanumeric() || matches!(literal, '.' | '_' | '-');
-            if literal.is_control() || (action.is_on_topics() && !is_of_topics) {
+            if literal.is_control() || (action.is_on_topics() && !is_valid_in_topic_name) {
                 return Err(format!(
                     "the name cannot contain {literal:?}; write one name per rule"
                 ));
@@ -217,9 +244,9 @@ impl FromStr for Rule {
     type Err = InvalidAccess;
 
     fn from_str(text: &str) -> Result<Self, InvalidAccess> {
-        let invalid =
-            |why| InvalidAccess::Invalid(format!("rule {:?}: {why}", format!("{text:.300}")));
-        Self::parse(text).map_err(invalid)
+        Self::parse(text).map_err(|why| {
+            InvalidAccess::Invalid(format!("rule {:?}: {why}", format!("{text:.300}")))
+        })
     }
 }
 

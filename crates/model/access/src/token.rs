@@ -133,7 +133,10 @@ impl Token {
         let (id, secret) = body.strip_prefix(PREFIX)?.split_once('_')?;
         let is_intact = secret.len() == 2 * SECRET_BYTES
             && checksum == format!("{:08x}", crc32c::crc32c(body.as_bytes()));
-        is_intact.then_some(Self { id: id.parse().ok()?, digest: Digest::of(text) })
+        if !is_intact {
+            return None;
+        }
+        Some(Self { id: id.parse().ok()?, digest: Digest::of(text) })
     }
 }
 
@@ -173,6 +176,7 @@ impl FromStr for TokenId {
 
     /// The error does not repeat the text, which may be a whole token.
     fn from_str(text: &str) -> Result<Self, InvalidAccess> {
+        // Only the form that `Display` writes is accepted: 16 digits, in lower case.
         let id = u64::from_str_radix(text, 16).map(Self).ok().filter(|id| id.to_string() == text);
         id.ok_or_else(|| {
             InvalidAccess::Invalid(

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::{Arc, OnceLock};
 
-use super::{Directory, at_most};
+use super::{Directory, check_limit};
 use crate::claims::{GROUP_NAME_BYTES_MAX, is_group_name};
 use crate::role::LIST_MAX;
 use crate::{Claims, InvalidAccess, Issuer, Parent, Principal, Role, TokenId, TokenRecord};
@@ -15,14 +15,7 @@ const GROUPS_MAX: usize = 10_000;
 const BROWSER_TOKENS_MAX: usize = 2_000;
 const PRINCIPAL_BROWSER_TOKENS_MAX: usize = 10;
 
-type NamedRole = (Arc<str>, Arc<Role>);
-
-/// The reason for a new revision of an issuer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Revision {
-    Suspended(bool),
-    Refresh,
-}
+pub(super) type NamedRole = (Arc<str>, Arc<Role>);
 
 /// The deny rules of all user groups, by issuer. They are collected once for each directory, because
 /// a request must not walk thousands of groups. They are not part of the directory's value.
@@ -30,7 +23,7 @@ pub(super) enum Revision {
 pub(super) struct GroupDenials(OnceLock<BTreeMap<Arc<str>, Vec<NamedRole>>>);
 
 impl Clone for GroupDenials {
-    /// A directory is cloned in order to change it.
+    /// The clone is empty, because a directory is cloned in order to change it.
     fn clone(&self) -> Self {
         Self::default()
     }
@@ -44,6 +37,7 @@ impl PartialEq for GroupDenials {
 
 impl Eq for GroupDenials {}
 
+/// The issuer in the name of a principal or a user group. It is empty if the name has no `/`.
 pub(super) fn prefix(name: &str) -> &str {
     name.split_once('/').map_or("", |(prefix, _)| prefix)
 }
@@ -66,20 +60,29 @@ impl Directory {
     /// The deny rules of all user groups of a principal's issuer. They apply to a credential that
     /// does not state its groups, which would otherwise escape them.
     pub(super) fn denials_of_any_group(&self, principal: &Principal) -> &[NamedRole] {
-        let of_issuer = |name: &Arc<str>| (Arc::clone(name), self.collect_denials(name));
-        let all = self.group_denials.0.get_or_init(|| self.issuers.keys().map(of_issuer).collect());
-        all.get(prefix(principal.as_str())).map_or(&[], Vec::as_slice)
+        let denials_by_issuer = self.group_denials.0.get_or_init(|| {
+            self.issuers
+                .keys()
+                .map(|issuer| (Arc::clone(issuer), self.collect_denials(issuer)))
+                .collect()
+        });
+        denials_by_issuer.get(prefix(principal.as_str())).map_or(&[], Vec::as_slice)
     }
 
     fn collect_denials(&self, issuer: &str) -> Vec<NamedRole> {
-        let groups = self.groups_of(issuer);
-        let names: BTreeSet<&Arc<str>> =
-            groups.flat_map(|(_, roles)| roles.iter()).filter(|it| self.denies(it)).collect();
-        let denial = |name: &Arc<str>| {
+        let role_names: BTreeSet<&Arc<str>> = self
+            .groups_of(issuer)
+            .flat_map(|(_, roles)| roles.iter())
+            .filter(|role| self.has_deny_rules(role))
+            .collect();
+
+        let mut denials = Vec::new();
+        for name in role_names {
+            let label = format!("{name} (deny rules only: no groups claim)");
             let role = Role { allow: Vec::new(), deny: self.roles[name].deny.clone() };
-            (format!("{name} (deny rules only: no groups claim)").into(), Arc::new(role))
-        };
-        names.into_iter().map(denial).collect()
+            denials.push((label.into(), Arc::new(role)));
+        }
+        denials
     }
 
     /// The user groups of an issuer, with their roles.
@@ -87,13 +90,13 @@ impl Directory {
         &self,
         issuer: &str,
     ) -> impl Iterator<Item = (&Arc<str>, &Arc<BTreeSet<Arc<str>>>)> {
-        let from = self.groups.range::<str, _>((Bound::Included(issuer), Bound::Unbounded));
-        from.take_while(move |(name, _)| !issuer.is_empty() && name.starts_with(issuer))
+        self.groups
+            .range::<str, _>((Bound::Included(issuer), Bound::Unbounded))
+            .take_while(move |(name, _)| !issuer.is_empty() && name.starts_with(issuer))
             .filter(move |(name, _)| prefix(name) == issuer)
     }
 
-    /// Whether a role has deny rules.
-    pub(super) fn denies(&self, role: &str) -> bool {
+    pub(super) fn has_deny_rules(&self, role: &str) -> bool {
         self.roles.get(role).is_some_and(|role| !role.deny.is_empty())
     }
 
@@ -121,24 +124,34 @@ impl Directory {
             self.revoke_logins_of(name);
             self.issuers.insert(Arc::clone(name), issuer);
         }
-        at_most(self.issuers.len(), ISSUERS_MAX, "issuers")
+        check_limit(self.issuers.len(), ISSUERS_MAX, "issuers")
     }
 
     /// Starts a new revision of an issuer, unless it is already suspended or resumed as requested.
-    pub(super) fn revise(&mut self, name: &str, revision: Revision) -> Result<(), InvalidAccess> {
-        let unknown = || InvalidAccess::unknown("issuer", &name);
-        let issuer = self.issuers.get_mut(name).ok_or_else(unknown)?;
-        if revision == Revision::Suspended(issuer.is_suspended) {
+    pub(super) fn set_suspended(
+        &mut self,
+        name: &str,
+        is_suspended: bool,
+    ) -> Result<(), InvalidAccess> {
+        let issuer = self.issuer_mut(name)?;
+        if issuer.is_suspended == is_suspended {
             return Ok(());
         }
 
-        let issuer = Arc::make_mut(issuer);
-        if let Revision::Suspended(is_suspended) = revision {
-            issuer.is_suspended = is_suspended;
-        }
+        Arc::make_mut(issuer).is_suspended = is_suspended;
+        self.start_revision(name)
+    }
+
+    /// Starts a new revision of an issuer, and revokes the browser tokens that its JWTs created.
+    pub(super) fn start_revision(&mut self, name: &str) -> Result<(), InvalidAccess> {
+        let issuer = Arc::make_mut(self.issuer_mut(name)?);
         issuer.revision = Some(issuer.revision.unwrap_or(0).wrapping_add(1));
         self.revoke_logins_of(name);
         Ok(())
+    }
+
+    fn issuer_mut(&mut self, name: &str) -> Result<&mut Arc<Issuer>, InvalidAccess> {
+        self.issuers.get_mut(name).ok_or_else(|| InvalidAccess::unknown("issuer", &name))
     }
 
     pub(super) fn delete_issuer(&mut self, name: &str) {
@@ -162,11 +175,11 @@ impl Directory {
         if !self.issuers.contains_key(prefix(&name)) {
             return Err(InvalidAccess::unknown("issuer", &prefix(&name)));
         }
-        at_most(roles.len(), LIST_MAX, "roles of a user group")?;
+        check_limit(roles.len(), LIST_MAX, "roles of a user group")?;
         self.check_roles_exist(&roles)?;
 
         self.groups.insert(name, Arc::new(roles));
-        at_most(self.groups.len(), GROUPS_MAX, "user groups")
+        check_limit(self.groups.len(), GROUPS_MAX, "user groups")
     }
 
     /// Adds a browser token, in place of an old one if a limit is reached.
@@ -176,18 +189,18 @@ impl Directory {
         token: TokenRecord,
     ) -> Result<(), InvalidAccess> {
         // The node that checked the parent may have had an older directory.
-        let is_current = match &token.parent {
+        let is_parent_current = match &token.parent {
             Some(Parent::Token(id)) => self.tokens.get(id).is_some_and(|it| !it.is_revoked),
             Some(Parent::Jwt { issuer, .. }) => {
                 self.issuer_of(&token.user).is_some_and(|it| it.digest() == *issuer)
             }
             Some(Parent::Certificate | Parent::AdminToken(_)) | None => true,
         };
-        if !is_current {
+        if !is_parent_current {
             let why = "the credential was revoked, or its issuer was changed: log in again";
             return Err(InvalidAccess::Invalid(why.to_owned()));
         }
-        at_most(token.scopes.len(), LIST_MAX, "scopes of a token")?;
+        check_limit(token.scopes.len(), LIST_MAX, "scopes of a token")?;
 
         let now_ms = token.created_ms;
         self.evict(PRINCIPAL_BROWSER_TOKENS_MAX, now_ms, |other| other.user == token.user);
@@ -196,13 +209,20 @@ impl Directory {
         Ok(())
     }
 
-    /// If `limit` browser tokens are counted, deletes one that has ended, or else the oldest.
+    /// Makes space for one more of the browser tokens that `is_counted` selects. At the limit,
+    /// deletes the oldest one that has ended, or else the oldest valid one.
     fn evict(&mut self, limit: usize, now_ms: i64, is_counted: impl Fn(&TokenRecord) -> bool) {
-        let counted = || self.tokens.iter().filter(|(_, it)| it.parent.is_some() && is_counted(it));
-        let first = counted().min_by_key(|(_, it)| (!it.has_ended(now_ms), it.created_ms));
-        if let Some(id) = first.map(|(id, _)| *id)
-            && counted().count() >= limit
-        {
+        let counted_tokens =
+            || self.tokens.iter().filter(|(_, it)| it.parent.is_some() && is_counted(it));
+        if counted_tokens().count() < limit {
+            return;
+        }
+
+        let victim = counted_tokens().min_by_key(|(_, token)| {
+            let is_valid = !token.has_ended(now_ms);
+            (is_valid, token.created_ms)
+        });
+        if let Some((&id, _)) = victim {
             self.tokens.remove(&id);
         }
     }
@@ -214,8 +234,8 @@ impl Directory {
         });
     }
 
-    pub(super) fn revoke_all(&mut self, is_revoked: impl Fn(&TokenRecord) -> bool) {
-        for token in self.tokens.values_mut().filter(|token| is_revoked(token)) {
+    pub(super) fn revoke_all(&mut self, should_revoke: impl Fn(&TokenRecord) -> bool) {
+        for token in self.tokens.values_mut().filter(|token| should_revoke(token)) {
             Arc::make_mut(token).is_revoked = true;
         }
     }

@@ -25,20 +25,21 @@ impl Directory {
         is_reserved: impl Fn(&str) -> bool,
     ) -> Result<Vec<Change>, InvalidAccess> {
         let mut after = self.clone();
-        let mut all = Vec::new();
+        let mut all_changes = Vec::new();
         for change in changes {
             if let Some(why) = after.objection(&change, &is_reserved) {
                 return Err(InvalidAccess::Invalid(why));
             }
 
-            let first = all.len();
+            let first_unapplied = all_changes.len();
             if let Change::DeleteIssuer(name) = &change
                 && !is_reserved(name)
             {
-                all.extend(after.users_of(name).flat_map(|(name, user)| removal(name, user)));
+                all_changes
+                    .extend(after.users_of(name).flat_map(|(name, user)| user_removal(name, user)));
             }
-            all.push(change);
-            for change in &all[first..] {
+            all_changes.push(change);
+            for change in &all_changes[first_unapplied..] {
                 after.apply(change.clone())?;
             }
         }
@@ -48,15 +49,28 @@ impl Directory {
             return Err(InvalidAccess::Invalid(why.clone()));
         }
 
-        // A browser token does not list the groups that had no roles when it was created.
-        let known: BTreeSet<_> = self.denying_groups().collect();
-        let added = after.denying_groups().filter(|group| !known.contains(group));
-        let issuers: BTreeSet<&str> = added.map(|group| prefix(group)).collect();
-        let outdated = after.tokens.iter().filter(|(_, it)| {
-            it.claims().is_some() && !it.is_revoked && issuers.contains(prefix(it.user.as_str()))
-        });
-        all.extend(outdated.map(|(id, _)| Change::RevokeToken(*id)));
-        Ok(all)
+        all_changes.extend(after.revocations_of_outdated_tokens(self));
+        Ok(all_changes)
+    }
+
+    /// A browser token does not list the groups that had no roles when it was created. So if a group
+    /// has gained deny rules since `before`, the browser tokens of its issuer must be revoked.
+    fn revocations_of_outdated_tokens(&self, before: &Self) -> Vec<Change> {
+        let groups_before: BTreeSet<_> = before.denying_groups().collect();
+        let issuers: BTreeSet<&str> = self
+            .denying_groups()
+            .filter(|group| !groups_before.contains(group))
+            .map(|group| prefix(group))
+            .collect();
+
+        let mut revocations = Vec::new();
+        for (id, token) in &self.tokens {
+            let is_from_jwt = token.claims().is_some();
+            if is_from_jwt && !token.is_revoked && issuers.contains(prefix(token.user.as_str())) {
+                revocations.push(Change::RevokeToken(*id));
+            }
+        }
+        revocations
     }
 
     /// The combinations of issuers and roles that would allow more than they appear to.
@@ -66,19 +80,21 @@ impl Directory {
 
     /// A tenant has no prefix, so a role with `{tenant}` gives the same names to all its issuers.
     fn shared_tenants(&self) -> impl Iterator<Item = String> {
-        let roles = self.roles.iter().filter(|(_, role)| role.allow.iter().any(Rule::has_tenant));
-        let mut holders: BTreeMap<&Arc<str>, BTreeSet<&Arc<str>>> =
-            roles.map(|(name, _)| (name, BTreeSet::new())).collect();
+        let tenant_roles =
+            self.roles.iter().filter(|(_, role)| role.allow.iter().any(Rule::has_tenant));
+        let mut issuers_by_role: BTreeMap<&Arc<str>, BTreeSet<&Arc<str>>> =
+            tenant_roles.map(|(name, _)| (name, BTreeSet::new())).collect();
         for (issuer, _) in self.issuers.iter().filter(|(_, it)| !it.tenant_claim.is_empty()) {
             for role in self.roles_of(issuer) {
-                if let Some(issuers) = holders.get_mut(role) {
+                if let Some(issuers) = issuers_by_role.get_mut(role) {
                     issuers.insert(issuer);
                 }
             }
         }
 
-        holders.into_iter().filter(|(_, issuers)| issuers.len() > 1).flat_map(|(role, issuers)| {
-            issuers.into_iter().map(move |issuer| {
+        issuers_by_role.into_iter().filter(|(_, issuers)| issuers.len() > 1).flat_map(
+            |(role, issuers)| {
+                issuers.into_iter().map(move |issuer| {
                 format!(
                     "issuer {issuer} and another issuer would both have role {role}, and with its \
                      {{tenant}} each could reach the tenants of the other: give each issuer its \
@@ -86,7 +102,8 @@ impl Directory {
                      same rules if they are meant to share their tenants"
                 )
             })
-        })
+            },
+        )
     }
 
     /// A node cannot detect that a list of groups is incomplete, so the operator must name a client
@@ -100,17 +117,19 @@ impl Directory {
             let has_one_client =
                 clients.any(|it| issuer.console_client.is_empty() || issuer.console_client == it);
 
-            (is_filtered && !has_one_client).then(|| {
-                format!(
-                    "a JWT could escape the deny rules of user group {group}, because Keycloak \
-                     lists only the roles in the scope of a client: take the groups from a Group \
-                     Membership mapper, or accept only a client that has Full scope allowed, with \
-                     `quipu issuer set --require-claim azp=CLIENT` and no other --console-client"
-                )
-            })
+            if !is_filtered || has_one_client {
+                return None;
+            }
+            Some(format!(
+                "a JWT could escape the deny rules of user group {group}, because Keycloak \
+                 lists only the roles in the scope of a client: take the groups from a Group \
+                 Membership mapper, or accept only a client that has Full scope allowed, with \
+                 `quipu issuer set --require-claim azp=CLIENT` and no other --console-client"
+            ))
         })
     }
 
+    /// Why a change would give rights as a side effect, or `None` if it would not.
     fn objection(&self, change: &Change, is_reserved: impl Fn(&str) -> bool) -> Option<String> {
         match change {
             Change::SetIssuer(name, _) if is_reserved(name) => Some(format!(
@@ -127,9 +146,11 @@ impl Directory {
                 ))
             }
             Change::DeleteIssuer(name) => {
-                // Its scopes would allow again what the deleted deny rules forbid.
-                self.issuers.get(name).filter(|issuer| issuer.may_grant)?;
-                let role = self.roles_of(name).find(|role| self.denies(role))?;
+                // The scopes of a granting issuer would allow what the deleted deny rules forbid.
+                if !self.issuers.get(name)?.may_grant {
+                    return None;
+                }
+                let role = self.roles_of(name).find(|role| self.has_deny_rules(role))?;
                 Some(format!(
                     "the deny rules of role {role} limit what issuer {name} grants, and would be \
                      missing if it is set again: stop its JWTs with `quipu issuer suspend {name}`, \
@@ -137,11 +158,11 @@ impl Directory {
                 ))
             }
             Change::DeleteGroup(name) => {
-                let role = self.groups.get(name)?.iter().find(|role| self.denies(role))?;
-                Some(lifts(&format!("user group {name}"), role, "user-group"))
+                let role = self.groups.get(name)?.iter().find(|role| self.has_deny_rules(role))?;
+                Some(objection_to_lifting(&format!("user group {name}"), role, "user-group"))
             }
             Change::DeleteUser(name) => self.objection_to_deleting(name),
-            Change::DeleteRole(name) if self.denies(name) => {
+            Change::DeleteRole(name) if self.has_deny_rules(name) => {
                 let users = self.users.iter().map(|(it, user)| (it.as_str(), &user.roles));
                 let groups = self.groups.iter().map(|(it, roles)| (&**it, &**roles));
                 let (holder, _) = users.chain(groups).find(|(_, roles)| roles.contains(name))?;
@@ -176,13 +197,14 @@ impl Directory {
 
         // Only the holder of a JWT keeps rights, from groups and scopes, when its user is deleted.
         self.issuer_of(name)?;
-        let role = user.roles.iter().find(|role| self.denies(role))?;
-        Some(lifts(&format!("user {name}"), role, "user"))
+        let role = user.roles.iter().find(|role| self.has_deny_rules(role))?;
+        Some(objection_to_lifting(&format!("user {name}"), role, "user"))
     }
 
     fn users_of(&self, issuer: &str) -> impl Iterator<Item = (&Principal, &Arc<User>)> {
-        let is_of = move |name: &Principal| !issuer.is_empty() && prefix(name.as_str()) == issuer;
-        self.users.iter().filter(move |(name, _)| is_of(name))
+        self.users
+            .iter()
+            .filter(move |(name, _)| !issuer.is_empty() && prefix(name.as_str()) == issuer)
     }
 
     /// The roles of an issuer's user groups and users.
@@ -193,13 +215,16 @@ impl Directory {
 
     /// The user groups that have deny rules.
     fn denying_groups(&self) -> impl Iterator<Item = &Arc<str>> {
-        let groups = self.groups.iter();
-        groups.filter(|(_, roles)| roles.iter().any(|it| self.denies(it))).map(|(name, _)| name)
+        self.groups
+            .iter()
+            .filter(|(_, roles)| roles.iter().any(|role| self.has_deny_rules(role)))
+            .map(|(name, _)| name)
     }
 }
 
-/// Removes the roles and tokens of a user whose issuer is deleted. A disabled user stays disabled.
-fn removal(name: &Principal, user: &User) -> Vec<Change> {
+/// The changes that remove the roles and tokens of a user whose issuer is deleted. A disabled user
+/// stays disabled.
+fn user_removal(name: &Principal, user: &User) -> Vec<Change> {
     let mut changes = vec![Change::DeleteUser(name.clone())];
     if user.is_disabled {
         changes.push(Change::SetUser(name.clone(), BTreeSet::new()));
@@ -208,9 +233,9 @@ fn removal(name: &Principal, user: &User) -> Vec<Change> {
     changes
 }
 
-fn lifts(what: &str, role: &str, noun: &str) -> String {
+fn objection_to_lifting(what: &str, role: &str, subcommand: &str) -> String {
     format!(
         "deleting {what} would lift the deny rules of role {role}, while its JWTs keep their other \
-         rights: if that is intended, first remove the role with `quipu {noun} set`"
+         rights: if that is intended, first remove the role with `quipu {subcommand} set`"
     )
 }
