@@ -89,17 +89,20 @@ impl Chain {
     pub fn append(&mut self, mut record: Record) -> Vec<String> {
         record.cut_long_texts();
         if record.ranges.len() <= RANGES_MAX {
-            return vec![self.link(&record)];
+            return vec![self.append_line(&record)];
         }
 
         let ranges = std::mem::take(&mut record.ranges);
-        let parts = ranges.chunks(RANGES_MAX);
-        parts.map(|part| self.link(&Record { ranges: part.to_vec(), ..record.clone() })).collect()
+        let mut lines = Vec::new();
+        for part in ranges.chunks(RANGES_MAX) {
+            lines.push(self.append_line(&Record { ranges: part.to_vec(), ..record.clone() }));
+        }
+        lines
     }
 
-    fn link(&mut self, record: &Record) -> String {
-        let (seq, prev) =
-            self.head.map_or((1, Hash::ZERO), |head| (head.seq.saturating_add(1), head.hash));
+    fn append_line(&mut self, record: &Record) -> String {
+        let seq = self.head.map_or(1, |head| head.seq.saturating_add(1));
+        let prev = self.head.map_or(Hash::ZERO, |head| head.hash);
         let (line, hash) = crate::line::encode(self.id, seq, prev, record);
         self.head = Some(Head { chain: self.id, seq, hash, time: record.time });
         line
@@ -117,8 +120,8 @@ impl Head {
 impl Anchor {
     /// Finds the heads in any text, such as a line of a node's log.
     pub fn find_all(text: &str) -> impl Iterator<Item = Self> {
-        let is_part = |it: char| it.is_ascii_alphanumeric() || matches!(it, '-' | ':');
-        text.split(move |it| !is_part(it)).filter_map(|word| word.parse().ok())
+        let is_separator = |it: char| !it.is_ascii_alphanumeric() && !matches!(it, '-' | ':');
+        text.split(is_separator).filter_map(|word| word.parse().ok())
     }
 }
 
@@ -196,18 +199,17 @@ impl FromStr for ChainId {
     type Err = InvalidText;
 
     fn from_str(text: &str) -> Result<Self, InvalidText> {
-        let parse = || {
-            let (node, rest) = text.split_once('-')?;
-            let (started, random) = rest.rsplit_once('-')?;
-            Some(Self {
-                node: NodeId::new(node.parse().ok()?),
-                started: TimestampMs::new(started.parse().ok()?),
-                random: u32::from_str_radix(random, 16).ok()?,
-            })
+        const INVALID: InvalidText = InvalidText("a chain id such as 3-1798345000000-9f2c41d0");
+        let (node, rest) = text.split_once('-').ok_or(INVALID)?;
+        let (started, random) = rest.rsplit_once('-').ok_or(INVALID)?;
+        let id = Self {
+            node: NodeId::new(node.parse().map_err(|_| INVALID)?),
+            started: TimestampMs::new(started.parse().map_err(|_| INVALID)?),
+            random: u32::from_str_radix(random, 16).map_err(|_| INVALID)?,
         };
 
-        let id = parse().filter(|id| id.to_string() == text);
-        id.ok_or(InvalidText("a chain id such as 3-1798345000000-9f2c41d0"))
+        // Only the form that `Display` writes is accepted, so that a chain has one name.
+        if id.to_string() == text { Ok(id) } else { Err(INVALID) }
     }
 }
 

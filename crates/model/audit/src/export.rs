@@ -52,6 +52,7 @@ pub struct Event {
 /// Events, indexed by their position.
 #[derive(Clone, Debug, Default)]
 pub struct Events {
+    /// The events of each topic, by partition and offset.
     by_topic_id: BTreeMap<String, BTreeMap<(u32, u64), Event>>,
 }
 
@@ -97,8 +98,8 @@ pub struct Writer {
 impl Events {
     /// Adds an event.
     pub fn insert(&mut self, event: Event) {
-        let of_topic = self.by_topic_id.entry(event.topic_id.clone()).or_default();
-        of_topic.insert((event.partition, event.offset), event);
+        let topic_events = self.by_topic_id.entry(event.topic_id.clone()).or_default();
+        topic_events.insert((event.partition, event.offset), event);
     }
 
     /// All events.
@@ -108,25 +109,29 @@ impl Events {
 
     /// The events that are within the ranges of a record.
     pub fn in_record<'a>(&'a self, record: &'a Record) -> impl Iterator<Item = &'a Event> {
-        let of_topic = record.topic_id.as_ref().and_then(|id| self.by_topic_id.get(id));
-        of_topic.into_iter().flat_map(|events| {
-            let ranges = record.ranges.iter().filter(|it| it.start < it.end);
-            let found = ranges
-                .flat_map(|it| events.range((it.partition, it.start)..(it.partition, it.end)));
-            found.map(|(_, event)| event)
+        let topic_events = record.topic_id.as_ref().and_then(|id| self.by_topic_id.get(id));
+        topic_events.into_iter().flat_map(|events| {
+            record
+                .ranges
+                .iter()
+                .filter(|range| range.start < range.end)
+                .flat_map(|range| {
+                    events.range((range.partition, range.start)..(range.partition, range.end))
+                })
+                .map(|(_, event)| event)
         })
     }
 }
 
 impl Entry {
-    /// Returns `None` if the line is to be parsed as a record.
-    pub(crate) fn parse(bytes: &[u8]) -> Option<Result<Self, InvalidLine>> {
-        let parse = |text| serde_json::from_str(text).map_err(line::malformed);
-        is_entry(bytes).then(|| line::printable(bytes).and_then(parse))
+    /// Parses a line for which [`is_entry`] is true.
+    pub(crate) fn parse(bytes: &[u8]) -> Result<Self, InvalidLine> {
+        let text = line::printable(bytes)?;
+        serde_json::from_str(text).map_err(line::malformed)
     }
 }
 
-/// Whether a line is one of those that an export has in addition to records.
+/// Whether a line is an export's own entry, such as its header, and not a record.
 #[must_use]
 pub fn is_entry(line: &[u8]) -> bool {
     let starts = ["{\"export\":", "{\"event\":", "{\"omitted\":", "{\"head\":", "{\"end\":"];
@@ -141,10 +146,13 @@ impl Writer {
         events: &Events,
         spans: BTreeMap<ChainId, RangeInclusive<u64>>,
     ) -> Self {
-        let heads = BTreeMap::new();
-        let output = Vec::new();
-        let checksum = Sha256::new();
-        let mut writer = Self { spans, heads, omitted: None, output, checksum };
+        let mut writer = Self {
+            spans,
+            heads: BTreeMap::new(),
+            omitted: None,
+            output: Vec::new(),
+            checksum: Sha256::new(),
+        };
 
         writer.write_entry(&Entry::Export { v: line::VERSION, header });
         for event in events.iter() {
@@ -166,16 +174,24 @@ impl Writer {
         self.heads.insert(chain, line.head().anchor());
         // After a defect, a new line starts, so that verification finds the defect in the export too.
         let is_next = last.is_some_and(|last| last.seq + 1 == seq && last.hash == prev);
-        let is_open = |it: &Omitted| it.chain == chain && it.digests.len() < DIGESTS_MAX;
-        if is_selected || !is_next || !self.omitted.as_ref().is_some_and(is_open) {
+        let can_extend_omitted = self
+            .omitted
+            .as_ref()
+            .is_some_and(|omitted| omitted.chain == chain && omitted.digests.len() < DIGESTS_MAX);
+        if is_selected || !is_next || !can_extend_omitted {
             self.write_omitted();
         }
 
         if is_selected {
             self.write(bytes);
         } else {
-            let new = || Omitted { chain, seq, prev, digests: Vec::new() };
-            self.omitted.get_or_insert_with(new).digests.push(digest);
+            let omitted = self.omitted.get_or_insert_with(|| Omitted {
+                chain,
+                seq,
+                prev,
+                digests: Vec::new(),
+            });
+            omitted.digests.push(digest);
         }
         is_selected
     }

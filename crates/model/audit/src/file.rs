@@ -7,7 +7,7 @@ use quipu_types::TimestampMs;
 use sha2::{Digest as _, Sha256};
 
 use crate::chain::{Anchor, ChainId, Hash};
-use crate::export::{Entry, Events, Header, Omitted};
+use crate::export::{Entry, Events, Header, Omitted, is_entry};
 use crate::line::{InvalidLine, Line, VERSION};
 use crate::report::{Finding, Problem, Report};
 use crate::verify::Verifier;
@@ -22,14 +22,14 @@ const EVENT_BYTES_MAX: usize = 8192;
 #[derive(Debug)]
 pub struct FileVerifier {
     verifier: Verifier,
-    /// The last head of each chain, among those from outside the file.
+    /// For each chain, the highest record number among the heads from outside the file.
     given_heads: BTreeMap<ChainId, u64>,
-    lines: u64,
+    line_count: u64,
     header: Option<Header>,
     events: Events,
     event_count: usize,
     /// The heads that an export states.
-    own_heads: BTreeMap<ChainId, Anchor>,
+    export_heads: BTreeMap<ChainId, Anchor>,
     hasher: Sha256,
     checksum: Option<Hash>,
 }
@@ -39,6 +39,7 @@ impl FileVerifier {
     /// must cover every record with content, unless there are none.
     #[must_use]
     pub fn new(heads: impl IntoIterator<Item = Anchor>) -> Self {
+        // Retention may have deleted any record that precedes the file.
         let mut verifier = Verifier::new(TimestampMs::new(i64::MAX));
         let mut given_heads = BTreeMap::new();
         for head in heads {
@@ -50,11 +51,11 @@ impl FileVerifier {
         Self {
             verifier,
             given_heads,
-            lines: 0,
+            line_count: 0,
             header: None,
             events: Events::default(),
             event_count: 0,
-            own_heads: BTreeMap::new(),
+            export_heads: BTreeMap::new(),
             hasher: Sha256::new(),
             checksum: None,
         }
@@ -62,28 +63,27 @@ impl FileVerifier {
 
     /// Checks the next line, without its line end. Returns as [`Verifier::push`].
     pub fn push(&mut self, bytes: &[u8]) -> Option<Line> {
-        self.lines += 1;
-        let position = format!("line {}", self.lines);
+        self.line_count += 1;
+        let position = format!("line {}", self.line_count);
         if self.checksum.is_some() {
-            self.damaged(format_args!("{position} follows its last line"));
+            self.report_damage(format_args!("{position} follows its last line"));
             return None;
         }
 
-        let line = match Entry::parse(bytes) {
-            None => self.verifier.push(bytes, &position),
-            Some(entry) => {
-                if let Err(error) = entry.and_then(|it| self.add(it, bytes.len(), &position)) {
-                    self.verifier.unreadable(format_args!("{position}: {error}"));
-                }
-                None
+        let line = if is_entry(bytes) {
+            if let Err(error) = self.add_entry(bytes, &position) {
+                self.verifier.report_unreadable(format_args!("{position}: {error}"));
             }
+            None
+        } else {
+            self.verifier.push(bytes, &position)
         };
 
         if let Some(Line { record, .. }) = &line
             && let Some(topic) = &record.topic
             && self.events.in_record(record).any(|event| event.topic != *topic)
         {
-            self.damaged(format_args!("it lists an event of {position} under another topic"));
+            self.report_damage(format_args!("it lists an event of {position} under another topic"));
         }
 
         self.hasher.update(bytes);
@@ -123,57 +123,68 @@ impl FileVerifier {
         for summary in summaries {
             let chain = summary.chain;
             let head = summary.head;
-            match self.own_heads.get(&chain) {
-                Some(own) if *own == head || own.seq > head.seq => {}
-                Some(_) => self.verifier.add_at(Problem::HeadMismatch, head, &"the export's head"),
-                None => self.verifier.add_at(Problem::ExportDamaged, head, &"no head follows it"),
+            match self.export_heads.get(&chain) {
+                // A head beyond the last record is reported below, as a missing tail.
+                Some(stated) if *stated == head || stated.seq > head.seq => {}
+                Some(_) => {
+                    self.verifier.add_finding_at(Problem::HeadMismatch, head, &"the export's head")
+                }
+                None => self.verifier.add_finding_at(
+                    Problem::ExportDamaged,
+                    head,
+                    &"no head follows it",
+                ),
             }
             if !self.given_heads.is_empty() && summary.confirmed < summary.last_record {
                 let first = summary.first.max(summary.confirmed + 1);
                 let finding = Finding::of(Problem::Unconfirmed, chain, first, summary.last_record);
-                self.verifier.add(finding);
+                self.verifier.add_finding(finding);
             }
         }
 
         // A repeat is not checked against its neighbors, and the writer skips all repeats.
         if self.verifier.repeats() > 0 {
-            self.damaged("it has a record twice");
+            self.report_damage("it has a record twice");
         }
         if self.checksum.is_none() {
-            self.damaged("its last line is missing");
+            self.report_damage("its last line is missing");
         }
 
-        for head in self.own_heads.into_values() {
+        for head in self.export_heads.into_values() {
             self.verifier.require_up_to(head.chain, head.seq);
         }
         self.verifier.finish_excerpt()
     }
 
-    fn add(&mut self, entry: Entry, bytes: usize, position: &str) -> Result<(), InvalidLine> {
+    fn add_entry(&mut self, bytes: &[u8], position: &str) -> Result<(), InvalidLine> {
         let misplaced = || InvalidLine::Malformed("an export has no such line here".to_owned());
-        match entry {
+        match Entry::parse(bytes)? {
             Entry::Export { v, .. } if v != VERSION => return Err(InvalidLine::UnknownVersion(v)),
-            Entry::Export { header, .. } if self.lines == 1 => self.header = Some(header),
+            Entry::Export { header, .. } if self.line_count == 1 => self.header = Some(header),
             _ if self.header.is_none() => return Err(misplaced()),
-            Entry::Event(event) if self.event_count < EVENTS_MAX && bytes <= EVENT_BYTES_MAX => {
+            Entry::Event(event)
+                if self.event_count < EVENTS_MAX && bytes.len() <= EVENT_BYTES_MAX =>
+            {
                 self.event_count += 1;
                 self.events.insert(event);
             }
             Entry::Export { .. } | Entry::Event(_) => return Err(misplaced()),
             Entry::Omitted(omitted) => self.add_omitted(omitted, position)?,
-            // This check bounds the number of heads by that of the chains.
+            // Such a head is reported and not stored, so there are never more heads than chains.
             Entry::Head(head) if !self.verifier.has_records_of(head.chain) => {
                 self.verifier.require_up_to(head.chain, head.seq);
             }
             Entry::Head(head) => {
-                if self.own_heads.insert(head.chain, head).is_some() {
+                if self.export_heads.insert(head.chain, head).is_some() {
                     return Err(misplaced());
                 }
             }
             Entry::End(checksum) => {
                 self.checksum = Some(checksum);
                 if Hash::from_bytes(self.hasher.finalize_reset().into()) != checksum {
-                    self.damaged(format_args!("it does not match the checksum in {position}"));
+                    self.report_damage(format_args!(
+                        "it does not match the checksum in {position}"
+                    ));
                 }
             }
         }
@@ -182,13 +193,12 @@ impl FileVerifier {
 
     fn add_omitted(&mut self, omitted: Omitted, position: &str) -> Result<(), InvalidLine> {
         let Omitted { chain, seq: first, mut prev, digests } = omitted;
+        let out_of_range = || InvalidLine::Malformed("`seq` is out of range".to_owned());
+        if first == 0 {
+            return Err(out_of_range());
+        }
         let count = u64::try_from(digests.len()).unwrap_or(u64::MAX);
-        let end = match first.checked_add(count) {
-            Some(end) if first > 0 => end,
-            Some(_) | None => {
-                return Err(InvalidLine::Malformed("`seq` is out of range".to_owned()));
-            }
-        };
+        let Some(end) = first.checked_add(count) else { return Err(out_of_range()) };
 
         for (seq, digest) in (first..end).zip(digests) {
             let hash = prev.link(digest);
@@ -198,7 +208,7 @@ impl FileVerifier {
         Ok(())
     }
 
-    fn damaged(&mut self, detail: impl Display) {
-        self.verifier.add(Finding::without_chain(Problem::ExportDamaged, detail));
+    fn report_damage(&mut self, detail: impl Display) {
+        self.verifier.add_finding(Finding::without_chain(Problem::ExportDamaged, detail));
     }
 }

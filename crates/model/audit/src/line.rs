@@ -15,6 +15,7 @@ pub(crate) const VERSION: u32 = 1;
 const BEFORE_PREV: &str = ",\"prev\":\"";
 const BEFORE_HASH: &str = "\",\"hash\":\"";
 const END: &str = "\"}";
+const ERROR_CHARS_MAX: usize = 200;
 const HASH_DIGITS: usize = 64;
 const LINK_BYTES: usize = BEFORE_PREV.len() + BEFORE_HASH.len() + END.len() + 2 * HASH_DIGITS;
 
@@ -110,6 +111,7 @@ impl Line {
 
 pub(crate) fn encode(chain: ChainId, seq: u64, prev: Hash, record: &Record) -> (String, Hash) {
     let mut line = to_ascii_json(&Body { v: VERSION, chain, seq, node: chain.node, record });
+    // Remove the closing brace, because the hashes follow as further fields.
     line.pop();
     let hash = prev.link(Hash::of(line.as_bytes()));
     (format!("{line}{BEFORE_PREV}{prev}{BEFORE_HASH}{hash}{END}"), hash)
@@ -145,7 +147,7 @@ pub(crate) fn printable(bytes: &[u8]) -> Result<&str, InvalidLine> {
 pub(crate) fn malformed(error: serde_json::Error) -> InvalidLine {
     // The parser quotes its input, which may be long and may have escaped control characters.
     let printable = |character| if matches!(character, ' '..='~') { character } else { '?' };
-    InvalidLine::Malformed(error.to_string().chars().take(200).map(printable).collect())
+    InvalidLine::Malformed(error.to_string().chars().take(ERROR_CHARS_MAX).map(printable).collect())
 }
 
 fn parse_link(link: &str) -> Option<(Hash, Hash)> {

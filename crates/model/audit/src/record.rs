@@ -202,13 +202,20 @@ pub(crate) mod rfc3339 {
     use serde::de::Error as _;
     use serde::{Deserialize, Deserializer, Serializer};
 
-    pub(crate) fn serialize<S: Serializer>(time: &TimestampMs, to: S) -> Result<S::Ok, S::Error> {
+    pub(crate) fn serialize<S: Serializer>(
+        time: &TimestampMs,
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
+        // A time beyond the year 9999 is stored as 1970, so that a wrong clock loses no record.
         let time = Timestamp::from_millisecond(time.get()).unwrap_or_default();
-        to.collect_str(&format_args!("{time:.3}"))
+        serializer.collect_str(&format_args!("{time:.3}"))
     }
 
-    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<TimestampMs, D::Error> {
-        let time: Timestamp = String::deserialize(from)?.parse().map_err(D::Error::custom)?;
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(
+        deserializer: D,
+    ) -> Result<TimestampMs, D::Error> {
+        let time: Timestamp =
+            String::deserialize(deserializer)?.parse().map_err(D::Error::custom)?;
         Ok(TimestampMs::new(time.as_millisecond()))
     }
 
@@ -221,15 +228,15 @@ pub(crate) mod rfc3339 {
 
         pub(crate) fn serialize<S: Serializer>(
             time: &Option<TimestampMs>,
-            to: S,
+            serializer: S,
         ) -> Result<S::Ok, S::Error> {
-            time.map(Time).serialize(to)
+            time.map(Time).serialize(serializer)
         }
 
         pub(crate) fn deserialize<'de, D: Deserializer<'de>>(
-            from: D,
+            deserializer: D,
         ) -> Result<Option<TimestampMs>, D::Error> {
-            Ok(Option::<Time>::deserialize(from)?.map(|time| time.0))
+            Ok(Option::<Time>::deserialize(deserializer)?.map(|time| time.0))
         }
     }
 }

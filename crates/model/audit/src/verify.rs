@@ -24,24 +24,31 @@ pub struct Verifier {
     /// The heads whose records have not been seen yet.
     heads: BTreeSet<Anchor>,
     head_times: BTreeMap<ChainId, TimestampMs>,
-    chains: BTreeMap<ChainId, State>,
-    recent: Recent,
+    chains: BTreeMap<ChainId, ChainState>,
+    recent: RecentHashes,
     report: Report,
 }
 
 #[derive(Debug)]
-struct State {
+struct ChainState {
     summary: ChainSummary,
     /// The last record of a run that is numbered below the first record. That is a repeat whose
     /// original was deleted by retention, but only if it leads to a repeat of the first record.
-    earlier: Option<Anchor>,
+    early_run_end: Option<Anchor>,
     /// Whether the node has started, and none of the later records is a stop or lacks its content.
     is_running: bool,
 }
 
+/// Whether a record has been seen before.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Occurrence {
+    First,
+    Repeat,
+}
+
 /// The first halves of the most recent hashes. A hash covers the chain and the number of its record.
 #[derive(Debug, Default)]
-struct Recent {
+struct RecentHashes {
     order: VecDeque<u128>,
     set: BTreeSet<u128>,
 }
@@ -56,7 +63,7 @@ impl Verifier {
             heads: BTreeSet::new(),
             head_times: BTreeMap::new(),
             chains: BTreeMap::new(),
-            recent: Recent::default(),
+            recent: RecentHashes::default(),
             report: Report::default(),
         }
     }
@@ -79,27 +86,30 @@ impl Verifier {
         let line = match Line::parse(bytes) {
             Ok(line) => line,
             Err(error) => {
-                self.unreadable(format_args!("{position}: {error}"));
+                self.report_unreadable(format_args!("{position}: {error}"));
                 return None;
             }
         };
         if !line.is_intact() {
-            self.add_at(Problem::Changed, line.head().anchor(), &position);
+            self.add_finding_at(Problem::Changed, line.head().anchor(), &position);
             return None;
         }
 
-        let is_new = self.link(line.prev, line.head().anchor(), Some(&line.record), &position);
-        is_new.then_some(line)
+        match self.link(line.prev, line.head().anchor(), Some(&line.record), &position) {
+            Occurrence::First => Some(line),
+            Occurrence::Repeat => None,
+        }
     }
 
     /// Reports stored data that could not be read.
-    pub fn unreadable(&mut self, detail: impl Display) {
-        self.add(Finding::without_chain(Problem::Unreadable, detail));
+    pub fn report_unreadable(&mut self, detail: impl Display) {
+        self.add_finding(Finding::without_chain(Problem::Unreadable, detail));
     }
 
     /// Ends the verification of a whole log: every chain must reach its heads.
     #[must_use]
     pub fn finish(mut self) -> Report {
+        // The heads are sorted, so the last head of each chain replaces the earlier ones.
         let last_heads: BTreeMap<_, _> = self.heads.iter().map(|it| (it.chain, it.seq)).collect();
         for (chain, seq) in last_heads {
             let time = self.head_times.get(&chain).copied().unwrap_or(chain.started);
@@ -113,8 +123,8 @@ impl Verifier {
     /// Ends the verification of a part of the log, which need not reach the heads.
     pub(crate) fn finish_excerpt(mut self) -> Report {
         for state in std::mem::take(&mut self.chains).into_values() {
-            if let Some(Anchor { chain, seq, .. }) = state.earlier {
-                self.add(Finding::of(Problem::OutOfOrder, chain, seq, seq));
+            if let Some(Anchor { chain, seq, .. }) = state.early_run_end {
+                self.add_finding(Finding::of(Problem::OutOfOrder, chain, seq, seq));
             }
             self.report.chains.push(state.summary);
         }
@@ -122,9 +132,10 @@ impl Verifier {
         // A changed record also leaves a gap, which would be a second finding for one defect.
         let place = |it: &Finding| (it.chain, it.first, it.last);
         let findings = &mut self.report.findings;
-        let changed = findings.iter().filter(|it| it.problem == Problem::Changed);
-        let changed: Vec<_> = changed.map(place).collect();
-        findings.retain(|it| it.problem == Problem::Changed || !changed.contains(&place(it)));
+        let changed_places: Vec<_> =
+            findings.iter().filter(|it| it.problem == Problem::Changed).map(place).collect();
+        findings
+            .retain(|it| it.problem == Problem::Changed || !changed_places.contains(&place(it)));
 
         Report { heads_not_compared: self.heads.into_iter().collect(), ..self.report }
     }
@@ -148,41 +159,41 @@ impl Verifier {
     /// Reports the records between the end of a chain and the number `seq` as missing.
     pub(crate) fn require_up_to(&mut self, chain: ChainId, seq: u64) {
         match self.head_of(chain) {
-            None => self.add(Finding::of(Problem::ChainMissing, chain, 1, seq)),
+            None => self.add_finding(Finding::of(Problem::ChainMissing, chain, 1, seq)),
             Some(head) if head.seq < seq => {
-                self.add(Finding::of(Problem::TailCut, chain, head.seq + 1, seq));
+                self.add_finding(Finding::of(Problem::TailCut, chain, head.seq + 1, seq));
             }
             Some(_) => {}
         }
     }
 
-    /// Adds the record `at`, whose hash is known to follow from `prev` and its body. `record` is its
-    /// content, unless an export omits it. Returns false for a repeat.
+    /// Adds the record at `anchor`, whose hash is known to follow from `prev` and its body. `record`
+    /// is its content, unless an export omits it.
     pub(crate) fn link(
         &mut self,
         prev: Hash,
-        at: Anchor,
+        anchor: Anchor,
         record: Option<&Record>,
         position: &dyn Display,
-    ) -> bool {
-        if !self.recent.insert(at.hash) {
-            self.report.repeats += 1;
-            if let Some(state) = self.chains.get_mut(&at.chain) {
-                state.earlier.take_if(|it| at.seq == state.summary.first && it.hash == prev);
-            }
-            return false;
+    ) -> Occurrence {
+        let is_new = self.recent.insert(anchor.hash);
+        if !is_new {
+            self.count_repeat(prev, anchor);
+            return Occurrence::Repeat;
         }
 
-        if self.has_records_of(at.chain) {
-            self.continue_chain(prev, at, position);
+        if self.has_records_of(anchor.chain) {
+            self.continue_chain(prev, anchor, position);
         } else if self.chains.len() < CHAINS_MAX {
-            self.start_chain(prev, at, position);
+            self.start_chain(prev, anchor, position);
         } else {
-            self.unreadable(format_args!("{position}: there are more than {CHAINS_MAX} chains"));
+            self.report_unreadable(format_args!(
+                "{position}: there are more than {CHAINS_MAX} chains"
+            ));
         }
 
-        let is_confirmed = self.compare_with_heads(at, position);
-        if let Some(State { summary, is_running, .. }) = self.chains.get_mut(&at.chain) {
+        let is_confirmed = self.consume_heads(anchor, position);
+        if let Some(ChainState { summary, is_running, .. }) = self.chains.get_mut(&anchor.chain) {
             if record.is_none_or(|record| record.kind == Kind::Node) {
                 let is_start = record.and_then(|it| it.operation.as_deref()) == Some(Record::START);
                 if is_start && *is_running {
@@ -191,11 +202,11 @@ impl Verifier {
                 *is_running = is_start;
             }
             if is_confirmed {
-                summary.confirmed = summary.confirmed.max(at.seq);
+                summary.confirmed = summary.confirmed.max(anchor.seq);
             }
             if let Some(record) = record {
                 summary.records += 1;
-                summary.last_record = summary.last_record.max(at.seq);
+                summary.last_record = summary.last_record.max(anchor.seq);
                 summary.first_time.get_or_insert(record.time);
             }
         }
@@ -203,90 +214,129 @@ impl Verifier {
         if let Some(Record { kind: Kind::Lost, count, .. }) = record {
             self.report.lost = self.report.lost.saturating_add(count.unwrap_or(1));
         }
-        true
+        Occurrence::First
     }
 
-    fn start_chain(&mut self, prev: Hash, at: Anchor, position: &dyn Display) {
-        let Anchor { chain, seq, .. } = at;
+    fn count_repeat(&mut self, prev: Hash, anchor: Anchor) {
+        self.report.repeats += 1;
+
+        // A run that leads to a repeat of the first record consists of repeats too.
+        if let Some(state) = self.chains.get_mut(&anchor.chain)
+            && anchor.seq == state.summary.first
+            && state.early_run_end.is_some_and(|run_end| run_end.hash == prev)
+        {
+            state.early_run_end = None;
+        }
+    }
+
+    fn start_chain(&mut self, prev: Hash, anchor: Anchor, position: &dyn Display) {
+        let Anchor { chain, seq, .. } = anchor;
         if seq == 1 && prev != Hash::ZERO {
-            self.add_at(Problem::Unlinked, at, position);
+            self.add_finding_at(Problem::Unlinked, anchor, position);
         } else if seq > 1 && chain.started >= self.deletable_before {
-            self.add(Finding::of(Problem::StartMissing, chain, 1, seq - 1));
+            self.add_finding(Finding::of(Problem::StartMissing, chain, 1, seq - 1));
         }
 
         let summary = ChainSummary {
             chain,
             first: seq,
             first_time: None,
-            head: at,
+            head: anchor,
             records: 0,
             last_record: 0,
             confirmed: 0,
         };
-        self.chains.insert(chain, State { summary, earlier: None, is_running: false });
+        self.chains.insert(chain, ChainState { summary, early_run_end: None, is_running: false });
     }
 
-    fn continue_chain(&mut self, prev: Hash, at: Anchor, position: &dyn Display) {
-        let state = self.chains.get_mut(&at.chain).expect("the caller has checked the chain");
+    fn continue_chain(&mut self, prev: Hash, anchor: Anchor, position: &dyn Display) {
+        let state = self.chains.get_mut(&anchor.chain).expect("the caller has checked the chain");
         let ChainSummary { first, head, .. } = state.summary;
-        if at.seq > head.seq {
-            state.summary.head = at;
-            if at.seq - 1 > head.seq {
-                self.add(Finding::of(Problem::Missing, at.chain, head.seq + 1, at.seq - 1));
+        if anchor.seq > head.seq {
+            state.summary.head = anchor;
+            if anchor.seq - 1 > head.seq {
+                self.add_finding(Finding::of(
+                    Problem::Missing,
+                    anchor.chain,
+                    head.seq + 1,
+                    anchor.seq - 1,
+                ));
             } else if prev != head.hash {
-                self.add_at(Problem::Unlinked, at, position);
+                self.add_finding_at(Problem::Unlinked, anchor, position);
             }
-        } else if at.seq < first && at.chain.started < self.deletable_before {
-            if let Some(earlier) = state.earlier.replace(at).filter(|it| it.hash != prev) {
-                self.add(Finding::of(Problem::OutOfOrder, at.chain, earlier.seq, earlier.seq));
+        } else if anchor.seq < first && anchor.chain.started < self.deletable_before {
+            let run_end = state.early_run_end.replace(anchor);
+            if let Some(run_end) = run_end
+                && run_end.hash != prev
+            {
+                self.add_finding(Finding::of(
+                    Problem::OutOfOrder,
+                    anchor.chain,
+                    run_end.seq,
+                    run_end.seq,
+                ));
             }
-        } else if self.remove_from_gap(at) {
-            self.add_at(Problem::OutOfOrder, at, position);
+        } else if let Some(gap_index) = self.find_gap(anchor) {
+            self.remove_from_gap(gap_index, anchor);
+            self.add_finding_at(Problem::OutOfOrder, anchor, position);
         } else {
-            self.add_at(Problem::Conflict, at, position);
+            self.add_finding_at(Problem::Conflict, anchor, position);
         }
     }
 
-    /// Corrects the finding that reported this record as missing. Returns false if there is none.
-    fn remove_from_gap(&mut self, Anchor { chain, seq, .. }: Anchor) -> bool {
-        let contains = |it: &Finding| {
-            matches!(it.problem, Problem::Missing | Problem::StartMissing)
-                && it.chain == Some(chain)
-                && (it.first..=it.last).contains(&seq)
-        };
-        let Some(index) = self.report.findings.iter().position(contains) else { return false };
+    /// The index of the finding that reported this record as missing.
+    fn find_gap(&self, Anchor { chain, seq, .. }: Anchor) -> Option<usize> {
+        self.report.findings.iter().position(|finding| {
+            matches!(finding.problem, Problem::Missing | Problem::StartMissing)
+                && finding.chain == Some(chain)
+                && (finding.first..=finding.last).contains(&seq)
+        })
+    }
 
-        let gap = self.report.findings.remove(index);
+    /// Replaces the finding of a gap with the gaps before and after a record that was stored late.
+    fn remove_from_gap(&mut self, gap_index: usize, Anchor { chain, seq, .. }: Anchor) {
+        let gap = self.report.findings.remove(gap_index);
         if gap.first < seq {
-            self.add(Finding::of(gap.problem, chain, gap.first, seq - 1));
+            self.add_finding(Finding::of(gap.problem, chain, gap.first, seq - 1));
         }
         if seq < gap.last {
-            self.add(Finding::of(Problem::Missing, chain, seq + 1, gap.last));
+            self.add_finding(Finding::of(Problem::Missing, chain, seq + 1, gap.last));
         }
-        true
     }
 
-    /// Returns whether a head confirms the record.
-    fn compare_with_heads(&mut self, at: Anchor, position: &dyn Display) -> bool {
-        let is_confirmed = self.heads.remove(&at);
+    /// Removes the heads that have the record's number, and reports if one has another hash. Returns
+    /// whether a head confirms the record.
+    fn consume_heads(&mut self, anchor: Anchor, position: &dyn Display) -> bool {
+        let is_confirmed = self.heads.remove(&anchor);
         if is_confirmed {
             self.report.heads_matched += 1;
         }
 
-        let same_number =
-            Anchor { hash: Hash::ZERO, ..at }..=Anchor { hash: Hash::from_bytes([0xff; 32]), ..at };
-        if self.heads.extract_if(same_number, |_| true).count() > 0 {
-            self.add_at(Problem::HeadMismatch, at, position);
+        let same_number = Anchor { hash: Hash::ZERO, ..anchor }..=Anchor {
+            hash: Hash::from_bytes([0xff; 32]),
+            ..anchor
+        };
+        let mismatch_count = self.heads.extract_if(same_number, |_| true).count();
+        if mismatch_count > 0 {
+            self.add_finding_at(Problem::HeadMismatch, anchor, position);
         }
         is_confirmed
     }
 
-    pub(crate) fn add_at(&mut self, problem: Problem, at: Anchor, position: &dyn Display) {
+    pub(crate) fn add_finding_at(
+        &mut self,
+        problem: Problem,
+        anchor: Anchor,
+        position: &dyn Display,
+    ) {
         let detail = Some(position.to_string());
-        self.add(Finding { detail, ..Finding::of(problem, at.chain, at.seq, at.seq) });
+        self.add_finding(Finding {
+            detail,
+            ..Finding::of(problem, anchor.chain, anchor.seq, anchor.seq)
+        });
     }
 
-    pub(crate) fn add(&mut self, finding: Finding) {
+    pub(crate) fn add_finding(&mut self, finding: Finding) {
         if self.report.findings.len() < FINDINGS_MAX {
             self.report.findings.push(finding);
         } else {
@@ -295,7 +345,7 @@ impl Verifier {
     }
 }
 
-impl Recent {
+impl RecentHashes {
     /// Returns false if the hash is already present.
     fn insert(&mut self, hash: Hash) -> bool {
         let half = *hash.to_bytes().first_chunk().expect("a hash has 32 bytes");

@@ -124,7 +124,7 @@ pub(super) async fn verify(
     let check = |stored: Stored<'_>, position: &dyn Display| {
         match stored {
             Ok(bytes) => verifier.push(bytes, position).iter().for_each(&mut visit),
-            Err(error) => verifier.unreadable(format_args!("{position}: {error}")),
+            Err(error) => verifier.report_unreadable(format_args!("{position}: {error}")),
         }
         Ok(())
     };
