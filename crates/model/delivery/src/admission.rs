@@ -8,7 +8,7 @@ use quipu_types::queue::{DUE_HEADER, Order, QueueId, QueueSettings, TYPE_HEADER}
 use quipu_types::record::Record;
 use quipu_types::{Offset, TimestampMs};
 
-use crate::command::{Admitted, Command};
+use crate::command::{Admitted, Command, NO_KEY};
 use crate::queue::Queue;
 use crate::queues::Queues;
 
@@ -22,20 +22,21 @@ const HEADER_OVERHEAD_BYTES: usize = 8;
 /// for another name.
 #[must_use]
 pub fn delivers(record: &Record, name: &str, settings: &QueueSettings) -> bool {
-    settings.delivers(text(record, TYPE_HEADER).map(str::as_bytes))
-        && text(record, REDRIVE_GROUP).is_none_or(|target| target == name)
+    settings.delivers(header_text(record, TYPE_HEADER).map(str::as_bytes))
+        && header_text(record, REDRIVE_GROUP).is_none_or(|target| target == name)
 }
 
 /// The due time of a record, rounded up. A header that is not a number is ignored.
 #[must_use]
 pub fn due(record: &Record) -> Option<TimestampMs> {
     // SQL and scripts compute times with a fraction or an exponent.
-    let ms = text(record, DUE_HEADER)?.trim().parse::<f64>().ok().filter(|ms| ms.is_finite())?;
+    let ms =
+        header_text(record, DUE_HEADER)?.trim().parse::<f64>().ok().filter(|ms| ms.is_finite())?;
     #[expect(clippy::cast_possible_truncation, reason = "it saturates")]
     Some(TimestampMs::new(ms.ceil() as i64))
 }
 
-fn text<'a>(record: &'a Record, header: &str) -> Option<&'a str> {
+fn header_text<'a>(record: &'a Record, header: &str) -> Option<&'a str> {
     str::from_utf8(record.header(header)??).ok()
 }
 
@@ -63,20 +64,27 @@ impl Queues {
         shard_capacity: usize,
     ) -> Option<Admission> {
         let queue = self.get(id).filter(|queue| queue.cursor() < high_watermark)?;
-        let capacity = self.admissible(queue, shard_capacity).min(QUEUE_CALL_ITEMS_MAX);
+        let capacity = self.admissible_entries(queue, shard_capacity).min(QUEUE_CALL_ITEMS_MAX);
         if capacity == 0 || queue.ready(now, QUEUE_CALL_ITEMS_MAX) == QUEUE_CALL_ITEMS_MAX {
             return None;
         }
 
-        let from = queue.cursor();
-        let end = high_watermark;
-        Some(Admission { queue: id, now, from, next: from, end, capacity, entries: Vec::new() })
+        Some(Admission {
+            queue: id,
+            now,
+            from: queue.cursor(),
+            next: queue.cursor(),
+            end: high_watermark,
+            capacity,
+            entries: Vec::new(),
+        })
     }
 
-    pub(crate) fn admissible(&self, queue: &Queue, shard_capacity: usize) -> usize {
-        let blocked = |queue: &Queue| queue.entries.blocked_count();
-        let is_stopped = blocked(queue) >= QUEUE_ENTRIES_RESERVED
-            && self.by_id.values().map(blocked).sum::<usize>() >= BLOCKED_MAX;
+    /// How many entries an admission may add to a queue.
+    pub(crate) fn admissible_entries(&self, queue: &Queue, shard_capacity: usize) -> usize {
+        let blocked_count = |queue: &Queue| queue.entries.blocked_count();
+        let is_stopped = blocked_count(queue) >= QUEUE_ENTRIES_RESERVED
+            && self.by_id.values().map(blocked_count).sum::<usize>() >= BLOCKED_MAX;
         if is_stopped { 0 } else { self.capacity(queue, shard_capacity) }
     }
 }
@@ -102,7 +110,8 @@ impl Admission {
     /// Admits or skips a record for the queue `name`. Records below [`Self::next_offset`] are
     /// ignored, so the caller can push whole batches.
     pub fn push(&mut self, offset: Offset, record: &Record, name: &str, settings: &QueueSettings) {
-        if !self.skip(offset) || !delivers(record, name, settings) {
+        let has_advanced = self.skip(offset);
+        if !has_advanced || !delivers(record, name, settings) {
             return;
         }
 
@@ -112,15 +121,21 @@ impl Admission {
         self.entries.push(Admitted {
             offset,
             visible_at: delayed_until.unwrap_or(self.now),
-            key_hash: key.map_or(0, |key| crc32c::crc32c(key).max(1)),
+            key_hash: key.map_or(NO_KEY, |key| crc32c::crc32c(key).max(NO_KEY + 1)),
             bytes: size(record),
         });
     }
 
     /// Admits a record whose type, key and due time are unknown.
     pub fn push_undecodable(&mut self, offset: Offset) {
-        if self.skip(offset) {
-            self.entries.push(Admitted { offset, visible_at: self.now, key_hash: 0, bytes: 0 });
+        let has_advanced = self.skip(offset);
+        if has_advanced {
+            self.entries.push(Admitted {
+                offset,
+                visible_at: self.now,
+                key_hash: NO_KEY,
+                bytes: 0,
+            });
         }
     }
 
@@ -143,8 +158,12 @@ impl Admission {
 /// The size with which a record counts in a `Receive`.
 #[must_use]
 pub fn size(record: &Record) -> u32 {
-    let names = record.headers.iter().map(|header| HEADER_OVERHEAD_BYTES + header.key().len());
-    let values = record.headers.iter().filter_map(|header| header.value());
-    let values = values.chain(&record.key).chain(&record.value).map(|bytes| bytes.len());
-    u32::try_from(names.chain(values).sum::<usize>()).unwrap_or(u32::MAX)
+    let key_bytes = record.key.as_ref().map_or(0, |key| key.len());
+    let value_bytes = record.value.as_ref().map_or(0, |value| value.len());
+    let mut header_bytes = 0;
+    for header in &record.headers {
+        header_bytes += HEADER_OVERHEAD_BYTES + header.key().len();
+        header_bytes += header.value().map_or(0, |value| value.len());
+    }
+    u32::try_from(key_bytes + value_bytes + header_bytes).unwrap_or(u32::MAX)
 }

@@ -8,6 +8,11 @@ use quipu_types::{Offset, TimestampMs};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+/// The `key_hash` of a record that has no order. No key has this hash.
+pub(crate) const NO_KEY: u32 = 0;
+/// How far the pause after a nack varies in each direction, in thousandths.
+const JITTER_PER_MILLE: u64 = 200;
+
 /// A change to the queues of one partition.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
@@ -117,9 +122,10 @@ impl Rules {
     /// that failed together are not retried together.
     pub(crate) fn pause_ms(self, offset: Offset, deliveries: u16) -> u64 {
         let factor = 2_u64.saturating_pow(deliveries.saturating_sub(1).into());
-        let pause = self.first_pause_ms.saturating_mul(factor).min(self.longest_pause_ms);
+        let pause_ms = self.first_pause_ms.saturating_mul(factor).min(self.longest_pause_ms);
         let hash = crc32c::crc32c_append(deliveries.into(), &offset.get().to_be_bytes());
-        pause.saturating_mul(800 + u64::from(hash % 401)) / 1_000
+        let per_mille = 1_000 - JITTER_PER_MILLE + u64::from(hash) % (2 * JITTER_PER_MILLE + 1);
+        pause_ms.saturating_mul(per_mille) / 1_000
     }
 }
 
@@ -166,6 +172,9 @@ fn encoded_bytes(value: &impl Serialize) -> usize {
 
 /// The comparison of lengths rejects trailing bytes, padded numbers and repeated keys.
 pub(crate) fn decode<T: DeserializeOwned + Serialize>(bytes: &[u8]) -> Result<T, Undecodable> {
-    let value = postcard::from_bytes(bytes).ok();
-    value.filter(|value| encoded_bytes(value) == bytes.len()).ok_or(Undecodable::Malformed)
+    let value: T = postcard::from_bytes(bytes).map_err(|_| Undecodable::Malformed)?;
+    if encoded_bytes(&value) != bytes.len() {
+        return Err(Undecodable::Malformed);
+    }
+    Ok(value)
 }

@@ -6,9 +6,10 @@ use std::ops::Bound::{Excluded, Included, Unbounded};
 use quipu_types::{Offset, TimestampMs};
 use serde::{Deserialize, Serialize, Serializer};
 
+use crate::command::NO_KEY;
 use crate::entry::Entry;
 
-const LAST: Offset = Offset::new(u64::MAX);
+const OFFSET_MAX: Offset = Offset::new(u64::MAX);
 
 /// Only `by_offset` is replicated. The other fields are derived, and no result depends on `horizon`.
 #[derive(Clone, Debug, Default, Eq, Deserialize)]
@@ -34,24 +35,23 @@ impl Entries {
     }
 
     pub(crate) fn is_blocked(&self, offset: Offset, entry: &Entry) -> bool {
-        entry.key_hash != 0 && self.first_of(entry.key_hash) != Some(offset)
+        entry.key_hash != NO_KEY && self.first_with_key(entry.key_hash) != Some(offset)
     }
 
     /// The times at which the entries that are ready at `now` became visible, earliest first.
     pub(crate) fn ready_times(&self, now: TimestampMs) -> impl Iterator<Item = TimestampMs> {
-        self.by_time.range(..=(now, LAST)).map(|(time, _)| *time)
+        self.by_time.range(..=(now, OFFSET_MAX)).map(|(time, _)| *time)
     }
 
     pub(crate) fn next_ready_at(&self, now: TimestampMs) -> Option<TimestampMs> {
-        self.by_time.range((Excluded((now, LAST)), Unbounded)).next().map(|(time, _)| *time)
+        self.by_time.range((Excluded((now, OFFSET_MAX)), Unbounded)).next().map(|(time, _)| *time)
     }
 
-    /// The entries that are ready at `now`, by offset. `now` may be earlier than in the last call.
-    pub(crate) fn ready(&mut self, now: TimestampMs) -> impl Iterator<Item = (Offset, Entry)> {
-        let early = self.horizon.min(now);
-        let late = self.horizon.max(now);
-        for (time, offset) in self.by_time.range((Excluded((early, LAST)), Included((late, LAST))))
-        {
+    /// Updates the index of ready entries to `now`, which may be earlier than in the last call.
+    pub(crate) fn move_horizon(&mut self, now: TimestampMs) {
+        let start = Excluded((self.horizon.min(now), OFFSET_MAX));
+        let end = Included((self.horizon.max(now), OFFSET_MAX));
+        for (time, offset) in self.by_time.range((start, end)) {
             if *time <= now {
                 self.ready.insert(*offset);
             } else {
@@ -60,6 +60,10 @@ impl Entries {
         }
 
         self.horizon = now;
+    }
+
+    /// The entries that are ready at the horizon, by offset.
+    pub(crate) fn ready(&self) -> impl Iterator<Item = (Offset, Entry)> {
         self.ready.iter().map(|offset| (*offset, self.by_offset[offset]))
     }
 
@@ -67,7 +71,7 @@ impl Entries {
     pub(crate) fn put(&mut self, offset: Offset, entry: Entry) {
         if let Some(old) = self.by_offset.insert(offset, entry) {
             self.unschedule(offset, old.visible_at);
-        } else if entry.key_hash != 0 {
+        } else if entry.key_hash != NO_KEY {
             self.by_key.insert((entry.key_hash, offset));
         }
         if !self.is_blocked(offset, &entry) {
@@ -80,9 +84,8 @@ impl Entries {
         let Some(entry) = self.by_offset.remove(&offset) else { return false };
         self.unschedule(offset, entry.visible_at);
 
-        if self.by_key.remove(&(entry.key_hash, offset))
-            && let Some(next) = self.first_of(entry.key_hash)
-        {
+        let had_key = self.by_key.remove(&(entry.key_hash, offset));
+        if had_key && let Some(next) = self.first_with_key(entry.key_hash) {
             self.schedule(next, self.by_offset[&next].visible_at);
         }
         true
@@ -91,14 +94,14 @@ impl Entries {
     /// Notes that the first entry of a key was blocked until `now`, so that this time does not count
     /// as a wait for a receiver.
     pub(crate) fn note_unblocked(&mut self, key_hash: u32, now: TimestampMs) {
-        if let Some(first) = self.first_of(key_hash) {
+        if let Some(first) = self.first_with_key(key_hash) {
             self.put(first, self.by_offset[&first].hidden_until(now));
         }
     }
 
-    fn first_of(&self, key_hash: u32) -> Option<Offset> {
+    fn first_with_key(&self, key_hash: u32) -> Option<Offset> {
         self.by_key
-            .range((key_hash, Offset::ZERO)..=(key_hash, LAST))
+            .range((key_hash, Offset::ZERO)..=(key_hash, OFFSET_MAX))
             .next()
             .map(|(_, first)| *first)
     }

@@ -48,9 +48,15 @@ enum Health {
 
 impl Entry {
     pub(crate) fn new(&Admitted { visible_at, key_hash, bytes, .. }: &Admitted) -> Self {
-        let phase = Phase::Admitted;
-        let health = Health::Normal;
-        Self { visible_at, lock: 0, key_hash, bytes, deliveries: 0, phase, health }
+        Self {
+            visible_at,
+            lock: 0,
+            key_hash,
+            bytes,
+            deliveries: 0,
+            phase: Phase::Admitted,
+            health: Health::Normal,
+        }
     }
 
     pub(crate) fn hidden_until(self, time: TimestampMs) -> Self {
@@ -65,11 +71,12 @@ impl Entry {
     /// before the last delivery, or a second crash would exhaust the record's neighbours too.
     pub(crate) fn is_alone(self, rules: Rules) -> bool {
         self.health == Health::ExpiredRepeatedly
-            || self.health == Health::ExpiredOnce && rules.is_limit_reached(self.deliveries)
+            || (self.health == Health::ExpiredOnce && rules.is_limit_reached(self.deliveries))
     }
 
     /// The entry after its next delivery.
     pub(crate) fn delivered(self, lock: u32, now: TimestampMs, rules: Rules) -> Self {
+        // If the entry is still locked, the lock of its previous delivery has expired.
         let health = match (self.phase, self.health) {
             _ if rules.is_limit_reached(self.deliveries) => Health::Exhausted,
             (Phase::Locked, Health::Normal) => Health::ExpiredOnce,
@@ -77,7 +84,11 @@ impl Entry {
             (_, unchanged) => unchanged,
         };
 
-        let deliveries = self.deliveries.saturating_add((health != Health::Exhausted).into());
+        let deliveries = if health == Health::Exhausted {
+            self.deliveries
+        } else {
+            self.deliveries.saturating_add(1)
+        };
         let visible_at = after(now, rules.lock_ms);
         Self { visible_at, lock, deliveries, phase: Phase::Locked, health, ..self }
     }
@@ -96,8 +107,8 @@ impl Entry {
             return SettleOutcome::LockLost;
         }
 
-        let renewed = self.visible_at.max(after(now, rules.lock_ms));
-        let is_last = self.is_exhausted() || rules.is_limit_reached(self.deliveries);
+        let renewed_lock_end = self.visible_at.max(after(now, rules.lock_ms));
+        let is_last_delivery = self.is_exhausted() || rules.is_limit_reached(self.deliveries);
         match (self.phase, verdict) {
             // The caller repeats a verdict whose response was lost.
             (Phase::Nacked, Verdict::Nack) | (Phase::Deferred, Verdict::Defer) => {}
@@ -105,7 +116,7 @@ impl Entry {
                 return SettleOutcome::LockLost;
             }
             (Phase::Locked, Verdict::Ack) => {}
-            (Phase::Locked, Verdict::Renew) => self.visible_at = renewed,
+            (Phase::Locked, Verdict::Renew) => self.visible_at = renewed_lock_end,
             (Phase::Locked, Verdict::Defer) => {
                 if !self.is_exhausted() {
                     self.deliveries = self.deliveries.saturating_sub(1);
@@ -113,7 +124,7 @@ impl Entry {
                 self.visible_at = after(now, pause_ms.unwrap_or(0));
                 self.phase = Phase::Deferred;
             }
-            (Phase::Locked, Verdict::Nack) if !is_last => {
+            (Phase::Locked, Verdict::Nack) if !is_last_delivery => {
                 let pause_ms = pause_ms.unwrap_or_else(|| rules.pause_ms(offset, self.deliveries));
                 self.visible_at = after(now, pause_ms);
                 self.phase = Phase::Nacked;
@@ -122,7 +133,7 @@ impl Entry {
             }
             (Phase::Locked, Verdict::Nack | Verdict::Reject) => {
                 // The holder needs time to store the dead letter.
-                self.visible_at = renewed;
+                self.visible_at = renewed_lock_end;
                 self.health = Health::Exhausted;
                 return SettleOutcome::Exhausted;
             }

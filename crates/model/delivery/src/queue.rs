@@ -87,12 +87,13 @@ impl Queue {
             return Reply::Stale;
         }
 
-        let mut wanted = entries.iter().filter(|entry| !self.cancelled.contains(&entry.offset));
-        for admitted in wanted.by_ref().take(capacity) {
+        let mut uncancelled =
+            entries.iter().filter(|entry| !self.cancelled.contains(&entry.offset));
+        for admitted in uncancelled.by_ref().take(capacity) {
             self.entries.put(admitted.offset, Entry::new(admitted));
         }
 
-        let end = wanted.next().map_or(to, |excess| excess.offset);
+        let end = uncancelled.next().map_or(to, |excess| excess.offset);
         self.advance_to(end);
         if end == from { Reply::Full } else { Reply::Done }
     }
@@ -104,14 +105,14 @@ impl Queue {
             "the cursor has not passed a cancellation"
         );
 
-        let mut passed = end.get().saturating_sub(self.cursor.get());
+        let mut passed_count = end.get().saturating_sub(self.cursor.get());
         self.cursor = self.cursor.max(end);
         while let Some(&offset) = self.cancelled.first().filter(|first| **first < end) {
             self.cancelled.remove(&offset);
             self.note_unhandled(offset);
-            passed -= 1;
+            passed_count -= 1;
         }
-        passed
+        passed_count
     }
 
     pub(crate) fn receive(
@@ -121,41 +122,44 @@ impl Queue {
         records_max: u32,
         bytes_max: u32,
     ) -> Vec<Delivery> {
+        // Locks wrap around to 1, because 0 is the lock of an entry that was never delivered.
         let lock = self.last_lock.checked_add(1).unwrap_or(1);
-        let count = QUEUE_CALL_ITEMS_MAX.min(records_max as usize);
+        let count_max = QUEUE_CALL_ITEMS_MAX.min(records_max as usize);
 
-        let mut chosen = Vec::new();
-        let mut bytes = 0;
-        for (offset, entry) in self.entries.ready(now).take(count) {
+        self.entries.move_horizon(now);
+        let mut chosen_entries = Vec::new();
+        let mut chosen_bytes = 0;
+        for (offset, entry) in self.entries.ready().take(count_max) {
             let entry = entry.delivered(lock, now, rules);
             if entry.is_alone(rules) {
                 // It goes first, or retries of lower offsets could starve it and all that follow.
-                chosen = vec![(offset, entry)];
+                chosen_entries = vec![(offset, entry)];
                 break;
             }
-            bytes += u64::from(entry.bytes);
-            if bytes > u64::from(bytes_max) && !chosen.is_empty() {
+            chosen_bytes += u64::from(entry.bytes);
+            if chosen_bytes > u64::from(bytes_max) && !chosen_entries.is_empty() {
                 break;
             }
-            chosen.push((offset, entry));
+            chosen_entries.push((offset, entry));
         }
 
-        if !chosen.is_empty() {
+        if !chosen_entries.is_empty() {
             self.last_lock = lock;
             self.delivered_until = self.delivered_until.max(now);
         }
 
-        let deliver = |(offset, entry): (Offset, Entry)| {
+        let mut deliveries = Vec::with_capacity(chosen_entries.len());
+        for (offset, entry) in chosen_entries {
             self.entries.put(offset, entry);
-            Delivery {
+            deliveries.push(Delivery {
                 offset,
                 lock: lock.into(),
                 deliveries: entry.deliveries.into(),
                 is_exhausted: entry.is_exhausted(),
                 is_alone: entry.is_alone(rules),
-            }
-        };
-        chosen.into_iter().map(deliver).collect()
+            });
+        }
+        deliveries
     }
 
     pub(crate) fn settle(
@@ -172,7 +176,7 @@ impl Queue {
         };
 
         let outcome = entry.settle(settlement, now, rules);
-        if (settlement.verdict, outcome) == (Verdict::Ack, SettleOutcome::Done) {
+        if settlement.verdict == Verdict::Ack && outcome == SettleOutcome::Done {
             self.entries.remove(offset);
             self.entries.note_unblocked(entry.key_hash, now);
             if entry.is_exhausted() {
@@ -195,20 +199,24 @@ impl Queue {
     pub(crate) fn cancel(&mut self, offset: Offset) {
         if offset >= self.cursor {
             self.cancelled.insert(offset);
-        } else if self.entries.remove(offset) {
+            return;
+        }
+
+        let had_entry = self.entries.remove(offset);
+        if had_entry {
             self.note_unhandled(offset);
         }
     }
 
     pub(crate) fn trim(&mut self, log_start: Offset) {
-        let mut lost = self.advance_to(log_start);
+        let mut lost_count = self.advance_to(log_start);
         while let Some((&offset, _)) = self.entries.all().range(..log_start).next() {
             self.entries.remove(offset);
-            lost += 1;
+            lost_count += 1;
         }
 
-        if lost > 0 {
-            self.lost = self.lost.saturating_add(lost);
+        if lost_count > 0 {
+            self.lost = self.lost.saturating_add(lost_count);
             self.known_from = self.known_from.max(log_start);
         }
     }

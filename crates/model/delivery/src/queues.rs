@@ -33,11 +33,13 @@ impl Queues {
         reply
     }
 
+    /// Returns `None` if the command names a queue that does not exist.
     fn apply_to_known(&mut self, command: &Command, log: Progress) -> Option<Reply> {
         Some(match *command {
             Command::Sync { counter, ref queues } => self.sync(counter, queues, log),
             Command::Admit { to, .. } if to > log.high_watermark() => Reply::Stale,
             Command::Admit { queue, from, to, ref entries } => {
+                // Only the proposer knows the limit of the shard, and has applied it.
                 let capacity = self.capacity(self.get(queue)?, usize::MAX);
                 self.by_id.get_mut(&queue)?.admit(from, to, entries, capacity)
             }
@@ -47,7 +49,11 @@ impl Queues {
             }
             Command::Settle { queue, now, rules, ref settlements } => {
                 let queue = self.by_id.get_mut(&queue)?;
-                Reply::Settled(settlements.iter().map(|it| queue.settle(*it, now, rules)).collect())
+                let mut outcomes = Vec::with_capacity(settlements.len());
+                for settlement in settlements {
+                    outcomes.push(queue.settle(*settlement, now, rules));
+                }
+                Reply::Settled(outcomes)
             }
             Command::Cancel { offset, .. } if offset >= log.high_watermark() => Reply::Stale,
             Command::Cancel { ref queues, offset, due } => self.cancel(queues, offset, due)?,
@@ -71,18 +77,19 @@ impl Queues {
         Reply::Done
     }
 
+    /// Returns `None` if one of the queues does not exist.
     fn cancel(&mut self, ids: &[QueueId], offset: Offset, due: TimestampMs) -> Option<Reply> {
-        let mut marks = 0;
+        let mut new_marks = 0;
         for id in ids {
             let queue = self.get(*id)?;
             if !queue.is_undelivered(offset, due) {
                 return Some(Reply::TooLate);
             }
             if offset >= queue.cursor() && !queue.cancelled.contains(&offset) {
-                marks += 1;
+                new_marks += 1;
             }
         }
-        if marks > self.shared_capacity() {
+        if new_marks > self.shared_capacity() {
             return Some(Reply::Full);
         }
 
@@ -133,15 +140,18 @@ impl Queues {
 
     /// How many entries a queue may add. `limit` does not apply to its reserved entries.
     pub(crate) fn capacity(&self, queue: &Queue, limit: usize) -> usize {
-        let reserved = QUEUE_ENTRIES_RESERVED.saturating_sub(queue.entries.all().len());
-        self.shared_capacity().min(limit).max(reserved)
+        let unused_reserve = QUEUE_ENTRIES_RESERVED.saturating_sub(queue.entries.all().len());
+        self.shared_capacity().min(limit).max(unused_reserve)
     }
 
     fn is_within_bounds(&self) -> bool {
-        let reserved = |queue: &Queue| queue.entries.all().len().min(QUEUE_ENTRIES_RESERVED);
-        let reserved: usize = self.by_id.values().map(reserved).sum();
+        let used_reserve: usize = self
+            .by_id
+            .values()
+            .map(|queue| queue.entries.all().len().min(QUEUE_ENTRIES_RESERVED))
+            .sum();
         self.by_id.len() <= TOPIC_QUEUES_MAX
-            && self.entry_count() <= PARTITION_QUEUE_ENTRIES_MAX + reserved
+            && self.entry_count() <= PARTITION_QUEUE_ENTRIES_MAX + used_reserve
     }
 
     #[must_use]

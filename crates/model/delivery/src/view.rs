@@ -100,16 +100,19 @@ impl Queues {
     ) -> Option<Summary> {
         let queue = self.get(id)?;
         let backlog = high_watermark.get().saturating_sub(queue.cursor().get());
-        let oldest = queue.entries.ready_times(now).next();
-        let deferred = queue.entries.all().values().filter(|it| it.phase == Phase::Deferred);
+        let oldest_ready_at = queue.entries.ready_times(now).next();
+        let deferred_entries =
+            queue.entries.all().values().filter(|it| it.phase == Phase::Deferred);
 
         let mut summary = Summary {
             cursor: queue.cursor(),
             backlog,
-            unstored: deferred.map(|it| u64::from(it.is_exhausted())).sum(),
+            unstored: deferred_entries.filter(|it| it.is_exhausted()).count() as u64,
             lost: queue.lost(),
-            oldest_ready_ms: oldest.map_or(0, |since| now.get().abs_diff(since.get())),
-            is_full: backlog > 0 && oldest.is_none() && self.admissible(queue, shard_capacity) == 0,
+            oldest_ready_ms: oldest_ready_at.map_or(0, |since| now.get().abs_diff(since.get())),
+            is_full: backlog > 0
+                && oldest_ready_at.is_none()
+                && self.admissible_entries(queue, shard_capacity) == 0,
             ..Summary::default()
         };
 
