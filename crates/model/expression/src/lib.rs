@@ -67,15 +67,16 @@ impl Condition {
     /// # Errors
     /// If the text is not CEL, exceeds a limit, or calls an unknown function.
     pub fn parse(text: &str) -> Result<Self, ConditionError> {
-        within(text.len(), TEXT_BYTES_MAX, "bytes")?;
+        check_limit(text.len(), TEXT_BYTES_MAX, "bytes")?;
         let marks = text.bytes().filter(u8::is_ascii_punctuation).count();
-        within(marks, PUNCTUATION_MAX, "punctuation marks")?;
+        check_limit(marks, PUNCTUATION_MAX, "punctuation marks")?;
 
         let parser = PrattParser::new().max_recursion_depth(DEPTH_MAX);
-        let tree = guarded(|| {
-            parser.parse(text).map_err(|all| {
-                let first = all.errors.first();
-                first.map(|it| format!("at character {}: {}", it.pos.1, it.msg)).unwrap_or_default()
+        let tree = catch_panic(|| {
+            parser.parse(text).map_err(|failure| {
+                let Some(error) = failure.errors.first() else { return String::new() };
+                let (_line, column) = error.pos;
+                format!("at character {column}: {}", error.msg)
             })
         })
         .map_err(ConditionError::Invalid)?;
@@ -95,7 +96,10 @@ impl Condition {
     /// If the condition reads anything else.
     pub fn check_variables(&self, allowed: &[&str]) -> Result<(), ConditionError> {
         for read in &self.0.outline.reads {
-            if !allowed.iter().any(|name| name.split('.').zip(&read.path).all(|(a, b)| a == b)) {
+            // The shorter of the two paths must be a prefix of the other.
+            let is_allowed =
+                allowed.iter().any(|name| name.split('.').zip(&read.path).all(|(a, b)| a == b));
+            if !is_allowed {
                 let name = read.path.join(".");
                 let allowed = allowed.join(", ");
                 return Err(ConditionError::Invalid(format!("{name} is unknown: use {allowed}")));
@@ -107,26 +111,27 @@ impl Condition {
     /// # Errors
     /// If a field is missing, has an unsuitable type or is too large, or the result is no boolean.
     pub fn evaluate(&self, variables: &[(&str, &Value)]) -> Result<bool, ConditionError> {
-        let mut bytes = 0;
+        let mut read_bytes = 0;
         let mut loop_bytes = 0;
         let mut context = Context::with_env(Arc::clone(&ENV));
         for &(name, value) in variables {
             let mut paths = Vec::new();
             for read in self.0.outline.reads.iter().filter(|read| read.path[0] == name) {
                 let path = &read.path[1..];
-                let size = path.iter().try_fold(value, |it, key| it.get(key)).map_or(0, size_bytes);
-                bytes += size;
+                let field = path.iter().try_fold(value, |parent, key| parent.get(key));
+                let field_bytes = field.map_or(0, size_bytes);
+                read_bytes += field_bytes;
                 if read.is_in_loop {
-                    loop_bytes += size;
+                    loop_bytes += field_bytes;
                 }
-                within(bytes, READ_BYTES_MAX, "bytes of data")?;
-                within(loop_bytes, LOOP_READ_BYTES_MAX, "bytes of other data inside a loop")?;
+                check_limit(read_bytes, READ_BYTES_MAX, "bytes of data")?;
+                check_limit(loop_bytes, LOOP_READ_BYTES_MAX, "bytes of other data inside a loop")?;
                 paths.push(path);
             }
             context.add_variable_from_value(name, select(value, &paths));
         }
 
-        guarded(|| match context.resolve(&self.0.tree) {
+        catch_panic(|| match context.resolve(&self.0.tree) {
             Ok(cel::Value::Bool(result)) => Ok(result),
             Ok(other) => Err(format!("its result has the type {}, not bool", other.type_of())),
             Err(ExecutionError::NoSuchKey(key)) => {
@@ -160,55 +165,75 @@ impl PartialEq for Condition {
 
 impl Eq for Condition {}
 
-const fn within(count: usize, limit: usize, unit: &'static str) -> Result<(), ConditionError> {
+const fn check_limit(count: usize, limit: usize, unit: &'static str) -> Result<(), ConditionError> {
     if count > limit { Err(ConditionError::TooLarge { limit, unit }) } else { Ok(()) }
 }
 
 /// Calls `cel`, so that a panic in it fails only this condition.
-fn guarded<T>(call: impl FnOnce() -> Result<T, String>) -> Result<T, String> {
+fn catch_panic<T>(call: impl FnOnce() -> Result<T, String>) -> Result<T, String> {
     catch_unwind(AssertUnwindSafe(call))
         .unwrap_or_else(|_| Err("the CEL library failed on it: write it differently".to_owned()))
         .map_err(|reason| reason.chars().take(REASON_CHARS_MAX).collect())
 }
 
 fn size_bytes(value: &Value) -> usize {
-    VALUE_BYTES
-        + match value {
-            Value::Null | Value::Bool(_) | Value::Number(_) => 0,
-            Value::String(text) => text.len(),
-            Value::Array(items) => items.iter().map(size_bytes).sum(),
-            Value::Object(fields) => {
-                fields.iter().map(|(key, it)| key.len() + size_bytes(it)).sum()
-            }
+    let content_bytes = match value {
+        Value::Null | Value::Bool(_) | Value::Number(_) => 0,
+        Value::String(text) => text.len(),
+        Value::Array(items) => items.iter().map(size_bytes).sum(),
+        Value::Object(fields) => {
+            fields.iter().map(|(key, field)| key.len() + size_bytes(field)).sum()
         }
+    };
+    VALUE_BYTES + content_bytes
 }
 
 /// Converts the parts of `value` that the paths lead to. An empty path selects all of it.
 fn select(value: &Value, paths: &[&[String]]) -> cel::Value {
-    let is_whole = paths.iter().any(|path| path.is_empty());
+    if paths.iter().any(|path| path.is_empty()) {
+        return convert(value);
+    }
+
+    match value {
+        Value::Null | Value::Bool(_) | Value::Number(_) => convert(value),
+        // No path leads into a string or a list, so only its type matters.
+        Value::String(_) => "".into(),
+        Value::Array(_) => Vec::<cel::Value>::new().into(),
+        Value::Object(fields) => {
+            let mut selected_fields = HashMap::new();
+            for (key, field) in fields {
+                let field_paths: Vec<&[String]> =
+                    paths.iter().filter(|path| path[0] == *key).map(|path| &path[1..]).collect();
+                if !field_paths.is_empty() {
+                    selected_fields.insert(key.as_str(), select(field, &field_paths));
+                }
+            }
+            selected_fields.into()
+        }
+    }
+}
+
+fn convert(value: &Value) -> cel::Value {
     match value {
         Value::Null => cel::Value::Null,
-        Value::Bool(it) => cel::Value::Bool(*it),
-        // Signed if possible, because CEL does not add the literal 1 to an unsigned number.
-        Value::Number(it) => (it.as_i64().map(cel::Value::Int))
-            .or_else(|| it.as_u64().map(cel::Value::UInt))
-            .unwrap_or_else(|| cel::Value::Float(it.as_f64().unwrap_or(f64::NAN))),
-        Value::String(text) => if is_whole { text.as_str() } else { "" }.into(),
-        Value::Array(items) => {
-            let items = items.iter().take_while(|_| is_whole);
-            items.map(|it| select(it, &[&[]])).collect::<Vec<_>>().into()
+        Value::Bool(flag) => cel::Value::Bool(*flag),
+        Value::Number(number) => {
+            // Signed if possible, because CEL does not add the literal 1 to an unsigned number.
+            if let Some(signed) = number.as_i64() {
+                cel::Value::Int(signed)
+            } else if let Some(unsigned) = number.as_u64() {
+                cel::Value::UInt(unsigned)
+            } else {
+                cel::Value::Float(number.as_f64().unwrap_or(f64::NAN))
+            }
         }
-        Value::Object(fields) => {
-            let selected = fields.iter().filter_map(|(key, it)| {
-                let rest: Vec<&[String]> = if is_whole {
-                    vec![&[]]
-                } else {
-                    paths.iter().filter(|path| path[0] == *key).map(|path| &path[1..]).collect()
-                };
-                (!rest.is_empty()).then(|| (key.as_str(), select(it, &rest)))
-            });
-            selected.collect::<HashMap<_, _>>().into()
-        }
+        Value::String(text) => text.as_str().into(),
+        Value::Array(items) => items.iter().map(convert).collect::<Vec<_>>().into(),
+        Value::Object(fields) => fields
+            .iter()
+            .map(|(key, field)| (key.as_str(), convert(field)))
+            .collect::<HashMap<_, _>>()
+            .into(),
     }
 }
 

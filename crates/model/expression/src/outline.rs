@@ -3,7 +3,7 @@
 use cel::IdedExpr;
 use cel::common::ast::{EntryExpr, Expr, LiteralValue, operators};
 
-use crate::{ConditionError, DEPTH_MAX, ENV, NODES_MAX, within};
+use crate::{ConditionError, DEPTH_MAX, ENV, NODES_MAX, check_limit};
 
 /// The names that `type(x)` is compared with.
 const TYPES: [&str; 9] =
@@ -12,8 +12,8 @@ const TYPES: [&str; 9] =
 #[derive(Debug, Default)]
 pub(crate) struct Outline {
     pub(crate) reads: Vec<Read>,
-    nodes: usize,
-    loops: usize,
+    node_count: usize,
+    loop_count: usize,
 }
 
 /// One mention of a variable.
@@ -40,15 +40,15 @@ impl Outline {
         locals: &[&str],
         mut path: Vec<String>,
     ) -> Result<(), ConditionError> {
-        self.nodes += 1;
-        within(self.nodes, NODES_MAX, "terms and operators")?;
-        within(depth, DEPTH_MAX.into(), "levels of nesting")?;
+        self.node_count += 1;
+        check_limit(self.node_count, NODES_MAX, "terms and operators")?;
+        check_limit(depth, DEPTH_MAX.into(), "levels of nesting")?;
 
         let invalid = |reason: &str| Err(ConditionError::Invalid(reason.to_owned()));
         let mut children = Vec::new();
         match &node.expr {
             Expr::Literal(_) => {}
-            Expr::Ident(name) if locals.iter().chain(&TYPES).any(|it| it == name) => {}
+            Expr::Ident(name) if locals.iter().chain(&TYPES).any(|known| known == name) => {}
             Expr::Ident(name) => {
                 path.insert(0, name.clone());
                 self.reads.push(Read { path, is_in_loop: !locals.is_empty() });
@@ -72,7 +72,10 @@ impl Outline {
                          endsWith, all, exists, filter or a conversion"
                     ));
                 }
-                children.extend(call.target.as_deref().into_iter().chain(&call.args));
+                if let Some(target) = call.target.as_deref() {
+                    children.push(target);
+                }
+                children.extend(&call.args);
             }
             Expr::List(list) => children.extend(&list.elements),
             Expr::Map(map) => {
@@ -82,23 +85,28 @@ impl Outline {
                     }
                 }
             }
-            Expr::Comprehension(it) => {
-                let loops_before = self.loops;
-                self.visit(&it.iter_range, depth + 1, locals, Vec::new())?;
+            Expr::Comprehension(comprehension) => {
+                let loops_before = self.loop_count;
+                self.visit(&comprehension.iter_range, depth + 1, locals, Vec::new())?;
                 // The macros generate the other parts, which are small and read no data.
-                self.visit(&it.loop_step, depth + 1, &[&it.iter_var, &it.accu_var], Vec::new())?;
-                if self.loops > loops_before {
+                let loop_locals =
+                    [comprehension.iter_var.as_str(), comprehension.accu_var.as_str()];
+                self.visit(&comprehension.loop_step, depth + 1, &loop_locals, Vec::new())?;
+                if self.loop_count > loops_before {
                     return invalid(
                         "loops cannot be nested or chained: use one all, exists or filter",
                     );
                 }
-                self.loops += 1;
+                self.loop_count += 1;
             }
             Expr::Struct(_) | Expr::Unspecified => {
                 return invalid("use a map instead of a message");
             }
         }
 
-        children.into_iter().try_for_each(|it| self.visit(it, depth + 1, locals, Vec::new()))
+        for child in children {
+            self.visit(child, depth + 1, locals, Vec::new())?;
+        }
+        Ok(())
     }
 }
