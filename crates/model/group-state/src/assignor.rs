@@ -29,27 +29,30 @@ pub(crate) fn assign(
     };
     debug_assert_eq!(
         target.len() as u64,
-        readers(members.values(), topics).keys().map(|topic| u64::from(topics[topic])).sum::<u64>(),
+        subscribers(members.values(), topics)
+            .keys()
+            .map(|topic| u64::from(topics[topic]))
+            .sum::<u64>(),
         "every partition with a subscriber is assigned"
     );
     target
 }
 
 /// The subscribers of each existing topic, as ascending indexes into `members`.
-fn readers<'a>(
+fn subscribers<'a>(
     members: impl Iterator<Item = &'a Member>,
     topics: &BTreeMap<TopicId, u32>,
 ) -> BTreeMap<TopicId, Vec<usize>> {
-    let mut readers: BTreeMap<TopicId, Vec<usize>> = BTreeMap::new();
-    for (number, member) in members.enumerate() {
+    let mut subscribers: BTreeMap<TopicId, Vec<usize>> = BTreeMap::new();
+    for (member_index, member) in members.enumerate() {
         for topic in member.resolved().iter().filter(|topic| topics.contains_key(*topic)) {
-            let readers = readers.entry(*topic).or_default();
-            if readers.last() != Some(&number) {
-                readers.push(number);
+            let topic_subscribers = subscribers.entry(*topic).or_default();
+            if topic_subscribers.last() != Some(&member_index) {
+                topic_subscribers.push(member_index);
             }
         }
     }
-    readers
+    subscribers
 }
 
 /// The assignor that most members request. Ties go to the first in declaration order.
@@ -58,6 +61,7 @@ pub(crate) fn chosen<'a>(members: impl Iterator<Item = &'a Member>) -> Assignor 
     for member in members {
         *votes.entry(member.assignor).or_default() += 1;
     }
+    // `max_by_key` returns the last of equal elements, hence the reversal.
     let best = votes.into_iter().rev().max_by_key(|(_, count)| *count);
     best.map_or_else(Assignor::default, |(assignor, _)| assignor)
 }

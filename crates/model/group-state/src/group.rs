@@ -56,7 +56,7 @@ pub struct Group {
     staged: BTreeMap<ProducerId, Staged>,
     /// Cache derived from the members, the target and the owners.
     #[serde(skip)]
-    shares: AssignmentCache,
+    assignments: AssignmentCache,
 }
 
 /// Whether a group has reached its target assignment.
@@ -98,10 +98,10 @@ impl Group {
         if self.members.is_empty() {
             return GroupState::Empty;
         }
-        let is_there = |(partition, member): (&PartitionId, &MemberId)| {
+        let has_reached_target = self.target.iter().all(|(partition, member)| {
             self.owners.get(partition).is_some_and(|owner| owner.member == *member)
-        };
-        if self.target.iter().all(is_there) { GroupState::Stable } else { GroupState::Reconciling }
+        });
+        if has_reached_target { GroupState::Stable } else { GroupState::Reconciling }
     }
 
     /// Its members, in order of id.
@@ -189,12 +189,12 @@ impl Group {
     /// computes the assignments of all members.
     #[must_use]
     pub fn assignment(&self, id: &MemberId) -> Option<Assignment> {
-        self.shares.of(self, id).cloned()
+        self.assignments.get(self, id).cloned()
     }
 
     /// The earliest epoch in which any partition that the member still owns was revoked from it.
     #[must_use]
     pub fn revoked(&self, id: &MemberId) -> Option<GroupEpoch> {
-        self.shares.of(self, id)?.revoked
+        self.assignments.get(self, id)?.revoked
     }
 }

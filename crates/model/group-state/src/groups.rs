@@ -24,7 +24,14 @@ pub struct Groups {
     /// recognizes messages for an earlier group with the same name as stale.
     floor: GroupEpoch,
     /// Rows that were changed, created or deleted since the last checkpoint.
-    stale: BTreeSet<RowKey>,
+    stale_keys: BTreeSet<RowKey>,
+}
+
+/// What a command does if its group does not exist.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum IfMissing {
+    Create,
+    Reject,
 }
 
 impl Groups {
@@ -35,7 +42,7 @@ impl Groups {
     pub fn open(rows: impl IntoIterator<Item = (RowKey, Bytes)>) -> Result<Self, InvalidRow> {
         let mut opened = Self::default();
         let mut classic = BTreeMap::new();
-        let mut ids = BTreeMap::new();
+        let mut transactional_ids = BTreeMap::new();
         for (key, row) in rows {
             match key {
                 RowKey::Floor => opened.floor = row::decode::<FloorRow>(&row)?.floor,
@@ -47,14 +54,14 @@ impl Groups {
                     classic.insert(name, row::decode::<GroupRow<SavedGroup>>(&row)?.group);
                 }
                 RowKey::Transaction(id) => {
-                    ids.insert(id, row::decode::<GroupRow<_>>(&row)?.group);
+                    transactional_ids.insert(id, row::decode::<GroupRow<_>>(&row)?.group);
                 }
             }
         }
 
         Ok(Self {
             classic: SavedGroups::new(classic),
-            transactions: Transactions::new(ids),
+            transactions: Transactions::new(transactional_ids),
             ..opened
         })
     }
@@ -81,58 +88,53 @@ impl Groups {
         match command {
             Command::Update { group, joins, leaves, subscriptions, topics, image, remember } => {
                 let update = Update { joins, leaves, subscriptions, topics, image, remember };
-                let may_begin = !update.joins.is_empty();
-                let epoch = self
-                    .change(now, group, may_begin, |found, name| found.update(name, now, update))?;
+                let if_missing =
+                    if update.joins.is_empty() { IfMissing::Reject } else { IfMissing::Create };
+                let epoch = self.change(now, group, if_missing, |state, name| {
+                    state.update(name, now, update)
+                })?;
                 Ok(Outcome::Updated { epoch })
             }
             Command::Confirm { group, confirmations } => {
-                self.change(now, group, false, |found, _| {
-                    found.confirm(&confirmations);
+                self.change(now, group, IfMissing::Reject, |state, _| {
+                    state.confirm(&confirmations);
                     Ok(())
                 })?;
                 Ok(Outcome::Confirmed)
             }
             Command::Commit { group, member, offsets } => {
-                let may_begin = member.is_none();
-                let refused = self.change(now, group, may_begin, |found, name| {
-                    found.commit(name, now, member.as_ref(), offsets)
+                let if_missing =
+                    if member.is_some() { IfMissing::Reject } else { IfMissing::Create };
+                let refused = self.change(now, group, if_missing, |state, name| {
+                    state.commit(name, now, member.as_ref(), offsets)
                 })?;
                 Ok(Outcome::Committed { refused })
             }
             Command::Advance { group, mut offsets } => {
-                let refused = self.change(now, group, true, |found, name| {
+                let refused = self.change(now, group, IfMissing::Create, |state, name| {
                     offsets.retain(|(id, new)| {
-                        found.offset(*id).is_none_or(|it| it.offset < new.offset)
+                        state.offset(*id).is_none_or(|stored| stored.offset < new.offset)
                     });
-                    found.commit(name, now, None, offsets)
+                    state.commit(name, now, None, offsets)
                 })?;
                 Ok(Outcome::Committed { refused })
             }
             Command::Reset { group, offsets, fence } => {
-                self.change(now, group.clone(), true, |found, name| {
-                    found.reset(name, now, offsets, fence)
+                self.change(now, group.clone(), IfMissing::Create, |state, name| {
+                    state.reset(name, now, offsets, fence)
                 })?;
                 // Fenced members must not return with the next coordinator.
                 self.save_classic(group, None);
                 Ok(Outcome::Reset)
             }
             Command::DeleteOffsets { group, partitions } => {
-                self.change(now, group, false, |found, name| {
-                    found.delete_offsets(name, &partitions)
+                self.change(now, group, IfMissing::Reject, |state, name| {
+                    state.delete_offsets(name, &partitions)
                 })?;
                 Ok(Outcome::Deleted)
             }
             Command::Delete { group } => {
-                let found = self.group(&group);
-                let found = found.ok_or_else(|| Refusal::UnknownGroup { group: group.clone() })?;
-                found.check_empty(&group)?;
-                if found.staged().next().is_some() {
-                    return Err(Refusal::InTransaction { group });
-                }
-
-                self.remove(group.clone());
-                self.save_classic(group, None);
+                self.delete(group)?;
                 Ok(Outcome::Deleted)
             }
             Command::Sweep { retention_ms, gone } => {
@@ -145,17 +147,22 @@ impl Groups {
             Command::InTerm { .. } => Err(Refusal::OtherTerm),
             Command::Transaction { id, command } => {
                 let (outcome, evicted) = self.transactions.apply(now, &id, command)?;
-                self.stale.extend(evicted.into_iter().chain([id]).map(RowKey::Transaction));
+                if let Some(evicted_id) = evicted {
+                    self.stale_keys.insert(RowKey::Transaction(evicted_id));
+                }
+                self.stale_keys.insert(RowKey::Transaction(id));
                 Ok(outcome)
             }
-            Command::Participate { group, command: ParticipantCommand::Enlist(new) } => {
-                self.change(now, group, true, |found, name| found.enlist(name, new))?;
-                Ok(Outcome::Transaction(new.key))
+            Command::Participate { group, command: ParticipantCommand::Enlist(enlistment) } => {
+                self.change(now, group, IfMissing::Create, |state, name| {
+                    state.enlist(name, enlistment)
+                })?;
+                Ok(Outcome::Transaction(enlistment.key))
             }
             Command::Participate { group, command: ParticipantCommand::End(key, result) } => {
-                if let Some(found) = self.groups.get_mut(&group) {
-                    found.end(now, key, result);
-                    self.stale.insert(RowKey::Group(group));
+                if let Some(state) = self.groups.get_mut(&group) {
+                    state.end_transaction(now, key, result);
+                    self.stale_keys.insert(RowKey::Group(group));
                 }
                 Ok(Outcome::Transaction(key))
             }
@@ -163,36 +170,50 @@ impl Groups {
                 if self.group(&group).is_none() {
                     return Err(Refusal::NotInTransaction { group });
                 }
-                self.change(now, group, false, |found, name| {
-                    found.stage(name, (key, epoch), member.as_ref(), offsets)
+                self.change(now, group, IfMissing::Reject, |state, name| {
+                    state.stage(name, key, epoch, member.as_ref(), offsets)
                 })?;
                 Ok(Outcome::Transaction(key))
             }
         }
     }
 
+    fn delete(&mut self, name: GroupName) -> Result<(), Refusal> {
+        let Some(group) = self.group(&name) else {
+            return Err(Refusal::UnknownGroup { group: name });
+        };
+        group.check_empty(&name)?;
+        if group.staged().next().is_some() {
+            return Err(Refusal::InTransaction { group: name });
+        }
+
+        self.remove(name.clone());
+        self.save_classic(name, None);
+        Ok(())
+    }
+
     fn save_classic(&mut self, name: GroupName, saved: Option<SavedGroup>) {
-        if self.classic.set(&name, saved) {
-            self.stale.insert(RowKey::Classic(name));
+        let is_row_changed = self.classic.set(&name, saved);
+        if is_row_changed {
+            self.stale_keys.insert(RowKey::Classic(name));
         }
     }
 
-    /// Changes a group, or creates it if `may_begin` is set. A rejection leaves the state
-    /// unchanged.
+    /// Changes a group. A rejection leaves the state unchanged.
     fn change<T>(
         &mut self,
         now: TimestampMs,
         name: GroupName,
-        may_begin: bool,
+        if_missing: IfMissing,
         change: impl FnOnce(&mut Group, &GroupName) -> Result<T, Refusal>,
     ) -> Result<T, Refusal> {
         if let Some(group) = self.groups.get_mut(&name) {
-            let changed = group.checked(|group| change(group, &name))?;
-            self.stale.insert(RowKey::Group(name));
-            return Ok(changed);
+            let outcome = group.apply_checked(|group| change(group, &name))?;
+            self.stale_keys.insert(RowKey::Group(name));
+            return Ok(outcome);
         }
 
-        if !may_begin {
+        if if_missing == IfMissing::Reject {
             return Err(Refusal::UnknownGroup { group: name });
         }
         let limit = limits::GROUPS_PER_SHARD_MAX;
@@ -201,15 +222,15 @@ impl Groups {
         }
 
         let mut group = Group::new(now, self.floor);
-        let changed = group.checked(|group| change(group, &name))?;
+        let outcome = group.apply_checked(|group| change(group, &name))?;
         debug_assert!(
             group.epoch() >= self.floor,
             "a new group continues the epochs of deleted ones"
         );
 
         self.groups.insert(name.clone(), group);
-        self.stale.insert(RowKey::Group(name));
-        Ok(changed)
+        self.stale_keys.insert(RowKey::Group(name));
+        Ok(outcome)
     }
 
     fn remove(&mut self, name: GroupName) {
@@ -219,34 +240,38 @@ impl Groups {
         );
 
         let epoch = self.groups.remove(&name).map_or(self.floor, |group| group.epoch());
-        self.stale.insert(RowKey::Group(name));
+        self.stale_keys.insert(RowKey::Group(name));
         if epoch > self.floor {
             self.floor = epoch;
-            self.stale.insert(RowKey::Floor);
+            self.stale_keys.insert(RowKey::Floor);
         }
     }
 
-    fn sweep(&mut self, now: TimestampMs, retention_ms: u64, gone: &BTreeSet<TopicId>) -> Outcome {
-        let mut forgotten = 0;
-        let mut expired = Vec::new();
+    fn sweep(
+        &mut self,
+        now: TimestampMs,
+        retention_ms: u64,
+        deleted_topics: &BTreeSet<TopicId>,
+    ) -> Outcome {
+        let mut deleted_offsets = 0;
+        let mut expired_groups = Vec::new();
         for (name, group) in &mut self.groups {
-            let offsets = group.forget(gone);
+            let offsets = group.delete_offsets_of_topics(deleted_topics);
             if offsets > 0 {
-                forgotten += offsets;
-                self.stale.insert(RowKey::Group(name.clone()));
+                deleted_offsets += offsets;
+                self.stale_keys.insert(RowKey::Group(name.clone()));
             }
             if group.is_expired(now, retention_ms) {
-                forgotten += group.offsets().count();
-                expired.push(name.clone());
+                deleted_offsets += group.offsets().count();
+                expired_groups.push(name.clone());
             }
         }
 
-        let count = |found: usize| u64::try_from(found).unwrap_or(u64::MAX);
-        let groups = count(expired.len());
-        for name in expired {
+        let groups = expired_groups.len() as u64;
+        for name in expired_groups {
             self.remove(name);
         }
-        Outcome::Swept { groups, offsets: count(forgotten) }
+        Outcome::Swept { groups, offsets: deleted_offsets as u64 }
     }
 
     /// One group.
@@ -275,18 +300,21 @@ impl Groups {
     /// The rows that differ from the last checkpoint. `None` means that the row is deleted.
     #[must_use]
     pub fn stale_rows(&self) -> Vec<(RowKey, Option<Bytes>)> {
-        let row = |key: &RowKey| match key {
-            RowKey::Floor => Some(row::floor(self.floor)),
-            RowKey::Group(name) => self.groups.get(name).map(row::group),
-            RowKey::Classic(name) => self.classic().get(name).map(row::group),
-            RowKey::Transaction(id) => self.transactions.get(id).map(row::group),
-        };
-        self.stale.iter().map(|key| (key.clone(), row(key))).collect()
+        self.stale_keys.iter().map(|key| (key.clone(), self.encode_row(key))).collect()
+    }
+
+    fn encode_row(&self, key: &RowKey) -> Option<Bytes> {
+        match key {
+            RowKey::Floor => Some(row::encode_floor(self.floor)),
+            RowKey::Group(name) => self.groups.get(name).map(row::encode_group),
+            RowKey::Classic(name) => self.classic().get(name).map(row::encode_group),
+            RowKey::Transaction(id) => self.transactions.get(id).map(row::encode_group),
+        }
     }
 
     /// Records that the stale rows are now durable.
     pub fn note_durable(&mut self) {
-        self.stale.clear();
+        self.stale_keys.clear();
     }
 
     /// All groups as one document, for snapshots.
@@ -297,7 +325,7 @@ impl Groups {
     pub fn export(&self) -> Bytes {
         let classic = self.classic().clone();
         let transactions = self.transactions.all().clone();
-        row::document(self.floor, &self.groups, classic, transactions)
+        row::encode_document(self.floor, &self.groups, classic, transactions)
     }
 
     /// Loads the groups from a snapshot document. An empty document has no groups.
@@ -311,19 +339,19 @@ impl Groups {
         let Document { floor, group: groups, classic, transactions, .. } = row::decode(document)?;
         let classic = SavedGroups::new(classic);
         let transactions = Transactions::new(transactions);
-        Ok(Self { groups, classic, transactions, floor, stale: BTreeSet::new() })
+        Ok(Self { groups, classic, transactions, floor, stale_keys: BTreeSet::new() })
     }
 
     /// Replaces the state with that of a snapshot. All rows become stale, including those of
     /// deleted groups.
     pub fn replace(&mut self, imported: Self) {
         let names = self.groups.keys().chain(imported.groups.keys()).cloned();
-        self.stale.extend(names.map(RowKey::Group).chain([RowKey::Floor]));
-        let saved = self.classic.all().keys().chain(imported.classic().keys()).cloned();
-        self.stale.extend(saved.map(RowKey::Classic));
+        self.stale_keys.extend(names.map(RowKey::Group).chain([RowKey::Floor]));
+        let classic_names = self.classic.all().keys().chain(imported.classic().keys()).cloned();
+        self.stale_keys.extend(classic_names.map(RowKey::Classic));
         let ids = self.transactions.all().keys().chain(imported.transactions.all().keys()).cloned();
-        self.stale.extend(ids.map(RowKey::Transaction));
+        self.stale_keys.extend(ids.map(RowKey::Transaction));
 
-        *self = Self { stale: std::mem::take(&mut self.stale), ..imported };
+        *self = Self { stale_keys: std::mem::take(&mut self.stale_keys), ..imported };
     }
 }

@@ -49,14 +49,15 @@ impl Member {
     /// Changes the subscription. If the new topics were resolved in stale metadata, they are added
     /// to the current topics instead of replacing them, because a topic that is missing from that
     /// metadata may exist by now. A later update with current metadata corrects the list.
-    pub(crate) fn subscribe(&mut self, to: Subscribed, is_behind: bool) {
-        self.topics = to.topics;
-        self.patterns = to.patterns;
-        let before = std::mem::replace(&mut self.resolved, to.resolved);
-        if is_behind {
-            let both: BTreeSet<TopicId> =
-                before.into_iter().chain(self.resolved.drain(..)).collect();
-            self.resolved = both.into_iter().collect();
+    pub(crate) fn subscribe(&mut self, subscription: Subscribed, is_metadata_stale: bool) {
+        self.topics = subscription.topics;
+        self.patterns = subscription.patterns;
+        if is_metadata_stale {
+            let union: BTreeSet<TopicId> =
+                self.resolved.drain(..).chain(subscription.resolved).collect();
+            self.resolved = union.into_iter().collect();
+        } else {
+            self.resolved = subscription.resolved;
         }
     }
 

@@ -131,7 +131,7 @@ impl MemberId {
     }
 }
 
-macro_rules! text {
+macro_rules! impl_text_conversions {
     ($name:ident, $error:ident) => {
         impl fmt::Display for $name {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -155,8 +155,8 @@ macro_rules! text {
     };
 }
 
-text!(GroupName, InvalidGroupName);
-text!(MemberId, InvalidMemberId);
+impl_text_conversions!(GroupName, InvalidGroupName);
+impl_text_conversions!(MemberId, InvalidMemberId);
 
 /// The version of a group's target assignment. It starts at 0 and increases with each change. A
 /// group that is re-created after deletion continues at a higher epoch, so a shard never reuses an

@@ -95,15 +95,15 @@ pub(crate) struct Document<T> {
     pub(crate) transactions: BTreeMap<GroupName, TransactionalId>,
 }
 
-pub(crate) fn group(group: &impl Serialize) -> Bytes {
+pub(crate) fn encode_group(group: &impl Serialize) -> Bytes {
     encode(&GroupRow { v: VERSION, group })
 }
 
-pub(crate) fn floor(floor: GroupEpoch) -> Bytes {
+pub(crate) fn encode_floor(floor: GroupEpoch) -> Bytes {
     encode(&FloorRow { v: VERSION, floor })
 }
 
-pub(crate) fn document(
+pub(crate) fn encode_document(
     floor: GroupEpoch,
     groups: &BTreeMap<GroupName, Group>,
     classic: BTreeMap<GroupName, SavedGroup>,

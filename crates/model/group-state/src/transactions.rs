@@ -27,7 +27,7 @@ pub enum TransactionCommand {
     Init {
         /// How long a transaction may stay open. Unit: milliseconds.
         timeout_ms: u32,
-        /// What the producer has had so far, unless it has just started.
+        /// The id and the epoch that the producer has used so far, unless it has just started.
         current: Option<Producer>,
         /// The producer id to use if a new one is needed.
         fresh: ProducerId,
@@ -119,11 +119,11 @@ pub struct Transactions {
 
 impl Transactions {
     pub(crate) fn new(ids: BTreeMap<GroupName, TransactionalId>) -> Self {
-        let mut all = Self::default();
+        let mut transactions = Self::default();
         for (id, row) in ids {
-            all.put(id, row);
+            transactions.put(id, row);
         }
-        all
+        transactions
     }
 
     /// One id.
@@ -178,15 +178,19 @@ impl Transactions {
         Ok((outcome?, None))
     }
 
+    /// If the shard is at its limit, deletes the id that has been idle longest, and returns it.
     fn evict(&mut self, now: TimestampMs) -> Result<Option<GroupName>, Refusal> {
         let limit = limits::TRANSACTIONAL_IDS_PER_SHARD_MAX;
         if self.ids.len() < limit {
             return Ok(None);
         }
 
-        let oldest = self.idle.first().cloned();
-        let oldest = oldest.filter(|(used, _)| now.get().saturating_sub(used.get()) >= IDLE_MS_MIN);
-        let (_, id) = oldest.ok_or(Refusal::TooManyTransactionalIds { limit })?;
+        let (_, id) = self
+            .idle
+            .first()
+            .filter(|(used_at, _)| now.get().saturating_sub(used_at.get()) >= IDLE_MS_MIN)
+            .cloned()
+            .ok_or(Refusal::TooManyTransactionalIds { limit })?;
         self.take(&id);
         Ok(Some(id))
     }
@@ -199,10 +203,11 @@ impl Transactions {
     }
 
     fn put(&mut self, id: GroupName, row: TransactionalId) {
-        match row.unfinished() {
-            Some(_) => self.busy.insert(id.clone()),
-            None => self.idle.insert((row.used_at, id.clone())),
-        };
+        if row.unfinished().is_some() {
+            self.busy.insert(id.clone());
+        } else {
+            self.idle.insert((row.used_at, id.clone()));
+        }
         self.ids.insert(id, row);
         debug_assert_eq!(self.busy.len() + self.idle.len(), self.ids.len(), "each id is indexed");
     }
@@ -234,8 +239,9 @@ impl TransactionalId {
                     return Err(Refusal::Fenced { id: id.clone() });
                 }
 
+                // The previous producer gets the current epoch, which was raised on its behalf.
                 if !is_behind || self.epoch.get() > EPOCH_MAX {
-                    self.raise(current);
+                    self.raise_epoch(current);
                 }
                 if self.epoch.get() > EPOCH_MAX {
                     self.producer = fresh;
@@ -248,32 +254,22 @@ impl TransactionalId {
                 Ok(Outcome::Producer(self.current()))
             }
             TransactionCommand::Add { by, partitions, group } => {
-                self.check(id, by)?;
-                self.add(now, id, partitions, group).map(Outcome::Transaction)
+                self.check_producer(id, by)?;
+                self.add_participants(now, id, partitions, group).map(Outcome::Transaction)
             }
             TransactionCommand::End { by, number, result } => {
-                self.check(id, by)?;
-                let latest = self.latest.as_mut().filter(|it| {
-                    (it.key.producer, it.epoch) == by && number.is_none_or(|n| n == it.key.number)
-                });
-                let latest = latest.ok_or_else(|| Refusal::NoTransaction { id: id.clone() })?;
-
-                match latest.state {
-                    TransactionState::Open => latest.state = TransactionState::Ending(result),
-                    TransactionState::Ending(stored) | TransactionState::Ended(stored) => {
-                        if stored != result {
-                            return Err(Refusal::OtherResult { id: id.clone(), stored });
-                        }
-                    }
-                }
-                Ok(Outcome::Transaction(latest.key))
+                self.check_producer(id, by)?;
+                self.store_result(id, by, number, result).map(Outcome::Transaction)
             }
             TransactionCommand::Abort { key } => {
-                let open = self.unfinished().filter(|it| it.state == TransactionState::Open);
-                let open = open.map(|it| it.key).filter(|open| key.is_none_or(|key| key == *open));
-                let open = open.ok_or_else(|| Refusal::NoTransaction { id: id.clone() })?;
-                self.raise(Some(self.current()));
-                Ok(Outcome::Transaction(open))
+                let open_key = self
+                    .unfinished()
+                    .filter(|latest| latest.state == TransactionState::Open)
+                    .map(|open| open.key)
+                    .filter(|open_key| key.is_none_or(|key| key == *open_key))
+                    .ok_or_else(|| Refusal::NoTransaction { id: id.clone() })?;
+                self.raise_epoch(Some(self.current()));
+                Ok(Outcome::Transaction(open_key))
             }
             TransactionCommand::Ended { key } => {
                 if let Some(latest) = self.latest.as_mut().filter(|it| it.key == key)
@@ -288,7 +284,32 @@ impl TransactionalId {
         }
     }
 
-    fn check(&self, id: &GroupName, (producer, epoch): Producer) -> Result<(), Refusal> {
+    fn store_result(
+        &mut self,
+        id: &GroupName,
+        (producer, epoch): Producer,
+        number: Option<u64>,
+        result: TransactionResult,
+    ) -> Result<TransactionKey, Refusal> {
+        let latest = self
+            .latest
+            .as_mut()
+            .filter(|latest| latest.key.producer == producer && latest.epoch == epoch)
+            .filter(|latest| number.is_none_or(|number| number == latest.key.number))
+            .ok_or_else(|| Refusal::NoTransaction { id: id.clone() })?;
+
+        match latest.state {
+            TransactionState::Open => latest.state = TransactionState::Ending(result),
+            TransactionState::Ending(stored) | TransactionState::Ended(stored) => {
+                if stored != result {
+                    return Err(Refusal::OtherResult { id: id.clone(), stored });
+                }
+            }
+        }
+        Ok(latest.key)
+    }
+
+    fn check_producer(&self, id: &GroupName, (producer, epoch): Producer) -> Result<(), Refusal> {
         if producer != self.producer {
             return Err(Refusal::UnknownProducer { id: id.clone() });
         }
@@ -298,8 +319,8 @@ impl TransactionalId {
         Ok(())
     }
 
-    /// Raises the epoch, and aborts the transaction that the earlier one has left open.
-    fn raise(&mut self, previous: Option<Producer>) {
+    /// Raises the epoch, and aborts the transaction that the earlier epoch has left open.
+    fn raise_epoch(&mut self, previous: Option<Producer>) {
         self.epoch = ProducerEpoch::new(self.epoch.get().saturating_add(1));
         self.previous = previous;
         if let Some(open) = self.latest.as_mut().filter(|it| it.state == TransactionState::Open) {
@@ -307,33 +328,34 @@ impl TransactionalId {
         }
     }
 
-    fn add(
+    fn add_participants(
         &mut self,
         now: TimestampMs,
         id: &GroupName,
         mut partitions: BTreeSet<PartitionId>,
         mut group: Option<GroupName>,
     ) -> Result<TransactionKey, Refusal> {
-        let mut count = 0;
+        let mut participant_count = 0;
         if let Some(open) = self.unfinished() {
             if open.state != TransactionState::Open {
                 return Err(Refusal::TransactionEnding { id: id.clone() });
             }
             partitions.retain(|it| !open.partitions.contains(it));
-            group.take_if(|it| open.groups.contains(it));
-            count = open.partitions.len() + open.groups.len();
+            group = group.filter(|name| !open.groups.contains(name));
+            participant_count = open.partitions.len() + open.groups.len();
         }
 
         let limit = limits::TRANSACTION_PARTICIPANTS_MAX;
-        if count + partitions.len() + usize::from(group.is_some()) > limit {
+        if participant_count + partitions.len() + usize::from(group.is_some()) > limit {
             return Err(Refusal::TooManyParticipants { id: id.clone(), limit });
         }
 
         let ended = self.latest.take_if(|it| it.state != TransactionState::Open);
         // A coordinator that has lost entries in a recovery must not issue a number again, or the new
-        // transaction would take over the records of the forgotten one.
-        let next = ended.map_or(1, |it| it.key.number.saturating_add(1));
-        let number = next.max(u64::try_from(now.get()).unwrap_or(0));
+        // transaction would take over the records of the forgotten one. So a number is at least the
+        // current time in milliseconds.
+        let next_number = ended.map_or(1, |it| it.key.number.saturating_add(1));
+        let number = next_number.max(u64::try_from(now.get()).unwrap_or(0));
         let open = self.latest.get_or_insert_with(|| Transaction {
             key: TransactionKey { producer: self.producer, number },
             epoch: self.epoch,
@@ -344,7 +366,9 @@ impl TransactionalId {
         });
 
         open.partitions.extend(partitions);
-        open.groups.extend(group);
+        if let Some(group) = group {
+            open.groups.insert(group);
+        }
         Ok(open.key)
     }
 }

@@ -12,24 +12,29 @@ pub(super) fn assign(
     members: &BTreeMap<MemberId, Member>,
     topics: &BTreeMap<TopicId, u32>,
 ) -> Target {
-    let mut order: Vec<&Member> = members.values().collect();
-    order.sort_by(|one, other| (one.sort_key(), one.id()).cmp(&(other.sort_key(), other.id())));
+    let mut sorted_members: Vec<&Member> = members.values().collect();
+    sorted_members
+        .sort_by(|one, other| (one.sort_key(), one.id()).cmp(&(other.sort_key(), other.id())));
 
     let mut target = Target::new();
-    for (topic, readers) in super::readers(order.iter().copied(), topics) {
-        let count = topics[&topic];
-        let Ok(shares) = u32::try_from(readers.len()) else { continue };
-        let share = count / shares;
-        let rest = count % shares;
+    for (topic, subscribers) in super::subscribers(sorted_members.iter().copied(), topics) {
+        let partition_count = topics[&topic];
+        let Ok(subscriber_count) = u32::try_from(subscribers.len()) else { continue };
+        let partitions_each = partition_count / subscriber_count;
+        let remainder = partition_count % subscriber_count;
 
-        let mut next = 0;
-        for (place, reader) in (0..).zip(readers) {
-            let end = next + share + u32::from(place < rest);
-            for index in next..end {
+        let mut start = 0;
+        for (rank, subscriber) in (0..).zip(subscribers) {
+            let end = if rank < remainder {
+                start + partitions_each + 1
+            } else {
+                start + partitions_each
+            };
+            for index in start..end {
                 let partition = PartitionId::new(topic, PartitionIndex::new(index));
-                target.insert(partition, order[reader].id().clone());
+                target.insert(partition, sorted_members[subscriber].id().clone());
             }
-            next = end;
+            start = end;
         }
     }
     target

@@ -24,17 +24,40 @@ use crate::member::Member;
 /// subscribers. If the limit is reached, the remaining moves are made at the group's next change.
 const BALANCE_WORK_MAX: usize = 1_000_000;
 
-/// A member's partition count across all topics, and its index in id order.
-type Load = (usize, usize);
-/// A partition's topic and its index in the list of all partitions. The greatest value moves first.
-type Movable = (Reverse<TopicId>, usize);
+/// A member's partition count across all topics. Members are named by their index in id order.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Load {
+    partitions: usize,
+    member: usize,
+}
+
+impl Load {
+    fn of(member: usize, loads: &[usize]) -> Self {
+        Self { partitions: loads[member], member }
+    }
+}
+
+/// A partition that could move. The greatest value moves first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Movable {
+    topic: Reverse<TopicId>,
+    slot_index: usize,
+}
+
+/// The move of one partition from the member `source` to the member `target`.
+struct Move {
+    source: usize,
+    target: usize,
+    /// The index of the partition's topic set in `Balance::shared_sets`.
+    shared_index: usize,
+}
 
 /// A partition and the member that it is assigned to.
 struct Slot {
     partition: PartitionId,
     /// The index of the topic set that contains the partition's topic.
-    alike: usize,
-    reader: Option<usize>,
+    set_index: usize,
+    assignee: Option<usize>,
 }
 
 pub(super) fn assign(
@@ -43,60 +66,65 @@ pub(super) fn assign(
     previous: &Target,
 ) -> Target {
     let ids: Vec<&MemberId> = members.keys().collect();
-    let numbers: BTreeMap<&MemberId, usize> =
-        ids.iter().enumerate().map(|(number, id)| (*id, number)).collect();
-    let readers = super::readers(members.values(), topics);
+    let member_indexes: BTreeMap<&MemberId, usize> =
+        ids.iter().enumerate().map(|(member, id)| (*id, member)).collect();
+    let subscribers_by_topic = super::subscribers(members.values(), topics);
 
-    let mut alike: BTreeMap<&[usize], usize> = BTreeMap::new();
+    let mut set_indexes: BTreeMap<&[usize], usize> = BTreeMap::new();
     let mut loads = vec![0; ids.len()];
     let mut slots = Vec::new();
     // The previous assignment and the partitions visited below are in the same order, so one merge
     // pass is faster than a search for each partition.
     let mut previous = previous.iter().peekable();
-    for (topic, readers) in &readers {
-        let next = alike.len();
-        let alike = *alike.entry(readers).or_insert(next);
+    for (topic, subscribers) in &subscribers_by_topic {
+        let new_set_index = set_indexes.len();
+        let set_index = *set_indexes.entry(subscribers).or_insert(new_set_index);
         for index in 0..topics[topic] {
             let partition = PartitionId::new(*topic, PartitionIndex::new(index));
             while previous.next_if(|(id, _)| **id < partition).is_some() {}
-            let before = previous.next_if(|(id, _)| **id == partition);
-            let before = before.and_then(|(_, member)| numbers.get(member)).copied();
-            let reader = before.filter(|number| readers.binary_search(number).is_ok());
-            if let Some(number) = reader {
-                loads[number] += 1;
+            let assignee = previous
+                .next_if(|(id, _)| **id == partition)
+                .and_then(|(_, id)| member_indexes.get(id))
+                .copied()
+                .filter(|member| subscribers.binary_search(member).is_ok());
+            if let Some(member) = assignee {
+                loads[member] += 1;
             }
-            slots.push(Slot { partition, alike, reader });
+            slots.push(Slot { partition, set_index, assignee });
         }
     }
 
-    let mut sets = vec![[].as_slice(); alike.len()];
-    for (readers, number) in alike {
-        sets[number] = readers;
+    let mut subscribers_by_set = vec![[].as_slice(); set_indexes.len()];
+    for (subscribers, set_index) in set_indexes {
+        subscribers_by_set[set_index] = subscribers;
     }
 
-    hand_out(&mut slots, &sets, &mut loads);
-    Balance::new(&slots, &sets, loads).even_out(&mut slots);
-    let read = slots.iter().filter_map(|slot| Some((slot.partition, ids[slot.reader?].clone())));
-    read.collect()
+    assign_free_slots(&mut slots, &subscribers_by_set, &mut loads);
+    Balance::new(&slots, &subscribers_by_set, loads).even_out(&mut slots);
+    slots.iter().filter_map(|slot| Some((slot.partition, ids[slot.assignee?].clone()))).collect()
 }
 
 /// Assigns each unassigned partition to the least loaded subscriber. Ties go to the member with the
 /// lowest id.
-fn hand_out(slots: &mut [Slot], sets: &[&[usize]], loads: &mut [usize]) {
+fn assign_free_slots(slots: &mut [Slot], subscribers_by_set: &[&[usize]], loads: &mut [usize]) {
     // Loads only grow here, so a stale heap entry is too small and is corrected when it reaches the
     // top.
-    let mut least: BTreeMap<usize, BinaryHeap<Reverse<Load>>> = BTreeMap::new();
-    for slot in slots.iter_mut().filter(|slot| slot.reader.is_none()) {
-        let readers = || sets[slot.alike].iter().map(|number| Reverse((loads[*number], *number)));
-        let least = least.entry(slot.alike).or_insert_with(|| readers().collect());
-        while let Some(mut first) = least.peek_mut() {
-            let Reverse((load, number)) = *first;
-            if load == loads[number] {
-                loads[number] += 1;
-                slot.reader = Some(number);
+    let mut heaps_by_set: BTreeMap<usize, BinaryHeap<Reverse<Load>>> = BTreeMap::new();
+    for slot in slots.iter_mut().filter(|slot| slot.assignee.is_none()) {
+        let heap = heaps_by_set.entry(slot.set_index).or_insert_with(|| {
+            subscribers_by_set[slot.set_index]
+                .iter()
+                .map(|member| Reverse(Load::of(*member, loads)))
+                .collect()
+        });
+        while let Some(mut top) = heap.peek_mut() {
+            let Reverse(Load { partitions, member }) = *top;
+            if partitions == loads[member] {
+                loads[member] += 1;
+                slot.assignee = Some(member);
                 break;
             }
-            *first = Reverse((loads[number], number));
+            *top = Reverse(Load::of(member, loads));
         }
     }
 }
@@ -104,91 +132,111 @@ fn hand_out(slots: &mut [Slot], sets: &[&[usize]], loads: &mut [usize]) {
 /// A set of topics with the same subscribers.
 #[derive(Default)]
 struct TopicSet {
-    readers: BTreeSet<Load>,
+    subscribers: BTreeSet<Load>,
     /// The subscribers that have partitions of these topics.
     holders: BTreeSet<Load>,
-    has: BTreeMap<usize, BinaryHeap<Movable>>,
+    movables_by_member: BTreeMap<usize, BinaryHeap<Movable>>,
+}
+
+impl TopicSet {
+    /// The most loaded holder, if it has at least two partitions more than some subscriber.
+    fn overloaded_holder(&self) -> Option<Load> {
+        let least = self.subscribers.first()?;
+        let most = self.holders.last()?;
+        if least.partitions + 2 <= most.partitions { Some(*most) } else { None }
+    }
 }
 
 struct Balance {
     loads: Vec<usize>,
     /// Only the topic sets with more than one subscriber, in which a partition could move.
-    shared: Vec<TopicSet>,
-    /// For each member, the indexes in `shared` of the sets that it subscribes to.
-    reads: Vec<Vec<usize>>,
+    shared_sets: Vec<TopicSet>,
+    /// For each member, the indexes in `shared_sets` of the sets that it subscribes to.
+    sets_by_member: Vec<Vec<usize>>,
 }
 
 impl Balance {
-    fn new(slots: &[Slot], sets: &[&[usize]], loads: Vec<usize>) -> Self {
-        let mut reads = vec![Vec::new(); loads.len()];
-        let mut shared: Vec<TopicSet> = Vec::new();
-        let mut places = vec![None; sets.len()];
-        for (place, readers) in places.iter_mut().zip(sets).filter(|(_, set)| set.len() > 1) {
-            *place = Some(shared.len());
-            for number in *readers {
-                reads[*number].push(shared.len());
+    fn new(slots: &[Slot], subscribers_by_set: &[&[usize]], loads: Vec<usize>) -> Self {
+        let mut sets_by_member = vec![Vec::new(); loads.len()];
+        let mut shared_sets: Vec<TopicSet> = Vec::new();
+        let mut shared_indexes = vec![None; subscribers_by_set.len()];
+        for (set_index, subscribers) in subscribers_by_set.iter().enumerate() {
+            if subscribers.len() < 2 {
+                continue;
             }
-            let readers = readers.iter().map(|number| (loads[*number], *number)).collect();
-            shared.push(TopicSet { readers, ..TopicSet::default() });
+            shared_indexes[set_index] = Some(shared_sets.len());
+            for member in *subscribers {
+                sets_by_member[*member].push(shared_sets.len());
+            }
+            let subscribers = subscribers.iter().map(|member| Load::of(*member, &loads)).collect();
+            shared_sets.push(TopicSet { subscribers, ..TopicSet::default() });
         }
 
-        for (at, slot) in slots.iter().enumerate() {
-            if let (Some(place), Some(reader)) = (places[slot.alike], slot.reader) {
-                let movable = (Reverse(slot.partition.topic), at);
-                shared[place].has.entry(reader).or_default().push(movable);
+        for (slot_index, slot) in slots.iter().enumerate() {
+            if let (Some(shared_index), Some(assignee)) =
+                (shared_indexes[slot.set_index], slot.assignee)
+            {
+                let movable = Movable { topic: Reverse(slot.partition.topic), slot_index };
+                shared_sets[shared_index]
+                    .movables_by_member
+                    .entry(assignee)
+                    .or_default()
+                    .push(movable);
             }
         }
 
-        for alike in &mut shared {
-            alike.holders = alike.has.keys().map(|number| (loads[*number], *number)).collect();
+        for set in &mut shared_sets {
+            set.holders =
+                set.movables_by_member.keys().map(|member| Load::of(*member, &loads)).collect();
         }
-        Self { loads, shared, reads }
+        Self { loads, shared_sets, sets_by_member }
     }
 
     fn even_out(mut self, slots: &mut [Slot]) {
-        let mut looks = 0;
-        while let Some((from, to, place)) = self.next_move() {
-            let has = &mut self.shared[place].has;
-            let Some(moved) = has.get_mut(&from).and_then(BinaryHeap::pop) else { return };
-            has.entry(to).or_default().push(moved);
-            slots[moved.1].reader = Some(to);
+        let mut sets_examined = 0;
+        while let Some(Move { source, target, shared_index }) = self.next_move() {
+            let movables_by_member = &mut self.shared_sets[shared_index].movables_by_member;
+            let Some(moved) = movables_by_member.get_mut(&source).and_then(BinaryHeap::pop) else {
+                return;
+            };
+            movables_by_member.entry(target).or_default().push(moved);
+            slots[moved.slot_index].assignee = Some(target);
 
-            self.set_load(from, self.loads[from] - 1);
-            self.set_load(to, self.loads[to] + 1);
+            self.set_load(source, self.loads[source] - 1);
+            self.set_load(target, self.loads[target] + 1);
 
-            looks += self.shared.len();
-            if looks > BALANCE_WORK_MAX {
+            sets_examined += self.shared_sets.len();
+            if sets_examined > BALANCE_WORK_MAX {
                 return;
             }
         }
     }
 
-    /// The next move, as (source member, target member, topic set).
-    fn next_move(&self) -> Option<(usize, usize, usize)> {
-        let fullest = self.shared.iter().filter_map(|alike| {
-            let least = alike.readers.first()?;
-            let most = alike.holders.last()?;
-            (least.0 + 2 <= most.0).then_some(*most)
-        });
-        let (_, from) = fullest.max()?;
+    fn next_move(&self) -> Option<Move> {
+        let source = self.shared_sets.iter().filter_map(TopicSet::overloaded_holder).max()?.member;
 
-        let choices = self.reads[from].iter().filter_map(|place| {
-            let alike = &self.shared[*place];
-            let movable = alike.has.get(&from)?.peek()?;
-            Some((*alike.readers.first()?, Reverse(*movable), *place))
+        let choices = self.sets_by_member[source].iter().filter_map(|shared_index| {
+            let set = &self.shared_sets[*shared_index];
+            let movable = set.movables_by_member.get(&source)?.peek()?;
+            let least_load = set.subscribers.first()?;
+            Some((*least_load, Reverse(*movable), *shared_index))
         });
-        choices.min().map(|((_, to), _, place)| (from, to, place))
+        let (least_load, _, shared_index) = choices.min()?;
+        Some(Move { source, target: least_load.member, shared_index })
     }
 
-    fn set_load(&mut self, number: usize, load: usize) {
-        let before = (std::mem::replace(&mut self.loads[number], load), number);
-        for place in &self.reads[number] {
-            let alike = &mut self.shared[*place];
-            alike.readers.remove(&before);
-            alike.readers.insert((load, number));
-            alike.holders.remove(&before);
-            if alike.has.get(&number).is_some_and(|has| !has.is_empty()) {
-                alike.holders.insert((load, number));
+    fn set_load(&mut self, member: usize, partitions: usize) {
+        let before = Load::of(member, &self.loads);
+        let after = Load { partitions, member };
+        self.loads[member] = partitions;
+
+        for shared_index in &self.sets_by_member[member] {
+            let set = &mut self.shared_sets[*shared_index];
+            set.subscribers.remove(&before);
+            set.subscribers.insert(after);
+            set.holders.remove(&before);
+            if set.movables_by_member.get(&member).is_some_and(|heap| !heap.is_empty()) {
+                set.holders.insert(after);
             }
         }
     }

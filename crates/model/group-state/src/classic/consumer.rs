@@ -21,8 +21,10 @@ use quipu_types::{PartitionIndex, TopicName};
 /// The protocol type of groups whose members are consumers.
 pub const PROTOCOL_TYPE: &str = "consumer";
 
+/// The version that is encoded.
+const VERSION: i16 = 0;
 /// The length that marks absent user data.
-const NULL: i32 = -1;
+const NO_USER_DATA: i32 = -1;
 
 /// Partition indexes by topic.
 pub type Partitions = BTreeMap<TopicName, Vec<PartitionIndex>>;
@@ -30,10 +32,13 @@ pub type Partitions = BTreeMap<TopicName, Vec<PartitionIndex>>;
 /// The topics of a subscription, without invalid names. `None` if the bytes are malformed.
 #[must_use]
 pub fn subscribed_topics(mut bytes: &[u8]) -> Option<Vec<TopicName>> {
-    bytes.try_get_i16().ok()?;
+    let _version = bytes.try_get_i16().ok()?;
     let mut topics = Vec::new();
     for _ in 0..bytes.try_get_u32().ok()? {
-        topics.extend(TopicName::readable(read_name(&mut bytes)?).ok());
+        let name = read_name(&mut bytes)?;
+        if let Ok(topic) = TopicName::readable(name) {
+            topics.push(topic);
+        }
     }
     Some(topics)
 }
@@ -42,7 +47,7 @@ pub fn subscribed_topics(mut bytes: &[u8]) -> Option<Vec<TopicName>> {
 /// malformed.
 #[must_use]
 pub fn assigned_partitions(mut bytes: &[u8]) -> Option<Partitions> {
-    bytes.try_get_i16().ok()?;
+    let _version = bytes.try_get_i16().ok()?;
     let mut partitions = Partitions::new();
     for _ in 0..bytes.try_get_u32().ok()? {
         let name = read_name(&mut bytes)?;
@@ -60,19 +65,21 @@ pub fn assigned_partitions(mut bytes: &[u8]) -> Option<Partitions> {
 /// Encodes a subscription in version 0.
 #[must_use]
 pub fn subscription(topics: &[TopicName]) -> Bytes {
-    let mut bytes = vec![0, 0];
+    let mut bytes = Vec::new();
+    bytes.put_i16(VERSION);
     write_count(&mut bytes, topics.len());
     for topic in topics {
         write_name(&mut bytes, topic);
     }
-    bytes.put_i32(NULL);
+    bytes.put_i32(NO_USER_DATA);
     bytes.into()
 }
 
 /// Encodes an assignment in version 0.
 #[must_use]
 pub fn assignment(partitions: &Partitions) -> Bytes {
-    let mut bytes = vec![0, 0];
+    let mut bytes = Vec::new();
+    bytes.put_i16(VERSION);
     write_count(&mut bytes, partitions.len());
     for (topic, indexes) in partitions {
         write_name(&mut bytes, topic);
@@ -81,7 +88,7 @@ pub fn assignment(partitions: &Partitions) -> Bytes {
             bytes.put_u32(index.get());
         }
     }
-    bytes.put_i32(NULL);
+    bytes.put_i32(NO_USER_DATA);
     bytes.into()
 }
 

@@ -37,7 +37,7 @@ pub struct Group {
     /// The sum of [`Member::bytes`].
     member_bytes: usize,
     /// The ids that new members may join with, and when each reservation expires.
-    reserved: BTreeMap<MemberId, Duration>,
+    reserved_ids: BTreeMap<MemberId, Duration>,
     /// When members must have joined, if the group is preparing, or else must have synced.
     deadline: Duration,
     /// During the first rebalance, the time until which the group waits for further members.
@@ -59,7 +59,7 @@ impl Group {
         sender: Sender<'_>,
         generation: Generation,
     ) -> Result<(), Rejection> {
-        self.touch(now, sender, generation)?;
+        self.extend_session(now, sender, generation)?;
         if self.phase == Phase::Preparing { Err(Rejection::RebalanceInProgress) } else { Ok(()) }
     }
 
@@ -75,7 +75,7 @@ impl Group {
         sender: Sender<'_>,
         generation: Generation,
     ) -> Result<(), Rejection> {
-        self.touch(now, sender, generation)?;
+        self.extend_session(now, sender, generation)?;
         if self.phase == Phase::Completing { Err(Rejection::RebalanceInProgress) } else { Ok(()) }
     }
 
@@ -90,7 +90,8 @@ impl Group {
             self.remove(now, vec![(member.clone(), Removal::Left)]);
             return Ok(());
         }
-        self.reserved.remove(member).map(drop).ok_or(Rejection::UnknownMember)
+        self.reserved_ids.remove(member).ok_or(Rejection::UnknownMember)?;
+        Ok(())
     }
 
     /// Removes the static member that has this instance id.
@@ -110,20 +111,35 @@ impl Group {
 
     /// Applies all timeouts that have passed.
     pub fn expire(&mut self, now: Duration) {
-        self.reserved.retain(|_, expiry| now < *expiry);
+        self.reserved_ids.retain(|_, expiry| now < *expiry);
 
-        let is_late = now >= self.deadline;
-        let removal = |member: &Member| match member.status {
-            _ if member.silent(now) >= member.session_timeout => Some(Removal::SessionExpired),
-            Status::Idle if member.instance.is_some() => None,
-            Status::Idle if is_late && self.phase == Phase::Preparing => Some(Removal::JoinOverdue),
-            Status::Joined if is_late => Some(Removal::SyncOverdue),
-            Status::Joining(_) | Status::Joined | Status::Syncing(_) | Status::Idle => None,
-        };
+        let mut removals = Vec::new();
+        for (id, member) in &self.members {
+            if let Some(removal) = self.missed_timeout(member, now) {
+                removals.push((id.clone(), removal));
+            }
+        }
+        self.remove(now, removals);
+        self.complete_join_if_ready(now);
+    }
 
-        let overdue = self.members.iter().filter_map(|(id, it)| Some((id.clone(), removal(it)?)));
-        self.remove(now, overdue.collect());
-        self.complete_join(now);
+    /// The timeout for which a member must be removed, if it has missed one.
+    fn missed_timeout(&self, member: &Member, now: Duration) -> Option<Removal> {
+        if member.silent_for(now) >= member.session_timeout {
+            return Some(Removal::SessionExpired);
+        }
+        if now < self.deadline {
+            return None;
+        }
+
+        let is_static = member.instance.is_some();
+        match member.status {
+            Status::Idle if self.phase == Phase::Preparing && !is_static => {
+                Some(Removal::JoinOverdue)
+            }
+            Status::Joined => Some(Removal::SyncOverdue),
+            Status::Joining(_) | Status::Syncing(_) | Status::Idle => None,
+        }
     }
 
     /// Restarts the sessions and the rebalance timeout. The caller does this after it was paused
@@ -159,8 +175,13 @@ impl Group {
     /// The hosts of the members that have this id or this instance id.
     #[must_use]
     pub fn hosts_of(&self, member: Option<&MemberId>, instance: Option<&str>) -> Vec<String> {
-        let ids = member.into_iter().chain(instance.and_then(|it| self.instances.get(it)));
-        ids.filter_map(|id| Some(self.members.get(id)?.host.clone())).collect()
+        let instance_holder = instance.and_then(|instance| self.instances.get(instance));
+        [member, instance_holder]
+            .into_iter()
+            .flatten()
+            .filter_map(|id| self.members.get(id))
+            .map(|member| member.host.clone())
+            .collect()
     }
 
     /// The number of members.
@@ -172,7 +193,7 @@ impl Group {
     /// Whether the sessions of all members have ended, so that [`Self::expire`] would remove them.
     #[must_use]
     pub fn is_expired(&self, now: Duration) -> bool {
-        self.members.values().all(|member| member.silent(now) >= member.session_timeout)
+        self.members.values().all(|member| member.silent_for(now) >= member.session_timeout)
     }
 
     /// The topics that the members subscribe to. `None` unless all members are consumers.
@@ -199,7 +220,7 @@ impl Group {
     /// reserved ids, and the caller may then drop the group.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        self.member_bytes + self.reserved.len() * FIXED_BYTES
+        self.member_bytes + self.reserved_ids.len() * FIXED_BYTES
     }
 
     /// A copy of its state.
@@ -212,7 +233,7 @@ impl Group {
             host: member.host.clone(),
             metadata: member.metadata(&self.protocol).cloned().unwrap_or_default(),
             assignment: member.assignment.clone(),
-            silent: member.silent(now),
+            silent: member.silent_for(now),
             session_timeout: member.session_timeout,
         });
 
@@ -228,14 +249,15 @@ impl Group {
     }
 
     /// Checks that a request is from a member of the current generation, and extends its session.
-    fn touch(
+    fn extend_session(
         &mut self,
         now: Duration,
         sender: Sender<'_>,
         generation: Generation,
     ) -> Result<(), Rejection> {
         self.check_instance(sender)?;
-        let member = self.members.get_mut(sender.0).ok_or(Rejection::UnknownMember)?;
+        let (id, _) = sender;
+        let member = self.members.get_mut(id).ok_or(Rejection::UnknownMember)?;
         debug_assert_ne!(self.phase, Phase::Empty, "an empty group has no members");
         if generation != self.generation {
             return Err(Rejection::IllegalGeneration);
@@ -246,11 +268,12 @@ impl Group {
 
     /// Checks that the sender holds the instance id that it names.
     fn check_instance(&self, (member, instance): Sender<'_>) -> Result<(), Rejection> {
-        match instance.map(|instance| self.instances.get(instance)) {
-            Some(None) => Err(Rejection::UnknownMember),
-            Some(Some(holder)) if holder != member => Err(Rejection::FencedInstance),
-            Some(Some(_)) | None => Ok(()),
+        let Some(instance) = instance else { return Ok(()) };
+        let holder = self.instances.get(instance).ok_or(Rejection::UnknownMember)?;
+        if holder != member {
+            return Err(Rejection::FencedInstance);
         }
+        Ok(())
     }
 
     /// Checks that `freed` bytes may be replaced by `added` bytes. A change that does not grow the
@@ -273,7 +296,7 @@ impl Group {
             if let Some(instance) = &member.instance {
                 self.instances.remove(instance);
             }
-            self.outputs.extend(rejected(member.status, Rejection::UnknownMember));
+            reject_waiting(&mut self.outputs, member.status, Rejection::UnknownMember);
             self.outputs.push(Output::Removed(id, why));
         }
 
@@ -303,8 +326,11 @@ impl Group {
             for member in self.members.values_mut() {
                 match member.status {
                     Status::Syncing(_) => {
-                        self.outputs
-                            .extend(rejected(member.status, Rejection::RebalanceInProgress));
+                        reject_waiting(
+                            &mut self.outputs,
+                            member.status,
+                            Rejection::RebalanceInProgress,
+                        );
                         member.status = Status::Idle;
                         member.last_seen = now;
                     }
@@ -314,7 +340,7 @@ impl Group {
             }
         }
 
-        self.complete_join(now);
+        self.complete_join_if_ready(now);
     }
 
     fn restart_deadline(&mut self, now: Duration) {
@@ -324,10 +350,10 @@ impl Group {
 }
 
 /// Rejects the request that a member is waiting for, if there is one.
-fn rejected(status: Status, rejection: Rejection) -> Option<Output> {
+fn reject_waiting(outputs: &mut Vec<Output>, status: Status, rejection: Rejection) {
     match status {
-        Status::Joining(request) => Some(Output::Joined(request, Err(rejection))),
-        Status::Syncing(request) => Some(Output::Synced(request, Err(rejection))),
-        Status::Joined | Status::Idle => None,
+        Status::Joining(request) => outputs.push(Output::Joined(request, Err(rejection))),
+        Status::Syncing(request) => outputs.push(Output::Synced(request, Err(rejection))),
+        Status::Joined | Status::Idle => {}
     }
 }

@@ -40,17 +40,22 @@ pub(super) struct Member {
 impl Member {
     pub(super) fn new(join: Join, now: Duration) -> Self {
         // A slice of the request would keep the whole request in memory.
-        let copied = |Protocol { name, metadata }| Protocol {
-            name,
-            metadata: Bytes::copy_from_slice(&metadata),
-        };
+        let protocols = join
+            .protocols
+            .into_iter()
+            .map(|Protocol { name, metadata }| Protocol {
+                name,
+                metadata: Bytes::copy_from_slice(&metadata),
+            })
+            .collect();
+
         Self {
             instance: join.instance,
             client: join.client,
             host: join.host,
             session_timeout: join.session_timeout,
             rebalance_timeout: join.rebalance_timeout,
-            protocols: join.protocols.into_iter().map(copied).collect(),
+            protocols,
             assignment: Bytes::new(),
             status: Status::Idle,
             last_seen: now,
@@ -59,11 +64,12 @@ impl Member {
 
     /// The memory that it counts for.
     pub(super) fn bytes(&self) -> usize {
-        let protocols = self.protocols.iter().map(|it| it.name.len() + it.metadata.len());
+        let protocol_bytes: usize =
+            self.protocols.iter().map(|it| it.name.len() + it.metadata.len()).sum();
         // The group also stores the instance id as a key.
-        let instance = 2 * self.instance.as_ref().map_or(0, String::len);
-        let texts = instance + self.client.len() + self.host.len();
-        FIXED_BYTES + texts + protocols.sum::<usize>() + self.assignment.len()
+        let instance_bytes = 2 * self.instance.as_ref().map_or(0, String::len);
+        let text_bytes = instance_bytes + self.client.len() + self.host.len();
+        FIXED_BYTES + text_bytes + protocol_bytes + self.assignment.len()
     }
 
     /// Its metadata for a protocol, or `None` if it does not support that protocol.
@@ -73,7 +79,7 @@ impl Member {
 
     /// The time since its last request. A member that waits for a response cannot send heartbeats,
     /// because they would be queued behind that request, so it does not count as silent.
-    pub(super) fn silent(&self, now: Duration) -> Duration {
+    pub(super) fn silent_for(&self, now: Duration) -> Duration {
         match self.status {
             Status::Joining(_) | Status::Syncing(_) => Duration::ZERO,
             Status::Joined | Status::Idle => now.saturating_sub(self.last_seen),

@@ -72,6 +72,13 @@ pub enum Identity {
     Reserve(MemberId),
 }
 
+impl Identity {
+    pub(super) const fn member(&self) -> &MemberId {
+        let (Self::Known(id) | Self::New(id) | Self::Reserve(id)) = self;
+        id
+    }
+}
+
 /// A join request.
 #[derive(Clone, Debug)]
 pub struct Join {
@@ -236,11 +243,19 @@ pub(super) mod as_base64 {
     use serde::de::Error;
     use serde::{Deserialize, Deserializer, Serializer};
 
-    pub(crate) fn serialize<S: Serializer>(bytes: &Bytes, to: S) -> Result<S::Ok, S::Error> {
-        to.serialize_str(&STANDARD.encode(bytes))
+    pub(crate) fn serialize<S: Serializer>(
+        bytes: &Bytes,
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(&STANDARD.encode(bytes))
     }
 
-    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Bytes, D::Error> {
-        STANDARD.decode(String::deserialize(from)?).map(Bytes::from).map_err(D::Error::custom)
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(
+        deserializer: D,
+    ) -> Result<Bytes, D::Error> {
+        STANDARD
+            .decode(String::deserialize(deserializer)?)
+            .map(Bytes::from)
+            .map_err(D::Error::custom)
     }
 }

@@ -50,18 +50,20 @@ impl SavedGroup {
     /// Omits the members if the group exceeds the limit of one group.
     pub(super) fn limited(self) -> Self {
         // Adding up the opaque parts avoids encoding a group that is far too large.
-        let opaque = self.members.values().map(|member| {
-            member.assignment.len()
-                + member.protocols.iter().map(|it| it.metadata.len()).sum::<usize>()
-        });
-        if opaque.sum::<usize>() > GROUP_BYTES_MAX || self.bytes() > GROUP_BYTES_MAX {
+        let mut opaque_bytes = 0;
+        for member in self.members.values() {
+            opaque_bytes += member.assignment.len();
+            opaque_bytes += member.protocols.iter().map(|it| it.metadata.len()).sum::<usize>();
+        }
+
+        if opaque_bytes > GROUP_BYTES_MAX || self.encoded_bytes() > GROUP_BYTES_MAX {
             Self::default()
         } else {
             self
         }
     }
 
-    fn bytes(&self) -> usize {
+    fn encoded_bytes(&self) -> usize {
         serde_json::to_vec(self).expect("a saved group has a JSON form").len()
     }
 }
@@ -79,7 +81,7 @@ pub(crate) struct SavedGroups {
 impl SavedGroups {
     pub(crate) fn new(groups: BTreeMap<GroupName, SavedGroup>) -> Self {
         let sizes: BTreeMap<_, _> =
-            groups.iter().map(|(name, group)| (name.clone(), group.bytes())).collect();
+            groups.iter().map(|(name, group)| (name.clone(), group.encoded_bytes())).collect();
         Self { groups, bytes: sizes.values().sum(), sizes }
     }
 
@@ -95,10 +97,10 @@ impl SavedGroups {
         debug_assert_eq!(self.groups.is_empty(), self.bytes == 0, "every saved group is counted");
 
         let Some(mut group) = group else { return previous.is_some() };
-        let mut bytes = group.bytes();
+        let mut bytes = group.encoded_bytes();
         if self.bytes + bytes > SHARD_BYTES_MAX {
             group = SavedGroup::default();
-            bytes = group.bytes();
+            bytes = group.encoded_bytes();
         }
 
         self.bytes += bytes;

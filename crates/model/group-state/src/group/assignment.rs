@@ -34,12 +34,12 @@ pub struct Assignment {
 pub(super) struct AssignmentCache(OnceLock<BTreeMap<MemberId, Assignment>>);
 
 impl AssignmentCache {
-    pub(super) fn of(&self, group: &Group, member: &MemberId) -> Option<&Assignment> {
-        self.0.get_or_init(|| share(group)).get(member)
+    pub(super) fn get(&self, group: &Group, member: &MemberId) -> Option<&Assignment> {
+        self.0.get_or_init(|| compute_assignments(group)).get(member)
     }
 
     /// Invalidates the cache after the owners or the epoch changed.
-    pub(super) fn forget(&mut self) {
+    pub(super) fn invalidate(&mut self) {
         self.0.take();
     }
 }
@@ -58,20 +58,27 @@ impl PartialEq for AssignmentCache {
 
 impl Eq for AssignmentCache {}
 
-fn share(group: &Group) -> BTreeMap<MemberId, Assignment> {
-    let nothing = Assignment { epoch: group.epoch, ..Assignment::default() };
-    let mut shares: BTreeMap<MemberId, Assignment> =
-        group.members.keys().map(|id| (id.clone(), nothing.clone())).collect();
+fn compute_assignments(group: &Group) -> BTreeMap<MemberId, Assignment> {
+    let empty = Assignment { epoch: group.epoch, ..Assignment::default() };
+    let mut assignments: BTreeMap<MemberId, Assignment> =
+        group.members.keys().map(|id| (id.clone(), empty.clone())).collect();
     for (partition, owner) in &group.owners {
-        let meant = group.target.get(partition).filter(|meant| **meant != owner.member);
-        if let Some(share) = shares.get_mut(&owner.member) {
-            let list = if meant.is_none() { &mut share.assigned } else { &mut share.revoking };
-            list.push(*partition);
-            share.revoked = share.revoked.into_iter().chain(owner.revoked).min();
+        let next_owner = group.target.get(partition).filter(|target| **target != owner.member);
+        if let Some(assignment) = assignments.get_mut(&owner.member) {
+            if next_owner.is_some() {
+                assignment.revoking.push(*partition);
+            } else {
+                assignment.assigned.push(*partition);
+            }
+            if let Some(epoch) = owner.revoked
+                && assignment.revoked.is_none_or(|earliest| epoch < earliest)
+            {
+                assignment.revoked = Some(epoch);
+            }
         }
-        if let Some(share) = meant.and_then(|meant| shares.get_mut(meant)) {
-            share.waiting += 1;
+        if let Some(assignment) = next_owner.and_then(|id| assignments.get_mut(id)) {
+            assignment.waiting += 1;
         }
     }
-    shares
+    assignments
 }

@@ -8,9 +8,17 @@ use crate::member::Member;
 /// A group with more members or partitions is not scanned, so that large tests stay fast.
 const SCANNED_MAX: usize = 256;
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Sizes {
+    members: usize,
+    target: usize,
+    owners: usize,
+    offsets: usize,
+}
+
 impl Group {
     /// Runs a command and, in debug builds, asserts that it keeps the invariants.
-    pub(crate) fn checked<T, E>(
+    pub(crate) fn apply_checked<T, E>(
         &mut self,
         command: impl FnOnce(&mut Self) -> Result<T, E>,
     ) -> Result<T, E> {
@@ -18,18 +26,22 @@ impl Group {
             return command(self);
         }
 
-        let epoch = self.epoch;
-        let image = self.image;
-        let sizes = self.sizes();
-        let rebalances = self.rebalances;
+        let epoch_before = self.epoch;
+        let image_before = self.image;
+        let sizes_before = self.sizes();
+        let rebalances_before = self.rebalances;
         // A stored row is not checked for consistency, so a command need only preserve it.
-        let was_consistent = self.is_small() && self.consistency().is_ok();
+        let was_consistent = self.is_small() && self.check_consistency().is_ok();
 
         let result = command(self);
-        debug_assert!(self.epoch >= epoch, "the epoch never falls");
-        debug_assert!(self.image >= image, "the metadata version never falls");
+        debug_assert!(self.epoch >= epoch_before, "the epoch never falls");
+        debug_assert!(self.image >= image_before, "the metadata version never falls");
         if result.is_err() {
-            debug_assert_eq!((self.epoch, self.sizes()), (epoch, sizes), "a refusal has no effect");
+            debug_assert_eq!(
+                (self.epoch, self.sizes()),
+                (epoch_before, sizes_before),
+                "a refusal has no effect"
+            );
         }
 
         // The model test must detect this defect by itself.
@@ -37,23 +49,28 @@ impl Group {
             return result;
         }
         debug_assert_eq!(
-            self.epoch > epoch,
-            self.rebalances > rebalances,
+            self.epoch > epoch_before,
+            self.rebalances > rebalances_before,
             "a rebalance is an epoch"
         );
         debug_assert!(
-            self.epoch > epoch || self.members.len() == sizes[0],
+            self.epoch > epoch_before || self.members.len() == sizes_before.members,
             "members change only in a new epoch"
         );
 
         if was_consistent && self.is_small() {
-            debug_assert_eq!(self.consistency(), Ok(()));
+            debug_assert_eq!(self.check_consistency(), Ok(()));
         }
         result
     }
 
-    fn sizes(&self) -> [usize; 4] {
-        [self.members.len(), self.target.len(), self.owners.len(), self.offsets.len()]
+    fn sizes(&self) -> Sizes {
+        Sizes {
+            members: self.members.len(),
+            target: self.target.len(),
+            owners: self.owners.len(),
+            offsets: self.offsets.len(),
+        }
     }
 
     fn is_small(&self) -> bool {
@@ -61,7 +78,7 @@ impl Group {
     }
 
     /// Returns the first invariant that does not hold.
-    fn consistency(&self) -> Result<(), &'static str> {
+    fn check_consistency(&self) -> Result<(), &'static str> {
         let require = |holds: bool, invariant| if holds { Ok(()) } else { Err(invariant) };
         let mut instances = BTreeSet::new();
         for (id, member) in &self.members {

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quipu_types::{PartitionId, PartitionIndex, TimestampMs, TopicId};
+use quipu_types::{PartitionId, PartitionIndex, TimestampMs};
 use serde::{Deserialize, Serialize};
 
 use super::Group;
@@ -26,13 +26,19 @@ pub struct Owner {
     pub revoked: Option<GroupEpoch>,
 }
 
+/// The partitions that a member still owned after it had received an epoch.
+struct OwnedAt {
+    epoch: GroupEpoch,
+    partitions: BTreeSet<PartitionId>,
+}
+
 /// Maximum number of changes listed in the description of the last change.
 const CHANGES_SHOWN: usize = 3;
 
 impl Group {
     /// Starts a new epoch: recomputes the target and grants unowned partitions to their target
     /// members.
-    pub(super) fn change(&mut self, now: TimestampMs, changes: Vec<String>) {
+    pub(super) fn start_epoch(&mut self, now: TimestampMs, changes: Vec<String>) {
         debug_assert!(!changes.is_empty(), "a new epoch has a reason");
 
         if !quipu_failpoint::is_planted("plant.group.epoch-kept") {
@@ -43,26 +49,30 @@ impl Group {
         self.revoke();
         self.grant();
 
-        let more = changes.len().saturating_sub(CHANGES_SHOWN);
+        let omitted_count = changes.len().saturating_sub(CHANGES_SHOWN);
         self.last_change = changes.into_iter().take(CHANGES_SHOWN).collect::<Vec<_>>().join(", ");
-        if more > 0 {
-            self.last_change.push_str(&format!(", and {more} more"));
+        if omitted_count > 0 {
+            self.last_change.push_str(&format!(", and {omitted_count} more"));
         }
         self.changed_at = now;
     }
 
     /// Revokes the partitions that the target assigns to another member.
     fn revoke(&mut self) {
-        let is_away = |id: &MemberId| self.members.get(id).is_some_and(Member::is_away);
-        let epoch = self.epoch;
         self.owners.retain(|partition, owner| {
             // A partition without a target was deleted or has no subscriber.
-            let Some(meant) = self.target.get(partition) else { return false };
-            let keeps = *meant == owner.member;
-            owner.revoked = if keeps { None } else { owner.revoked.or(Some(epoch)) };
+            let Some(target) = self.target.get(partition) else { return false };
+            if *target == owner.member {
+                owner.revoked = None;
+                return true;
+            }
+
+            owner.revoked.get_or_insert(self.epoch);
+            if quipu_failpoint::is_planted("plant.group.granted-early") {
+                return false;
+            }
             // An absent static member has already stopped reading and cannot confirm the release.
-            let waits = !quipu_failpoint::is_planted("plant.group.granted-early");
-            keeps || waits && !is_away(&owner.member)
+            !self.members.get(&owner.member).is_some_and(Member::is_away)
         });
     }
 
@@ -70,31 +80,41 @@ impl Group {
     /// change.
     fn grant(&mut self) {
         for (partition, member) in &self.target {
-            let owner = || Owner { member: member.clone(), since: self.epoch, revoked: None };
-            self.owners.entry(*partition).or_insert_with(owner);
+            self.owners.entry(*partition).or_insert_with(|| Owner {
+                member: member.clone(),
+                since: self.epoch,
+                revoked: None,
+            });
         }
-        self.shares.forget();
+        self.assignments.invalidate();
     }
 
     /// Reassigns the partitions that members have released.
     pub(crate) fn confirm(&mut self, confirmations: &[Confirmation]) {
         // Use one pass for all confirmations, however many partitions each member owns.
-        let mut said: BTreeMap<&MemberId, Vec<(GroupEpoch, BTreeSet<PartitionId>)>> =
-            BTreeMap::new();
+        let mut reports_by_member: BTreeMap<&MemberId, Vec<OwnedAt>> = BTreeMap::new();
         for Confirmation { member, epoch, owned } in confirmations {
-            let of_topic = |(topic, indexes): (&TopicId, &Vec<u32>)| {
-                let topic = *topic;
-                let partition = move |index| PartitionId::new(topic, PartitionIndex::new(index));
-                indexes.clone().into_iter().map(partition)
-            };
-            let held = owned.iter().flat_map(of_topic).collect();
-            said.entry(member).or_default().push((*epoch, held));
+            let partitions = owned
+                .iter()
+                .flat_map(|(topic, indexes)| {
+                    indexes
+                        .iter()
+                        .map(|index| PartitionId::new(*topic, PartitionIndex::new(*index)))
+                })
+                .collect();
+            reports_by_member
+                .entry(member)
+                .or_default()
+                .push(OwnedAt { epoch: *epoch, partitions });
         }
 
         self.owners.retain(|partition, owner| {
-            let Some(since) = owner.revoked else { return true };
-            let mut said = said.get(&owner.member).into_iter().flatten();
-            !said.any(|(epoch, held)| since <= *epoch && !held.contains(partition))
+            let Some(revoked_in) = owner.revoked else { return true };
+            let Some(reports) = reports_by_member.get(&owner.member) else { return true };
+            let is_released = reports
+                .iter()
+                .any(|report| report.epoch >= revoked_in && !report.partitions.contains(partition));
+            !is_released
         });
         self.grant();
     }

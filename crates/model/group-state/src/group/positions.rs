@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use quipu_types::{LeaderEpoch, Offset, PartitionId, TimestampMs, TopicId};
 use serde::{Deserialize, Serialize};
 
-use super::{Group, Owner};
+use super::Group;
 use crate::GroupName;
 use crate::command::{Committer, NewOffset};
 use crate::refusal::Refusal;
@@ -51,10 +51,12 @@ impl Group {
         }
 
         let mut refused = BTreeMap::new();
-        for (partition, new) in offsets {
+        for (partition, position) in offsets {
             match self.check_owner(partition, member) {
-                Ok(()) => self.overwrite(partition, new, now),
-                Err(refusal) => drop(refused.insert(partition, refusal)),
+                Ok(()) => self.overwrite_position(partition, position, now),
+                Err(refusal) => {
+                    refused.insert(partition, refusal);
+                }
             }
         }
         Ok(refused)
@@ -69,16 +71,15 @@ impl Group {
         let Some(Committer { member, epoch }) = member else { return self.check_empty(name) };
         let is_unfenced = quipu_failpoint::is_planted("plant.commit.unfenced");
         if !self.members.contains_key(member) && !is_unfenced {
-            let group = name.clone();
-            let member = member.to_string();
-            return Err(Refusal::UnknownMember { group, member });
+            return Err(Refusal::UnknownMember { group: name.clone(), member: member.to_string() });
         }
 
         if *epoch > self.epoch {
-            let member = member.clone();
-            let given = *epoch;
-            let current = self.epoch;
-            return Err(Refusal::FutureEpoch { member, given, current });
+            return Err(Refusal::FutureEpoch {
+                member: member.clone(),
+                given: *epoch,
+                current: self.epoch,
+            });
         }
         Ok(())
     }
@@ -90,19 +91,25 @@ impl Group {
         member: Option<&Committer>,
     ) -> Result<(), Refusal> {
         let Some(Committer { member, epoch }) = member else { return Ok(()) };
-        let owns = |owner: &Owner| owner.member == *member && owner.since <= *epoch;
-        if self.owners.get(&partition).is_some_and(owns)
-            || quipu_failpoint::is_planted("plant.commit.unfenced")
-        {
+        let is_owner = self
+            .owners
+            .get(&partition)
+            .is_some_and(|owner| owner.member == *member && owner.since <= *epoch);
+        if is_owner || quipu_failpoint::is_planted("plant.commit.unfenced") {
             return Ok(());
         }
         Err(Refusal::NotOwner { partition, member: member.clone(), epoch: *epoch })
     }
 
-    pub(super) fn store(&mut self, partition: PartitionId, new: NewOffset, now: TimestampMs) {
-        let NewOffset { offset, leader_epoch, metadata } = new;
-        let before = self.offsets.get(&partition).map(|before| before.committed_at);
-        let committed_at = before.map_or(now, |before| before.max(now));
+    pub(super) fn store_position(
+        &mut self,
+        partition: PartitionId,
+        position: NewOffset,
+        now: TimestampMs,
+    ) {
+        let NewOffset { offset, leader_epoch, metadata } = position;
+        let committed_at =
+            self.offsets.get(&partition).map_or(now, |previous| previous.committed_at.max(now));
         let committed = CommittedOffset { offset, leader_epoch, metadata, committed_at };
         self.offsets.insert(partition, committed);
     }
@@ -123,12 +130,12 @@ impl Group {
             self.members.clear();
             self.owners.clear();
             self.topics.clear();
-            self.change(now, vec!["positions were reset and all members fenced".to_owned()]);
+            self.start_epoch(now, vec!["positions were reset and all members fenced".to_owned()]);
         }
 
         self.empty_since = Some(self.last_used(now));
-        for (partition, new) in offsets {
-            self.overwrite(partition, new, now);
+        for (partition, position) in offsets {
+            self.overwrite_position(partition, position, now);
         }
         Ok(())
     }
@@ -166,10 +173,10 @@ impl Group {
     }
 
     /// Deletes the positions in deleted topics and returns their number.
-    pub(crate) fn forget(&mut self, gone: &BTreeSet<TopicId>) -> usize {
-        let before = self.offsets.len();
-        self.offsets.retain(|partition, _| !gone.contains(&partition.topic));
-        before - self.offsets.len()
+    pub(crate) fn delete_offsets_of_topics(&mut self, deleted_topics: &BTreeSet<TopicId>) -> usize {
+        let count_before = self.offsets.len();
+        self.offsets.retain(|partition, _| !deleted_topics.contains(&partition.topic));
+        count_before - self.offsets.len()
     }
 
     /// Whether the group has been empty for longer than `retention_ms`, and is in no transaction.
@@ -180,7 +187,7 @@ impl Group {
         }
         let Some(since) = self.empty_since else { return false };
 
-        let empty = now.get().saturating_sub(since.get());
-        u64::try_from(empty).is_ok_and(|empty| empty > retention_ms)
+        let empty_ms = now.get().saturating_sub(since.get());
+        u64::try_from(empty_ms).is_ok_and(|empty_ms| empty_ms > retention_ms)
     }
 }

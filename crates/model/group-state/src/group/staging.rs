@@ -26,17 +26,26 @@ impl Group {
         self.staged.values().map(|it| (it.enlisted, &it.offsets))
     }
 
-    /// Lets a transaction stage positions, and drops those of an earlier one of its producer.
-    pub(crate) fn enlist(&mut self, name: &GroupName, new: Enlistment) -> Result<(), Refusal> {
-        let is_full = self.staged.len() >= limits::PARTICIPANT_TRANSACTIONS_MAX;
-        let old = self.staged.get(&new.key.producer).map(|it| it.enlisted.key);
-        if old.map_or(is_full, |old| old > new.key) {
+    /// Lets a transaction stage positions. If an earlier transaction of the same producer has staged
+    /// positions, they are dropped.
+    pub(crate) fn enlist(
+        &mut self,
+        name: &GroupName,
+        enlistment: Enlistment,
+    ) -> Result<(), Refusal> {
+        let open_key = self.staged.get(&enlistment.key.producer).map(|staged| staged.enlisted.key);
+        let is_stale = open_key.is_some_and(|open_key| open_key > enlistment.key);
+        let exceeds_limit =
+            open_key.is_none() && self.staged.len() >= limits::PARTICIPANT_TRANSACTIONS_MAX;
+        if is_stale || exceeds_limit {
             return Err(Refusal::NotInTransaction { group: name.clone() });
         }
 
-        if old != Some(new.key) {
-            self.staged
-                .insert(new.key.producer, Staged { enlisted: new, offsets: BTreeMap::new() });
+        if open_key != Some(enlistment.key) {
+            self.staged.insert(
+                enlistment.key.producer,
+                Staged { enlisted: enlistment, offsets: BTreeMap::new() },
+            );
         }
         Ok(())
     }
@@ -45,33 +54,43 @@ impl Group {
     pub(crate) fn stage(
         &mut self,
         name: &GroupName,
-        (key, epoch): (TransactionKey, ProducerEpoch),
+        key: TransactionKey,
+        epoch: ProducerEpoch,
         member: Option<&Committer>,
         offsets: Vec<(PartitionId, NewOffset)>,
     ) -> Result<(), Refusal> {
         self.check_committer(name, member)?;
-        offsets.iter().try_for_each(|(partition, _)| self.check_owner(*partition, member))?;
+        for (partition, _) in &offsets {
+            self.check_owner(*partition, member)?;
+        }
 
-        let staged = self.staged.get_mut(&key.producer);
-        let staged = staged.filter(|it| (it.enlisted.key, it.enlisted.epoch) == (key, epoch));
-        let staged = staged.ok_or_else(|| Refusal::NotInTransaction { group: name.clone() })?;
+        let staged = self
+            .staged
+            .get_mut(&key.producer)
+            .filter(|staged| staged.enlisted.key == key && staged.enlisted.epoch == epoch)
+            .ok_or_else(|| Refusal::NotInTransaction { group: name.clone() })?;
         staged.offsets.extend(offsets);
         Ok(())
     }
 
     /// Stores or drops the positions of a transaction.
-    pub(crate) fn end(&mut self, now: TimestampMs, key: TransactionKey, result: TransactionResult) {
+    pub(crate) fn end_transaction(
+        &mut self,
+        now: TimestampMs,
+        key: TransactionKey,
+        result: TransactionResult,
+    ) {
         let is_open = self.staged.get(&key.producer).is_some_and(|it| it.enlisted.key == key);
         if !is_open {
             return;
         }
-        let Some(ended) = self.staged.remove(&key.producer) else { return };
+        let Some(staged) = self.staged.remove(&key.producer) else { return };
         if result != TransactionResult::Commit {
             return;
         }
 
-        for (partition, new) in ended.offsets {
-            self.store(partition, new, now);
+        for (partition, position) in staged.offsets {
+            self.store_position(partition, position, now);
         }
         if self.members.is_empty() {
             self.empty_since = Some(self.last_used(now));
@@ -86,10 +105,15 @@ impl Group {
     }
 
     /// Stores a position outside of any transaction.
-    pub(super) fn overwrite(&mut self, partition: PartitionId, new: NewOffset, now: TimestampMs) {
+    pub(super) fn overwrite_position(
+        &mut self,
+        partition: PartitionId,
+        position: NewOffset,
+        now: TimestampMs,
+    ) {
         for staged in self.staged.values_mut() {
             staged.offsets.remove(&partition);
         }
-        self.store(partition, new, now);
+        self.store_position(partition, position, now);
     }
 }

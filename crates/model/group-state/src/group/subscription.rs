@@ -41,7 +41,7 @@ impl Subscription {
         // The coordinator replaces the patterns of a restricted principal with the names that they
         // match. An empty subscription is therefore a pattern that has matched nothing.
         let is_empty = self.names.is_empty() && self.patterns.is_empty();
-        is_empty || later.names.is_subset(&self.names) && later.patterns.is_subset(&self.patterns)
+        is_empty || (later.names.is_subset(&self.names) && later.patterns.is_subset(&self.patterns))
     }
 }
 
@@ -57,12 +57,12 @@ impl Group {
         if let Some(before) = &self.subscription {
             let is_covered = before.covers(&current);
             for TopicPartitions { topic, name, partitions } in topics {
-                let first = match before.topics.get(topic) {
-                    Some(known) => *known,
+                let first_new_index = match before.topics.get(topic) {
+                    Some(known_count) => *known_count,
                     None if is_covered || before.names.contains(name) => 0,
                     None => continue,
                 };
-                for index in first..*partitions {
+                for index in first_new_index..*partitions {
                     let partition = PartitionId::new(*topic, PartitionIndex::new(index));
                     self.offsets
                         .entry(partition)

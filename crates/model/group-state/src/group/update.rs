@@ -37,7 +37,9 @@ impl Group {
 
         let mut changes = Vec::new();
         for leave in &leaves {
-            changes.extend(self.leave(leave));
+            if let Some(change) = self.leave(leave) {
+                changes.push(change);
+            }
         }
         if !leaves.is_empty() {
             self.owners.retain(|_, owner| self.members.contains_key(&owner.member));
@@ -53,7 +55,8 @@ impl Group {
             }
         }
 
-        if self.count(&topics, now) && changes.is_empty() {
+        let have_counts_changed = self.update_partition_counts(&topics, now);
+        if have_counts_changed && changes.is_empty() {
             changes.push("the subscribed partitions changed".to_owned());
         }
         if remember {
@@ -61,9 +64,12 @@ impl Group {
         }
 
         if !changes.is_empty() {
-            let since = || self.empty_since.unwrap_or_else(|| self.last_used(now));
-            self.empty_since = self.members.is_empty().then(since);
-            self.change(now, changes);
+            if !self.members.is_empty() {
+                self.empty_since = None;
+            } else if self.empty_since.is_none() {
+                self.empty_since = Some(self.last_used(now));
+            }
+            self.start_epoch(now, changes);
         }
         Ok(self.epoch)
     }
@@ -77,42 +83,49 @@ impl Group {
     /// Partitions that are added while the group is subscribed to the topic are read from their
     /// beginning, regardless of the members' start settings. Otherwise the group would miss records
     /// that are written before any member looks up a start offset.
-    fn count(&mut self, topics: &[TopicPartitions], now: TimestampMs) -> bool {
+    fn update_partition_counts(&mut self, topics: &[TopicPartitions], now: TimestampMs) -> bool {
         let mut counts: BTreeMap<TopicId, u32> =
             topics.iter().map(|topic| (topic.topic, topic.partitions)).collect();
-        let is_listed = |topic: &TopicId| counts.contains_key(topic);
-        let read: BTreeSet<TopicId> = if self.topics.keys().all(is_listed) {
+        // The scan of all members is needed only if a known topic is missing from `topics`.
+        let are_all_listed = self.topics.keys().all(|topic| counts.contains_key(topic));
+        let subscribed_topics: BTreeSet<TopicId> = if are_all_listed {
             BTreeSet::new()
         } else {
             self.members.values().flat_map(|member| member.resolved()).copied().collect()
         };
 
-        for (topic, known) in &self.topics {
+        for (topic, known_count) in &self.topics {
             match counts.get_mut(topic) {
                 Some(count) => {
-                    *count = (*count).max(*known);
-                    for added in *known..*count {
-                        let partition = PartitionId::new(*topic, PartitionIndex::new(added));
-                        let begins = || CommittedOffset::beginning(now);
-                        self.offsets.entry(partition).or_insert_with(begins);
+                    *count = (*count).max(*known_count);
+                    for index in *known_count..*count {
+                        let partition = PartitionId::new(*topic, PartitionIndex::new(index));
+                        self.offsets
+                            .entry(partition)
+                            .or_insert_with(|| CommittedOffset::beginning(now));
                     }
                 }
-                None if read.contains(topic) => drop(counts.insert(*topic, *known)),
+                None if subscribed_topics.contains(topic) => {
+                    counts.insert(*topic, *known_count);
+                }
                 None => {}
             }
         }
 
         debug_assert!(
-            self.topics.iter().all(|(topic, known)| counts.get(topic).is_none_or(|it| it >= known)),
+            self.topics
+                .iter()
+                .all(|(topic, known_count)| counts.get(topic).is_none_or(|it| it >= known_count)),
             "a partition count never falls"
         );
-        let is_new = counts != self.topics;
+        let has_changed = counts != self.topics;
         self.topics = counts;
-        is_new
+        has_changed
     }
 
+    /// Returns a description of the change, or `None` if the member is unknown.
     fn leave(&mut self, leave: &Leave) -> Option<String> {
-        let is_kept = self.is_kept(leave);
+        let is_kept = self.keeps_membership(leave);
         let member = self.members.get_mut(&leave.member)?;
         if is_kept {
             member.is_away = true;
@@ -128,6 +141,7 @@ impl Group {
         Some(format!("member {} {why}", leave.member))
     }
 
+    /// Returns a description of the change.
     fn join(&mut self, join: Join) -> String {
         let id = join.member.clone();
         let epoch = self.epoch.next();
@@ -136,8 +150,9 @@ impl Group {
             self.owners.retain(|_, owner| owner.member != id);
         }
 
-        let held = join.instance.as_ref().and_then(|instance| self.holder(instance, &id));
-        let change = match held.map(|holder| holder.id().clone()) {
+        let predecessor =
+            join.instance.as_ref().and_then(|instance| self.instance_holder(instance, &id));
+        let change = match predecessor.map(|holder| holder.id().clone()) {
             Some(holder) => {
                 self.members.remove(&holder);
                 // The new member inherits its predecessor's partitions. The predecessor's epoch is

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quipu_types::{TopicName, limits};
 
-use super::{Group, rejected};
+use super::{Group, reject_waiting};
 use crate::MemberId;
 use crate::classic::consumer;
 use crate::classic::description::Phase;
@@ -30,12 +30,21 @@ impl Group {
         bytes_max: usize,
     ) -> Result<(), Rejection> {
         join.check()?;
-        let (id, previous_id) = self.identify(now, &join, bytes_max)?;
+        let id = join.identity.member().clone();
+        let previous_id = self.previous_id(&join).clone();
+        self.check_admission(&join, &previous_id)?;
+        self.check_protocols(&previous_id, &join)?;
+
+        if matches!(join.identity, Identity::Reserve(_)) && join.instance.is_none() {
+            self.check_bytes(0, FIXED_BYTES, bytes_max)?;
+            self.reserved_ids.insert(id.clone(), now + join.session_timeout);
+            return Err(Rejection::MemberIdRequired { member: id });
+        }
 
         let protocol_type = join.protocol_type.clone();
         let initial_delay = join.initial_delay;
-        let can_skip = join.can_skip_assignment;
-        let previous = self.store(&id, &previous_id, Member::new(join, now), bytes_max)?;
+        let can_skip_assignment = join.can_skip_assignment;
+        let previous = self.store_member(&id, &previous_id, Member::new(join, now), bytes_max)?;
         let is_same_type = protocol_type == self.protocol_type;
         self.protocol_type = protocol_type;
 
@@ -47,7 +56,7 @@ impl Group {
             if is_same_type && self.keeps_assignment(&id, previous) {
                 self.last_change = change;
                 self.changed_at = now;
-                self.resume(request, &id, previous_id, can_skip);
+                self.resume(request, &id, previous_id, can_skip_assignment);
             } else {
                 self.set_status(&id, Status::Joining(request));
                 self.rebalance(now, change);
@@ -59,17 +68,21 @@ impl Group {
             && previous.as_ref().is_some_and(|it| it.protocols == self.members[&id].protocols);
         // A member that sends a request on a new connection no longer reads the old one.
         let status = previous.as_ref().map_or(Status::Idle, |previous| previous.status);
-        self.outputs.extend(rejected(status, Rejection::RebalanceInProgress));
+        reject_waiting(&mut self.outputs, status, Rejection::RebalanceInProgress);
 
         // An unchanged member rejoins if it has lost the response. The leader also rejoins a stable
         // group to request a new assignment, for example because a topic has more partitions.
         let is_leader = self.leader.as_ref() == Some(&id);
         match self.phase {
-            Phase::Completing if is_unchanged => self.repeat_joined(request, &id, Status::Joined),
-            Phase::Stable if is_unchanged && !is_leader => self.repeat_joined(request, &id, status),
+            Phase::Completing if is_unchanged => {
+                self.repeat_join_response(request, &id, Status::Joined)
+            }
+            Phase::Stable if is_unchanged && !is_leader => {
+                self.repeat_join_response(request, &id, status)
+            }
             Phase::Preparing if previous.is_some() => {
                 self.set_status(&id, Status::Joining(request));
-                self.complete_join(now);
+                self.complete_join_if_ready(now);
             }
             Phase::Empty | Phase::Preparing | Phase::Completing | Phase::Stable => {
                 if self.phase == Phase::Empty || self.delay_end.is_some() {
@@ -99,63 +112,59 @@ impl Group {
             return;
         }
 
-        let mut assigned = BTreeMap::<TopicName, usize>::new();
+        let mut highest_assigned_indexes = BTreeMap::<TopicName, usize>::new();
         for member in self.members.values() {
+            // The leader may send any bytes. A malformed assignment counts as empty.
             let partitions = consumer::assigned_partitions(&member.assignment);
             for (topic, indexes) in partitions.unwrap_or_default() {
                 let Some(last) = indexes.iter().map(|index| index.get()).max() else { continue };
-                let highest = assigned.entry(topic).or_default();
+                let highest = highest_assigned_indexes.entry(topic).or_default();
                 *highest = usize::try_from(last).unwrap_or(usize::MAX).max(*highest);
             }
         }
 
-        let is_grown = |(topic, highest): &(TopicName, usize)| {
-            partition_count(topic).saturating_sub(1) > *highest
-        };
-        if let Some((topic, _)) = assigned.into_iter().find(is_grown) {
+        let grown_topic = highest_assigned_indexes
+            .into_iter()
+            .find(|(topic, highest)| partition_count(topic).saturating_sub(1) > *highest);
+        if let Some((topic, _)) = grown_topic {
             self.rebalance(now, format!("topic {topic} has more partitions"));
         }
     }
 
-    /// Checks that the sender may be a member, and returns its new and its previous id. They differ
-    /// if a static member has restarted.
-    fn identify(
-        &mut self,
-        now: Duration,
-        join: &Join,
-        bytes_max: usize,
-    ) -> Result<(MemberId, MemberId), Rejection> {
-        let (Identity::Known(id) | Identity::New(id) | Identity::Reserve(id)) = &join.identity;
-        let instance = join.instance.as_deref();
-        if matches!(join.identity, Identity::Known(_)) {
-            self.check_instance((id, instance))?;
+    /// The id under which the group knows the sender. It differs from the id in the request if a
+    /// static member has restarted.
+    fn previous_id<'a>(&'a self, join: &'a Join) -> &'a MemberId {
+        let holder = join.instance.as_ref().and_then(|instance| self.instances.get(instance));
+        holder.unwrap_or_else(|| join.identity.member())
+    }
+
+    /// Checks that the sender is a member or may become one.
+    fn check_admission(&self, join: &Join, previous_id: &MemberId) -> Result<(), Rejection> {
+        let id = join.identity.member();
+        let claims_known_id = matches!(join.identity, Identity::Known(_));
+        if claims_known_id {
+            self.check_instance((id, join.instance.as_deref()))?;
+        }
+        if self.members.contains_key(previous_id) || self.reserved_ids.contains_key(id) {
+            return Ok(());
         }
 
-        let previous = instance.and_then(|instance| self.instances.get(instance)).unwrap_or(id);
-        let previous = previous.clone();
-        if !self.members.contains_key(&previous) && !self.reserved.contains_key(id) {
-            if matches!(join.identity, Identity::Known(_)) {
-                return Err(Rejection::UnknownMember);
-            }
-            let limit = limits::GROUP_MEMBERS_MAX;
-            if self.members.len() + self.reserved.len() >= limit {
-                return Err(Rejection::Full { limit });
-            }
+        if claims_known_id {
+            return Err(Rejection::UnknownMember);
         }
-
-        self.check_protocols(&previous, join)?;
-        if matches!(join.identity, Identity::Reserve(_)) && instance.is_none() {
-            self.check_bytes(0, FIXED_BYTES, bytes_max)?;
-            self.reserved.insert(id.clone(), now + join.session_timeout);
-            return Err(Rejection::MemberIdRequired { member: id.clone() });
+        let limit = limits::GROUP_MEMBERS_MAX;
+        if self.members.len() + self.reserved_ids.len() >= limit {
+            return Err(Rejection::Full { limit });
         }
-        Ok((id.clone(), previous))
+        Ok(())
     }
 
     /// Checks that all members would still have a protocol in common.
     fn check_protocols(&self, id: &MemberId, join: &Join) -> Result<(), Rejection> {
-        let others = || self.members.iter().filter(|(other, _)| *other != id).map(|(_, it)| it);
-        let is_common = |it: &Protocol| others().all(|other| other.metadata(&it.name).is_some());
+        let others =
+            || self.members.iter().filter(|(other, _)| *other != id).map(|(_, member)| member);
+        let is_common =
+            |protocol: &Protocol| others().all(|other| other.metadata(&protocol.name).is_some());
         let reason = if others().next().is_some() && join.protocol_type != self.protocol_type {
             "the other members of the group have another protocol type"
         } else if !join.protocols.iter().any(is_common) {
@@ -168,7 +177,7 @@ impl Group {
 
     /// Adds or replaces a member, which keeps its assignment and its instance id. Returns the
     /// replaced member.
-    fn store(
+    fn store_member(
         &mut self,
         id: &MemberId,
         previous_id: &MemberId,
@@ -182,10 +191,10 @@ impl Group {
         }
 
         let previous_bytes = previous.map_or(0, Member::bytes);
-        let reserved_bytes = if self.reserved.contains_key(id) { FIXED_BYTES } else { 0 };
+        let reserved_bytes = if self.reserved_ids.contains_key(id) { FIXED_BYTES } else { 0 };
         self.check_bytes(previous_bytes + reserved_bytes, member.bytes(), bytes_max)?;
 
-        self.reserved.remove(id);
+        self.reserved_ids.remove(id);
         self.member_bytes = self.member_bytes - previous_bytes + member.bytes();
         if let Some(instance) = &member.instance {
             self.instances.insert(instance.clone(), id.clone());
@@ -197,7 +206,7 @@ impl Group {
 
     /// Rejects the waiting request of a replaced static member, and passes on its leadership.
     fn fence_replaced(&mut self, id: &MemberId, previous_id: &MemberId, status: Status) {
-        self.outputs.extend(rejected(status, Rejection::FencedInstance));
+        reject_waiting(&mut self.outputs, status, Rejection::FencedInstance);
         self.outputs.push(Output::Removed(previous_id.clone(), Removal::Replaced));
         if self.leader.as_ref() == Some(previous_id) {
             self.leader = Some(id.clone());
@@ -218,30 +227,36 @@ impl Group {
 
     /// Responds to a restarted static member with the current generation. A leader must not assign
     /// again. If its client cannot be told so, the response names its previous id as the leader.
-    fn resume(&mut self, request: RequestId, id: &MemberId, previous_id: MemberId, can_skip: bool) {
+    fn resume(
+        &mut self,
+        request: RequestId,
+        id: &MemberId,
+        previous_id: MemberId,
+        can_skip_assignment: bool,
+    ) {
         debug_assert_eq!(self.phase, Phase::Stable, "only a complete assignment is resumed");
-        let mut joined = self.joined(id);
-        if joined.leader == *id && can_skip {
-            joined.skip_assignment = true;
-        } else if joined.leader == *id {
-            joined.leader = previous_id;
-            joined.members = Vec::new();
+        let mut response = self.join_response(id);
+        if response.leader == *id && can_skip_assignment {
+            response.skip_assignment = true;
+        } else if response.leader == *id {
+            response.leader = previous_id;
+            response.members = Vec::new();
         }
-        self.outputs.push(Output::Joined(request, Ok(joined)));
+        self.outputs.push(Output::Joined(request, Ok(response)));
     }
 
     fn set_status(&mut self, id: &MemberId, status: Status) {
         self.members.get_mut(id).expect("the member was stored").status = status;
     }
 
-    fn repeat_joined(&mut self, request: RequestId, id: &MemberId, status: Status) {
+    fn repeat_join_response(&mut self, request: RequestId, id: &MemberId, status: Status) {
         self.set_status(id, status);
-        self.outputs.push(Output::Joined(request, Ok(self.joined(id))));
+        self.outputs.push(Output::Joined(request, Ok(self.join_response(id))));
     }
 
     /// Starts the next generation if all members have joined and the initial delay is over. After
     /// the rebalance timeout, static members are included even if they have not joined.
-    pub(super) fn complete_join(&mut self, now: Duration) {
+    pub(super) fn complete_join_if_ready(&mut self, now: Duration) {
         let is_delayed = self.delay_end.is_some_and(|end| now < end.min(self.deadline));
         if self.phase != Phase::Preparing || is_delayed {
             return;
@@ -259,12 +274,13 @@ impl Group {
                 return;
             }
         }
-        let Some((_, first)) = requests.iter().min() else { return };
+        let Some((_, first_to_join)) = requests.iter().min() else { return };
 
-        // The leader stays, because it may have cached the previous assignment.
-        let leader =
-            self.leader.take().filter(|leader| requests.iter().any(|(_, id)| *id == leader));
-        let leader = leader.unwrap_or_else(|| (*first).clone());
+        // The leader stays if it has rejoined, because it may have cached the previous assignment.
+        let leader = match self.leader.take() {
+            Some(leader) if requests.iter().any(|(_, id)| **id == leader) => leader,
+            _ => (*first_to_join).clone(),
+        };
         self.protocol = self.elect_protocol(&self.members[&leader]);
         debug_assert!(
             self.members.values().all(|member| member.metadata(&self.protocol).is_some()),
@@ -273,9 +289,10 @@ impl Group {
         self.leader = Some(leader);
 
         self.generation = self.generation.next();
-        let joined = |(request, id)| Output::Joined(request, Ok(self.joined(id)));
-        let responses: Vec<Output> = requests.into_iter().map(joined).collect();
-        self.outputs.extend(responses);
+        for (request, id) in requests {
+            let response = self.join_response(id);
+            self.outputs.push(Output::Joined(request, Ok(response)));
+        }
 
         for member in self.members.values_mut().filter(|it| it.status != Status::Idle) {
             member.status = Status::Joined;
@@ -290,28 +307,34 @@ impl Group {
     /// leader's preference breaks a tie.
     fn elect_protocol(&self, leader: &Member) -> String {
         let is_common = |name: &&str| self.members.values().all(|it| it.metadata(name).is_some());
-        let candidates: Vec<&str> = names(leader).filter(is_common).collect();
+        let candidates: Vec<&str> = protocol_names(leader).filter(is_common).collect();
 
-        let favorites = self.members.values().map(names);
-        let votes: Vec<&str> = favorites
-            .filter_map(|mut names| names.find(|name| candidates.contains(name)))
+        let votes: Vec<&str> = self
+            .members
+            .values()
+            .filter_map(|member| protocol_names(member).find(|name| candidates.contains(name)))
             .collect();
 
-        let count = |candidate: &str| votes.iter().filter(|vote| **vote == candidate).count();
-        let elected = candidates.iter().min_by_key(|candidate| Reverse(count(candidate)));
+        let vote_count = |candidate: &str| votes.iter().filter(|vote| **vote == candidate).count();
+        // Unlike `max_by_key`, `min_by_key` returns the first of equal elements.
+        let elected = candidates.iter().min_by_key(|candidate| Reverse(vote_count(candidate)));
         (*elected.expect("every join checks that a common protocol remains")).to_owned()
     }
 
     /// The response to a member's join in the current generation.
-    fn joined(&self, id: &MemberId) -> Joined {
+    fn join_response(&self, id: &MemberId) -> Joined {
         let leader = self.leader.clone().expect("every generation has a leader");
-        let listed = |(id, member): (&MemberId, &Member)| JoinedMember {
-            id: id.clone(),
-            instance: member.instance.clone(),
-            metadata: member.metadata(&self.protocol).cloned().unwrap_or_default(),
-        };
-        let members =
-            if *id == leader { self.members.iter().map(listed).collect() } else { Vec::new() };
+        let mut members = Vec::new();
+        if *id == leader {
+            for (id, member) in &self.members {
+                members.push(JoinedMember {
+                    id: id.clone(),
+                    instance: member.instance.clone(),
+                    metadata: member.metadata(&self.protocol).cloned().unwrap_or_default(),
+                });
+            }
+        }
+
         Joined {
             member: id.clone(),
             generation: self.generation,
@@ -325,6 +348,6 @@ impl Group {
 }
 
 /// The names of a member's protocols, in order of preference.
-fn names(member: &Member) -> impl Iterator<Item = &str> {
+fn protocol_names(member: &Member) -> impl Iterator<Item = &str> {
     member.protocols.iter().map(|protocol| protocol.name.as_str())
 }

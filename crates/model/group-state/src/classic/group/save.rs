@@ -11,6 +11,10 @@ impl Group {
     /// What another coordinator needs to continue the group. `None` if it has no members.
     #[must_use]
     pub fn save(&self) -> Option<SavedGroup> {
+        if self.members.is_empty() {
+            return None;
+        }
+
         let ms = |timeout: Duration| u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX);
         let members = self.members.iter().map(|(id, member)| {
             let saved = SavedMember {
@@ -33,7 +37,7 @@ impl Group {
             leader: self.leader.clone(),
             members: members.collect(),
         };
-        (!self.members.is_empty()).then(|| saved.limited())
+        Some(saved.limited())
     }
 
     /// Continues a saved group in its generation, with new sessions. If a rebalance was in

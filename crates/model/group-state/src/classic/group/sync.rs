@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::{Group, rejected};
+use super::{Group, reject_waiting};
 use crate::MemberId;
 use crate::classic::description::Phase;
 use crate::classic::member::Status;
@@ -26,8 +26,9 @@ impl Group {
         sync: SyncRequest,
         bytes_max: usize,
     ) -> Result<(), Rejection> {
-        self.touch(now, (&sync.member, sync.instance.as_deref()), sync.generation)?;
-        let differs = |given: Option<String>, own: &str| given.is_some_and(|given| given != own);
+        self.extend_session(now, (&sync.member, sync.instance.as_deref()), sync.generation)?;
+        let differs =
+            |given: Option<String>, current: &str| given.is_some_and(|given| given != current);
         if differs(sync.protocol_type, &self.protocol_type)
             || differs(sync.protocol, &self.protocol)
         {
@@ -45,8 +46,8 @@ impl Group {
         }
 
         let member = self.members.get_mut(&sync.member).expect("the member was checked");
-        let previous = std::mem::replace(&mut member.status, Status::Syncing(request));
-        self.outputs.extend(rejected(previous, Rejection::RebalanceInProgress));
+        let previous_status = std::mem::replace(&mut member.status, Status::Syncing(request));
+        reject_waiting(&mut self.outputs, previous_status, Rejection::RebalanceInProgress);
         if self.phase == Phase::Stable {
             self.complete_sync(now);
         }
@@ -63,11 +64,11 @@ impl Group {
 
         let assignments: BTreeMap<MemberId, Bytes> =
             assignments.into_iter().filter(|(id, _)| self.members.contains_key(id)).collect();
-        let freed = self.members.values().map(|member| member.assignment.len()).sum();
-        let added = assignments.values().map(Bytes::len).sum();
-        self.check_bytes(freed, added, bytes_max)?;
+        let freed_bytes = self.members.values().map(|member| member.assignment.len()).sum();
+        let added_bytes = assignments.values().map(Bytes::len).sum();
+        self.check_bytes(freed_bytes, added_bytes, bytes_max)?;
 
-        self.member_bytes = self.member_bytes - freed + added;
+        self.member_bytes = self.member_bytes - freed_bytes + added_bytes;
         for (id, member) in &mut self.members {
             // A slice of the request would keep the whole request in memory.
             let copy = assignments.get(id).map(|assignment| Bytes::copy_from_slice(assignment));
