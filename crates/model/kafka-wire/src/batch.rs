@@ -7,6 +7,9 @@ use bytes::{Bytes, BytesMut};
 use quipu_types::record::{BatchHeader, InvalidBatch, ValidatedBatch};
 use quipu_types::{ProducerEpoch, Sequence, TimestampMs};
 
+/// The value of a header field that the producer has not set.
+const UNSET: i16 = -1;
+
 /// A valid batch from a Kafka producer.
 #[derive(Clone, Debug)]
 pub struct ParsedBatch {
@@ -51,11 +54,13 @@ fn repair(bytes: &[u8], now: impl FnOnce() -> TimestampMs) -> Result<Bytes, Inva
         return Err(InvalidBatch::Checksum { expected, found: header.crc });
     }
 
-    if header.producer_id.get() == -1 {
-        header.producer_epoch = ProducerEpoch::new(-1);
-        header.base_sequence = Sequence::new(-1);
+    if header.producer_id.get() == i64::from(UNSET) {
+        header.producer_epoch = ProducerEpoch::new(UNSET);
+        header.base_sequence = Sequence::new(UNSET.into());
     }
-    if header.base_timestamp.get() == -1 && header.max_timestamp.get() == -1 {
+    if header.base_timestamp.get() == i64::from(UNSET)
+        && header.max_timestamp.get() == i64::from(UNSET)
+    {
         header.base_timestamp = now();
     }
     header.max_timestamp = header.max_timestamp.max(header.base_timestamp);

@@ -45,13 +45,14 @@ impl<T: Sequence> Field for T {
 
 impl<T: Sequence> Field for Option<T> {
     fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
-        reader.length(T::PREFIX)?.map(|length| T::read_contents(reader, length)).transpose()
+        let Some(length) = reader.read_length(T::PREFIX)? else { return Ok(None) };
+        T::read_contents(reader, length).map(Some)
     }
 
     fn write(&self, writer: &mut Writer) {
         match self {
             Some(value) => value.write(writer),
-            None => writer.length(T::PREFIX, None),
+            None => writer.write_length(T::PREFIX, None),
         }
     }
 
@@ -71,7 +72,7 @@ macro_rules! integers {
     ($($integer:ty),+) => {$(
         impl Field for $integer {
             fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
-                reader.fixed().map(Self::from_be_bytes)
+                reader.read_fixed().map(Self::from_be_bytes)
             }
 
             fn write(&self, writer: &mut Writer) {
@@ -95,7 +96,7 @@ impl Field for bool {
 
 impl Field for Uuid {
     fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
-        reader.fixed().map(Self::from_bytes)
+        reader.read_fixed().map(Self::from_bytes)
     }
 
     fn write(&self, writer: &mut Writer) {
@@ -118,13 +119,13 @@ impl Sequence for String {
     const PREFIX: Prefix = Prefix::Int16;
 
     fn read_contents(reader: &mut Reader, length: usize) -> Result<Self, DecodeError> {
-        reader.string(length)
+        reader.read_string(length)
     }
 
     /// An error message that quotes a long name can exceed the limit of strings. It is truncated.
     fn write_with_length(&self, writer: &mut Writer) {
         let length = self.floor_char_boundary(STRING_BYTES_MAX);
-        writer.length(Self::PREFIX, Some(length));
+        writer.write_length(Self::PREFIX, Some(length));
         writer.copy(&self.as_bytes()[..length]);
     }
 }
@@ -133,11 +134,11 @@ impl Sequence for Bytes {
     const PREFIX: Prefix = Prefix::Int32;
 
     fn read_contents(reader: &mut Reader, length: usize) -> Result<Self, DecodeError> {
-        Ok(reader.bytes(length))
+        Ok(reader.read_bytes(length))
     }
 
     fn write_with_length(&self, writer: &mut Writer) {
-        writer.length(Self::PREFIX, Some(self.len()));
+        writer.write_length(Self::PREFIX, Some(self.len()));
         writer.share(self);
     }
 }
@@ -155,7 +156,7 @@ impl<T: Field> Sequence for Vec<T> {
     }
 
     fn write_with_length(&self, writer: &mut Writer) {
-        writer.length(Self::PREFIX, Some(self.len()));
+        writer.write_length(Self::PREFIX, Some(self.len()));
         for element in self {
             element.write(writer);
         }
@@ -173,12 +174,12 @@ impl Sequence for Records {
     const PREFIX: Prefix = Prefix::Int32;
 
     fn read_contents(reader: &mut Reader, length: usize) -> Result<Self, DecodeError> {
-        let buffers = if length > 0 { vec![reader.bytes(length)] } else { Vec::new() };
+        let buffers = if length > 0 { vec![reader.read_bytes(length)] } else { Vec::new() };
         Ok(Self(buffers))
     }
 
     fn write_with_length(&self, writer: &mut Writer) {
-        writer.length(Self::PREFIX, Some(self.0.iter().map(Bytes::len).sum()));
+        writer.write_length(Self::PREFIX, Some(self.0.iter().map(Bytes::len).sum()));
         for buffer in &self.0 {
             writer.share(buffer);
         }

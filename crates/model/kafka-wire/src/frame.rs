@@ -7,6 +7,8 @@ use bytes::{Buf, Bytes};
 
 use crate::ApiKey;
 
+/// The size of the length that starts a frame.
+pub(crate) const LENGTH_BYTES: usize = 4;
 /// The shortest request: API key, version, correlation id, and a null client id.
 const FRAME_BYTES_MIN: usize = 10;
 
@@ -35,14 +37,19 @@ pub fn frame_length(prefix: [u8; 4]) -> Result<usize, FrameError> {
         b"GET " | b"HEAD" | b"POST" | b"PUT " | b"DELE" | b"OPTI" | b"PATC" | b"CONN" | b"PRI " => {
             return Err(FrameError::Http);
         }
+        // The type of a handshake record, and the major version of TLS.
         [0x16, 0x03, ..] => return Err(FrameError::Tls),
         _ => {}
     }
 
-    let length = i32::from_be_bytes(prefix);
-    let valid = usize::try_from(length).ok().filter(|length| *length >= FRAME_BYTES_MIN);
+    let signed_length = i32::from_be_bytes(prefix);
+    let length = match usize::try_from(signed_length) {
+        Ok(length) if length >= FRAME_BYTES_MIN => length,
+        _ => return Err(FrameError::TooShort { length: signed_length }),
+    };
     // Produce has the highest limit.
-    check_limit(valid.ok_or(FrameError::TooShort { length })?, ApiKey::Produce)
+    check_limit(length, ApiKey::Produce)?;
+    Ok(length)
 }
 
 /// The API of a request of `length` bytes, from `key`, the two bytes after the length.
@@ -54,12 +61,13 @@ pub fn frame_length(prefix: [u8; 4]) -> Result<usize, FrameError> {
 pub fn check_frame(length: usize, key: [u8; 2]) -> Result<ApiKey, FrameError> {
     let key = i16::from_be_bytes(key);
     let api = ApiKey::from_key(key).ok_or(FrameError::UnknownApi { key })?;
-    check_limit(length, api).map(|_| api)
+    check_limit(length, api)?;
+    Ok(api)
 }
 
-fn check_limit(length: usize, api: ApiKey) -> Result<usize, FrameError> {
+fn check_limit(length: usize, api: ApiKey) -> Result<(), FrameError> {
     let limit = api.frame_bytes_max();
-    if length > limit { Err(FrameError::TooLong { length, limit }) } else { Ok(length) }
+    if length > limit { Err(FrameError::TooLong { length, limit }) } else { Ok(()) }
 }
 
 /// An encoded frame, including its length, as a list of buffers.
@@ -77,7 +85,7 @@ impl Frame {
     /// A frame of length 0.
     pub fn empty() -> Self {
         let mut frame = Self::default();
-        frame.push(Bytes::from_static(&[0; 4]));
+        frame.push(Bytes::from_static(&[0; LENGTH_BYTES]));
         frame
     }
 

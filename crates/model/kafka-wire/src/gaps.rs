@@ -27,26 +27,26 @@ pub fn has_gaps(buffers: &[Bytes]) -> bool {
 
 /// Returns the stored batches without gaps. Batches that have no gaps are not copied.
 ///
-/// `budget` is the number of decompressed bytes that may still be rewritten. Once it is 0, the
-/// result ends before the next batch with gaps, and the client fetches the rest later.
+/// `budget_bytes` is the number of decompressed bytes that may still be rewritten. Once it is 0,
+/// the result ends before the next batch with gaps, and the client fetches the rest later.
 ///
 /// # Errors
 /// [`GapsError`] if a batch with gaps is damaged.
-pub fn remove_gaps(buffers: &[Bytes], budget: &mut usize) -> Result<Vec<Bytes>, GapsError> {
+pub fn remove_gaps(buffers: &[Bytes], budget_bytes: &mut usize) -> Result<Vec<Bytes>, GapsError> {
     let mut parts = Vec::new();
-    let mut last = None;
+    let mut last_header = None;
     for (header, bytes) in buffers.iter().flat_map(batches) {
         if !header.has_gaps() {
             parts.push(bytes);
-        } else if *budget == 0 {
+        } else if *budget_bytes == 0 {
             break;
         } else {
-            parts.push(rewrite(bytes, budget).map_err(GapsError)?);
+            parts.push(rewrite(bytes, budget_bytes).map_err(GapsError)?);
         }
-        last = Some(header);
+        last_header = Some(header);
     }
 
-    if let Some(empty) = last.filter(BatchHeader::is_empty) {
+    if let Some(empty) = last_header.filter(BatchHeader::is_empty) {
         parts.pop();
         parts.push(marker_for(&empty));
     }
@@ -58,19 +58,21 @@ pub fn remove_gaps(buffers: &[Bytes], budget: &mut usize) -> Result<Vec<Bytes>, 
 /// doubles its fetch size until it reports an error. The marker affects no other batch, because a
 /// response lists no aborted transactions.
 fn marker_for(empty: &BatchHeader) -> Bytes {
+    // The marker ends no transaction, so its producer, epoch and coordinator are arbitrary.
     let key = TransactionKey { producer: ProducerId::new(0), number: 0 };
-    let of = Enlistment { key, epoch: ProducerEpoch::new(0), coordinator: ShardId::new(0) };
-    let marker = ValidatedBatch::marker(of, TransactionResult::Abort, empty.max_timestamp, &[]);
-    let offset = empty.base_offset.plus(empty.last_offset_delta.unsigned_abs().into());
-    let prefix = marker.stamped_prefix(offset, empty.leader_epoch);
+    let enlistment = Enlistment { key, epoch: ProducerEpoch::new(0), coordinator: ShardId::new(0) };
+    let marker =
+        ValidatedBatch::marker(enlistment, TransactionResult::Abort, empty.max_timestamp, &[]);
+    let last_offset = empty.base_offset.plus(empty.last_offset_delta.unsigned_abs().into());
+    let prefix = marker.stamped_prefix(last_offset, empty.leader_epoch);
     [&prefix[..], &marker.bytes()[prefix.len()..]].concat().into()
 }
 
-fn rewrite(bytes: Bytes, budget: &mut usize) -> Result<Bytes, Box<dyn Error + Send + Sync>> {
+fn rewrite(bytes: Bytes, budget_bytes: &mut usize) -> Result<Bytes, Box<dyn Error + Send + Sync>> {
     let batch = ValidatedBatch::parse(bytes)?;
     let section = decompress(batch.codec(), &batch.section(), DECOMPRESSED_BYTES_MAX)?;
-    *budget = budget.saturating_sub(section.len());
-    batch.without_gaps(&section, |kept| Ok(compress(batch.codec(), kept)?))
+    *budget_bytes = budget_bytes.saturating_sub(section.len());
+    batch.without_gaps(&section, |kept_records| Ok(compress(batch.codec(), kept_records)?))
 }
 
 /// Returns a copy of stored batches with another leader epoch, which their checksums do not cover.

@@ -35,7 +35,7 @@ impl RequestHeader {
         let client_id = Field::read(reader)?;
         reader.version = version;
         reader.is_flexible = api.is_flexible(version);
-        reader.tagged_fields(|_, _| Ok(()))?;
+        reader.skip_tagged_fields()?;
         Ok(Self { api, version, correlation_id, client_id })
     }
 
@@ -47,7 +47,7 @@ impl RequestHeader {
         self.client_id.write(&mut writer);
 
         writer.is_flexible = self.api.is_flexible(self.version);
-        writer.tagged_fields(&[]);
+        writer.write_tagged_fields(&[]);
         body.write(&mut writer);
         writer.finish()
     }
@@ -57,7 +57,7 @@ impl RequestHeader {
         self.correlation_id.write(&mut writer);
         writer.is_flexible = self.api.is_flexible(self.version);
         if response_header_has_tags(self.api) {
-            writer.tagged_fields(&[]);
+            writer.write_tagged_fields(&[]);
         }
         body.write(&mut writer);
         writer.finish()
@@ -75,7 +75,7 @@ pub(crate) fn decode_response<T: Field>(
     reader.version = version;
     reader.is_flexible = api.is_flexible(version);
     if response_header_has_tags(api) {
-        reader.tagged_fields(|_, _| Ok(()))?;
+        reader.skip_tagged_fields()?;
     }
     Ok((correlation_id, T::read(&mut reader)?))
 }

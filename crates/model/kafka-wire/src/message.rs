@@ -45,7 +45,7 @@ macro_rules! message {
                 let mut message = Self::default();
                 $($crate::message::Layout::of(stringify!($field))$($(.$option($value))+)?
                     .read(None, &mut message.$field, reader)?;)+
-                reader.tagged_fields(|tag, reader| {
+                reader.read_tagged_fields(|tag, reader| {
                     $($crate::message::Layout::of(stringify!($field))$($(.$option($value))+)?
                         .read(Some(tag), &mut message.$field, reader)?;)+
                     Ok(())
@@ -56,11 +56,9 @@ macro_rules! message {
             fn write(&self, writer: &mut $crate::writer::Writer) {
                 let default = Self::default();
                 let mut tagged = Vec::new();
-                $(tagged.extend(
-                    $crate::message::Layout::of(stringify!($field))$($(.$option($value))+)?
-                        .write(&self.$field, &default.$field, writer)
-                );)+
-                writer.tagged_fields(&tagged);
+                $($crate::message::Layout::of(stringify!($field))$($(.$option($value))+)?
+                    .write(&self.$field, &default.$field, writer, &mut tagged);)+
+                writer.write_tagged_fields(&tagged);
             }
         }
 
@@ -127,28 +125,31 @@ impl Layout {
         if self.tag == tag && self.is_in(reader.version) {
             reader.field = self.name;
             let is_nullable = reader.version >= self.null;
-            *value = if is_nullable { T::read(reader) } else { T::read_non_null(reader) }?;
+            *value = if is_nullable { T::read(reader)? } else { T::read_non_null(reader)? };
         }
         Ok(())
     }
 
     /// Writes the field if the version has it. A tagged field belongs at the end of its structure,
-    /// so it is returned instead, unless it has its default value.
+    /// so it is added to `tagged` instead, unless it has its default value.
     pub(crate) fn write<T: Field + PartialEq>(
         self,
         value: &T,
         default: &T,
         writer: &mut Writer,
-    ) -> Option<(u32, Bytes)> {
+        tagged: &mut Vec<(u32, Bytes)>,
+    ) {
+        if !self.is_in(writer.version) {
+            return;
+        }
+
         match self.tag {
-            _ if !self.is_in(writer.version) => {}
-            Some(tag) if value != default => {
-                return Some((tag, writer.tagged_value(|writer| value.write(writer))));
+            Some(_) if value == default => {}
+            Some(tag) => {
+                tagged.push((tag, writer.encode_tagged_value(|writer| value.write(writer))))
             }
-            Some(_) => {}
             None if writer.version >= self.null => value.write(writer),
             None => value.write_non_null(writer),
         }
-        None
     }
 }

@@ -20,6 +20,9 @@ const DECODED_BYTES_MIN: usize = 4 << 10;
 /// Kafka limits strings to this many bytes, even in versions that could encode longer ones.
 pub(crate) const STRING_BYTES_MAX: usize = i16::MAX as usize;
 
+/// The length that stands for null. Flexible versions encode each length plus 1.
+const NULL_LENGTH: i64 = -1;
+
 /// The size of a length in versions that are not flexible. Flexible versions use a varint.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Prefix {
@@ -33,8 +36,8 @@ pub(crate) enum Prefix {
 #[derive(Debug)]
 pub(crate) struct Reader {
     input: Bytes,
-    budget: usize,
-    allocated: usize,
+    budget_bytes: usize,
+    allocated_bytes: usize,
     /// The version of the message.
     pub(crate) version: i16,
     /// Whether lengths are varints and structures end with tagged fields (KIP-482).
@@ -46,14 +49,27 @@ pub(crate) struct Reader {
 impl Reader {
     /// A reader at the start of a header, which is never flexible.
     pub(crate) fn new(input: Bytes) -> Self {
-        let budget = input.len().saturating_mul(EXPANSION_MAX).saturating_add(DECODED_BYTES_MIN);
-        let budget = budget.min(DECODED_BYTES_MAX);
-        Self { input, budget, allocated: 0, version: 0, is_flexible: false, field: "the header" }
+        let budget_bytes = input
+            .len()
+            .saturating_mul(EXPANSION_MAX)
+            .saturating_add(DECODED_BYTES_MIN)
+            .min(DECODED_BYTES_MAX);
+        Self {
+            input,
+            budget_bytes,
+            allocated_bytes: 0,
+            version: 0,
+            is_flexible: false,
+            field: "the header",
+        }
     }
 
-    pub(crate) fn fixed<const N: usize>(&mut self) -> Result<[u8; N], DecodeError> {
-        let bytes = self.input.first_chunk().copied();
-        let bytes = bytes.ok_or(DecodeError::Truncated { field: self.field })?;
+    pub(crate) fn read_fixed<const N: usize>(&mut self) -> Result<[u8; N], DecodeError> {
+        let bytes = self
+            .input
+            .first_chunk()
+            .copied()
+            .ok_or(DecodeError::Truncated { field: self.field })?;
         self.input.advance(N);
         Ok(bytes)
     }
@@ -63,10 +79,10 @@ impl Reader {
         self.input.len()
     }
 
-    fn varint(&mut self) -> Result<u32, DecodeError> {
+    fn read_varint(&mut self) -> Result<u32, DecodeError> {
         let mut value = 0_u64;
         for shift in [0, 7, 14, 21, 28] {
-            let [byte] = self.fixed()?;
+            let [byte] = self.read_fixed()?;
             value |= u64::from(byte & 0x7f) << shift;
             if byte & 0x80 == 0 {
                 return u32::try_from(value).map_err(|_| DecodeError::Varint { field: self.field });
@@ -77,53 +93,69 @@ impl Reader {
 
     /// Reads a length, or `None` for null. Every element takes at least one byte, so no valid
     /// length exceeds the number of remaining bytes.
-    pub(crate) fn length(&mut self, prefix: Prefix) -> Result<Option<usize>, DecodeError> {
+    pub(crate) fn read_length(&mut self, prefix: Prefix) -> Result<Option<usize>, DecodeError> {
         let length = match prefix {
-            _ if self.is_flexible => i64::from(self.varint()?) - 1,
-            Prefix::Int16 => i16::from_be_bytes(self.fixed()?).into(),
-            Prefix::Int32 => i32::from_be_bytes(self.fixed()?).into(),
+            _ if self.is_flexible => i64::from(self.read_varint()?) - 1,
+            Prefix::Int16 => i16::from_be_bytes(self.read_fixed()?).into(),
+            Prefix::Int32 => i32::from_be_bytes(self.read_fixed()?).into(),
         };
         let limit = match prefix {
             Prefix::Int16 => STRING_BYTES_MAX,
             Prefix::Int32 => usize::MAX,
         };
-        if length == -1 { Ok(None) } else { self.check_length(length, limit).map(Some) }
+        if length == NULL_LENGTH { Ok(None) } else { self.check_length(length, limit).map(Some) }
+    }
+
+    /// Reads a length that cannot be null, and is therefore encoded without adding 1.
+    fn read_unsigned_length(&mut self) -> Result<usize, DecodeError> {
+        let length = self.read_varint()?;
+        self.check_length(length.into(), usize::MAX)
     }
 
     fn check_length(&self, length: i64, limit: usize) -> Result<usize, DecodeError> {
         let limit = limit.min(self.input.len());
-        let valid = usize::try_from(length).ok().filter(|length| *length <= limit);
-        valid.ok_or(DecodeError::Length { field: self.field, length, limit })
+        match usize::try_from(length) {
+            Ok(length) if length <= limit => Ok(length),
+            _ => Err(DecodeError::Length { field: self.field, length, limit }),
+        }
     }
 
-    /// The next `length` bytes, without a copy. `length` comes from [`Self::length`].
-    pub(crate) fn bytes(&mut self, length: usize) -> Bytes {
+    /// The next `length` bytes, without a copy. `length` comes from [`Self::read_length`].
+    pub(crate) fn read_bytes(&mut self, length: usize) -> Bytes {
         self.input.split_to(length)
     }
 
-    /// The next `length` bytes as text. `length` comes from [`Self::length`].
-    pub(crate) fn string(&mut self, length: usize) -> Result<String, DecodeError> {
+    /// The next `length` bytes as text. `length` comes from [`Self::read_length`].
+    pub(crate) fn read_string(&mut self, length: usize) -> Result<String, DecodeError> {
         self.reserve(length)?;
-        let text = str::from_utf8(&self.input[..length]);
-        let text = text.map_err(|_| DecodeError::Utf8 { field: self.field })?.to_owned();
+        let text = str::from_utf8(&self.input[..length])
+            .map_err(|_| DecodeError::Utf8 { field: self.field })?
+            .to_owned();
         self.input.advance(length);
         Ok(text)
     }
 
     /// Charges an allocation to the budget of the message. Call it before allocating.
     pub(crate) fn reserve(&mut self, bytes: usize) -> Result<(), DecodeError> {
-        self.allocated = self.allocated.saturating_add(bytes);
-        if self.allocated > self.budget {
-            return Err(DecodeError::TooManyElements { field: self.field, limit: self.budget });
+        self.allocated_bytes = self.allocated_bytes.saturating_add(bytes);
+        if self.allocated_bytes > self.budget_bytes {
+            return Err(DecodeError::TooManyElements {
+                field: self.field,
+                limit: self.budget_bytes,
+            });
         }
         Ok(())
+    }
+
+    pub(crate) fn skip_tagged_fields(&mut self) -> Result<(), DecodeError> {
+        self.read_tagged_fields(|_, _| Ok(()))
     }
 
     /// Reads the tagged fields that end a structure in flexible versions.
     ///
     /// `read` gets each tag, and this reader limited to the tag's value. Whatever `read` leaves
     /// unread is skipped, so it ignores a tag by doing nothing.
-    pub(crate) fn tagged_fields(
+    pub(crate) fn read_tagged_fields(
         &mut self,
         mut read: impl FnMut(u32, &mut Self) -> Result<(), DecodeError>,
     ) -> Result<(), DecodeError> {
@@ -132,12 +164,11 @@ impl Reader {
         }
 
         self.field = "the list of tagged fields";
-        let count = self.varint()?;
-        for _ in 0..self.check_length(count.into(), usize::MAX)? {
+        let count = self.read_unsigned_length()?;
+        for _ in 0..count {
             self.field = "a tagged field";
-            let tag = self.varint()?;
-            let length = self.varint()?;
-            let length = self.check_length(length.into(), usize::MAX)?;
+            let tag = self.read_varint()?;
+            let length = self.read_unsigned_length()?;
 
             let rest = self.input.split_off(length);
             read(tag, self)?;

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use crate::Frame;
+use crate::frame::LENGTH_BYTES;
 use crate::reader::Prefix;
 
 /// Shorter byte strings are copied, which is cheaper than another segment in a vectored write.
@@ -25,7 +26,7 @@ impl Writer {
     /// A writer at the start of a header, which is never flexible.
     pub(crate) fn new(version: i16) -> Self {
         let mut buffer = Vec::with_capacity(256);
-        buffer.extend_from_slice(&[0; 4]);
+        buffer.extend_from_slice(&[0; LENGTH_BYTES]);
         Self { buffer, shared: Vec::new(), version, is_flexible: false }
     }
 
@@ -41,7 +42,7 @@ impl Writer {
         }
     }
 
-    fn varint(&mut self, mut value: usize) {
+    fn write_varint(&mut self, mut value: usize) {
         while value >= 0x80 {
             self.buffer.push(value.to_le_bytes()[0] | 0x80);
             value >>= 7;
@@ -50,9 +51,9 @@ impl Writer {
     }
 
     /// Writes a length, or null for `None`.
-    pub(crate) fn length(&mut self, prefix: Prefix, length: Option<usize>) {
+    pub(crate) fn write_length(&mut self, prefix: Prefix, length: Option<usize>) {
         match prefix {
-            _ if self.is_flexible => self.varint(length.map_or(0, |length| length + 1)),
+            _ if self.is_flexible => self.write_varint(length.map_or(0, |length| length + 1)),
             Prefix::Int16 => {
                 let length = length.map_or(Ok(-1), i16::try_from);
                 self.copy(&length.expect("long strings are truncated").to_be_bytes());
@@ -62,19 +63,19 @@ impl Writer {
     }
 
     /// Encodes the value of a tagged field separately, because its size precedes it.
-    pub(crate) fn tagged_value(&self, write: impl FnOnce(&mut Self)) -> Bytes {
+    pub(crate) fn encode_tagged_value(&self, write: impl FnOnce(&mut Self)) -> Bytes {
         let mut value = Self { is_flexible: true, ..Self::new(self.version) };
         write(&mut value);
-        value.finish().into_bytes().slice(4..)
+        value.finish().into_bytes().slice(LENGTH_BYTES..)
     }
 
     /// Ends a structure in flexible versions. `fields` are in ascending order of their tags.
-    pub(crate) fn tagged_fields(&mut self, fields: &[(u32, Bytes)]) {
+    pub(crate) fn write_tagged_fields(&mut self, fields: &[(u32, Bytes)]) {
         if self.is_flexible {
-            self.varint(fields.len());
+            self.write_varint(fields.len());
             for (tag, value) in fields {
-                self.varint(*tag as usize);
-                self.varint(value.len());
+                self.write_varint(*tag as usize);
+                self.write_varint(value.len());
                 self.copy(value);
             }
         }
@@ -82,8 +83,8 @@ impl Writer {
 
     pub(crate) fn finish(mut self) -> Frame {
         let shared_bytes: usize = self.shared.iter().map(|(_, bytes)| bytes.len()).sum();
-        let length = int32(self.buffer.len() - 4 + shared_bytes);
-        self.buffer[..4].copy_from_slice(&length.to_be_bytes());
+        let length = int32(self.buffer.len() - LENGTH_BYTES + shared_bytes);
+        self.buffer[..LENGTH_BYTES].copy_from_slice(&length.to_be_bytes());
 
         let buffer = Bytes::from(self.buffer);
         let mut frame = Frame::default();

@@ -13,8 +13,9 @@ impl ProduceRequest {
     #[must_use]
     pub fn acks_of(start: Bytes) -> Option<i16> {
         let mut reader = Reader::new(start);
-        if RequestHeader::read(&mut reader).ok()?.version >= 3 {
-            Option::<String>::read(&mut reader).ok()?;
+        let header = RequestHeader::read(&mut reader).ok()?;
+        if header.version >= 3 {
+            let _transactional_id = Option::<String>::read(&mut reader).ok()?;
         }
         i16::read(&mut reader).ok()
     }

@@ -111,13 +111,14 @@ message! {
 impl From<TxnOffsetCommitRequest> for OffsetCommitRequest {
     fn from(request: TxnOffsetCommitRequest) -> Self {
         let topics = request.topics.into_iter().map(|topic| {
-            let partitions = topic.partitions.into_iter().map(|it| OffsetCommitRequestPartition {
-                partition_index: it.partition_index,
-                committed_offset: it.committed_offset,
-                committed_leader_epoch: it.committed_leader_epoch,
-                commit_timestamp: -1,
-                committed_metadata: it.committed_metadata,
-            });
+            let partitions =
+                topic.partitions.into_iter().map(|partition| OffsetCommitRequestPartition {
+                    partition_index: partition.partition_index,
+                    committed_offset: partition.committed_offset,
+                    committed_leader_epoch: partition.committed_leader_epoch,
+                    commit_timestamp: -1,
+                    committed_metadata: partition.committed_metadata,
+                });
             OffsetCommitRequestTopic { name: topic.name, partitions: partitions.collect() }
         });
         Self {
