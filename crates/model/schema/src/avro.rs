@@ -40,12 +40,12 @@ impl Avro {
     pub(crate) fn parse(text: &str, references: &[Reference]) -> Result<Self, InvalidSchema> {
         let mut parser = Parser::default();
         for reference in references {
-            let plain = java::without_comments(&reference.text);
-            parser.text(&plain).map_err(|error| error.in_reference(&reference.name))?;
+            let uncommented = java::without_comments(&reference.text);
+            parser.parse_text(&uncommented).map_err(|error| error.in_reference(&reference.name))?;
         }
 
-        let plain = java::without_comments(text);
-        let (root, mut json) = parser.text(&plain)?;
+        let uncommented = java::without_comments(text);
+        let (root, mut json) = parser.parse_text(&uncommented)?;
         let canonical = json.to_string();
         java::reduce(&mut json);
 
@@ -55,7 +55,7 @@ impl Avro {
             root,
             canonical,
             java_form: json.to_string(),
-            text: (plain != text).then(|| plain.trim().to_owned()),
+            text: if uncommented == text { None } else { Some(uncommented.trim().to_owned()) },
         })
     }
 
@@ -80,6 +80,6 @@ impl Avro {
     }
 
     pub(crate) fn compare(reader: &Self, writer: &Self, findings: &mut Findings) {
-        compare::schemas((&reader.types, reader.root), (&writer.types, writer.root), findings);
+        compare::schemas(reader, writer, findings);
     }
 }

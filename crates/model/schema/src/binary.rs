@@ -24,6 +24,7 @@ impl Mismatch {
 
     /// Puts a field name, an index or a key in front of the path.
     pub(crate) fn within(mut self, step: impl fmt::Display) -> Self {
+        // These are the escapes of a JSON Pointer (RFC 6901).
         let step = quote(step).replace('~', "~0").replace('/', "~1");
         self.path = format!("/{step}{}", self.path);
         self
@@ -42,40 +43,47 @@ impl From<Mismatch> for InvalidValue {
 
 /// The bytes that have not been read yet.
 #[derive(Debug)]
-pub(crate) struct Input<'a>(pub(crate) &'a [u8]);
+pub(crate) struct Input<'a> {
+    pub(crate) rest: &'a [u8],
+}
 
 impl<'a> Input<'a> {
+    pub(crate) const fn new(bytes: &'a [u8]) -> Self {
+        Self { rest: bytes }
+    }
+
     pub(crate) fn take(&mut self, count: u64) -> Result<&'a [u8], Mismatch> {
-        let parts = usize::try_from(count).ok().and_then(|count| self.0.split_at_checked(count));
+        let parts = usize::try_from(count).ok().and_then(|count| self.rest.split_at_checked(count));
         let (taken, rest) = parts.ok_or_else(|| {
-            let left = self.0.len();
+            let left = self.rest.len();
             Mismatch::new(format!("the value is truncated: {left} of {count} bytes are present"))
         })?;
-        self.0 = rest;
+        self.rest = rest;
         Ok(taken)
     }
 
-    pub(crate) fn array<const N: usize>(&mut self) -> Result<[u8; N], Mismatch> {
+    pub(crate) fn read_array<const N: usize>(&mut self) -> Result<[u8; N], Mismatch> {
         Ok(self.take(N as u64)?.try_into().expect("N bytes were taken"))
     }
 
-    pub(crate) fn varint(&mut self) -> Result<u64, Mismatch> {
+    pub(crate) fn read_varint(&mut self) -> Result<u64, Mismatch> {
         let mut number = 0;
-        for (index, &byte) in self.0.iter().enumerate() {
+        for (index, &byte) in self.rest.iter().enumerate() {
+            // Nine bytes hold 63 bits, so the tenth may add only one.
             if index == 9 && byte > 1 {
                 return Err(Mismatch::new("an integer has more than 64 bits"));
             }
             number |= u64::from(byte & 0x7f) << (7 * index);
             if byte < 0x80 {
-                self.0 = &self.0[index + 1..];
+                self.rest = &self.rest[index + 1..];
                 return Ok(number);
             }
         }
         Err(Mismatch::new("the value is truncated: an integer is missing or incomplete"))
     }
 
-    pub(crate) fn zigzag(&mut self) -> Result<i64, Mismatch> {
-        let number = self.varint()?;
+    pub(crate) fn read_zigzag(&mut self) -> Result<i64, Mismatch> {
+        let number = self.read_varint()?;
         Ok((number >> 1).cast_signed() ^ -(number & 1).cast_signed())
     }
 }

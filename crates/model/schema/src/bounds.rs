@@ -38,6 +38,7 @@ impl Shape {
             match byte {
                 b' ' | b'\t' | b'\n' | b'\r' => continue,
                 b'"' => {
+                    // Skip to the closing quote, and past the byte after each backslash.
                     while let Some(b'\\') = bytes.find(|byte| matches!(byte, b'"' | b'\\')) {
                         bytes.next();
                     }

@@ -73,6 +73,11 @@ pub struct InvalidValue {
 }
 
 impl InvalidValue {
+    /// An error that concerns the whole value.
+    pub(crate) fn at_root(reason: impl fmt::Display) -> Self {
+        Self::new("", reason)
+    }
+
     pub(crate) fn new(path: impl fmt::Display, reason: impl fmt::Display) -> Self {
         Self { path: shorten(path, MESSAGE_BYTES_MAX), reason: shorten(reason, MESSAGE_BYTES_MAX) }
     }

@@ -8,6 +8,9 @@ use crate::limits::FINDINGS_MAX;
 /// The length of a path, and of a part of a schema that a finding quotes.
 const FRAGMENT_BYTES_MAX: usize = 256;
 
+/// The fragment of a schema that has nothing at the path of a finding.
+pub(crate) const ABSENT: &str = "";
+
 /// Which schema must read the values of the other. The level `FULL` is one comparison in each direction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Direction {
@@ -54,6 +57,12 @@ impl fmt::Display for Finding {
     }
 }
 
+/// The parts of the two schemas that a finding quotes. Each may be [`ABSENT`].
+pub(crate) struct Fragments<R, W> {
+    pub(crate) reader: R,
+    pub(crate) writer: W,
+}
+
 /// Collects the findings of a format, which compares a reader's schema with a writer's.
 #[derive(Debug)]
 pub(crate) struct Findings {
@@ -79,20 +88,20 @@ impl Findings {
         }
     }
 
-    /// Adds a finding, unless there are [`FINDINGS_MAX`] already. An absent fragment is `""`.
+    /// Adds a finding, unless there are [`FINDINGS_MAX`] already.
     pub(crate) fn add(
         &mut self,
         kind: &'static str,
         path: impl fmt::Display,
-        (reader, writer): (impl fmt::Display, impl fmt::Display),
+        fragments: Fragments<impl fmt::Display, impl fmt::Display>,
         cure: impl Into<String>,
     ) {
         if self.list.len() == FINDINGS_MAX {
             return;
         }
 
-        let reader = shorten(reader, FRAGMENT_BYTES_MAX);
-        let writer = shorten(writer, FRAGMENT_BYTES_MAX);
+        let reader = shorten(fragments.reader, FRAGMENT_BYTES_MAX);
+        let writer = shorten(fragments.writer, FRAGMENT_BYTES_MAX);
         let (old, new) = match self.direction {
             Direction::Backward => (writer, reader),
             Direction::Forward => (reader, writer),

@@ -79,15 +79,15 @@ impl Json {
                  into several records",
                 shape.nodes
             );
-            return Err(InvalidValue::new("", reason));
+            return Err(InvalidValue::at_root(reason));
         }
         if shape.depth > VALUE_DEPTH_MAX {
             let reason = format!("the value has more than {VALUE_DEPTH_MAX} levels of nesting");
-            return Err(InvalidValue::new("", reason));
+            return Err(InvalidValue::at_root(reason));
         }
 
         let value = serde_json::from_slice(bytes)
-            .map_err(|error| InvalidValue::new("", format!("the value is not JSON: {error}")))?;
+            .map_err(|error| InvalidValue::at_root(format!("the value is not JSON: {error}")))?;
         let steps = STEPS_MAX.min(STEPS_PER_VALUE + STEPS_PER_BYTE * bytes.len());
         self.validator.validate(self.graph.root, value, steps)
     }

@@ -82,7 +82,7 @@ impl Protobuf {
             model: Model::new(&file),
             stripped: stripped.filter(|it| *it != canonical),
             canonical,
-            text: (!source.is_descriptor).then(|| text.to_owned()),
+            text: if source.is_descriptor { None } else { Some(text.to_owned()) },
             descriptor: source.descriptor(&file)?,
         })
     }
@@ -104,7 +104,8 @@ impl Protobuf {
     }
 
     pub(crate) fn validate(&self, value: &[u8]) -> Result<(), InvalidValue> {
-        Ok(validate::value(&self.model, value).map(drop)?)
+        validate::value(&self.model, value)?;
+        Ok(())
     }
 
     pub(crate) fn to_json(&self, value: &[u8]) -> Result<String, InvalidValue> {

@@ -8,7 +8,7 @@ use std::fmt;
 use crate::Reference;
 use crate::avro::Avro;
 use crate::error::{InvalidSchema, InvalidValue};
-use crate::finding::{Direction, Finding, Findings, Policy};
+use crate::finding::{Direction, Finding, Findings, Fragments, Policy};
 use crate::json::Json;
 use crate::limits::{REFERENCES_MAX, TEXT_BYTES_MAX, TOTAL_BYTES_MAX};
 use crate::protobuf::Protobuf;
@@ -51,7 +51,7 @@ impl fmt::Display for Format {
 pub struct Schema {
     compiled: Compiled,
     /// The text without its byte order mark, if it has one.
-    unmarked: Option<String>,
+    text_without_bom: Option<String>,
 }
 
 enum Compiled {
@@ -76,15 +76,15 @@ impl Schema {
         references: &[Reference],
     ) -> Result<Self, InvalidSchema> {
         check_sizes(text, references)?;
-        let unmarked = text.strip_prefix('\u{feff}');
-        let text = unmarked.unwrap_or(text);
+        let text_without_bom = text.strip_prefix('\u{feff}');
+        let text = text_without_bom.unwrap_or(text);
 
         let compiled = match format {
             Format::Avro => Compiled::Avro(Box::new(Avro::parse(text, references)?)),
             Format::Json => Compiled::Json(Box::new(Json::parse(text, references)?)),
             Format::Protobuf => Compiled::Protobuf(Box::new(Protobuf::parse(text, references)?)),
         };
-        Ok(Self { compiled, unmarked: unmarked.map(str::to_owned) })
+        Ok(Self { compiled, text_without_bom: text_without_bom.map(str::to_owned) })
     }
 
     /// The language of the schema.
@@ -128,9 +128,9 @@ impl Schema {
     /// attributes, and protoc drops the options with source retention. References are not compared.
     pub fn may_be_sent_as(&self, sent: &Self) -> bool {
         match (&self.compiled, &sent.compiled) {
-            (Compiled::Avro(own), Compiled::Avro(sent)) => own.java_form == sent.java_form,
-            (Compiled::Protobuf(own), Compiled::Protobuf(sent)) => {
-                own.stripped.as_deref() == Some(sent.canonical())
+            (Compiled::Avro(schema), Compiled::Avro(sent)) => schema.java_form == sent.java_form,
+            (Compiled::Protobuf(schema), Compiled::Protobuf(sent)) => {
+                schema.stripped.as_deref() == Some(sent.canonical())
             }
             _ => false,
         }
@@ -150,8 +150,8 @@ impl Schema {
     pub fn portable_text(&self) -> Option<&str> {
         match &self.compiled {
             Compiled::Protobuf(schema) => Some(schema.text()),
-            Compiled::Avro(schema) => schema.text.as_deref().or(self.unmarked.as_deref()),
-            Compiled::Json(_) => self.unmarked.as_deref(),
+            Compiled::Avro(schema) => schema.text.as_deref().or(self.text_without_bom.as_deref()),
+            Compiled::Json(_) => self.text_without_bom.as_deref(),
         }
     }
 
@@ -209,7 +209,8 @@ impl Schema {
             Compiled::Json(_) => json.into(),
             Compiled::Protobuf(schema) => schema.encode_json(json)?,
         };
-        self.validate(&value).map(|()| value)
+        self.validate(&value)?;
+        Ok(value)
     }
 }
 
@@ -233,11 +234,14 @@ fn check_sizes(text: &str, references: &[Reference]) -> Result<(), InvalidSchema
     }
 
     let sizes = || references.iter().map(|reference| reference.text.len()).chain([text.len()]);
-    let total = Some(sizes().sum()).filter(|total| *total > TOTAL_BYTES_MAX);
-    match sizes().find(|bytes| *bytes > TEXT_BYTES_MAX).or(total) {
-        Some(bytes) => Err(InvalidSchema::TooLarge { bytes }),
-        None => Ok(()),
+    if let Some(bytes) = sizes().find(|bytes| *bytes > TEXT_BYTES_MAX) {
+        return Err(InvalidSchema::TooLarge { bytes });
     }
+    let total_bytes: usize = sizes().sum();
+    if total_bytes > TOTAL_BYTES_MAX {
+        return Err(InvalidSchema::TooLarge { bytes: total_bytes });
+    }
+    Ok(())
 }
 
 /// All changes from `old` to `new` that are incompatible in `direction`, up to
@@ -265,7 +269,7 @@ pub fn compare(new: &Schema, old: &Schema, direction: Direction, policy: Policy)
         _ => findings.add(
             "SCHEMA_TYPE_CHANGED",
             "#",
-            (reader.format(), writer.format()),
+            Fragments { reader: reader.format(), writer: writer.format() },
             "keep the format, or register the schema under a new subject",
         ),
     }

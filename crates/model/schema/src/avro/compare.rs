@@ -10,29 +10,35 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 use std::mem::discriminant;
 
-use super::defaults;
-use super::types::{Enum, Field, Id, Logical, Name, Record, Shown, Type};
+use super::types::{DisplayType, Enum, Field, Id, Logical, Name, Record, Type};
+use super::{Avro, defaults};
 use crate::error::{quote, shorten};
-use crate::finding::Findings;
+use crate::finding::{ABSENT, Findings, Fragments};
 
 /// Recursive schemas can pair each of the reader's records with each of the writer's. One step is one
 /// comparison of two names.
 const STEPS_MAX: usize = 10_000_000;
 /// The steps that a pair of types counts as. This also bounds the memory for pairs and their paths.
 const STEPS_PER_PAIR: usize = 100;
+/// The steps that the lookup of a field, an alias or a symbol counts as.
+const STEPS_PER_LOOKUP: usize = 10;
 const PATH_BYTES_MAX: usize = 256;
 
-/// The reader's type and the writer's.
-type Pair = (Id, Id);
+/// Two types that are compared with each other.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Pair {
+    reader: Id,
+    writer: Id,
+}
 
-pub(super) fn schemas(reader: (&[Type], Id), writer: (&[Type], Id), findings: &mut Findings) {
+pub(super) fn schemas(reader: &Avro, writer: &Avro, findings: &mut Findings) {
     // A schema's aliases can collide with its own names, but that is not a change.
-    if reader == writer {
+    if reader.types == writer.types && reader.root == writer.root {
         return;
     }
 
     let mut aliases = BTreeMap::<_, Vec<_>>::new();
-    for named in reader.0 {
+    for named in &reader.types {
         let Some(name) = named.name() else { continue };
         let fields = if let Type::Record(record) = named { &record.fields[..] } else { &[] };
         let renames_fields = fields.iter().any(|field| !field.aliases.is_empty());
@@ -42,22 +48,24 @@ pub(super) fn schemas(reader: (&[Type], Id), writer: (&[Type], Id), findings: &m
     }
 
     let mut resolver = Resolver {
-        reader: reader.0,
-        writer: writer.0,
+        reader: &reader.types,
+        writer: &writer.types,
         findings,
         aliases,
         seen: BTreeSet::new(),
         pending: VecDeque::new(),
         steps: 0,
     };
-    resolver.merged_branches();
+    resolver.check_merged_branches();
 
-    resolver.push((reader.1, writer.1), "#");
+    resolver.enqueue(Pair { reader: reader.root, writer: writer.root }, "#");
     while let Some((pair, path)) = resolver.pending.pop_front() {
         resolver.resolve(pair, &path);
         if resolver.steps > STEPS_MAX {
             let cure = "the comparison takes too many steps; use fewer types with the same name";
-            return resolver.findings.add("SCHEMA_TOO_COMPLEX", path, ("", ""), cure);
+            let fragments = Fragments { reader: ABSENT, writer: ABSENT };
+            resolver.findings.add("SCHEMA_TOO_COMPLEX", path, fragments, cure);
+            return;
         }
     }
 }
@@ -82,7 +90,7 @@ struct Resolver<'a> {
 }
 
 impl<'a> Resolver<'a> {
-    fn push(&mut self, pair: Pair, path: impl fmt::Display) {
+    fn enqueue(&mut self, pair: Pair, path: impl fmt::Display) {
         self.steps += STEPS_PER_PAIR;
         if self.seen.insert(pair) {
             self.pending.push_back((pair, shorten(path, PATH_BYTES_MAX)));
@@ -90,87 +98,104 @@ impl<'a> Resolver<'a> {
     }
 
     fn resolve(&mut self, pair: Pair, path: &str) {
-        let readers = self.reader;
-        let writers = self.writer;
-        let reader = &readers[pair.0];
-        let writer = &writers[pair.1];
+        let reader_types = self.reader;
+        let writer_types = self.writer;
+        let reader = &reader_types[pair.reader];
+        let writer = &writer_types[pair.writer];
 
         match (reader, writer) {
-            (Type::Union(_), _) | (_, Type::Union(_)) => return self.unions(pair, path),
+            (Type::Union(_), _) | (_, Type::Union(_)) => return self.compare_unions(pair, path),
             (Type::Array(reader), Type::Array(writer)) => {
-                self.push((*reader, *writer), format_args!("{path}/items"));
+                self.enqueue(
+                    Pair { reader: *reader, writer: *writer },
+                    format_args!("{path}/items"),
+                );
             }
             (Type::Map(reader), Type::Map(writer)) => {
-                self.push((*reader, *writer), format_args!("{path}/values"));
+                self.enqueue(
+                    Pair { reader: *reader, writer: *writer },
+                    format_args!("{path}/values"),
+                );
             }
-            (Type::Record(reader), Type::Record(writer)) => self.fields(reader, writer, path),
-            (Type::Enum(reader), Type::Enum(writer)) => self.symbols(reader, writer, path),
+            (Type::Record(reader), Type::Record(writer)) => {
+                self.compare_fields(reader, writer, path)
+            }
+            (Type::Enum(reader), Type::Enum(writer)) => self.compare_symbols(reader, writer, path),
             (Type::Fixed(reader), Type::Fixed(writer)) if reader.size != writer.size => {
                 let path = format!("{path}/size");
                 let cure = "keep the size";
-                self.findings.add("FIXED_SIZE_MISMATCH", path, (reader.size, writer.size), cure);
+                let sizes = Fragments { reader: reader.size, writer: writer.size };
+                self.findings.add("FIXED_SIZE_MISMATCH", path, sizes, cure);
             }
             _ if !is_readable_as(reader, writer) => {
                 let cure = self.findings.by_direction(
                     "keep the type, or change it to a union that includes the old type",
                     "keep the type, and add a new field for values of the other type",
                 );
-                return self.mismatch("TYPE_MISMATCH", pair, path, cure);
+                return self.report_types("TYPE_MISMATCH", pair, path, cure);
             }
-            _ if writer.logical().is_some() && !holds(reader, writer) => {
+            _ if writer.logical().is_some() && !is_losslessly_readable_as(reader, writer) => {
                 let cure = "the new type would change these values; add a new field instead";
-                return self.mismatch("TYPE_MISMATCH", pair, path, cure);
+                return self.report_types("TYPE_MISMATCH", pair, path, cure);
             }
             _ => {}
         }
 
         if let (Some(read), Some(written)) = (reader.name(), writer.name()) {
-            self.names(read, written, matches!(writer, Type::Record(_)), path);
+            self.compare_names(read, written, matches!(writer, Type::Record(_)), path);
         }
+        self.compare_logical_types(pair, path);
+    }
 
-        match (reader.logical(), writer.logical()) {
-            (None, _) | (Some(Logical::Point(_)), None) => {}
+    fn compare_logical_types(&mut self, pair: Pair, path: &str) {
+        match (self.reader[pair.reader].logical(), self.writer[pair.writer].logical()) {
+            (None, _) | (Some(Logical::PointInTime(_)), None) => {}
             (read, written) if read == written => {}
             (
                 Some(Logical::Decimal { precision, scale }),
-                Some(Logical::Decimal { precision: digits, scale: places }),
+                Some(Logical::Decimal { precision: written_precision, scale: written_scale }),
             ) => {
-                if precision < digits || scale != places {
-                    self.mismatch("TYPE_MISMATCH", pair, path, "keep the precision and the scale");
+                if precision < written_precision || scale != written_scale {
+                    self.report_types(
+                        "TYPE_MISMATCH",
+                        pair,
+                        path,
+                        "keep the precision and the scale",
+                    );
                 }
             }
             _ => {
                 let cure = "keep the logical type, and add a new field";
-                self.mismatch("TYPE_MISMATCH", pair, path, cure);
+                self.report_types("TYPE_MISMATCH", pair, path, cure);
             }
         }
     }
 
-    fn names(&mut self, reader: &Name, writer: &Name, is_record: bool, path: &str) {
-        // Java does not check the name of a record, but applies the field aliases of the other one.
-        let rivals = self.rivals(reader, writer);
+    fn compare_names(&mut self, reader: &Name, writer: &Name, is_record: bool, path: &str) {
+        // Java does not check the name of a record, but applies the field aliases of a rival.
+        let rivals = self.find_rivals(reader, writer);
         if !names_match(reader, writer) || rivals.iter().any(|it| !is_record || it.renames_fields) {
-            self.name_mismatch(reader, writer, path);
+            self.report_names(reader, writer, path);
         }
     }
 
     /// The reader's other types that have the writer's name as an alias.
-    fn rivals(&mut self, reader: &Name, writer: &Name) -> Vec<Aliased<'a>> {
-        let all = self.aliases.get(writer.full.as_str()).map_or(&[][..], Vec::as_slice);
-        self.steps += all.len();
-        all.iter().copied().filter(|it| it.name.full != reader.full).collect()
+    fn find_rivals(&mut self, reader: &Name, writer: &Name) -> Vec<Aliased<'a>> {
+        let aliased_types = self.aliases.get(writer.full.as_str()).map_or(&[][..], Vec::as_slice);
+        self.steps += aliased_types.len();
+        aliased_types.iter().copied().filter(|it| it.name.full != reader.full).collect()
     }
 
     /// Whether the two have the same full name after Java has applied the aliases.
     fn are_identical(&mut self, reader: &Name, writer: &Name) -> bool {
         (reader.full == writer.full || reader.aliases.contains(&writer.full))
-            && self.rivals(reader, writer).is_empty()
+            && self.find_rivals(reader, writer).is_empty()
     }
 
-    fn name_mismatch(&mut self, reader: &Name, writer: &Name, path: &str) {
+    fn report_names(&mut self, reader: &Name, writer: &Name, path: &str) {
         let path = format!("{path}/name");
-        let names = (&reader.full, &writer.full);
-        if let Some(rival) = self.rivals(reader, writer).first()
+        let names = Fragments { reader: &reader.full, writer: &writer.full };
+        if let Some(rival) = self.find_rivals(reader, writer).first()
             && names_match(reader, writer)
         {
             let cure = format!("remove the alias {} from {}", writer.full, rival.name.full);
@@ -185,134 +210,149 @@ impl<'a> Resolver<'a> {
     }
 
     /// Java fails if aliases give two branches of a union the same name, even in a field that it skips.
-    fn merged_branches(&mut self) {
-        let writers = self.writer;
-        for (id, union) in writers.iter().enumerate() {
+    fn check_merged_branches(&mut self) {
+        let writer_types = self.writer;
+        for (id, union) in writer_types.iter().enumerate() {
             let Type::Union(branches) = union else { continue };
             let mut seen = BTreeSet::new();
-            let mut renamed = branches.iter().filter_map(|id| writers[*id].name()).map(|name| {
-                let aliased = self.aliases.get(name.full.as_str()).and_then(|all| all.last());
-                &aliased.map_or(name, |it| it.name).full
-            });
-            if let Some(name) = renamed.find(|name| !seen.insert(*name)) {
-                let cure =
-                    format!("two branches would be named {name}; keep both, without the alias");
-                self.findings.add("AMBIGUOUS_ALIAS", "#", (name, Shown(writers, id)), cure);
+            for written in branches.iter().filter_map(|id| writer_types[*id].name()) {
+                let aliased =
+                    self.aliases.get(written.full.as_str()).and_then(|types| types.last());
+                let name = &aliased.map_or(written, |aliased| aliased.name).full;
+                let is_new = seen.insert(name);
+                if !is_new {
+                    let cure =
+                        format!("two branches would be named {name}; keep both, without the alias");
+                    let fragments =
+                        Fragments { reader: name, writer: DisplayType(writer_types, id) };
+                    self.findings.add("AMBIGUOUS_ALIAS", "#", fragments, cure);
+                    break;
+                }
             }
         }
     }
 
     /// Each branch of the writer needs a branch of the reader. Any other type counts as one branch.
-    fn unions(&mut self, pair: Pair, path: &str) {
-        let readers = self.reader;
-        let writers = self.writer;
-        let candidates = branches(readers, &pair.0);
-        let is_union = matches!(readers[pair.0], Type::Union(_));
+    fn compare_unions(&mut self, pair: Pair, path: &str) {
+        let reader_types = self.reader;
+        let writer_types = self.writer;
+        let candidates = branches(reader_types, &pair.reader);
+        let is_union = matches!(reader_types[pair.reader], Type::Union(_));
 
-        for &written in branches(writers, &pair.1) {
+        for &written in branches(writer_types, &pair.writer) {
             self.steps += candidates.len();
             if self.steps > STEPS_MAX {
                 return;
             }
-            match select(readers, candidates, &writers[written]) {
+            match select_branch(reader_types, candidates, &writer_types[written]) {
                 Some(index) if is_union => {
-                    self.choice(pair, index, written, path);
-                    self.push((candidates[index], written), format_args!("{path}/{index}"));
+                    self.check_branch_choice(pair, index, written, path);
+                    let branch_pair = Pair { reader: candidates[index], writer: written };
+                    self.enqueue(branch_pair, format_args!("{path}/{index}"));
                 }
-                Some(_) => self.push((pair.0, written), path),
+                Some(_) => self.enqueue(Pair { reader: pair.reader, writer: written }, path),
                 None => {
                     self.steps += STEPS_PER_PAIR;
                     let kind = if is_union { "MISSING_UNION_BRANCH" } else { "TYPE_MISMATCH" };
                     let verb = self.findings.by_direction("keep", "do not add");
-                    let cure =
-                        format!("{verb} {} as a possible type", quote(Shown(writers, written)));
-                    self.mismatch(kind, pair, path, &cure);
+                    let cure = format!(
+                        "{verb} {} as a possible type",
+                        quote(DisplayType(writer_types, written))
+                    );
+                    self.report_types(kind, pair, path, &cure);
                 }
             }
         }
     }
 
     /// Checks that all readers choose the reader's branch at `index` for the writer's branch `written`.
-    fn choice(&mut self, pair: Pair, index: usize, written: Id, path: &str) {
-        let readers = self.reader;
-        let writers = self.writer;
-        let candidates = branches(readers, &pair.0);
-        let own = branches(writers, &pair.1);
+    fn check_branch_choice(&mut self, pair: Pair, index: usize, written: Id, path: &str) {
+        let reader_types = self.reader;
+        let writer_types = self.writer;
+        let candidates = branches(reader_types, &pair.reader);
+        let writer_branches = branches(writer_types, &pair.writer);
         let chosen = candidates[index];
-        let writer = &writers[written];
+        let writer = &writer_types[written];
 
-        if let Some(first) = earlier_match(readers, candidates, chosen, writer) {
-            self.steps += own.len();
+        if let Some(first) = earlier_match(reader_types, candidates, chosen, writer) {
+            self.steps += writer_branches.len();
             // If the writer's own union has the same flaw, the change is not the cause. But a
             // value that is read as another named type is lost, and that starts with the first change.
-            if writer.name().is_some() || earlier_match(writers, own, written, writer).is_none() {
-                let [chosen, first] = [chosen, first].map(|id| quote(Shown(readers, id)));
+            if writer.name().is_some()
+                || earlier_match(writer_types, writer_branches, written, writer).is_none()
+            {
+                let [chosen, first] =
+                    [chosen, first].map(|id| quote(DisplayType(reader_types, id)));
                 let cure = format!(
                     "some readers take the first branch that matches; put {chosen} before \
                      {first}, or remove {first}"
                 );
-                return self.mismatch("AMBIGUOUS_UNION_BRANCH", pair, path, &cure);
+                return self.report_types("AMBIGUOUS_UNION_BRANCH", pair, path, &cure);
             }
         }
 
-        if let (Some(read), Some(name)) = (readers[chosen].name(), writer.name())
+        if let (Some(read), Some(name)) = (reader_types[chosen].name(), writer.name())
             && !self.are_identical(read, name)
         {
             // Without the full name, Java finds only a record, and guesses if several could be meant.
             let is_renamed = self.aliases.contains_key(name.full.as_str());
             let could_be_meant = |id: &&Id| {
-                let Type::Record(record) = &readers[**id] else { return false };
+                let Type::Record(record) = &reader_types[**id] else { return false };
                 is_renamed || names_match(&record.name, name)
             };
             if !matches!(writer, Type::Record(_))
                 || candidates.iter().filter(could_be_meant).count() > 1
             {
-                self.name_mismatch(read, name, &format!("{path}/{index}"));
+                self.report_names(read, name, &format!("{path}/{index}"));
             }
         }
     }
 
-    fn fields(&mut self, reader: &Record, writer: &Record, path: &str) {
-        let written: BTreeMap<_, _> = writer.fields.iter().map(|it| (&it.name, it.id)).collect();
-        self.steps += 10 * (reader.fields.len() + writer.fields.len());
+    fn compare_fields(&mut self, reader: &Record, writer: &Record, path: &str) {
+        let written_fields: BTreeMap<_, _> =
+            writer.fields.iter().map(|it| (&it.name, it.id)).collect();
+        self.steps += STEPS_PER_LOOKUP * (reader.fields.len() + writer.fields.len());
 
         // The reader's field that each of the writer's fields fills.
         let mut targets = BTreeMap::new();
-        let aliased: BTreeMap<_, _> = (reader.fields.iter())
-            .flat_map(|it| it.aliases.iter().map(move |alias| (alias, &it.name)))
+        let fields_by_alias: BTreeMap<_, _> = reader
+            .fields
+            .iter()
+            .flat_map(|field| field.aliases.iter().map(move |alias| (alias, &field.name)))
             .filter(|(alias, name)| alias != name)
             .collect();
         let mut uses_aliases = false;
 
         for field in &reader.fields {
-            self.steps += 10 * field.aliases.len();
+            self.steps += STEPS_PER_LOOKUP * field.aliases.len();
             let name = &field.name;
             let names = [name].into_iter().chain(field.aliases.iter().filter(|it| *it != name));
-            let mut sources = names.filter_map(|name| written.get_key_value(name));
+            let mut sources = names.filter_map(|name| written_fields.get_key_value(name));
             let Some((&source, &id)) = sources.next() else {
-                self.unwritten(field, path);
+                self.check_default(field, path);
                 continue;
             };
 
             uses_aliases |= source != name;
-            let (read, written) = if let Some((second, _)) = sources.next() {
-                (name.clone(), format!("{source}, {second}"))
+            let fragments = if let Some((second, _)) = sources.next() {
+                Fragments { reader: name.clone(), writer: format!("{source}, {second}") }
             } else if let Some(other) = targets.insert(source, name) {
-                (format!("{other}, {name}"), source.clone())
-            } else if let Some(other) = aliased.get(name)
+                Fragments { reader: format!("{other}, {name}"), writer: source.clone() }
+            } else if let Some(other) = fields_by_alias.get(name)
                 && source != name
             {
                 // Java renames the written field, and then again by an alias of its new name.
-                (format!("{other}, {name}"), source.clone())
+                Fragments { reader: format!("{other}, {name}"), writer: source.clone() }
             } else {
-                self.push((field.id, id), format_args!("{path}/fields/{name}/type"));
+                let pair = Pair { reader: field.id, writer: id };
+                self.enqueue(pair, format_args!("{path}/fields/{name}/type"));
                 continue;
             };
             let cure = "a field must match only one field of the other schema; remove the alias";
             self.findings.add(
                 "AMBIGUOUS_ALIAS",
                 format_args!("{path}/fields/{name}"),
-                (read, written),
+                fragments,
                 cure,
             );
         }
@@ -321,15 +361,24 @@ impl<'a> Resolver<'a> {
         let read = &reader.name;
         let written = &writer.name;
         if uses_aliases && names_match(read, written) && !self.are_identical(read, written) {
-            self.name_mismatch(read, written, path);
+            self.report_names(read, written, path);
         }
     }
 
     /// A field that the writer lacks gets its default.
-    fn unwritten(&mut self, field: &Field, path: &str) {
+    fn check_default(&mut self, field: &Field, path: &str) {
+        if let Some(default) = &field.default {
+            if self.steps > STEPS_MAX {
+                return;
+            }
+            let is_readable =
+                defaults::is_readable(self.reader, field.id, default, &mut self.steps);
+            if is_readable {
+                return;
+            }
+        }
+
         let (kind, cure) = match &field.default {
-            Some(_) if self.steps > STEPS_MAX => return,
-            Some(value) if defaults::is_readable(self.reader, field.id, value, &mut self.steps) => return,
             Some(_) => (
                 "UNREADABLE_DEFAULT_VALUE",
                 self.findings.by_direction(
@@ -347,12 +396,13 @@ impl<'a> Resolver<'a> {
         };
 
         let name = &field.name;
-        let fragments = (format!("{name}: {}", Shown(self.reader, field.id)), "");
+        let declaration = format!("{name}: {}", DisplayType(self.reader, field.id));
+        let fragments = Fragments { reader: declaration, writer: ABSENT };
         self.findings.add(kind, format_args!("{path}/fields/{name}"), fragments, cure);
     }
 
-    fn symbols(&mut self, reader: &Enum, writer: &Enum, path: &str) {
-        self.steps += 10 * writer.symbols.len();
+    fn compare_symbols(&mut self, reader: &Enum, writer: &Enum, path: &str) {
+        self.steps += STEPS_PER_LOOKUP * writer.symbols.len();
         let missing: Vec<_> =
             writer.symbols.difference(&reader.symbols).map(String::as_str).collect();
         if !missing.is_empty() && !reader.has_default {
@@ -361,17 +411,15 @@ impl<'a> Resolver<'a> {
                 "add symbols only after a version that gives the enum a default",
             );
             let path = format!("{path}/symbols");
-            self.findings.add("MISSING_ENUM_SYMBOLS", path, ("", missing.join(", ")), cure);
+            let fragments = Fragments { reader: ABSENT, writer: missing.join(", ") };
+            self.findings.add("MISSING_ENUM_SYMBOLS", path, fragments, cure);
         }
     }
 
-    fn mismatch(&mut self, kind: &'static str, pair: Pair, path: &str, cure: &str) {
-        self.findings.add(
-            kind,
-            path,
-            (Shown(self.reader, pair.0), Shown(self.writer, pair.1)),
-            cure,
-        );
+    fn report_types(&mut self, kind: &'static str, pair: Pair, path: &str, cure: &str) {
+        let reader = DisplayType(self.reader, pair.reader);
+        let writer = DisplayType(self.writer, pair.writer);
+        self.findings.add(kind, path, Fragments { reader, writer }, cure);
     }
 }
 
@@ -381,7 +429,7 @@ fn branches<'a>(types: &'a [Type], id: &'a Id) -> &'a [Id] {
 
 /// The index of the candidate that reads `writer`: the one of the same type and full name if there is
 /// one, otherwise the first that matches.
-fn select(types: &[Type], candidates: &[Id], writer: &Type) -> Option<usize> {
+fn select_branch(types: &[Type], candidates: &[Id], writer: &Type) -> Option<usize> {
     let candidates = || candidates.iter().map(|id| &types[*id]);
     let is_same = |reader: &Type| {
         discriminant(reader) == discriminant(writer)
@@ -389,7 +437,10 @@ fn select(types: &[Type], candidates: &[Id], writer: &Type) -> Option<usize> {
     };
     let is_match = |reader: &Type| {
         is_readable_as(reader, writer)
-            && reader.name().zip(writer.name()).is_none_or(|names| names_match(names.0, names.1))
+            && reader
+                .name()
+                .zip(writer.name())
+                .is_none_or(|(read, written)| names_match(read, written))
     };
     candidates().position(is_same).or_else(|| candidates().position(is_match))
 }
@@ -402,12 +453,13 @@ fn earlier_match(types: &[Type], branches: &[Id], chosen: Id, writer: &Type) -> 
     };
     let first = branches.iter().copied().take_while(|id| *id != chosen).find(is_match)?;
     let is_number = matches!(writer, Type::Int(_) | Type::Float);
-    (!(is_number && holds(&types[first], writer))).then_some(first)
+    let is_harmless = is_number && is_losslessly_readable_as(&types[first], writer);
+    if is_harmless { None } else { Some(first) }
 }
 
 /// Whether the types are of the same kind, or the writer's can be promoted to the reader's.
 fn is_readable_as(reader: &Type, writer: &Type) -> bool {
-    holds(reader, writer)
+    is_losslessly_readable_as(reader, writer)
         || matches!(
             (reader, writer),
             (Type::Float, Type::Int(_))
@@ -417,7 +469,7 @@ fn is_readable_as(reader: &Type, writer: &Type) -> bool {
 }
 
 /// As [`is_readable_as`], without the promotions that round numbers or fail on some bytes.
-fn holds(reader: &Type, writer: &Type) -> bool {
+fn is_losslessly_readable_as(reader: &Type, writer: &Type) -> bool {
     discriminant(reader) == discriminant(writer)
         || matches!(
             (reader, writer),

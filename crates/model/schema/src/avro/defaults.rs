@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::types::{Id, Shown, Type};
+use super::types::{DisplayType, Id, Type};
 use crate::error::{InvalidSchema, quote};
 
 /// A default may match any branch of a union, so nested unions of records can take exponential time.
@@ -16,18 +16,25 @@ const TEXT_BYTES_PER_STEP: usize = 16;
 /// yet complete.
 #[derive(Default)]
 pub(super) struct Defaults {
-    /// The position in the schema, the type and the default.
-    pending: Vec<(String, Id, Value)>,
+    pending: Vec<PendingDefault>,
     steps: usize,
+}
+
+struct PendingDefault {
+    /// The position of the field in the schema.
+    place: String,
+    /// The type of the field.
+    id: Id,
+    default: Value,
 }
 
 impl Defaults {
     pub(super) fn add(&mut self, place: String, id: Id, default: Value) {
-        self.pending.push((place, id, default));
+        self.pending.push(PendingDefault { place, id, default });
     }
 
     pub(super) fn check(&mut self, types: &[Type]) -> Result<(), InvalidSchema> {
-        for (place, id, default) in std::mem::take(&mut self.pending) {
+        for PendingDefault { place, id, default } in std::mem::take(&mut self.pending) {
             let is_valid = self.is_of_type(types, id, &default);
             if self.steps > STEPS_MAX {
                 let what = "steps in the check of its defaults";
@@ -37,7 +44,7 @@ impl Defaults {
                 return Err(InvalidSchema::malformed(format_args!(
                     "{place}: the default {} is not of type {}; change the default or the type",
                     quote(default),
-                    quote(Shown(types, id)),
+                    quote(DisplayType(types, id)),
                 )));
             }
         }
@@ -92,7 +99,9 @@ impl Defaults {
             }
             // Java accepts a string of any length for a fixed type, and existing schemas rely on that.
             Type::Bytes(_) | Type::String(_) | Type::Fixed(_) => value.is_string(),
-            Type::Enum(it) => value.as_str().is_some_and(|symbol| it.symbols.contains(symbol)),
+            Type::Enum(enumeration) => {
+                value.as_str().is_some_and(|symbol| enumeration.symbols.contains(symbol))
+            }
             Type::Array(inner) => value
                 .as_array()
                 .is_some_and(|items| items.iter().all(|item| self.is_of_type(types, *inner, item))),
@@ -122,9 +131,9 @@ pub(super) fn is_readable(types: &[Type], id: Id, value: &Value, steps: &mut usi
 }
 
 /// Whether a value of the type differs from the JSON of its default.
-fn is_converted(of: &Type) -> bool {
+fn is_converted(branch: &Type) -> bool {
     !matches!(
-        of,
+        branch,
         Type::Null | Type::Boolean | Type::Int(_) | Type::Long(_) | Type::String(_) | Type::Enum(_)
     )
 }

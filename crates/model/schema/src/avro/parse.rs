@@ -15,31 +15,35 @@ use crate::limits::{NAME_BYTES_MAX, NODES_MAX};
 type Object = Map<String, Value>;
 
 /// The canonical form repeats the namespace at each use of a type.
-const USED_BYTES_MAX: usize = NODES_MAX * NAME_BYTES_MAX;
+const USED_NAME_BYTES_MAX: usize = NODES_MAX * NAME_BYTES_MAX;
+/// An error shortens a position and a name, so that the advice after them is not cut off.
+const PLACE_BYTES_MAX: usize = 200;
+const QUOTED_NAME_BYTES_MAX: usize = 150;
+const NO_NAMESPACE: &str = "";
 
-const INT_TYPES: [Logical; 2] = [Logical::Point("date"), Logical::Restricted("time-millis")];
+const INT_TYPES: [Logical; 2] = [Logical::PointInTime("date"), Logical::Restricted("time-millis")];
 const LONG_TYPES: [Logical; 7] = [
     Logical::Restricted("time-micros"),
-    Logical::Point("timestamp-millis"),
-    Logical::Point("timestamp-micros"),
-    Logical::Point("timestamp-nanos"),
-    Logical::Point("local-timestamp-millis"),
-    Logical::Point("local-timestamp-micros"),
-    Logical::Point("local-timestamp-nanos"),
+    Logical::PointInTime("timestamp-millis"),
+    Logical::PointInTime("timestamp-micros"),
+    Logical::PointInTime("timestamp-nanos"),
+    Logical::PointInTime("local-timestamp-millis"),
+    Logical::PointInTime("local-timestamp-micros"),
+    Logical::PointInTime("local-timestamp-nanos"),
 ];
 
 /// Parses the references of a schema and then the schema.
 #[derive(Default)]
 pub(super) struct Parser {
     types: Vec<Type>,
-    named: BTreeMap<String, Id>,
+    ids_by_name: BTreeMap<String, Id>,
     /// The first type of the current text. A text may redefine the names of earlier texts, because two
     /// references often contain the same type.
-    first_own: Id,
+    first_id_of_text: Id,
     /// The number of type names and aliases in all texts.
-    names: usize,
+    name_count: usize,
     /// The size of the full names by which the current text refers to types.
-    used_bytes: usize,
+    used_name_bytes: usize,
     /// The position in the current text, for errors.
     path: Vec<String>,
     defaults: Defaults,
@@ -49,13 +53,13 @@ pub(super) struct Parser {
 
 impl Parser {
     /// Returns the top-level type and the canonical form.
-    pub(super) fn text(&mut self, text: &str) -> Result<(Id, Value), InvalidSchema> {
+    pub(super) fn parse_text(&mut self, text: &str) -> Result<(Id, Value), InvalidSchema> {
         let mut json = parse_json(text)?;
-        self.first_own = self.types.len();
-        self.used_bytes = 0;
+        self.first_id_of_text = self.types.len();
+        self.used_name_bytes = 0;
         self.illegal_name = None;
 
-        let root = self.schema(&mut json, "")?;
+        let root = self.parse_schema(&mut json, NO_NAMESPACE)?;
         self.defaults.check(&self.types)?;
         json.sort_all_objects();
         Ok((root, json))
@@ -65,12 +69,12 @@ impl Parser {
         self.types
     }
 
-    fn schema(&mut self, json: &mut Value, namespace: &str) -> Result<Id, InvalidSchema> {
+    fn parse_schema(&mut self, json: &mut Value, namespace: &str) -> Result<Id, InvalidSchema> {
         match json {
-            Value::String(name) => self.by_name(name, namespace),
-            Value::Array(branches) => self.union(branches, namespace),
+            Value::String(name) => self.resolve_name(name, namespace),
+            Value::Array(branches) => self.parse_union(branches, namespace),
             Value::Object(object) => {
-                let id = self.object(object, namespace)?;
+                let id = self.parse_object(object, namespace)?;
                 if object.len() == 1 {
                     *json = object["type"].take();
                 }
@@ -82,27 +86,30 @@ impl Parser {
         }
     }
 
-    fn by_name(&mut self, name: &mut String, namespace: &str) -> Result<Id, InvalidSchema> {
+    fn resolve_name(&mut self, name: &mut String, namespace: &str) -> Result<Id, InvalidSchema> {
         if let Some(primitive) = Type::primitive(name) {
-            return Ok(self.add(primitive));
+            return Ok(self.add_type(primitive));
         }
 
         let qualified = qualify(name, namespace);
         // Avro has no syntax for a name without a namespace inside a namespace, so parsers try both.
-        let found = self.named.get_key_value(&qualified).or_else(|| self.named.get_key_value(name));
-        let (full, id) = found.ok_or_else(|| self.undefined(name))?;
+        let found = self
+            .ids_by_name
+            .get_key_value(&qualified)
+            .or_else(|| self.ids_by_name.get_key_value(name));
+        let (full, id) = found.ok_or_else(|| self.undefined_type_error(name))?;
 
-        self.used_bytes += full.len();
-        if self.used_bytes > USED_BYTES_MAX {
+        self.used_name_bytes += full.len();
+        if self.used_name_bytes > USED_NAME_BYTES_MAX {
             let what = "bytes in the full names of the types that it uses";
-            return Err(InvalidSchema::TooComplex { what, limit: USED_BYTES_MAX });
+            return Err(InvalidSchema::TooComplex { what, limit: USED_NAME_BYTES_MAX });
         }
 
         name.clone_from(full);
         Ok(*id)
     }
 
-    fn undefined(&self, name: &str) -> InvalidSchema {
+    fn undefined_type_error(&self, name: &str) -> InvalidSchema {
         let members = match name {
             "array" => r#""items": …"#,
             "map" => r#""values": …"#,
@@ -113,7 +120,7 @@ impl Parser {
                 return self.error(format_args!(
                     "the type \"{}\" is not defined; correct the name, define the type before its \
                      first use, or list the schema that defines it as a reference",
-                    shorten(name, 150)
+                    shorten(name, QUOTED_NAME_BYTES_MAX)
                 ));
             }
         };
@@ -122,11 +129,11 @@ impl Parser {
         ))
     }
 
-    fn union(&mut self, json: &mut [Value], namespace: &str) -> Result<Id, InvalidSchema> {
+    fn parse_union(&mut self, json: &mut [Value], namespace: &str) -> Result<Id, InvalidSchema> {
         let mut branches = Vec::new();
         let mut seen = BTreeSet::new();
         for (index, branch) in json.iter_mut().enumerate() {
-            let id = self.at(index, |parser| parser.schema(branch, namespace))?;
+            let id = self.descend(index, |parser| parser.parse_schema(branch, namespace))?;
             let branch = &self.types[id];
             if matches!(branch, Type::Union(_)) {
                 return Err(self.error("a union contains a union; merge the two"));
@@ -137,74 +144,84 @@ impl Parser {
             }
             branches.push(id);
         }
-        Ok(self.add(Type::Union(branches)))
+        Ok(self.add_type(Type::Union(branches)))
     }
 
-    fn object(&mut self, object: &mut Object, namespace: &str) -> Result<Id, InvalidSchema> {
-        let mut keyword = self.string(object, "type")?.to_owned();
+    fn parse_object(&mut self, object: &mut Object, namespace: &str) -> Result<Id, InvalidSchema> {
+        let mut keyword = self.string_member(object, "type")?.to_owned();
         let parsed = match keyword.as_str() {
-            "record" | "error" => return self.record(object, namespace),
-            "enum" => self.enumeration(object, namespace)?,
+            "record" | "error" => return self.parse_record(object, namespace),
+            "enum" => self.parse_enum(object, namespace)?,
             "fixed" => {
-                let name = self.name(object, namespace)?;
-                let size = object.get("size").and_then(Value::as_u64);
-                let size = size.ok_or_else(|| self.error("\"size\" must be a number of bytes"))?;
-                Type::Fixed(Fixed { name, size, logical: decimal(object) })
+                let name = self.parse_name(object, namespace)?;
+                let size = object
+                    .get("size")
+                    .and_then(Value::as_u64)
+                    .ok_or_else(|| self.error("\"size\" must be a number of bytes"))?;
+                Type::Fixed(Fixed { name, size, logical: decimal_type(object) })
             }
-            "array" => Type::Array(self.member(object, "items", namespace)?),
-            "map" => Type::Map(self.member(object, "values", namespace)?),
-            "bytes" => Type::Bytes(decimal(object)),
-            "int" => Type::Int(logical(object, &INT_TYPES)),
-            "long" => Type::Long(logical(object, &LONG_TYPES)),
-            "string" => Type::String(logical(object, &[Logical::Restricted("uuid")])),
+            "array" => Type::Array(self.parse_member(object, "items", namespace)?),
+            "map" => Type::Map(self.parse_member(object, "values", namespace)?),
+            "bytes" => Type::Bytes(decimal_type(object)),
+            "int" => Type::Int(logical_type(object, &INT_TYPES)),
+            "long" => Type::Long(logical_type(object, &LONG_TYPES)),
+            "string" => Type::String(logical_type(object, &[Logical::Restricted("uuid")])),
             _ => {
-                let id = self.by_name(&mut keyword, namespace)?;
+                let id = self.resolve_name(&mut keyword, namespace)?;
                 object["type"] = keyword.into();
                 return Ok(id);
             }
         };
-        Ok(self.add(parsed))
+        Ok(self.add_type(parsed))
     }
 
-    fn record(&mut self, object: &mut Object, namespace: &str) -> Result<Id, InvalidSchema> {
-        let name = self.name(object, namespace)?;
+    fn parse_record(&mut self, object: &mut Object, namespace: &str) -> Result<Id, InvalidSchema> {
+        let name = self.parse_name(object, namespace)?;
         // The fields may refer to the record.
-        let id =
-            self.add(Type::Record(Record { name: name.clone(), fields: vec![], encoded: None }));
+        let id = self.add_type(Type::Record(Record {
+            name: name.clone(),
+            fields: vec![],
+            encoded_fields: None,
+        }));
 
-        let json = object.get_mut("fields").and_then(Value::as_array_mut);
-        let json = json.ok_or_else(|| self.error("\"fields\" must be an array"))?;
+        let fields_json = object
+            .get_mut("fields")
+            .and_then(Value::as_array_mut)
+            .ok_or_else(|| self.error("\"fields\" must be an array"))?;
         let mut fields = Vec::new();
-        let mut seen = BTreeSet::new();
-        for field in json {
-            let field = self.field(field, name.namespace())?;
-            if !seen.insert(field.name.clone()) {
+        let mut field_names = BTreeSet::new();
+        for field in fields_json {
+            let field = self.parse_field(field, name.namespace())?;
+            if !field_names.insert(field.name.clone()) {
                 let name = field.name;
                 return Err(self.error(format_args!("two fields are named \"{name}\"; rename one")));
             }
             fields.push(field);
         }
 
-        let encoded =
-            (0..fields.len()).filter(|index| !self.types[fields[*index].id].takes_no_bytes());
-        let encoded = Some(encoded.collect());
-        self.types[id] = Type::Record(Record { name, fields, encoded });
+        let encoded_fields = (0..fields.len())
+            .filter(|index| !self.types[fields[*index].id].takes_no_bytes())
+            .collect();
+        self.types[id] =
+            Type::Record(Record { name, fields, encoded_fields: Some(encoded_fields) });
         Ok(id)
     }
 
-    fn field(&mut self, json: &mut Value, namespace: &str) -> Result<Field, InvalidSchema> {
+    fn parse_field(&mut self, json: &mut Value, namespace: &str) -> Result<Field, InvalidSchema> {
         let object = json.as_object_mut().ok_or_else(|| self.error("a field must be an object"))?;
-        let name = self.string(object, "name")?.to_owned();
+        let name = self.string_member(object, "name")?.to_owned();
         self.check_name(&name, [name.as_str()])?;
 
-        self.at(format!("fields/{name}"), |parser| {
-            let id = parser.member(object, "type", namespace)?;
-            let aliases = parser.aliases(object, "")?;
-            match object.get("order").map(Value::as_str) {
-                None | Some(Some("descending" | "ignore")) => {}
-                Some(Some("ascending")) => drop(object.remove("order")),
-                Some(_) => {
+        self.descend(format!("fields/{name}"), |parser| {
+            let id = parser.parse_member(object, "type", namespace)?;
+            let aliases = parser.parse_aliases(object, NO_NAMESPACE)?;
+            if let Some(order) = object.get("order") {
+                if !matches!(order.as_str(), Some("ascending" | "descending" | "ignore")) {
                     return Err(parser.error("\"order\" must be ascending, descending or ignore"));
+                }
+                // The canonical form omits the default order.
+                if order == "ascending" {
+                    object.remove("order");
                 }
             }
 
@@ -216,13 +233,13 @@ impl Parser {
         })
     }
 
-    fn enumeration(&mut self, object: &mut Object, namespace: &str) -> Result<Type, InvalidSchema> {
-        let name = self.name(object, namespace)?;
+    fn parse_enum(&mut self, object: &mut Object, namespace: &str) -> Result<Type, InvalidSchema> {
+        let name = self.parse_name(object, namespace)?;
         let mut symbols = BTreeSet::new();
-        let mut ordered = Vec::new();
-        for symbol in self.strings(object, "symbols")? {
+        let mut ordered_symbols = Vec::new();
+        for symbol in self.strings_member(object, "symbols")? {
             self.check_name(symbol, [symbol])?;
-            ordered.push(symbol.to_owned());
+            ordered_symbols.push(symbol.to_owned());
             if !symbols.insert(symbol.to_owned()) {
                 return Err(
                     self.error(format_args!("the symbol {symbol} appears twice; remove one"))
@@ -231,26 +248,28 @@ impl Parser {
         }
 
         let default = object.get("default");
-        if default.is_some_and(|it| !it.as_str().is_some_and(|symbol| symbols.contains(symbol))) {
+        if let Some(default) = default
+            && !default.as_str().is_some_and(|symbol| symbols.contains(symbol))
+        {
             return Err(self.error("the default of an enum must be one of its symbols"));
         }
-        Ok(Type::Enum(Enum { name, symbols, ordered, has_default: default.is_some() }))
+        Ok(Type::Enum(Enum { name, symbols, ordered_symbols, has_default: default.is_some() }))
     }
 
     /// Reads the name of a new type, and replaces it with the full name.
-    fn name(&mut self, object: &mut Object, enclosing: &str) -> Result<Name, InvalidSchema> {
+    fn parse_name(&mut self, object: &mut Object, enclosing: &str) -> Result<Name, InvalidSchema> {
         let namespace = match object.get("namespace") {
             None | Some(Value::Null) => enclosing,
-            Some(_) => self.string(object, "namespace")?,
+            Some(_) => self.string_member(object, "namespace")?,
         };
-        let full = qualify(self.string(object, "name")?, namespace);
+        let full = qualify(self.string_member(object, "name")?, namespace);
         self.check_name(&full, full.split('.'))?;
         self.count_name()?;
 
         if Type::primitive(&full).is_some() {
             return Err(self.error(format_args!("{full} is a primitive type; choose another name")));
         }
-        if self.named.get(&full).is_some_and(|id| *id >= self.first_own) {
+        if self.ids_by_name.get(&full).is_some_and(|id| *id >= self.first_id_of_text) {
             return Err(self.error(format_args!(
                 "{full} is defined twice; refer to the first definition by its name"
             )));
@@ -263,7 +282,7 @@ impl Parser {
         }
 
         let mut name = Name { full, aliases: BTreeSet::new() };
-        let aliases = self.aliases(object, name.namespace())?;
+        let aliases = self.parse_aliases(object, name.namespace())?;
         // A leading dot selects the empty namespace.
         name.aliases =
             aliases.iter().map(|alias| alias.trim_start_matches('.').to_owned()).collect();
@@ -271,15 +290,15 @@ impl Parser {
     }
 
     /// Aliases may be any strings, so that a schema can replace one that had illegal names.
-    fn aliases(
+    fn parse_aliases(
         &mut self,
         object: &mut Object,
         namespace: &str,
     ) -> Result<BTreeSet<String>, InvalidSchema> {
         let mut aliases = BTreeSet::new();
         if object.contains_key("aliases") {
-            for alias in self.strings(object, "aliases")? {
-                self.check_name(alias, [])?;
+            for alias in self.strings_member(object, "aliases")? {
+                check_name_length(alias)?;
                 self.count_name()?;
                 aliases.insert(qualify(alias, namespace));
             }
@@ -292,7 +311,7 @@ impl Parser {
         Ok(aliases)
     }
 
-    fn member(
+    fn parse_member(
         &mut self,
         object: &mut Object,
         key: &str,
@@ -300,31 +319,33 @@ impl Parser {
     ) -> Result<Id, InvalidSchema> {
         let json =
             object.get_mut(key).ok_or_else(|| self.error(format_args!("\"{key}\" is missing")))?;
-        self.at(key, |parser| parser.schema(json, namespace))
+        self.descend(key, |parser| parser.parse_schema(json, namespace))
     }
 
-    fn string<'a>(&self, object: &'a Object, key: &str) -> Result<&'a str, InvalidSchema> {
-        let string = object.get(key).and_then(Value::as_str);
-        string.ok_or_else(|| self.error(format_args!("\"{key}\" must be a string")))
+    fn string_member<'a>(&self, object: &'a Object, key: &str) -> Result<&'a str, InvalidSchema> {
+        object
+            .get(key)
+            .and_then(Value::as_str)
+            .ok_or_else(|| self.error(format_args!("\"{key}\" must be a string")))
     }
 
-    fn strings<'a>(&self, object: &'a Object, key: &str) -> Result<Vec<&'a str>, InvalidSchema> {
+    fn strings_member<'a>(
+        &self,
+        object: &'a Object,
+        key: &str,
+    ) -> Result<Vec<&'a str>, InvalidSchema> {
         let array = object.get(key).and_then(Value::as_array);
         let strings = array.and_then(|array| array.iter().map(Value::as_str).collect());
         strings.ok_or_else(|| self.error(format_args!("\"{key}\" must be an array of strings")))
     }
 
+    /// Checks the `parts` of a name. A part that only Java refuses is noted in `illegal_name`.
     fn check_name<'a>(
         &mut self,
         name: &str,
         parts: impl IntoIterator<Item = &'a str>,
     ) -> Result<(), InvalidSchema> {
-        if name.len() > NAME_BYTES_MAX {
-            return Err(InvalidSchema::TooComplex {
-                what: "bytes in one name",
-                limit: NAME_BYTES_MAX,
-            });
-        }
+        check_name_length(name)?;
 
         for part in parts.into_iter().filter(|part| !java::is_name(part)) {
             let rule = "use letters, digits and underscores, and do not start with a digit";
@@ -341,24 +362,25 @@ impl Parser {
     }
 
     fn count_name(&mut self) -> Result<(), InvalidSchema> {
-        self.names += 1;
-        if self.names > NODES_MAX {
+        self.name_count += 1;
+        if self.name_count > NODES_MAX {
             let what = "named types and aliases, together with its references";
             return Err(InvalidSchema::TooComplex { what, limit: NODES_MAX });
         }
         Ok(())
     }
 
-    fn add(&mut self, added: Type) -> Id {
+    fn add_type(&mut self, new_type: Type) -> Id {
         let id = self.types.len();
-        if let Some(name) = added.name() {
-            self.named.insert(name.full.clone(), id);
+        if let Some(name) = new_type.name() {
+            self.ids_by_name.insert(name.full.clone(), id);
         }
-        self.types.push(added);
+        self.types.push(new_type);
         id
     }
 
-    fn at<T>(&mut self, step: impl ToString, parse: impl FnOnce(&mut Self) -> T) -> T {
+    /// Calls `parse` with `step` appended to the path.
+    fn descend<T>(&mut self, step: impl ToString, parse: impl FnOnce(&mut Self) -> T) -> T {
         self.path.push(step.to_string());
         let parsed = parse(self);
         self.path.pop();
@@ -368,12 +390,19 @@ impl Parser {
     /// The current position, shortened so that the reason after it is not cut off.
     fn place(&self) -> String {
         let steps = fmt::from_fn(|f| self.path.iter().try_for_each(|step| write!(f, "/{step}")));
-        shorten(format_args!("#{steps}"), 200)
+        shorten(format_args!("#{steps}"), PLACE_BYTES_MAX)
     }
 
     fn error(&self, reason: impl fmt::Display) -> InvalidSchema {
         InvalidSchema::malformed(format_args!("{}: {reason}", self.place()))
     }
+}
+
+fn check_name_length(name: &str) -> Result<(), InvalidSchema> {
+    if name.len() > NAME_BYTES_MAX {
+        return Err(InvalidSchema::TooComplex { what: "bytes in one name", limit: NAME_BYTES_MAX });
+    }
+    Ok(())
 }
 
 fn qualify(name: &str, namespace: &str) -> String {
@@ -384,17 +413,17 @@ fn qualify(name: &str, namespace: &str) -> String {
     }
 }
 
-fn logical(object: &Object, known: &[Logical]) -> Option<Logical> {
+fn logical_type(object: &Object, known: &[Logical]) -> Option<Logical> {
     let given = object.get("logicalType")?.as_str()?;
-    let mut known = known.iter().copied();
-    known
-        .find(|it| matches!(it, Logical::Point(name) | Logical::Restricted(name) if *name == given))
+    known.iter().copied().find(
+        |it| matches!(it, Logical::PointInTime(name) | Logical::Restricted(name) if *name == given),
+    )
 }
 
 /// The specification requires that an invalid logical type is ignored.
-fn decimal(object: &Object) -> Option<Logical> {
+fn decimal_type(object: &Object) -> Option<Logical> {
     let precision = object.get("precision")?.as_u64()?;
     let scale = object.get("scale").map_or(Some(0), Value::as_u64)?;
     let is_valid = object.get("logicalType")? == "decimal" && precision > 0 && scale <= precision;
-    is_valid.then_some(Logical::Decimal { precision, scale })
+    if is_valid { Some(Logical::Decimal { precision, scale }) } else { None }
 }

@@ -34,7 +34,7 @@ pub(super) enum Logical {
         scale: u64,
     },
     /// A date or a timestamp, which any number can be.
-    Point(&'static str),
+    PointInTime(&'static str),
     /// A time of day or a UUID, which only some values of the underlying type are.
     Restricted(&'static str),
 }
@@ -61,7 +61,7 @@ pub(super) struct Record {
     pub(super) name: Name,
     pub(super) fields: Vec<Field>,
     /// The indexes of the fields that take at least one byte. It is `None` while the fields are parsed.
-    pub(super) encoded: Option<Vec<usize>>,
+    pub(super) encoded_fields: Option<Vec<usize>>,
 }
 
 #[derive(PartialEq)]
@@ -77,7 +77,7 @@ pub(super) struct Enum {
     pub(super) name: Name,
     pub(super) symbols: BTreeSet<String>,
     /// The symbols in the order of their declaration, which gives them their numbers.
-    pub(super) ordered: Vec<String>,
+    pub(super) ordered_symbols: Vec<String>,
     pub(super) has_default: bool,
 }
 
@@ -146,29 +146,31 @@ impl Type {
 
     /// Whether every value of the type is encoded in zero bytes.
     pub(super) fn takes_no_bytes(&self) -> bool {
+        if let Self::Record(record) = self {
+            return record.encoded_fields.as_ref().is_some_and(Vec::is_empty);
+        }
         matches!(self, Self::Null | Self::Fixed(Fixed { size: 0, .. }))
-            || matches!(self, Self::Record(Record { encoded: Some(fields), .. }) if fields.is_empty())
     }
 }
 
 /// A type for messages: `[null, array<record court.Case>]`.
-pub(super) struct Shown<'a>(pub(super) &'a [Type], pub(super) Id);
+pub(super) struct DisplayType<'a>(pub(super) &'a [Type], pub(super) Id);
 
-impl fmt::Display for Shown<'_> {
+impl fmt::Display for DisplayType<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self(types, id) = *self;
         let shown = &types[id];
         if let Type::Union(branches) = shown {
             f.write_str("[")?;
             for (index, branch) in branches.iter().enumerate() {
-                write!(f, "{}{}", if index == 0 { "" } else { ", " }, Shown(types, *branch))?;
+                write!(f, "{}{}", if index == 0 { "" } else { ", " }, DisplayType(types, *branch))?;
             }
             return f.write_str("]");
         }
 
         f.write_str(shown.keyword())?;
         if let Type::Array(inner) | Type::Map(inner) = shown {
-            write!(f, "<{}>", Shown(types, *inner))?;
+            write!(f, "<{}>", DisplayType(types, *inner))?;
         }
         if let Some(name) = shown.name() {
             write!(f, " {}", name.full)?;
@@ -177,7 +179,7 @@ impl fmt::Display for Shown<'_> {
             Some(Logical::Decimal { precision, scale }) => {
                 write!(f, " as decimal({precision}, {scale})")
             }
-            Some(Logical::Point(name) | Logical::Restricted(name)) => write!(f, " as {name}"),
+            Some(Logical::PointInTime(name) | Logical::Restricted(name)) => write!(f, " as {name}"),
             None => Ok(()),
         }
     }

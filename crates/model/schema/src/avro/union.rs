@@ -30,9 +30,10 @@ pub(super) fn has_kind(branch: &Type, json: &str) -> bool {
 /// The index of the first branch of this kind. Records often differ only in their names, so an object
 /// selects a branch only if no other branch is an object.
 pub(super) fn by_kind(types: &[Type], branches: &[Id], json: &str) -> Option<usize> {
-    let mut found = (0..branches.len()).filter(|index| has_kind(&types[branches[*index]], json));
-    let first = found.next()?;
-    let is_ambiguous = json.starts_with('{') && found.next().is_some();
+    let mut matching_indexes =
+        (0..branches.len()).filter(|index| has_kind(&types[branches[*index]], json));
+    let first = matching_indexes.next()?;
+    let is_ambiguous = json.starts_with('{') && matching_indexes.next().is_some();
     if is_ambiguous { None } else { Some(first) }
 }
 

@@ -18,14 +18,17 @@ use self::case::{Case, Evidence};
 use super::Json;
 use super::graph::{Graph, Id, NOTHING, Types, size};
 use crate::error::quote;
-use crate::finding::{Direction, Findings, Policy};
+use crate::finding::{Findings, Fragments, Policy};
 
 /// The number of subschemas that are compared at the same time, which bounds the recursion.
 const DEPTH_MAX: usize = 512;
+/// The number of subschemas that can be scanned in one step.
+const SCANNED_PER_STEP: usize = 16;
 /// The cost of writing a finding.
 const FINDING_STEPS: usize = 100;
 
-/// Keywords that the writer must have unchanged, with the types that they constrain.
+/// Keywords that the writer must have unchanged, with the types that they constrain and the kind of
+/// finding. The keywords of a row have an effect only together with its first one.
 const OPAQUE: [(&[&str], Types, &str); 6] = [
     (&["not"], Types::ALL, "NOT_TYPE_CHANGED"),
     (&["if", "then", "else"], Types::ALL, "CONDITION_CHANGED"),
@@ -35,19 +38,38 @@ const OPAQUE: [(&[&str], Types, &str); 6] = [
     (&["dependentSchemas"], Types::OBJECT, "DEPENDENCY_SCHEMA_CHANGED"),
 ];
 
-/// A subschema of the reader, and the subschemas of the writer that all apply to the same value.
-type Pair = (Id, Vec<Id>);
+#[derive(Clone, PartialEq, Eq, Hash)]
+struct Pair {
+    /// A subschema of the reader.
+    id: Id,
+    /// The subschemas of the writer that all apply to the same value.
+    sources: Vec<Id>,
+}
+
+/// The advice of a finding, for each direction of the comparison.
+#[derive(Clone, Copy)]
+struct Cures {
+    backward: &'static str,
+    forward: &'static str,
+}
+
+impl Cures {
+    const fn same(cure: &'static str) -> Self {
+        Self { backward: cure, forward: cure }
+    }
+}
 
 struct Comparison<'a> {
     reader: &'a Graph,
     writer: &'a Graph,
-    schemas: (&'a Json, &'a Json),
+    reader_schema: &'a Json,
+    writer_schema: &'a Json,
     findings: &'a mut Findings,
     path: String,
     /// Set while an alternative is tried, whose failure is not a finding.
     is_quiet: bool,
     /// When this reaches 0, all results are void and the schemas are refused.
-    steps: usize,
+    steps_left: usize,
     depth: usize,
     /// The pairs that are compatible, provided that the pairs in progress are.
     assumed: HashSet<Pair>,
@@ -55,6 +77,7 @@ struct Comparison<'a> {
     assumed_log: Vec<Pair>,
     /// The incompatible pairs, and whether their findings were reported.
     failed: HashMap<Pair, bool>,
+    /// The results of `is_equal`, by the reader's and the writer's subschema.
     equal: HashMap<(Id, Id), bool>,
 }
 
@@ -62,11 +85,12 @@ pub(super) fn run(reader: &Json, writer: &Json, findings: &mut Findings, steps: 
     let mut comparison = Comparison {
         reader: &reader.graph,
         writer: &writer.graph,
-        schemas: (reader, writer),
+        reader_schema: reader,
+        writer_schema: writer,
         findings,
         path: "#".to_owned(),
         is_quiet: false,
-        steps,
+        steps_left: steps,
         depth: 0,
         assumed: HashSet::new(),
         assumed_log: Vec::new(),
@@ -75,11 +99,11 @@ pub(super) fn run(reader: &Json, writer: &Json, findings: &mut Findings, steps: 
     };
 
     let is_compatible = comparison.check(reader.graph.root, vec![writer.graph.root]);
-    if comparison.steps == 0 || (!is_compatible && findings.list.is_empty()) {
+    if comparison.steps_left == 0 || (!is_compatible && findings.list.is_empty()) {
         findings.add(
             "SCHEMA_TOO_COMPLEX",
             "#",
-            (&reader.canonical, &writer.canonical),
+            Fragments { reader: &reader.canonical, writer: &writer.canonical },
             "the changed parts have too many alternatives or levels to be compared; simplify them, \
              or register the schema under a new subject",
         );
@@ -92,68 +116,74 @@ impl Comparison<'_> {
         if !self.spend(1 + sources.len()) {
             return false;
         }
-        if self.reader[id].keywords.is_empty() || sources.iter().any(|it| self.is_equal(id, *it)) {
+        if self.reader[id].keywords.is_empty()
+            || sources.iter().any(|source| self.is_equal(id, *source))
+        {
             return true;
         }
 
         sources.sort_unstable();
         sources.dedup();
-        let pair = (id, sources);
+        let pair = Pair { id, sources };
         if self.failed.get(&pair).is_some_and(|is_reported| *is_reported || self.is_quiet) {
             return false;
         }
-        if !self.assumed.insert(pair.clone()) {
+        // A recursive schema leads back to this pair, which counts as compatible until it fails.
+        let is_new = self.assumed.insert(pair.clone());
+        if !is_new {
             return true;
         }
 
-        let mark = self.assumed_log.len();
+        let log_length_before = self.assumed_log.len();
         self.assumed_log.push(pair.clone());
-        let mut holds = true;
-        for case in self.cases(&pair.1) {
-            holds &= self.covers(id, &case);
+        let mut is_covered = true;
+        for case in self.cases(&pair.sources) {
+            is_covered &= self.covers(id, &case);
         }
 
-        if !holds {
-            for dependent in self.assumed_log.drain(mark..) {
+        if !is_covered {
+            // The pairs that were accepted in the meantime may rely on this one.
+            for dependent in self.assumed_log.drain(log_length_before..) {
                 self.assumed.remove(&dependent);
             }
             self.failed.insert(pair, !self.is_quiet);
         }
-        holds
+        is_covered
     }
 
     /// Whether the reader's `id` accepts every value of the case.
     fn covers(&mut self, id: Id, case: &Case) -> bool {
         if self.depth == DEPTH_MAX {
-            self.steps = 0;
+            self.steps_left = 0;
         }
         if !self.spend(1 + case.parts.len()) {
             return false;
         }
 
         self.depth += 1;
-        let holds = match self.values(case) {
+        let is_covered = match self.listed_values(case) {
             Some(values) => self.covers_values(id, &values),
             None => self.covers_keywords(id, case),
         };
         self.depth -= 1;
-        holds
+        is_covered
     }
 
     fn covers_values(&mut self, id: Id, values: &[&Value]) -> bool {
         let reader = self.reader;
-        let refused = values.iter().filter(|value| !self.accepts(self.schemas.0, id, value));
-        let refused: Vec<_> = refused.collect();
+        let refused: Vec<_> =
+            values.iter().filter(|value| !self.accepts(self.reader_schema, id, value)).collect();
         let Some(first) = refused.first() else { return true };
 
-        let is_type = !reader[id].types.overlaps(Types::of(first));
-        let kind = if is_type { "TYPE_CHANGED" } else { "ENUM_ARRAY_NARROWED" };
-        let listed = fmt::from_fn(|f| {
+        let is_type_refused = !reader[id].types.overlaps(Types::of(first));
+        let kind = if is_type_refused { "TYPE_CHANGED" } else { "ENUM_ARRAY_NARROWED" };
+        let refused_list = fmt::from_fn(|f| {
             write!(f, "{first}")?;
             refused[1..].iter().try_for_each(|value| write!(f, ", {value}"))
         });
-        let cures = ("keep allowing these values", "do not add these values");
-        self.report(kind, (reader.show(id), listed), cures)
+        let cures =
+            Cures { backward: "keep allowing these values", forward: "do not add these values" };
+        self.report(kind, Fragments { reader: reader.show(id), writer: refused_list }, cures)
     }
 
     fn covers_keywords(&mut self, id: Id, case: &Case) -> bool {
@@ -162,52 +192,66 @@ impl Comparison<'_> {
         let node = &reader[id];
         if id == NOTHING || node.values().is_some() {
             let kind = if id == NOTHING { "TYPE_NARROWED" } else { "ENUM_ADDED" };
-            let cures = ("allow all values that were valid before", "keep the old restriction");
-            return self.report(kind, (reader.show(id), writer.show(case.innermost())), cures);
+            let cures = Cures {
+                backward: "allow all values that were valid before",
+                forward: "keep the old restriction",
+            };
+            let fragments =
+                Fragments { reader: reader.show(id), writer: writer.show(case.innermost()) };
+            return self.report(kind, fragments, cures);
         }
 
-        let declared = node.declared_types();
-        let mut holds = true;
-        if case.types.overlaps(!declared) {
-            let kind = if case.types.overlaps(declared) { "TYPE_NARROWED" } else { "TYPE_CHANGED" };
-            let cures = (
-                "keep the old type, alone or in a list with the new one",
-                "keep the old type, and add a property for the new one",
-            );
-            let types = (declared.to_value(), case.types.to_value());
-            holds = self.at("type", |it| it.report(kind, types, cures));
+        let declared_types = node.declared_types();
+        let mut is_covered = true;
+        if case.types.overlaps(!declared_types) {
+            let kind =
+                if case.types.overlaps(declared_types) { "TYPE_NARROWED" } else { "TYPE_CHANGED" };
+            let cures = Cures {
+                backward: "keep the old type, alone or in a list with the new one",
+                forward: "keep the old type, and add a property for the new one",
+            };
+            let types =
+                Fragments { reader: declared_types.to_value(), writer: case.types.to_value() };
+            is_covered = self.descend("type", |this| this.report(kind, types, cures));
         }
 
-        let case = &case.only(declared);
+        let case = &case.only(declared_types);
         if case.types == Types::NONE {
-            return holds;
+            return is_covered;
         }
-        holds &= self.covers_scalars(id, case);
-        holds &= !case.types.overlaps(Types::ARRAY) || self.covers_items(id, case);
-        holds &= !case.types.overlaps(Types::OBJECT) || self.covers_properties(id, case);
-        holds &= self.covers_opaque(id, case);
+        is_covered &= self.covers_scalars(id, case);
+        if case.types.overlaps(Types::ARRAY) {
+            is_covered &= self.covers_items(id, case);
+        }
+        if case.types.overlaps(Types::OBJECT) {
+            is_covered &= self.covers_properties(id, case);
+        }
+        is_covered &= self.covers_opaque(id, case);
+        is_covered &= self.covers_unevaluated(id, case);
 
         if let Some(target) = node.one("$ref") {
-            holds &= self.covers(target, case);
+            is_covered &= self.covers(target, case);
         }
-        for (at, part) in node.list("allOf").iter().enumerate() {
-            holds &= self.at(format_args!("allOf/{at}"), |it| it.covers(*part, case));
+        for (index, part) in node.list("allOf").iter().enumerate() {
+            is_covered &=
+                self.descend(format_args!("allOf/{index}"), |this| this.covers(*part, case));
         }
 
         for keyword in ["anyOf", "oneOf"] {
             if node.has(keyword) && !self.has_equal(id, &[keyword], case) {
                 for types in case.types.each() {
-                    holds &= self.at(keyword, |it| it.covers_union(id, keyword, &case.only(types)));
+                    is_covered &= self
+                        .descend(keyword, |this| this.covers_union(id, keyword, &case.only(types)));
                 }
             }
         }
-        holds
+        is_covered
     }
 
     fn covers_opaque(&mut self, id: Id, case: &Case) -> bool {
         let reader = self.reader;
         let writer = self.writer;
-        let mut holds = true;
+        let mut is_covered = true;
         for (keywords, types, kind) in OPAQUE {
             let keyword = keywords[0];
             if !reader[id].has(keyword)
@@ -218,12 +262,20 @@ impl Comparison<'_> {
             }
 
             let part = case.parts.iter().find(|part| writer[**part].has(keyword));
-            let written = optional(part.map(|part| writer.show_keywords(*part, keywords)));
-            let fragments = (reader.show_keywords(id, keywords), written);
+            let written = or_absent(part.map(|part| writer.show_keywords(*part, keywords)));
+            let fragments =
+                Fragments { reader: reader.show_keywords(id, keywords), writer: written };
             let cure = "changes of this keyword cannot be checked; keep it as it was";
-            holds &= self.at(keyword, |it| it.report(kind, fragments, (cure, cure)));
+            is_covered &=
+                self.descend(keyword, |this| this.report(kind, fragments, Cures::same(cure)));
         }
+        is_covered
+    }
 
+    fn covers_unevaluated(&mut self, id: Id, case: &Case) -> bool {
+        let reader = self.reader;
+        let writer = self.writer;
+        let mut is_covered = true;
         let unevaluated =
             [("unevaluatedItems", Types::ARRAY), ("unevaluatedProperties", Types::OBJECT)];
         for (keyword, types) in unevaluated {
@@ -234,59 +286,82 @@ impl Comparison<'_> {
                 && case.types.overlaps(types)
                 && !case.parts.iter().any(|part| self.is_equal(id, *part))
             {
-                let fragments = (reader.show(id), writer.show(case.innermost()));
+                let fragments =
+                    Fragments { reader: reader.show(id), writer: writer.show(case.innermost()) };
                 let cure =
                     "changes next to this keyword cannot be checked; keep the schema as it was";
-                holds &= self
-                    .at(keyword, |it| it.report("UNEVALUATED_CHANGED", fragments, (cure, cure)));
+                is_covered &= self.descend(keyword, |this| {
+                    this.report("UNEVALUATED_CHANGED", fragments, Cures::same(cure))
+                });
             }
         }
-        holds
+        is_covered
     }
 
     /// The case has a single type.
     fn covers_union(&mut self, id: Id, keyword: &str, case: &Case) -> bool {
         let reader = self.reader;
         let writer = self.writer;
-        let all = reader[id].list(keyword).iter().copied().enumerate();
-        self.spend(all.len() / 16);
-        let mut candidates: Vec<_> =
-            all.filter(|it| reader[it.1].types.overlaps(case.types)).collect();
+        let alternatives = reader[id].list(keyword).iter().copied().enumerate();
+        self.spend(alternatives.len() / SCANNED_PER_STEP);
+        let mut candidates: Vec<_> = alternatives
+            .filter(|(_, alternative)| reader[*alternative].types.overlaps(case.types))
+            .collect();
         if candidates.len() > 1 {
             candidates
                 .retain(|(_, alternative)| !self.excludes(*alternative, case, Evidence::Tags));
         }
 
-        let fragments =
-            (reader.show_keywords(id, &["anyOf", "oneOf"]), writer.show(case.innermost()));
-        let covering = candidates.iter().find(|it| self.quietly(|this| this.covers(it.1, case)));
-        if let Some(covering) = covering {
-            let mut others = candidates.iter().filter(|other| other.0 != covering.0);
+        let fragments = Fragments {
+            reader: reader.show_keywords(id, &["anyOf", "oneOf"]),
+            writer: writer.show(case.innermost()),
+        };
+        let covering = candidates
+            .iter()
+            .find(|(_, alternative)| self.quietly(|this| this.covers(*alternative, case)));
+        if let Some((covering_index, _)) = covering {
+            if keyword == "anyOf" {
+                return true;
+            }
+
+            // With `oneOf`, no other alternative may accept a value of the case.
+            let are_others_excluded = candidates
+                .iter()
+                .filter(|(index, _)| index != covering_index)
+                .all(|(_, other)| self.excludes(*other, case, Evidence::Required));
+            if are_others_excluded
+                || case.parts.iter().any(|part| self.has_same_alternatives(id, *part))
+            {
+                return true;
+            }
             let cure = "a value may match several alternatives; use anyOf, or give each alternative \
                         a required property with its own const";
-            return keyword == "anyOf"
-                || others.all(|other| self.excludes(other.1, case, Evidence::Required))
-                || case.parts.iter().any(|part| self.has_same_alternatives(id, *part))
-                || self.report("COMBINED_TYPE_OVERLAPS", fragments, (cure, cure));
+            return self.report("COMBINED_TYPE_OVERLAPS", fragments, Cures::same(cure));
         }
 
         if candidates.len() > 1 {
-            candidates.retain(|it| !self.excludes(it.1, case, Evidence::Required));
+            candidates
+                .retain(|(_, alternative)| !self.excludes(*alternative, case, Evidence::Required));
         }
-        if let [(at, alternative)] = candidates[..] {
+        if let [(index, alternative)] = candidates[..] {
+            if self.is_quiet {
+                return false;
+            }
             // This is the counterpart of the case, so its findings are the precise ones.
-            return !self.is_quiet && self.at(at, |it| it.covers(alternative, case));
+            return self.descend(index, |this| this.covers(alternative, case));
         }
 
-        let cures =
-            ("keep an alternative that accepts these values", "do not add this alternative");
+        let cures = Cures {
+            backward: "keep an alternative that accepts these values",
+            forward: "do not add this alternative",
+        };
         self.report("SUM_TYPE_NARROWED", fragments, cures)
     }
 
-    /// Whether a subschema of `schema` accepts the value.
+    /// Whether a subschema of `schema` accepts the value. It is false if the steps run out.
     fn accepts(&mut self, schema: &Json, id: Id, value: &Value) -> bool {
         self.spend(4 + size(value))
-            && schema.validator.is_valid(id, value.clone(), &mut self.steps).unwrap_or(false)
+            && schema.validator.is_valid(id, value.clone(), &mut self.steps_left).unwrap_or(false)
     }
 
     fn is_lenient(&self) -> bool {
@@ -295,39 +370,41 @@ impl Comparison<'_> {
 
     /// Returns whether any steps are left.
     fn spend(&mut self, steps: usize) -> bool {
-        self.steps = self.steps.saturating_sub(steps);
-        self.steps > 0
+        self.steps_left = self.steps_left.saturating_sub(steps);
+        self.steps_left > 0
     }
 
     fn quietly(&mut self, attempt: impl FnOnce(&mut Self) -> bool) -> bool {
         let was_quiet = std::mem::replace(&mut self.is_quiet, true);
-        let holds = attempt(self);
+        let is_covered = attempt(self);
         self.is_quiet = was_quiet;
-        holds
+        is_covered
     }
 
     /// Runs `step` with `segment` appended to the path.
-    fn at(&mut self, segment: impl fmt::Display, step: impl FnOnce(&mut Self) -> bool) -> bool {
+    fn descend(
+        &mut self,
+        segment: impl fmt::Display,
+        step: impl FnOnce(&mut Self) -> bool,
+    ) -> bool {
         let length = self.path.len();
         if !self.is_quiet {
             write!(self.path, "/{}", quote(segment)).expect("a string accepts all text");
         }
-        let holds = step(self);
+        let is_covered = step(self);
         self.path.truncate(length);
-        holds
+        is_covered
     }
 
-    /// Adds a finding and returns `false`. `fragments` are the reader's and the writer's. The first
-    /// cure applies if the reader is the new schema, and the second if the writer is.
+    /// Adds a finding and returns `false`, the result of the check that has failed.
     fn report(
         &mut self,
         kind: &'static str,
-        fragments: (impl fmt::Display, impl fmt::Display),
-        (backward, forward): (&str, &str),
+        fragments: Fragments<impl fmt::Display, impl fmt::Display>,
+        cures: Cures,
     ) -> bool {
         if !self.is_quiet && self.spend(FINDING_STEPS) {
-            let is_backward = self.findings.direction == Direction::Backward;
-            let cure = if is_backward { backward } else { forward };
+            let cure = self.findings.by_direction(cures.backward, cures.forward);
             let cure = format!("{cure}, or register the schema under a new subject");
             self.findings.add(kind, &self.path, fragments, cure);
             // Several cases can lead to the same finding.
@@ -340,6 +417,6 @@ impl Comparison<'_> {
 }
 
 /// Displays `None` as an empty text.
-fn optional(fragment: Option<impl fmt::Display>) -> impl fmt::Display {
+fn or_absent(fragment: Option<impl fmt::Display>) -> impl fmt::Display {
     fmt::from_fn(move |f| fragment.as_ref().map_or(Ok(()), |fragment| write!(f, "{fragment}")))
 }

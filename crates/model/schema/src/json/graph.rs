@@ -28,16 +28,19 @@ pub(super) struct Types(u8);
 
 impl Types {
     pub(super) const NONE: Self = Self(0);
+    const NULL: Self = Self(1);
+    const BOOLEAN: Self = Self(2);
     pub(super) const INTEGER: Self = Self(4);
-    pub(super) const NUMBER: Self = Self(4 | 8);
+    const FRACTION: Self = Self(8);
+    pub(super) const NUMBER: Self = Self(Self::INTEGER.0 | Self::FRACTION.0);
     pub(super) const STRING: Self = Self(16);
     pub(super) const STRING_OR_NUMBER: Self = Self(Self::STRING.0 | Self::NUMBER.0);
     pub(super) const ARRAY: Self = Self(32);
     pub(super) const OBJECT: Self = Self(64);
     pub(super) const ALL: Self = Self(127);
     const NAMES: [(&str, Self); 7] = [
-        ("null", Self(1)),
-        ("boolean", Self(2)),
+        ("null", Self::NULL),
+        ("boolean", Self::BOOLEAN),
         ("number", Self::NUMBER),
         ("integer", Self::INTEGER),
         ("string", Self::STRING),
@@ -48,9 +51,12 @@ impl Types {
     /// Reads the argument of `type`.
     pub(super) fn parse(argument: &Value) -> Option<Self> {
         let names = argument.as_array().map_or_else(|| slice::from_ref(argument), Vec::as_slice);
-        let named = |name: &Value| Self::NAMES.iter().find(|it| name == it.0).map(|it| it.1);
-        let types = names.iter().try_fold(Self::NONE, |all, name| Some(all | named(name)?));
-        types.filter(|types| *types != Self::NONE)
+        let mut types = Self::NONE;
+        for name in names {
+            let (_, named_types) = Self::NAMES.into_iter().find(|(known, _)| name == *known)?;
+            types = types | named_types;
+        }
+        if types == Self::NONE { None } else { Some(types) }
     }
 
     /// The argument of `type` that admits these types.
@@ -58,7 +64,8 @@ impl Types {
         let mut names = Vec::new();
         let mut rest = self;
         for (name, types) in Self::NAMES {
-            if rest.overlaps(types) && (types != Self::NUMBER || rest & types != Self::INTEGER) {
+            let is_too_wide = types == Self::NUMBER && !rest.overlaps(Self::FRACTION);
+            if rest.overlaps(types) && !is_too_wide {
                 names.push(name);
                 rest = rest & !types;
             }
@@ -69,14 +76,20 @@ impl Types {
     /// The narrowest named type of a value.
     pub(super) fn of(value: &Value) -> Self {
         match value {
-            Value::Null => Self(1),
-            Value::Bool(_) => Self(2),
-            Value::Number(it) if it.as_f64().is_some_and(|it| it.fract() == 0.0) => Self::INTEGER,
+            Value::Null => Self::NULL,
+            Value::Bool(_) => Self::BOOLEAN,
+            Value::Number(number) if number.as_f64().is_some_and(|it| it.fract() == 0.0) => {
+                Self::INTEGER
+            }
             Value::Number(_) => Self::NUMBER,
             Value::String(_) => Self::STRING,
             Value::Array(_) => Self::ARRAY,
             Value::Object(_) => Self::OBJECT,
         }
+    }
+
+    fn union(sets: impl Iterator<Item = Self>) -> Self {
+        sets.fold(Self::NONE, BitOr::bitor)
     }
 
     pub(super) fn overlaps(self, other: Self) -> bool {
@@ -85,7 +98,9 @@ impl Types {
 
     /// Each type of the set, as a set of its own.
     pub(super) fn each(self) -> impl Iterator<Item = Self> {
-        (0..7).map(|bit| Self(1 << bit)).filter(move |one| self.overlaps(*one))
+        (0..Self::ALL.0.count_ones())
+            .map(|bit| Self(1 << bit))
+            .filter(move |one| self.overlaps(*one))
     }
 }
 
@@ -135,7 +150,7 @@ impl Argument {
             Self::Value(value) => size(value),
             Self::One(_) => 1,
             Self::List(ids) => ids.len(),
-            Self::Map(ids) => ids.keys().map(|name| 1 + name.len() / 64).sum(),
+            Self::Map(ids) => ids.keys().map(|name| 1 + text_size(name)).sum(),
         }
     }
 }
@@ -144,10 +159,16 @@ impl Argument {
 pub(super) fn size(value: &Value) -> usize {
     1 + match value {
         Value::Null | Value::Bool(_) | Value::Number(_) => 0,
-        Value::String(text) => text.len() / 64,
+        Value::String(text) => text_size(text),
         Value::Array(items) => items.iter().map(size).sum(),
-        Value::Object(members) => members.iter().map(|(key, it)| key.len() / 64 + size(it)).sum(),
+        Value::Object(members) => members.iter().map(|(key, it)| text_size(key) + size(it)).sum(),
     }
+}
+
+/// The number of further values that a string counts as, because of its length.
+pub(super) fn text_size(text: &str) -> usize {
+    const BYTES_PER_VALUE: usize = 64;
+    text.len() / BYTES_PER_VALUE
 }
 
 /// One subschema, without its annotations.
@@ -189,8 +210,10 @@ impl Node {
 
     /// The values that `const` or `enum` lists.
     pub(super) fn values(&self) -> Option<&[Value]> {
-        let listed = || self.value("enum")?.as_array().map(Vec::as_slice);
-        self.value("const").map(slice::from_ref).or_else(listed)
+        if let Some(constant) = self.value("const") {
+            return Some(slice::from_ref(constant));
+        }
+        self.value("enum")?.as_array().map(Vec::as_slice)
     }
 
     pub(super) fn required(&self) -> impl Iterator<Item = &str> {
@@ -234,14 +257,21 @@ pub(super) struct Graph {
 
 /// How far a subschema expands in place.
 #[derive(Clone, Copy)]
+struct Extent {
+    depth: usize,
+    size: usize,
+}
+
+#[derive(Clone, Copy)]
 enum Expansion {
     Unknown,
     InProgress,
-    Known { depth: usize, size: usize },
+    Known(Extent),
 }
 
 impl Graph {
     pub(super) fn new() -> Self {
+        // The first two nodes are `ANY`, without keywords, and `NOTHING`, with an empty `enum`.
         let keywords = BTreeMap::from([("enum", Argument::Value(json!([])))]);
         let nodes = vec![Node::default(), Node { keywords, ..Node::default() }];
         Self { nodes, root: ANY, patterns: BTreeMap::new() }
@@ -251,15 +281,15 @@ impl Graph {
     /// form a cycle or are too many, so that later code can recurse over them.
     pub(super) fn analyze(&mut self) -> Result<(), InvalidSchema> {
         let mut expansions = vec![Expansion::Unknown; self.nodes.len()];
-        let mut unevaluated = 0;
+        let mut unevaluated_size = 0;
         for id in 0..self.nodes.len() {
-            let (_, size) = self.expand(id, 0, &mut expansions)?;
+            let Extent { size, .. } = self.expand(id, 0, &mut expansions)?;
             // The library compiles the expansion again for each of these keywords.
             if self[id].has("unevaluatedProperties") || self[id].has("unevaluatedItems") {
-                unevaluated += size;
+                unevaluated_size += size;
             }
         }
-        if unevaluated > EXPANDED_MAX {
+        if unevaluated_size > EXPANDED_MAX {
             let what = "subschemas next to unevaluatedProperties and unevaluatedItems";
             return Err(InvalidSchema::TooComplex { what, limit: EXPANDED_MAX });
         }
@@ -273,10 +303,16 @@ impl Graph {
     /// Replaces `unevaluatedProperties` with `additionalProperties`, whose changes can be compared, if
     /// the same properties are evaluated for every value.
     fn replace_unevaluated(&mut self, id: Id) {
+        struct Part {
+            id: Id,
+            /// Whether the part applies to every value, and not only under a condition.
+            is_certain: bool,
+        }
+
         let Some(rest) = self[id].one("unevaluatedProperties") else { return };
         let mut inherited = BTreeMap::new();
-        let mut next = vec![(id, true)];
-        while let Some((part, is_certain)) = next.pop() {
+        let mut pending = vec![Part { id, is_certain: true }];
+        while let Some(Part { id: part, is_certain }) = pending.pop() {
             let node = &self[part];
             let names = node.map("properties").keys();
             if node.has("additionalProperties")
@@ -289,8 +325,10 @@ impl Graph {
 
             inherited.extend(names.map(|name| (name.clone(), ANY)));
             // The conjuncts are listed first.
-            let certain = if is_certain { node.conjuncts().count() } else { 0 };
-            next.extend(node.in_place().into_iter().enumerate().map(|(at, it)| (it, at < certain)));
+            let certain_count = if is_certain { node.conjuncts().count() } else { 0 };
+            for (index, child) in node.in_place().into_iter().enumerate() {
+                pending.push(Part { id: child, is_certain: index < certain_count });
+            }
         }
 
         inherited.extend(self[id].map("properties").clone());
@@ -305,11 +343,11 @@ impl Graph {
         id: Id,
         level: usize,
         expansions: &mut [Expansion],
-    ) -> Result<(usize, usize), InvalidSchema> {
+    ) -> Result<Extent, InvalidSchema> {
         let what = "levels of references and combinations that apply to one value";
         let too_deep = InvalidSchema::TooComplex { what, limit: DEPTH_MAX };
         match expansions[id] {
-            Expansion::Known { depth, size } => return Ok((depth, size)),
+            Expansion::Known(extent) => return Ok(extent),
             Expansion::InProgress => {
                 return Err(InvalidSchema::malformed(
                     "a $ref leads back to its own schema, so validation would never end; a schema \
@@ -320,13 +358,13 @@ impl Graph {
             Expansion::Unknown => expansions[id] = Expansion::InProgress,
         }
 
-        let members = ["properties", "patternProperties"].map(|it| self[id].map(it).len());
         let mut depth = 0;
-        let mut size = 1 + members[0] + members[1];
+        let mut size =
+            1 + self[id].map("properties").len() + self[id].map("patternProperties").len();
         for child in self[id].in_place() {
-            let (child_depth, child_size) = self.expand(child, level + 1, expansions)?;
-            depth = depth.max(child_depth + 1);
-            size += child_size;
+            let child_extent = self.expand(child, level + 1, expansions)?;
+            depth = depth.max(child_extent.depth + 1);
+            size += child_extent.size;
         }
 
         if depth > DEPTH_MAX {
@@ -338,16 +376,23 @@ impl Graph {
         }
 
         self.nodes[id].types = self.types_of(&self[id]);
-        expansions[id] = Expansion::Known { depth, size };
-        Ok((depth, size))
+        let extent = Extent { depth, size };
+        expansions[id] = Expansion::Known(extent);
+        Ok(extent)
     }
 
     fn types_of(&self, node: &Node) -> Types {
-        let listed =
-            node.values().map(|it| it.iter().map(Types::of).fold(Types::NONE, BitOr::bitor));
-        let any_of = |ids: &[Id]| ids.iter().fold(Types::NONE, |all, id| all | self[*id].types);
-        let limits = node.conjuncts().map(|id| self[id].types).chain(node.unions().map(any_of));
-        limits.chain(listed).fold(node.declared_types(), BitAnd::bitand)
+        let mut types = node.declared_types();
+        for id in node.conjuncts() {
+            types = types & self[id].types;
+        }
+        for alternatives in node.unions() {
+            types = types & Types::union(alternatives.iter().map(|id| self[*id].types));
+        }
+        if let Some(values) = node.values() {
+            types = types & Types::union(values.iter().map(Types::of));
+        }
+        types
     }
 
     /// A subschema as JSON, with references expanded. The text of a recursive schema is endless, so
@@ -362,32 +407,37 @@ impl Graph {
     }
 
     fn write(&self, f: &mut fmt::Formatter<'_>, mut id: Id, only: &[&str]) -> fmt::Result {
-        while let (Some(target), 1) = (self[id].one("$ref"), self[id].keywords.len()) {
+        while self[id].keywords.len() == 1
+            && let Some(target) = self[id].one("$ref")
+        {
             id = target;
         }
         if id == NOTHING {
             return f.write_str("false");
         }
 
-        let comma = |at| if at == 0 { "" } else { "," };
-        let keywords = self[id].keywords.iter().filter(|it| only.is_empty() || only.contains(it.0));
+        let comma = |index| if index == 0 { "" } else { "," };
+        let keywords = self[id]
+            .keywords
+            .iter()
+            .filter(|(keyword, _)| only.is_empty() || only.contains(keyword));
         f.write_str("{")?;
-        for (at, (keyword, argument)) in keywords.enumerate() {
-            write!(f, "{}\"{keyword}\":", comma(at))?;
+        for (index, (keyword, argument)) in keywords.enumerate() {
+            write!(f, "{}\"{keyword}\":", comma(index))?;
             match argument {
                 Argument::Value(value) => write!(f, "{value}")?,
                 Argument::One(id) => self.write(f, *id, &[])?,
                 Argument::List(ids) => {
                     f.write_str("[")?;
-                    for (at, id) in ids.iter().enumerate() {
-                        write!(f, "{}{}", comma(at), self.show(*id))?;
+                    for (index, id) in ids.iter().enumerate() {
+                        write!(f, "{}{}", comma(index), self.show(*id))?;
                     }
                     f.write_str("]")?;
                 }
                 Argument::Map(ids) => {
                     f.write_str("{")?;
-                    for (at, (name, id)) in ids.iter().enumerate() {
-                        write!(f, "{}{name:?}:{}", comma(at), self.show(*id))?;
+                    for (index, (name, id)) in ids.iter().enumerate() {
+                        write!(f, "{}{name:?}:{}", comma(index), self.show(*id))?;
                     }
                     f.write_str("}")?;
                 }

@@ -45,12 +45,13 @@ impl<'i> Keyword<'i> for Condition {
         NAMES.with_borrow_mut(|names| match self {
             Self::Text(pattern) => value.as_str().is_none_or(|text| pattern.is_match(text)),
             Self::NoteNames => {
-                let members = value.as_object().into_iter().flatten();
-                names.extend(members.map(|(name, it)| (ptr::from_ref(it), name.clone())));
+                for (name, member) in value.as_object().into_iter().flatten() {
+                    names.insert(ptr::from_ref(member), name.clone());
+                }
                 true
             }
             Self::Name(pattern) => {
-                names.get(&ptr::from_ref(value)).is_some_and(|it| pattern.is_match(it))
+                names.get(&ptr::from_ref(value)).is_some_and(|name| pattern.is_match(name))
             }
         })
     }

@@ -21,11 +21,15 @@ impl Draft {
     /// Pydantic writes draft 2020-12 without naming it, and Python's readers assume that draft.
     pub(super) fn of(document: &Value) -> Self {
         let uri = document.get("$schema").and_then(Value::as_str).unwrap_or_default();
-        let is_later = |name: &str, _: &Value| {
-            name == "$defs" || KEYWORDS.iter().any(|it| it.0 == name && it.2 > Self::V7)
+        let is_after_draft_7 = |name: &str, _: &Value| {
+            name == "$defs"
+                || KEYWORDS.iter().any(|&(keyword, _, since)| keyword == name && since > Self::V7)
         };
-        let is_earlier = |name: &str, value: &Value| name == "items" && value.is_array();
-        if uri.is_empty() && has_keyword(document, is_later) && !has_keyword(document, is_earlier) {
+        let is_before_draft_2020 = |name: &str, value: &Value| name == "items" && value.is_array();
+        if uri.is_empty()
+            && has_keyword(document, is_after_draft_7)
+            && !has_keyword(document, is_before_draft_2020)
+        {
             return Self::V2020;
         }
 
@@ -35,7 +39,7 @@ impl Draft {
             ("/2019-09/", Self::V2019),
             ("/2020-12/", Self::V2020),
         ];
-        drafts.into_iter().find(|(name, _)| uri.contains(name)).map_or(Self::V7, |it| it.1)
+        drafts.into_iter().find(|(name, _)| uri.contains(name)).map_or(Self::V7, |(_, draft)| draft)
     }
 }
 
@@ -50,9 +54,13 @@ fn has_keyword(schema: &Value, is_wanted: fn(&str, &Value) -> bool) -> bool {
         _ => is_within(argument),
     };
 
-    let mut members = schema.as_object().into_iter().flatten();
-    members.any(|(name, it)| is_wanted(name, it) || is_in_argument(name, it))
-        || schema.as_array().into_iter().flatten().any(is_within)
+    match schema {
+        Value::Object(members) => members
+            .iter()
+            .any(|(name, argument)| is_wanted(name, argument) || is_in_argument(name, argument)),
+        Value::Array(items) => items.iter().any(is_within),
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => false,
+    }
 }
 
 /// What the argument of a keyword must be.
@@ -76,7 +84,8 @@ pub(super) enum Kind {
 impl Kind {
     /// The keyword and its kind. `None` if the draft treats the keyword as an annotation.
     pub(super) fn of(name: &str, argument: &Value, draft: Draft) -> Option<(&'static str, Self)> {
-        let &(keyword, kind, _) = KEYWORDS.iter().find(|it| it.0 == name && it.2 <= draft)?;
+        let &(keyword, kind, _) =
+            KEYWORDS.iter().find(|&&(keyword, _, since)| keyword == name && since <= draft)?;
         Some(match keyword {
             "items" if argument.is_array() && draft < Draft::V2020 => {
                 ("prefixItems", Self::Schemas)
@@ -93,8 +102,9 @@ impl Kind {
         let is_valid = match self {
             Self::Types => return Types::parse(argument).map(Types::to_value),
             Self::Names => {
-                let names = argument.as_array()?.iter().map(Value::as_str);
-                return Some(names.collect::<Option<BTreeSet<_>>>()?.into_iter().collect());
+                let sorted_names: BTreeSet<&str> =
+                    argument.as_array()?.iter().map(Value::as_str).collect::<Option<_>>()?;
+                return Some(sorted_names.into_iter().collect());
             }
             Self::NamedNames => {
                 let lists = argument.as_object()?.iter();
@@ -109,7 +119,7 @@ impl Kind {
             Self::Positive => argument.as_f64().is_some_and(|number| number > 0.0),
             Self::Text => argument.is_string(),
         };
-        is_valid.then(|| argument.clone())
+        if is_valid { Some(argument.clone()) } else { None }
     }
 
     pub(super) fn expected(self) -> &'static str {
@@ -180,7 +190,8 @@ const KEYWORDS: &[(&str, Kind, Draft)] = &[
 
 /// Rewrites the keywords of one subschema for draft 2020-12, and drops those without effect.
 pub(super) fn normalize(keywords: &mut BTreeMap<&'static str, Argument>, draft: Draft) {
-    if let Some(rest) = keywords.remove("additionalItems")
+    let additional_items = keywords.remove("additionalItems");
+    if let Some(rest) = additional_items
         && draft < Draft::V2020
         && keywords.contains_key("prefixItems")
     {
@@ -194,12 +205,14 @@ pub(super) fn normalize(keywords: &mut BTreeMap<&'static str, Argument>, draft: 
         _ => true,
     });
 
-    for (bound, exclusive) in [("minimum", "exclusiveMinimum"), ("maximum", "exclusiveMaximum")] {
-        if draft == Draft::V4
-            && keywords.remove(exclusive).is_some()
-            && let Some(limit) = keywords.remove(bound)
+    // In draft 4, the exclusive keywords are flags on the bounds. False flags were dropped above.
+    if draft == Draft::V4 {
+        for (bound, exclusive) in [("minimum", "exclusiveMinimum"), ("maximum", "exclusiveMaximum")]
         {
-            keywords.insert(exclusive, limit);
+            let is_exclusive = keywords.remove(exclusive).is_some();
+            if is_exclusive && let Some(limit) = keywords.remove(bound) {
+                keywords.insert(exclusive, limit);
+            }
         }
     }
 }

@@ -16,6 +16,16 @@ use super::graph::{Argument, Node, size};
 
 /// The stack that a validation may use, which is half of that of an ordinary thread.
 const STACK_BYTES_MAX: usize = 1 << 20;
+/// Strings and names are charged for each block of this size.
+const BLOCK_BYTES: usize = 16;
+/// What the name of a property counts in addition to its text.
+const NAME_OVERHEAD_BYTES: usize = 4;
+const ARGUMENTS_PER_STEP: usize = 16;
+const ITEMS_PER_STEP: usize = 4;
+const STEPS_PER_HASHED_VALUE: usize = 4;
+/// The library divides by a fraction with integers of arbitrary size.
+const DIVISION_STEPS: usize = 100;
+const CHEAP_PATTERN_STATES: usize = 4;
 
 thread_local! {
     static STEPS_LEFT: Cell<usize> = const { Cell::new(0) };
@@ -28,7 +38,7 @@ pub(super) fn run<T>(steps: &mut usize, validation: impl FnOnce() -> T) -> Optio
     STACK_START.set(stack_position());
     let result = validation();
     *steps = STEPS_LEFT.get();
-    (*steps > 0).then_some(result)
+    if *steps > 0 { Some(result) } else { None }
 }
 
 /// Subtracts steps from the current validation. Returns whether any steps and stack are left.
@@ -46,43 +56,54 @@ fn stack_position() -> usize {
 /// The cost of the keywords of one subschema, without the subschemas below it.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Meter {
-    fixed: usize,
-    /// For 16 bytes of a string.
-    string: usize,
-    /// For 16 bytes of the name of a property.
-    name: usize,
+    fixed_steps: usize,
+    steps_per_string_block: usize,
+    steps_per_name_block: usize,
     reads_all_items: bool,
 }
 
 impl Meter {
     pub(super) fn new(node: &Node, is_cheap: impl Fn(&str) -> bool) -> Self {
-        let states = |pattern: &str| if is_cheap(pattern) { 4 } else { states(pattern) };
-        let scanned = node.keywords.iter().filter(|(keyword, _)| **keyword != "properties");
-        let arguments: usize = scanned.map(|(_, argument)| Argument::size(argument)).sum();
-        // The library divides by a fraction with integers of arbitrary size.
-        let divides = node.value("multipleOf").is_some_and(Value::is_f64);
-        let pattern = node.value("pattern").and_then(Value::as_str);
+        let states =
+            |pattern: &str| if is_cheap(pattern) { CHEAP_PATTERN_STATES } else { states(pattern) };
+        let string_states = node.value("pattern").and_then(Value::as_str).map_or(0, states);
+        let name_states: usize =
+            node.map("patternProperties").keys().map(|pattern| states(pattern)).sum();
+
+        let arguments_size: usize = node
+            .keywords
+            .iter()
+            .filter(|(keyword, _)| **keyword != "properties")
+            .map(|(_, argument)| Argument::size(argument))
+            .sum();
+        let mut fixed_steps = 1 + arguments_size / ARGUMENTS_PER_STEP;
+        if node.value("multipleOf").is_some_and(Value::is_f64) {
+            fixed_steps += DIVISION_STEPS;
+        }
 
         Self {
-            fixed: 1 + arguments / 16 + if divides { 100 } else { 0 },
-            string: 1 + pattern.map_or(0, states),
-            name: 1 + node.map("patternProperties").keys().map(|it| states(it)).sum::<usize>(),
+            fixed_steps,
+            steps_per_string_block: 1 + string_states,
+            steps_per_name_block: 1 + name_states,
             reads_all_items: node.has("uniqueItems"),
         }
     }
 
     fn steps(&self, value: &Value) -> usize {
-        self.fixed
-            + match value {
-                Value::Null | Value::Bool(_) | Value::Number(_) => 0,
-                Value::String(text) => text.len().saturating_mul(self.string) / 16,
-                Value::Array(_) if self.reads_all_items => 4 * size(value),
-                Value::Array(items) => items.len() / 4,
-                Value::Object(members) => {
-                    let bytes: usize = members.keys().map(|name| name.len() + 4).sum();
-                    bytes.saturating_mul(self.name) / 16
-                }
+        let value_steps = match value {
+            Value::Null | Value::Bool(_) | Value::Number(_) => 0,
+            Value::String(text) => {
+                text.len().saturating_mul(self.steps_per_string_block) / BLOCK_BYTES
             }
+            Value::Array(_) if self.reads_all_items => STEPS_PER_HASHED_VALUE * size(value),
+            Value::Array(items) => items.len() / ITEMS_PER_STEP,
+            Value::Object(members) => {
+                let bytes: usize =
+                    members.keys().map(|name| name.len() + NAME_OVERHEAD_BYTES).sum();
+                bytes.saturating_mul(self.steps_per_name_block) / BLOCK_BYTES
+            }
+        };
+        self.fixed_steps + value_steps
     }
 }
 
@@ -93,7 +114,9 @@ impl<'i> Keyword<'i> for Meter {
     }
 
     fn is_valid(&self, value: &'i Value) -> bool {
-        spend(0) && spend(self.steps(value))
+        // Measuring a value takes time too, so first check that the validation has not ended.
+        let has_steps = spend(0);
+        has_steps && spend(self.steps(value))
     }
 }
 
@@ -101,22 +124,26 @@ impl<'i> Keyword<'i> for Meter {
 /// state for each byte.
 fn states(pattern: &str) -> usize {
     const STATES_MAX: usize = 1 << 20;
-    let mut outer = Vec::new();
+    let mut enclosing_totals = Vec::new();
     let mut total = 0_usize;
-    let mut last = 0_usize;
+    let mut last_atom_states = 0_usize;
     let mut characters = pattern.chars();
     while let Some(character) = characters.next() {
-        last = match character {
+        last_atom_states = match character {
             '(' => {
-                outer.push(std::mem::take(&mut total));
+                enclosing_totals.push(std::mem::take(&mut total));
                 0
             }
-            ')' => std::mem::replace(&mut total, outer.pop().unwrap_or(0)),
+            ')' => {
+                let group_states = total;
+                total = enclosing_totals.pop().unwrap_or(0);
+                group_states
+            }
             '{' => {
                 let counts: String = characters.by_ref().take_while(|it| *it != '}').collect();
                 let count = counts.split(',').filter_map(|it| it.trim().parse().ok()).max();
-                total = total.saturating_sub(last);
-                last.saturating_mul(count.unwrap_or(1)).min(STATES_MAX)
+                total = total.saturating_sub(last_atom_states);
+                last_atom_states.saturating_mul(count.unwrap_or(1)).min(STATES_MAX)
             }
             '[' => {
                 while let Some('\\') = characters.find(|it| matches!(it, ']' | '\\')) {
@@ -128,7 +155,7 @@ fn states(pattern: &str) -> usize {
             '*' | '+' | '?' => continue,
             _ => 1,
         };
-        total = (total + last).min(STATES_MAX);
+        total = (total + last_atom_states).min(STATES_MAX);
     }
     total
 }
@@ -147,12 +174,15 @@ impl<'i> Keyword<'i> for UniqueItems {
     }
 
     fn is_valid(&self, value: &'i Value) -> bool {
+        let Some(items) = value.as_array() else { return true };
         let mut seen = HashSet::new();
-        value
-            .as_array()
-            .into_iter()
-            .flatten()
-            .all(|item| seen.insert(normal_form(item).to_string()))
+        for item in items {
+            let is_new = seen.insert(normal_form(item).to_string());
+            if !is_new {
+                return false;
+            }
+        }
+        true
     }
 }
 
@@ -160,6 +190,7 @@ impl<'i> Keyword<'i> for UniqueItems {
 fn normal_form(value: &Value) -> Value {
     match value {
         Value::Number(number) if number.is_f64() => {
+            // No 64-bit integer reaches 2e19, so a larger float has no other spelling.
             let whole = number.as_f64().filter(|it| it.fract() == 0.0 && it.abs() < 2e19);
             // Adding zero turns -0 into 0.
             let integer = whole.and_then(|it| format!("{:.0}", it + 0.0).parse().ok());

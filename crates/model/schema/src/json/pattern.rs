@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use regex_syntax::Error;
 use regex_syntax::ast::ErrorKind;
-use regex_syntax::hir::{Class, Hir, HirKind, Look, Repetition};
+use regex_syntax::hir::{Class, Hir, HirKind, Literal, Look, Repetition};
 
 use super::meter;
 use crate::limits::PATTERN_BYTES_MAX;
@@ -20,8 +20,9 @@ const TEXT_BYTES_MAX: usize = 8 << 10;
 const NODE_BYTES: usize = 128;
 /// This also bounds the memory for positions.
 const STEPS_PER_POSITION: usize = 4;
+const LITERAL_BYTES_PER_STEP: usize = 64;
 /// The parser has no look-around, so each becomes a group with a name that ECMAScript forbids.
-const AROUND: [(&str, &str); 4] =
+const LOOK_AROUND: [(&str, &str); 4] =
     [("(?=", "ahead.is."), ("(?!", "ahead.not."), ("(?<=", "behind.is."), ("(?<!", "behind.not.")];
 
 #[derive(Debug)]
@@ -37,15 +38,15 @@ impl Pattern {
         let text = rewrite(text);
         let translated = jsonschema_regex::to_rust_regex(&text);
         match regex_syntax::parse(translated.as_deref().unwrap_or(&text)) {
-            Ok(hir) if bytes(&hir) > PATTERN_BYTES_MAX => {
+            Ok(hir) if memory_bytes(&hir) > PATTERN_BYTES_MAX => {
                 Err(format!("compiles to more than {PATTERN_BYTES_MAX} bytes; simplify it"))
             }
             Ok(hir) if translated.is_ok() => Ok(Self(hir)),
-            Err(Error::Parse(it)) if *it.kind() == ErrorKind::UnsupportedBackreference => {
+            Err(Error::Parse(error)) if *error.kind() == ErrorKind::UnsupportedBackreference => {
                 Err("has a backreference, which is not supported; list the alternatives".into())
             }
-            Err(Error::Parse(it)) => Err(format!("cannot be parsed: {}", it.kind())),
-            Err(Error::Translate(it)) => Err(format!("cannot be parsed: {}", it.kind())),
+            Err(Error::Parse(error)) => Err(format!("cannot be parsed: {}", error.kind())),
+            Err(Error::Translate(error)) => Err(format!("cannot be parsed: {}", error.kind())),
             Ok(_) | Err(_) => Err("has an escape that ECMAScript lacks".into()),
         }
     }
@@ -54,14 +55,14 @@ impl Pattern {
     pub(super) fn is_match(&self, text: &str) -> bool {
         let is_anchored = matches!(
             self.0.kind(),
-            HirKind::Concat(it) if *it[0].kind() == HirKind::Look(Look::Start)
+            HirKind::Concat(parts) if *parts[0].kind() == HirKind::Look(Look::Start)
         );
-        let last = if is_anchored { 0 } else { text.len() };
-        if !meter::spend(last * STEPS_PER_POSITION) {
+        let last_start = if is_anchored { 0 } else { text.len() };
+        if !meter::spend(last_start * STEPS_PER_POSITION) {
             return false;
         }
 
-        let starts = Vec::from_iter((0..=last).filter(|at| text.is_char_boundary(*at)));
+        let starts = Vec::from_iter((0..=last_start).filter(|at| text.is_char_boundary(*at)));
         let search = Search { text, is_backward: false };
         !search.ends(&self.0, &starts).is_empty()
     }
@@ -73,44 +74,48 @@ fn rewrite(text: &str) -> String {
     let mut rest = text;
     let mut is_in_class = false;
     while let Some(first) = rest.chars().next() {
-        let mut length = first.len_utf8();
-        if !is_in_class && let Some((open, name)) = AROUND.iter().find(|it| rest.starts_with(it.0))
+        let mut copy_bytes = first.len_utf8();
+        if !is_in_class
+            && let Some((open, name)) = LOOK_AROUND.iter().find(|(open, _)| rest.starts_with(open))
         {
+            // The length of the remaining text makes the name unique.
             out += &format!("(?<{name}{}>", rest.len());
             rest = &rest[open.len()..];
             continue;
         }
 
-        let is_count = |it: &str| it.split_terminator(',').all(|it| it.parse::<u64>().is_ok());
         match rest.as_bytes() {
-            [b'\\', b'p' | b'P' | b'u', b'{', ..] => length = 3,
+            // This brace belongs to the escape.
+            [b'\\', b'p' | b'P' | b'u', b'{', ..] => copy_bytes = 3,
+            // A hyphen after a class escape is a literal, so escape it.
             [b'\\', b'd' | b's' | b'w', b'-', ..] if is_in_class => {
                 out.extend([&rest[..2], "\\"]);
                 rest = &rest[2..];
             }
+            // These are literals and not word boundaries, so drop the backslash.
             [b'\\', b'<' | b'>', ..] => rest = &rest[1..],
-            [b'\\', ..] => length = rest.ceil_char_boundary(2),
+            [b'\\', ..] => copy_bytes = rest.ceil_char_boundary(2),
             [b'[' | b']', ..] => is_in_class = first == '[',
-            [b'{', ..]
-                if !rest[1..]
-                    .split_once('}')
-                    .is_some_and(|it| !it.0.is_empty() && is_count(it.0)) =>
-            {
-                out.push('\\')
-            }
+            [b'{', ..] if !starts_with_repetition(rest) => out.push('\\'),
             _ => {}
         }
 
-        out += &rest[..length];
-        rest = &rest[length..];
+        out += &rest[..copy_bytes];
+        rest = &rest[copy_bytes..];
     }
     out
 }
 
-fn bytes(hir: &Hir) -> usize {
+/// Whether a text that starts with `{` starts with a repetition such as `{2,5}`.
+fn starts_with_repetition(text: &str) -> bool {
+    let Some((counts, _)) = text[1..].split_once('}') else { return false };
+    !counts.is_empty() && counts.split_terminator(',').all(|count| count.parse::<u64>().is_ok())
+}
+
+fn memory_bytes(hir: &Hir) -> usize {
     let ranges =
-        if let HirKind::Class(Class::Unicode(it)) = hir.kind() { it.ranges() } else { &[] };
-    NODE_BYTES + size_of_val(ranges) + hir.kind().subs().iter().map(bytes).sum::<usize>()
+        if let HirKind::Class(Class::Unicode(class)) = hir.kind() { class.ranges() } else { &[] };
+    NODE_BYTES + size_of_val(ranges) + hir.kind().subs().iter().map(memory_bytes).sum::<usize>()
 }
 
 #[derive(Clone, Copy)]
@@ -126,34 +131,36 @@ impl Search<'_> {
         if !meter::spend(1 + starts.len() * STEPS_PER_POSITION) || starts.is_empty() {
             return Vec::new();
         }
-        let each = starts.iter().copied();
+        let positions = starts.iter().copied();
         match hir.kind() {
-            HirKind::Empty => each.collect(),
-            HirKind::Literal(it) => each.filter_map(|at| self.literal(&it.0, at)).collect(),
-            HirKind::Class(class) => each.filter_map(|at| self.class(class, at)).collect(),
-            HirKind::Look(look) => each.filter(|at| self.is_at(*look, *at)).collect(),
-            HirKind::Repetition(repetition) => self.repeat(repetition, each.collect()),
+            HirKind::Empty => positions.collect(),
+            HirKind::Literal(Literal(bytes)) => {
+                positions.filter_map(|at| self.literal_end(bytes, at)).collect()
+            }
+            HirKind::Class(class) => positions.filter_map(|at| self.class_end(class, at)).collect(),
+            HirKind::Look(look) => positions.filter(|at| self.is_at(*look, *at)).collect(),
+            HirKind::Repetition(repetition) => {
+                self.repetition_ends(repetition, positions.collect())
+            }
             HirKind::Capture(group) => {
-                match group.name.as_ref().and_then(|it| it.split_once('.')) {
-                    Some((direction, sign)) => {
-                        let around = Self { is_backward: direction == "behind", ..self };
-                        let is_negated = sign.starts_with("not");
-                        each.filter(|at| around.ends(&group.sub, &[*at]).is_empty() == is_negated)
-                            .collect()
-                    }
-                    None => self.ends(&group.sub, starts),
-                }
-            }
-            HirKind::Concat(parts) => {
-                let step =
-                    |at: Vec<_>, part| Some(self.ends(part, &at)).filter(|it| !it.is_empty());
-                let ends = if self.is_backward {
-                    parts.iter().try_rfold(each.collect(), step)
-                } else {
-                    parts.iter().try_fold(each.collect(), step)
+                // Only the groups that stand for look-around have a dot in their names.
+                let Some((direction, sign)) = group.name.as_ref().and_then(|it| it.split_once('.'))
+                else {
+                    return self.ends(&group.sub, starts);
                 };
-                ends.unwrap_or_default()
+                let around = Self { is_backward: direction == "behind", ..self };
+                let must_match = !sign.starts_with("not");
+                positions
+                    .filter(|at| {
+                        let is_match = !around.ends(&group.sub, &[*at]).is_empty();
+                        is_match == must_match
+                    })
+                    .collect()
             }
+            HirKind::Concat(parts) if self.is_backward => {
+                self.sequence_ends(parts.iter().rev(), starts)
+            }
+            HirKind::Concat(parts) => self.sequence_ends(parts.iter(), starts),
             HirKind::Alternation(parts) => {
                 let mut ends = Vec::from_iter(parts.iter().flat_map(|it| self.ends(it, starts)));
                 ends.sort();
@@ -163,41 +170,58 @@ impl Search<'_> {
         }
     }
 
-    fn repeat(
+    fn sequence_ends<'h>(
+        self,
+        parts: impl Iterator<Item = &'h Hir>,
+        starts: &[usize],
+    ) -> Vec<usize> {
+        let mut positions = starts.to_vec();
+        for part in parts {
+            positions = self.ends(part, &positions);
+            if positions.is_empty() {
+                break;
+            }
+        }
+        positions
+    }
+
+    fn repetition_ends(
         self,
         Repetition { min, max, sub, .. }: &Repetition,
-        mut at: Vec<usize>,
+        mut positions: Vec<usize>,
     ) -> Vec<usize> {
         let mut ends = BTreeSet::new();
         for count in 0..u32::MAX {
             if count >= *min {
-                at.retain(|it| meter::spend(STEPS_PER_POSITION) && ends.insert(*it));
+                // Record the positions as ends, and continue only from the new ones.
+                positions.retain(|end| meter::spend(STEPS_PER_POSITION) && ends.insert(*end));
             }
-            if at.is_empty() || Some(count) == *max {
+            if positions.is_empty() || Some(count) == *max {
                 break;
             }
-            at = self.ends(sub, &at);
+            positions = self.ends(sub, &positions);
         }
         ends.into_iter().collect()
     }
 
-    fn literal(self, literal: &[u8], at: usize) -> Option<usize> {
+    fn literal_end(self, literal: &[u8], at: usize) -> Option<usize> {
         let end = self.advance(at, literal.len())?;
         let found = self.text.get(at.min(end)..at.max(end))?;
-        (meter::spend(literal.len() / 64) && found.as_bytes() == literal).then_some(end)
+        let has_steps = meter::spend(literal.len() / LITERAL_BYTES_PER_STEP);
+        if has_steps && found.as_bytes() == literal { Some(end) } else { None }
     }
 
-    fn class(self, class: &Class, at: usize) -> Option<usize> {
+    fn class_end(self, class: &Class, at: usize) -> Option<usize> {
         let (before, after) = self.neighbours(at);
-        let next = if self.is_backward { before } else { after }?;
+        let next = if self.is_backward { before? } else { after? };
         let is_member = match class {
             Class::Unicode(class) => {
-                let index = class.ranges().partition_point(|it| it.end() < next);
+                let index = class.ranges().partition_point(|range| range.end() < next);
                 class.ranges().get(index)?.start() <= next
             }
-            Class::Bytes(class) => {
-                class.iter().any(|it| (it.start().into()..=char::from(it.end())).contains(&next))
-            }
+            Class::Bytes(class) => class
+                .iter()
+                .any(|range| (range.start().into()..=char::from(range.end())).contains(&next)),
         };
         if is_member { self.advance(at, next.len_utf8()) } else { None }
     }
@@ -205,8 +229,9 @@ impl Search<'_> {
     #[expect(clippy::wildcard_enum_match_arm, reason = "the others are boundaries of words")]
     fn is_at(self, look: Look, at: usize) -> bool {
         let (before, after) = self.neighbours(at);
-        let is_word =
-            |it: Option<char>| it.is_some_and(|it| it.is_ascii_alphanumeric() || it == '_');
+        let is_word = |neighbour: Option<char>| {
+            neighbour.is_some_and(|it| it.is_ascii_alphanumeric() || it == '_')
+        };
         match look {
             Look::Start => before.is_none(),
             Look::End => after.is_none(),

@@ -18,8 +18,13 @@ use crate::limits::{NODES_MAX, PATTERNS_MAX, TOTAL_BYTES_MAX};
 const BASE: &str = "schema:///";
 /// The length of a URI. Every `$id` and `$ref` is resolved against the enclosing `$id`.
 const URI_BYTES_MAX: usize = 2_048;
+/// An error shortens a path and a pattern, so that the advice after them is not cut off.
+const PATH_BYTES_MAX: usize = 256;
+const QUOTED_PATTERN_BYTES_MAX: usize = 128;
+/// Unlike its references, the schema itself has no name.
+const ROOT_NAME: &str = "";
 /// The values that the graph copies. No text has more, unless a `$ref` leads into such a value.
-const COPIED_MAX: usize = TOTAL_BYTES_MAX / 2;
+const COPIED_VALUES_MAX: usize = TOTAL_BYTES_MAX / 2;
 
 /// A value in one of the documents, by identity.
 type Address = *const Value;
@@ -35,6 +40,14 @@ struct Scope<'a> {
     base: Rc<Uri<String>>,
 }
 
+/// A `$ref` whose target is looked up once all documents are read.
+struct UnresolvedRef<'a> {
+    /// The subschema that has the keyword.
+    id: Id,
+    reference: &'a str,
+    scope: Scope<'a>,
+}
+
 struct Reader<'a> {
     graph: Graph,
     interpreted: Interpreted,
@@ -42,12 +55,12 @@ struct Reader<'a> {
     /// The scope inside each resource.
     scopes: HashMap<Address, Scope<'a>>,
     /// The references, by their names.
-    named: HashMap<&'a str, &'a Value>,
+    documents_by_name: HashMap<&'a str, &'a Value>,
     /// The resources by URI, both for the document that contains them and for all documents.
     resources: HashMap<(Option<Address>, String), &'a Value>,
     anchors: HashMap<(Address, &'a str), Id>,
-    unresolved: Vec<(Id, &'a str, Scope<'a>)>,
-    copied: usize,
+    unresolved: Vec<UnresolvedRef<'a>>,
+    copied_values: usize,
     /// The position that is being read, for errors.
     path: Vec<String>,
 }
@@ -62,27 +75,28 @@ pub(super) fn graph(
         interpreted: Interpreted::new(),
         ids: HashMap::new(),
         scopes: HashMap::new(),
-        named: HashMap::new(),
+        documents_by_name: HashMap::new(),
         resources: HashMap::new(),
         anchors: HashMap::new(),
         unresolved: Vec::new(),
-        copied: 0,
+        copied_values: 0,
         path: Vec::new(),
     };
 
     for (name, document) in references {
-        if reader.named.insert(name, document).is_some_and(|other| other != document) {
+        let namesake = reader.documents_by_name.insert(name, document);
+        if namesake.is_some_and(|other| other != document) {
             return Err(InvalidSchema::malformed(format_args!(
                 "two different schemas are referenced as \"{}\"; use the same version in all \
                  references, or different names",
                 quote(name)
             )));
         }
-        reader.document(name, document)?;
+        reader.read_document(name, document)?;
     }
-    reader.graph.root = reader.document("", root)?;
+    reader.graph.root = reader.read_document(ROOT_NAME, root)?;
 
-    while let Some((id, reference, scope)) = reader.unresolved.pop() {
+    while let Some(UnresolvedRef { id, reference, scope }) = reader.unresolved.pop() {
         let target = reader.resolve(reference, &scope)?;
         reader.graph.nodes[id].keywords.insert("$ref", Argument::One(target));
     }
@@ -92,13 +106,13 @@ pub(super) fn graph(
 }
 
 impl<'a> Reader<'a> {
-    fn document(&mut self, name: &str, document: &'a Value) -> Result<Id, InvalidSchema> {
+    fn read_document(&mut self, name: &str, document: &'a Value) -> Result<Id, InvalidSchema> {
         let default = uri::from_str(BASE).expect("the constant is a URI");
-        let base = Rc::new(join(&default, name).unwrap_or(default));
+        let base = Rc::new(resolve_uri(&default, name).unwrap_or(default));
         let scope = Scope { document, draft: Draft::of(document), resource: document, base };
         self.add_resource(&scope);
         self.path = vec![format!("{}#", quote(name))];
-        self.schema(document, &scope)
+        self.read_schema(document, &scope)
     }
 
     fn add_resource(&mut self, scope: &Scope<'a>) {
@@ -109,6 +123,7 @@ impl<'a> Reader<'a> {
     }
 
     fn add_node(&mut self, node: Node) -> Result<Id, InvalidSchema> {
+        // The two nodes `ANY` and `NOTHING` do not count.
         if self.graph.nodes.len() >= NODES_MAX + 2 {
             let what = "subschemas, including those of its references";
             return Err(InvalidSchema::TooComplex { what, limit: NODES_MAX });
@@ -117,7 +132,7 @@ impl<'a> Reader<'a> {
         Ok(self.graph.nodes.len() - 1)
     }
 
-    fn schema(&mut self, value: &'a Value, outer: &Scope<'a>) -> Result<Id, InvalidSchema> {
+    fn read_schema(&mut self, value: &'a Value, outer: &Scope<'a>) -> Result<Id, InvalidSchema> {
         if let Value::Bool(is_any) = value {
             return Ok(if *is_any { ANY } else { NOTHING });
         }
@@ -127,39 +142,21 @@ impl<'a> Reader<'a> {
 
         let members = value.as_object().ok_or_else(|| self.mismatch(Kind::Schema, value))?;
         let copied = ["default", "const", "enum"].into_iter().filter_map(|it| members.get(it));
-        self.copied += copied.map(size).sum::<usize>();
-        if self.copied > COPIED_MAX {
+        self.copied_values += copied.map(size).sum::<usize>();
+        if self.copied_values > COPIED_VALUES_MAX {
             let what = "JSON values in default, const and enum";
-            return Err(InvalidSchema::TooComplex { what, limit: COPIED_MAX });
+            return Err(InvalidSchema::TooComplex { what, limit: COPIED_VALUES_MAX });
         }
 
         let id =
             self.add_node(Node { default: members.get("default").cloned(), ..Node::default() })?;
         self.ids.insert(value, id);
-        let scope = self.identify(id, value, outer);
+        let scope = self.register_identifiers(id, value, outer);
 
         let mut keywords = Keywords::new();
         for (name, argument) in members {
             self.path.push(quote(name));
-            match name.as_str() {
-                "$ref" => {
-                    let target =
-                        argument.as_str().ok_or_else(|| self.mismatch(Kind::Text, argument));
-                    self.unresolved.push((id, target?, scope.clone()));
-                }
-                "$dynamicRef" | "$recursiveRef" if scope.draft >= Draft::V2019 => {
-                    return Err(self.error("this keyword is not supported; use $ref"));
-                }
-                "dependencies" => self.dependencies(argument, &scope, &mut keywords)?,
-                _ => {
-                    if let Some((keyword, kind)) = Kind::of(name, argument, scope.draft) {
-                        let argument = self.argument(kind, argument, &scope)?;
-                        if keywords.insert(keyword, argument).is_some() {
-                            return Err(self.error("use either this keyword or dependencies"));
-                        }
-                    }
-                }
-            }
+            self.read_keyword(id, name, argument, &scope, &mut keywords)?;
             self.path.pop();
         }
 
@@ -172,14 +169,48 @@ impl<'a> Reader<'a> {
         Ok(id)
     }
 
+    /// Reads one member of the subschema `id`. An annotation is ignored.
+    fn read_keyword(
+        &mut self,
+        id: Id,
+        name: &str,
+        argument: &'a Value,
+        scope: &Scope<'a>,
+        keywords: &mut Keywords,
+    ) -> Result<(), InvalidSchema> {
+        match name {
+            "$ref" => {
+                let reference =
+                    argument.as_str().ok_or_else(|| self.mismatch(Kind::Text, argument))?;
+                self.unresolved.push(UnresolvedRef { id, reference, scope: scope.clone() });
+            }
+            "$dynamicRef" | "$recursiveRef" if scope.draft >= Draft::V2019 => {
+                return Err(self.error("this keyword is not supported; use $ref"));
+            }
+            "dependencies" => self.read_dependencies(argument, scope, keywords)?,
+            _ => {
+                let Some((keyword, kind)) = Kind::of(name, argument, scope.draft) else {
+                    return Ok(());
+                };
+                let argument = self.read_argument(kind, argument, scope)?;
+                let previous = keywords.insert(keyword, argument);
+                if previous.is_some() {
+                    return Err(self.error("use either this keyword or dependencies"));
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// Registers the `$id` and the anchors of a subschema, and returns the scope inside it.
-    fn identify(&mut self, id: Id, value: &'a Value, outer: &Scope<'a>) -> Scope<'a> {
+    fn register_identifiers(&mut self, id: Id, value: &'a Value, outer: &Scope<'a>) -> Scope<'a> {
         let text = |keyword| value.get(keyword).and_then(Value::as_str).unwrap_or_default();
-        let (address, anchor) = split(text(if outer.draft == Draft::V4 { "id" } else { "$id" }));
+        let id_keyword = if outer.draft == Draft::V4 { "id" } else { "$id" };
+        let (address, anchor) = split_fragment(text(id_keyword));
 
         let mut scope = outer.clone();
         if !address.is_empty()
-            && let Some(base) = join(&outer.base, address)
+            && let Some(base) = resolve_uri(&outer.base, address)
         {
             scope.resource = value;
             scope.base = Rc::new(base);
@@ -194,22 +225,25 @@ impl<'a> Reader<'a> {
         scope
     }
 
-    fn argument(
+    fn read_argument(
         &mut self,
         kind: Kind,
         argument: &'a Value,
         scope: &Scope<'a>,
     ) -> Result<Argument, InvalidSchema> {
         match (kind, argument) {
-            (Kind::Schema, _) => self.schema(argument, scope).map(Argument::One),
+            (Kind::Schema, _) => self.read_schema(argument, scope).map(Argument::One),
             (Kind::Schemas, Value::Array(items)) if !items.is_empty() => {
-                let ids = items.iter().enumerate().map(|(at, item)| self.member(at, item, scope));
-                ids.collect::<Result<_, _>>().map(Argument::List)
+                let mut ids = Vec::new();
+                for (index, item) in items.iter().enumerate() {
+                    ids.push(self.read_member(index, item, scope)?);
+                }
+                Ok(Argument::List(ids))
             }
             (Kind::NamedSchemas, Value::Object(members)) => {
                 let mut ids = BTreeMap::new();
                 for (name, member) in members {
-                    ids.insert(name.clone(), self.member(name, member, scope)?);
+                    ids.insert(name.clone(), self.read_member(name, member, scope)?);
                 }
                 Ok(Argument::Map(ids))
             }
@@ -220,20 +254,20 @@ impl<'a> Reader<'a> {
         }
     }
 
-    fn member(
+    fn read_member(
         &mut self,
         name: impl fmt::Display,
         value: &'a Value,
         scope: &Scope<'a>,
     ) -> Result<Id, InvalidSchema> {
         self.path.push(quote(name));
-        let id = self.schema(value, scope)?;
+        let id = self.read_schema(value, scope)?;
         self.path.pop();
         Ok(id)
     }
 
     /// Divides `dependencies` into `dependentRequired` and `dependentSchemas`.
-    fn dependencies(
+    fn read_dependencies(
         &mut self,
         argument: &'a Value,
         scope: &Scope<'a>,
@@ -248,26 +282,31 @@ impl<'a> Reader<'a> {
             if let Some(names) = Kind::Names.read(member) {
                 required.insert(name.clone(), names);
             } else {
-                schemas.insert(name.clone(), self.member(name, member, scope)?);
+                schemas.insert(name.clone(), self.read_member(name, member, scope)?);
             }
         }
 
-        let parts = [
-            ("dependentRequired", required.is_empty(), Argument::Value(required.into())),
-            ("dependentSchemas", schemas.is_empty(), Argument::Map(schemas)),
-        ];
-        for (keyword, is_empty, argument) in parts {
-            if !is_empty && keywords.insert(keyword, argument).is_some() {
-                return Err(self.error(format_args!("use either this keyword or {keyword}")));
-            }
+        let mut add_keyword =
+            |keyword: &'static str, argument| match keywords.insert(keyword, argument) {
+                Some(_) => Err(self.error(format_args!("use either this keyword or {keyword}"))),
+                None => Ok(()),
+            };
+        if !required.is_empty() {
+            add_keyword("dependentRequired", Argument::Value(required.into()))?;
+        }
+        if !schemas.is_empty() {
+            add_keyword("dependentSchemas", Argument::Map(schemas))?;
         }
         Ok(())
     }
 
     fn add_patterns(&mut self, id: Id) -> Result<(), InvalidSchema> {
         let node = &self.graph[id];
-        let own = node.value("pattern").and_then(Value::as_str).map(str::to_owned);
-        let patterns: Vec<_> = node.map("patternProperties").keys().cloned().chain(own).collect();
+        let mut patterns: Vec<_> = node.map("patternProperties").keys().cloned().collect();
+        if let Some(pattern) = node.value("pattern").and_then(Value::as_str) {
+            patterns.push(pattern.to_owned());
+        }
+
         for pattern in patterns {
             if self.graph.patterns.contains_key(&pattern) {
                 continue;
@@ -281,7 +320,7 @@ impl<'a> Reader<'a> {
                 let parsed = Pattern::parse(&pattern).map_err(|why| {
                     self.error(format_args!(
                         "the regular expression \"{}\" {why}",
-                        shorten(&pattern, 128)
+                        shorten(&pattern, QUOTED_PATTERN_BYTES_MAX)
                     ))
                 })?;
                 self.interpreted.insert(pattern.clone(), parsed.into());
@@ -295,15 +334,11 @@ impl<'a> Reader<'a> {
     }
 
     fn resolve(&mut self, reference: &'a str, scope: &Scope<'a>) -> Result<Id, InvalidSchema> {
-        let (address, fragment) = split(reference);
+        let (address, fragment) = split_fragment(reference);
         let resource = if address.is_empty() {
             scope.resource
         } else {
-            let uri = join(&scope.base, address).map(|uri| uri.as_str().to_owned());
-            let by_uri = |document| self.resources.get(&(document, uri.clone()?));
-            let found = self.named.get(address).or_else(|| by_uri(Some(scope.document)));
-            *found
-                .or_else(|| by_uri(None))
+            self.find_resource(address, scope)
                 .ok_or_else(|| InvalidSchema::unknown_reference(address))?
         };
 
@@ -318,7 +353,17 @@ impl<'a> Reader<'a> {
             resource.pointer(&percent_decode(fragment)).ok_or_else(|| self.error(missing))?;
         // The target was not read before if it is under an unknown keyword.
         let scope = self.scopes[&ptr::from_ref(resource)].clone();
-        self.schema(target, &scope)
+        self.read_schema(target, &scope)
+    }
+
+    /// Looks among the names of the references, then in the scope's document, then in all documents.
+    fn find_resource(&self, address: &str, scope: &Scope<'a>) -> Option<&'a Value> {
+        if let Some(document) = self.documents_by_name.get(address) {
+            return Some(document);
+        }
+        let uri = resolve_uri(&scope.base, address)?;
+        let find_in = |document| self.resources.get(&(document, uri.as_str().to_owned())).copied();
+        find_in(Some(scope.document)).or_else(|| find_in(None))
     }
 
     fn mismatch(&self, kind: Kind, found: &Value) -> InvalidSchema {
@@ -326,18 +371,18 @@ impl<'a> Reader<'a> {
     }
 
     fn error(&self, reason: impl fmt::Display) -> InvalidSchema {
-        let path = shorten(self.path.join("/"), 256);
+        let path = shorten(self.path.join("/"), PATH_BYTES_MAX);
         InvalidSchema::malformed(format_args!("{path}: {reason}"))
     }
 }
 
 /// Splits a URI at `#`.
-fn split(uri: &str) -> (&str, &str) {
+fn split_fragment(uri: &str) -> (&str, &str) {
     uri.split_once('#').unwrap_or((uri, ""))
 }
 
 /// Resolves a relative URI. `None` if it is malformed or too long.
-fn join(base: &Uri<String>, relative: &str) -> Option<Uri<String>> {
+fn resolve_uri(base: &Uri<String>, relative: &str) -> Option<Uri<String>> {
     if base.as_str().len() + relative.len() > URI_BYTES_MAX {
         return None;
     }
@@ -348,9 +393,15 @@ fn percent_decode(text: &str) -> String {
     let mut parts = text.split('%');
     let mut bytes = Vec::from(parts.next().unwrap_or_default());
     for part in parts {
-        let byte = part.get(..2).and_then(|digits| u8::from_str_radix(digits, 16).ok());
-        bytes.push(byte.unwrap_or(b'%'));
-        bytes.extend(&part.as_bytes()[if byte.is_some() { 2 } else { 0 }..]);
+        if let Some((digits, rest)) = part.split_at_checked(2)
+            && let Ok(byte) = u8::from_str_radix(digits, 16)
+        {
+            bytes.push(byte);
+            bytes.extend(rest.as_bytes());
+        } else {
+            bytes.push(b'%');
+            bytes.extend(part.as_bytes());
+        }
     }
     String::from_utf8_lossy(&bytes).into_owned()
 }

@@ -31,33 +31,25 @@ pub(super) type Interpreted = BTreeMap<String, Arc<Pattern>>;
 pub(super) struct Validator {
     /// `None` only while it is dropped.
     compiled: Option<jsonschema::Validator>,
-    nodes: usize,
+    node_count: usize,
 }
 
 impl Validator {
     pub(super) fn new(graph: &Graph, interpreted: Interpreted) -> Result<Self, InvalidSchema> {
-        let mut definitions = Map::new();
-        let mut properties = Map::new();
-        for (id, node) in graph.nodes.iter().enumerate() {
-            properties.insert(id.to_string(), link(id));
-            if id != ANY && id != NOTHING {
-                if node.has("unevaluatedProperties") {
-                    check_evaluated(graph, id, &interpreted)?;
-                }
-                let keywords = with_conditions(definition(graph, node), node, &interpreted);
-                let definition = object([("if", json!({METER: id})), ("then", keywords)]);
-                definitions.insert(id.to_string(), definition);
-            }
-        }
-        let document = object([("$defs", definitions.into()), ("properties", properties.into())]);
+        let document = generate_document(graph, &interpreted)?;
 
         // An interpreted pattern counts its own steps.
-        let patterns = graph.patterns.keys().map(String::as_str);
-        let cheap = BTreeSet::from_iter(
-            patterns.filter(|it| interpreted.contains_key(*it) || is_repeated_class(it)),
-        );
-        let meters: Vec<Meter> =
-            graph.nodes.iter().map(|node| Meter::new(node, |it| cheap.contains(it))).collect();
+        let cheap_patterns: BTreeSet<&str> = graph
+            .patterns
+            .keys()
+            .map(String::as_str)
+            .filter(|pattern| interpreted.contains_key(*pattern) || is_repeated_class(pattern))
+            .collect();
+        let meters: Vec<Meter> = graph
+            .nodes
+            .iter()
+            .map(|node| Meter::new(node, |pattern| cheap_patterns.contains(pattern)))
+            .collect();
 
         let compiled = options()
             .with_keyword(CONDITION, move |_, argument, _| {
@@ -75,7 +67,7 @@ impl Validator {
             .map_err(|error| {
                 InvalidSchema::malformed(error.masked_with(quote(error.instance())))
             })?;
-        Ok(Self { compiled: Some(compiled), nodes: graph.nodes.len() })
+        Ok(Self { compiled: Some(compiled), node_count: graph.nodes.len() })
     }
 
     fn compiled(&self) -> &jsonschema::Validator {
@@ -90,28 +82,30 @@ impl Validator {
 
     pub(super) fn validate(&self, id: Id, value: Value, steps: usize) -> Result<(), InvalidValue> {
         let instance = object([(&id.to_string(), value)]);
-        // Finding the error takes more time and stack, so it is a second pass.
-        match run(&mut { steps }, || self.compiled().is_valid(&instance)) {
-            Some(true) => Ok(()),
-            Some(false) => match run(&mut { steps }, || self.compiled().validate(&instance)) {
-                Some(Err(error)) => Err(invalid_value(&error)),
-                Some(Ok(())) | None => Err(InvalidValue::new("", "the value does not match")),
-            },
-            None => Err(InvalidValue::new(
-                "",
-                format_args!(
-                    "validation needs more than {steps} steps, or nests too deeply; simplify the \
-                     alternatives, references and patterns of the schema"
-                ),
-            )),
+        let mut steps_left = steps;
+        let Some(is_valid) = run(&mut steps_left, || self.compiled().is_valid(&instance)) else {
+            return Err(InvalidValue::at_root(format_args!(
+                "validation needs more than {steps} steps, or nests too deeply; simplify the \
+                 alternatives, references and patterns of the schema"
+            )));
+        };
+        if is_valid {
+            return Ok(());
         }
+
+        // Finding the error takes more time and stack, so it is a second pass with its own steps.
+        steps_left = steps;
+        if let Some(Err(error)) = run(&mut steps_left, || self.compiled().validate(&instance)) {
+            return Err(invalid_value(&error));
+        }
+        Err(InvalidValue::at_root("the value does not match"))
     }
 }
 
 impl Drop for Validator {
     /// Dropping recurses along chains of references, and the caller may have a small stack.
     fn drop(&mut self) {
-        if self.nodes > DROP_IN_PLACE_MAX {
+        if self.node_count > DROP_IN_PLACE_MAX {
             let compiled = self.compiled.take();
             // If no thread can be started, the closure and the validator are dropped here.
             drop(thread::Builder::new().stack_size(2 * STACK_BYTES).spawn(move || drop(compiled)));
@@ -128,7 +122,7 @@ fn options() -> ValidationOptions<'static> {
 }
 
 pub(super) fn library_compiles(pattern: &str) -> bool {
-    // Each of these uses has its own shortcuts.
+    // The library has other shortcuts for `pattern` than for `patternProperties`, so try both.
     let names = json!({"patternProperties": {pattern: false}, "additionalProperties": false});
     options().build(&json!({"pattern": pattern, "items": names})).is_ok()
 }
@@ -152,6 +146,25 @@ fn link(id: Id) -> Value {
     }
 }
 
+fn generate_document(graph: &Graph, interpreted: &Interpreted) -> Result<Value, InvalidSchema> {
+    let mut definitions = Map::new();
+    let mut properties = Map::new();
+    for (id, node) in graph.nodes.iter().enumerate() {
+        properties.insert(id.to_string(), link(id));
+        if id == ANY || id == NOTHING {
+            continue;
+        }
+
+        if node.has("unevaluatedProperties") {
+            check_evaluated(graph, id, interpreted)?;
+        }
+        let keywords = with_conditions(definition(graph, node), node, interpreted);
+        let definition = object([("if", json!({METER: id})), ("then", keywords)]);
+        definitions.insert(id.to_string(), definition);
+    }
+    Ok(object([("$defs", definitions.into()), ("properties", properties.into())]))
+}
+
 fn definition(graph: &Graph, node: &Node) -> Map<String, Value> {
     let mut keywords = Map::new();
     let mut all_of = Vec::new();
@@ -167,12 +180,16 @@ fn definition(graph: &Graph, node: &Node) -> Map<String, Value> {
             "format" => {}
             "$ref" => all_of.push(argument),
             "allOf" => all_of.extend(node.list(keyword).iter().copied().map(link)),
-            "anyOf" | "oneOf" => all_of.extend(union(graph, keyword, node.list(keyword))),
-            "not" => {
-                all_of.push(json!({"if": argument, "then": fail("matches the schema under not")}))
+            "anyOf" | "oneOf" => all_of.extend(union_schemas(graph, keyword, node.list(keyword))),
+            "not" => all_of.push(
+                json!({"if": argument, "then": refusing_schema("matches the schema under not")}),
+            ),
+            "uniqueItems" => {
+                keywords.insert(UNIQUE_ITEMS.to_owned(), argument);
             }
-            "uniqueItems" => drop(keywords.insert(UNIQUE_ITEMS.to_owned(), argument)),
-            _ => drop(keywords.insert(keyword.to_owned(), argument)),
+            _ => {
+                keywords.insert(keyword.to_owned(), argument);
+            }
         }
     }
 
@@ -188,36 +205,38 @@ fn with_conditions(
     node: &Node,
     interpreted: &Interpreted,
 ) -> Value {
-    let mut by_name = Vec::new();
-    let mut names = Vec::new();
+    let mut property_schemas = Vec::new();
+    let mut name_conditions = Vec::new();
     for (pattern, id) in node.map("patternProperties") {
         if interpreted.contains_key(pattern)
-            && let Some(all) = keywords["patternProperties"].as_object_mut()
+            && let Some(patterns) = keywords["patternProperties"].as_object_mut()
         {
-            all.remove(pattern);
-            names.push(json!({CONDITION: {"name": pattern}}));
-            by_name.push(json!({"if": names.last(), "then": link(*id)}));
+            patterns.remove(pattern);
+            let condition = json!({CONDITION: {"name": pattern}});
+            property_schemas.push(json!({"if": condition, "then": link(*id)}));
+            name_conditions.push(condition);
         }
     }
-    if !names.is_empty()
+    if !name_conditions.is_empty()
         && let Some(rest) = keywords.get_mut("additionalProperties")
     {
-        *rest = json!({"if": {"anyOf": names}, "else": rest});
+        *rest = json!({"if": {"anyOf": name_conditions}, "else": rest});
     }
 
-    let text =
+    let text_pattern =
         node.value("pattern").and_then(Value::as_str).filter(|it| interpreted.contains_key(*it));
-    if text.is_some() {
+    if text_pattern.is_some() {
         keywords.retain(|keyword, _| keyword != "pattern");
     }
 
     let mut schema = keywords.into();
-    if !names.is_empty() {
-        let both = json!([schema, {"additionalProperties": {"allOf": by_name}}]);
-        schema = json!({"if": {CONDITION: {}}, "then": {"allOf": both}});
+    if !name_conditions.is_empty() {
+        let parts = json!([schema, {"additionalProperties": {"allOf": property_schemas}}]);
+        // A condition without a pattern notes the names, which the other conditions then match.
+        schema = json!({"if": {CONDITION: {}}, "then": {"allOf": parts}});
     }
-    if let Some(pattern) = text {
-        let refusal = fail(&format!("does not match \"{pattern}\""));
+    if let Some(pattern) = text_pattern {
+        let refusal = refusing_schema(&format!("does not match \"{pattern}\""));
         schema = json!({"if": {CONDITION: {"text": pattern}}, "then": schema, "else": refusal});
     }
     schema
@@ -234,39 +253,42 @@ fn check_evaluated(graph: &Graph, id: Id, interpreted: &Interpreted) -> Result<(
             quote(pattern)
         )));
     }
-    graph[id].in_place().into_iter().try_for_each(|it| check_evaluated(graph, it, interpreted))
+    for part in graph[id].in_place() {
+        check_evaluated(graph, part, interpreted)?;
+    }
+    Ok(())
 }
 
 /// The schemas that replace `anyOf` or `oneOf`. If one of these fails, the library collects every
 /// error of every alternative, which takes unbounded memory. It does not for the condition of an `if`.
-fn union(graph: &Graph, keyword: &str, alternatives: &[Id]) -> Vec<Value> {
-    let mut all = Types::NONE;
+fn union_schemas(graph: &Graph, keyword: &str, alternatives: &[Id]) -> Vec<Value> {
+    let mut all_types = Types::NONE;
     let mut by_type = Vec::new();
     for &id in alternatives {
         let types = graph[id].types;
-        if types == Types::NONE || all.overlaps(types) {
+        if types == Types::NONE || all_types.overlaps(types) {
             let links: Value = alternatives.iter().copied().map(link).collect();
             let count = if keyword == "oneOf" { "exactly" } else { "at least" };
             let reason = format!("must match {count} one alternative of {keyword}");
-            return vec![json!({"if": {keyword: links}, "else": fail(&reason)})];
+            return vec![json!({"if": {keyword: links}, "else": refusing_schema(&reason)})];
         }
-        all = all | types;
+        all_types = all_types | types;
         by_type.push(json!({"if": {"type": types.to_value()}, "then": link(id)}));
     }
     // The type selects the alternative, so an error can name the position inside it.
-    by_type.push(json!({"type": all.to_value()}));
+    by_type.push(json!({"type": all_types.to_value()}));
     by_type
 }
 
 /// A schema that refuses every value for this reason.
-fn fail(reason: &str) -> Value {
+fn refusing_schema(reason: &str) -> Value {
     json!({"not": {"description": reason}})
 }
 
 fn invalid_value(error: &ValidationError<'_>) -> InvalidValue {
-    // The first segment selects the subschema.
-    let path = error.instance_path().as_str().split('/').skip(2);
-    let path: String = path.flat_map(|segment| ["/".to_owned(), quote(segment)]).collect();
+    // Skip the empty text before the first slash, and the segment that selects the subschema.
+    let segments = error.instance_path().as_str().split('/').skip(2);
+    let path: String = segments.flat_map(|segment| ["/".to_owned(), quote(segment)]).collect();
     InvalidValue::new(path, reason(error))
 }
 

@@ -119,6 +119,7 @@ pub(super) const FILES: &[(&str, &str)] = &[
 pub(super) fn text(path: &str) -> Option<String> {
     let stem = path.strip_suffix(".proto")?;
     let (_, declarations) = FILES.iter().find(|(known, _)| *known == stem)?;
-    let package = stem.rsplit_once('/')?.0.replace('/', ".");
+    let (directory, _) = stem.rsplit_once('/')?;
+    let package = directory.replace('/', ".");
     Some(format!("syntax = \"proto3\"; package {package}; {declarations}"))
 }

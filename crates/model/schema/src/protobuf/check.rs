@@ -9,6 +9,7 @@ use prost_types::{
     DescriptorProto, EnumDescriptorProto, FieldDescriptorProto, FileDescriptorProto,
 };
 
+use super::encoding::{MAP_KEY, MAP_VALUE};
 use super::print::camel_case;
 use super::scan::{NAME_TOO_LONG, TOO_DEEP};
 use crate::binary::{IDENTIFIER_RULE, is_identifier};
@@ -21,11 +22,11 @@ const EXTENSIONS_MAX: usize = 1_000;
 /// Checks a schema and its references.
 #[derive(Default)]
 pub(super) struct Checker {
-    extensions: usize,
+    extension_count: usize,
 }
 
 impl Checker {
-    pub(super) fn file(&mut self, file: &FileDescriptorProto) -> Result<(), InvalidSchema> {
+    pub(super) fn check_file(&mut self, file: &FileDescriptorProto) -> Result<(), InvalidSchema> {
         if !matches!(file.syntax(), "" | "proto2" | "proto3") {
             let syntax = quote(file.syntax());
             return Err(InvalidSchema::malformed(format_args!(
@@ -35,25 +36,35 @@ impl Checker {
 
         let package = file.package();
         if !package.is_empty() {
-            package.split('.').try_fold(String::new(), |scope, part| full_name(&scope, part))?;
+            let mut scope = String::new();
+            for part in package.split('.') {
+                scope = checked_full_name(&scope, part)?;
+            }
         }
         for service in &file.service {
-            let scope = full_name(package, service.name())?;
-            service.method.iter().try_for_each(|it| full_name(&scope, it.name()).map(drop))?;
+            let scope = checked_full_name(package, service.name())?;
+            for method in &service.method {
+                checked_full_name(&scope, method.name())?;
+            }
         }
 
-        file.enum_type.iter().try_for_each(|it| enumeration(package, it))?;
-        self.extensions(package, &file.extension)?;
-        file.message_type.iter().try_for_each(|it| self.message(package, it, 1))
+        for enum_type in &file.enum_type {
+            check_enum(package, enum_type)?;
+        }
+        self.check_extensions(package, &file.extension)?;
+        for message in &file.message_type {
+            self.check_message(package, message, 1)?;
+        }
+        Ok(())
     }
 
-    fn message(
+    fn check_message(
         &mut self,
         scope: &str,
         message: &DescriptorProto,
         depth: usize,
     ) -> Result<(), InvalidSchema> {
-        let name = full_name(scope, message.name())?;
+        let name = checked_full_name(scope, message.name())?;
         // The pool would read the options of all files with this definition.
         if scope == "google.protobuf" && name.ends_with("Options") {
             return Err(error(
@@ -62,7 +73,7 @@ impl Checker {
             ));
         }
         if is_map_entry(message) {
-            map_entry(&name, message)?;
+            check_map_entry(&name, message)?;
         } else if depth > PROTOBUF_DEPTH_MAX {
             return Err(TOO_DEEP);
         }
@@ -71,39 +82,53 @@ impl Checker {
         let extended = message.extension_range.iter().map(|it| (it.start(), it.end()));
         let inclusive =
             reserved.chain(extended).map(|(start, end)| (start.into(), i64::from(end) - 1));
-        ranges(&name, inclusive)?;
+        check_ranges(&name, inclusive)?;
 
-        message.field.iter().try_for_each(|it| field(&name, it))?;
-        json_names(&name, &message.field)?;
-        message.oneof_decl.iter().try_for_each(|it| full_name(&name, it.name()).map(drop))?;
-        message.enum_type.iter().try_for_each(|it| enumeration(&name, it))?;
-        self.extensions(&name, &message.extension)?;
-        message.nested_type.iter().try_for_each(|it| self.message(&name, it, depth + 1))
+        for field in &message.field {
+            check_field(&name, field)?;
+        }
+        check_json_names(&name, &message.field)?;
+        for oneof in &message.oneof_decl {
+            checked_full_name(&name, oneof.name())?;
+        }
+
+        for enum_type in &message.enum_type {
+            check_enum(&name, enum_type)?;
+        }
+        self.check_extensions(&name, &message.extension)?;
+        for nested in &message.nested_type {
+            self.check_message(&name, nested, depth + 1)?;
+        }
+        Ok(())
     }
 
-    fn extensions(
+    fn check_extensions(
         &mut self,
         scope: &str,
         fields: &[FieldDescriptorProto],
     ) -> Result<(), InvalidSchema> {
-        self.extensions += fields.len();
-        if self.extensions > EXTENSIONS_MAX {
+        self.extension_count += fields.len();
+        if self.extension_count > EXTENSIONS_MAX {
             let what = "extensions, together with its references";
             return Err(InvalidSchema::TooComplex { what, limit: EXTENSIONS_MAX });
         }
-        fields.iter().try_for_each(|it| field(scope, it))
+        for field in fields {
+            check_field(scope, field)?;
+        }
+        Ok(())
     }
 }
 
-fn field(scope: &str, field: &FieldDescriptorProto) -> Result<(), InvalidSchema> {
-    let name = full_name(scope, field.name())?;
+fn check_field(scope: &str, field: &FieldDescriptorProto) -> Result<(), InvalidSchema> {
+    let name = checked_full_name(scope, field.name())?;
     if field.r#type() == Type::Group {
         return Err(error(&name, "groups are not supported; use a nested message"));
     }
     if field.type_name().is_empty() && field.r#type.is_none_or(|it| Type::try_from(it).is_err()) {
         return Err(error(&name, "the field has no type"));
     }
-    // The pool copies the name once for each enclosing scope that it searches.
+    // The pool copies the name once for each enclosing scope that it searches. The extra byte is
+    // for the leading dot of an absolute name.
     if field.type_name().len().max(field.extendee().len()) > NAME_BYTES_MAX + 1 {
         return Err(NAME_TOO_LONG);
     }
@@ -111,12 +136,15 @@ fn field(scope: &str, field: &FieldDescriptorProto) -> Result<(), InvalidSchema>
 }
 
 /// In proto2, protoc only warns of equal JSON names. The pool refuses them without naming the fields.
-fn json_names(message: &str, fields: &[FieldDescriptorProto]) -> Result<(), InvalidSchema> {
+fn check_json_names(message: &str, fields: &[FieldDescriptorProto]) -> Result<(), InvalidSchema> {
     let mut owners = BTreeMap::new();
     for field in fields {
         let name = field.name();
         let json = field.json_name.clone().unwrap_or_else(|| camel_case(name));
-        if let Some(first) = owners.insert(json.clone(), name).filter(|first| *first != name) {
+        let previous_owner = owners.insert(json.clone(), name);
+        if let Some(first) = previous_owner
+            && first != name
+        {
             let json = quote(&json);
             let reason = format!(
                 "the fields {first} and {name} have the same JSON name \"{json}\"; rename one, \
@@ -128,10 +156,16 @@ fn json_names(message: &str, fields: &[FieldDescriptorProto]) -> Result<(), Inva
     Ok(())
 }
 
-fn enumeration(scope: &str, declared: &EnumDescriptorProto) -> Result<(), InvalidSchema> {
-    let name = full_name(scope, declared.name())?;
-    declared.value.iter().try_for_each(|it| full_name(scope, it.name()).map(drop))?;
-    ranges(&name, declared.reserved_range.iter().map(|it| (it.start().into(), it.end().into())))
+fn check_enum(scope: &str, enum_type: &EnumDescriptorProto) -> Result<(), InvalidSchema> {
+    let name = checked_full_name(scope, enum_type.name())?;
+    // The constants of an enum belong to the scope that encloses it.
+    for constant in &enum_type.value {
+        checked_full_name(scope, constant.name())?;
+    }
+    check_ranges(
+        &name,
+        enum_type.reserved_range.iter().map(|it| (it.start().into(), it.end().into())),
+    )
 }
 
 /// Java's serializer writes map entries as messages with this option, which is uninterpreted in a text.
@@ -145,17 +179,20 @@ fn is_map_entry(message: &DescriptorProto) -> bool {
     })
 }
 
-fn map_entry(name: &str, entry: &DescriptorProto) -> Result<(), InvalidSchema> {
-    let numbered = |number| {
-        entry.field.iter().find(|it| it.number() == number && it.label() == Label::Optional)
+fn check_map_entry(name: &str, entry: &DescriptorProto) -> Result<(), InvalidSchema> {
+    let optional_field = |number: u32| {
+        entry.field.iter().find(|field| {
+            field.number() == number.cast_signed() && field.label() == Label::Optional
+        })
     };
     let is_key = |key: &FieldDescriptorProto| {
         key.type_name().is_empty()
             && !matches!(key.r#type(), Type::Float | Type::Double | Type::Bytes)
     };
 
-    let has_fields =
-        entry.field.len() == 2 && numbered(1).is_some_and(is_key) && numbered(2).is_some();
+    let has_fields = entry.field.len() == 2
+        && optional_field(MAP_KEY).is_some_and(is_key)
+        && optional_field(MAP_VALUE).is_some();
     if has_fields && entry.nested_type.is_empty() && entry.enum_type.is_empty() {
         return Ok(());
     }
@@ -166,7 +203,10 @@ fn map_entry(name: &str, entry: &DescriptorProto) -> Result<(), InvalidSchema> {
 }
 
 /// The pool creates an error for each field in each range, so overlaps would multiply them.
-fn ranges(name: &str, inclusive: impl Iterator<Item = (i64, i64)>) -> Result<(), InvalidSchema> {
+fn check_ranges(
+    name: &str,
+    inclusive: impl Iterator<Item = (i64, i64)>,
+) -> Result<(), InvalidSchema> {
     let mut sorted: Vec<_> = inclusive.collect();
     sorted.sort_unstable();
     let mut previous_last = i64::MIN;
@@ -180,7 +220,7 @@ fn ranges(name: &str, inclusive: impl Iterator<Item = (i64, i64)>) -> Result<(),
     Ok(())
 }
 
-fn full_name(scope: &str, name: &str) -> Result<String, InvalidSchema> {
+fn checked_full_name(scope: &str, name: &str) -> Result<String, InvalidSchema> {
     let full = if scope.is_empty() { name.to_owned() } else { format!("{scope}.{name}") };
     if full.len() > NAME_BYTES_MAX {
         return Err(NAME_TOO_LONG);

@@ -5,6 +5,12 @@ use prost::encoding::encode_varint;
 use crate::binary::{Input, Mismatch};
 
 pub(super) const FIELD_NUMBER_MAX: u32 = (1 << 29) - 1;
+/// The numbers of the two fields of a map's entry.
+pub(super) const MAP_KEY: u32 = 1;
+pub(super) const MAP_VALUE: u32 = 2;
+/// A tag has the wire type in its lowest bits, and the field number in the others.
+const WIRE_TYPE_BITS: u32 = 3;
+const WIRE_TYPE_MASK: u64 = (1 << WIRE_TYPE_BITS) - 1;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum WireType {
@@ -28,11 +34,12 @@ impl WireType {
     pub(super) fn read<'a>(self, input: &mut Input<'a>) -> Result<&'a [u8], Mismatch> {
         let length = match self {
             Self::Varint => {
-                let start = input.0;
-                return input.varint().map(|_| &start[..start.len() - input.0.len()]);
+                let start = input.rest;
+                input.read_varint()?;
+                return Ok(&start[..start.len() - input.rest.len()]);
             }
             Self::Bits64 => 8,
-            Self::Delimited => input.varint()?,
+            Self::Delimited => input.read_varint()?,
             Self::Bits32 => 4,
         };
         input.take(length)
@@ -40,7 +47,7 @@ impl WireType {
 
     /// Writes one value with its tag.
     pub(super) fn write(self, number: u32, content: &[u8], out: &mut Vec<u8>) {
-        encode_varint((u64::from(number) << 3) | self as u64, out);
+        encode_varint((u64::from(number) << WIRE_TYPE_BITS) | self as u64, out);
         if self == Self::Delimited {
             encode_varint(content.len() as u64, out);
         }
@@ -49,13 +56,14 @@ impl WireType {
 }
 
 /// Reads the number and the wire type of the next field.
-pub(super) fn tag(input: &mut Input<'_>) -> Result<(u32, WireType), Mismatch> {
-    let tag = input.varint()?;
-    let number = u32::try_from(tag >> 3).ok().filter(|it| (1..=FIELD_NUMBER_MAX).contains(it));
-    let number =
-        number.ok_or_else(|| Mismatch::new(format!("{} is not a legal field number", tag >> 3)))?;
+pub(super) fn read_tag(input: &mut Input<'_>) -> Result<(u32, WireType), Mismatch> {
+    let tag = input.read_varint()?;
+    let wide_number = tag >> WIRE_TYPE_BITS;
+    let Ok(number @ 1..=FIELD_NUMBER_MAX) = u32::try_from(wide_number) else {
+        return Err(Mismatch::new(format!("{wide_number} is not a legal field number")));
+    };
 
-    let wire_type = match tag & 7 {
+    let wire_type = match tag & WIRE_TYPE_MASK {
         0 => WireType::Varint,
         1 => WireType::Bits64,
         2 => WireType::Delimited,

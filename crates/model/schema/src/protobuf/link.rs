@@ -6,11 +6,14 @@ use prost_reflect::{DescriptorPool, FileDescriptor};
 
 use super::check::Checker;
 use super::scan::Scanner;
-use super::source::{Source, parse_text};
+use super::source::{Source, Visibility, parse_text};
 use super::{builtin, relative};
 use crate::Reference;
 use crate::error::{InvalidSchema, quote};
 use crate::limits::NAME_BYTES_MAX;
+
+/// The path of the schema itself. No import has an empty path.
+const ROOT_PATH: &str = "";
 
 /// Compiles `text` and the references that it imports, directly or indirectly.
 pub(super) fn compile(
@@ -19,8 +22,7 @@ pub(super) fn compile(
 ) -> Result<(Source, FileDescriptor), InvalidSchema> {
     let mut linker = Linker { references, ..Linker::default() };
     let source = linker.read(text)?;
-    // No import has an empty path.
-    let file = linker.add("", &source)?;
+    let file = linker.add_to_pool(ROOT_PATH, &source)?;
     Ok((source, file))
 }
 
@@ -39,37 +41,42 @@ struct Linker<'a> {
 impl Linker<'_> {
     fn read(&mut self, text: &str) -> Result<Source, InvalidSchema> {
         let source = Source::read(text, &mut self.scanner)?;
-        self.checker.file(&source.proto)?;
+        self.checker.check_file(&source.proto)?;
         Ok(source)
     }
 
-    fn add(&mut self, path: &str, source: &Source) -> Result<FileDescriptor, InvalidSchema> {
+    fn add_to_pool(
+        &mut self,
+        path: &str,
+        source: &Source,
+    ) -> Result<FileDescriptor, InvalidSchema> {
         self.exports.insert(path.to_owned(), None);
-        let mut visible = BTreeSet::new();
+        let mut visible_files = BTreeSet::new();
         let mut exports = BTreeSet::from([path.to_owned()]);
-        for (import, is_public) in &source.imports {
+        for (import, visibility) in &source.imports {
             let imported = self.import(import)?;
-            if *is_public {
+            if *visibility == Visibility::Public {
                 exports.extend(imported.iter().cloned());
             }
-            visible.extend(imported);
+            visible_files.extend(imported);
         }
 
-        let mut encoded = source.encode_as(path, &visible);
-        if encoded.windows(3).any(relative::ends_name)
+        let mut encoded = source.encode_as(path, &visible_files);
+        if relative::may_have_names(&encoded)
             && let Some(completed) = relative::complete(&source.proto, &self.pool)
         {
-            encoded = Source::from_proto(completed)?.encode_as(path, &visible);
+            encoded = Source::from_proto(completed)?.encode_as(path, &visible_files);
         }
         self.pool.decode_file_descriptor_proto(encoded.as_slice()).map_err(|error| {
-            let element = error.path().filter(|_| error.file() == Some(path));
-            let error = match element.and_then(|element| source.position(element)) {
-                Some((line, column)) => {
-                    InvalidSchema::malformed(format_args!("line {line}:{column}: {error}"))
-                }
-                None => InvalidSchema::malformed(error),
+            let error = if error.file() == Some(path)
+                && let Some(element) = error.path()
+                && let Some((line, column)) = source.position(element)
+            {
+                InvalidSchema::malformed(format_args!("line {line}:{column}: {error}"))
+            } else {
+                InvalidSchema::malformed(error)
             };
-            if path.is_empty() { error } else { error.in_reference(path) }
+            if path == ROOT_PATH { error } else { error.in_reference(path) }
         })?;
 
         self.exports.insert(path.to_owned(), Some(exports));
@@ -85,8 +92,8 @@ impl Linker<'_> {
         }
 
         if !self.exports.contains_key(path) {
-            let source = self.find(path)?;
-            self.add(path, &source)?;
+            let source = self.load_source(path)?;
+            self.add_to_pool(path, &source)?;
         }
         self.exports.get(path).cloned().flatten().ok_or_else(|| {
             let path = quote(path);
@@ -96,7 +103,7 @@ impl Linker<'_> {
         })
     }
 
-    fn find(&mut self, path: &str) -> Result<Source, InvalidSchema> {
+    fn load_source(&mut self, path: &str) -> Result<Source, InvalidSchema> {
         // Some serializers register these too, but options must be read with the pool's own definitions.
         if let Some(file) = DescriptorPool::global().get_file_by_name(path) {
             return Source::from_proto(file.file_descriptor_proto().clone());

@@ -5,12 +5,13 @@ use std::fmt;
 
 use prost_reflect::{
     Cardinality, EnumDescriptor, ExtensionDescriptor, FieldDescriptor, FileDescriptor, Kind,
-    MessageDescriptor, Syntax, Value,
+    MessageDescriptor, OneofDescriptor, Syntax, Value,
 };
 use prost_types::FieldDescriptorProto;
 
-use super::encoding::WireType;
+use super::encoding::{MAP_KEY, MAP_VALUE, WireType};
 use crate::binary::Mismatch;
+use crate::text::IntegerType;
 
 /// An index into [`Model::messages`] or [`Model::enums`].
 pub(super) type Id = usize;
@@ -89,11 +90,7 @@ pub(super) enum Encoding {
 /// Which integers a type holds.
 #[derive(Clone, Copy)]
 pub(super) enum Range {
-    /// `bits` does not count the sign.
-    Integer {
-        is_signed: bool,
-        bits: u8,
-    },
+    Integer(IntegerType),
     Enum(Id),
     /// The type is not an integer.
     None,
@@ -104,40 +101,43 @@ type Ids<'a> = BTreeMap<&'a str, Id>;
 
 impl Model {
     pub(super) fn new(file: &FileDescriptor) -> Self {
-        let all: Vec<_> = file.parent_pool().all_messages().collect();
+        let messages: Vec<_> = file.parent_pool().all_messages().collect();
         let enums: Vec<_> = file.parent_pool().all_enums().collect();
-        let mut ids: Ids<'_> = all.iter().map(MessageDescriptor::full_name).zip(0..).collect();
+        let mut ids: Ids<'_> = messages.iter().map(MessageDescriptor::full_name).zip(0..).collect();
         ids.extend(enums.iter().map(EnumDescriptor::full_name).zip(0..));
-
-        let id = |message: MessageDescriptor| ids[message.full_name()];
-        let message = |message: &MessageDescriptor| {
-            let in_package = &message.full_name()[message.package_name().len()..];
-            let required = message.fields().filter(FieldDescriptor::is_required);
-            let extensions = message.extensions();
-            Message {
-                full_name: message.full_name().to_owned(),
-                local_name: in_package.trim_start_matches('.').to_owned(),
-                fields: message.fields().map(|field| Field::member(&field, &ids)).collect(),
-                extensions: extensions
-                    .map(|it| (it.number(), Field::extension(&it, &ids)))
-                    .collect(),
-                required: required.map(|field| field.number()).collect(),
-                nested: message.child_messages().map(id).collect(),
-                is_map_entry: message.is_map_entry(),
-                is_imported: message.parent_file().name() != file.name(),
-            }
-        };
 
         Self {
             package: file.package_name().to_owned(),
-            messages: all.iter().map(message).collect(),
+            messages: messages.iter().map(|message| Message::new(message, file, &ids)).collect(),
             enums: enums.iter().map(Enum::new).collect(),
-            top_level: file.messages().map(id).collect(),
+            top_level: file.messages().map(|message| ids[message.full_name()]).collect(),
         }
     }
 }
 
 impl Message {
+    /// `root_file` is the file of the schema, as opposed to its imports.
+    fn new(message: &MessageDescriptor, root_file: &FileDescriptor, ids: &Ids<'_>) -> Self {
+        let in_package = &message.full_name()[message.package_name().len()..];
+        Self {
+            full_name: message.full_name().to_owned(),
+            local_name: in_package.trim_start_matches('.').to_owned(),
+            fields: message.fields().map(|field| Field::member(&field, ids)).collect(),
+            extensions: message
+                .extensions()
+                .map(|extension| (extension.number(), Field::extension(&extension, ids)))
+                .collect(),
+            required: message
+                .fields()
+                .filter(FieldDescriptor::is_required)
+                .map(|field| field.number())
+                .collect(),
+            nested: message.child_messages().map(|child| ids[child.full_name()]).collect(),
+            is_map_entry: message.is_map_entry(),
+            is_imported: message.parent_file().name() != root_file.name(),
+        }
+    }
+
     pub(super) fn field(&self, number: u32) -> Option<&Field> {
         let index = self.fields.binary_search_by_key(&number, |field| field.number).ok()?;
         Some(&self.fields[index])
@@ -193,9 +193,7 @@ impl Field {
         let label = Label::of(proto, field.cardinality(), field.parent_file().syntax());
         let mut member = Self::new(proto, &field.kind(), label, &field.default_value(), ids);
 
-        // The oneof that a compiler adds around an `optional` field excludes no other field.
-        let oneof = field.containing_oneof().filter(|_| !proto.proto3_optional());
-        member.oneof = oneof.map(|oneof| oneof.name().to_owned());
+        member.oneof = declared_oneof(field).map(|oneof| oneof.name().to_owned());
         if let (Some(map), Encoding::Message(entry)) = (map_type(field), member.encoding) {
             member.label = Label::None;
             member.encoding = Encoding::Map(entry);
@@ -217,21 +215,19 @@ impl Field {
         default: &Value,
         ids: &Ids<'_>,
     ) -> Self {
-        let signed = |bits| Range::Integer { is_signed: true, bits };
-        let unsigned = |bits| Range::Integer { is_signed: false, bits };
         let (encoding, range) = match kind {
-            Kind::Int32 => (Encoding::Varint, signed(31)),
-            Kind::Int64 => (Encoding::Varint, signed(63)),
-            Kind::Uint32 => (Encoding::Varint, unsigned(32)),
-            Kind::Uint64 => (Encoding::Varint, unsigned(64)),
-            Kind::Bool => (Encoding::Varint, unsigned(1)),
+            Kind::Int32 => (Encoding::Varint, Range::Integer(IntegerType::I32)),
+            Kind::Int64 => (Encoding::Varint, Range::Integer(IntegerType::I64)),
+            Kind::Uint32 => (Encoding::Varint, Range::Integer(IntegerType::U32)),
+            Kind::Uint64 => (Encoding::Varint, Range::Integer(IntegerType::U64)),
+            Kind::Bool => (Encoding::Varint, Range::Integer(IntegerType::Bool)),
             Kind::Enum(it) => (Encoding::Varint, Range::Enum(ids[it.full_name()])),
-            Kind::Sint32 => (Encoding::ZigZag, signed(31)),
-            Kind::Sint64 => (Encoding::ZigZag, signed(63)),
-            Kind::Fixed32 => (Encoding::Fixed32, unsigned(32)),
-            Kind::Sfixed32 => (Encoding::Fixed32, signed(31)),
-            Kind::Fixed64 => (Encoding::Fixed64, unsigned(64)),
-            Kind::Sfixed64 => (Encoding::Fixed64, signed(63)),
+            Kind::Sint32 => (Encoding::ZigZag, Range::Integer(IntegerType::I32)),
+            Kind::Sint64 => (Encoding::ZigZag, Range::Integer(IntegerType::I64)),
+            Kind::Fixed32 => (Encoding::Fixed32, Range::Integer(IntegerType::U32)),
+            Kind::Sfixed32 => (Encoding::Fixed32, Range::Integer(IntegerType::I32)),
+            Kind::Fixed64 => (Encoding::Fixed64, Range::Integer(IntegerType::U64)),
+            Kind::Sfixed64 => (Encoding::Fixed64, Range::Integer(IntegerType::I64)),
             Kind::Float => (Encoding::Float, Range::None),
             Kind::Double => (Encoding::Double, Range::None),
             Kind::String => (Encoding::Bytes { is_utf8: true }, Range::None),
@@ -280,12 +276,12 @@ impl Label {
         cardinality: Cardinality,
         syntax: Syntax,
     ) -> Self {
-        let is_written =
+        let is_explicit =
             field.proto3_optional() || (syntax == Syntax::Proto2 && field.oneof_index.is_none());
         match cardinality {
             Cardinality::Repeated => Self::Repeated,
             Cardinality::Required => Self::Required,
-            Cardinality::Optional if is_written => Self::Optional,
+            Cardinality::Optional if is_explicit => Self::Optional,
             Cardinality::Optional => Self::None,
         }
     }
@@ -298,6 +294,12 @@ impl Label {
             Self::Repeated => "repeated ",
         }
     }
+}
+
+/// The oneof of a field as it is written in the text. The oneof that a compiler adds around an
+/// `optional` field does not count, because it excludes no other field.
+pub(super) fn declared_oneof(field: &FieldDescriptor) -> Option<OneofDescriptor> {
+    if field.field_descriptor_proto().proto3_optional() { None } else { field.containing_oneof() }
 }
 
 /// The type of a linked field as it is written in the text: `int32` or `.court.Case`.
@@ -315,6 +317,6 @@ pub(super) fn map_type(field: &FieldDescriptor) -> Option<String> {
         return None;
     }
     let entry = kind.as_message()?;
-    let part = |number| Some(type_name(entry.get_field(number)?.field_descriptor_proto()));
-    Some(format!("map<{}, {}>", part(1)?, part(2)?))
+    let type_of = |number| Some(type_name(entry.get_field(number)?.field_descriptor_proto()));
+    Some(format!("map<{}, {}>", type_of(MAP_KEY)?, type_of(MAP_VALUE)?))
 }

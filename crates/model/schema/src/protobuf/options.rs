@@ -5,6 +5,8 @@ use std::fmt::{self, Write};
 
 use prost_reflect::{DynamicMessage, Kind, Value};
 
+use super::encoding::MAP_VALUE;
+
 /// One option with its value.
 pub(super) struct Assignment {
     pub(super) name: String,
@@ -14,19 +16,22 @@ pub(super) struct Assignment {
 
 /// The options that are set: first the standard ones, then the custom ones, each in order of number.
 pub(super) fn assignments(options: &DynamicMessage, package: &str) -> Vec<Assignment> {
-    let standard =
-        options.fields().map(|(field, value)| (field.name().to_owned(), field.kind(), value));
-    let custom = options.extensions().map(|(field, value)| {
+    let mut assignments = Vec::new();
+    for (field, value) in options.fields() {
+        let name = field.name().to_owned();
+        assignments.push(Assignment { name, value: value.clone(), kind: field.kind() });
+    }
+
+    for (field, value) in options.extensions() {
         // Java's client recognizes `(confluent.field_meta)` only without a leading dot, but in a package
         // such as `io.confluent` the name needs one.
         let first = field.full_name().split('.').next();
         let is_shadowed = package.split('.').skip(1).any(|part| Some(part) == first);
         let dot = if is_shadowed { "." } else { "" };
-        (format!("({dot}{})", field.full_name()), field.kind(), value)
-    });
-
-    let assignment = |(name, kind, value)| Assignment { name, kind, value: Value::clone(value) };
-    standard.chain(custom).map(assignment).collect()
+        let name = format!("({dot}{})", field.full_name());
+        assignments.push(Assignment { name, value: value.clone(), kind: field.kind() });
+    }
+    assignments
 }
 
 /// Removes the options declared with `retention = RETENTION_SOURCE`, as protoc does in descriptors.
@@ -41,60 +46,62 @@ impl Stripper {
         self.is_source_only.values().any(|it| *it)
     }
 
-    pub(super) fn message(&mut self, message: &mut DynamicMessage) {
+    pub(super) fn strip_message(&mut self, message: &mut DynamicMessage) {
         for (field, mut value) in Vec::from_iter(message.take_fields()) {
             if self.keeps(field.full_name(), || field.options()) {
-                self.value(&mut value);
+                self.strip_value(&mut value);
                 message.set_field(&field, value);
             }
         }
         for (field, mut value) in Vec::from_iter(message.take_extensions()) {
             if self.keeps(field.full_name(), || field.options()) {
-                self.value(&mut value);
+                self.strip_value(&mut value);
                 message.set_extension(&field, value);
             }
         }
     }
 
-    fn value(&mut self, value: &mut Value) {
+    fn strip_value(&mut self, value: &mut Value) {
         if let Value::Message(message) = value {
-            self.message(message);
+            self.strip_message(message);
         } else if let Value::List(list) = value {
             for item in list {
-                self.value(item);
+                self.strip_value(item);
             }
         } else if let Value::Map(map) = value {
             for item in map.values_mut() {
-                self.value(item);
+                self.strip_value(item);
             }
         }
     }
 
     fn keeps(&mut self, name: &str, options: impl FnOnce() -> DynamicMessage) -> bool {
         const RETENTION_SOURCE: i32 = 2;
-        !*self.is_source_only.entry(name.to_owned()).or_insert_with(|| {
-            options().get_field_by_name("retention").and_then(|it| it.as_enum_number())
-                == Some(RETENTION_SOURCE)
-        })
+        let is_source_only = *self.is_source_only.entry(name.to_owned()).or_insert_with(|| {
+            let retention =
+                options().get_field_by_name("retention").and_then(|it| it.as_enum_number());
+            retention == Some(RETENTION_SOURCE)
+        });
+        !is_source_only
     }
 }
 
 /// Writes `name = value` for each option, and for each element of a repeated option.
 pub(super) fn write(out: &mut impl Write, options: &[Assignment], separator: &str) -> fmt::Result {
-    let mut before = "";
-    for Assignment { name, value: whole, kind } in options {
-        for element in whole.as_list().unwrap_or_else(|| std::slice::from_ref(whole)) {
-            write!(out, "{before}{name} = ")?;
-            value(out, element, kind)?;
-            before = separator;
+    let mut next_separator = "";
+    for Assignment { name, value, kind } in options {
+        for element in value.as_list().unwrap_or_else(|| std::slice::from_ref(value)) {
+            write!(out, "{next_separator}{name} = ")?;
+            write_value(out, element, kind)?;
+            next_separator = separator;
         }
     }
     Ok(())
 }
 
-fn value(out: &mut impl Write, written: &Value, kind: &Kind) -> fmt::Result {
+fn write_value(out: &mut impl Write, value: &Value, kind: &Kind) -> fmt::Result {
     let comma = |index| if index == 0 { "" } else { ", " };
-    match written {
+    match value {
         Value::Bool(it) => write!(out, "{it}"),
         Value::I32(it) => write!(out, "{it}"),
         Value::I64(it) => write!(out, "{it}"),
@@ -118,7 +125,7 @@ fn value(out: &mut impl Write, written: &Value, kind: &Kind) -> fmt::Result {
             out.write_char('{')?;
             for (index, (name, kind, member)) in fields.chain(extensions).enumerate() {
                 write!(out, "{}{name}: ", comma(index))?;
-                value(out, member, &kind)?;
+                write_value(out, member, &kind)?;
             }
             out.write_char('}')
         }
@@ -126,21 +133,24 @@ fn value(out: &mut impl Write, written: &Value, kind: &Kind) -> fmt::Result {
             out.write_char('[')?;
             for (index, element) in list.iter().enumerate() {
                 out.write_str(comma(index))?;
-                value(out, element, kind)?;
+                write_value(out, element, kind)?;
             }
             out.write_char(']')
         }
         Value::Map(map) => {
-            let values =
-                kind.as_message().and_then(|entry| entry.get_field(2)).ok_or(fmt::Error)?.kind();
+            let value_kind = kind
+                .as_message()
+                .and_then(|entry| entry.get_field(MAP_VALUE))
+                .ok_or(fmt::Error)?
+                .kind();
             let sorted: BTreeMap<_, _> = map.iter().collect();
 
             out.write_char('[')?;
             for (index, (key, element)) in sorted.into_iter().enumerate() {
                 write!(out, "{}{{key: ", comma(index))?;
-                value(out, &key.clone().into(), kind)?;
+                write_value(out, &key.clone().into(), kind)?;
                 out.write_str(", value: ")?;
-                value(out, element, &values)?;
+                write_value(out, element, &value_kind)?;
                 out.write_char('}')?;
             }
             out.write_char(']')
@@ -162,7 +172,9 @@ impl fmt::Display for Literal<'_> {
                     _ => f.write_char(character)?,
                 }
             }
-            chunk.invalid().iter().try_for_each(|byte| write!(f, "\\{byte:03o}"))?;
+            for byte in chunk.invalid() {
+                write!(f, "\\{byte:03o}")?;
+            }
         }
         f.write_char('"')
     }

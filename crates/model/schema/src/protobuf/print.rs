@@ -7,16 +7,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Write};
 
 use prost_reflect::{
-    DynamicMessage, EnumDescriptor, ExtensionDescriptor, FieldDescriptor, FileDescriptor, Kind,
-    MessageDescriptor, ServiceDescriptor, Syntax, Value,
+    DynamicMessage, EnumDescriptor, EnumValueDescriptor, ExtensionDescriptor, FieldDescriptor,
+    FileDescriptor, Kind, MessageDescriptor, OneofDescriptor, ServiceDescriptor, Syntax, Value,
 };
 
 use super::encoding::FIELD_NUMBER_MAX;
-use super::model::{Label, map_type, type_name};
+use super::model::{Label, declared_oneof, map_type, type_name};
 use super::options::{self, Assignment, Literal, Stripper};
-use super::source::Imports;
+use super::source::{Imports, Visibility};
 use crate::error::InvalidSchema;
 use crate::limits::TOTAL_BYTES_MAX;
+
+const INDENT: &str = "  ";
 
 pub(super) fn file(
     file: &FileDescriptor,
@@ -24,7 +26,7 @@ pub(super) fn file(
     stripper: Option<&mut Stripper>,
 ) -> Result<String, InvalidSchema> {
     let mut printer = Printer { file, stripper, text: String::new(), indent: String::new() };
-    match printer.whole(imports) {
+    match printer.write_file(imports) {
         Ok(()) => Ok(printer.text),
         Err(fmt::Error) => Err(InvalidSchema::TooComplex {
             what: "bytes in canonical form",
@@ -40,8 +42,30 @@ struct Printer<'a> {
     indent: String,
 }
 
+/// The sort key of the constants of an enum.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct ConstantOrder {
+    /// The constant that is declared first must stay first, because it is the default.
+    follows_default: bool,
+    number: i32,
+    /// Constants with the same number keep their order, because JSON uses the first name.
+    declaration_index: Option<i32>,
+}
+
+impl ConstantOrder {
+    fn of(constant: &EnumValueDescriptor) -> Self {
+        let declaration_index = constant.path().last().copied();
+        Self {
+            follows_default: declaration_index != Some(0),
+            number: constant.number(),
+            declaration_index,
+        }
+    }
+}
+
 impl Write for Printer<'_> {
-    /// Fails above the limit. A few bytes of a descriptor can stand for a long name.
+    /// Fails above the limit. The text can be far larger than the descriptor, which refers to an
+    /// option or an enum constant by its number, while the text repeats its name at each use.
     fn write_str(&mut self, part: &str) -> fmt::Result {
         self.text.push_str(part);
         if self.text.len() > TOTAL_BYTES_MAX { Err(fmt::Error) } else { Ok(()) }
@@ -49,125 +73,145 @@ impl Write for Printer<'_> {
 }
 
 impl Printer<'_> {
-    fn whole(&mut self, imports: &Imports) -> fmt::Result {
+    fn write_file(&mut self, imports: &Imports) -> fmt::Result {
         let file = self.file;
         let version = if file.syntax() == Syntax::Proto3 { 3 } else { 2 };
         writeln!(self, "syntax = \"proto{version}\";")?;
         if !file.package_name().is_empty() {
             writeln!(self, "package {};", file.package_name())?;
         }
-        for (path, is_public) in imports {
-            let modifier = if *is_public { "public " } else { "" };
+        for (path, visibility) in imports {
+            let modifier = if *visibility == Visibility::Public { "public " } else { "" };
             writeln!(self, "import {modifier}{};", Literal(path.as_bytes()))?;
         }
 
-        self.option_statements(&file.options())?;
-        file.messages().try_for_each(|it| self.message(&it))?;
-        self.enums(file.enums())?;
-        self.extensions(file.extensions())?;
-        sorted(file.services(), |it| it.name().to_owned()).try_for_each(|it| self.service(&it))
+        self.write_option_statements(&file.options())?;
+        for message in file.messages() {
+            self.write_message(&message)?;
+        }
+        self.write_enums(file.enums())?;
+        self.write_extensions(file.extensions())?;
+        for service in sorted(file.services(), |service| service.name().to_owned()) {
+            self.write_service(&service)?;
+        }
+        Ok(())
     }
 
-    fn message(&mut self, message: &MessageDescriptor) -> fmt::Result {
-        self.open(format_args!("message {}", message.name()))?;
-        self.option_statements(&message.options())?;
+    fn write_message(&mut self, message: &MessageDescriptor) -> fmt::Result {
+        self.open_block(format_args!("message {}", message.name()))?;
+        self.write_option_statements(&message.options())?;
         let proto = message.descriptor_proto();
         let reserved = proto.reserved_range.iter().map(|it| (it.start(), it.end() - 1));
         let extended = proto.extension_range.iter().map(|it| (it.start(), it.end() - 1));
-        self.ranges("reserved", reserved, FIELD_NUMBER_MAX.cast_signed())?;
-        self.reserved_names(&proto.reserved_name)?;
-        self.ranges("extensions", extended, FIELD_NUMBER_MAX.cast_signed())?;
+        self.write_ranges("reserved", reserved, FIELD_NUMBER_MAX.cast_signed())?;
+        self.write_reserved_names(&proto.reserved_name)?;
+        self.write_ranges("extensions", extended, FIELD_NUMBER_MAX.cast_signed())?;
 
         let has_map_syntax = can_use_map_syntax(message);
-        let mut oneofs = BTreeSet::new();
+        let mut written_oneofs = BTreeSet::new();
         for field in message.fields() {
-            let is_optional = field.field_descriptor_proto().proto3_optional();
-            match field.containing_oneof().filter(|_| !is_optional) {
-                None => self.field(&field, has_map_syntax)?,
-                Some(oneof) if oneofs.insert(oneof.name().to_owned()) => {
-                    self.open(format_args!("oneof {}", oneof.name()))?;
-                    self.option_statements(&oneof.options())?;
-                    sorted(oneof.fields(), FieldDescriptor::number)
-                        .try_for_each(|it| self.field(&it, has_map_syntax))?;
-                    self.close()?;
-                }
-                Some(_) => {}
+            let Some(oneof) = declared_oneof(&field) else {
+                self.write_field(&field, has_map_syntax)?;
+                continue;
+            };
+            // A oneof is written with all its fields, in the place of the first one.
+            let is_first_field = written_oneofs.insert(oneof.name().to_owned());
+            if is_first_field {
+                self.write_oneof(&oneof, has_map_syntax)?;
             }
         }
 
-        let mut nested =
-            message.child_messages().filter(|it| !(has_map_syntax && it.is_map_entry()));
-        nested.try_for_each(|it| self.message(&it))?;
-        self.enums(message.child_enums())?;
-        self.extensions(message.child_extensions())?;
-        self.close()
+        for nested in message.child_messages() {
+            let is_implied_by_map = has_map_syntax && nested.is_map_entry();
+            if !is_implied_by_map {
+                self.write_message(&nested)?;
+            }
+        }
+        self.write_enums(message.child_enums())?;
+        self.write_extensions(message.child_extensions())?;
+        self.close_block()
     }
 
-    fn field(&mut self, field: &FieldDescriptor, has_map_syntax: bool) -> fmt::Result {
+    fn write_oneof(&mut self, oneof: &OneofDescriptor, has_map_syntax: bool) -> fmt::Result {
+        self.open_block(format_args!("oneof {}", oneof.name()))?;
+        self.write_option_statements(&oneof.options())?;
+        for field in sorted(oneof.fields(), FieldDescriptor::number) {
+            self.write_field(&field, has_map_syntax)?;
+        }
+        self.close_block()
+    }
+
+    fn write_field(&mut self, field: &FieldDescriptor, has_map_syntax: bool) -> fmt::Result {
         let proto = field.field_descriptor_proto();
         let label = Label::of(proto, field.cardinality(), self.file.syntax());
-        let declared = map_type(field).filter(|_| has_map_syntax);
-        let declared =
-            declared.unwrap_or_else(|| format!("{}{}", label.prefix(), type_name(proto)));
+        let field_type = if has_map_syntax && let Some(map) = map_type(field) {
+            map
+        } else {
+            format!("{}{}", label.prefix(), type_name(proto))
+        };
 
-        let mut extra = Vec::new();
+        let mut pseudo_options = Vec::new();
         if proto.default_value.is_some() {
-            extra.push(assignment("default", field.default_value(), field.kind()));
+            pseudo_options.push(assignment("default", field.default_value(), field.kind()));
         }
         if field.json_name() != camel_case(field.name()) {
             let name = Value::String(field.json_name().to_owned());
-            extra.push(assignment("json_name", name, Kind::String));
+            pseudo_options.push(assignment("json_name", name, Kind::String));
         }
 
-        let head = format!("{declared} {} = {}", field.name(), field.number());
-        self.with_options(&head, extra, &field.options())
+        let head = format!("{field_type} {} = {}", field.name(), field.number());
+        self.write_declaration(&head, pseudo_options, &field.options())
     }
 
-    fn extensions(&mut self, all: impl Iterator<Item = ExtensionDescriptor>) -> fmt::Result {
-        for field in sorted(all, |it| (it.containing_message().full_name().to_owned(), it.number()))
-        {
+    fn write_extensions(
+        &mut self,
+        extensions: impl Iterator<Item = ExtensionDescriptor>,
+    ) -> fmt::Result {
+        let fields = sorted(extensions, |field| {
+            let extendee = field.containing_message().full_name().to_owned();
+            (extendee, field.number())
+        });
+        for field in fields {
             let proto = field.field_descriptor_proto();
-            self.open(format_args!("extend {}", proto.extendee()))?;
+            self.open_block(format_args!("extend {}", proto.extendee()))?;
             let label = Label::of(proto, field.cardinality(), self.file.syntax()).prefix();
             let head = format!("{label}{} {} = {}", type_name(proto), field.name(), field.number());
-            let default = proto.default_value.as_ref();
-            let default =
-                default.map(|_| assignment("default", field.default_value(), field.kind()));
-            self.with_options(&head, default.into_iter().collect(), &field.options())?;
-            self.close()?;
+            let mut pseudo_options = Vec::new();
+            if proto.default_value.is_some() {
+                pseudo_options.push(assignment("default", field.default_value(), field.kind()));
+            }
+            self.write_declaration(&head, pseudo_options, &field.options())?;
+            self.close_block()?;
         }
         Ok(())
     }
 
-    fn enums(&mut self, all: impl Iterator<Item = EnumDescriptor>) -> fmt::Result {
-        for declared in sorted(all, |it| it.name().to_owned()) {
-            self.open(format_args!("enum {}", declared.name()))?;
-            self.option_statements(&declared.options())?;
-            self.ranges(
+    fn write_enums(&mut self, enums: impl Iterator<Item = EnumDescriptor>) -> fmt::Result {
+        for enum_type in sorted(enums, |it| it.name().to_owned()) {
+            self.open_block(format_args!("enum {}", enum_type.name()))?;
+            self.write_option_statements(&enum_type.options())?;
+            self.write_ranges(
                 "reserved",
-                declared.reserved_ranges().map(|it| it.into_inner()),
+                enum_type.reserved_ranges().map(|it| it.into_inner()),
                 i32::MAX,
             )?;
-            self.reserved_names(&declared.enum_descriptor_proto().reserved_name)?;
+            self.write_reserved_names(&enum_type.enum_descriptor_proto().reserved_name)?;
 
-            // The first constant is the default, and of two aliases the first is the name in JSON.
-            let position = |path: &[i32]| path.last().copied();
-            let order = |path: &[i32], number| (position(path) != Some(0), number, position(path));
-            for constant in sorted(declared.values(), |it| order(it.path(), it.number())) {
+            for constant in sorted(enum_type.values(), ConstantOrder::of) {
                 let head = format!("{} = {}", constant.name(), constant.number());
-                self.with_options(&head, Vec::new(), &constant.options())?;
+                self.write_declaration(&head, Vec::new(), &constant.options())?;
             }
-            self.close()?;
+            self.close_block()?;
         }
         Ok(())
     }
 
-    fn service(&mut self, service: &ServiceDescriptor) -> fmt::Result {
-        self.open(format_args!("service {}", service.name()))?;
-        self.option_statements(&service.options())?;
+    fn write_service(&mut self, service: &ServiceDescriptor) -> fmt::Result {
+        self.open_block(format_args!("service {}", service.name()))?;
+        self.write_option_statements(&service.options())?;
         let stream = |is_stream| if is_stream { "stream " } else { "" };
         for method in sorted(service.methods(), |it| it.name().to_owned()) {
-            self.open(format_args!(
+            self.open_block(format_args!(
                 "rpc {}({}.{}) returns ({}.{})",
                 method.name(),
                 stream(method.is_client_streaming()),
@@ -175,80 +219,89 @@ impl Printer<'_> {
                 stream(method.is_server_streaming()),
                 method.output().full_name(),
             ))?;
-            self.option_statements(&method.options())?;
-            self.close()?;
+            self.write_option_statements(&method.options())?;
+            self.close_block()?;
         }
-        self.close()
+        self.close_block()
     }
 
-    fn ranges(
+    fn write_ranges(
         &mut self,
         keyword: &str,
         inclusive: impl Iterator<Item = (i32, i32)>,
         max: i32,
     ) -> fmt::Result {
-        sorted(inclusive, |range| *range).try_for_each(|(first, last)| match last {
-            _ if last == first => self.line(format_args!("{keyword} {first};")),
-            _ if last >= max => self.line(format_args!("{keyword} {first} to max;")),
-            _ => self.line(format_args!("{keyword} {first} to {last};")),
-        })
+        for (first, last) in sorted(inclusive, |range| *range) {
+            if last == first {
+                self.write_line(format_args!("{keyword} {first};"))?;
+            } else if last >= max {
+                self.write_line(format_args!("{keyword} {first} to max;"))?;
+            } else {
+                self.write_line(format_args!("{keyword} {first} to {last};"))?;
+            }
+        }
+        Ok(())
     }
 
-    fn reserved_names(&mut self, names: &[String]) -> fmt::Result {
-        sorted(names.iter(), |name| *name)
-            .try_for_each(|name| self.line(format_args!("reserved {};", Literal(name.as_bytes()))))
+    fn write_reserved_names(&mut self, names: &[String]) -> fmt::Result {
+        for name in sorted(names.iter(), |name| *name) {
+            self.write_line(format_args!("reserved {};", Literal(name.as_bytes())))?;
+        }
+        Ok(())
     }
 
     fn assignments(&mut self, options: &DynamicMessage) -> Vec<Assignment> {
         let mut options = options.clone();
         if let Some(stripper) = &mut self.stripper {
-            stripper.message(&mut options);
+            stripper.strip_message(&mut options);
         }
         options::assignments(&options, self.file.package_name())
     }
 
-    fn option_statements(&mut self, options: &DynamicMessage) -> fmt::Result {
-        let all = self.assignments(options);
-        if all.is_empty() {
+    fn write_option_statements(&mut self, options: &DynamicMessage) -> fmt::Result {
+        let assignments = self.assignments(options);
+        if assignments.is_empty() {
             return Ok(());
         }
 
         let start = format!("{}option ", self.indent);
         self.write_str(&start)?;
-        options::write(self, &all, &format!(";\n{start}"))?;
+        options::write(self, &assignments, &format!(";\n{start}"))?;
         self.write_str(";\n")
     }
 
-    /// Writes a field or a constant. `all` holds the options that a descriptor stores elsewhere.
-    fn with_options(
+    /// Writes a field or a constant. `pseudo_options` are `default` and `json_name`, which look like
+    /// options in the text, but which a descriptor does not store among its `options`.
+    fn write_declaration(
         &mut self,
         head: &str,
-        mut all: Vec<Assignment>,
+        pseudo_options: Vec<Assignment>,
         options: &DynamicMessage,
     ) -> fmt::Result {
-        all.extend(self.assignments(options));
-        if all.is_empty() {
-            return self.line(format_args!("{head};"));
+        let mut assignments = pseudo_options;
+        assignments.extend(self.assignments(options));
+        if assignments.is_empty() {
+            return self.write_line(format_args!("{head};"));
         }
 
         self.text.push_str(&self.indent);
         write!(self, "{head} [")?;
-        options::write(self, &all, ", ")?;
+        options::write(self, &assignments, ", ")?;
         self.write_str("];\n")
     }
 
-    fn open(&mut self, head: fmt::Arguments<'_>) -> fmt::Result {
-        self.line(format_args!("{head} {{"))?;
-        self.indent.push_str("  ");
+    fn open_block(&mut self, head: fmt::Arguments<'_>) -> fmt::Result {
+        self.write_line(format_args!("{head} {{"))?;
+        self.indent.push_str(INDENT);
         Ok(())
     }
 
-    fn close(&mut self) -> fmt::Result {
-        self.indent.truncate(self.indent.len() - 2);
-        self.line(format_args!("}}"))
+    fn close_block(&mut self) -> fmt::Result {
+        self.indent.truncate(self.indent.len() - INDENT.len());
+        self.write_line(format_args!("}}"))
     }
 
-    fn line(&mut self, line: fmt::Arguments<'_>) -> fmt::Result {
+    fn write_line(&mut self, line: fmt::Arguments<'_>) -> fmt::Result {
         self.text.push_str(&self.indent);
         writeln!(self, "{line}")
     }
@@ -258,24 +311,37 @@ impl Printer<'_> {
 /// entries of such maps in message indexes. So if a nested message follows an entry, the entries are
 /// written as messages, as Confluent's registry writes them.
 fn can_use_map_syntax(message: &MessageDescriptor) -> bool {
-    let entry_of = |field: FieldDescriptor| {
-        let expected =
-            format!("{}.{}Entry", message.full_name(), camel_case(&format!("_{}", field.name())));
-        (expected, field.kind().as_message().map(|entry| entry.full_name().to_owned()))
-    };
+    // The syntax implies the name of each entry, so the actual name must be the same.
+    let mut actual_by_implied_name = BTreeMap::new();
+    for field in message.fields().filter(FieldDescriptor::is_map) {
+        let implied = format!("{}.{}Entry", message.full_name(), pascal_case(field.name()));
+        let actual = field.kind().as_message().map(|entry| entry.full_name().to_owned());
+        actual_by_implied_name.insert(implied, actual);
+    }
+    if actual_by_implied_name.iter().any(|(implied, actual)| actual.as_ref() != Some(implied)) {
+        return false;
+    }
 
-    let maps: BTreeMap<_, _> =
-        message.fields().filter(FieldDescriptor::is_map).map(entry_of).collect();
-    let mut from_first_entry = message.child_messages().skip_while(|it| !it.is_map_entry());
-    maps.iter().all(|(expected, actual)| Some(expected) == actual.as_ref())
-        && from_first_entry.all(|it| maps.contains_key(it.full_name()))
+    message
+        .child_messages()
+        .skip_while(|nested| !nested.is_map_entry())
+        .all(|nested| actual_by_implied_name.contains_key(nested.full_name()))
 }
 
 pub(super) fn camel_case(name: &str) -> String {
-    let mut words = name.split('_');
-    let mut joined = words.next().unwrap_or_default().to_owned();
-    for mut letters in words.map(str::chars) {
-        joined.extend(letters.next().map(|first| first.to_ascii_uppercase()));
+    match name.split_once('_') {
+        Some((first_word, rest)) => format!("{first_word}{}", pascal_case(rest)),
+        None => name.to_owned(),
+    }
+}
+
+fn pascal_case(name: &str) -> String {
+    let mut joined = String::new();
+    for word in name.split('_') {
+        let mut letters = word.chars();
+        if let Some(initial) = letters.next() {
+            joined.push(initial.to_ascii_uppercase());
+        }
         joined.extend(letters);
     }
     joined

@@ -2,7 +2,7 @@
 
 use prost_reflect::{Kind, MessageDescriptor};
 
-use super::encoding::{WireType, tag};
+use super::encoding::{WireType, read_tag};
 use crate::binary::{Input, Mismatch};
 use crate::error::InvalidSchema;
 use crate::limits::{DEPTH_MAX, NAME_BYTES_MAX, NODES_MAX, PROTOBUF_DEPTH_MAX};
@@ -12,6 +12,9 @@ pub(super) const TOO_DEEP: InvalidSchema =
 pub(super) const NAME_TOO_LONG: InvalidSchema =
     InvalidSchema::TooComplex { what: "bytes in one name", limit: NAME_BYTES_MAX };
 
+/// The levels of brackets that the innermost message may add with a oneof and options.
+const INNER_DEPTH_MAX: usize = 4;
+
 /// Counts the declarations of a schema and of its references, which are compiled together.
 #[derive(Default)]
 pub(super) struct Scanner {
@@ -20,7 +23,7 @@ pub(super) struct Scanner {
 
 impl Scanner {
     /// Finds declarations by their punctuation. Syntax errors are left to the parser.
-    pub(super) fn text(&mut self, text: &str) -> Result<(), InvalidSchema> {
+    pub(super) fn scan_text(&mut self, text: &str) -> Result<(), InvalidSchema> {
         let mut rest = text.as_bytes();
         let mut depth = 0_usize;
         // The current name may contain spaces, comments and parentheses: `(a . b).c`.
@@ -34,6 +37,7 @@ impl Scanner {
             let (token, after) = rest.split_at(token_length(rest));
             rest = after;
             match token[0] {
+                // Comments, parentheses and white space.
                 b'/' | b'#' | b'(' | b')' | 0..=b' ' => {}
                 b'.' => {
                     name_bytes += 1;
@@ -71,7 +75,7 @@ impl Scanner {
                         depth = depth.saturating_sub(1);
                     }
                     if matches!(other, b';' | b'{' | b',') {
-                        self.count()?;
+                        self.count_declaration()?;
                     }
                 }
             }
@@ -86,19 +90,19 @@ impl Scanner {
                     limit: DEPTH_MAX,
                 });
             }
-            // The innermost message may have a oneof and options. The parser checks the exact limit.
-            if depth > PROTOBUF_DEPTH_MAX + 4 {
+            // The parser checks the exact limit on messages.
+            if depth > PROTOBUF_DEPTH_MAX + INNER_DEPTH_MAX {
                 return Err(TOO_DEEP);
             }
         }
         Ok(())
     }
 
-    /// `bytes` is a message of the type `of`, which is defined in `descriptor.proto`.
-    pub(super) fn descriptor(
+    /// `bytes` is a message of `message_type`, which is defined in `descriptor.proto`.
+    pub(super) fn scan_descriptor(
         &mut self,
         bytes: &[u8],
-        of: &MessageDescriptor,
+        message_type: &MessageDescriptor,
         depth: usize,
     ) -> Result<(), InvalidSchema> {
         // The exact limit on messages is checked after decoding.
@@ -106,30 +110,30 @@ impl Scanner {
             return Err(TOO_DEEP);
         }
 
-        let mut input = Input(bytes);
-        while !input.0.is_empty() {
-            let (number, wire_type) = tag(&mut input).map_err(not_a_descriptor)?;
+        let mut input = Input::new(bytes);
+        while !input.rest.is_empty() {
+            let (number, wire_type) = read_tag(&mut input).map_err(not_a_descriptor)?;
             let content = wire_type.read(&mut input).map_err(not_a_descriptor)?;
-            let field = of.get_field(number);
+            let field = message_type.get_field(number);
             if field.as_ref().is_none_or(|field| field.is_list()) {
-                self.count()?;
+                self.count_declaration()?;
             }
 
             let Some(field) = field else { continue };
-            // Their values are text, which would bypass the limits on text.
+            // The values of uninterpreted options are text, which would bypass the limits on text.
             if field.name() == "uninterpreted_option" {
                 return Err(InvalidSchema::malformed(
                     "the descriptor has uninterpreted options; generate it with protoc",
                 ));
             }
             if let (Kind::Message(inner), WireType::Delimited) = (field.kind(), wire_type) {
-                self.descriptor(content, &inner, depth + 1)?;
+                self.scan_descriptor(content, &inner, depth + 1)?;
             }
         }
         Ok(())
     }
 
-    fn count(&mut self) -> Result<(), InvalidSchema> {
+    fn count_declaration(&mut self) -> Result<(), InvalidSchema> {
         self.declarations += 1;
         if self.declarations > NODES_MAX {
             let what = "declarations, together with its references";
@@ -153,20 +157,30 @@ fn is_word(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || byte == b'_'
 }
 
+/// The length of the string at the start of `text`, with both quotes. `None` if it is not closed.
+fn string_length(text: &[u8], quote: u8) -> Option<usize> {
+    let mut is_escaped = false;
+    for (index, &byte) in text.iter().enumerate().skip(1) {
+        if is_escaped {
+            is_escaped = false;
+        } else if byte == quote {
+            return Some(index + 1);
+        } else if byte == b'\\' {
+            is_escaped = true;
+        }
+    }
+    None
+}
+
 /// The length of the word, comment, string or single byte at the start of `text`, which is not empty.
 pub(super) fn token_length(text: &[u8]) -> usize {
     let end = match text {
         [b'/', b'/', ..] | [b'#', ..] => text.iter().position(|byte| *byte == b'\n'),
-        [b'/', b'*', rest @ ..] => rest.windows(2).position(|it| it == b"*/").map(|at| at + 4),
-        [quote @ (b'"' | b'\''), rest @ ..] => {
-            let mut is_escaped = false;
-            let is_last = |byte: &u8| {
-                let is_last = !is_escaped && byte == quote;
-                is_escaped = !is_escaped && *byte == b'\\';
-                is_last
-            };
-            rest.iter().position(is_last).map(|at| at + 2)
-        }
+        [b'/', b'*', rest @ ..] => rest
+            .windows(2)
+            .position(|it| it == b"*/")
+            .map(|content_bytes| content_bytes + "/**/".len()),
+        [quote @ (b'"' | b'\''), ..] => string_length(text, *quote),
         [first, ..] if is_word(*first) => text.iter().position(|byte| !is_word(*byte)),
         _ => Some(1),
     };

@@ -8,20 +8,39 @@ use prost::Message;
 use prost_reflect::{FileDescriptor, ReflectMessage};
 use prost_types::FileDescriptorProto;
 
-use super::encoding::tag;
+use super::encoding::read_tag;
 use super::scan::{Scanner, TOO_DEEP, neither_form, not_a_descriptor, token_length};
 use crate::binary::Input;
 use crate::error::{InvalidSchema, quote};
 
-/// The fields of a `FileDescriptorProto` that are not part of [`Source::body`]: the name, the three
-/// lists of imports, the source positions and the syntax.
-const HEADER_FIELDS: [u32; 6] = [1, 3, 10, 11, 9, 12];
+// The numbers of fields of a `FileDescriptorProto`.
+const NAME: u32 = 1;
+const DEPENDENCY: u32 = 3;
+const SOURCE_CODE_INFO: u32 = 9;
+const PUBLIC_DEPENDENCY: u32 = 10;
+const WEAK_DEPENDENCY: u32 = 11;
+const SYNTAX: u32 = 12;
 
 /// The name that Confluent's registry gives to a file without one.
 const DEFAULT_NAME: &str = "default";
 
-/// The imported paths, each with whether it is public. A weak import counts as an ordinary one.
-pub(super) type Imports = BTreeMap<String, bool>;
+/// The imported paths.
+pub(super) type Imports = BTreeMap<String, Visibility>;
+
+/// Whether a file passes an import on to the files that import it. A weak import is private.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Visibility {
+    Private,
+    Public,
+}
+
+/// An encoded file without its source positions.
+struct EncodedParts {
+    /// The name, the imports and the syntax.
+    header: Vec<u8>,
+    /// All other fields.
+    body: Vec<u8>,
+}
 
 pub(super) struct Source {
     /// It lacks the custom options of a descriptor, because decoding drops unknown fields.
@@ -41,20 +60,20 @@ impl Source {
 
         // Every declaration in a text has punctuation that base64 lacks.
         if !trimmed.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"+/=".contains(&byte)) {
-            scanner.text(text)?;
+            scanner.scan_text(text)?;
             return Self::from_proto(parse_text(&with_full_ranges(text))?);
         }
 
         let encoded = BASE64_STANDARD.decode(trimmed).map_err(neither_form)?;
-        let (header, body) = split(&encoded)?;
+        let EncodedParts { header, body } = split(&encoded)?;
         let encoded = [header.as_slice(), body.as_slice()].concat();
-        scanner.descriptor(&encoded, &FileDescriptorProto::default().descriptor(), 0)?;
+        scanner.scan_descriptor(&encoded, &FileDescriptorProto::default().descriptor(), 0)?;
         let proto = FileDescriptorProto::decode(encoded.as_slice()).map_err(neither_form)?;
         Ok(Self { imports: imports(&proto)?, proto, is_descriptor: true, body })
     }
 
     pub(super) fn from_proto(proto: FileDescriptorProto) -> Result<Self, InvalidSchema> {
-        let (_, body) = split(&proto.encode_to_vec())?;
+        let body = split(&proto.encode_to_vec())?.body;
         Ok(Self { imports: imports(&proto)?, proto, is_descriptor: false, body })
     }
 
@@ -70,14 +89,16 @@ impl Source {
         let name = self.proto.name.as_deref().unwrap_or(DEFAULT_NAME);
         let mut header = self.header(name, self.proto.dependency.clone());
         header.public_dependency.clone_from(&self.proto.public_dependency);
-        Ok([header.encode_to_vec(), split(&linked.encode_to_vec())?.1].concat())
+        Ok([header.encode_to_vec(), split(&linked.encode_to_vec())?.body].concat())
     }
 
     /// The line and the column of the element at `path`, if the source is a text.
     pub(super) fn position(&self, path: &[i32]) -> Option<(i32, i32)> {
         let locations = &self.proto.source_code_info.as_ref()?.location;
         let span = &locations.iter().find(|location| location.path == path)?.span;
-        Some((span.first()? + 1, span.get(1)? + 1))
+        // A span counts lines and columns from 0.
+        let [line, column, ..] = span[..] else { return None };
+        Some((line + 1, column + 1))
     }
 
     fn header(&self, name: &str, dependency: Vec<String>) -> FileDescriptorProto {
@@ -93,26 +114,26 @@ impl Source {
 
 /// Writes `extensions 5 [` as `extensions 5 to 5 [`, because the parser takes options only after a range.
 fn with_full_ranges(text: &str) -> String {
-    let mut full = String::new();
-    let mut copied = 0;
-    let mut at = 0;
-    let mut previous = ["", ""];
-    while at < text.len() {
-        let end = at + token_length(&text.as_bytes()[at..]);
-        if !matches!(text.as_bytes()[at], b'/' | b'#' | 0..=b' ') {
+    let mut rewritten = String::new();
+    let mut copied_until = 0;
+    let mut start = 0;
+    let mut previous_tokens = ["", ""];
+    while start < text.len() {
+        let end = start + token_length(&text.as_bytes()[start..]);
+        if !matches!(text.as_bytes()[start], b'/' | b'#' | 0..=b' ') {
             // A token may be a part of a character, which the parser refuses.
-            let token = text.get(at..end).unwrap_or_default();
-            if let (["extensions", number], "[") = (previous, token)
+            let token = text.get(start..end).unwrap_or_default();
+            if let (["extensions", number], "[") = (previous_tokens, token)
                 && number.starts_with(|first: char| first.is_ascii_digit())
             {
-                full.extend([&text[copied..at], " to ", number]);
-                copied = at;
+                rewritten.extend([&text[copied_until..start], " to ", number]);
+                copied_until = start;
             }
-            previous = [previous[1], token];
+            previous_tokens = [previous_tokens[1], token];
         }
-        at = end;
+        start = end;
     }
-    full + &text[copied..]
+    rewritten + &text[copied_until..]
 }
 
 /// Checks the syntax only.
@@ -134,37 +155,42 @@ pub(super) fn parse_text(text: &str) -> Result<FileDescriptorProto, InvalidSchem
     Ok(file.into())
 }
 
-/// Splits an encoded file into its header, without the source positions, and its body.
-fn split(encoded: &[u8]) -> Result<(Vec<u8>, Vec<u8>), InvalidSchema> {
-    const SOURCE_POSITIONS: u32 = 9;
+fn split(encoded: &[u8]) -> Result<EncodedParts, InvalidSchema> {
     let mut header = Vec::new();
     let mut body = Vec::new();
-    let mut input = Input(encoded);
-    while !input.0.is_empty() {
-        let before = input.0;
-        let (number, wire_type) = tag(&mut input).map_err(not_a_descriptor)?;
+    let mut input = Input::new(encoded);
+    while !input.rest.is_empty() {
+        let before = input.rest;
+        let (number, wire_type) = read_tag(&mut input).map_err(not_a_descriptor)?;
         wire_type.read(&mut input).map_err(not_a_descriptor)?;
-        let part = if HEADER_FIELDS.contains(&number) { &mut header } else { &mut body };
-        if number != SOURCE_POSITIONS {
-            part.extend_from_slice(&before[..before.len() - input.0.len()]);
+        let field = &before[..before.len() - input.rest.len()];
+        match number {
+            SOURCE_CODE_INFO => {}
+            NAME | DEPENDENCY | PUBLIC_DEPENDENCY | WEAK_DEPENDENCY | SYNTAX => {
+                header.extend_from_slice(field)
+            }
+            _ => body.extend_from_slice(field),
         }
     }
-    Ok((header, body))
+    Ok(EncodedParts { header, body })
 }
 
 fn imports(proto: &FileDescriptorProto) -> Result<Imports, InvalidSchema> {
     let mut imports = Imports::new();
     for path in &proto.dependency {
-        if imports.insert(path.clone(), false).is_some() {
+        let previous = imports.insert(path.clone(), Visibility::Private);
+        if previous.is_some() {
             let path = quote(path);
             return Err(InvalidSchema::malformed(format_args!("\"{path}\" is imported twice")));
         }
     }
 
     for index in proto.public_dependency.iter().collect::<BTreeSet<_>>() {
-        let path = usize::try_from(*index).ok().and_then(|index| proto.dependency.get(index));
-        let path = path.ok_or_else(|| neither_form("a public import is out of range"))?;
-        imports.insert(path.clone(), true);
+        let path = usize::try_from(*index)
+            .ok()
+            .and_then(|index| proto.dependency.get(index))
+            .ok_or_else(|| neither_form("a public import is out of range"))?;
+        imports.insert(path.clone(), Visibility::Public);
     }
     Ok(imports)
 }

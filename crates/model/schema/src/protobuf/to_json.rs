@@ -5,12 +5,12 @@
 
 use std::collections::BTreeMap;
 
-use super::encoding::{WireType, tag};
+use super::encoding::{WireType, read_tag};
 use super::model::{Encoding, Field, Id, Label, Message, Model, Range};
-use super::well_known::{self, TYPE_MEMBER};
+use super::well_known::{self, TYPE_MEMBER, value_field};
 use crate::binary::{Input, Mismatch, utf8};
 use crate::limits::VALUE_DEPTH_MAX;
-use crate::text::{Output, Steps};
+use crate::text::{IntegerType, Output, Steps};
 
 /// The occurrences of each field, without their tags and lengths.
 type Occurrences<'a> = BTreeMap<u32, Vec<&'a [u8]>>;
@@ -18,8 +18,8 @@ type Occurrences<'a> = BTreeMap<u32, Vec<&'a [u8]>>;
 pub(super) fn value(model: &Model, value: &[u8]) -> Result<String, Mismatch> {
     let (id, bytes) = super::validate::value(model, value)?;
     let mut printer = Printer { model, out: Output::default(), steps: Steps::default() };
-    printer.message(id, &[bytes], 0)?;
-    Ok(printer.out.0)
+    printer.print_message(id, &[bytes], 0)?;
+    Ok(printer.out.json)
 }
 
 struct Printer<'a> {
@@ -30,145 +30,165 @@ struct Printer<'a> {
 
 impl Printer<'_> {
     /// A message that occurs several times is merged from these `parts`.
-    fn message(&mut self, id: Id, parts: &[&[u8]], depth: usize) -> Result<(), Mismatch> {
+    fn print_message(&mut self, id: Id, parts: &[&[u8]], depth: usize) -> Result<(), Mismatch> {
         if depth >= VALUE_DEPTH_MAX {
             return Err(Mismatch::too_deep());
         }
 
         let message = &self.model.messages[id];
         if let Some(time) = well_known::print_time(message, parts) {
-            return self.out.string(&time);
+            return self.out.write_string(&time);
         }
 
         self.steps.add(message.fields.len())?;
-        let found = occurrences(message, parts)?;
+        let occurrences = read_occurrences(message, parts)?;
         if let Some(field) = well_known::only_field(message) {
-            return self.field(field, &found, depth);
+            return self.print_field(field, &occurrences, depth);
         }
         if well_known::is_value(message) {
-            return match found.keys().find(|it| **it != 1).and_then(|it| message.field(*it)) {
-                Some(field) => self.field(field, &found, depth),
-                None => self.out.raw("null"),
+            let number = occurrences.keys().find(|number| **number != value_field::NULL);
+            return match number.and_then(|number| message.field(*number)) {
+                Some(field) => self.print_field(field, &occurrences, depth),
+                None => self.out.write_raw("null"),
             };
         }
 
-        self.out.raw('{')?;
+        self.out.write_raw('{')?;
         if depth == 0 && self.model.top_level.first() != Some(&id) {
-            self.out.key(TYPE_MEMBER)?;
-            self.out.string(&message.full_name)?;
+            self.out.start_member(TYPE_MEMBER)?;
+            self.out.write_string(&message.full_name)?;
         }
         for field in &message.fields {
-            if found.contains_key(&field.number) || !field.has_presence() {
-                self.out.key(&field.name)?;
-                self.field(field, &found, depth).map_err(|error| error.within(&field.name))?;
+            if occurrences.contains_key(&field.number) || !field.has_presence() {
+                self.out.start_member(&field.name)?;
+                self.print_field(field, &occurrences, depth)
+                    .map_err(|error| error.within(&field.name))?;
             }
         }
-        self.out.raw('}')
+        self.out.write_raw('}')
     }
 
-    fn field(
+    fn print_field(
         &mut self,
         field: &Field,
-        found: &Occurrences<'_>,
+        occurrences: &Occurrences<'_>,
         depth: usize,
     ) -> Result<(), Mismatch> {
-        let parts = found.get(&field.number).map_or(&[][..], Vec::as_slice);
+        let parts = occurrences.get(&field.number).map_or(&[][..], Vec::as_slice);
         if field.label != Label::Repeated {
-            return self.single(field, parts, depth);
+            return self.print_value(field, parts, depth);
         }
 
-        self.out.raw('[')?;
+        self.out.write_raw('[')?;
         for part in parts {
-            self.out.item();
-            self.single(field, &[part], depth)?;
+            self.out.start_item();
+            self.print_value(field, &[part], depth)?;
         }
-        self.out.raw(']')
+        self.out.write_raw(']')
     }
 
-    fn single(&mut self, field: &Field, parts: &[&[u8]], depth: usize) -> Result<(), Mismatch> {
+    fn print_value(
+        &mut self,
+        field: &Field,
+        parts: &[&[u8]],
+        depth: usize,
+    ) -> Result<(), Mismatch> {
         let last = parts.last().copied();
-        let mut input = Input(last.unwrap_or(&[0; 8]));
+        // An absent number is 0, which every encoding reads from bytes that are all zero.
+        let mut input = Input::new(last.unwrap_or(&[0; 8]));
         let number = match field.encoding {
-            Encoding::Message(id) => return self.message(id, parts, depth + 1),
-            Encoding::Map(id) => return self.map(id, parts, depth + 1),
+            Encoding::Message(id) => return self.print_message(id, parts, depth + 1),
+            Encoding::Map(id) => return self.print_map(id, parts, depth + 1),
             Encoding::Bytes { is_utf8: true } => {
-                return self.out.string(utf8(last.unwrap_or(&[]))?);
+                return self.out.write_string(utf8(last.unwrap_or(&[]))?);
             }
-            Encoding::Bytes { is_utf8: false } => return self.out.bytes(last.unwrap_or(&[])),
-            Encoding::Float => return self.out.float(f32::from_le_bytes(input.array()?)),
-            Encoding::Double => return self.out.float(f64::from_le_bytes(input.array()?)),
-            Encoding::Varint => input.varint()?.cast_signed(),
-            Encoding::ZigZag => input.zigzag()?,
-            Encoding::Fixed32 => i32::from_le_bytes(input.array()?).into(),
-            Encoding::Fixed64 => i64::from_le_bytes(input.array()?),
+            Encoding::Bytes { is_utf8: false } => return self.out.write_bytes(last.unwrap_or(&[])),
+            Encoding::Float => {
+                return self.out.write_float(f32::from_le_bytes(input.read_array()?));
+            }
+            Encoding::Double => {
+                return self.out.write_float(f64::from_le_bytes(input.read_array()?));
+            }
+            Encoding::Varint => input.read_varint()?.cast_signed(),
+            Encoding::ZigZag => input.read_zigzag()?,
+            Encoding::Fixed32 => i32::from_le_bytes(input.read_array()?).into(),
+            Encoding::Fixed64 => i64::from_le_bytes(input.read_array()?),
         };
 
         // Readers ignore the upper half of a number whose type has 32 bits.
-        let short = (number << 32) >> 32;
+        let lower_half = (number << 32) >> 32;
         match field.range {
-            Range::Integer { bits: 1, .. } => self.out.raw(number != 0),
-            Range::Integer { bits: 31, .. } => self.out.raw(short),
-            Range::Integer { bits: 32, .. } => self.out.raw(number & 0xffff_ffff),
-            Range::Integer { bits: 64, .. } => self.out.raw(number.cast_unsigned()),
-            Range::Integer { .. } | Range::None => self.out.raw(number),
+            Range::Integer(IntegerType::Bool) => self.out.write_raw(number != 0),
+            Range::Integer(IntegerType::I32) => self.out.write_raw(lower_half),
+            Range::Integer(IntegerType::U32) => self.out.write_raw(number & 0xffff_ffff),
+            Range::Integer(IntegerType::U64) => self.out.write_raw(number.cast_unsigned()),
+            Range::Integer(IntegerType::I64) | Range::None => self.out.write_raw(number),
             Range::Enum(id) => {
                 let constants = &self.model.enums[id].constants;
                 self.steps.add(constants.len())?;
-                match constants.iter().find(|(_, it)| i64::from(**it) == short) {
-                    Some((name, _)) => self.out.string(name),
-                    None => self.out.raw(short),
+                match constants.iter().find(|(_, it)| i64::from(**it) == lower_half) {
+                    Some((name, _)) => self.out.write_string(name),
+                    None => self.out.write_raw(lower_half),
                 }
             }
         }
     }
 
     /// The keys are sorted, and the last entry of each counts.
-    fn map(&mut self, id: Id, parts: &[&[u8]], depth: usize) -> Result<(), Mismatch> {
+    fn print_map(&mut self, id: Id, parts: &[&[u8]], depth: usize) -> Result<(), Mismatch> {
         let entry = &self.model.messages[id];
         let [key, value] = entry.key_and_value()?;
         let mut entries = BTreeMap::new();
         for part in parts {
-            let start = self.out.0.len();
-            self.field(key, &occurrences(entry, &[part])?, depth)?;
-            entries.insert(self.out.0.split_off(start), part);
+            // Print the key, and take its text back out of the output.
+            let start = self.out.json.len();
+            self.print_field(key, &read_occurrences(entry, &[part])?, depth)?;
+            entries.insert(self.out.json.split_off(start), part);
         }
 
-        self.out.raw('{')?;
+        self.out.write_raw('{')?;
         for (key, part) in entries {
             let quote = if key.starts_with('"') { "" } else { "\"" };
-            self.out.item();
-            self.out.raw(format_args!("{quote}{key}{quote}:"))?;
-            self.field(value, &occurrences(entry, &[part])?, depth)?;
+            self.out.start_item();
+            self.out.write_raw(format_args!("{quote}{key}{quote}:"))?;
+            self.print_field(value, &read_occurrences(entry, &[part])?, depth)?;
         }
-        self.out.raw('}')
+        self.out.write_raw('}')
     }
 }
 
 /// Packed numbers are separated, and only the last field of a oneof is kept.
-fn occurrences<'a>(message: &Message, parts: &[&'a [u8]]) -> Result<Occurrences<'a>, Mismatch> {
-    let mut found = Occurrences::new();
+fn read_occurrences<'a>(
+    message: &Message,
+    parts: &[&'a [u8]],
+) -> Result<Occurrences<'a>, Mismatch> {
+    let mut occurrences = Occurrences::new();
     let mut oneofs = BTreeMap::new();
-    for mut input in parts.iter().map(|part| Input(part)) {
-        while !input.0.is_empty() {
-            let (number, wire_type) = tag(&mut input)?;
-            let mut content = Input(wire_type.read(&mut input)?);
+    for mut input in parts.iter().map(|part| Input::new(part)) {
+        while !input.rest.is_empty() {
+            let (number, wire_type) = read_tag(&mut input)?;
+            let mut content = Input::new(wire_type.read(&mut input)?);
             let Some(field) = message.field(number) else { continue };
 
-            let previous = field.oneof.as_ref().and_then(|oneof| oneofs.insert(oneof, number));
-            if let Some(other) = previous.filter(|other| *other != number) {
-                found.remove(&other);
+            if let Some(oneof) = &field.oneof {
+                let previous_number = oneofs.insert(oneof, number);
+                if let Some(other) = previous_number
+                    && other != number
+                {
+                    occurrences.remove(&other);
+                }
             }
 
-            let list = found.entry(number).or_default();
-            let own = field.encoding.wire_type();
-            if own == WireType::Delimited {
-                list.push(content.0);
+            let list = occurrences.entry(number).or_default();
+            let declared_type = field.encoding.wire_type();
+            if declared_type == WireType::Delimited {
+                list.push(content.rest);
                 continue;
             }
-            while !content.0.is_empty() {
-                list.push(own.read(&mut content)?);
+            while !content.rest.is_empty() {
+                list.push(declared_type.read(&mut content)?);
             }
         }
     }
-    Ok(found)
+    Ok(occurrences)
 }

@@ -2,9 +2,9 @@
 
 use serde_json::Value;
 
-use super::Comparison;
+use super::{Comparison, SCANNED_PER_STEP};
 use crate::json::Json;
-use crate::json::graph::{ANY, Id, Types};
+use crate::json::graph::{ANY, Id, Types, text_size};
 
 /// The values of some types that match all of some subschemas of the writer.
 #[derive(Clone)]
@@ -23,6 +23,15 @@ impl Case {
     pub(super) fn innermost(&self) -> Id {
         self.parts.last().copied().unwrap_or(ANY)
     }
+}
+
+/// A case whose parts are still being collected.
+struct PartialCase<'a> {
+    case: Case,
+    /// The subschemas that must still be added.
+    pending: Vec<Id>,
+    /// The lists of alternatives from which one must still be chosen.
+    unions: Vec<&'a [Id]>,
 }
 
 /// What may be used to show that a subschema accepts no value of a case. Each includes the previous.
@@ -50,13 +59,15 @@ impl<'a> Comparison<'a> {
         let writer = self.writer;
         let start = Case { parts: Vec::new(), types: Types::ALL };
         let mut cases = Vec::new();
-        let mut open = vec![(start, sources.to_vec(), Vec::new())];
-        while let Some((mut case, mut next, mut unions)) = open.pop() {
-            while let Some(id) = next.pop() {
-                if self.spend(1 + case.parts.len() / 16) && id != ANY && !case.parts.contains(&id) {
+        let mut partial_cases =
+            vec![PartialCase { case: start, pending: sources.to_vec(), unions: Vec::new() }];
+        while let Some(PartialCase { mut case, mut pending, mut unions }) = partial_cases.pop() {
+            while let Some(id) = pending.pop() {
+                let has_steps = self.spend(1 + case.parts.len() / SCANNED_PER_STEP);
+                if has_steps && id != ANY && !case.parts.contains(&id) {
                     case.parts.push(id);
                     case.types = case.types & writer[id].types;
-                    next.extend(writer[id].conjuncts());
+                    pending.extend(writer[id].conjuncts());
                     unions.extend(writer[id].unions());
                 }
             }
@@ -69,49 +80,59 @@ impl<'a> Comparison<'a> {
                 continue;
             };
             if self.spend(alternatives.len() * (4 + case.parts.len() + unions.len())) {
-                open.extend(
-                    alternatives.iter().rev().map(|id| (case.clone(), vec![*id], unions.clone())),
-                );
+                for id in alternatives.iter().rev() {
+                    partial_cases.push(PartialCase {
+                        case: case.clone(),
+                        pending: vec![*id],
+                        unions: unions.clone(),
+                    });
+                }
             }
         }
         cases
     }
 
     /// All values of the case, if it has `enum` or `const`.
-    pub(super) fn values(&mut self, case: &Case) -> Option<Vec<&'a Value>> {
+    pub(super) fn listed_values(&mut self, case: &Case) -> Option<Vec<&'a Value>> {
         let writer = self.writer;
-        let schema = self.schemas.1;
+        let schema = self.writer_schema;
         let listed = case.parts.iter().find_map(|part| writer[*part].values())?;
-        let is_valid =
-            |value: &&Value| case.parts.iter().all(|id| self.accepts(schema, *id, value));
-        Some(listed.iter().filter(is_valid).collect())
+        let mut valid_values = Vec::new();
+        for value in listed {
+            if case.parts.iter().all(|id| self.accepts(schema, *id, value)) {
+                valid_values.push(value);
+            }
+        }
+        Some(valid_values)
     }
 
     /// The subschemas that the `parts` of `schema` have for the property `name`.
     pub(super) fn property(&mut self, schema: &Json, parts: &[Id], name: &str) -> Property {
         let mut property = Property::default();
-        self.spend(parts.len().max(1) * (1 + name.len() / 64));
+        self.spend(parts.len().max(1) * (1 + text_size(name)));
         for node in parts.iter().map(|part| &schema.graph[*part]) {
-            let before = property.schemas.len();
-            property.schemas.extend(node.map("properties").get(name));
+            let count_before = property.schemas.len();
+            if let Some(id) = node.map("properties").get(name) {
+                property.schemas.push(*id);
+            }
             for (pattern, id) in node.map("patternProperties") {
-                if self.steps > 0
+                if self.steps_left > 0
                     && self.accepts(schema, schema.graph.patterns[pattern], &name.into())
                 {
                     property.schemas.push(*id);
                 }
             }
-            if property.schemas.len() > before {
+            if property.schemas.len() > count_before {
                 property.is_declared = true;
-            } else {
-                property.schemas.extend(node.one("additionalProperties"));
+            } else if let Some(id) = node.one("additionalProperties") {
+                property.schemas.push(id);
             }
         }
         property
     }
 
     pub(super) fn requires(&mut self, case: &Case, name: &str) -> bool {
-        self.spend(case.parts.len().max(1) * (1 + name.len() / 64))
+        self.spend(case.parts.len().max(1) * (1 + text_size(name)))
             && case.parts.iter().any(|part| self.writer[*part].requires(name))
     }
 
@@ -126,22 +147,39 @@ impl<'a> Comparison<'a> {
         if !self.is_lenient() || !self.is_undeclared(property) || self.requires(case, name) {
             return false;
         }
+
         // A conditional subschema may declare the property.
         let writer = self.writer;
-
-        let mut next = Vec::new();
+        let mut pending = Vec::new();
         for node in case.parts.iter().map(|part| &writer[*part]) {
-            next.extend(["then", "else"].into_iter().filter_map(|keyword| node.one(keyword)));
-            next.extend(node.map("dependentSchemas").values());
+            pending.extend(["then", "else"].into_iter().filter_map(|keyword| node.one(keyword)));
+            pending.extend(node.map("dependentSchemas").values());
         }
 
-        while let Some(id) = next.pop() {
-            if self.steps == 0 || self.property(self.schemas.1, &[id], name).is_declared {
+        while let Some(id) = pending.pop() {
+            if self.steps_left == 0 || self.property(self.writer_schema, &[id], name).is_declared {
                 return false;
             }
-            next.extend(writer[id].in_place());
+            pending.extend(writer[id].in_place());
         }
         true
+    }
+
+    /// Whether the reader's `id` refuses every value of the case because of the property `name`,
+    /// which one of the two schemas requires.
+    fn excludes_by_property(&mut self, id: Id, case: &Case, name: &str) -> bool {
+        let written = self.property(self.writer_schema, &case.parts, name);
+        if self.is_never_sent(case, name, &written) {
+            return true;
+        }
+
+        let read = self.property(self.reader_schema, &[id], name);
+        // A lenient reader ignores the property even if its object is closed.
+        let is_ignored = self.is_lenient() && !read.is_declared;
+        let targets = if is_ignored { &[] } else { &read.schemas[..] };
+        self.cases(&written.schemas).iter().all(|inner| {
+            targets.iter().any(|target| self.excludes(*target, inner, Evidence::Values))
+        })
     }
 
     /// Whether the reader's `id` certainly accepts no value of the case.
@@ -153,8 +191,8 @@ impl<'a> Comparison<'a> {
             return true;
         }
 
-        if let Some(values) = self.values(case) {
-            return !values.iter().any(|value| self.accepts(self.schemas.0, id, value));
+        if let Some(values) = self.listed_values(case) {
+            return !values.iter().any(|value| self.accepts(self.reader_schema, id, value));
         }
         if node.conjuncts().any(|part| self.excludes(part, case, evidence))
             || node.unions().any(|ids| ids.iter().all(|id| self.excludes(*id, case, evidence)))
@@ -165,20 +203,11 @@ impl<'a> Comparison<'a> {
         if evidence == Evidence::Values || case.types & node.types != Types::OBJECT {
             return false;
         }
-        let tags = case.parts.iter().flat_map(|part| writer[*part].required());
-        let required = node.required().filter(|_| evidence == Evidence::Required);
-        tags.chain(required).any(|name| {
-            let written = self.property(self.schemas.1, &case.parts, name);
-            if self.is_never_sent(case, name, &written) {
-                return true;
-            }
-            let read = self.property(self.schemas.0, &[id], name);
-            // A lenient reader ignores the property even if its object is closed.
-            let is_ignored = self.is_lenient() && !read.is_declared;
-            let targets = if is_ignored { &[] } else { &read.schemas[..] };
-            self.cases(&written.schemas).iter().all(|inner| {
-                targets.iter().any(|target| self.excludes(*target, inner, Evidence::Values))
-            })
-        })
+        let mut tags = case.parts.iter().flat_map(|part| writer[*part].required());
+        if tags.any(|name| self.excludes_by_property(id, case, name)) {
+            return true;
+        }
+        evidence == Evidence::Required
+            && node.required().any(|name| self.excludes_by_property(id, case, name))
     }
 }

@@ -16,24 +16,29 @@ impl Comparison<'_> {
         // Each pair is listed with the position of the pair that contains it.
         let mut pairs = vec![((id, source), None)];
         let mut seen = HashSet::from([(id, source)]);
-        let mut at = 0;
-        while let Some(&(pair, _)) = pairs.get(at) {
+        let mut index = 0;
+        while let Some(&(pair, _)) = pairs.get(index) {
             let children = match self.equal.get(&pair) {
-                Some(is_equal) => is_equal.then(Vec::new),
+                Some(true) => Some(Vec::new()),
+                Some(false) => None,
                 None => self.children(pair),
             };
             let Some(children) = children else {
-                let mut different = Some(at);
-                while let Some((pair, parent)) = different.map(|at| pairs[at]) {
+                // Every pair that contains this one differs too.
+                let mut ancestor = Some(index);
+                while let Some(ancestor_index) = ancestor {
+                    let (pair, parent) = pairs[ancestor_index];
                     self.equal.insert(pair, false);
-                    different = parent;
+                    ancestor = parent;
                 }
                 return false;
             };
-            pairs.extend(
-                children.into_iter().filter(|it| seen.insert(*it)).map(|it| (it, Some(at))),
-            );
-            at += 1;
+            for child in children {
+                if seen.insert(child) {
+                    pairs.push((child, Some(index)));
+                }
+            }
+            index += 1;
         }
 
         self.equal.extend(seen.into_iter().map(|pair| (pair, true)));
@@ -44,7 +49,9 @@ impl Comparison<'_> {
     pub(super) fn has_equal(&mut self, id: Id, keywords: &[&str], case: &Case) -> bool {
         case.parts.iter().any(|part| {
             let children = self.children_under((id, *part), keywords.iter().copied());
-            children.is_some_and(|pairs| pairs.into_iter().all(|(id, it)| self.is_equal(id, it)))
+            children.is_some_and(|pairs| {
+                pairs.into_iter().all(|(id, source)| self.is_equal(id, source))
+            })
         })
     }
 
@@ -57,18 +64,21 @@ impl Comparison<'_> {
         }
 
         let mut unmatched = written.to_vec();
-        read.iter().all(|id| {
-            let found = unmatched.iter().position(|it| self.spend(1) && self.is_equal(*id, *it));
-            found.map(|at| unmatched.remove(at)).is_some()
-        })
+        for id in read {
+            let counterpart =
+                unmatched.iter().position(|other| self.spend(1) && self.is_equal(*id, *other));
+            let Some(index) = counterpart else { return false };
+            unmatched.remove(index);
+        }
+        true
     }
 
     /// The corresponding subschemas of a pair. `None` if the pair differs in anything else.
-    fn children(&mut self, pair: (Id, Id)) -> Option<Vec<(Id, Id)>> {
-        let read = &self.reader[pair.0].keywords;
-        let written = &self.writer[pair.1].keywords;
+    fn children(&mut self, (id, source): (Id, Id)) -> Option<Vec<(Id, Id)>> {
+        let read = &self.reader[id].keywords;
+        let written = &self.writer[source].keywords;
         if read.len() == written.len() {
-            self.children_under(pair, read.keys().copied())
+            self.children_under((id, source), read.keys().copied())
         } else {
             None
         }
@@ -85,17 +95,20 @@ impl Comparison<'_> {
         for keyword in keywords {
             let (read, written) = match (read.get(keyword), written.get(keyword)) {
                 (None, None) => continue,
-                (read, written) => read.zip(written)?,
+                (Some(read), Some(written)) => (read, written),
+                (Some(_), None) | (None, Some(_)) => return None,
             };
 
-            let is_same_shape = self.spend(read.size())
-                && match (read, written) {
-                    (Argument::Value(read), Argument::Value(written)) => read == written,
-                    (Argument::One(_), Argument::One(_)) => true,
-                    (Argument::List(read), Argument::List(written)) => read.len() == written.len(),
-                    (Argument::Map(read), Argument::Map(written)) => read.keys().eq(written.keys()),
-                    _ => false,
-                };
+            if !self.spend(read.size()) {
+                return None;
+            }
+            let is_same_shape = match (read, written) {
+                (Argument::Value(read), Argument::Value(written)) => read == written,
+                (Argument::One(_), Argument::One(_)) => true,
+                (Argument::List(read), Argument::List(written)) => read.len() == written.len(),
+                (Argument::Map(read), Argument::Map(written)) => read.keys().eq(written.keys()),
+                _ => false,
+            };
             if !is_same_shape {
                 return None;
             }

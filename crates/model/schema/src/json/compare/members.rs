@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::Value;
 
 use super::case::Case;
-use super::{Comparison, optional};
+use super::{Comparison, Cures, or_absent};
+use crate::finding::{ABSENT, Fragments};
 use crate::json::graph::{ANY, Id, NOTHING, Node};
 
 impl Comparison<'_> {
@@ -17,45 +18,60 @@ impl Comparison<'_> {
         }
 
         let parts = || case.parts.iter().map(|part| &writer[*part]);
-        let item = |node: &Node, at: usize| {
-            node.list("prefixItems").get(at).copied().or_else(|| node.one("items")).unwrap_or(ANY)
+        let item_schema = |node: &Node, index: usize| {
+            node.list("prefixItems")
+                .get(index)
+                .copied()
+                .or_else(|| node.one("items"))
+                .unwrap_or(ANY)
         };
-        let listed =
+        let prefix_length =
             parts().chain([node]).map(|it| it.list("prefixItems").len()).max().unwrap_or(0);
-        let count = parts().filter_map(|part| part.value("maxItems").and_then(Value::as_u64)).min();
-        let count = count.and_then(|count| usize::try_from(count).ok()).unwrap_or(usize::MAX);
+        let items_max = parts()
+            .filter_map(|part| part.value("maxItems").and_then(Value::as_u64))
+            .min()
+            .and_then(|items_max| usize::try_from(items_max).ok())
+            .unwrap_or(usize::MAX);
 
-        let mut holds = true;
-        // Position `listed` stands for all later ones.
-        for at in (0..=listed).take(count) {
-            let sources = parts().map(|part| item(part, at)).collect();
-            let segment = if at == listed { "items".to_owned() } else { format!("items/{at}") };
-            holds &= self.steps > 0 && self.at(segment, |it| it.check(item(node, at), sources));
+        let mut is_covered = true;
+        // Position `prefix_length` stands for all later ones.
+        for index in (0..=prefix_length).take(items_max) {
+            if self.steps_left == 0 {
+                return false;
+            }
+            let sources = parts().map(|part| item_schema(part, index)).collect();
+            let segment =
+                if index == prefix_length { "items".to_owned() } else { format!("items/{index}") };
+            is_covered &=
+                self.descend(segment, |this| this.check(item_schema(node, index), sources));
         }
-        holds
+        is_covered
     }
 
     pub(super) fn covers_properties(&mut self, id: Id, case: &Case) -> bool {
         let node = &self.reader[id];
         let writer = self.writer;
-        let mut holds = true;
+        let mut is_covered = true;
         for name in node.required() {
-            holds &=
-                self.at(format_args!("properties/{name}"), |it| it.covers_required(id, case, name));
+            is_covered &= self.descend(format_args!("properties/{name}"), |this| {
+                this.covers_required(id, case, name)
+            });
         }
 
         let keywords = ["properties", "patternProperties", "additionalProperties"];
         if !keywords.iter().any(|it| node.has(it)) {
-            return holds;
+            return is_covered;
         }
 
         let nodes = case.parts.iter().map(|part| &writer[*part]).chain([node]);
         let names: BTreeSet<_> = nodes.flat_map(|node| node.map("properties").keys()).collect();
         for name in names {
-            holds &=
-                self.at(format_args!("properties/{name}"), |it| it.covers_named(id, case, name));
+            is_covered &= self.descend(format_args!("properties/{name}"), |this| {
+                this.covers_named(id, case, name)
+            });
         }
-        holds & self.covers_unnamed(id, case)
+        is_covered &= self.covers_unnamed(id, case);
+        is_covered
     }
 
     fn covers_required(&mut self, id: Id, case: &Case, name: &str) -> bool {
@@ -63,41 +79,54 @@ impl Comparison<'_> {
         let schema = reader[id].map("properties").get(name).copied().unwrap_or(ANY);
         let default = reader[schema].default.as_ref();
         if self.requires(case, name)
-            || default.is_some_and(|it| self.accepts(self.schemas.0, schema, it))
+            || default.is_some_and(|it| self.accepts(self.reader_schema, schema, it))
         {
             return true;
         }
 
-        let written = self.property(self.schemas.1, &case.parts, name);
+        let written = self.property(self.writer_schema, &case.parts, name);
         let is_new = !written.is_declared && written.schemas.contains(&NOTHING);
         let kind = if is_new {
             "REQUIRED_PROPERTY_ADDED_TO_UNOPEN_CONTENT_MODEL"
         } else {
             "REQUIRED_ATTRIBUTE_ADDED"
         };
-        let cures = ("make the property optional", "keep the property and keep it required");
-        self.report(kind, ("required", if written.is_declared { "optional" } else { "" }), cures)
+        let cures = Cures {
+            backward: "make the property optional",
+            forward: "keep the property and keep it required",
+        };
+        let presence = if written.is_declared { "optional" } else { ABSENT };
+        self.report(kind, Fragments { reader: "required", writer: presence }, cures)
     }
 
     fn covers_named(&mut self, id: Id, case: &Case, name: &str) -> bool {
         let reader = self.reader;
         let writer = self.writer;
-        let read = self.property(self.schemas.0, &[id], name);
-        let written = self.property(self.schemas.1, &case.parts, name);
+        let read = self.property(self.reader_schema, &[id], name);
+        let written = self.property(self.writer_schema, &case.parts, name);
         let check = |this: &mut Self| {
-            read.schemas.iter().fold(true, |all, id| all & this.check(*id, written.schemas.clone()))
+            let mut is_covered = true;
+            for id in &read.schemas {
+                is_covered &= this.check(*id, written.schemas.clone());
+            }
+            is_covered
         };
 
         if !read.is_declared && read.schemas == [NOTHING] {
-            let cures = (
-                "keep the property as an optional one, or set the subject's policy to LENIENT",
-                "the old schema is closed, so do not add the property, or set the subject's policy \
-                 to LENIENT",
-            );
-            let fragments = ("", optional(written.schemas.first().map(|id| writer.show(*id))));
-            return self.is_lenient()
-                || self.quietly(check)
-                || self.report("PROPERTY_REMOVED_FROM_CLOSED_CONTENT_MODEL", fragments, cures);
+            if self.is_lenient() || self.quietly(check) {
+                return true;
+            }
+            let cures = Cures {
+                backward: "keep the property as an optional one, or set the subject's policy to \
+                           LENIENT",
+                forward: "the old schema is closed, so do not add the property, or set the \
+                          subject's policy to LENIENT",
+            };
+            let fragments = Fragments {
+                reader: ABSENT,
+                writer: or_absent(written.schemas.first().map(|id| writer.show(*id))),
+            };
+            return self.report("PROPERTY_REMOVED_FROM_CLOSED_CONTENT_MODEL", fragments, cures);
         }
 
         if !self.is_undeclared(&written) {
@@ -108,20 +137,26 @@ impl Comparison<'_> {
         }
 
         let cures = if self.is_lenient() {
-            ("allow any value for this property", "keep the schema of this property")
+            Cures {
+                backward: "allow any value for this property",
+                forward: "keep the schema of this property",
+            }
         } else if case.parts.iter().any(|part| writer[*part].has("unevaluatedProperties")) {
             let cure = "the properties that unevaluatedProperties allows here depend on the value, so \
                         this change cannot be checked; set the subject's policy to LENIENT";
-            (cure, cure)
+            Cures::same(cure)
         } else {
-            (
-                "the old schema is open, so old values may have this property with any content; set \
-                 the subject's policy to LENIENT",
-                "the new schema is open, so new values may have this property with any content; keep \
-                 the property, or set the subject's policy to LENIENT",
-            )
+            Cures {
+                backward: "the old schema is open, so old values may have this property with any \
+                           content; set the subject's policy to LENIENT",
+                forward: "the new schema is open, so new values may have this property with any \
+                          content; keep the property, or set the subject's policy to LENIENT",
+            }
         };
-        let fragments = (optional(read.schemas.first().map(|id| reader.show(*id))), "");
+        let fragments = Fragments {
+            reader: or_absent(read.schemas.first().map(|id| reader.show(*id))),
+            writer: ABSENT,
+        };
         self.report("PROPERTY_ADDED_TO_OPEN_CONTENT_MODEL", fragments, cures)
     }
 
@@ -130,44 +165,52 @@ impl Comparison<'_> {
         let node = &self.reader[id];
         let writer = self.writer;
         let patterns = node.map("patternProperties");
-        let mut holds = true;
+        let mut is_covered = true;
         for (pattern, &target) in patterns {
             let parts = case.parts.iter().map(|part| writer[*part].map("patternProperties"));
-            let same: Vec<Id> = parts.filter_map(|it| it.get(pattern).copied()).collect();
-            let groups =
-                if same.is_empty() { self.unnamed(case, &BTreeMap::new()) } else { vec![same] };
-            for sources in groups {
-                holds &= self.at(format_args!("patternProperties/{pattern}"), |it| {
-                    it.check(target, sources)
+            let same_pattern: Vec<Id> = parts.filter_map(|it| it.get(pattern).copied()).collect();
+            let source_lists = if same_pattern.is_empty() {
+                self.unnamed_sources(case, &BTreeMap::new())
+            } else {
+                vec![same_pattern]
+            };
+            for sources in source_lists {
+                is_covered &= self.descend(format_args!("patternProperties/{pattern}"), |this| {
+                    this.check(target, sources)
                 });
             }
         }
 
         let target = node.one("additionalProperties").unwrap_or(ANY);
         if target == ANY || (target == NOTHING && self.is_lenient()) {
-            return holds;
+            return is_covered;
         }
 
-        let cures = (
-            "keep the object open, or set the subject's policy to LENIENT",
-            "keep the object closed, or set the subject's policy to LENIENT",
-        );
-        for sources in self.unnamed(case, patterns) {
-            let fragments = ("false", optional(sources.first().map(|id| writer.show(*id))));
-            holds &= self.at("additionalProperties", |it| match target {
-                NOTHING => {
-                    it.quietly(|it| it.check(target, sources))
-                        || it.report("ADDITIONAL_PROPERTIES_REMOVED", fragments, cures)
+        let cures = Cures {
+            backward: "keep the object open, or set the subject's policy to LENIENT",
+            forward: "keep the object closed, or set the subject's policy to LENIENT",
+        };
+        for sources in self.unnamed_sources(case, patterns) {
+            let fragments = Fragments {
+                reader: "false",
+                writer: or_absent(sources.first().map(|id| writer.show(*id))),
+            };
+            is_covered &= self.descend("additionalProperties", |this| {
+                if target != NOTHING {
+                    return this.check(target, sources);
                 }
-                _ => it.check(target, sources),
+                if this.quietly(|this| this.check(target, sources)) {
+                    return true;
+                }
+                this.report("ADDITIONAL_PROPERTIES_REMOVED", fragments, cures)
             });
         }
-        holds
+        is_covered
     }
 
     /// Lists of the writer's subschemas. A property that is not in `properties` and that matches none
     /// of the patterns in `except` is valid for all subschemas of at least one list.
-    fn unnamed(&mut self, case: &Case, except: &BTreeMap<String, Id>) -> Vec<Vec<Id>> {
+    fn unnamed_sources(&mut self, case: &Case, except: &BTreeMap<String, Id>) -> Vec<Vec<Id>> {
         let writer = self.writer;
         let parts = case.parts.iter().map(|part| &writer[*part]);
         let (patterned, plain): (Vec<&Node>, Vec<&Node>) =
@@ -181,8 +224,12 @@ impl Comparison<'_> {
             return Vec::new();
         }
 
-        let matching = patterns.iter().filter(|it| !except.contains_key(it.0)).map(|it| *it.1);
-        let all = matching.chain([node.one("additionalProperties").unwrap_or(ANY)]);
-        all.map(|id| [&[id], &common[..]].concat()).collect()
+        patterns
+            .iter()
+            .filter(|(pattern, _)| !except.contains_key(*pattern))
+            .map(|(_, id)| *id)
+            .chain([node.one("additionalProperties").unwrap_or(ANY)])
+            .map(|id| [&[id], &common[..]].concat())
+            .collect()
     }
 }

@@ -1,12 +1,17 @@
 //! Compares bounds, patterns and formats.
 
 use std::cmp::Ordering::{self, Equal, Greater, Less};
+use std::ops::RangeInclusive;
 
 use serde_json::Value;
 
 use super::case::Case;
-use super::{Comparison, optional};
+use super::{Comparison, Cures, or_absent};
+use crate::finding::Fragments;
 use crate::json::graph::{Id, Node, Types, size};
+
+/// Below this magnitude, an `f64` holds every integer exactly.
+const EXACT_INTEGER_MAX: f64 = 9e15;
 
 /// Each keyword, the types that it constrains, and the kinds of finding if it is added or changed.
 const RULES: [(&str, Types, &str, &str); 14] = [
@@ -32,8 +37,8 @@ impl Comparison<'_> {
         let node = &self.reader[id];
         let writer = self.writer;
         let parts = || case.parts.iter().map(|part| &writer[*part]);
-        let mut holds = true;
-        for (keyword, types, added, changed) in RULES {
+        let mut is_covered = true;
+        for (keyword, types, added_kind, changed_kind) in RULES {
             let Some(limit) = node.value(keyword) else { continue };
             self.spend(size(limit) * case.parts.len());
             if !case.types.overlaps(types) || parts().any(|part| implies(part, keyword, limit)) {
@@ -41,48 +46,58 @@ impl Comparison<'_> {
             }
 
             let written = parts().find_map(|part| part.value(keyword));
-            let (kind, cures) = match written {
-                None => (added, ("do not add this keyword", "do not remove this keyword")),
-                Some(_) => (changed, ("keep the old value", "keep the old value")),
+            let kind = if written.is_some() { changed_kind } else { added_kind };
+            let cures = if written.is_some() {
+                Cures::same("keep the old value")
+            } else {
+                Cures { backward: "do not add this keyword", forward: "do not remove this keyword" }
             };
-            holds &= self.at(keyword, |it| it.report(kind, (limit, optional(written)), cures));
+            let fragments = Fragments { reader: limit, writer: or_absent(written) };
+            is_covered &= self.descend(keyword, |this| this.report(kind, fragments, cures));
         }
-        holds
+        is_covered
     }
 }
 
 /// Whether every value of the writer's subschema satisfies `keyword` with the argument `limit`.
 fn implies(writer: &Node, keyword: &str, limit: &Value) -> bool {
-    let is = |keyword, orders: &[Ordering]| {
-        let order = writer.value(keyword).and_then(|written| order(written, limit));
+    let has_bound = |keyword, orders: &[Ordering]| {
+        let order = writer.value(keyword).and_then(|written| compare_numbers(written, limit));
         order.is_some_and(|order| orders.contains(&order))
     };
     let at_least = &[Greater, Equal];
     let at_most = &[Less, Equal];
 
     let written = writer.value(keyword);
-    written == Some(limit)
-        || match keyword {
-            "minimum" => is("minimum", at_least) || is("exclusiveMinimum", at_least),
-            "maximum" => is("maximum", at_most) || is("exclusiveMaximum", at_most),
-            "exclusiveMinimum" => is("minimum", &[Greater]) || is("exclusiveMinimum", at_least),
-            "exclusiveMaximum" => is("maximum", &[Less]) || is("exclusiveMaximum", at_most),
-            "minLength" | "minItems" | "minProperties" => is(keyword, at_least),
-            "maxLength" | "maxItems" | "maxProperties" => is(keyword, at_most),
-            "multipleOf" => {
-                let both = written.and_then(Value::as_u64).zip(limit.as_u64());
-                both.is_some_and(|(written, limit)| written.is_multiple_of(limit))
-            }
-            "format" => {
-                let both = written.and_then(range).zip(range(limit));
-                both.is_some_and(|(written, limit)| limit.0 <= written.0 && written.1 <= limit.1)
-            }
-            _ => false,
+    if written == Some(limit) {
+        return true;
+    }
+    match keyword {
+        "minimum" => has_bound("minimum", at_least) || has_bound("exclusiveMinimum", at_least),
+        "maximum" => has_bound("maximum", at_most) || has_bound("exclusiveMaximum", at_most),
+        "exclusiveMinimum" => {
+            has_bound("minimum", &[Greater]) || has_bound("exclusiveMinimum", at_least)
         }
+        "exclusiveMaximum" => {
+            has_bound("maximum", &[Less]) || has_bound("exclusiveMaximum", at_most)
+        }
+        "minLength" | "minItems" | "minProperties" => has_bound(keyword, at_least),
+        "maxLength" | "maxItems" | "maxProperties" => has_bound(keyword, at_most),
+        "multipleOf" => {
+            let Some(written_factor) = written.and_then(Value::as_u64) else { return false };
+            limit.as_u64().is_some_and(|factor| written_factor.is_multiple_of(factor))
+        }
+        "format" => {
+            let Some(written_range) = written.and_then(format_range) else { return false };
+            let Some(read_range) = format_range(limit) else { return false };
+            read_range.contains(written_range.start()) && read_range.contains(written_range.end())
+        }
+        _ => false,
+    }
 }
 
 /// `None` if an integer is too large to be compared exactly with a fraction.
-fn order(left: &Value, right: &Value) -> Option<Ordering> {
+fn compare_numbers(left: &Value, right: &Value) -> Option<Ordering> {
     let left = left.as_number()?;
     let right = right.as_number()?;
     if let (Some(left), Some(right)) = (left.as_i128(), right.as_i128()) {
@@ -90,20 +105,20 @@ fn order(left: &Value, right: &Value) -> Option<Ordering> {
     }
     let left = left.as_f64()?;
     let right = right.as_f64()?;
-    left.partial_cmp(&right).filter(|order| order.is_ne() || left.abs() < 9e15)
+    left.partial_cmp(&right).filter(|order| order.is_ne() || left.abs() < EXACT_INTEGER_MAX)
 }
 
 /// The range of a numeric format that schemars or OpenAPI writes.
-fn range(format: &Value) -> Option<(f64, f64)> {
+fn format_range(format: &Value) -> Option<RangeInclusive<f64>> {
     let bits = |digits: &str| if digits.is_empty() { Some(64) } else { digits.parse::<u8>().ok() };
     match format.as_str()? {
-        "float" => Some((f32::MIN.into(), f32::MAX.into())),
-        "double" => Some((f64::MIN, f64::MAX)),
+        "float" => Some(f32::MIN.into()..=f32::MAX.into()),
+        "double" => Some(f64::MIN..=f64::MAX),
         name => match name.split_once("int")? {
-            ("u", digits) => Some((0.0, 2_f64.powi(bits(digits)?.into()))),
+            ("u", digits) => Some(0.0..=2_f64.powi(bits(digits)?.into())),
             ("", digits) => {
                 let half = 2_f64.powi(bits(digits)?.into()) / 2.0;
-                Some((-half, half))
+                Some(-half..=half)
             }
             _ => None,
         },
