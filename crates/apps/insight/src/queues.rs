@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use quipu_client::framework::leaders;
 use quipu_client::queue::{Queue, QueueDescription, QueueEntry, QueuePartition, Queues};
-use quipu_client::{Client, Error, ErrorCode, Record, Result, Start, TimestampMs};
+use quipu_client::{Client, Record, Result, Start, TimestampMs};
 use quipu_types::named;
 use quipu_types::queue::QueueSettings;
 use quipu_worker::REDRIVE_GROUP;
@@ -108,13 +108,13 @@ pub enum State {
 
 /// The queues of a topic, or all that the caller may see.
 pub async fn list(queues: &Queues, topic: Option<&str>) -> Result<Vec<Status>> {
-    let described = queues.describe(topic, None).await.or_else(none_if_unsupported)?;
+    let described = queues.describe(topic, None).await?;
     Ok(described.into_iter().map(Status::from).collect())
 }
 
 /// As [`list`], without figures and with only one request.
 pub async fn declared(queues: &Queues, topic: Option<&str>) -> Result<Vec<Queue>> {
-    queues.list(topic, None).await.or_else(none_if_unsupported)
+    queues.list(topic, None).await
 }
 
 /// One queue, with its oldest entries. For an alias, that of the topic that is written.
@@ -135,11 +135,6 @@ pub fn delivers(queue: &Queue, record: &Record, event_type: Option<&str>) -> boo
 pub fn shown_settings(settings: &BTreeMap<String, String>) -> impl Iterator<Item = [String; 2]> {
     let shown = |value: &str| if value.is_empty() { "(all)" } else { value }.to_owned();
     settings.iter().map(move |(key, value)| [key.clone(), shown(value)])
-}
-
-/// Nodes of an older release have no queues.
-fn none_if_unsupported<T>(error: Error) -> Result<Vec<T>> {
-    if error.code() == Some(ErrorCode::LevelUnsupported) { Ok(Vec::new()) } else { Err(error) }
 }
 
 impl From<QueueDescription> for Status {

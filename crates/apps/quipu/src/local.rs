@@ -12,7 +12,7 @@ use anyhow::{Context, ensure};
 
 use crate::cert::Bundle;
 use layout::{Layout, Node};
-use ports::{HTTP, KAFKA, Ports, SCHEMA_REGISTRY};
+use ports::{HTTP, KAFKA, SCHEMA_REGISTRY};
 pub(crate) use ports::{console_line, kafka_login_hint};
 use quipu_cli::args::{Format, Global, LOCAL_DIR, LocalNode, LocalVerb, quoted};
 use quipu_cli::exit::{CONFLICT, Failure, NOT_FOUND};
@@ -59,13 +59,6 @@ fn up(
             }
 
             layout.configure(set)?;
-            // A cluster that an earlier release created has no Kafka ports.
-            if ports::assign(&layout, Ports::Usual)? > 0 {
-                output::note(
-                    "added Kafka ports to the settings; a running node opens its port at its next \
-                     start, and Kafka clients also need `quipu cluster upgrade finalize`",
-                );
-            }
             layout
         }
         None => Layout::create(dir, nodes, port, is_secure, set)?,

@@ -126,7 +126,7 @@ impl Admin {
     }
 
     /// Whether a change would turn on retention or compaction, or lower one of their limits.
-    /// Nothing is changed. Nodes of earlier releases always report `false`.
+    /// Nothing is changed.
     ///
     /// # Errors
     /// As [`Self::alter_topic`].
@@ -266,7 +266,7 @@ impl Admin {
     }
 
     /// The SHA-256 of the executable that `node` runs, as 64 hexadecimal digits. `None` if the node
-    /// cannot read that file, or runs a release that does not report it.
+    /// cannot read that file.
     ///
     /// # Errors
     /// If that node does not respond.

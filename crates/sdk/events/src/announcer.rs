@@ -52,7 +52,7 @@ impl Announcer {
     }
 }
 
-/// A failure is only logged, because a service must also work on a cluster of an earlier release.
+/// A failure is only logged, because a service works without its announcements.
 async fn repeat(schemas: Schemas, mut announcements: watch::Receiver<BTreeSet<Announcement>>) {
     loop {
         let all: Vec<_> = announcements.borrow_and_update().iter().cloned().collect();

@@ -28,19 +28,12 @@ pub(super) async fn export(
     queues.retain(|it| quipu_insight::flows::of_queue(&it.topic, &it.name).is_none());
     let mut topology = Topology::of(&topics, &policies)?.with_queues(queues);
 
-    match admin.describe_names().await {
-        Ok(names) => topology = topology.with_names(names),
-        // The nodes run a release that has no aliases and no naming rule.
-        Err(error) if error.code() == Some(quipu_client::ErrorCode::LevelUnsupported) => {}
-        Err(error) => return Err(error.into()),
-    }
+    topology = topology.with_names(admin.describe_names().await?);
 
     match admin.list_access().await {
         Ok((roles, users)) => {
             topology = topology.with_access(roles, users).with_issuers(admin.list_issuers().await?);
         }
-        // The nodes run a release that has no roles and users.
-        Err(error) if error.code() == Some(quipu_client::ErrorCode::LevelUnsupported) => {}
         Err(error) if error.is_denied() => {
             output::note(&format!("roles and users are omitted: {error}"))
         }
@@ -50,8 +43,6 @@ pub(super) async fn export(
     match admin.list_quotas().await {
         Ok(quotas) if quotas.is_empty() => {}
         Ok(quotas) => topology.quotas = Some(quotas.iter().map(QuotaSpec::of).collect()),
-        // The nodes run a release that has no quotas.
-        Err(error) if error.code() == Some(quipu_client::ErrorCode::LevelUnsupported) => {}
         Err(error) if error.is_denied() => output::note(&format!("quotas are omitted: {error}")),
         Err(error) => return Err(error.into()),
     }

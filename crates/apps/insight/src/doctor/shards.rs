@@ -86,8 +86,7 @@ fn down_among<'a>(views: &Views, nodes: impl Iterator<Item = &'a u64>) -> Vec<u6
 
 /// The voters of a shard that are down. Returns `None` if the remaining voters still form a quorum.
 fn missing_for_quorum(views: &Views, shard: &ShardDescription) -> Option<Vec<u64>> {
-    // Nodes of earlier releases do not report the voters.
-    let voters = if shard.voters.is_empty() { &shard.replicas } else { &shard.voters };
+    let voters = &shard.voters;
     let down = down_among(views, voters.iter());
     (!down.is_empty() && 2 * down.len() >= voters.len()).then_some(down)
 }

@@ -11,7 +11,7 @@ use crate::text::{duration, quoted};
 /// one is therefore only a note. The alert `TransactionStuck` has this limit too.
 const AGE_MS_MAX: u64 = 600_000;
 
-/// Returns none after a failure. Older nodes lack the call, and other findings report an outage.
+/// Returns none after a failure, because other findings report an outage.
 pub async fn sample(admin: &Admin) -> Vec<Transaction> {
     let listed = tokio::time::timeout(NODE_WAIT, admin.list_transactions()).await;
     listed.ok().and_then(Result::ok).unwrap_or_default()

@@ -28,8 +28,8 @@ pub(super) enum Ports {
     AfterMetrics,
 }
 
-/// Adds the listeners that the settings of a node lack. Returns the number of new Kafka ports.
-pub(super) fn assign(layout: &Layout, ports: Ports) -> anyhow::Result<usize> {
+/// Adds the listeners that the settings of a node lack.
+pub(super) fn assign(layout: &Layout, ports: Ports) -> anyhow::Result<()> {
     let mut roots = layout.nodes.iter().map(Node::settings).collect::<anyhow::Result<Vec<_>>>()?;
     let listeners = roots.iter().filter_map(|root| root.get("listeners")?.as_table());
     let mut taken: Vec<SocketAddr> = listeners
@@ -37,7 +37,6 @@ pub(super) fn assign(layout: &Layout, ports: Ports) -> anyhow::Result<usize> {
         .filter_map(|it| it.as_str()?.parse().ok())
         .collect();
 
-    let mut kafka_count = 0;
     for (distance, (name, usual)) in (1..).zip(USUAL) {
         let nodes = layout.nodes.iter().zip(&mut roots);
         for (node, root) in nodes.filter(|(_, root)| get(root, "listeners", name).is_none()) {
@@ -52,13 +51,12 @@ pub(super) fn assign(layout: &Layout, ports: Ports) -> anyhow::Result<usize> {
 
             put(root, &format!("listeners.{name}"), address.to_string().into())?;
             if name == KAFKA {
-                kafka_count += 1;
                 put_kafka_defaults(root)?;
             }
             std::fs::write(node.config(), toml::to_string(root)?)?;
         }
     }
-    Ok(kafka_count)
+    Ok(())
 }
 
 /// The same defaults as in `quipu dev`.
@@ -129,19 +127,15 @@ mod tests {
     }
 
     #[test]
-    fn nodes_of_an_earlier_release_and_added_nodes_get_unused_ports() {
+    fn added_nodes_get_unused_ports_and_keep_their_own_settings() {
         let home = tempfile::tempdir().unwrap();
         let mut layout = Layout::create(home.path(), 2, Some(20_000), false, &[]).unwrap();
-        assert_eq!(addresses(&layout), ["127.0.0.1:20003", "127.0.0.1:20013"]);
-        std::fs::write(layout.nodes[1].config(), "[kafka]\ncreate-topics = false\n").unwrap();
-        assert_eq!(assign(&layout, Ports::Usual).unwrap(), 1);
-        let root = layout.nodes[1].settings().unwrap();
-        assert_eq!(get(&root, "kafka", "create-topics"), Some(&toml::Value::Boolean(false)));
-        layout.add(&[]).unwrap();
+        layout.add(&["kafka.create-topics=false".to_owned()]).unwrap();
         layout.add(&["listeners.kafka=".to_owned()]).unwrap();
-        let found = addresses(&layout);
-        assert_eq!([found[0].as_str(), found[3].as_str()], ["127.0.0.1:20003", ""]);
-        assert_ne!(found[1], found[2], "a stopped node keeps its port");
-        assert_eq!(assign(&layout, Ports::Usual).unwrap(), 0);
+
+        let expected = ["127.0.0.1:20003", "127.0.0.1:20013", "127.0.0.1:20023", ""];
+        assert_eq!(addresses(&layout), expected);
+        let root = layout.nodes[2].settings().unwrap();
+        assert_eq!(root["kafka"]["create-topics"].as_str(), Some("false"));
     }
 }

@@ -35,7 +35,6 @@ impl Admin {
     }
 
     /// The number of topics whose retention [`Self::set_policy`] would shorten. Nothing is changed.
-    /// Nodes of earlier releases always report 0.
     ///
     /// # Errors
     /// As [`Self::set_policy`].

@@ -51,7 +51,7 @@ pub(crate) struct Cursor {
 }
 
 /// Events that cannot be decoded although their bytes are exactly as they were sent. Servers reject
-/// such batches, but stored data may predate that check or be too large for a reader.
+/// such batches, but stored data may come from a backup or be too large for a reader.
 #[derive(Clone, Debug)]
 pub struct Undecodable {
     /// The offset of the first of these events, and the reason.

@@ -139,9 +139,8 @@ impl<'a> Readers<'a> {
     /// Whether a queue would deliver the event. It needs no receiver now, because it keeps the event.
     async fn is_queued(&mut self, name: &str, topic: &str, letter: &DeadLetter) -> Result<bool> {
         if !self.queues.contains_key(name) {
-            let absent = [ErrorCode::LevelUnsupported, ErrorCode::InvalidQueue].map(Some);
             let found = match self.dead_letters.client.queues().list(None, Some(name)).await {
-                Err(error) if absent.contains(&error.code()) => Vec::new(),
+                Err(error) if error.code() == Some(ErrorCode::InvalidQueue) => Vec::new(),
                 found => found?,
             };
             let found = found.into_iter().filter(|it| it.name == name);
