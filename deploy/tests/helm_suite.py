@@ -245,8 +245,6 @@ REFUSED = [
     ({**JOURNAL, "config": {"journal": {"file-bytes": "1GiB"}, "cluster": {"shards-per-node": 4}}}, "can need 6272Mi"),
     ({**JOURNAL, "extraVolumes": [{"name": "journal", "emptyDir": {}}]}, "the name journal is in use"),
     ({"storage": {"accessModes": ["ReadWriteMany"]}}, "/storage/accessModes"),
-    ({"storage": {"retention": {"whenScaled": "Delete"}}}, "storage.retention.whenScaled: the chart never deletes volumes"),
-    ({"storage": {"retention": {"whenDeleted": "Delete"}}}, "storage.retention.whenDeleted: the chart never deletes volumes"),
     ({"updateStrategy": {"partition": 4}}, "no pod would be updated"),
     ({"rack": {"byOrdinal": {"1": "a", "3": "c"}}}, "pod 2 has no rack"),
     ({"service": {"nodePort": 31000}}, "needs service.type"),

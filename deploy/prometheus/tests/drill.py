@@ -25,8 +25,7 @@ CLEARS = 300 + 120
 RECEIVERS = {"critical": "pager", "warning": "day"}
 
 
-def check(lab, report, lacks):
-    expected = {alert: within for alert, within in FIRES.items() if alert[0] != "AtRisk" or not lacks}
+def check(lab, report):
     messages = receive(lab)
     alertmanager(lab)
     wait_for("the Alertmanager to be known", 60, lambda: lab.api("alertmanagers")["activeAlertmanagers"])
@@ -38,22 +37,22 @@ def check(lab, report, lacks):
     lab.bend(failing=0.05, outage=1)
     lab.node("kill", 3)
     fired = {}
-    wait_until(begun + max(expected.values()), lambda: note(lab, fired, begun, expected))
-    report.check("alerts fire within their windows", late(fired, expected))
+    wait_until(begun + max(FIRES.values()), lambda: note(lab, fired, begun))
+    report.check("alerts fire within their windows", late(fired))
 
     lab.bend(failing=0, outage=0, handler=0.0005)
     lab.run("dlq", "discard", "orders.dlq", "--yes")
     lab.node("start", 3)
     mended = time.monotonic()
     cleared = {}
-    wait_until(mended + CLEARS, lambda: note_clear(lab, cleared, mended, expected))
+    wait_until(mended + CLEARS, lambda: note_clear(lab, cleared, mended))
     report.check("alerts clear once all is well",
-                 [f"{' '.join(alert)} still fires after {CLEARS} s" for alert in expected if alert not in cleared])
-    for alert in expected:
+                 [f"{' '.join(alert)} still fires after {CLEARS} s" for alert in FIRES if alert not in cleared])
+    for alert in FIRES:
         report.note(f"{' '.join(alert)}: fired after {fired.get(alert, -1):.0f} s, cleared after {cleared.get(alert, -1):.0f} s")
     # The last notifications are still in flight.
-    wait_until(time.monotonic() + 30, lambda: not undelivered(messages, expected))
-    report.check("receivers hear of each alert, and of its end", undelivered(messages, expected))
+    wait_until(time.monotonic() + 30, lambda: not undelivered(messages))
+    report.check("receivers hear of each alert, and of its end", undelivered(messages))
 
 
 def wait_until(deadline, is_done):
@@ -61,38 +60,38 @@ def wait_until(deadline, is_done):
         time.sleep(1)
 
 
-def firing(lab, expected):
+def firing(lab):
     alerts = [alert["labels"] for alert in lab.api("alerts")["alerts"] if alert["state"] == "firing"]
     return {
         (name, label, value)
-        for name, label, value in expected
+        for name, label, value in FIRES
         if any(labels["alertname"] == name and labels.get(label) == value for labels in alerts)
     }
 
 
-def note(lab, fired, begun, expected):
-    for alert in firing(lab, expected):
+def note(lab, fired, begun):
+    for alert in firing(lab):
         fired.setdefault(alert, time.monotonic() - begun)
-    return len(fired) == len(expected)
+    return len(fired) == len(FIRES)
 
 
-def note_clear(lab, cleared, mended, expected):
-    for alert in set(expected) - firing(lab, expected):
+def note_clear(lab, cleared, mended):
+    for alert in set(FIRES) - firing(lab):
         cleared.setdefault(alert, time.monotonic() - mended)
-    return len(cleared) == len(expected)
+    return len(cleared) == len(FIRES)
 
 
-def late(fired, expected):
-    for alert, within in expected.items():
+def late(fired):
+    for alert, within in FIRES.items():
         if alert not in fired:
             yield f"{' '.join(alert)} did not fire within {within} s"
         elif fired[alert] > within:
             yield f"{' '.join(alert)} fired after {fired[alert]:.0f} s, not within {within} s"
 
 
-def undelivered(messages, expected):
+def undelivered(messages):
     problems = []
-    for name, label, value in expected:
+    for name, label, value in FIRES:
         severity = value if label == "severity" else "warning"
         for status in ("firing", "resolved"):
             if not any((receiver, state, labels["alertname"], labels.get(label)) == (RECEIVERS[severity], status, name, value)

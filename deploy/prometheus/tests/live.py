@@ -18,22 +18,21 @@ TIMEOUT_SECONDS = 120
 DEAD = 2
 
 
-def check(lab, report, lacks):
+def check(lab, report):
     time.sleep(SETTLE_SECONDS)
     report.check("promtool check metrics on each node", unclean(pages_of(lab)))
     report.check("every metric that is named is exported, or listed with a reason",
-                 settled(lambda lab: missing(lab, lacks), lab))
+                 settled(missing, lab))
     report.check("the list of expected metrics has nothing that is not needed", stale(pages_of(lab)))
     report.check("Prometheus evaluates every rule", unhealthy(lab))
     report.check("no alert fires on a cluster that is well", unexpected(lab))
     report.check("alerts that are expected fire", settled(silent, lab))
-    check_panels(lab, report, lacks)
+    check_panels(lab, report)
     report.check("runbooks use verbs and flags that the quipu command has", unknown_flags(lab))
     report.check("queries of runbooks are queries", bad_queries(lab))
     report.check("lag in Grafana is the lag that quipu group lag shows", settled(lag, lab))
     report.check("ends in Grafana grow as those that quipu topic describe shows", settled(throughput, lab))
-    if not lacks:
-        report.check("series of a deleted topic vanish", vanished(lab))
+    report.check("series of a deleted topic vanish", vanished(lab))
     report.check("while a node is dead, Grafana and quipu say the same of lag and throughput", while_dead(lab))
 
 
@@ -67,7 +66,7 @@ def exported(lab):
     return nodes, types(page(lab.service_page)) | types(page(lab.rules_page))
 
 
-def missing(lab, lacks):
+def missing(lab):
     lists = offline.expected()
     nodes, service = exported(lab)
     sources = offline.ROOT.glob("crates/sdk/*/src/**/*.rs")
@@ -76,7 +75,7 @@ def missing(lab, lacks):
     for name, places in sorted(offline.named().items()):
         metric = promql.base(name, histograms)
         fine = (
-            metric in nodes or metric in lists["sometimes"] or metric in lacks
+            metric in nodes or metric in lists["sometimes"]
             # A metric that nodes do not export may come from a service, if the SDK defines it.
             or (metric in service and metric in client)
         )
@@ -120,21 +119,20 @@ def silent(lab):
     yield from (f"expected.yaml, firing: {name} does not" for name in wanted if name not in seen)
 
 
-def check_panels(lab, report, lacks):
+def check_panels(lab, report):
     allowed = offline.expected()["empty_panels"]
     # One deadline for all panels, because the wait for one panel also benefits the next.
     deadline = time.monotonic() + TIMEOUT_SECONDS
-    empty, needless, unjudged = [], [], []
+    empty = []
+    needless = []
     count = queries = 0
     for title, panel in offline.panels():
         count += 1
-        names = set()
         has_data = True
         for target in panel["targets"]:
             queries += 1
             expr = promql.filled(target["expr"], interval=f"{15 * SCRAPE_SECONDS}s")
-            names |= promql.metrics(expr)
-            is_wanted = title not in allowed and not (names & lacks)
+            is_wanted = title not in allowed
             try:
                 found = series(lab, panel, expr)
                 while not found and is_wanted and time.monotonic() < deadline:
@@ -143,17 +141,13 @@ def check_panels(lab, report, lacks):
             except ValueError as error:
                 empty.append(f"{title}: {error}: {expr}")
                 continue
-            if not found and not (names & lacks):
+            if not found:
                 has_data = False
                 if title not in allowed:
                     empty.append(f"{title}: no data: {expr}")
         if title in allowed and has_data:
             needless.append(f"expected.yaml, empty_panels: {title} has data")
-        if names & lacks:
-            unjudged.append(title)
     report.check(f"every one of {queries} queries of {count} panels has data", empty + needless)
-    if unjudged:
-        report.note(f"not judged, for the binary lacks what they need: {', '.join(unjudged)}")
 
 
 def series(lab, panel, expr):

@@ -80,9 +80,6 @@ def arguments():
     parser.add_argument("--port", type=int, help="the first of a hundred ports; default: free ones")
     parser.add_argument("--offline", action="store_true", help="only what needs no cluster")
     parser.add_argument("--drill", action="store_true", help="break things and wait for alerts: 14 minutes more")
-    parser.add_argument("--lacks", default="", metavar="NAMES",
-                        help="metrics of the source that an older binary lacks, with commas between: what needs them "
-                             "is not judged")
     given = parser.parse_args()
     if given.offline and given.drill:
         parser.error("--drill needs a cluster: omit --offline")
@@ -94,15 +91,14 @@ def check_cluster(given, report):
     from lab import Lab
 
     install.require("prometheus", "--version")
-    lacks = {name for name in given.lacks.split(",") if name}
     with Lab(quipu_binary(given.quipu), given.port or free_ports()) as lab:
-        live.check(lab, report, lacks)
+        live.check(lab, report)
         if given.drill:
             import drill
 
             with report.attempt("the drill"):
                 install.require("prometheus-alertmanager", "--version")
-                drill.check(lab, report, lacks)
+                drill.check(lab, report)
 
 
 def main():

@@ -26,13 +26,6 @@
 {{- fail "replicas: 2 nodes cannot tolerate a failure: use 1, or at least 3" -}}
 {{- end -}}
 
-{{/* Retain passes, because `helm upgrade --reuse-values` carries over the defaults of an earlier chart. */}}
-{{- range $when, $policy := .Values.storage.retention -}}
-{{- if ne (toString $policy) "Retain" -}}
-{{- fail (printf "storage.retention.%s: the chart never deletes volumes, because Kubernetes would also delete them when you stop the cluster, roll back or reinstall: remove the value (with --reuse-values, set it to Retain), and use kubectl delete pvc after a node is decommissioned" $when) -}}
-{{- end -}}
-{{- end -}}
-
 {{- if gt (int .Values.updateStrategy.partition) $replicas -}}
 {{- fail (printf "updateStrategy.partition: no pod would be updated: use at most %d, the highest ordinal" $replicas) -}}
 {{- end -}}

@@ -7,7 +7,7 @@
 {{- fail "backup.tokenSecret: a token is sent only with TLS: set tls.source" }}
 {{- end }}
 {{- if not .schedule }}
-{{- fail "backup.schedule is missing: upgrade with --reset-then-reuse-values to get the defaults of this chart" }}
+{{- fail "backup.schedule is missing: set it to a cron expression" }}
 {{- end }}
 {{- $env := list (dict "name" "QUIPU_SERVERS" "value" (include "quipu.podServers" $)) }}
 {{- $volumes := list }}
