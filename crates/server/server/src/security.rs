@@ -1,7 +1,6 @@
 //! A node's security at run time: loads and reloads the TLS files, refuses to start an unprotected
 //! node by accident, and reports weaknesses to `quipu doctor`.
 
-use std::fs::File;
 use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 
@@ -26,8 +25,6 @@ const CRL_NEXT_UPDATE: &str = "quipu_tls_crl_next_update_seconds";
 const RELOADS: &str = "quipu_tls_reloads_total";
 /// `quipu doctor` reports a certificate this long before it expires.
 const EXPIRY_WARNING: SignedDuration = SignedDuration::from_hours(30 * 24);
-/// An empty file in the data directory. See [`note_checked`].
-const CHECKED: &str = "EXPOSURE-CHECKED";
 const RENEW: &str =
     "issue a new one and replace the files; the node reloads them without a restart";
 const GUIDE: &str = "docs/how-to/secure.md";
@@ -341,32 +338,12 @@ fn findings(config: &Config) -> Vec<NodeWarning> {
     }))
 }
 
-/// The listeners that are unprotected although the operator has not accepted the risk.
-fn exposure(config: &Config) -> Option<String> {
-    unprotected(config).filter(|_| !config.security.auth.is_insecure)
-}
-
-/// Records in the data directory that the node has passed [`check_exposure`]. Blocks.
-pub(crate) fn note_checked(config: &Config) -> anyhow::Result<()> {
-    let dir = &config.node.data_dir;
-    let marker = config.node.data_dir.join(CHECKED);
-    if exposure(config).is_some() || marker.exists() {
-        return Ok(());
-    }
-    let created = File::create(&marker).and_then(|_| File::open(dir)?.sync_all());
-    created.with_context(|| format!("create {}", marker.display()))
-}
-
-/// Refuses to start an unprotected node, unless the operator has accepted the risk. A node that was
-/// already unprotected under a release without TLS only logs a warning, so that the upgrade locks no
-/// client out.
+/// Refuses to start an unprotected node, unless the operator has accepted the risk.
 pub(crate) fn check_exposure(config: &Config) -> anyhow::Result<()> {
-    let Some(problem) = exposure(config) else { return Ok(()) };
-    let has = |file| config.node.data_dir.join(file).exists();
-    if has("VERSION") && !has(CHECKED) {
-        tracing::warn!("{problem}: see {GUIDE}, or accept the risk with listeners.insecure = true");
+    if config.security.auth.is_insecure {
         return Ok(());
     }
+    let Some(problem) = unprotected(config) else { return Ok(()) };
 
     let node = config.node.id.map_or_else(|| "--shared".to_owned(), |node| node.to_string());
     let advertised = &config.listeners.client_advertise;

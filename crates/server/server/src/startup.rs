@@ -245,7 +245,6 @@ async fn open(
     ports: (&mut Port, &mut Port),
 ) -> anyhow::Result<(Local, Config)> {
     let identity = local::identify(config).await?;
-    security::note_checked(config)?;
 
     let mut config = config.clone();
     let mut adopted = None;

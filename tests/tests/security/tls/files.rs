@@ -152,14 +152,6 @@ async fn a_node_is_open_to_other_machines_only_if_its_operator_chose_that() -> R
     secured.cluster.wait_healthy().await?;
     secured.cluster.node(1).kill()?;
     mentions(&refusal(&mut secured, &["listeners.insecure=false"]).await?, &["other machines"])?;
-
-    // A data directory from a release without TLS lacks this file. Such a node starts with a
-    // warning, so that the upgrade locks no client out.
-    let node = secured.cluster.node(1);
-    std::fs::remove_file(node.dir().join("data/EXPOSURE-CHECKED"))?;
-    node.start()?;
-    logs(node, &["WARN", "other machines can use listeners.client"]).await?;
-    secured.cluster.wait_healthy().await?;
     secured.cluster.end();
     Ok(())
 }
