@@ -1,8 +1,8 @@
 #!/bin/bash
 # Archives a backup, for `tests/tests/backup/restore/golden.rs`. Never replace a released archive.
-# Usage: tests/golden/backup.sh QUIPU_OF_THAT_RELEASE tests/golden/backup-1.tar.gz
+# Usage: tests/golden/backup.sh QUIPU
 set -euo pipefail
-quipu=$1 archive=$2 dir=$(mktemp -d)
+quipu=$1 archive=$(dirname "$0")/backup-1.tar.gz dir=$(mktemp -d)
 q() { "$quipu" --servers 127.0.0.1:19192 "$@"; }
 
 # Publishes values with a timestamp in 2020.

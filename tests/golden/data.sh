@@ -1,8 +1,8 @@
 #!/bin/bash
-# Archives the data directory of one node, for `tests/tests/storage/old_data.rs`.
-# Usage: tests/golden/data.sh QUIPU_OF_THAT_RELEASE tests/golden/level-5.tar.gz
+# Archives the data directory of one node, for `tests/tests/storage/golden.rs`.
+# Never replace a released archive. Usage: tests/golden/data.sh QUIPU
 set -euo pipefail
-quipu=$1 archive=$2 dir=$(mktemp -d) node=
+quipu=$1 archive=$(dirname "$0")/level-1.tar.gz dir=$(mktemp -d) node=
 trap 'if [ -n "$node" ]; then kill -9 "$node" || true; fi; rm -r "$dir"' EXIT
 q() { "$quipu" --servers 127.0.0.1:19192 "$@"; }
 
@@ -25,6 +25,12 @@ echo '{"type":"object","title":"CaseFiled"}' >"$dir/CaseFiled.json"
 q schema register "$dir/CaseFiled.json"
 seq 0 49 | q pub fees
 q sub fees --group billing --from start --until end >/dev/null
+q topic create cases --config streams=on
+q pub cases --key 17 filed
+q topic create jobs
+q queue create mail --topic jobs
+q pub jobs first
+q sub jobs --queue mail -n 1
 kill "$node"
 wait "$node"
 
@@ -32,6 +38,7 @@ wait "$node"
 start
 q topic create people --config cleanup-policy=compact
 q pub people --key anna judge
+q pub jobs second
 seq 50 99 | q pub fees
 kill -9 "$node"
 wait "$node" || node=

@@ -135,13 +135,13 @@ def test_two_projections_apply_each_event_once_and_a_rebuilt_table_is_equal(clus
         wait_table("R-1,e99,101", "R-2,last,102")
 
 
-class OldNode(Cluster):
-    """A node whose data directory an earlier format level has written. It cannot join another cluster."""
+class GoldenNode(Cluster):
+    """A node on the golden data directory, which was written without TLS. It cannot join another cluster."""
 
     members = (1,)
 
     def start_nodes(self):
-        with tarfile.open(ROOT / "tests/golden/level-5.tar.gz") as archive:
+        with tarfile.open(ROOT / "tests/golden/level-1.tar.gz") as archive:
             archive.extractall(self.home)
         (self.home / "data").rename(self.home / "node-1")
         super().start_nodes()
@@ -151,10 +151,9 @@ class OldNode(Cluster):
         super().wait_healthy()
 
 
-def test_an_old_data_directory_opens_with_tls_and_logins_and_gets_a_store():
-    with OldNode(secure=True) as node:
-        node.quipu("cluster", "upgrade", "finalize", "--yes")
-        node.quipu("topic", "create", "cases", "--config=streams=on")
-        node.quipu("stream", "append", "cases", "17", "filed", "--expect=no-stream")
-        assert [it["value"] for it in node.events("cases")] == ["filed"]
+def test_the_golden_data_directory_opens_with_tls_and_logins_and_gets_a_store():
+    with GoldenNode(secure=True) as node:
+        node.quipu("topic", "create", "appeals", "--config=streams=on")
+        node.quipu("stream", "append", "appeals", "17", "filed", "--expect=no-stream")
+        assert [it["value"] for it in node.events("appeals")] == ["filed"]
         assert [it["value"] for it in node.events("fees")] == [str(it) for it in range(100)]

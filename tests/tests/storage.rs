@@ -7,7 +7,7 @@ mod damage;
 mod disk_guard;
 mod durability;
 mod full_disk;
-mod old_data;
+mod golden;
 mod power_loss;
 mod restarts;
 mod restore;

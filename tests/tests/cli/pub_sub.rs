@@ -211,7 +211,7 @@ async fn send_packed(
     Ok(result.error.map(|error| error.name))
 }
 
-/// An undecodable batch that an earlier release stored does not block any reader.
+/// A stored batch that cannot be decoded does not block any reader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn undecodable_batches_are_rejected_and_stored_ones_block_no_reader() -> Result<()> {
     const KINDS: [(&str, i32, &[u8]); 3] =

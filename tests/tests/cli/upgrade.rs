@@ -55,38 +55,38 @@ impl Bench {
 async fn a_level_is_finalized_once_all_have_it_and_keeps_the_old_release_out() -> Result<()> {
     let mut bench = Bench::start().await?;
     let status = bench.status().await?;
-    ensure!(status["finalized_level"] == 6 && status["newest_level"] == 6, "{status}");
+    ensure!(status["finalized_level"] == 1 && status["newest_level"] == 1, "{status}");
     let nothing = bench.finalize().await?.good()?.json()?;
-    ensure!(nothing["before"] == 6 && nothing["level"] == 6, "{nothing}");
+    ensure!(nothing["before"] == 1 && nothing["level"] == 1, "{nothing}");
 
     restart(&mut bench.cluster, 1, true).await?;
     let status = bench.status().await?;
-    ensure!(status["newest_level"] == 7 && status["can_finalize"] == false, "{status}");
+    ensure!(status["newest_level"] == 2 && status["can_finalize"] == false, "{status}");
     ensure!(status["behind"] == serde_json::json!([2, 3]), "{status}");
     let refused = bench.finalize().await?;
     ensure!(refused.code == Some(1) && refused.stderr.contains("QP1705"), "{refused:?}");
-    let behind = "node 2 has levels 1 to 6, node 3 has levels 1 to 6";
+    let behind = "node 2 has level 1, node 3 has level 1";
     ensure!(refused.stderr.contains(behind), "{refused:?}");
 
     // A rollback is possible until the level is finalized.
     restart(&mut bench.cluster, 1, false).await?;
-    ensure!(bench.status().await?["newest_level"] == 6);
+    ensure!(bench.status().await?["newest_level"] == 1);
     for node in [1, 2, 3] {
         restart(&mut bench.cluster, node, true).await?;
     }
     ensure!(bench.status().await?["can_finalize"] == true);
     let args = ["cluster", "upgrade", "finalize", "--dry-run"];
     let dry = bench.operator.run(&args).await?.good()?;
-    ensure!(bench.status().await?["finalized_level"] == 6, "{dry:?}");
+    ensure!(bench.status().await?["finalized_level"] == 1, "{dry:?}");
     let done = bench.finalize().await?.good()?.json()?;
-    ensure!(done["before"] == 6 && done["level"] == 7, "{done}");
+    ensure!(done["before"] == 1 && done["level"] == 2, "{done}");
     let again = bench.finalize().await?.good()?.json()?;
-    ensure!(again["before"] == 7 && again["level"] == 7, "{again}");
+    ensure!(again["before"] == 2 && again["level"] == 2, "{again}");
     for node in [1, 2, 3] {
         let dir = bench.cluster.node(node).dir().to_owned();
         until("VERSION to record the new level", WAIT, async || {
             let found = level_of(&dir)?;
-            ensure!(found == 7, "node {node}: {found}");
+            ensure!(found == 2, "node {node}: {found}");
             Ok(())
         })
         .await?;
@@ -99,8 +99,8 @@ async fn a_level_is_finalized_once_all_have_it_and_keeps_the_old_release_out() -
     let ended = bench.cluster.node(2).wait_exit(WAIT).await?;
     ensure!(!ended.success());
     let log = bench.cluster.node(2).log();
-    let sentence = "records that the cluster is finalized at format level 7, this release reads and \
-                    writes levels 1 to 6: start the node with a release that supports level 7";
+    let sentence = "records that the cluster is finalized at format level 2, this release reads and \
+                    writes level 1: start the node with a release that supports level 2";
     ensure!(log.contains(sentence), "{log}");
     bench.cluster.node(2).arm(NEXT);
     bench.cluster.node(2).start()?;
@@ -112,8 +112,8 @@ async fn a_level_is_finalized_once_all_have_it_and_keeps_the_old_release_out() -
     ensure!(!ended.success());
     let log = bench.cluster.node(new).log();
     let sentence = format!(
-        "the cluster is finalized at format level 7, node {new} reads and writes levels 1 to 6: start it \
-         with a release that supports level 7"
+        "the cluster is finalized at format level 2, node {new} reads and writes level 1: start it \
+         with a release that supports level 2"
     );
     ensure!(log.contains(&sentence), "{log}");
     Ok(())

@@ -254,25 +254,13 @@ async fn contents(client: &Client) -> Result<Vec<VersionedSchema>> {
 }
 
 #[tokio::test]
-async fn the_registry_needs_level_4_and_survives_a_crash_and_a_restart() -> Result<()> {
+async fn the_registry_survives_a_crash_and_a_restart() -> Result<()> {
     let mut cluster = Cluster::prepare(ClusterOptions { nodes: 1, ..ClusterOptions::default() })?;
-    cluster.node(1).arm("emulate.level.previous=return");
     cluster.start_all()?;
     cluster.wait_healthy().await?;
     let client = cluster.client().await?;
     let schemas = client.schemas();
     let new = |doc| NewSchema::new("fees", documented(doc));
-    let message = refused(schemas.register(new("a")).await, ErrorCode::LevelUnsupported)?;
-    ensure!(message.contains("requires format level 4"), "{message}");
-    ensure!(schemas.subjects("").await?.is_empty());
-    cluster.kill_all()?;
-    cluster.start_all()?;
-    cluster.wait_healthy().await?;
-    until("the level to be finalized", WAIT, async || {
-        ensure!(client.admin().finalize_level(None).await?.level >= 4);
-        Ok(())
-    })
-    .await?;
 
     schemas.register(new("a")).await?;
     set(&schemas, "old", SchemaSettings { mode: Some(SchemaMode::Import), ..<_>::default() })

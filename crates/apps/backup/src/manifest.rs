@@ -34,7 +34,6 @@ pub struct Manifest {
     /// The erasures that were complete at the backup point. No object has their records.
     pub erased: BTreeSet<ErasureId>,
     /// The transactions whose commit was decided, but had not reached all their partitions.
-    #[serde(default)]
     pub committed_transactions: BTreeSet<TransactionKey>,
     pub topics: Vec<Topic>,
 }

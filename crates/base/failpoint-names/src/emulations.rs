@@ -2,5 +2,4 @@
 //! one that runs the next release.
 
 /// Every name that `quipu_failpoint::is_emulated` is called with, in order.
-pub const EMULATIONS: &[&str] =
-    &["emulate.batches.unseen", "emulate.level.next", "emulate.level.previous"];
+pub const EMULATIONS: &[&str] = &["emulate.batches.unseen", "emulate.level.next"];

@@ -64,23 +64,11 @@ impl Announcement {
             if !(1..=NAME_BYTES_MAX).contains(&name.len()) {
                 return Err(InvalidAnnouncement::Length { field, actual: name.len() });
             }
-        }
-        if self.version == 0 { Err(InvalidAnnouncement::Version) } else { Ok(()) }
-    }
-
-    /// Validates an announcement of a client: [`Self::check`], and no control characters. Apply
-    /// uses only `check`, because it must accept every entry that earlier releases accepted.
-    ///
-    /// # Errors
-    /// [`InvalidAnnouncement`] names the first rule that is violated.
-    pub fn check_new(&self) -> Result<(), InvalidAnnouncement> {
-        self.check()?;
-        for (field, name) in [("service", &self.service), ("type", &self.event_type)] {
             if let Some(found) = name.chars().find(|it| it.is_control()) {
                 return Err(InvalidAnnouncement::Control { field, found });
             }
         }
-        Ok(())
+        if self.version == 0 { Err(InvalidAnnouncement::Version) } else { Ok(()) }
     }
 }
 

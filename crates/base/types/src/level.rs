@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 /// The oldest level this release reads and writes.
 pub const MIN_LEVEL: FormatLevel = FormatLevel::FIRST;
 /// The newest level this release reads and writes.
-pub const LEVEL: FormatLevel = FormatLevel::V0_1;
+pub const LEVEL: FormatLevel = FormatLevel::FIRST;
 
 /// Identifies a set of formats. Persisted; never reuse a number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -22,19 +22,8 @@ pub const LEVEL: FormatLevel = FormatLevel::V0_1;
 pub struct FormatLevel(u32);
 
 impl FormatLevel {
-    /// The base formats of storage, Raft and the metadata.
-    pub const FIRST: Self = Self(1);
-    /// Adds users, roles, tokens and expelled nodes to the metadata.
-    pub const ACCESS: Self = Self(2);
-    /// Adds what Kafka clients need from a cluster, such as the Kafka addresses of its nodes.
-    pub const KAFKA: Self = Self(3);
-    /// Adds the schema registry, schema validation, the topic name rule, topic aliases, and the
-    /// event types that services report.
-    pub const SCHEMAS: Self = Self(4);
-    /// Adds JWT issuers, user groups, browser tokens, the audit log, quotas and change tickets.
-    pub const AUDIT: Self = Self(5);
     /// The formats of release 0.1.0.
-    pub const V0_1: Self = Self(6);
+    pub const FIRST: Self = Self(1);
 
     /// Wraps a level.
     #[must_use]
@@ -55,7 +44,6 @@ impl FormatLevel {
     }
 }
 
-/// A file or command without a level has the first level.
 impl Default for FormatLevel {
     fn default() -> Self {
         Self::FIRST

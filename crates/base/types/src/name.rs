@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use crate::OperationError;
 use crate::limits::TOPIC_NAME_BYTES_MAX;
-use crate::{FormatLevel, OperationError};
 
 /// The prefix for internal topics of later releases.
 const RESERVED_PREFIX: &str = "__quipu";
@@ -91,16 +91,6 @@ impl TopicName {
     pub fn is_reserved(name: &str) -> bool {
         let stem = name.split_once('.').map_or(name, |(stem, _)| stem);
         stem.starts_with(RESERVED_PREFIX) || RESERVED.contains(&stem)
-    }
-
-    /// The format level from which the name may be replicated. Older releases cannot decode it.
-    #[must_use]
-    pub fn level(&self) -> FormatLevel {
-        match self.as_str() {
-            Self::AUDIT => FormatLevel::AUDIT,
-            name if name.starts_with("__") => FormatLevel::V0_1,
-            _ => FormatLevel::FIRST,
-        }
     }
 
     /// Checks a name.

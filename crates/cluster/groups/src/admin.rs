@@ -193,7 +193,7 @@ impl Coordinator {
         })?;
 
         let command = Command::Reset { group, offsets, fence };
-        let command = encode_in_term(&self.node, leadership.term, command)?;
+        let command = encode_in_term(leadership.term, command)?;
         decode_outcome(&shard.change_groups(command, deadline).await?).map(drop)
     }
 
@@ -213,7 +213,7 @@ impl Coordinator {
         let _block =
             self.classic.block_joins((leadership, &group), |it| check_empty(&group, it))?;
 
-        let command = encode_in_term(&self.node, leadership.term, Command::Delete { group })?;
+        let command = encode_in_term(leadership.term, Command::Delete { group })?;
         decode_outcome(&shard.change_groups(command, deadline).await?).map(drop)
     }
 }

@@ -2,8 +2,7 @@
 
 use bytes::Bytes;
 use quipu_group_state::{Answer, Command, Outcome, Refusal};
-use quipu_node::Node;
-use quipu_types::{FormatLevel, Term, limits};
+use quipu_types::{Term, limits};
 
 use crate::GroupError;
 
@@ -27,21 +26,8 @@ pub(crate) fn decode_outcome(answer: &[u8]) -> Result<Outcome, GroupError> {
     }
 }
 
-/// Whether the cluster's format level has saved groups, and commands that name a term.
-pub(crate) fn saves_members(node: &Node) -> bool {
-    node.image().level >= FormatLevel::V0_1
-}
-
 /// Encodes a command that was checked against the classic members that this node has in `term`.
 /// A shard's queue can outlive a term, and another node may have changed the members in between.
-pub(crate) fn encode_in_term(
-    node: &Node,
-    term: Term,
-    command: Command,
-) -> Result<Bytes, GroupError> {
-    if saves_members(node) {
-        encode_command(&Command::InTerm { term, command: Box::new(command) })
-    } else {
-        encode_command(&command)
-    }
+pub(crate) fn encode_in_term(term: Term, command: Command) -> Result<Bytes, GroupError> {
+    encode_command(&Command::InTerm { term, command: Box::new(command) })
 }

@@ -6,7 +6,7 @@ use quipu_group_state::{GroupName, InvalidGroupName, InvalidMemberId, Refusal};
 use quipu_node::error::{RETRY_LATER, RETRY_SOON, RouteError, not_leader};
 use quipu_shard::ControlError;
 use quipu_types::limits::PARTICIPANT_TRANSACTIONS_MAX;
-use quipu_types::{FormatLevel, NodeId, OperationError, PartitionId, TopicName};
+use quipu_types::{NodeId, OperationError, PartitionId, TopicName};
 
 /// A failure of an operation on a group or a transaction.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, OperationError)]
@@ -125,16 +125,6 @@ pub enum GroupError {
     #[error("the coordinator does not know yet whether Kafka clients use the group: retry")]
     #[op(DeadlineExceeded, effect = None, retry = RETRY_SOON)]
     MembersUnknown,
-    /// The command belongs to a format level that the cluster has not reached.
-    #[error(
-        "this requires format level {required}: upgrade all nodes, then run `quipu cluster upgrade \
-         finalize`"
-    )]
-    #[op(LevelUnsupported, effect = None)]
-    LevelRequired {
-        /// The level that introduced the command.
-        required: FormatLevel,
-    },
     /// The node, or the share of one client host, has no memory left for classic groups.
     #[error("the memory for the groups of Kafka clients is used up: retry when members have left")]
     #[op(Overloaded, effect = None, retry = RETRY_LATER)]

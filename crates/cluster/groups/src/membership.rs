@@ -285,7 +285,6 @@ impl Coordinator {
     async fn resolve(&self, wanted: &TopicSelection) -> Result<Vec<TopicId>, GroupError> {
         let image = self.node.image();
         let patterns = &self.patterns;
-        wanted.check_level(image.level)?;
         let matched = patterns.topics_throttled(&wanted.patterns, &image, &self.node.clock).await?;
         Ok(subscription::resolve(&wanted.topics, &matched, &image))
     }

@@ -148,9 +148,7 @@ impl Coordinator {
 
         let is_member = member.is_some();
         let leadership = Leadership::of(&shard);
-        let advances = command.only_forward
-            && !is_member
-            && self.node.image().level >= quipu_types::FormatLevel::V0_1;
+        let advances = command.only_forward && !is_member;
         let commit = if advances {
             Command::Advance { group: group.clone(), offsets }
         } else {
@@ -159,7 +157,7 @@ impl Coordinator {
         let commit = if is_member {
             encode_command(&commit)?
         } else {
-            encode_in_term(&self.node, leadership.term, commit)?
+            encode_in_term(leadership.term, commit)?
         };
 
         quipu_failpoint::hit("broker.commit.propose.before");

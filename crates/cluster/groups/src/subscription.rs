@@ -67,17 +67,6 @@ impl TopicSelection {
         })
     }
 
-    /// The names are replicated, and an older release cannot decode all of them.
-    pub(crate) fn check_level(&self, level: quipu_types::FormatLevel) -> Result<(), GroupError> {
-        if let Some(topic) = self.topics.iter().find(|topic| level < topic.level()) {
-            return Err(GroupError::InvalidSubscription(format!(
-                "{topic} needs format level {}: run `quipu cluster upgrade finalize`",
-                topic.level()
-            )));
-        }
-        Ok(())
-    }
-
     /// Parses and compiles the patterns. This may take a second, so do not call it on a runtime
     /// thread.
     ///
@@ -156,16 +145,5 @@ mod tests {
         let wanted =
             TopicSelection::new(&strings(&["b", "a", "b"]), &strings(&["x", "x"])).expect("valid");
         assert_eq!((wanted.topics.len(), wanted.patterns.len()), (2, 1));
-    }
-
-    #[test]
-    fn a_topic_cannot_be_named_while_releases_may_run_that_cannot_decode_its_name() {
-        use quipu_types::FormatLevel;
-        let check = |topic: &str, level| {
-            TopicSelection::new(&[topic.to_owned()], &[]).unwrap().check_level(level).is_ok()
-        };
-        assert!(check("fees", FormatLevel::SCHEMAS) && check("__audit", FormatLevel::AUDIT));
-        assert!(!check("__audit", FormatLevel::SCHEMAS));
-        assert!(check("__beats", FormatLevel::V0_1) && !check("__beats", FormatLevel::AUDIT));
     }
 }

@@ -23,7 +23,7 @@ use quipu_group_state::{Command, NewOffset, Outcome, Refusal};
 use quipu_runtime::{Deadline, OnExit, TaskGroup};
 use quipu_shard::{ControlError, Shard};
 use quipu_types::transaction::{Enlistment, ParticipantCommand, TransactionKey, TransactionResult};
-use quipu_types::{FormatLevel, NodeId, PartitionId, ProducerEpoch, ProducerId, ShardId, limits};
+use quipu_types::{NodeId, PartitionId, ProducerEpoch, ProducerId, ShardId, limits};
 
 use crate::classic::Leadership;
 use crate::command::{decode_outcome, encode_in_term};
@@ -80,7 +80,7 @@ impl Coordinator {
     /// The node that coordinates a transactional id. See [`Self::find_coordinator`].
     ///
     /// # Errors
-    /// As that function, and if the cluster's format level has no transactions.
+    /// As that function, and if the id is invalid.
     pub async fn find_transaction_coordinator(&self, id: &str) -> Result<NodeId, GroupError> {
         self.find_coordinator(self.transactional_id(id)?.as_str()).await
     }
@@ -260,15 +260,11 @@ impl Coordinator {
         (Command::Stage { group: group.clone(), key, epoch, member: None, offsets }, connection)
     }
 
-    /// Checks an id, and that every node can apply the commands of transactions.
+    /// Checks an id, and that the cluster is formed.
     pub(crate) fn transactional_id(&self, id: &str) -> Result<GroupName, GroupError> {
         let image = self.node.image();
-        let required = FormatLevel::V0_1;
         if image.slices.is_empty() {
             return Err(GroupError::NotFormed);
-        }
-        if image.level < required {
-            return Err(GroupError::LevelRequired { required });
         }
         GroupName::new(id).map_err(GroupError::InvalidTransactionalId)
     }
@@ -287,7 +283,7 @@ impl Coordinator {
     ) -> Result<TransactionKey, GroupError> {
         let term = Leadership::of(shard).term;
         let command = Command::Transaction { id: id.clone(), command };
-        let command = encode_in_term(&self.node, term, command)?;
+        let command = encode_in_term(term, command)?;
 
         // A fenced producer must not disturb the current one. Apply rejects its command.
         let current = shard.groups().read(|it| it.transactions().get(id).map(|it| it.current()));

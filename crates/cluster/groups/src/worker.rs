@@ -17,7 +17,7 @@ use quipu_group_state::{
 use quipu_node::error::RouteError;
 use quipu_runtime::Deadline;
 use quipu_shard::Shard;
-use quipu_types::{FormatLevel, TopicId, limits};
+use quipu_types::{TopicId, limits};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::command::{decode_outcome, encode_command};
@@ -248,9 +248,8 @@ async fn command(
     });
 
     let topics = subscription::counted(&topics, &image);
-    let remember = image.level >= FormatLevel::V0_1;
     let image = image.version;
-    Ok(Command::Update { group, joins, leaves, subscriptions, topics, image, remember })
+    Ok(Command::Update { group, joins, leaves, subscriptions, topics, image })
 }
 
 #[cfg(test)]

@@ -155,7 +155,7 @@ async fn settle(
         return;
     }
 
-    let command = Command::SettleShard { shard: shard.id(), replicas, as_of: Some(as_of) };
+    let command = Command::SettleShard { shard: shard.id(), replicas, as_of };
     match local.metadata.propose(command, deadline).await {
         Ok(_) => tracing::info!(shard = %shard.id(), "the replicas of a shard have moved"),
         Err(error) => {

@@ -84,11 +84,11 @@ impl From<Announcements> for Vec<Row> {
 
 #[cfg(test)]
 mod tests {
-    use quipu_types::{FormatLevel, MetadataVersion};
+    use quipu_types::MetadataVersion;
 
     use super::*;
+    use crate::Command;
     use crate::state_machine::{State, apply};
-    use crate::{Command, Refusal};
 
     fn announcement(topic: &str, service: &str) -> Announcement {
         Announcement {
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn an_announcement_needs_the_level_and_keeps_its_latest_day() {
+    fn an_announcement_keeps_its_latest_day() {
         let billing = announcement("fees", "billing");
         let run = |state: &mut State, day| {
             let announcements = vec![billing.clone(), announcement("fees", "")];
@@ -110,8 +110,6 @@ mod tests {
             apply(state, MetadataVersion::new(1), command.unwrap())
         };
         let mut state = State::default();
-        assert!(matches!(run(&mut state, 5), Err(Refusal::LevelRequired { .. })));
-        state.image.level = FormatLevel::SCHEMAS;
         for day in [5, 7, 6] {
             run(&mut state, day).unwrap();
         }

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use quipu_types::queue::{QueueChange, QueueRecord};
 use quipu_types::{
     ClusterId, DirectoryId, FormatLevel, Incarnation, LevelRange, MetadataVersion, MoveId, NodeId,
-    PartitionIndex, ProducerId, ReplicaId, ShardId, StartHistory, StartId, TopicId, TopicName,
+    PartitionIndex, ReplicaId, ShardId, StartHistory, StartId, TopicId, TopicName,
 };
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -45,13 +45,12 @@ pub enum Command {
         /// Target number of shard leaders per node.
         shards_per_node: u32,
         /// The initial finalized format level.
-        #[serde(default)]
         level: FormatLevel,
     },
     /// A node has started.
     RegisterNode(NodeRegistration),
     /// Registers a data directory under the id that it already has, or else under one that was never
-    /// used. Requires format level 6.
+    /// used.
     JoinNode {
         /// The new node. Its id is ignored.
         registration: NodeRegistration,
@@ -59,7 +58,6 @@ pub enum Command {
         /// that they are down.
         replaces: BTreeSet<NodeId>,
         /// The shards whose majority the proposer has confirmed. Its image may have lacked some.
-        #[serde(default)]
         confirmed: BTreeSet<ShardId>,
     },
     /// Creates shards of a class (a replication factor) until every node leads its target number of
@@ -76,6 +74,9 @@ pub enum Command {
         topic: NewTopic,
         /// How shards are chosen.
         rule: Rule,
+        /// The naming rule against which the proposer checked the topic's name. The command is
+        /// rejected if the cluster has another.
+        name_rule: Option<String>,
     },
     /// Removes a topic.
     DeleteTopic {
@@ -110,11 +111,6 @@ pub enum Command {
         /// The pattern.
         pattern: TopicPattern,
     },
-    /// Allocates a block of producer ids. Only releases below format level 6 propose it.
-    AllocateProducerIds {
-        /// Number of ids.
-        count: u64,
-    },
     /// Sets the state of a node.
     SetNodeState {
         /// The node.
@@ -123,7 +119,7 @@ pub enum Command {
         state: NodeState,
     },
     /// Drains a node, unless a node on which the proposer counted has been drained or restarted
-    /// since. Requires format level 6.
+    /// since.
     DrainNode {
         /// The node.
         node: NodeId,
@@ -169,9 +165,8 @@ pub enum Command {
         /// The voters of the Raft group. It has no other members.
         replicas: BTreeSet<ReplicaId>,
         /// The version of the image in which the leader read the shard's record. The command has no
-        /// effect if another move has started since. `None` only in entries of older builds.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        as_of: Option<MetadataVersion>,
+        /// effect if another move has started since.
+        as_of: MetadataVersion,
     },
     /// Replaces the list of planned replica moves.
     PlanMoves(PlannedMoves),
@@ -210,42 +205,32 @@ pub enum Command {
         /// The level.
         level: FormatLevel,
     },
-    /// Changes roles, users or tokens, all or nothing. Requires format level 2.
+    /// Changes roles, users or tokens, all or nothing.
     ChangeAccess(Vec<quipu_access::Change>),
-    /// Decommissions a node and rejects it as a peer from now on. Requires format level 2.
+    /// Decommissions a node and rejects it as a peer from now on.
     ExpelNode {
         /// The node.
         node: NodeId,
     },
-    /// Changes an alias or the naming rule. Requires format level 4.
+    /// Changes an alias or the naming rule.
     ChangeNames(NameChange),
-    /// As [`Self::CreateTopic`], in a cluster that has a naming rule. Requires format level 4.
-    CreateTopicUnderRule {
-        /// The topic to create.
-        topic: NewTopic,
-        /// How shards are chosen.
-        rule: Rule,
-        /// The naming rule against which the proposer checked the topic's name. The command is
-        /// rejected if the cluster has another.
-        name_rule: String,
-    },
-    /// Changes the schema registry. Requires format level 4.
+    /// Changes the schema registry.
     ChangeSchemas(SchemaChange),
-    /// Replaces the Kafka addresses of a registered node. Requires format level 3.
+    /// Replaces the Kafka addresses of a registered node.
     AdvertiseKafka {
         /// The node.
         node: NodeId,
         /// Empty if the node has no Kafka port.
         addresses: KafkaAddresses,
     },
-    /// Approves a topic that waits for a change ticket. Requires format level 5.
+    /// Approves a topic that waits for a change ticket.
     ApproveTopic {
         /// The topic id, so that the command does not affect a topic recreated under the same name.
         topic: TopicId,
         /// The ticket and the approver.
         ticket: Ticket,
     },
-    /// Creates, changes or deletes a queue. Requires format level 6.
+    /// Creates, changes or deletes a queue.
     ChangeQueue {
         /// The topic id, so that the command does not affect a topic recreated under the same name.
         topic: TopicId,
@@ -254,18 +239,18 @@ pub enum Command {
         /// The change.
         change: QueueChange,
     },
-    /// A step of a restore. Requires format level 6.
+    /// A step of a restore.
     Restore(crate::restore::RestoreChange),
-    /// Advances the head of a node's audit chain. Requires format level 5.
+    /// Advances the head of a node's audit chain.
     RecordAuditHead(quipu_audit::Head),
     /// Starts an erasure, or records its progress.
     ChangeErasure(crate::erasures::ErasureChange),
-    /// Records that a backup is complete. Requires format level 6.
+    /// Records that a backup is complete.
     RecordBackup {
         /// The time of its backup point, in milliseconds since 1970.
         taken_at_ms: i64,
     },
-    /// Records which services publish and handle which event types. Requires format level 4.
+    /// Records which services publish and handle which event types.
     Announce {
         /// At most 100.
         announcements: Vec<quipu_types::announcement::Announcement>,
@@ -295,7 +280,6 @@ pub struct NodeRegistration {
     /// The release that the node runs.
     pub version: String,
     /// The format levels that the node reads and writes.
-    #[serde(default)]
     pub levels: LevelRange,
 }
 
@@ -323,13 +307,13 @@ pub struct NewTopic {
     /// The topic id, generated by the caller so that a retry with the same id does not create a
     /// second topic.
     pub id: TopicId,
-    /// Number of partitions; from format level 6, 0 for that of a policy, or else 1.
+    /// Number of partitions; 0 for that of a policy, or else 1.
     pub partitions: u32,
     /// The replication factor; `None` for that of a policy, or else the cluster's default.
     pub replication: Option<u8>,
     /// Settings other than the defaults.
     pub config: Vec<Setting>,
-    /// The creator, if it may not approve the topic. Requires format level 5.
+    /// The creator, if it may not approve the topic.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub requested_by: Option<quipu_access::Principal>,
 }
@@ -411,13 +395,6 @@ pub enum Outcome {
     PolicySet(Policy),
     /// The policy that was deleted.
     PolicyDeleted(Policy),
-    /// Ids `[first, first + count)` belong to the caller.
-    ProducerIds {
-        /// The first id.
-        first: ProducerId,
-        /// Number of ids.
-        count: u64,
-    },
     /// The node is in the requested state.
     NodeStateSet,
     /// The node was removed.

@@ -21,17 +21,11 @@ use crate::replica::Images;
 use crate::state_machine::{self, State};
 use crate::topic_config::Setting;
 
-mod access;
-mod announcements;
-mod audit;
-mod backup;
-mod erasures;
+mod commands;
 mod kafka;
 mod names;
 mod queues;
 mod replies;
-mod restore;
-mod schemas;
 mod topics;
 
 /// Pause between attempts: much shorter than an election, much longer than a round trip.
@@ -159,10 +153,6 @@ impl Metadata {
     }
 
     async fn settle(&self, command: Command, deadline: Deadline) -> Result<Outcome, Failed> {
-        // A node of an earlier release stops at a name that it cannot decode.
-        state_machine::levels::require_names(&self.image(), &command)
-            .map_err(|refusal| Failed::new(refusal.into(), false))?;
-
         let bytes = command.encode();
         // Whether an earlier attempt may have taken effect.
         let mut may_have_applied = false;
@@ -272,8 +262,6 @@ impl Metadata {
         policy: Policy,
         deadline: Deadline,
     ) -> Result<Policy, MetadataError> {
-        // A node of an earlier release cannot decode a setting that it does not know.
-        state_machine::levels::require_policy(&self.image(), &policy.settings)?;
         self.propose(Command::SetPolicy(policy), deadline).await?.try_into()
     }
 

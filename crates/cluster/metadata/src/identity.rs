@@ -171,13 +171,9 @@ impl Identity {
         self.file().address.clone()
     }
 
-    /// Durably records that address, unless an earlier release must still read the file. Blocks.
+    /// Durably records that address. Blocks.
     pub(crate) fn note_address(&self, address: String) -> Result<(), IdentityError> {
-        self.change(|file| {
-            if file.address.is_some() || file.level >= FormatLevel::V0_1 {
-                file.address = Some(address);
-            }
-        })
+        self.change(|file| file.address = Some(address))
     }
 
     /// The node; [`NodeId::UNASSIGNED`] until it has an id.

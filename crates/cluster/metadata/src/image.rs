@@ -111,14 +111,12 @@ pub struct ShardRecord {
     /// The replication factor that the shard was created for.
     pub class: u8,
     /// Outgoing replicas, which are removed once `replicas` have taken over.
-    #[serde(default)]
     pub leaving: Vec<(ReplicaId, NodeId)>,
     /// The initial replicas, which may initialize the Raft group. They are kept until the Raft
     /// group is known to be initialized.
-    #[serde(default)]
     pub founding: Vec<(ReplicaId, NodeId)>,
     /// The previous replication factor, while it is being changed.
-    #[serde(default, rename = "widened_from", skip_serializing_if = "Option::is_none")]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub class_before: Option<u8>,
     /// The last image version before the latest move started. `None` if there has been no move.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -228,21 +226,18 @@ pub struct TopicRecord {
     pub name: TopicName,
     /// The shard of each partition, by index.
     pub partitions: Vec<ShardId>,
-    /// The partition count at creation; partitions beyond it were added later. 0 if an older
-    /// release did not record it.
-    #[serde(default)]
+    /// The partition count at creation; partitions beyond it were added later.
     pub partitions_first: u32,
     /// The replication factor.
     pub replication: u8,
     /// Whether the factor is below three only because the cluster had too few nodes. If so, the
-    /// controller raises it when there are enough. False below format level 6.
+    /// controller raises it when there are enough.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub lacks_nodes: bool,
     /// The topic's settings, excluding those that it inherits from policies.
     pub config: TopicConfig,
-    /// The keys that the topic sets explicitly; `None` if an older release did not record them.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub own: Option<BTreeSet<ConfigKey>>,
+    /// The keys that the topic sets explicitly.
+    pub own: BTreeSet<ConfigKey>,
     /// Whether the topic is or ever was compacted. If so, its replicas may differ in which
     /// superseded records they still contain.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -253,10 +248,10 @@ pub struct TopicRecord {
     /// For each partition that was moved, the move that placed it on its current shard.
     #[serde(default, with = "crate::pairs", skip_serializing_if = "BTreeMap::is_empty")]
     pub arrived: BTreeMap<PartitionIndex, MoveId>,
-    /// Set if the topic needed a change ticket when it was created. `None` below format level 5.
+    /// Set if the topic needed a change ticket when it was created.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub approval: Option<Arc<Approval>>,
-    /// The queues, by name. Empty below format level 6.
+    /// The queues, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub queues: Queues,
     /// Set until the topic's restore has finished.
@@ -277,16 +272,15 @@ impl TopicRecord {
 
     /// Returns the topic with a different replication factor. The topic's explicit settings are
     /// kept, except that `min-insync` is reset if it is invalid for the new factor.
-    pub(crate) fn with_replication(&self, replication: u8, level: FormatLevel) -> Self {
-        let mut own = self.own_keys();
+    pub(crate) fn with_replication(&self, replication: u8) -> Self {
+        let mut own = self.own.clone();
         if !(majority(replication)..=replication).contains(&self.config.min_insync) {
             own.remove(&ConfigKey::MinInsync);
         }
         let config = self.config.with_replication(replication, &own);
-        let lacks_nodes = level >= FormatLevel::V0_1
-            && replication < REPLICATION_DEFAULT
+        let lacks_nodes = replication < REPLICATION_DEFAULT
             && (self.lacks_nodes || self.replication >= REPLICATION_DEFAULT);
-        Self { replication, lacks_nodes, config, own: Some(own), ..self.clone() }
+        Self { replication, lacks_nodes, config, own, ..self.clone() }
     }
 
     /// The partitions that are moving to another shard.
@@ -570,7 +564,7 @@ pub(crate) mod tests {
             partitions_first: 0,
             replication: 3,
             config: TopicConfig::default(),
-            own: None,
+            own: BTreeSet::new(),
             lacks_nodes: false,
             was_compacted: false,
             restoring: None,

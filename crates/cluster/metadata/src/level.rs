@@ -6,20 +6,17 @@
 //! anything else. A node writes the formats of a level only after it has recorded that level in
 //! `VERSION`.
 
-use quipu_types::{FormatLevel, LevelRange};
+use quipu_types::LevelRange;
 
 pub(crate) mod keeper;
 
 /// The levels that this node reads and writes. Tests can make a node claim the level of the next
-/// release, or level 2, which has neither the Kafka port nor schemas.
+/// release.
 #[must_use]
 pub fn own() -> LevelRange {
     let own = LevelRange::OWN;
     if quipu_failpoint::is_emulated("emulate.level.next") {
         return LevelRange { max: own.max.next(), ..own };
-    }
-    if quipu_failpoint::is_emulated("emulate.level.previous") {
-        return LevelRange { max: FormatLevel::ACCESS, ..own };
     }
     own
 }

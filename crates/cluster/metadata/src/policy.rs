@@ -6,7 +6,7 @@
 
 mod pattern;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
@@ -173,22 +173,10 @@ impl Policy {
 }
 
 impl TopicRecord {
-    /// Whether the topic sets a key explicitly. If an older release did not record this, any
-    /// non-default value counts as explicit.
+    /// Whether the topic sets a key explicitly.
     #[must_use]
     pub fn sets(&self, key: ConfigKey) -> bool {
-        match &self.own {
-            Some(own) => own.contains(&key),
-            None => {
-                let defaults = TopicConfig::for_replication(self.replication);
-                self.config.get(key) != defaults.get(key)
-            }
-        }
-    }
-
-    /// The keys that the topic sets explicitly.
-    pub(crate) fn own_keys(&self) -> BTreeSet<ConfigKey> {
-        ConfigKey::all().filter(|key| self.sets(*key)).collect()
+        self.own.contains(&key)
     }
 }
 

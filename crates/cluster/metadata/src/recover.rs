@@ -11,7 +11,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quipu_consensus::{AppliedState, OfflineError, OfflineLog, StateMachine, StateMachineError};
 use quipu_types::schema::NUMBER_MAX;
-use quipu_types::{ClusterId, EntryId, FormatLevel, MetadataVersion, NodeId, ReplicaId, ShardId};
+use quipu_types::{ClusterId, EntryId, MetadataVersion, NodeId, ReplicaId, ShardId};
 
 use crate::image::{Image, PlannedMoves, ShardRecord, TopicRecord};
 use crate::replica::MetadataStateMachine;
@@ -51,10 +51,9 @@ impl Recovery {
         image.cluster = self.cluster;
         image.version = version;
         image.planned = PlannedMoves::default();
-        if image.level >= FormatLevel::SCHEMAS {
-            let registry = Arc::make_mut(&mut image.schemas);
-            registry.last_id = registry.last_id.saturating_add(SCHEMAS_SKIPPED).min(NUMBER_MAX);
-        }
+
+        let registry = Arc::make_mut(&mut image.schemas);
+        registry.last_id = registry.last_id.saturating_add(SCHEMAS_SKIPPED).min(NUMBER_MAX);
 
         let is_left = |node: &NodeId| self.survivors.contains(node);
         let lost = image.nodes.iter().filter(|(node, _)| !is_left(node));
@@ -82,7 +81,7 @@ impl Recovery {
 
         let topics: Vec<Arc<TopicRecord>> = image.topics.values().cloned().collect();
         for topic in &topics {
-            let recovered = with_single_replica(topic, &emptied, image.level);
+            let recovered = with_single_replica(topic, &emptied);
             image.insert_topic(Arc::new(recovered));
         }
         next
@@ -90,17 +89,13 @@ impl Recovery {
 }
 
 /// Returns the topic with a replication factor of one and no partition moves in progress.
-fn with_single_replica(
-    topic: &TopicRecord,
-    emptied: &BTreeSet<ShardId>,
-    level: FormatLevel,
-) -> TopicRecord {
+fn with_single_replica(topic: &TopicRecord, emptied: &BTreeSet<ShardId>) -> TopicRecord {
     let mut arrived = topic.arrived.clone();
     // A partition that restarts empty was not placed by any move.
     for (partition, _) in topic.placed().filter(|(_, shard)| emptied.contains(shard)) {
         arrived.remove(&partition.index);
     }
-    TopicRecord { moves: BTreeMap::new(), arrived, ..topic.with_replication(1, level) }
+    TopicRecord { moves: BTreeMap::new(), arrived, ..topic.with_replication(1) }
 }
 
 impl MetadataStateMachine {
@@ -179,7 +174,7 @@ mod tests {
         let mut config = TopicConfig::for_replication(3);
         config.set(&Setting::MinInsync(3));
         config.set(&Setting::RetentionBytes(Some(7)));
-        let own = Some([ConfigKey::MinInsync, ConfigKey::RetentionBytes].into());
+        let own = [ConfigKey::MinInsync, ConfigKey::RetentionBytes].into();
         let moved = PartitionMove { id: MoveId::new(9), to: shard(2) };
         let first = PartitionIndex::new(0);
         let second = PartitionIndex::new(1);

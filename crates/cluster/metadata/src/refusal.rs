@@ -44,18 +44,6 @@ pub enum Refusal {
     /// The schema registry rejects the change.
     #[error(transparent)]
     Schema(#[from] SchemaRefusal),
-    /// The command is from a newer format level.
-    #[error(
-        "this requires format level {required}, but the cluster is at level {known}: upgrade all \
-         nodes, then run `quipu cluster upgrade finalize`"
-    )]
-    #[op(LevelUnsupported, actual = known, expected = required)]
-    LevelRequired {
-        /// The level that introduced the command.
-        required: FormatLevel,
-        /// The finalized level.
-        known: FormatLevel,
-    },
     /// The command conflicts with an alias or with the naming rule.
     #[error(transparent)]
     Name(#[from] NameRefusal),
@@ -174,15 +162,6 @@ pub enum Refusal {
     #[error("the cluster is being formed: not all of its nodes have registered yet")]
     #[op(ControllerUnavailable, retry = SOON)]
     NotFormed,
-    /// The requested block of producer ids is empty or too large.
-    #[error("a block of {given} producer ids is out of bounds: use 1 to {max}")]
-    #[op(Malformed, limit = max, actual = given)]
-    InvalidBlock {
-        /// The requested size.
-        given: u64,
-        /// The largest block size.
-        max: u64,
-    },
     /// The node id belongs to another data directory.
     #[error("{}", IdentityConflict::OtherDirectory { node: *node, known: *known, given: *given })]
     #[op(WrongNode, node, expected = known, found = given)]

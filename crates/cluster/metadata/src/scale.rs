@@ -3,13 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use quipu_types::{FormatLevel, NodeId, OperationError, ShardId, named};
+use quipu_types::{NodeId, OperationError, ShardId, named};
 
+use crate::balance;
 use crate::command::Command;
 use crate::controller::voters_wanted;
 use crate::image::{Image, REPLICATION_DEFAULT, TopicRecord};
-use crate::refusal::Refusal;
-use crate::{balance, state_machine};
 
 /// The nodes that a cluster should have.
 #[derive(Clone, Debug, Default)]
@@ -68,9 +67,6 @@ pub enum ScaleError {
         /// The remaining nodes that are down.
         nodes: String,
     },
-    /// The format level is too low.
-    #[error(transparent)]
-    Refused(#[from] Refusal),
 }
 
 impl Target {
@@ -117,9 +113,6 @@ impl Target {
         let down: Vec<NodeId> = staying.iter().copied().filter(|node| !is_alive(*node)).collect();
         if !plan.remove.is_empty() {
             self.check_fits(image, staying.len() + plan.missing.len(), &down)?;
-        }
-        if !(plan.remove.is_empty() && plan.keep.is_empty()) {
-            state_machine::levels::require(image, FormatLevel::V0_1)?;
         }
 
         plan.warnings.extend(down.iter().map(|node| format!("node {node} does not respond")));

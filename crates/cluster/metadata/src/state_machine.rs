@@ -4,10 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use quipu_types::queue::QueueError;
-use quipu_types::{
-    FormatLevel, MetadataVersion, NodeId, ProducerId, ReplicaId, ShardId, TopicId, TopicName,
-    limits,
-};
+use quipu_types::{MetadataVersion, NodeId, ReplicaId, ShardId, TopicId, TopicName, limits};
 
 use crate::approval;
 use crate::command::{Command, NewTopic, NodeRegistration, Outcome};
@@ -19,7 +16,7 @@ use crate::refusal::Refusal;
 use crate::topic_config::{ConfigKey, InvalidConfig, Setting, TopicConfig};
 
 mod invariants;
-pub(crate) mod levels;
+mod levels;
 mod moves;
 mod names;
 mod nodes;
@@ -30,9 +27,6 @@ mod restore;
 #[cfg(test)]
 mod tests;
 
-/// Maximum number of producer ids that one command may allocate.
-pub const PRODUCER_IDS_MAX: u64 = 1_000_000;
-
 /// The replicated state: the image, and the id counters, which are not exposed to readers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct State {
@@ -40,7 +34,6 @@ pub struct State {
     pub image: Image,
     pub(crate) next_shard: u32,
     pub(crate) next_replica: u64,
-    pub(crate) next_producer: i64,
 }
 
 impl Default for State {
@@ -49,7 +42,6 @@ impl Default for State {
             image: Image::default(),
             next_shard: ShardId::METADATA.get() + 1,
             next_replica: limits::REPLICA_ID_FIRST,
-            next_producer: 1,
         }
     }
 }
@@ -76,7 +68,6 @@ fn execute(
     version: MetadataVersion,
     command: Command,
 ) -> Result<Outcome, Refusal> {
-    levels::require_names(&state.image, &command)?;
     restore::check_command(&state.image, &command)?;
 
     let outcome = match command {
@@ -105,12 +96,8 @@ fn execute(
             check_replication(&state.image, class)?;
             Outcome::ShardsCreated(create_shards(state, class, rule))
         }
-        Command::CreateTopic { topic, rule } => {
-            return create_topic(state, version, topic, rule, None);
-        }
-        Command::CreateTopicUnderRule { topic, rule, name_rule } => {
-            levels::require(&state.image, FormatLevel::SCHEMAS)?;
-            return create_topic(state, version, topic, rule, Some(&name_rule));
+        Command::CreateTopic { topic, rule, name_rule } => {
+            return create_topic(state, version, topic, rule, name_rule.as_deref());
         }
         Command::ChangeNames(change) => {
             names::change(&mut state.image, change)?;
@@ -126,13 +113,11 @@ fn execute(
             Outcome::TopicDeleted { id: known }
         }
         Command::AlterTopic { name, set, reset } => {
-            levels::require_settings(&state.image, &set, &reset)?;
-            let topic = altered(find(&state.image, &name)?, &set, &reset, state.image.level)?;
+            let topic = altered(find(&state.image, &name)?, &set, &reset)?;
             state.image.insert_topic(Arc::new(topic.clone()));
             Outcome::TopicAltered(topic)
         }
         Command::ApproveTopic { topic, ticket } => {
-            levels::require(&state.image, FormatLevel::AUDIT)?;
             Outcome::TopicAltered(approval::approve(&mut state.image, topic, ticket)?)
         }
         Command::ChangeQueue { topic, name, change } => {
@@ -149,12 +134,9 @@ fn execute(
             let removed = Arc::make_mut(&mut state.image.policies).remove(&pattern);
             Outcome::PolicyDeleted(removed.expect("the policy exists, as checked above"))
         }
-        // The counter is not part of the image, so the version does not change.
-        Command::AllocateProducerIds { count } => return allocate_producer_ids(state, count),
         Command::SetNodeState { node, state: duty } => nodes::set_state(state, node, duty)?,
         Command::Shrink { node } => nodes::shrink(state, node)?,
         Command::Scale { remove, keep, lower_replication } => {
-            levels::require(&state.image, FormatLevel::V0_1)?;
             nodes::scale(state, &remove, &keep, lower_replication)?
         }
         Command::RemoveNode { node } => nodes::remove(&mut state.image, node)?,
@@ -179,27 +161,20 @@ fn execute(
             return partition_moves::replicate(state, version, topic, replication, rule);
         }
         Command::ChangeAccess(changes) => {
-            levels::require_access(&state.image, &changes)?;
             state.image.access = Arc::new(state.image.access.changed(changes)?);
             Outcome::AccessChanged
         }
         Command::ChangeSchemas(change) => {
-            levels::require(&state.image, FormatLevel::SCHEMAS)?;
             Outcome::SchemasChanged(Arc::make_mut(&mut state.image.schemas).apply(change)?)
         }
         Command::DrainNode { node, state: drained, counted } => {
             nodes::drain(state, node, drained, &counted)?
         }
-        Command::ExpelNode { node } => {
-            levels::require(&state.image, FormatLevel::ACCESS)?;
-            nodes::expel(state, node)?
-        }
+        Command::ExpelNode { node } => nodes::expel(state, node)?,
         Command::AdvertiseKafka { node, addresses } => {
-            levels::require(&state.image, FormatLevel::KAFKA)?;
             nodes::advertise_kafka(&mut state.image, node, addresses)?
         }
         Command::Announce { announcements, day } => {
-            levels::require(&state.image, FormatLevel::SCHEMAS)?;
             let image = &mut state.image;
             let mut stored = std::mem::take(&mut image.announcements);
             Arc::make_mut(&mut stored).record(announcements, day, |name| {
@@ -210,19 +185,16 @@ fn execute(
         }
         Command::Restore(change) => restore::change(state, version, change)?,
         Command::RecordBackup { taken_at_ms } => {
-            levels::require(&state.image, FormatLevel::V0_1)?;
             // Not the maximum, which would keep the time of a clock that once ran ahead.
             state.image.last_backup_ms = Some(taken_at_ms);
             Outcome::BackupRecorded
         }
         Command::RecordAuditHead(head) => {
-            levels::require(&state.image, FormatLevel::AUDIT)?;
             nodes::check_known(&state.image, head.chain.node)?;
             crate::audit::record(&mut state.image.audit, head);
             Outcome::AuditHeadRecorded
         }
         Command::ChangeErasure(change) => {
-            levels::require(&state.image, FormatLevel::V0_1)?;
             Outcome::ErasureChanged(crate::erasures::rounds::apply(&mut state.image, change)?)
         }
         Command::FinalizeLevel { level } => {
@@ -246,7 +218,6 @@ fn join(
     confirmed: &BTreeSet<ShardId>,
 ) -> Result<Outcome, Refusal> {
     let image = &mut state.image;
-    levels::require(image, FormatLevel::V0_1)?;
     if let Some(node) = image.owner_of(new.directory) {
         return register(image, NodeRegistration { node, ..new }).map(|_| Outcome::Joined(node));
     }
@@ -422,7 +393,7 @@ fn create_topic(
         0 if new.config.contains(&Setting::Streams(true)) => {
             policy.partitions.unwrap_or(quipu_types::stream::PARTITIONS_DEFAULT)
         }
-        0 if state.image.level >= FormatLevel::V0_1 => policy.partitions.unwrap_or(1),
+        0 => policy.partitions.unwrap_or(1),
         given => given,
     };
     check_partitions(&state.image, count, 0)?;
@@ -433,11 +404,7 @@ fn create_topic(
     let chosen = new.replication.or(policy.replication);
     let replication = chosen.unwrap_or_else(|| state.image.default_replication());
     check_replication(&state.image, replication)?;
-    levels::require_settings(&state.image, &new.config, &[])?;
     Setting::check_for_topic(&new.config)?;
-    if new.requested_by.is_some() {
-        levels::require(&state.image, FormatLevel::AUDIT)?;
-    }
 
     let mut config = TopicConfig::for_replication(replication);
     config.min_insync = policy.min_insync(replication);
@@ -445,7 +412,7 @@ fn create_topic(
         config.set(setting);
     }
     let mut own = new.config.iter().map(Setting::key).collect();
-    config.derive_defaults(&mut own, state.image.level);
+    config.derive_defaults(&mut own);
     config.check(replication)?;
     config.check_name(&new.name)?;
 
@@ -458,14 +425,12 @@ fn create_topic(
         partitions,
         partitions_first: count,
         replication,
-        lacks_nodes: chosen.is_none()
-            && replication < REPLICATION_DEFAULT
-            && state.image.level >= FormatLevel::V0_1,
+        lacks_nodes: chosen.is_none() && replication < REPLICATION_DEFAULT,
         was_compacted: config.cleanup.is_compacted(),
         restoring: None,
         lineage: None,
         config,
-        own: Some(own),
+        own,
         moves: BTreeMap::new(),
         arrived: BTreeMap::new(),
         queues: BTreeMap::new(),
@@ -547,7 +512,6 @@ fn altered(
     topic: &TopicRecord,
     set: &[Setting],
     reset: &[ConfigKey],
-    level: FormatLevel,
 ) -> Result<TopicRecord, Refusal> {
     if let Some(twice) = set.iter().find(|setting| reset.contains(&setting.key())) {
         return Err(InvalidConfig::SetAndReset { key: twice.key() }.into());
@@ -567,10 +531,10 @@ fn altered(
         return Err(config.refuse(ConfigKey::Streams, rule.to_owned()).into());
     }
 
-    let mut own = topic.own_keys();
+    let mut own = topic.own.clone();
     own.retain(|key| !reset.contains(key));
     own.extend(set.iter().map(Setting::key));
-    config.derive_defaults(&mut own, level);
+    config.derive_defaults(&mut own);
 
     config.check(topic.replication)?;
     config.check_name(&topic.name)?;
@@ -579,14 +543,13 @@ fn altered(
     }
 
     let was_compacted = topic.was_compacted || config.cleanup.is_compacted();
-    Ok(TopicRecord { config, own: Some(own), was_compacted, ..topic.clone() })
+    Ok(TopicRecord { config, own, was_compacted, ..topic.clone() })
 }
 
 /// Stores a policy. The policy is validated again, because the command may come from a different
 /// release.
 fn set_policy(image: &mut Image, policy: Policy) -> Result<Policy, Refusal> {
     let policy = Policy::new(policy.pattern, policy.settings)?;
-    levels::require_policy(image, &policy.settings)?;
     if let Some(replication) = Creation::of(&policy.settings).replication {
         check_replication(image, replication)?;
     }
@@ -596,16 +559,4 @@ fn set_policy(image: &mut Image, policy: Policy) -> Result<Policy, Refusal> {
 
     Arc::make_mut(&mut image.policies).insert(policy.clone());
     Ok(policy)
-}
-
-fn allocate_producer_ids(state: &mut State, count: u64) -> Result<Outcome, Refusal> {
-    let first = state.next_producer;
-    let next = i64::try_from(count).ok().and_then(|count| first.checked_add(count));
-    match next {
-        Some(next) if (1..=PRODUCER_IDS_MAX).contains(&count) => {
-            state.next_producer = next;
-            Ok(Outcome::ProducerIds { first: ProducerId::new(first), count })
-        }
-        Some(_) | None => Err(Refusal::InvalidBlock { given: count, max: PRODUCER_IDS_MAX }),
-    }
 }

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use quipu_types::record::{Codec, TimestampType};
-use quipu_types::{Acks, FormatLevel, TopicName, dead_letters, limits};
+use quipu_types::{Acks, TopicName, dead_letters, limits};
 use serde::{Deserialize, Serialize};
 
 pub use kafka::{KAFKA_TEXTS_BYTES_MAX, KafkaChange};
@@ -69,12 +69,12 @@ pub struct TopicConfig {
     pub schema_subject: Option<Arc<str>>,
     /// `event-types`: the types that validation accepts, separated by commas; all types if `None`.
     pub event_types: Option<Arc<str>>,
-    /// `streams`: whether the topic is a store. Requires format level 6.
+    /// `streams`: whether the topic is a store.
     pub is_store: bool,
     /// `compression`: the codec with which the leader compresses uncompressed batches, LZ4 or
-    /// Zstandard. Requires format level 6.
+    /// Zstandard.
     pub compression: Option<Codec>,
-    /// `kafka-texts`: see [`Self::kafka_text`]. Requires format level 6.
+    /// `kafka-texts`: see [`Self::kafka_text`].
     pub kafka_texts: Option<Arc<KafkaChange>>,
 }
 
@@ -88,7 +88,7 @@ pub enum Cleanup {
     Compact,
     /// Records are both compacted and deleted by age and size.
     CompactAndDelete,
-    /// All records are kept, regardless of the retention settings. Requires format level 6.
+    /// All records are kept, regardless of the retention settings.
     None,
 }
 
@@ -177,7 +177,7 @@ impl TopicConfig {
     }
 
     /// Updates the defaults that depend on other settings. `own` has the keys that the topic sets.
-    pub(crate) fn derive_defaults(&mut self, own: &mut BTreeSet<ConfigKey>, level: FormatLevel) {
+    pub(crate) fn derive_defaults(&mut self, own: &mut BTreeSet<ConfigKey>) {
         if self.is_store {
             // A store always sets its own retention, so that no policy deletes its events.
             own.extend([ConfigKey::RetentionTime, ConfigKey::RetentionBytes]);
@@ -187,7 +187,7 @@ impl TopicConfig {
                 }
             }
         }
-        if level >= FormatLevel::V0_1 && !own.contains(&ConfigKey::CompactionLagMax) {
+        if !own.contains(&ConfigKey::CompactionLagMax) {
             let default = Self::default().compaction_lag_max_ms;
             self.compaction_lag_max_ms = default.max(self.compaction_lag_min_ms);
         }
@@ -319,24 +319,9 @@ fn range(least: u8, most: u8) -> String {
 }
 
 impl From<TopicConfig> for BTreeMap<String, String> {
+    /// Defaults are stored too, so that a release with other defaults changes no topic.
     fn from(config: TopicConfig) -> Self {
-        let defaults = TopicConfig::default();
-        // The optional keys were added later. Omit them when they have their
-        // default values, so that older releases can read topics that do not use them.
-        let is_stored = |key: &ConfigKey| {
-            let is_optional = key.is_of_compaction()
-                || key.is_of_validation()
-                || matches!(
-                    key,
-                    ConfigKey::TimestampAheadMax
-                        | ConfigKey::Streams
-                        | ConfigKey::Compression
-                        | ConfigKey::KafkaTexts
-                );
-            !is_optional || config.get(*key) != defaults.get(*key)
-        };
-
-        let keys = ConfigKey::all().chain([ConfigKey::KafkaTexts]).filter(is_stored);
+        let keys = ConfigKey::all().chain([ConfigKey::KafkaTexts]);
         keys.map(|key| (key.name().to_owned(), config.get(key).value())).collect()
     }
 }
@@ -344,7 +329,7 @@ impl From<TopicConfig> for BTreeMap<String, String> {
 impl TryFrom<BTreeMap<String, String>> for TopicConfig {
     type Error = InvalidConfig;
 
-    /// Parses the stored form. A key that an older release did not write gets its default.
+    /// Parses the stored form. A missing key gets its default.
     fn try_from(stored: BTreeMap<String, String>) -> Result<Self, InvalidConfig> {
         let mut config = Self::default();
         for (key, value) in &stored {

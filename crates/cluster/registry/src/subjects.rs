@@ -118,8 +118,6 @@ impl Schemas {
         ChangeSchemaSettings { subject, set, reset, force }: ChangeSchemaSettings,
         deadline: Deadline,
     ) -> Result<(SchemaSettings, EffectiveSettings), SchemaError> {
-        // The format level may have just been finalized through another node.
-        self.current_registry(deadline).await?;
         let change = SchemaChange::Configure { subject: subject.clone(), set, reset, force };
         Box::pin(self.node.metadata.change_schemas(change, deadline)).await?;
 

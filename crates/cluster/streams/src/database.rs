@@ -29,17 +29,6 @@ impl Database {
         Self { location, state: RwLock::default() }
     }
 
-    /// An index with rows of retired kinds has the names of streams in its files, and is replaced.
-    fn open(&self) -> Result<IndexTable, StreamsError> {
-        let table = self.location.open()?;
-        if table.range(&[0], vec![COVERAGE], 1)?.is_empty() {
-            return Ok(table);
-        }
-        drop(table);
-        self.location.delete()?;
-        Ok(self.location.open()?)
-    }
-
     fn with_table<T>(
         &self,
         job: impl FnOnce(&State, &Arc<IndexTable>) -> Result<T, StreamsError>,
@@ -49,7 +38,7 @@ impl Database {
             return Err(failure.clone());
         }
 
-        let table = state.table.get_or_init(|| Ok(Arc::new(self.open()?))).clone();
+        let table = state.table.get_or_init(|| Ok(Arc::new(self.location.open()?))).clone();
         let result = table.and_then(|table| job(&state, &table));
         if let Err(error @ StreamsError::Index { .. }) = &result {
             let _ = state.failure.set(error.clone());

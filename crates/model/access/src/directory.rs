@@ -7,7 +7,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
-use quipu_types::FormatLevel;
 use serde::{Deserialize, Serialize};
 
 use self::logins::NamedRole;
@@ -95,51 +94,6 @@ pub enum Change {
     SetQuota(QuotaTarget, Quota),
     /// Deletes a quota.
     DeleteQuota(QuotaTarget),
-}
-
-impl Change {
-    /// The format level that introduced this change.
-    #[must_use]
-    pub fn level(&self) -> FormatLevel {
-        // An older release cannot decode a rule with these actions.
-        let approves = |rules: &[Rule]| rules.iter().any(|it| it.action == crate::Action::Approve);
-        let backs_up = |rules: &[Rule]| rules.iter().any(|it| it.action == crate::Action::Backup);
-        match self {
-            Self::SetRole(_, it) if backs_up(&it.allow) || backs_up(&it.deny) => FormatLevel::V0_1,
-            Self::AddToken(_, token) if backs_up(&token.scopes) || token.creator.is_some() => {
-                FormatLevel::V0_1
-            }
-            Self::SetSuspended(..) | Self::RefreshIssuer(_) => FormatLevel::V0_1,
-            Self::SetIssuer(_, it)
-                if it.is_suspended
-                    || !it.required_claims.is_empty()
-                    || !it.console_client.is_empty() =>
-            {
-                FormatLevel::V0_1
-            }
-            Self::AddToken(_, token) if token.claims().is_some_and(|it| it.lacks_groups) => {
-                FormatLevel::V0_1
-            }
-            Self::SetRole(_, role) if approves(&role.allow) || approves(&role.deny) => {
-                FormatLevel::AUDIT
-            }
-            Self::AddToken(_, token) if approves(&token.scopes) => FormatLevel::AUDIT,
-            Self::SetRole(..)
-            | Self::DeleteRole(_)
-            | Self::SetUser(..)
-            | Self::SetDisabled(..)
-            | Self::DeleteUser(_)
-            | Self::AddToken(_, TokenRecord { parent: None, .. })
-            | Self::RevokeToken(_) => FormatLevel::ACCESS,
-            Self::AddToken(..)
-            | Self::SetIssuer(..)
-            | Self::DeleteIssuer(_)
-            | Self::SetGroup(..)
-            | Self::SetQuota(..)
-            | Self::DeleteQuota(_)
-            | Self::DeleteGroup(_) => FormatLevel::AUDIT,
-        }
-    }
 }
 
 impl fmt::Display for Change {

@@ -332,30 +332,3 @@ fn a_name_from_an_external_ca_always_gets_a_prefix() {
         assert!(CertificateNames::new("prod", list).is_err(), "{list}");
     }
 }
-
-/// During an upgrade, such a rule would stop the replicas that run the older release.
-#[test]
-fn a_rule_that_an_older_release_cannot_decode_needs_the_new_level() {
-    use quipu_types::FormatLevel;
-    for (rule, level) in [("publish:x", FormatLevel::ACCESS), ("approve:x", FormatLevel::AUDIT)] {
-        let rules = Rule::parse_all(&[rule]).unwrap();
-        let (Token { id, digest }, _) = Token::generate(&[1; Token::RANDOM_BYTES]);
-        let token = TokenRecord {
-            user: Principal::user("ana").unwrap(),
-            digest,
-            scopes: rules.clone().into(),
-            created_ms: 0,
-            expires_ms: None,
-            is_revoked: false,
-            parent: None,
-            creator: None,
-        };
-        for change in [
-            Change::SetRole("r".into(), Role { allow: rules.clone(), deny: Vec::new() }),
-            Change::SetRole("r".into(), Role { allow: Vec::new(), deny: rules.clone() }),
-            Change::AddToken(id, token),
-        ] {
-            assert_eq!(change.level(), level, "{rule}: {change}");
-        }
-    }
-}

@@ -37,12 +37,7 @@ pub enum Command {
         /// The metadata version in which the topics were resolved, including the topics in `joins`
         /// and `subscriptions`. If it is older than the newest version that the group has seen, the
         /// update removes no topic from any member.
-        #[serde(default)]
         image: MetadataVersion,
-        /// Whether the group keeps its subscription while it has no members. Topics that match
-        /// the subscription later are then read from their start. This needs format level 6.
-        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-        remember: bool,
     },
     /// Members confirm that they have released partitions. The epoch does not change.
     Confirm {
@@ -61,7 +56,7 @@ pub enum Command {
         #[serde(with = "by_topic::rows")]
         offsets: Vec<(PartitionId, NewOffset)>,
     },
-    /// A commit from outside the group that never moves a position back. It needs format level 6.
+    /// A commit from outside the group that never moves a position back.
     Advance {
         /// The group. It is created if it does not exist.
         group: GroupName,
@@ -79,7 +74,7 @@ pub enum Command {
         /// Whether to remove all members first. If false, the group must be empty.
         fence: bool,
     },
-    /// Deletes positions in topics that no member subscribes to. It needs format level 3.
+    /// Deletes positions in topics that no member subscribes to.
     DeleteOffsets {
         /// The group.
         group: GroupName,
@@ -98,22 +93,21 @@ pub enum Command {
         /// Topics that were deleted.
         gone: Vec<TopicId>,
     },
-    /// Stores the members of a classic group for its next coordinator. It needs format level 6.
+    /// Stores the members of a classic group for its next coordinator.
     SaveClassic {
         /// The group.
         group: GroupName,
         /// Its state, or `None` if it has become empty.
         saved: Option<SavedGroup>,
     },
-    /// A command that relies on the leader's memory, and so is valid only in the leader's term. It
-    /// needs format level 6.
+    /// A command that relies on the leader's memory, and so is valid only in the leader's term.
     InTerm {
         /// The term in which the leader checked the command.
         term: Term,
         /// The command.
         command: Box<Command>,
     },
-    /// Changes a transactional id. It needs format level 6, like the two commands that follow.
+    /// Changes a transactional id.
     Transaction {
         /// The id, which follows the rules for the name of a group.
         id: GroupName,
@@ -185,7 +179,6 @@ pub struct Leave {
     /// The epoch at which the member joined, as the sender saw it. If the member has rejoined since
     /// then, the leave is rejected. With `None`, the leave applies to the current member with this
     /// id, regardless of when it joined.
-    #[serde(default)]
     pub joined: Option<GroupEpoch>,
 }
 

@@ -36,7 +36,6 @@ pub struct Group {
     /// The partition count of each subscribed topic. A count never decreases.
     topics: BTreeMap<TopicId, u32>,
     /// The newest metadata version in which topics were resolved.
-    #[serde(default)]
     image: MetadataVersion,
     #[serde(with = "by_topic::map")]
     target: Target,
@@ -48,7 +47,7 @@ pub struct Group {
     last_change: String,
     changed_at: TimestampMs,
     rebalances: u64,
-    /// What the group subscribed to when it last had members. `None` below format level 6.
+    /// What the group subscribed to when it last had members. `None` if it never had any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     subscription: Option<Subscription>,
     /// The open transactions that include the group, by their producers.

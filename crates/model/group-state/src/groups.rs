@@ -86,8 +86,8 @@ impl Groups {
 
     fn run(&mut self, now: TimestampMs, command: Command) -> Result<Outcome, Refusal> {
         match command {
-            Command::Update { group, joins, leaves, subscriptions, topics, image, remember } => {
-                let update = Update { joins, leaves, subscriptions, topics, image, remember };
+            Command::Update { group, joins, leaves, subscriptions, topics, image } => {
+                let update = Update { joins, leaves, subscriptions, topics, image };
                 let if_missing =
                     if update.joins.is_empty() { IfMissing::Reject } else { IfMissing::Create };
                 let epoch = self.change(now, group, if_missing, |state, name| {

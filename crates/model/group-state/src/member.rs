@@ -22,7 +22,6 @@ pub struct Member {
     pub(crate) assignor: Assignor,
     session_timeout_ms: u32,
     processing_timeout_ms: u32,
-    #[serde(default)]
     joined: GroupEpoch,
     /// The member left temporarily, and its partitions are kept for it.
     pub(crate) is_away: bool,

@@ -86,7 +86,6 @@ pub(crate) struct FloorRow {
 #[serde(deny_unknown_fields)]
 pub(crate) struct Document<T> {
     v: u32,
-    #[serde(default)]
     pub(crate) floor: GroupEpoch,
     pub(crate) group: T,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]

@@ -36,8 +36,7 @@ pub fn schema_uri(id: u32) -> String {
 ///
 /// A call sees every change that was acknowledged before it, through any node. All calls are limited
 /// by [`crate::ClientBuilder::request_timeout`]. Dropping the future of a change does not cancel
-/// it. Besides the errors listed for it, a call can fail with `INVALID_SUBJECT` or `DENIED`, and a
-/// change with `LEVEL_UNSUPPORTED` until the cluster is finalized at format level 4.
+/// it. Besides the errors listed for it, a call can fail with `INVALID_SUBJECT` or `DENIED`.
 ///
 /// ```no_run
 /// # async fn example(client: quipu_client::Client) -> quipu_client::Result<()> {

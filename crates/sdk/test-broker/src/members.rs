@@ -154,9 +154,7 @@ impl Members {
 
         let group = group.clone();
         let topics = topics.collect();
-        let remember = true;
-        self.apply(Command::Update { group, joins, leaves, subscriptions, topics, image, remember })
-            .map(drop)
+        self.apply(Command::Update { group, joins, leaves, subscriptions, topics, image }).map(drop)
     }
 }
 

@@ -54,7 +54,7 @@ impl Registry {
         for announcement in request.announcements {
             let announcement = Announcement::try_from(announcement)
                 .map_err(|error| Refusal::new(ErrorCode::Malformed, error))?;
-            announcement.check_new().map_err(|error| Refusal::new(ErrorCode::Malformed, error))?;
+            announcement.check().map_err(|error| Refusal::new(ErrorCode::Malformed, error))?;
             self.announcements.insert(announcement);
         }
         Ok(v1::AnnounceResponse::default())

@@ -1,18 +1,12 @@
 //! Which nodes Kafka clients can reach, and at which addresses.
 
 use quipu_metadata::{Image, KafkaAddresses};
+use quipu_types::NodeId;
 use quipu_types::health::WarningKind;
-use quipu_types::{FormatLevel, NodeId};
 
 use crate::{Broker, NodeWarning};
 
 impl Broker {
-    /// Whether Kafka clients can be told the addresses of all nodes. A single node knows its own.
-    #[must_use]
-    pub fn can_route_kafka(&self) -> bool {
-        can_route(&self.image())
-    }
-
     /// The `host:port` of each node that has published one for a listener.
     #[must_use]
     pub fn kafka_addresses(&self, listener: &str) -> Vec<(NodeId, String)> {
@@ -28,10 +22,6 @@ impl Broker {
     }
 }
 
-fn can_route(image: &Image) -> bool {
-    image.level >= FormatLevel::KAFKA || image.nodes.len() <= 1
-}
-
 fn warnings(image: &Image, node: NodeId, own: &KafkaAddresses) -> Vec<NodeWarning> {
     let warning = |problem, advice: &str| NodeWarning {
         kind: WarningKind::Kafka,
@@ -39,18 +29,6 @@ fn warnings(image: &Image, node: NodeId, own: &KafkaAddresses) -> Vec<NodeWarnin
         advice: advice.to_owned(),
         is_accepted: false,
     };
-
-    if !own.is_empty() && !can_route(image) {
-        let required = FormatLevel::KAFKA;
-        let level = image.level;
-        return vec![warning(
-            format!(
-                "the Kafka port is closed: it requires format level {required}, but the cluster \
-                 is at level {level}"
-            ),
-            "upgrade all nodes, then run `quipu cluster upgrade finalize`",
-        )];
-    }
 
     let others = image.kafka.iter().filter(|(other, _)| **other != node);
     let theirs = others.flat_map(|(other, all)| all.iter().map(move |it| (other, it)));
@@ -100,7 +78,6 @@ mod tests {
     fn a_missing_listener_and_a_shared_address_are_reported() {
         let addresses = |address: &str| KafkaAddresses::from([("kafka".into(), address.into())]);
         let mut image = Image::default();
-        image.level = FormatLevel::KAFKA;
         image.kafka.insert(NodeId::new(1), addresses("a:9092"));
         let problems = |node, own: &KafkaAddresses| {
             let warnings = warnings(&image, NodeId::new(node), own);

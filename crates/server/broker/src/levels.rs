@@ -16,12 +16,6 @@ pub struct FinalizedLevel {
 }
 
 impl Broker {
-    /// The finalized level, as far as this node knows.
-    #[must_use]
-    pub fn finalized_level(&self) -> FormatLevel {
-        self.image().level
-    }
-
     /// The newest level that any node supports, as far as this node knows. It is never below the
     /// finalized level.
     #[must_use]

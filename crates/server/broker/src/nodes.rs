@@ -8,7 +8,7 @@ use quipu_metadata::{
     Command, Image, MetadataError, NodeRecord, PlannedMoves, Refusal, ReplicaMove, balance,
 };
 use quipu_runtime::Deadline;
-use quipu_types::{FormatLevel, NodeId, OperationError, ShardId};
+use quipu_types::{NodeId, OperationError, ShardId};
 
 use crate::Broker;
 use crate::health::{Isolation, LostMajority, TargetDown};
@@ -387,18 +387,11 @@ fn was_forced(record: &NodeRecord) -> bool {
     record.may_stop() && matches!(record.state, NodeState::Drained { is_forced: true, .. })
 }
 
-/// The command for a drain that was checked against `image`. Below format level 6, the cluster can
-/// neither order drains nor record that one was forced.
-fn drain_command(image: &Image, node: NodeId, mut state: NodeState) -> Command {
-    if image.level >= FormatLevel::V0_1 {
-        let staying = image.nodes.iter().filter(|(other, it)| **other != node && !it.may_stop());
-        let counted = staying.map(|(other, record)| (*other, record.start)).collect();
-        return Command::DrainNode { node, state, counted };
-    }
-    if let NodeState::Drained { is_forced, .. } = &mut state {
-        *is_forced = false;
-    }
-    Command::SetNodeState { node, state }
+/// The command for a drain that was checked against `image`.
+fn drain_command(image: &Image, node: NodeId, state: NodeState) -> Command {
+    let staying = image.nodes.iter().filter(|(other, it)| **other != node && !it.may_stop());
+    let counted = staying.map(|(other, record)| (*other, record.start)).collect();
+    Command::DrainNode { node, state, counted }
 }
 
 /// The usual advice for too few nodes, to lower the replication, is harmful while a replacement is

@@ -19,11 +19,9 @@ use quipu_node::{Known, Route};
 use quipu_registry::{InvalidRecord, Unvalidated};
 use quipu_runtime::Deadline;
 use quipu_shard::{AppendError, AppendRequest, Permit, SlotCheck};
-use quipu_types::record::{InvalidBatch, ValidatedBatch};
+use quipu_types::record::ValidatedBatch;
 use quipu_types::stream::StreamError;
-use quipu_types::{
-    Acks, FormatLevel, MoveId, PartitionId, PartitionIndex, ShardId, TimestampMs, TopicId,
-};
+use quipu_types::{Acks, MoveId, PartitionId, PartitionIndex, ShardId, TimestampMs, TopicId};
 
 use crate::Broker;
 use crate::error::RouteError;
@@ -282,10 +280,6 @@ impl Broker {
             && inspected.as_ref().is_ok_and(|it| !it.is_redrive)
         {
             return Err(StreamError::StreamsOnly { topic: route.topic.name.to_string() }.into());
-        }
-        // A replica of an earlier release would store the batch, although it has no transaction.
-        if entry.batch.header().is_transactional() && known.image.level < FormatLevel::V0_1 {
-            return Err(ProduceError::Invalid(InvalidBatch::NotAllowed));
         }
 
         if let Err(full) = self.node.consensus.disk().admit(entry.batch.bytes().len()) {

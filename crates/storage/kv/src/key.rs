@@ -131,7 +131,7 @@ impl Key {
     /// Decodes a key from its stored form.
     ///
     /// # Errors
-    /// [`InvalidKey`] if the bytes are not a key that this or an earlier release writes.
+    /// [`InvalidKey`] if the bytes are not a key that this release writes.
     pub fn decode(bytes: &[u8]) -> Result<Self, InvalidKey> {
         parse(bytes).ok_or_else(|| InvalidKey { bytes: bytes.to_vec() })
     }

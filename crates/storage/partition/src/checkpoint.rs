@@ -17,10 +17,8 @@ use crate::producers::{KeptBatch, Producer, Producers, SequenceCheck};
 use crate::slots::{SlotCheck, Slots};
 use crate::transactions::{OpenTransaction, Outcome, Transactions};
 
-/// The format version of a checkpoint without sections. Persisted; never reuse.
+/// The format version. Persisted; never reuse.
 const VERSION: u8 = 1;
-/// The format version in which sections follow the producers.
-const VERSION_WITH_SECTIONS: u8 = 2;
 /// The kind of the section that holds the queues. Persisted; never reuse.
 const QUEUES_SECTION: u8 = 1;
 /// The kind of the section that holds the slots of streams. Persisted; never reuse.
@@ -228,12 +226,7 @@ impl PartitionCheckpoint {
     pub fn encode(&self) -> Bytes {
         let count = u32::try_from(self.producer_count()).expect("PARTITION_PRODUCERS_MAX fits");
         let mut bytes = BytesMut::with_capacity(HEADER_BYTES + CRC_BYTES);
-        let has_queues = *self.queues != Queues::default();
-        let slots = self.slots.encode();
-        let transactions = self.transactions.encode();
-        let has_sections = has_queues || slots.is_some() || transactions.is_some();
-
-        bytes.put_u8(if has_sections { VERSION_WITH_SECTIONS } else { VERSION });
+        bytes.put_u8(VERSION);
         bytes.put_bytes(0, 3);
         bytes.put_u32(count);
         bytes.put_u64(self.progress.log_start().get());
@@ -246,13 +239,13 @@ impl PartitionCheckpoint {
             put_producer(&mut bytes, id, producer);
         }
 
-        if has_queues {
+        if *self.queues != Queues::default() {
             put_section(&mut bytes, QUEUES_SECTION, &self.queues.encode());
         }
-        if let Some(slots) = slots {
+        if let Some(slots) = self.slots.encode() {
             put_section(&mut bytes, SLOTS_SECTION, &slots);
         }
-        if let Some(transactions) = transactions {
+        if let Some(transactions) = self.transactions.encode() {
             put_section(&mut bytes, TRANSACTIONS_SECTION, &transactions);
         }
 
@@ -266,8 +259,8 @@ impl PartitionCheckpoint {
     /// [`InvalidCheckpoint`]. Arbitrary bytes are rejected without a panic.
     pub fn decode(bytes: &[u8]) -> Result<Self, InvalidCheckpoint> {
         let mut fields = unseal(bytes)?;
-        let has_sections = fields.get_u8() == VERSION_WITH_SECTIONS;
-        fields.advance(3);
+        // The version and the reserved bytes.
+        fields.advance(4);
         let count = fields.get_u32();
         let log_start = fields.get_u64();
         let high_watermark = fields.get_u64();
@@ -297,19 +290,19 @@ impl PartitionCheckpoint {
         }
 
         let mut queues = Queues::default();
-        if has_sections && let Some(section) = get_section(&mut fields, QUEUES_SECTION) {
+        if let Some(section) = get_section(&mut fields, QUEUES_SECTION) {
             let stored =
                 Queues::decode(section, progress).ok().filter(|it| *it != Queues::default());
             queues = stored.ok_or_else(|| inconsistent("queues"))?;
         }
 
         let mut slots = Slots::default();
-        if has_sections && let Some(section) = get_section(&mut fields, SLOTS_SECTION) {
+        if let Some(section) = get_section(&mut fields, SLOTS_SECTION) {
             slots = Slots::decode(section, end.next).ok_or_else(|| inconsistent("slots"))?;
         }
 
         let mut transactions = Arc::default();
-        if has_sections && let Some(section) = get_section(&mut fields, TRANSACTIONS_SECTION) {
+        if let Some(section) = get_section(&mut fields, TRANSACTIONS_SECTION) {
             let stored = Transactions::decode(section, end.next);
             transactions = Arc::new(stored.ok_or_else(|| inconsistent("transactions"))?);
         }
@@ -342,7 +335,7 @@ fn unseal(bytes: &[u8]) -> Result<&[u8], InvalidCheckpoint> {
         return Err(InvalidCheckpoint::Checksum { expected, found });
     }
 
-    if !matches!(fields[0], VERSION | VERSION_WITH_SECTIONS) {
+    if fields[0] != VERSION {
         return Err(InvalidCheckpoint::Version { found: fields[0] });
     }
     Ok(fields)

@@ -44,7 +44,7 @@ fn every_target_has_a_small_corpus_and_every_corpus_a_target() {
     }
 }
 
-/// Corpus inputs from older releases are still accepted, and so is the output of the current
+/// The stored inputs named `ok-…` are accepted, and so is the output of the current
 /// encoders. `UPDATE_EXPECT=1` writes that output to the corpus, and never changes an existing file.
 #[test]
 fn every_corpus_reaches_beyond_the_first_check() {

@@ -130,15 +130,7 @@ fn update(rng: &mut Rng, group: GroupName) -> GroupCommand {
     let partitions = u32::try_from(PARTITIONS).expect("the value is small");
     let topics = vec![TopicPartitions { topic: TOPIC, name: topic_name(), partitions }];
     let image = MetadataVersion::new(1);
-    GroupCommand::Update {
-        group,
-        joins,
-        leaves,
-        subscriptions: Vec::new(),
-        topics,
-        image,
-        remember: false,
-    }
+    GroupCommand::Update { group, joins, leaves, subscriptions: Vec::new(), topics, image }
 }
 
 fn topic_name() -> TopicName {

@@ -33,18 +33,9 @@ async fn lists(port: SocketAddr, expected: &[String]) -> Result<KafkaConnection>
     .await
 }
 
-async fn doctor_reports(operator: &Operator, text: &str) -> Result<()> {
-    until("a finding", WAIT, async || {
-        let ended = operator.run(&["doctor", "--interval", "1s", "-o", "json"]).await?;
-        ensure!(ended.stdout.contains(text), "{ended:?}");
-        Ok(())
-    })
-    .await
-}
-
 #[tokio::test]
 #[ignore = "long: 20 s of restarts"]
-async fn the_port_opens_at_level_3_and_lists_the_live_nodes_of_each_listener() -> Result<()> {
+async fn the_port_lists_the_live_nodes_of_each_listener() -> Result<()> {
     let mut cluster = Cluster::prepare(ClusterOptions::default())?;
     let ports = free_ports(6)?;
     let (internal, external) = ports.split_at(3);
@@ -55,21 +46,9 @@ async fn the_port_opens_at_level_3_and_lists_the_live_nodes_of_each_listener() -
         node.set_flag(&format!("listeners.kafka={}", internal[at]));
         node.set_flag(&format!("listeners.kafka-external={}", external[at]));
         node.set_flag(&format!("listeners.kafka-external-advertise={}", advertised[at]));
-        node.arm("emulate.level.previous=return");
     }
     cluster.start_all()?;
     cluster.wait_healthy().await?;
-    cluster.kill_all()?;
-    cluster.start_all()?;
-    cluster.wait_healthy().await?;
-
-    let operator = Operator::of(&cluster)?;
-    KafkaConnection::connect(internal[0]).await?.is_refused().await?;
-    doctor_reports(&operator, "the Kafka port is closed: it requires format level 3").await?;
-    until("the upgrade to be finalized", WAIT, async || {
-        operator.run(&["cluster", "upgrade", "finalize", "--yes"]).await?.good()
-    })
-    .await?;
     for at in 0..3 {
         lists(internal[at], &own).await?;
         lists(external[at], &advertised).await?;

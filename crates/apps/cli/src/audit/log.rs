@@ -34,8 +34,7 @@ pub(super) struct Verified {
 
 /// The error for a cluster without the topic.
 pub(super) fn not_found() -> anyhow::Error {
-    let text = "the cluster has no audit log yet: see the setting `audit.enabled`, and check with \
-                `quipu cluster upgrade status` that the cluster's upgrade is finalized";
+    let text = "the cluster has no audit log yet: see the setting `audit.enabled`";
     Failure::with_code(NOT_FOUND, text)
 }
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quipu_group_state::{Command, Refusal};
 use quipu_runtime::Deadline;
-use quipu_types::{FormatLevel, PartitionId, TopicId, dead_letters};
+use quipu_types::{PartitionId, TopicId, dead_letters};
 
 use super::{Leadership, check_empty};
 use crate::command::{decode_outcome, encode_in_term};
@@ -27,9 +27,6 @@ impl Coordinator {
         }
         let (name, shard) = self.coordinated_with_quorum(group)?;
         let known = self.node.image_with_partitions(partitions.iter().copied(), deadline).await;
-        if known.image.level < FormatLevel::KAFKA {
-            return Err(GroupError::LevelRequired { required: FormatLevel::KAFKA });
-        }
 
         self.wait_for_members(&shard, &name, deadline).await?;
         let native: BTreeSet<TopicId> = shard.groups().read(|groups| {
@@ -59,7 +56,7 @@ impl Coordinator {
                 let results: Vec<_> = partitions.iter().map(check).collect();
 
                 let command = Command::DeleteOffsets { group: name.clone(), partitions: deleted };
-                let command = encode_in_term(&self.node, leadership.term, command)?;
+                let command = encode_in_term(leadership.term, command)?;
                 let proposed = shard.change_groups(command, deadline);
                 Ok((results, group.member_count() > 0, proposed))
             })?;

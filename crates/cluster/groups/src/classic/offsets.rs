@@ -104,7 +104,7 @@ impl Coordinator {
             Some(sender) => Self::classic_stage(sender, (&name, &shard), offsets),
             None => (Command::Commit { group: name.clone(), member: None, offsets }, None),
         };
-        let command = encode_in_term(&self.node, leadership.term, command)?;
+        let command = encode_in_term(leadership.term, command)?;
 
         let now = self.node.clock.monotonic();
         let proposed = self.classic.update((leadership, &name), |group| {

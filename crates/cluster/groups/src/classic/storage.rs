@@ -14,7 +14,7 @@ use quipu_runtime::Deadline;
 use quipu_shard::Shard;
 use quipu_types::Term;
 
-use crate::command::{decode_outcome, encode_in_term, saves_members};
+use crate::command::{decode_outcome, encode_in_term};
 
 /// Timeout of a save. It is below the default timeout of a client's request.
 const SAVE_WAIT: Duration = Duration::from_secs(10);
@@ -30,9 +30,8 @@ pub(crate) trait Storage: fmt::Debug + Send + Sync {
     /// Calls `visit` with each saved group.
     fn read(&self, visit: &mut dyn FnMut(&GroupName, &SavedGroup));
 
-    /// Queues the command that saves a group, or deletes it if it is empty. Returns `None` if the
-    /// cluster's format level has no such command.
-    fn save(&self, term: Term, name: &GroupName, group: &Group) -> Option<Saving>;
+    /// Queues the command that saves a group, or deletes it if it is empty.
+    fn save(&self, term: Term, name: &GroupName, group: &Group) -> Saving;
 }
 
 /// The [`Storage`] of an open shard.
@@ -62,14 +61,10 @@ impl Storage for ShardStorage {
         });
     }
 
-    fn save(&self, term: Term, name: &GroupName, group: &Group) -> Option<Saving> {
-        if !saves_members(&self.node) {
-            return None;
-        }
-
+    fn save(&self, term: Term, name: &GroupName, group: &Group) -> Saving {
         let command = Command::SaveClassic { group: name.clone(), saved: group.save() };
         let deadline = Deadline::after(&self.node.clock, SAVE_WAIT);
-        let proposed = encode_in_term(&self.node, term, command)
+        let proposed = encode_in_term(term, command)
             .map(|command| self.shard.change_groups(command, deadline));
 
         let name = name.clone();
@@ -80,6 +75,6 @@ impl Storage for ShardStorage {
             }
             saved.is_ok()
         };
-        Some(saving.boxed().shared())
+        saving.boxed().shared()
     }
 }

@@ -86,7 +86,7 @@ struct Entry {
     requests: u64,
     joins: BTreeMap<RequestId, oneshot::Sender<Response<Joined>>>,
     syncs: BTreeMap<RequestId, oneshot::Sender<Response<Synced>>>,
-    /// The latest save. `None` below the format level that has saved groups.
+    /// The latest save. `None` before the first.
     saving: Option<Saving>,
 }
 
@@ -269,7 +269,7 @@ impl Table {
         let Ok(shard) = state.shard(leadership) else { return };
 
         for (name, entry) in shard.groups.iter_mut().filter(|(_, entry)| entry.is_unsaved()) {
-            entry.saving = shard.storage.save(leadership.term, name, &entry.group);
+            entry.saving = Some(shard.storage.save(leadership.term, name, &entry.group));
         }
 
         for name in shard.groups.keys().cloned().collect::<Vec<_>>() {
@@ -375,7 +375,7 @@ impl ShardGroups {
         if let Some(term) = self.term
             && (is_replaced || has_advanced)
         {
-            entry.saving = self.storage.save(term, name, &entry.group);
+            entry.saving = Some(self.storage.save(term, name, &entry.group));
         }
         entry.deliver(name, outputs);
 

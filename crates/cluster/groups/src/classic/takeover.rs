@@ -1,20 +1,19 @@
 //! Delays operations that need an empty group while it is unknown whether the group is empty.
 //!
-//! Members are not saved below format level 6, or if their group is too large. A new coordinator
-//! then does not know them until they rejoin. Such an operation waits instead of failing, because
-//! librdkafka's admin client does not retry it.
+//! Members are not saved if their group is too large. A new coordinator then does not know them
+//! until they rejoin. Such an operation waits instead of failing, because librdkafka's admin client
+//! does not retry it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
-use quipu_group_state::{Group, GroupName};
+use quipu_group_state::GroupName;
 use quipu_runtime::Deadline;
 use quipu_shard::Shard;
 use quipu_types::{ShardId, Term};
 
 use super::{Leadership, has_native_members};
-use crate::command::saves_members;
 use crate::{Coordinator, GroupError};
 
 /// The time that members get to rejoin. It covers two heartbeats at the clients' default interval
@@ -73,15 +72,8 @@ impl Coordinator {
         let Some(leadership) = shard.group().leadership() else { return };
         self.takeovers.record(shard.id(), leadership.term(), self.node.clock.monotonic(), || {
             shard.groups().read(|groups| {
-                if saves_members(&self.node) {
-                    let too_large = groups.classic().iter().filter(|(_, it)| it.host().is_none());
-                    return too_large.map(|(name, _)| name.clone()).collect();
-                }
-                let names = groups.names();
-                names
-                    .filter(|name| groups.group(name).is_some_and(may_be_classic))
-                    .cloned()
-                    .collect()
+                let too_large = groups.classic().iter().filter(|(_, it)| it.host().is_none());
+                too_large.map(|(name, _)| name.clone()).collect()
             })
         });
     }
@@ -116,12 +108,6 @@ impl Coordinator {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
-}
-
-/// Whether a group's replicated state could be that of a classic group. The commits of Kafka clients
-/// have no leader epoch.
-fn may_be_classic(group: &Group) -> bool {
-    group.members().next().is_none() && group.offsets().any(|(_, it)| it.leader_epoch.get() < 0)
 }
 
 #[cfg(test)]

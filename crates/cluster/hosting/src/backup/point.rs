@@ -49,7 +49,6 @@ impl Hosting {
         hold: Duration,
         deadline: Deadline,
     ) -> Result<Point, BackupError> {
-        self.local.metadata.check_backup_level()?;
         let before = self.current_image(deadline).await;
         let before = before.map_err(|why| BackupError::Failed { why: why.to_owned() })?;
         if before.topics.values().flat_map(|it| &it.restoring).any(|it| it.is_whole_cluster) {

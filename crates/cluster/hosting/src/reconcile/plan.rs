@@ -176,7 +176,7 @@ mod tests {
                 config: settings.collect::<Result<_, _>>().expect("valid"),
                 requested_by: None,
             };
-            commands.push(Command::CreateTopic { topic, rule: Rule::LeastLoaded });
+            commands.push(Command::CreateTopic { topic, rule: Rule::LeastLoaded, name_rule: None });
         }
         for (version, command) in (1..).zip(commands) {
             let applied = state_machine::apply(&mut state, MetadataVersion::new(version), command);

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quipu_consensus::{CALL_BY_ADDRESS, Consensus};
 use quipu_runtime::{Clock, Deadline};
-use quipu_types::{ClusterId, DirectoryId, FormatLevel, NodeId, ShardId};
+use quipu_types::{ClusterId, DirectoryId, NodeId, ShardId};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -17,7 +17,6 @@ use crate::calls;
 use crate::command::{Command, NodeRegistration, Outcome};
 use crate::handle::Metadata;
 use crate::identity::{Founder, Identity};
-use crate::state_machine::levels;
 
 /// Timeout for handling [`Request::Join`].
 pub(super) const JOIN_WAIT: Duration = Duration::from_secs(5);
@@ -164,8 +163,6 @@ impl Handler {
     async fn join(&self, registration: NodeRegistration) -> Result<NodeId, String> {
         let image = self.metadata.image();
         let deadline = Deadline::after(&self.clock, JOIN_WAIT);
-        // A node of an earlier release stops at a command that it cannot decode.
-        levels::require(&image, FormatLevel::V0_1).map_err(|refusal| refusal.to_string())?;
 
         let mut replaces = BTreeSet::new();
         if image.owner_of(registration.directory).is_none() {

@@ -17,11 +17,13 @@ fn the_replicated_form_is_the_documented_one() {
             requested_by: None,
         },
         rule: Rule::LeastLoaded,
+        name_rule: None,
     };
     let text = concat!(
         r#"{"v":1,"command":{"create-topic":{"topic":{"name":"fees","#,
         r#""id":"abababab-abab-abab-abab-abababababab","partitions":12,"replication":null,"#,
-        r#""config":[{"key":"retention-time","value":"90d"}]},"rule":"least-loaded"}}}"#,
+        r#""config":[{"key":"retention-time","value":"90d"}]},"rule":"least-loaded","#,
+        r#""name_rule":null}}}"#,
     );
     assert_eq!(command.encode(), text.as_bytes());
     assert_eq!(Command::decode(text.as_bytes()).expect("decode"), command);
@@ -131,10 +133,10 @@ fn what_is_not_a_known_command_is_an_error() {
     for text in [
         "",
         "{}",
-        r#"{"v":2,"command":{"allocate-producer-ids":{"count":1}}}"#,
+        r#"{"v":2,"command":{"remove-node":{"node":1}}}"#,
         r#"{"v":1,"command":{"from-the-future":{}}}"#,
-        r#"{"v":1,"command":{"allocate-producer-ids":{"count":1,"twice":true}}}"#,
-        r#"{"v":1,"command":{"allocate-producer-ids":{"count":-1}}}"#,
+        r#"{"v":1,"command":{"remove-node":{"node":1,"twice":true}}}"#,
+        r#"{"v":1,"command":{"remove-node":{"node":-1}}}"#,
         r#"{"v":1,"command":{"create-topic":{"topic":{"name":"a b","id":"abababab-abab-abab-abab-abababababab","partitions":1,"replication":null,"config":[]},"rule":"least-loaded"}}}"#,
     ] {
         let refused = Command::decode(text.as_bytes()).expect_err(text);
@@ -151,7 +153,7 @@ fn responses_round_trip() {
         partitions_first: 2,
         replication: 3,
         config: TopicConfig::for_replication(3),
-        own: None,
+        own: BTreeSet::new(),
         lacks_nodes: false,
         was_compacted: false,
         restoring: None,
@@ -166,7 +168,7 @@ fn responses_round_trip() {
     };
     for result in [
         Ok(Outcome::PartitionsMoving(moving)),
-        Ok(Outcome::ProducerIds { first: ProducerId::new(1000), count: 1000 }),
+        Ok(Outcome::Joined(NodeId::new(4))),
         Err(Refusal::NotFormed),
         Err(Refusal::InvalidPartitions { given: 0 }),
     ] {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quipu_runtime::{Clock, Deadline};
-use quipu_types::{FormatLevel, NodeId};
+use quipu_types::NodeId;
 
 use super::Metadata;
 use crate::command::Command;
@@ -14,14 +14,12 @@ const PROPOSE_WAIT: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 impl Metadata {
-    /// Keeps the recorded Kafka addresses of `node` equal to `addresses`, from the moment when the
-    /// cluster is finalized at format level 3. Returns when the metadata group has stopped.
+    /// Keeps the recorded Kafka addresses of `node` equal to `addresses`. Returns when the
+    /// metadata group has stopped.
     pub async fn advertise_kafka(self, node: NodeId, addresses: KafkaAddresses, clock: Clock) {
         let wanted = if addresses.is_empty() { None } else { Some(&addresses) };
         let is_outdated = |image: &Arc<Image>| {
-            image.level >= FormatLevel::KAFKA
-                && image.nodes.contains_key(&node)
-                && image.kafka.get(&node) != wanted
+            image.nodes.contains_key(&node) && image.kafka.get(&node) != wanted
         };
 
         let mut images = self.watch();

@@ -4,20 +4,19 @@ use std::sync::Arc;
 
 use quipu_runtime::Deadline;
 use quipu_types::queue::{QueueChange, QueueRecord};
-use quipu_types::{ErrorCode, FormatLevel, OperationError, TopicId};
+use quipu_types::{ErrorCode, OperationError, TopicId};
 
 use super::Metadata;
 use crate::command::Command;
 use crate::error::MetadataError;
-use crate::state_machine::levels;
 
 impl Metadata {
     /// Changes a queue, and returns it unless it is deleted. Dropping the future does not cancel
     /// the change.
     ///
     /// # Errors
-    /// A refusal states what is wrong, or that the format level is too low. A retried deletion
-    /// whose first attempt took effect counts as a success.
+    /// A refusal states what is wrong. A retried deletion whose first attempt took effect counts
+    /// as a success.
     pub async fn change_queue(
         &self,
         topic: TopicId,
@@ -25,8 +24,6 @@ impl Metadata {
         change: QueueChange,
         deadline: Deadline,
     ) -> Result<Option<Arc<QueueRecord>>, MetadataError> {
-        // A node of an earlier release cannot decode the command.
-        levels::require(&self.image(), FormatLevel::V0_1)?;
         let is_deletion = change == QueueChange::Delete;
         let is_gone = |error: &MetadataError| error.code() == ErrorCode::UnknownQueue;
         let command = Command::ChangeQueue { topic, name: name.to_owned(), change };

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use quipu_runtime::Deadline;
-use quipu_types::{FormatLevel, MoveId, PartitionId, PartitionIndex, ShardId, TopicId, TopicName};
+use quipu_types::{MoveId, PartitionId, PartitionIndex, ShardId, TopicId, TopicName};
 
 use super::Metadata;
 use crate::approval::Ticket;
@@ -12,7 +12,6 @@ use crate::error::MetadataError;
 use crate::image::{Image, TopicRecord};
 use crate::placement::Rule;
 use crate::refusal::Refusal;
-use crate::state_machine::levels;
 use crate::topic_config::{ConfigKey, Setting};
 
 impl Metadata {
@@ -29,8 +28,6 @@ impl Metadata {
         name_rule: Option<String>,
         deadline: Deadline,
     ) -> Result<TopicRecord, MetadataError> {
-        // A node of an earlier release cannot decode a setting that it does not know.
-        levels::require_settings(&self.image(), &topic.config, &[])?;
         self.propose(creation(topic, name_rule), deadline).await?.try_into()
     }
 
@@ -52,7 +49,6 @@ impl Metadata {
         ticket: Ticket,
         deadline: Deadline,
     ) -> Result<TopicRecord, MetadataError> {
-        levels::require(&self.image(), FormatLevel::AUDIT)?;
         self.propose(Command::ApproveTopic { topic, ticket }, deadline).await?.try_into()
     }
 
@@ -196,7 +192,6 @@ impl Metadata {
         reset: Vec<ConfigKey>,
         deadline: Deadline,
     ) -> Result<TopicRecord, MetadataError> {
-        levels::require_settings(&self.image(), &set, &reset)?;
         let command = Command::AlterTopic { name, set, reset };
         self.propose(command, deadline).await?.try_into()
     }
@@ -216,9 +211,5 @@ impl Metadata {
 }
 
 fn creation(topic: NewTopic, name_rule: Option<String>) -> Command {
-    let rule = Rule::LeastLoaded;
-    match name_rule {
-        Some(name_rule) => Command::CreateTopicUnderRule { topic, rule, name_rule },
-        None => Command::CreateTopic { topic, rule },
-    }
+    Command::CreateTopic { topic, rule: Rule::LeastLoaded, name_rule }
 }

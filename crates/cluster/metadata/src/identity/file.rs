@@ -27,7 +27,6 @@ pub(super) struct VersionFile {
     /// recognized by it.
     format: u64,
     /// The cluster's finalized level. Releases that do not support it refuse to start.
-    #[serde(default)]
     pub(super) level: FormatLevel,
     pub(super) node: NodeId,
     pub(super) directory: DirectoryId,
@@ -55,7 +54,6 @@ pub(super) struct VersionFile {
 #[derive(Deserialize)]
 struct AnyFormat {
     format: u64,
-    #[serde(default)]
     level: FormatLevel,
 }
 

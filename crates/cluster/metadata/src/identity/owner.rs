@@ -6,7 +6,7 @@ use std::io;
 use std::path::Path;
 
 use quipu_disk::{Disk, OpenMode};
-use quipu_types::{ClusterId, DirectoryId, FormatLevel};
+use quipu_types::{ClusterId, DirectoryId};
 
 use super::file::VersionFile;
 use super::{Identity, IdentityError, JOURNAL, OWNER_FILE};
@@ -49,8 +49,7 @@ pub(super) fn check(disk: &dyn Disk, dir: &Path, file: &VersionFile) -> Result<(
         let found = read(disk, &path).map_err(|error| IdentityError::Io { path, error })?;
         let Some((directory, start)) = found else { continue };
 
-        // Below this level, a release that does not write the file may have run in between.
-        let is_old = start < registered && file.level >= FormatLevel::V0_1;
+        let is_old = start < registered;
         let reason = if directory != file.directory {
             format!("belongs to the directory with the id {directory}, not {}", file.directory)
         } else if is_old && must_be_current {

@@ -51,11 +51,10 @@ fn a_fresh_disk_mounted_as_the_journal_counts_as_empty() {
 }
 
 /// Runs a complete start of node 1, and returns the file `OWNER` that it wrote.
-fn run_registered(disk: &FaultyDisk, level: FormatLevel) -> Vec<u8> {
+fn run_registered(disk: &FaultyDisk) -> Vec<u8> {
     let identity = open_as(disk, 1).unwrap();
     adopt(disk, &identity, vec![]);
     identity.claim_subdirectories().unwrap();
-    identity.note_level(level).unwrap();
     identity.note_registered().unwrap();
     let mut bytes = vec![0_u8; 28];
     disk.open(&owner_path(), OpenMode::Read).unwrap().read_exact_at(&mut bytes, 0).unwrap();
@@ -71,8 +70,7 @@ fn owner_path() -> PathBuf {
 #[test]
 fn a_journal_of_another_directory_or_of_an_earlier_start_is_refused() {
     let (ours, theirs) = (disk(), disk());
-    let [foreign, old, own] =
-        [&theirs, &ours, &ours].map(|disk| run_registered(disk, FormatLevel::V0_1));
+    let [foreign, old, own] = [&theirs, &ours, &ours].map(run_registered);
     for (bytes, expected) in [
         (foreign, "belongs to the directory with the id"),
         (old, "is an old copy, from start 1 of at least 2"),
@@ -98,8 +96,7 @@ fn a_journal_of_another_directory_or_of_an_earlier_start_is_refused() {
 #[test]
 fn foreign_tables_and_foreign_or_old_partitions_are_refused() {
     let (ours, theirs) = (disk(), disk());
-    let [foreign, old, own] =
-        [&theirs, &ours, &ours].map(|disk| run_registered(disk, FormatLevel::V0_1));
+    let [foreign, old, own] = [&theirs, &ours, &ours].map(run_registered);
     for (name, bytes, is_refused) in [
         ("meta", &foreign, true),
         ("meta", &old, false),
@@ -113,14 +110,6 @@ fn foreign_tables_and_foreign_or_old_partitions_are_refused() {
         let named = open_as(&ours, 1).err().map(|error| error.to_string().contains(name));
         assert_eq!(named, is_refused.then_some(true), "{name}");
     }
-}
-
-#[test]
-fn a_start_of_an_earlier_release_does_not_make_the_journal_an_old_copy() {
-    let disk = disk();
-    run_registered(&disk, FormatLevel::FIRST);
-    open_as(&disk, 1).unwrap().note_registered().unwrap();
-    open_as(&disk, 1).unwrap();
 }
 
 fn cluster(id: u8) -> ClusterId {
@@ -320,7 +309,7 @@ fn a_level_is_noted_and_a_release_without_it_refuses_the_directory() {
     assert_eq!(
         refused,
         "/data/VERSION records that the cluster is finalized at format level 9, this release reads \
-         and writes levels 1 to 6: start the node with a release that supports level 9, like the other nodes"
+         and writes level 1: start the node with a release that supports level 9, like the other nodes"
     );
     assert_eq!(content(&disk), before, "the start is not counted");
 }

@@ -26,10 +26,8 @@ pub struct NodeRecord {
     /// The release that the node runs.
     pub version: String,
     /// The format levels that the node reads and writes, as of its last registration.
-    #[serde(default)]
     pub levels: LevelRange,
     /// Its lifecycle state.
-    #[serde(default)]
     pub state: NodeState,
     /// The node's latest rebuild, which replaced all its replicas; `None` if it was never rebuilt.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -70,11 +68,10 @@ pub enum NodeState {
         /// When the drain ends at the latest, in milliseconds since the Unix epoch.
         until_ms: u64,
         /// If set, only the process with this start id is drained, and the drain ends when the node
-        /// registers after a restart. A release that does not know this field keeps the node
-        /// drained until `until_ms`.
+        /// registers after a restart.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         start: Option<StartId>,
-        /// Whether the node may stop even if shards need it. Requires format level 6.
+        /// Whether the node may stop even if shards need it.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         is_forced: bool,
     },

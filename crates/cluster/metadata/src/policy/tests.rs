@@ -28,10 +28,9 @@ fn image(policies: &[(&str, &str, &str)]) -> Image {
     image
 }
 
-fn topic(name: &str, own: Option<&[(&str, &str)]>) -> TopicRecord {
+fn topic(name: &str, own: &[(&str, &str)]) -> TopicRecord {
     let mut config = TopicConfig::for_replication(3);
-    let settings: Vec<Setting> =
-        own.unwrap_or_default().iter().map(|(key, value)| setting(key, value)).collect();
+    let settings: Vec<Setting> = own.iter().map(|(key, value)| setting(key, value)).collect();
     settings.iter().for_each(|setting| config.set(setting));
     TopicRecord {
         id: TopicId::from_bytes([1; 16]),
@@ -39,7 +38,7 @@ fn topic(name: &str, own: Option<&[(&str, &str)]>) -> TopicRecord {
         partitions: vec![ShardId::new(1)],
         partitions_first: 1,
         replication: 3,
-        own: own.map(|_| settings.iter().map(Setting::key).collect()),
+        own: settings.iter().map(Setting::key).collect(),
         lacks_nodes: false,
         was_compacted: false,
         restoring: None,
@@ -61,7 +60,7 @@ fn the_most_specific_policy_wins_key_by_key() {
         ("healthtech.audit", "segment-bytes", "1MiB"),
     ]);
     let of = |name| {
-        let config = image.effective(&topic(name, Some(&[])));
+        let config = image.effective(&topic(name, &[]));
         let hours = config.retention_ms.map(|ms| ms / HOUR);
         (hours, config.retention_bytes, config.segment_bytes)
     };
@@ -73,9 +72,9 @@ fn the_most_specific_policy_wins_key_by_key() {
 #[test]
 fn a_topics_own_setting_beats_every_policy_even_when_it_is_the_default() {
     let image = image(&[("fees*", "retention-time", "90d")]);
-    let own = topic("fees", Some(&[("retention-time", "7d")]));
+    let own = topic("fees", &[("retention-time", "7d")]);
     assert_eq!(image.effective(&own).retention_ms, Some(7 * 24 * HOUR));
-    let for_ever = topic("fees", Some(&[("retention-time", "unlimited")]));
+    let for_ever = topic("fees", &[("retention-time", "unlimited")]);
     assert_eq!(image.effective(&for_ever).retention_ms, None);
     let origin = |topic: &TopicRecord| {
         let explained = image.explained(topic);
@@ -83,17 +82,8 @@ fn a_topics_own_setting_beats_every_policy_even_when_it_is_the_default() {
         of.expect("every key is explained").1
     };
     assert_eq!(origin(&for_ever), Origin::Topic);
-    assert_eq!(origin(&topic("fees", Some(&[]))), Origin::Policy(pattern("fees*")));
-    assert_eq!(origin(&topic("other", Some(&[]))), Origin::Default);
-}
-
-#[test]
-fn non_default_settings_of_a_topic_from_an_older_release_count_as_explicit() {
-    let image = image(&[("fees", "retention-time", "90d")]);
-    let mut old = topic("fees", None);
-    assert_eq!(image.effective(&old).retention_ms, Some(90 * 24 * HOUR));
-    old.config.retention_ms = Some(HOUR);
-    assert_eq!(image.effective(&old).retention_ms, Some(HOUR));
+    assert_eq!(origin(&topic("fees", &[])), Origin::Policy(pattern("fees*")));
+    assert_eq!(origin(&topic("other", &[])), Origin::Default);
 }
 
 #[test]
@@ -101,7 +91,7 @@ fn topics_are_counted_under_the_policies_they_inherit_from() {
     let mut image = image(&[("a*", "retention-time", "90d"), ("ab", "retention-time", "30d")]);
     for (id, name) in (1..).zip(["a", "ab", "ac", "b"]) {
         let id = TopicId::from_bytes([id; 16]);
-        image.insert_topic(Arc::new(TopicRecord { id, ..topic(name, Some(&[])) }));
+        image.insert_topic(Arc::new(TopicRecord { id, ..topic(name, &[]) }));
     }
     assert_eq!(image.topics_under(&pattern("a*")), 2);
     assert_eq!(image.topics_under(&pattern("ab")), 1);

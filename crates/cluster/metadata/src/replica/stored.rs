@@ -32,7 +32,7 @@ const VERSION: u32 = 1;
 #[error("a row of the metadata is damaged or from a newer release: {0}")]
 pub struct InvalidRow(String);
 
-/// All of the metadata except the topics, schemas and subjects.
+/// All of the metadata except the topics, schemas and subjects. Unused features are omitted.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Core {
@@ -40,47 +40,35 @@ struct Core {
     version: MetadataVersion,
     cluster: ClusterId,
     shards_per_node: u32,
-    #[serde(default)]
     level: FormatLevel,
     founders: BTreeMap<NodeId, DirectoryId>,
     nodes: BTreeMap<NodeId, NodeRecord>,
     shards: BTreeMap<ShardId, ShardRecord>,
     slices: Vec<ShardId>,
-    #[serde(default)]
     removed: BTreeMap<NodeId, DirectoryId>,
-    #[serde(default)]
     planned: PlannedMoves,
-    /// Omitted while empty, so that a release without policies can read the row.
     #[serde(default, skip_serializing_if = "Policies::is_empty")]
     policies: Policies,
-    /// These two are empty, and omitted, below format level 2.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     expelled: BTreeSet<NodeId>,
     #[serde(default, skip_serializing_if = "Directory::is_empty")]
     access: Arc<Directory>,
-    /// Empty, and omitted, below format level 3.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     kafka: BTreeMap<NodeId, KafkaAddresses>,
-    /// Empty, and omitted, below format level 4.
     #[serde(default, skip_serializing_if = "Names::is_empty")]
     names: Arc<Names>,
-    /// Empty, and omitted, below format level 4.
     #[serde(default, skip_serializing_if = "Announcements::is_empty")]
     announcements: Arc<Announcements>,
-    /// Empty, and omitted, below format level 4.
     #[serde(default, skip_serializing_if = "Head::is_empty")]
     registry: Head,
-    /// Empty, and omitted, below format level 5.
     #[serde(default, skip_serializing_if = "AuditHeads::is_empty")]
     audit: Arc<AuditHeads>,
     #[serde(default, skip_serializing_if = "Erasures::is_empty")]
     erasures: Arc<Erasures>,
-    /// Omitted below format level 6.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     last_backup_ms: Option<i64>,
     next_shard: u32,
     next_replica: u64,
-    next_producer: i64,
     /// The number of topics, used to detect missing rows.
     topics: usize,
 }
@@ -112,7 +100,6 @@ impl Core {
             last_backup_ms: image.last_backup_ms,
             next_shard: state.next_shard,
             next_replica: state.next_replica,
-            next_producer: state.next_producer,
             topics: image.topics.len(),
         }
     }
@@ -174,12 +161,7 @@ impl Core {
             let found = image.topics.len();
             return Err(InvalidRow(format!("found {found} topics, expected {}", self.topics)));
         }
-        Ok(State {
-            image,
-            next_shard: self.next_shard,
-            next_replica: self.next_replica,
-            next_producer: self.next_producer,
-        })
+        Ok(State { image, next_shard: self.next_shard, next_replica: self.next_replica })
     }
 }
 

@@ -80,7 +80,7 @@ fn create(name: &str, id: u8) -> Command {
     let config = vec![Setting::parse("retention-time", "90d").unwrap()];
     let (name, id) = (TopicName::new(name).unwrap(), TopicId::from_bytes([id; 16]));
     let topic = NewTopic { name, id, partitions: 3, replication: None, config, requested_by: None };
-    Command::CreateTopic { topic, rule: Rule::LeastLoaded }
+    Command::CreateTopic { topic, rule: Rule::LeastLoaded, name_rule: None }
 }
 
 fn delete(name: &str) -> Command {
@@ -114,7 +114,6 @@ fn a_checkpoint_is_what_a_restart_finds() {
     bench.machine.checkpoint(bench.applied()).unwrap();
     bench.run(delete("deleted"));
     bench.run(create("new", 3));
-    bench.run(Command::AllocateProducerIds { count: 10 });
     let (applied, state) = (bench.applied(), bench.machine.state.clone());
     bench.machine.checkpoint(applied.clone()).unwrap();
     bench.run(create("after", 4));
@@ -143,7 +142,6 @@ fn schemas_and_subjects_are_in_checkpoints_and_snapshots() {
     use crate::schemas::tests::{checked, subject};
 
     let mut bench = Bench::new();
-    bench.machine.state.image.level = FormatLevel::SCHEMAS;
     let change = |bench: &mut Bench, change| {
         bench.run(Command::ChangeSchemas(change)).result.unwrap();
         bench.machine.checkpoint(bench.applied()).unwrap();

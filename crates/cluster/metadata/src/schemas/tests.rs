@@ -1,11 +1,10 @@
 use quipu_types::limits::{REGISTRY_BYTES_MAX, SCHEMA_TEXT_BYTES_MAX, SUBJECT_VERSIONS_MAX};
 use quipu_types::schema::{Compatibility, NUMBER_MAX, SchemaMode, SchemaSettingKey};
-use quipu_types::{ErrorCode, FormatLevel, MetadataVersion, OperationError};
+use quipu_types::{ErrorCode, MetadataVersion, OperationError};
 
 use super::*;
 use crate::command::Command;
 use crate::recover::Recovery;
-use crate::refusal::Refusal;
 use crate::state_machine::{self, State};
 
 pub(crate) fn subject(name: &str) -> Subject {
@@ -268,21 +267,11 @@ fn the_size_of_a_schema_of_the_registry_and_of_a_subject_is_limited() {
 }
 
 #[test]
-fn changes_need_level_4_and_a_recovery_skips_ids() {
+fn a_recovery_skips_ids() {
     let (mut state, version) = (State::default(), MetadataVersion::new(9));
     let recovery = Recovery { cluster: <_>::default(), survivors: vec![], holders: [].into() };
     let command =
         Command::ChangeSchemas(SchemaChange::Register(checked(&state.image.schemas, "a", 1)));
-    state.image.level = FormatLevel::KAFKA;
-    let refused = state_machine::apply(&mut state, version, command.clone());
-    assert!(matches!(refused, Err(Refusal::LevelRequired { .. })), "{refused:?}");
-    let recovered = recovery.apply(&state, version).to_json();
-    assert!(
-        !String::from_utf8_lossy(&recovered).contains("registry"),
-        "an old release can read it"
-    );
-
-    state.image.level = FormatLevel::SCHEMAS;
     state_machine::apply(&mut state, version, command).unwrap();
     let registry = &mut Registry::clone(&recovery.apply(&state, version).image.schemas);
     assert_eq!(register(registry, "a", 2), Ok((2, 100_002)));

@@ -14,7 +14,6 @@ pub(super) struct Summary {
     slices: usize,
     next_shard: u32,
     next_replica: u64,
-    next_producer: i64,
     last_schema: u32,
 }
 
@@ -53,7 +52,6 @@ impl Summary {
             slices: image.slices.len(),
             next_shard: state.next_shard,
             next_replica: state.next_replica,
-            next_producer: state.next_producer,
             last_schema: image.schemas.last_id,
         }
     }
@@ -81,7 +79,6 @@ impl Summary {
             "a new shard has a new id"
         );
         debug_assert!(after.next_replica >= self.next_replica, "replica ids are never reused");
-        debug_assert!(after.next_producer >= self.next_producer, "producer ids are never reused");
         debug_assert!(after.last_schema >= self.last_schema, "schema ids are never reused");
 
         debug_assert!(new.removed >= old.removed, "a removed node stays removed");

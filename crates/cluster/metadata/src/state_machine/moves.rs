@@ -69,13 +69,13 @@ pub(super) fn settle(
     image: &mut Image,
     shard: ShardId,
     replicas: &BTreeSet<ReplicaId>,
-    as_of: Option<MetadataVersion>,
+    as_of: MetadataVersion,
 ) -> Result<Outcome, Refusal> {
     let record = image.shards.get_mut(&shard).ok_or(Refusal::UnknownShard { shard })?;
     let wanted: BTreeSet<ReplicaId> = record.replicas.iter().map(|(id, _)| *id).collect();
     // Equal sets are not enough. While the command was delayed, the shard may have moved away and
     // started to move back, so that an outgoing replica is a voter now.
-    let is_outdated = as_of.zip(record.moved_after).is_some_and(|(read, moved)| read <= moved);
+    let is_outdated = record.moved_after.is_some_and(|moved| as_of <= moved);
 
     if wanted == *replicas && !is_outdated {
         record.leaving.clear();

@@ -2,15 +2,14 @@
 
 use std::sync::Arc;
 
-use quipu_types::{FormatLevel, TopicName};
+use quipu_types::TopicName;
 
-use super::{find, levels};
+use super::find;
 use crate::image::Image;
 use crate::names::{ALIASES_MAX, NameChange, NameRefusal, Names};
 use crate::refusal::Refusal;
 
 pub(super) fn change(image: &mut Image, change: NameChange) -> Result<(), Refusal> {
-    levels::require(image, FormatLevel::SCHEMAS)?;
     change.check_size()?;
 
     match change {

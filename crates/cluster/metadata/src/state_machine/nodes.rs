@@ -33,7 +33,7 @@ pub(super) fn set_state(
         // The replication factor of an internal topic follows the cluster.
         for topic in internal {
             let replication = u8::try_from(left.len()).expect("it is below the topic's factor");
-            let lowered = topic.with_replication(replication, state.image.level);
+            let lowered = topic.with_replication(replication);
             state.image.insert_topic(Arc::new(lowered));
         }
         debug_assert!(
@@ -60,8 +60,6 @@ pub(super) fn drain(
     drained: NodeState,
     counted: &[(NodeId, StartId)],
 ) -> Result<Outcome, Refusal> {
-    super::levels::require(&state.image, quipu_types::FormatLevel::V0_1)?;
-
     let nodes = &state.image.nodes;
     let stays = |(other, start): &(NodeId, StartId)| {
         nodes.get(other).is_some_and(|it| it.start == *start && !it.may_stop())
@@ -80,7 +78,7 @@ pub(super) fn shrink(state: &mut State, node: NodeId) -> Result<Outcome, Refusal
     // If no node would remain, `set_state` rejects the command below.
     if let Some(replication) = u8::try_from(left).ok().filter(|left| *left > 0) {
         for topic in wider_than(&state.image, left) {
-            let lowered = topic.with_replication(replication, state.image.level);
+            let lowered = topic.with_replication(replication);
             state.image.insert_topic(Arc::new(lowered));
         }
     }

@@ -76,10 +76,10 @@ pub(super) fn replicate(
 
     let mut topic = TopicRecord::clone(&known);
     topic.replication = replication;
-    topic.config = known.config.with_replication(replication, &known.own_keys());
+    topic.config = known.config.with_replication(replication, &known.own);
     if known.lacks_nodes && replication > known.replication {
         // A `min-insync` that suited the small cluster must not keep the topic unreplicated.
-        topic = known.with_replication(replication, state.image.level);
+        topic = known.with_replication(replication);
     }
     topic.lacks_nodes = false;
     topic.config.check(replication)?;

@@ -2,11 +2,10 @@
 
 use std::sync::Arc;
 
+use quipu_types::TopicId;
 use quipu_types::limits::CLUSTER_QUEUES_MAX;
 use quipu_types::queue::{QueueChange, QueueError, QueueRecord, QueueTopic};
-use quipu_types::{FormatLevel, TopicId};
 
-use super::levels;
 use crate::image::{Image, TopicRecord};
 use crate::refusal::Refusal;
 
@@ -17,7 +16,6 @@ pub(super) fn change(
     name: &str,
     change: &QueueChange,
 ) -> Result<Option<Arc<QueueRecord>>, Refusal> {
-    levels::require(image, FormatLevel::V0_1)?;
     let old = image.topic_by_id(&id).ok_or(Refusal::UnknownTopicId { id })?;
     let facts = QueueTopic {
         name: old.name.as_str(),

@@ -8,11 +8,9 @@ use quipu_access::Change;
 use quipu_types::limits::CLUSTER_QUEUES_MAX;
 use quipu_types::queue::QueueError;
 use quipu_types::schema::NUMBER_MAX;
-use quipu_types::{FormatLevel, MetadataVersion, MoveId, TopicId, TopicName};
+use quipu_types::{MetadataVersion, MoveId, TopicId, TopicName};
 
-use super::{
-    State, altered, check_partitions, check_replication, levels, names, place, set_policy,
-};
+use super::{State, altered, check_partitions, check_replication, names, place, set_policy};
 use crate::command::{Command, Outcome};
 use crate::image::{Image, TopicRecord};
 use crate::names::NameChange;
@@ -40,7 +38,6 @@ pub(super) fn change(
     version: MetadataVersion,
     change: RestoreChange,
 ) -> Result<Outcome, Refusal> {
-    levels::require(&state.image, FormatLevel::V0_1)?;
     match change {
         RestoreChange::Topic { record, set } => {
             let topic = place_topic(state, version, *record, &set)?;
@@ -112,7 +109,7 @@ fn place_topic(
 
     if let Some(known) = image.topic(&topic.name) {
         if known.restoring == topic.restoring {
-            return altered(known, set, &[], image.level);
+            return altered(known, set, &[]);
         }
         let exists = Refusal::TopicExists { name: topic.name };
         return Err(other_restore(known).map_or(exists, Refusal::from));
@@ -138,9 +135,9 @@ fn place_topic(
     let replication = wanted.min(hosts(image));
     check_replication(image, replication)?;
     if replication != topic.replication {
-        topic = topic.with_replication(replication, image.level);
+        topic = topic.with_replication(replication);
     }
-    topic = altered(&topic, set, &[], image.level)?;
+    topic = altered(&topic, set, &[])?;
 
     // All checks have passed, so the state may be modified from here on.
     topic.partitions = place(state, replication, count, Rule::LeastLoaded);

@@ -82,7 +82,7 @@ fn formed(nodes: u64) -> State {
 
 /// The command with which a leader that has the current image completes a move.
 fn settlement(state: &State, shard: ShardId, replicas: BTreeSet<ReplicaId>) -> Command {
-    Command::SettleShard { shard, replicas, as_of: Some(state.image.version) }
+    Command::SettleShard { shard, replicas, as_of: state.image.version }
 }
 
 fn run(state: &mut State, command: Command) -> Result<Outcome, Refusal> {
@@ -109,7 +109,7 @@ fn topic_with(
     let config = settings(config);
     let topic =
         NewTopic { name: name(text), id, partitions, replication, config, requested_by: None };
-    Command::CreateTopic { topic, rule: RULE }
+    Command::CreateTopic { topic, rule: RULE, name_rule: None }
 }
 
 fn settings(config: &[(&str, &str)]) -> Vec<Setting> {
@@ -149,7 +149,6 @@ fn what_is_refused_says_why_and_changes_nothing() {
         ("exists", &three, topic("taken", 2, 1, None), "topic taken already exists".into()),
         ("the name is checked before the other fields", &three, topic("taken", 2, 0, Some(9)), "topic taken already exists".into()),
         ("id of another topic", &three, topic("new", 1, 1, None), "topic id 01010101-0101-0101-0101-010101010101 is taken by another topic".into()),
-        ("no partitions", &three, topic("new", 2, 0, None), "a topic has 1 to 10000 partitions, not 0".into()),
         ("one partition too many", &three, topic("new", 2, 10_001, None), "a topic has 1 to 10000 partitions, not 10001".into()),
         ("far too many partitions", &three, topic("new", 2, u32::MAX, None), "a topic has 1 to 10000 partitions, not 4294967295".into()),
         ("full cluster", &full, topic("new", 99, 1, None), "the cluster has 200000 of at most 200000 partitions; 1 more do not fit".into()),
@@ -162,7 +161,7 @@ fn what_is_refused_says_why_and_changes_nothing() {
         ("min-insync above three replicas", &three, topic_with("new", 2, 1, None, &[("min-insync", "4")]), "min-insync = \"4\": with replication 3 use 2 to 3: at least a majority of the replicas, and at most all of them".into()),
         ("min-insync of two replicas", &three, topic_with("new", 2, 1, Some(2), &[("min-insync", "1")]), "min-insync = \"1\": with replication 2 use 2: at least a majority of the replicas, and at most all of them".into()),
         ("topic while the cluster forms", &forming, topic("new", 2, 1, None), "the cluster is being formed: not all of its nodes have registered yet".into()),
-        ("bad partitions while the cluster forms", &forming, topic("new", 2, 0, None), "a topic has 1 to 10000 partitions, not 0".into()),
+        ("bad partitions while the cluster forms", &forming, topic("new", 2, 10_001, None), "a topic has 1 to 10000 partitions, not 10001".into()),
         ("topic before the cluster is formed", &nothing, topic("new", 2, 1, None), "the cluster is being formed: not all of its nodes have registered yet".into()),
         ("delete an unknown topic", &three, delete("missing", None), "there is no topic missing".into()),
         ("delete with a stale topic id", &three, delete("taken", Some(7)), "topic taken was deleted and created again: its id is no longer 07070707-0707-0707-0707-070707070707".into()),
@@ -172,9 +171,6 @@ fn what_is_refused_says_why_and_changes_nothing() {
         ("set and reset", &three, alter("taken", &[("min-acks", "quorum")], &[ConfigKey::MinAcks]), "min-acks is set and reset by the same request: keep one of the two".into()),
         ("shards of no replicas", &three, Command::CreateShards { class: 0, rule: RULE }, "replication 0 is out of range: use 1 to 3, the number of nodes (3)".into()),
         ("shards of too many replicas", &three, Command::CreateShards { class: 5, rule: RULE }, "replication 5 is out of range: use 1 to 3, the number of nodes (3)".into()),
-        ("no producer ids", &three, Command::AllocateProducerIds { count: 0 }, "a block of 0 producer ids is out of bounds: use 1 to 1000000".into()),
-        ("too many producer ids", &three, Command::AllocateProducerIds { count: 1_000_001 }, "a block of 1000001 producer ids is out of bounds: use 1 to 1000000".into()),
-        ("all producer ids", &three, Command::AllocateProducerIds { count: u64::MAX }, "a block of 18446744073709551615 producer ids is out of bounds: use 1 to 1000000".into()),
         ("another cluster", &three, Command::FormCluster { cluster: cluster(8), founders: vec![], shards_per_node: 1, level: FormatLevel::FIRST }, "this cluster is 09090909-0909-0909-0909-090909090909, not 08080808-0808-0808-0808-080808080808".into()),
         ("wiped disk", &three, other(2, |new| new.directory = DirectoryId::default()), format!("node 2 is known with data directory 02020202-0202-0202-0202-020202020202, this one is {zeros}: it was wiped or swapped. Start the node on its own directory; if that is permanently lost, move this directory away (it is marked as node 2's, even if it was empty), set a node.id that is new to the cluster, list that id instead of 2 in cluster.bootstrap together with the other nodes, start the node, then use `quipu node replace 2`. A node without node.id needs only an empty directory")),
         ("wiped disk of a founder that never registered", &forming, other(3, |new| new.directory = DirectoryId::default()), format!("node 3 is known with data directory 03030303-0303-0303-0303-030303030303, this one is {zeros}: it was wiped or swapped. Start the node on its own directory; if that is permanently lost, move this directory away (it is marked as node 3's, even if it was empty), set a node.id that is new to the cluster, list that id instead of 3 in cluster.bootstrap together with the other nodes, start the node, then use `quipu node replace 3`. A node without node.id needs only an empty directory")),
@@ -295,16 +291,31 @@ fn a_node_may_register_again_and_move() {
 }
 
 #[test]
-fn producer_ids_are_handed_out_once_and_show_in_no_image() {
-    let mut state = formed(1);
-    let before = state.image.clone();
-    let mut next = 1;
-    for count in [1, 1_000, PRODUCER_IDS_MAX] {
-        let taken = run(&mut state, Command::AllocateProducerIds { count }).expect("allocate");
-        assert_eq!(taken, Outcome::ProducerIds { first: ProducerId::new(next), count });
-        next += i64::try_from(count).expect("small");
-    }
-    assert_eq!(state.image, before);
+fn an_expelled_node_cannot_register_again() {
+    let mut state = formed(4);
+    let node = NodeId::new(4);
+    run(&mut state, Command::ExpelNode { node }).expect("expel");
+
+    let refused = run(&mut state, Command::RegisterNode(registration(4)));
+    assert_eq!(refused, Err(Refusal::NodeRemoved { node }));
+}
+
+#[test]
+fn kafka_addresses_outlive_a_restart() {
+    let advertise = |node, address: Option<&str>| Command::AdvertiseKafka {
+        node: NodeId::new(node),
+        addresses: address.map(|it| ("kafka".to_owned(), it.to_owned())).into_iter().collect(),
+    };
+    let mut state = formed(3);
+    run(&mut state, advertise(1, Some("a:9092"))).expect("advertise");
+    run(&mut state, advertise(9, Some("b:9092"))).expect_err("the node is not registered");
+
+    let restart = NodeRegistration { starts: starts(&[3, 4]), ..registration(1) };
+    run(&mut state, Command::RegisterNode(restart)).expect("register");
+    assert_eq!(state.image.kafka[&NodeId::new(1)]["kafka"], "a:9092");
+
+    run(&mut state, advertise(1, None)).expect("the port is closed");
+    assert!(state.image.kafka.is_empty());
 }
 
 fn any_command() -> impl Strategy<Value = Command> {
@@ -331,7 +342,6 @@ fn any_command() -> impl Strategy<Value = Command> {
         (0..8_u8, 0..5_u8).prop_map(|(id, count)| moving::replicate(id, count)),
         (1..7_u64).prop_map(|node| Command::RegisterNode(registration(node))),
         (0..5_u8).prop_map(|class| Command::CreateShards { class, rule: RULE }),
-        (0..5_u64).prop_map(|count| Command::AllocateProducerIds { count }),
     ]
 }
 

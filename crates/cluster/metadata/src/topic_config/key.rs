@@ -245,22 +245,6 @@ pub const KEYS: &[KeyDoc] = &[
 ];
 
 impl ConfigKey {
-    /// Whether the key is a compaction setting.
-    pub(super) const fn is_of_compaction(self) -> bool {
-        matches!(
-            self,
-            Self::CleanupPolicy
-                | Self::TombstoneRetention
-                | Self::CompactionLagMin
-                | Self::CompactionLagMax
-        )
-    }
-
-    /// Whether the key is a setting of schema validation.
-    pub(crate) const fn is_of_validation(self) -> bool {
-        matches!(self, Self::SchemaValidation | Self::SchemaSubject | Self::EventTypes)
-    }
-
     /// Whether a policy's value for this key decides if and how a topic is created, and does not
     /// affect existing topics.
     pub(crate) const fn is_of_creation(self) -> bool {

@@ -112,21 +112,6 @@ fn a_redriven_copy_does_not_change_its_stream() {
 }
 
 #[test]
-fn an_index_with_a_row_of_a_retired_kind_is_rebuilt() {
-    let partition = log(&[("a", 2), ("b", 3)]);
-    let dir = indexed(&partition);
-    let (table, mut old) =
-        (IndexLocation::Dir(dir.path().into()).open().unwrap(), WriteBatch::new());
-    old.push(Change::Put(vec![1], "a".into()));
-    table.write(old).unwrap();
-    table.flush().unwrap();
-    drop(table);
-    let database = open(&dir);
-    assert_eq!(rows(&database), 0);
-    assert_eq!(heads(&database, &partition, true), Ok([2, 3]));
-}
-
-#[test]
 fn a_damaged_database_is_rebuilt() {
     let partition = log(&[("a", 2), ("b", 3)]);
     for name in [".sst", "CURRENT", "MANIFEST"] {

@@ -17,7 +17,6 @@ pub(crate) struct Update {
     pub(crate) subscriptions: Vec<Subscribed>,
     pub(crate) topics: Vec<TopicPartitions>,
     pub(crate) image: MetadataVersion,
-    pub(crate) remember: bool,
 }
 
 impl Group {
@@ -31,7 +30,7 @@ impl Group {
     ) -> Result<GroupEpoch, Refusal> {
         self.check_update(name, &update)?;
 
-        let Update { joins, leaves, subscriptions, topics, image, remember } = update;
+        let Update { joins, leaves, subscriptions, topics, image } = update;
         let is_behind = image < self.image;
         self.image = self.image.max(image);
 
@@ -59,9 +58,7 @@ impl Group {
         if have_counts_changed && changes.is_empty() {
             changes.push("the subscribed partitions changed".to_owned());
         }
-        if remember {
-            self.remember_subscription(&topics, now);
-        }
+        self.remember_subscription(&topics, now);
 
         if !changes.is_empty() {
             if !self.members.is_empty() {

@@ -109,7 +109,7 @@ impl Cluster {
             }
         }
         let image = MetadataVersion::new(image);
-        Command::Update { group, joins, leaves, subscriptions, topics, image, remember: false }
+        Command::Update { group, joins, leaves, subscriptions, topics, image }
     }
 
     /// The topics that have subscribers after the update. Sometimes the list deliberately has too

@@ -23,7 +23,6 @@ fn update(groups: &mut Groups, name: &str, is_join: bool) -> u64 {
         subscriptions: Vec::new(),
         topics: Vec::new(),
         image: MetadataVersion::new(1),
-        remember: false,
     };
     match groups.apply(TimestampMs::new(0), command).0 {
         Ok(Outcome::Updated { epoch }) => epoch.get(),
@@ -77,9 +76,8 @@ fn the_floor_outlasts_a_start_and_a_snapshot() {
 }
 
 #[test]
-fn what_was_written_without_a_floor_has_none() {
+fn a_missing_floor_row_means_zero_and_a_newer_one_is_refused() {
     assert_eq!(make(&mut Groups::open([]).unwrap(), "sms"), 1);
-    assert_eq!(make(&mut Groups::import(br#"{"v":1,"group":{}}"#).unwrap(), "sms"), 1);
     let newer = [(RowKey::Floor, Bytes::from(r#"{"v":2,"floor":2}"#))];
     assert!(Groups::open(newer).unwrap_err().to_string().ends_with("this release reads 1"));
 }

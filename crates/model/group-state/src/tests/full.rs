@@ -32,15 +32,8 @@ pub(super) fn join(number: usize, instance: Option<&str>, replaces: Option<usize
 fn update(groups: &mut Groups, joins: Vec<Join>, leaves: Vec<Leave>) -> Answer {
     let (subscriptions, topics) = (Vec::new(), Vec::new());
     let image = MetadataVersion::new(1);
-    let command = Command::Update {
-        group: group("billing"),
-        joins,
-        leaves,
-        subscriptions,
-        topics,
-        image,
-        remember: false,
-    };
+    let command =
+        Command::Update { group: group("billing"), joins, leaves, subscriptions, topics, image };
     groups.apply(TimestampMs::new(0), command)
 }
 

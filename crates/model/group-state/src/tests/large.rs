@@ -34,8 +34,7 @@ fn update_of(
     let counted = |number| TopicPartitions { topic: topic(number), name: name.clone(), partitions };
     let (group, topics) = (group("billing"), (0..topics).map(counted).collect());
     let (subscriptions, image) = (Vec::new(), MetadataVersion::new(1));
-    let command =
-        Command::Update { group, joins, leaves, subscriptions, topics, image, remember: false };
+    let command = Command::Update { group, joins, leaves, subscriptions, topics, image };
     assert!(groups.apply(TimestampMs::new(0), command).0.is_ok());
 }
 

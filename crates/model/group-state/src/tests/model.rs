@@ -40,7 +40,7 @@ impl Model {
         let unknown = |group: &GroupName| Refusal::UnknownGroup { group: group.clone() };
         let begun = ModelGroup::begun(now, self.floor);
         match command {
-            Command::Update { group, joins, leaves, subscriptions, topics, image, .. } => {
+            Command::Update { group, joins, leaves, subscriptions, topics, image } => {
                 let changes = Changes { joins, leaves, subscriptions, topics, image: *image };
                 if !self.groups.contains_key(group) && joins.is_empty() {
                     return Err(unknown(group));

@@ -169,15 +169,7 @@ fn update(words: &[&str]) -> Command {
             subscriptions.push(Subscribed { member, topics, patterns, resolved });
         }
     }
-    Command::Update {
-        group: group(),
-        joins,
-        leaves,
-        subscriptions,
-        topics: counts,
-        image,
-        remember: false,
-    }
+    Command::Update { group: group(), joins, leaves, subscriptions, topics: counts, image }
 }
 
 fn confirm(words: &[&str]) -> Command {

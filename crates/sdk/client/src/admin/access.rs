@@ -48,7 +48,7 @@ pub struct Token {
     pub is_revoked: bool,
     /// For a browser token, the credential that created it, as in [`Identity::credential`].
     pub parent: Option<String>,
-    /// For an API token, the principal that created it, unless that was below format level 6.
+    /// For an API token, the principal that created it.
     pub creator: Option<String>,
     /// For an API token that another token created, the id of that token.
     pub creator_token: Option<String>,
@@ -166,8 +166,7 @@ impl Admin {
     /// Applies all changes, in order, or none. They affect open streams within a second.
     ///
     /// # Errors
-    /// `DENIED` without `govern`; `INVALID_ACCESS`, `UNKNOWN_ACCESS_ENTRY`; `LEVEL_UNSUPPORTED` if
-    /// an upgrade from format level 1 is not finalized.
+    /// `DENIED` without `govern`; `INVALID_ACCESS`, `UNKNOWN_ACCESS_ENTRY`.
     pub async fn change_access(&self, changes: Vec<AccessChange>) -> Result<()> {
         self.send_access(changes, false).await
     }

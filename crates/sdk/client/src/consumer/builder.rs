@@ -130,12 +130,6 @@ impl ConsumerBuilder {
         self.for_group("regex()", |it| it.patterns.push(Pattern::Regex(regex.into())))
     }
 
-    /// The former name of [`Self::regex`].
-    #[deprecated = "call regex(), or glob() for a pattern such as `court.*`"]
-    pub fn pattern(self, regex: impl Into<String>) -> Self {
-        self.regex(regex)
-    }
-
     /// Where the group starts in partitions in which it has no position. Default: the earliest
     /// offset.
     pub fn start_at(self, start: impl Into<StartAt>) -> Self {
@@ -240,7 +234,7 @@ impl ConsumerBuilder {
     ///
     /// # Errors
     /// As [`Self::join`], and `INVALID_TRANSACTION`, `INVALID_TRANSACTION_TIMEOUT`, or
-    /// `LEVEL_UNSUPPORTED` below format level 6 and on the in-memory broker.
+    /// `LEVEL_UNSUPPORTED` on the in-memory broker.
     pub async fn transactional(mut self, id: impl Into<String>) -> Result<Pipe> {
         self.config.is_transactional = true;
         // Invalid settings must not fence a pipe that is running.

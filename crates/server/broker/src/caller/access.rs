@@ -11,7 +11,7 @@ use quipu_access::{
 use quipu_metadata::{MetadataError, Refusal};
 use quipu_runtime::Deadline;
 use quipu_tls::Https;
-use quipu_types::{Enforcement, FormatLevel, Secret};
+use quipu_types::{Enforcement, Secret};
 
 use super::audit::Act;
 use super::{Caller, Credential, Guarded};
@@ -212,8 +212,7 @@ impl Caller {
             expires_ms,
             is_revoked: false,
             parent: None,
-            creator: (self.broker().image().level >= FormatLevel::V0_1)
-                .then(|| Creator { principal: self.principal().to_string(), token }),
+            creator: Some(Creator { principal: self.principal().to_string(), token }),
         };
 
         changes.push(Change::AddToken(id, record.clone()));

@@ -81,7 +81,7 @@ fn check_request(announcements: &[Announcement]) -> Result<(), AnnounceError> {
     if announcements.len() > PER_REQUEST_MAX {
         return Err(AnnounceError::TooMany(announcements.len()));
     }
-    Ok(announcements.iter().try_for_each(Announcement::check_new)?)
+    Ok(announcements.iter().try_for_each(Announcement::check)?)
 }
 
 const fn action_of(announcement: &Announcement) -> Action {

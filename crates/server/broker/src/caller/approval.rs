@@ -6,7 +6,7 @@ use quipu_access::{AccessError, Action, Principal};
 use quipu_metadata::approval::{ApprovalRefusal, Ticket, TicketId};
 use quipu_metadata::{ConfigKey, Setting, TopicPattern};
 use quipu_runtime::Deadline;
-use quipu_types::{Enforcement, FormatLevel};
+use quipu_types::Enforcement;
 
 use super::audit::Act;
 use super::{Caller, Guarded};
@@ -41,20 +41,11 @@ impl Caller {
 
     /// The caller's name, if a topic that it creates needs approval under a policy with
     /// `require-ticket`. The metadata group reads the policy, because this node's copy may be old.
-    pub(super) async fn requester(
-        &self,
-        topic: &str,
-        deadline: Deadline,
-    ) -> Result<Option<Principal>, AccessError> {
+    pub(super) fn requester(&self, topic: &str) -> Result<Option<Principal>, AccessError> {
         if self.principal().is_node() || self.rights()?.allow(Action::Approve, topic) {
             return Ok(None);
         }
-
-        let has_level = || self.broker().image().level >= FormatLevel::AUDIT;
-        if !has_level() {
-            self.refresh_metadata(deadline).await;
-        }
-        Ok(has_level().then(|| self.principal().clone()))
+        Ok(Some(self.principal().clone()))
     }
 
     /// Whether a change of a policy also needs `approve`, because it gives `require-ticket` another

@@ -52,7 +52,7 @@ impl Caller {
             }
             self.require_subjects(config).await?;
 
-            let requester = self.requester(&request.name, deadline).await?;
+            let requester = self.requester(&request.name)?;
             let creating = self.broker().create_topic(request, requester, deadline);
             Box::pin(creating).await.map_err(Guarded::Failed)
         })

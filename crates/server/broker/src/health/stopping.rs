@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
-use quipu_consensus::{CallError, Member, Role};
+use quipu_consensus::{Member, Role};
 use quipu_metadata::Image;
 use quipu_node::calls;
 use quipu_runtime::Deadline;
-use quipu_types::{FormatLevel, NodeId, ShardId, named};
+use quipu_types::{NodeId, ShardId, named};
 use serde::{Deserialize, Serialize};
 
 use crate::Broker;
@@ -31,7 +31,6 @@ struct Report {
     running: BTreeSet<ShardId>,
     /// The voters of the shards that it leads. A joint membership has two sets.
     led: Vec<(ShardId, Voters)>,
-    #[serde(default)]
     has_expired_certificate: bool,
 }
 
@@ -217,20 +216,7 @@ impl Broker {
 
         let mut reports = Reports::default();
         for ((&node, record), response) in image.nodes.iter().zip(responses) {
-            let report = match response {
-                Ok(bytes) => serde_json::from_slice(&bytes).ok(),
-                // Of an earlier release, it is known only that it responds.
-                Err(CallError::NoHandler { .. }) if !record.levels.contains(FormatLevel::V0_1) => {
-                    Some(Report {
-                        is_ready: true,
-                        connected: image.nodes.keys().copied().collect(),
-                        running: image.shards.keys().copied().chain([ShardId::METADATA]).collect(),
-                        ..Report::default()
-                    })
-                }
-                Err(_) => None,
-            };
-
+            let report = response.ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
             if let Some(report) = report {
                 reports.of.insert(node, report);
             } else if consensus.is_up(node) {

@@ -172,7 +172,7 @@ fn inspect_on_pool(uninspected: &[UninspectedBatch]) -> Vec<Inspected> {
 /// Decompresses a batch to at most `limit` bytes, checks each record once, and compresses the batch
 /// if it was chosen for that. Also returns the cost of the work, in bytes.
 fn inspect(uninspected: &UninspectedBatch, limit: usize) -> (Inspected, usize) {
-    // Behave like earlier releases, which accepted compressed batches without inspection.
+    // Lets a test store a batch that readers cannot decode.
     if quipu_failpoint::is_emulated("emulate.batches.unseen") {
         return (Ok(Findings::default()), 0);
     }

@@ -7,7 +7,7 @@ use quipu_metadata::names::NameRefusal;
 use quipu_metadata::{MetadataError, NewTopic, Refusal, TopicRecord, parse_settings};
 use quipu_node::name_rule::check_name;
 use quipu_runtime::Deadline;
-use quipu_types::{FormatLevel, TopicId, TopicName, limits};
+use quipu_types::{TopicId, TopicName, limits};
 
 use super::{ConfigTexts, TopicDescription};
 use crate::{AdminError, Broker};
@@ -119,11 +119,10 @@ impl Broker {
         let replication = replication.ok_or(AdminError::Replication { given })?;
 
         // The metadata group reads the policies, because this node's copy may be old.
-        let accepts_zero = self.image().level >= FormatLevel::V0_1;
         Ok(NewTopic {
             name: TopicName::new(&request.name)?,
             id: TopicId::new(uuid::Uuid::new_v4()),
-            partitions: if accepts_zero { request.partitions } else { request.partitions.max(1) },
+            partitions: request.partitions,
             replication: (replication > 0).then_some(replication),
             config: parse_settings(&request.config)?,
             requested_by,

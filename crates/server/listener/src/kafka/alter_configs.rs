@@ -150,8 +150,7 @@ fn convert(
     }
 
     let current = call.caller.settings_of(topic);
-    let level = call.caller.broker().finalized_level();
-    let (set, reset) = config_map::changes(&changes, TopicFacts::of(topic, &current), level)
+    let (set, reset) = config_map::changes(&changes, TopicFacts::of(topic, &current))
         .map_err(|message| call.reject(ErrorCode::InvalidConfig, message))?;
     Ok(AlterTopic { name: topic.name.to_string(), set, reset, is_validate_only })
 }

@@ -40,8 +40,6 @@ pub(crate) enum Closed {
     /// The protocol has no error code for a quota.
     #[error(transparent)]
     Throttled(#[from] Throttled),
-    #[error("a cluster serves Kafka clients only at format level 3: see `quipu doctor`")]
-    NotFinalized,
     /// A client keeps requesting metadata from a node to which it is connected. Closing the
     /// connection makes it ask another node.
     #[error("this node cannot reach a majority: the client should ask another")]
@@ -52,7 +50,7 @@ pub(crate) enum Closed {
 
 impl Closed {
     /// All values of [`Self::reason`].
-    pub(crate) const REASONS: [&str; 15] = [
+    pub(crate) const REASONS: [&str; 14] = [
         "idle",
         "timeout",
         "incomplete",
@@ -65,7 +63,6 @@ impl Closed {
         "login-failed",
         "credential-ended",
         "throttled",
-        "not-finalized",
         "isolated",
         "panic",
     ];
@@ -91,7 +88,6 @@ impl Closed {
             Self::LoginFailed | Self::SaslViolation(_) => "login-failed",
             Self::CredentialEnded => "credential-ended",
             Self::Throttled(_) => "throttled",
-            Self::NotFinalized => "not-finalized",
             Self::Isolated => "isolated",
             Self::Panicked(_) => "panic",
         })

@@ -7,7 +7,7 @@ use quipu_broker::topics::{
     TopicConfig, TopicRecord,
 };
 use quipu_types::record::TimestampType;
-use quipu_types::{FormatLevel, NodeId, limits};
+use quipu_types::{NodeId, limits};
 
 use self::values::{Kind, Values, items};
 use super::env::Config;
@@ -120,11 +120,10 @@ impl<'a> TopicFacts<'a> {
 pub(super) fn settings<'a>(
     configs: impl Iterator<Item = (&'a str, Option<&'a str>)>,
     replication: u8,
-    level: FormatLevel,
 ) -> Result<ConfigTexts, String> {
     let all: Vec<_> = configs.map(|(name, value)| (name, Operation::Set, value)).collect();
     let topic = TopicFacts { replication, stored: &TopicConfig::default(), effective: &[] };
-    changes(&all, topic, level).map(|(set, _)| set)
+    changes(&all, topic).map(|(set, _)| set)
 }
 
 /// How IncrementalAlterConfigs changes a setting, with Kafka's numbers.
@@ -154,17 +153,12 @@ impl Operation {
 pub(super) fn changes(
     changes: &[(&str, Operation, Option<&str>)],
     topic: TopicFacts<'_>,
-    level: FormatLevel,
 ) -> Result<(ConfigTexts, Vec<String>), String> {
     let mut set = ConfigTexts::new();
     let mut reset = Vec::new();
     let mut texts = KafkaChange::new();
     for &(name, operation, value) in changes {
-        let (values, mut meaning) = find(name)?;
-        // Clients may write this setting during an upgrade, before the cluster can store it.
-        if meaning == Meaning::Setting(ConfigKey::Compression) && level < FormatLevel::V0_1 {
-            meaning = Meaning::Ignored("producer");
-        }
+        let (values, meaning) = find(name)?;
 
         texts.insert(name.to_owned(), None);
         let value = match (operation, value) {
@@ -199,7 +193,7 @@ pub(super) fn changes(
     }
 
     texts.retain(|name, text| text.is_some() || topic.stored.kafka_text(name).is_some());
-    if !texts.is_empty() && level >= FormatLevel::V0_1 {
+    if !texts.is_empty() {
         set.insert(ConfigKey::KafkaTexts.name().to_owned(), Setting::KafkaTexts(texts).value());
     }
     Ok((set, reset))

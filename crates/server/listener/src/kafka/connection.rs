@@ -79,9 +79,6 @@ async fn exchange(
 ) -> Closed {
     let env = session.env();
     let handle = stream.socket().visitor().clone();
-    if !env.gate.broker().can_route_kafka() {
-        return Closed::NotFinalized;
-    }
 
     let (input, output) = tokio::io::split(stream);
     let slots = Semaphore::new(IN_FLIGHT_MAX as usize);

@@ -101,8 +101,6 @@ fn candidates(api: ApiKey, version: i16, code: ErrorCode) -> &'static [KafkaErro
         E::InvalidTopicName | E::TopicProtected => {
             &[K::InvalidTopicException, K::UnknownTopicOrPartition]
         }
-        // The name of a topic to create on first use needs a higher format level.
-        E::LevelUnsupported if api == ApiKey::Metadata => &[K::InvalidTopicException],
         E::TopicNameNotAllowed | E::TopicNotApproved | E::StreamsOnly => {
             &[K::PolicyViolation, K::InvalidTopicException]
         }

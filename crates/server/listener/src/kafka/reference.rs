@@ -16,7 +16,7 @@ use super::metadata::CREATED_TOPICS_MAX;
 const INTRODUCTION: &str = "# Kafka protocol
 
 `quipu dev` serves Kafka clients on 127.0.0.1:9092. `quipu serve` does so if `listeners.kafka` is \
-set; see [Settings](config.md). A cluster of several nodes must be at format level 3. The port \
+set; see [Settings](config.md). The port \
 follows `tls.client` and `auth.client`. A client logs in with a certificate, with SASL PLAIN, the \
 name of its user and an API token, or with SASL OAUTHBEARER and a JWT. If its token expires, it can \
 log in again on the same connection (KIP-368).
@@ -35,7 +35,7 @@ otherwise, but they are rejected with error 35.
 election never chooses a leader.
 - ListPartitionReassignments omits moves that are planned but have not started.
 - DeleteRecords also deletes records of a topic whose `cleanup.policy` is `compact`.
-- Transactions follow `transaction.version` 0 and need format level 6. A fetch with \
+- Transactions follow `transaction.version` 0. A fetch with \
 `read_committed` returns aborted batches without their records, and lists no aborted transactions.
 - If the last batch that a fetch returns for a partition has no records, it is sent as an abort \
 marker, because KafkaJS and librdkafka do not advance otherwise.
@@ -110,8 +110,7 @@ fn topic_settings() -> String {
          reported as read-only until the topic sets them.\n\n\
          DescribeConfigs returns each value as it was written, even if it has no effect or a bound \
          applies. The entry's documentation then says so, and `quipu topic describe` shows the \
-         values in effect. Such values of a topic may have {KAFKA_TEXTS_BYTES_MAX} bytes in all. \
-         Below format level 6, they are not stored, and the values in effect are returned.\n",
+         values in effect. Such values of a topic may have {KAFKA_TEXTS_BYTES_MAX} bytes in all.\n",
         ignored.join(", ")
     )
 }

@@ -74,8 +74,7 @@ fn new_topic(
     })?;
 
     let configs = topic.configs.iter().map(|it| (it.name.as_str(), it.value.as_deref()));
-    let level = call.caller.broker().finalized_level();
-    let config = config_map::settings(configs, u8::try_from(replication).unwrap_or(u8::MAX), level)
+    let config = config_map::settings(configs, u8::try_from(replication).unwrap_or(u8::MAX))
         .map_err(|message| call.reject(ErrorCode::InvalidConfig, message))?;
 
     // A topic without a factor of its own gets more replicas when a small cluster grows.

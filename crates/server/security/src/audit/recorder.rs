@@ -14,7 +14,7 @@ use quipu_access::{AccessError, Action, Principal};
 use quipu_audit::{Kind, Outcome, Record};
 use quipu_node::Node;
 use quipu_runtime::run_blocking;
-use quipu_types::{FormatLevel, Offset, PartitionId, TimestampMs, TopicId};
+use quipu_types::{Offset, PartitionId, TimestampMs, TopicId};
 use tokio::sync::{Notify, watch};
 
 use super::failures::Failures;
@@ -103,7 +103,7 @@ struct Queue {
     lost: u64,
 }
 
-/// The audit log of a node. It records nothing below the format level `AUDIT`.
+/// The audit log of a node.
 pub struct Recorder {
     node: Arc<Node>,
     /// The node's `audit.*` settings.
@@ -138,11 +138,6 @@ impl Recorder {
         }
     }
 
-    /// Whether the cluster's format level allows recording.
-    pub fn is_active(&self) -> bool {
-        self.node.image().level >= FormatLevel::AUDIT
-    }
-
     /// The time for a new record.
     pub fn now(&self) -> TimestampMs {
         self.node.cluster_time()
@@ -161,10 +156,6 @@ impl Recorder {
 
     /// Queues a record. It is on disk after the next [`Self::write`].
     pub fn add(&self, record: Record) {
-        if !self.is_active() {
-            return;
-        }
-
         let mut queue = self.queue.lock();
         if queue.records.len() < QUEUE_MAX {
             queue.records.push(record);
@@ -177,9 +168,6 @@ impl Recorder {
     /// Records a failure, merged with its repetitions. Returns whether a record was queued.
     pub fn add_failure(&self, record: Record) -> bool {
         let now = self.node.clock.monotonic();
-        if !self.is_active() {
-            return false;
-        }
 
         let first = self.failures.lock().add(record, now);
         let Some(record) = first else { return false };
@@ -217,7 +205,7 @@ impl Recorder {
     /// With `refuse`, stores that an administrative call starts, and rejects the call if that fails.
     /// A crash or a full disk can then lose the call's outcome, but not the call. Cancel-safe.
     pub async fn announce(self: &Arc<Self>, act: &Record) -> Result<(), AccessError> {
-        if self.config.when_full != WhenFull::Refuse || !self.is_active() {
+        if self.config.when_full != WhenFull::Refuse {
             return Ok(());
         }
 
@@ -268,7 +256,7 @@ impl Recorder {
                         | insert(&mut seen.identities, hash));
                 is_claim_kept = seen.claims.contains(&claimed_address);
             }
-        } else if self.is_active() {
+        } else {
             if !actor.principal.is_node() {
                 self.admit()?;
             }
@@ -276,8 +264,6 @@ impl Recorder {
                 logins.clear();
             }
             logins.insert(Arc::clone(actor), first());
-        } else {
-            return Ok(Arc::clone(actor));
         }
 
         if is_new {
@@ -354,11 +340,9 @@ impl Recorder {
             }
             if ends_interval || this.traffic.lock().is_large() {
                 let traffic = std::mem::take(&mut *this.traffic.lock());
-                if this.is_active() {
-                    let (ranges, lost) = traffic.into_records();
-                    records.extend(ranges.into_iter().map(|it| Record { time: now, ..it }));
-                    spool.count_lost(lost);
-                }
+                let (ranges, lost) = traffic.into_records();
+                records.extend(ranges.into_iter().map(|it| Record { time: now, ..it }));
+                spool.count_lost(lost);
             }
 
             spool.append(records, now)

@@ -9,7 +9,7 @@ use quipu_audit::{ChainId, Head, Kind, Outcome, Record};
 use quipu_metadata::MetadataError;
 use quipu_node::{Node, calls};
 use quipu_runtime::{Deadline, LOG_ALWAYS, OnExit, Rng, run_blocking};
-use quipu_types::{FormatLevel, NodeId, TimestampMs};
+use quipu_types::{NodeId, TimestampMs};
 
 use super::recorder::{AuditConfig, Recorder, STALL_WARNING, WhenFull};
 use super::spool::{Limit, Spool};
@@ -131,7 +131,7 @@ impl AuditLog {
         };
 
         let nodes: Vec<NodeId> = image.nodes.keys().copied().collect();
-        let nodes = if flush && image.level >= FormatLevel::AUDIT { nodes } else { Vec::new() };
+        let nodes = if flush { nodes } else { Vec::new() };
         let unflushed = futures::future::join_all(nodes.into_iter().map(flush_one)).await;
 
         if !self.node.confirm_image(deadline).await {
@@ -140,7 +140,7 @@ impl AuditLog {
         Ok(AuditDescription {
             heads: self.node.image().audit.values().copied().collect(),
             unflushed: unflushed.into_iter().flatten().collect(),
-            is_enabled: self.recorder().is_some_and(|recorder| recorder.is_active()),
+            is_enabled: self.recorder().is_some(),
         })
     }
 

@@ -1,6 +1,5 @@
 //! What `quipu doctor` reports about the audit log.
 
-use quipu_types::FormatLevel;
 use quipu_types::health::{NodeWarning, WarningKind};
 
 use super::recorder::{STALL_WARNING, WhenFull};
@@ -15,15 +14,7 @@ impl AuditLog {
         let stall =
             stall.map(|(since, why)| (self.node.clock.monotonic().saturating_sub(since), why));
 
-        let (problem, advice) = if !recorder.is_active() {
-            let problem = format!(
-                "nothing is audited: the audit log requires format level {}, but the cluster is \
-                 at level {}",
-                FormatLevel::AUDIT,
-                self.node.image().level
-            );
-            (problem, "upgrade all nodes, then run `quipu cluster upgrade finalize`")
-        } else if recorder.status.borrow().is_full {
+        let (problem, advice) = if recorder.status.borrow().is_full {
             let effect = match recorder.config.when_full {
                 WhenFull::Continue => "audit records are lost",
                 WhenFull::Refuse => "new logins and administration are rejected",

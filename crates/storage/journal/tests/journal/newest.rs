@@ -82,8 +82,7 @@ fn a_newest_file_that_is_removed_truncated_or_zeroed_is_damage_and_can_be_salvag
     }
 }
 
-/// The witness may be missing because an earlier release did not write one, or invalid because a
-/// crash interrupted its write.
+/// The witness may be missing, or invalid because a crash interrupted its write.
 #[test]
 fn a_journal_without_a_valid_witness_starts_and_gets_one() {
     for how in 0..22 {

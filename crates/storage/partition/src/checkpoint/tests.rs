@@ -53,7 +53,7 @@ fn the_bytes_are_those_of_the_documentation() {
 }
 
 #[test]
-fn queues_are_a_section_of_version_2() {
+fn queues_are_a_section_after_the_producers() {
     let mut state = sample();
     let sync = quipu_delivery::Command::Sync { counter: 0, queues: Vec::new() };
     Arc::make_mut(&mut state.queues).apply(&sync, state.progress);
@@ -64,9 +64,9 @@ fn queues_are_a_section_of_version_2() {
                 .concat(),
         )
     };
-    assert_eq!(state.encode(), with(2, 1, 2));
-    assert_eq!(PartitionCheckpoint::decode(&with(2, 1, 2)), Ok(state));
-    for invalid in [with(1, 1, 2), with(2, 2, 2), with(2, 1, 1), with(2, 1, 3)] {
+    assert_eq!(state.encode(), with(1, 1, 2));
+    assert_eq!(PartitionCheckpoint::decode(&with(1, 1, 2)), Ok(state));
+    for invalid in [with(2, 1, 2), with(1, 2, 2), with(1, 1, 1), with(1, 1, 3)] {
         PartitionCheckpoint::decode(&invalid).unwrap_err();
     }
 }
@@ -86,9 +86,9 @@ fn a_flipped_bit_or_a_missing_byte_is_noticed_wherever_it_is() {
 fn a_newer_version_is_refused_by_name() {
     let bytes = sample().encode();
     let mut fields = bytes[..bytes.len() - CRC_BYTES].to_vec();
-    fields[0] = 3;
+    fields[0] = 2;
     let refused = PartitionCheckpoint::decode(&seal(&fields)).unwrap_err();
-    assert_eq!(refused, InvalidCheckpoint::Version { found: 3 });
+    assert_eq!(refused, InvalidCheckpoint::Version { found: 2 });
 }
 
 #[test]

@@ -12,9 +12,8 @@ use crate::index_file;
 use crate::sealed::Sealed;
 
 const MAGIC: [u8; 4] = *b"QCLN";
-/// The format version. Version 1 predates compaction of compressed batches, so a segment with a
-/// version 1 marker is compacted again. The version is stored on disk, so never reuse a number.
-const VERSION: u8 = 2;
+/// The format version. It is stored on disk, so never reuse a number.
+const VERSION: u8 = 1;
 const BYTES: usize = 52;
 
 /// Marks a segment as compacted: it holds at most one record per key, and no earlier segment holds

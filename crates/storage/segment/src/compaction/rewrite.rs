@@ -31,7 +31,6 @@ impl SegmentReader {
 
         let mut removed = 0_u64;
         let mut left = RemainingContents::default();
-        let mut has_legacy_empty_batches = false;
         each_batch(&sealed, |batch| {
             if !has_keys(batch, is_aborted)? {
                 if batch.page().is_none() {
@@ -40,9 +39,7 @@ impl SegmentReader {
                 return Ok(());
             }
 
-            let mut records = 0_u64;
             let is_open = each_record(batch, &sealed, |offset, record| {
-                records += 1;
                 if is_kept(offset, record) {
                     left.tombstones += u64::from(is_tombstone(record));
                 } else {
@@ -52,13 +49,10 @@ impl SegmentReader {
             if !is_open {
                 left.opaque += 1;
             }
-            // Detect the older format of a fully compacted batch, which has one gap for each
-            // removed record. It is rewritten as an empty batch.
-            has_legacy_empty_batches |= is_open && records == 0 && !batch.header().is_empty();
             Ok(())
         })?;
 
-        if removed > 0 || has_legacy_empty_batches {
+        if removed > 0 {
             let (bytes, opaque) = self.replace(&sealed, is_aborted, is_kept)?;
             left.opaque = left.opaque.max(opaque);
             report.segments += 1;

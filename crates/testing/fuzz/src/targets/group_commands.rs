@@ -143,15 +143,7 @@ fn topics(partitions: u32) -> Vec<TopicPartitions> {
 
 fn update(joins: Vec<Join>, leaves: Vec<Leave>, subscriptions: Vec<Subscribed>) -> Command {
     let image = MetadataVersion::new(4);
-    Command::Update {
-        group: group(),
-        joins,
-        leaves,
-        subscriptions,
-        topics: topics(4),
-        image,
-        remember: false,
-    }
+    Command::Update { group: group(), joins, leaves, subscriptions, topics: topics(4), image }
 }
 
 /// A command in which a member joins and subscribes to a topic with `partitions` partitions.
@@ -171,15 +163,7 @@ pub(super) fn join(id: &str, partitions: u32) -> Command {
     }];
     let (group, image) = (group(), MetadataVersion::new(3));
     let (leaves, subscriptions) = (Vec::new(), Vec::new());
-    Command::Update {
-        group,
-        joins,
-        leaves,
-        subscriptions,
-        topics: topics(partitions),
-        image,
-        remember: false,
-    }
+    Command::Update { group, joins, leaves, subscriptions, topics: topics(partitions), image }
 }
 
 /// A command in which a member commits a position.

@@ -147,7 +147,7 @@ impl Replica {
 fn is_within_limits(command: &Command) -> bool {
     match command {
         Command::FormCluster { shards_per_node, .. } => *shards_per_node <= SHARDS_MAX,
-        Command::CreateTopic { topic, .. } | Command::CreateTopicUnderRule { topic, .. } => {
+        Command::CreateTopic { topic, .. } => {
             topic.partitions <= PARTITIONS_MAX || topic.partitions > 10_000
         }
         Command::AddPartitions { total, .. } => *total <= PARTITIONS_MAX || *total > 10_000,
@@ -158,7 +158,6 @@ fn is_within_limits(command: &Command) -> bool {
         | Command::ApproveTopic { .. }
         | Command::ChangeQueue { .. }
         | Command::Restore(_)
-        | Command::AllocateProducerIds { .. }
         | Command::SetPolicy(_)
         | Command::DeletePolicy { .. }
         | Command::SetNodeState { .. }
@@ -238,7 +237,7 @@ pub(super) fn later() -> Vec<Command> {
     let set = vec![setting("segment-bytes", "64MiB"), setting("min-acks", "quorum")];
     let (index, shard) = (PartitionIndex::new, ShardId::new);
     vec![
-        Command::CreateTopic { topic: new, rule },
+        Command::CreateTopic { topic: new, rule, name_rule: None },
         Command::AlterTopic { name: name.clone(), set, reset: vec![ConfigKey::RetentionTime] },
         Command::AddPartitions { topic, total: 9, rule },
         register(4),
@@ -246,13 +245,11 @@ pub(super) fn later() -> Vec<Command> {
         Command::MovePartitions { topic, to: BTreeMap::from([(index(0), shard(2))]) },
         Command::FinishPartitionMove { topic, partition: index(0), by: MoveId::new(11) },
         Command::SetReplication { topic, replication: 1, rule },
-        Command::AllocateProducerIds { count: 1_000 },
         Command::FinalizeLevel { level: FormatLevel::FIRST },
         Command::DeleteTopic { name, id: Some(topic) },
     ]
 }
 
-/// The commands of format level 2.
 fn access() -> Vec<Command> {
     let user = Principal::user("fees").expect("valid");
     let changes = vec![Change::SetUser(user.clone(), [].into()), Change::SetDisabled(user, true)];

@@ -45,7 +45,7 @@ fn command(which: u8, message: Bytes) -> Result<Command, String> {
             let partitions = request.partitions.clamp(1, PARTITIONS_MAX);
             let name = TopicName::new(&request.name).map_err(text)?;
             let topic = NewTopic::parse(name, partitions, replication, request.config);
-            Ok(Command::CreateTopic { topic: topic.map_err(text)?, rule: RULE })
+            Ok(Command::CreateTopic { topic: topic.map_err(text)?, rule: RULE, name_rule: None })
         }
         1 => {
             let request = decode::<v1::AlterTopicRequest>(message)?;

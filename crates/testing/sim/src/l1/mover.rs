@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quipu_metadata::{Command, MetadataError, Outcome, ReplicaMove, ShardRecord};
 use quipu_runtime::{Deadline, Rng};
-use quipu_types::{NodeId, ReplicaId, ShardId};
+use quipu_types::{MetadataVersion, NodeId, ReplicaId, ShardId};
 use tokio_util::sync::CancellationToken;
 
 use super::census::Event;
@@ -88,7 +88,9 @@ impl Mover {
         self.count(shard, before, &after);
         if self.cluster_env.context.has(Plant::SettledUnseen) {
             let replicas = after.replicas.iter().map(|(replica, _)| *replica).collect();
-            let settled = Command::SettleShard { shard, replicas, as_of: None };
+            // No move is later than this version, so the command always takes effect.
+            let as_of = MetadataVersion::new(u64::MAX);
+            let settled = Command::SettleShard { shard, replicas, as_of };
             self.propose(&process, settled).await;
         }
         Some(after)

@@ -231,7 +231,7 @@ impl BrokerSimEnv {
                 partitions_first: PARTITIONS,
                 replication: class,
                 config,
-                own: None,
+                own: quipu_metadata::ConfigKey::all().collect(),
                 lacks_nodes: false,
                 was_compacted: false,
                 restoring: None,

@@ -127,7 +127,7 @@ impl PartitionModel {
     /// The state that a seal returns. Layout: `docs/formats/partition-checkpoint.md`.
     pub(super) fn state(&self) -> Bytes {
         let (end, has_queues) = (self.high_watermark, self.queues != Queues::default());
-        let mut bytes = vec![1 + u8::from(has_queues || !self.slots.is_empty()), 0, 0, 0];
+        let mut bytes = vec![1, 0, 0, 0];
         bytes.put_uint(self.producers.count() as u64, 4);
         bytes.extend([self.log_start, end, end, 0, end].map(u64::to_be_bytes).concat());
         self.producers.encode(&mut bytes);

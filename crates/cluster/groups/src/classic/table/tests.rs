@@ -25,8 +25,7 @@ struct ReplicaState {
     /// This node has led the shard in no later term. It leads in none if this is `u64::MAX`.
     term: u64,
     saved: BTreeMap<GroupName, SavedGroup>,
-    /// The outcome of each save. `None` below the format level of saved groups.
-    is_applied: Option<bool>,
+    rejects_saves: bool,
 }
 
 impl Replica {
@@ -46,14 +45,14 @@ impl Storage for Replica {
         self.state().saved.iter().for_each(|(name, saved)| visit(name, saved));
     }
 
-    fn save(&self, _: Term, name: &GroupName, group: &Group) -> Option<Saving> {
+    fn save(&self, _: Term, name: &GroupName, group: &Group) -> Saving {
         let mut state = self.state();
-        let is_applied = state.is_applied?;
+        let is_applied = !state.rejects_saves;
         if is_applied {
             state.saved.remove(name);
             state.saved.extend(group.save().map(|saved| (name.clone(), saved)));
         }
-        Some(std::future::ready(is_applied).boxed().shared())
+        std::future::ready(is_applied).boxed().shared()
     }
 }
 
@@ -70,11 +69,10 @@ fn table(bytes_max: usize) -> Table {
     table
 }
 
-/// A table whose shard 1 saves groups.
+/// A table, and the replica in which its shard 1 saves groups.
 fn saving_table() -> (Table, Arc<Replica>) {
     let table = Table::default();
     let replica = open(&table, 1);
-    replica.state().is_applied = Some(true);
     (table, replica)
 }
 
@@ -131,7 +129,11 @@ fn a_waiting_join_ends_when_this_node_stops_coordinating() {
             table.clear(ShardId::new(1));
         },
         |table, _| table.close(ShardId::new(1)),
-        |table, _| table.expire(led(1, 6), NOW, false, |_| false),
+        |table, replica| {
+            // Another coordinator has deleted the group in between.
+            replica.state().saved.clear();
+            table.expire(led(1, 6), NOW, false, |_| false);
+        },
     ];
     for end in ends {
         let table = Table::default();
@@ -171,24 +173,21 @@ fn the_next_term_knows_what_the_members_were_told() {
 fn no_member_gets_its_assignment_until_a_save_has_succeeded() {
     let (table, replica) = saving_table();
     assert_eq!(join(&table, led(1, 1), request("a", 0)), Some(Ok(())));
-    replica.state().is_applied = Some(false);
+    replica.state().rejects_saves = true;
     for _ in 0..2 {
         assert_eq!(sync(&table, led(1, 1)), Err(NOT_COORDINATOR));
     }
-    replica.state().is_applied = Some(true);
+    replica.state().rejects_saves = false;
     table.expire(led(1, 1), NOW, false, |_| false);
     assert_eq!(sync(&table, led(1, 1)), Ok(()));
     assert_eq!(group_in(&table, 2), Some((Phase::Stable, "a".to_owned())));
 }
 
 #[test]
-fn a_running_group_is_saved_once_the_format_level_allows_it() {
+fn only_a_saved_group_without_members_is_deleted_as_unused() {
     let (table, replica) = saving_table();
-    replica.state().is_applied = None;
     assert_eq!(join(&table, led(1, 1), request("a", 0)), Some(Ok(())));
     assert_eq!(sync(&table, led(1, 1)), Ok(()));
-    replica.state().is_applied = Some(true);
-    table.expire(led(1, 1), NOW, false, |_| false);
     replica.state().saved.insert(GroupName::new("unused").unwrap(), SavedGroup::default());
     table.delete_unused(led(1, 1));
     assert_eq!(replica.state().saved.len(), 1);
@@ -197,13 +196,15 @@ fn a_running_group_is_saved_once_the_format_level_allows_it() {
 
 #[test]
 fn without_a_quorum_a_waiting_join_ends_and_no_session_expires() {
-    let table = table(usize::MAX / 2);
+    let (table, replica) = saving_table();
     assert_eq!(join(&table, led(1, 5), request("a", 0)), Some(Ok(())));
     let waiting = table.join((led(1, 5), &name()), NOW, request("b", 0), || false).unwrap();
     table.suspend(led(1, 5), SESSION);
     assert_eq!(waiting.now_or_never(), Some(Err(NOT_COORDINATOR)));
     table.expire(led(1, 5), SESSION, false, |_| false);
     assert_eq!(table.read((led(1, 5), &name()), Group::member_count), Some(2));
+
+    replica.state().saved.clear();
     assert_eq!(table.read((led(1, 7), &name()), Group::member_count), None, "a later term");
 }
 

@@ -13,7 +13,6 @@ fn policy(pattern: &str, value: &str) -> Command {
 
 fn governed() -> State {
     let mut state = formed(1);
-    state.image.level = FormatLevel::AUDIT;
     run(&mut state, policy("*", "true")).expect("set");
     state
 }
@@ -23,8 +22,12 @@ fn user(name: &str) -> Principal {
 }
 
 fn requested(text: &str, id: u8) -> Command {
-    let Command::CreateTopic { topic, rule } = topic(text, id, 1, None) else { unreachable!() };
-    Command::CreateTopic { topic: NewTopic { requested_by: Some(user("dev")), ..topic }, rule }
+    let Command::CreateTopic { topic, rule, .. } = topic(text, id, 1, None) else { unreachable!() };
+    Command::CreateTopic {
+        topic: NewTopic { requested_by: Some(user("dev")), ..topic },
+        rule,
+        name_rule: None,
+    }
 }
 
 fn approve(id: u8, by: &str, ticket: &str) -> Command {
@@ -86,16 +89,6 @@ fn a_topic_cannot_exempt_itself() {
     for command in [topic_with("fines", 2, 1, None, &exempt), alter("fees", &exempt, &[])] {
         let refused = run(&mut state, command).expect_err("only policies have the key");
         assert!(refused.to_string().contains("quipu policy set"), "{refused}");
-    }
-}
-
-#[test]
-fn tickets_need_their_format_level() {
-    let mut state = formed(1);
-    state.image.level = FormatLevel::SCHEMAS;
-    for command in [policy("*", "true"), requested("fees", 1), approve(1, "ana", "CHG-1")] {
-        let refused = run(&mut state, command);
-        assert!(matches!(refused, Err(Refusal::LevelRequired { .. })), "{refused:?}");
     }
 }
 

@@ -4,15 +4,9 @@ use super::*;
 
 const LAG_MIN: (&str, &str) = ("compaction-lag-min", "30d");
 
-fn at_level(level: FormatLevel) -> State {
-    let mut state = formed(3);
-    state.image.level = level;
-    state
-}
-
 #[test]
 fn a_maximum_lag_that_is_not_set_follows_the_minimum() {
-    let mut state = at_level(FormatLevel::V0_1);
+    let mut state = formed(3);
     let mut lag_max_after = |command| {
         run(&mut state, command).ok()?;
         Some(state.image.topic(&name("fees"))?.config.get(ConfigKey::CompactionLagMax).value())
@@ -31,21 +25,10 @@ fn a_maximum_lag_that_is_not_set_follows_the_minimum() {
 }
 
 #[test]
-fn below_level_6_apply_rejects_what_older_releases_reject() {
-    let mut state = at_level(FormatLevel::AUDIT);
-    run(&mut state, topic("fees", 1, 1, None)).expect("create");
-    for setting in [LAG_MIN, ("cleanup-policy", "none")] {
-        run(&mut state, topic_with("cases", 2, 1, None, &[setting])).expect_err("create");
-        run(&mut state, alter("fees", &[setting], &[])).expect_err("alter");
-    }
-}
-
-#[test]
 fn a_derived_maximum_lag_survives_a_change_of_the_replication_factor() {
     let mut state = formed(3);
-    state.image.level = FormatLevel::V0_1;
     run(&mut state, topic("fees", 1, 1, None)).expect("create");
     run(&mut state, alter("fees", &[("compaction-lag-min", "30d")], &[])).expect("alter");
     let fees = state.image.topic(&name("fees")).expect("it exists");
-    assert_eq!(fees.with_replication(1, FormatLevel::V0_1).config.check(1), Ok(()));
+    assert_eq!(fees.with_replication(1).config.check(1), Ok(()));
 }

@@ -11,7 +11,6 @@ fn policy(config: &[(&str, &str)]) -> Command {
 #[test]
 fn a_policy_supplies_what_the_creator_omits_and_leaves_existing_topics_unchanged() {
     let mut state = formed(5);
-    state.image.level = FormatLevel::V0_1;
     for command in [
         topic("a.old", 1, 0, None),
         policy(&[("partitions", "12"), ("replication", "5"), ("min-insync", "4")]),
@@ -36,14 +35,8 @@ fn a_policy_supplies_what_the_creator_omits_and_leaves_existing_topics_unchanged
 }
 
 #[test]
-fn the_keys_need_their_format_level_a_policy_and_values_that_a_topic_can_have() {
+fn the_keys_need_a_policy_and_values_that_a_topic_can_have() {
     let mut state = formed(3);
-    state.image.level = FormatLevel::AUDIT;
-    for setting in [("min-insync", "2"), ("auto-create", "true")] {
-        let refused = run(&mut state, policy(&[setting]));
-        assert!(matches!(refused, Err(Refusal::LevelRequired { .. })), "{refused:?}");
-    }
-    state.image.level = FormatLevel::V0_1;
     for (command, reason) in [
         (policy(&[("replication", "3"), ("min-insync", "1")]), "use 2 to 3"),
         (policy(&[("replication", "5")]), "replication 5"),

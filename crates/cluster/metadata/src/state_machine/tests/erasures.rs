@@ -21,7 +21,6 @@ fn start(state: &mut State, salt: u8) -> Result<Outcome, Refusal> {
 
 fn started() -> State {
     let mut state = formed(3);
-    state.image.level = FormatLevel::V0_1;
     run(&mut state, topic("fees", 1, 1, None)).unwrap();
     start(&mut state, 1).unwrap();
     state

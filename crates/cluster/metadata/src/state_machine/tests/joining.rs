@@ -3,17 +3,13 @@ use super::*;
 /// The request of directory `of`, at the address of node `at`.
 fn joining(of: u64, at: u64, replaces: &[u64]) -> Command {
     let registration = NodeRegistration { directory: directory(of), ..registration(at) };
-    let levels = crate::level::own();
     let replaces = replaces.iter().copied().map(NodeId::new).collect();
-    let registration = NodeRegistration { levels, ..registration };
     Command::JoinNode { registration, replaces, confirmed: (1..100).map(ShardId::new).collect() }
 }
 
 #[test]
 fn a_directory_gets_one_unused_id_and_replaces_only_a_confirmed_predecessor() {
     let (mut state, node) = (formed(3), NodeId::new);
-    assert!(matches!(run(&mut state, joining(20, 2, &[2])), Err(Refusal::LevelRequired { .. })));
-    state.image.level = FormatLevel::V0_1;
     state.image.removed.insert(node(4), directory(4));
     assert_eq!(run(&mut state, joining(4, 4, &[])), Err(Refusal::NodeRemoved { node: node(4) }));
     assert_eq!(run(&mut state, joining(20, 2, &[])), Err(Refusal::ShardsChanged { node: node(2) }));

@@ -8,9 +8,6 @@ fn kafka_texts_are_merged_bounded_and_stored() {
     let long = |name: &str| change(&format!(r#"{{"{name}":"{}"}}"#, "x".repeat(5_000)));
     let mut state = formed(3);
     run(&mut state, topic("fees", 1, 1, None)).expect("create");
-    state.image.level = FormatLevel::AUDIT;
-    assert!(matches!(run(&mut state, long("a")), Err(Refusal::LevelRequired { .. })));
-    state.image.level = FormatLevel::V0_1;
     run(&mut state, long("a")).expect("it fits");
     run(&mut state, long("b")).expect_err("together they are too long");
     run(&mut state, change(r#"{"b":"2"}"#)).expect("add");

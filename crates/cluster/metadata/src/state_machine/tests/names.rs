@@ -8,7 +8,6 @@ use crate::names::{ALIAS_TOPICS_MAX, ALIASES_MAX, NAME_RULE_BYTES_MAX, NameChang
 /// A cluster with the topics `v1` and `v2`, and the alias `all` of both.
 fn aliased() -> State {
     let mut state = formed(1);
-    state.image.level = FormatLevel::SCHEMAS;
     for command in [topic("v1", 1, 1, None), topic("v2", 2, 1, None), alias("all", &["v1", "v2"])] {
         run(&mut state, command).expect("valid");
     }
@@ -33,8 +32,8 @@ fn set_rule(rule: Option<&str>) -> Command {
 }
 
 fn under_rule(name_rule: &str) -> Command {
-    let Command::CreateTopic { topic, rule } = topic("new", 3, 1, None) else { unreachable!() };
-    Command::CreateTopicUnderRule { topic, rule, name_rule: name_rule.to_owned() }
+    let Command::CreateTopic { topic, rule, .. } = topic("new", 3, 1, None) else { unreachable!() };
+    Command::CreateTopic { topic, rule, name_rule: Some(name_rule.to_owned()) }
 }
 
 #[test]
@@ -98,15 +97,4 @@ fn a_topic_is_created_only_if_its_name_was_matched_against_the_current_rule() {
     assert_eq!(run(&mut state, under_rule("n.*")), Ok(created), "a retry has the same outcome");
     run(&mut state, set_rule(None)).expect("valid");
     run(&mut state, topic("other", 4, 1, None)).expect("there is no rule");
-}
-
-#[test]
-fn aliases_and_the_rule_need_their_format_level() {
-    let mut state = formed(1);
-    for command in [set_rule(Some(".*")), alias("a", &["v1"]), under_rule(".*")] {
-        assert_eq!(
-            run(&mut state, command).map_err(|it| it.code()),
-            Err(ErrorCode::LevelUnsupported)
-        );
-    }
 }

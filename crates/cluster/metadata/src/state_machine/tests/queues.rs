@@ -10,7 +10,6 @@ const FEES: TopicId = TopicId::from_bytes([1; 16]);
 
 fn with_fees() -> State {
     let mut state = formed(1);
-    state.image.level = FormatLevel::V0_1;
     run(&mut state, topic("fees", 1, 2, None)).expect("create");
     state
 }
@@ -29,13 +28,6 @@ pub(super) fn refusal(state: &mut State, command: Command) -> ErrorCode {
     let code = run(state, command).expect_err("refused").code();
     assert_eq!(*state, before);
     code
-}
-
-#[test]
-fn a_queue_needs_level_6() {
-    let mut state = with_fees();
-    state.image.level = FormatLevel::AUDIT;
-    assert_eq!(refusal(&mut state, declare()), ErrorCode::LevelUnsupported);
 }
 
 #[test]

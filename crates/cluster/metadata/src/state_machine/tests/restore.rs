@@ -12,14 +12,8 @@ use crate::schemas::{SchemaRecord, SubjectRecord, Version};
 
 const NEW: TopicId = TopicId::from_bytes([7; 16]);
 
-fn empty(nodes: u64) -> State {
-    let mut state = formed(nodes);
-    state.image.level = FormatLevel::V0_1;
-    state
-}
-
 fn with_fees(nodes: u64, replication: Option<u8>) -> State {
-    let mut state = empty(nodes);
+    let mut state = formed(nodes);
     run(&mut state, topic("fees", 1, 2, replication)).expect("create");
     state
 }
@@ -60,7 +54,7 @@ fn add_schema(state: &mut State, id: u32, guid: u8) {
 #[test]
 fn replication_follows_the_number_of_nodes_unless_it_was_chosen_lower() {
     for (from, chosen, into, expected) in [(3, None, 1, 1), (1, None, 3, 3), (3, Some(1), 3, 1)] {
-        let mut state = empty(into);
+        let mut state = formed(into);
         run(&mut state, fees_of(&with_fees(from, chosen), "a", true)).expect("restore");
         let topic = state.image.topic_by_id(&NEW).expect("exists");
         assert_eq!((topic.replication, topic.lacks_nodes), (expected, into == 1));
@@ -70,7 +64,7 @@ fn replication_follows_the_number_of_nodes_unless_it_was_chosen_lower() {
 
 #[test]
 fn a_marked_topic_belongs_to_its_restore_until_that_finishes() {
-    let (source, mut state) = (with_fees(1, None), empty(1));
+    let (source, mut state) = (with_fees(1, None), formed(1));
     let first = run(&mut state, fees_of(&source, "a", true)).expect("restore");
     run(&mut state, topic("later", 2, 1, None)).expect("create");
     assert_eq!(run(&mut state, fees_of(&source, "a", true)), Ok(first));
@@ -90,7 +84,7 @@ fn a_marked_topic_belongs_to_its_restore_until_that_finishes() {
 
 #[test]
 fn settings_return_in_parts_and_leave_the_entries_of_the_new_cluster() {
-    let (mut source, mut state) = (with_fees(3, None), empty(1));
+    let (mut source, mut state) = (with_fees(3, None), formed(1));
     let [ann, bob] = ["ann", "bob"].map(|it| Principal::user(it).expect("valid"));
     let pattern = crate::TopicPattern::new("court.*").expect("valid");
     let policy = Policy::new(pattern, [Setting::Replication(3), Setting::MinInsync(3)]);
@@ -128,7 +122,7 @@ fn settings_return_in_parts_and_leave_the_entries_of_the_new_cluster() {
 
 #[test]
 fn a_schema_id_never_gets_another_meaning() {
-    let (mut source, mut state) = (with_fees(1, None), empty(1));
+    let (mut source, mut state) = (with_fees(1, None), formed(1));
     add_schema(&mut source, 1, 1);
     add_schema(&mut state, 1, 9);
     for command in [fees_of(&source, "a", true), settings_of(&source).remove(0)] {

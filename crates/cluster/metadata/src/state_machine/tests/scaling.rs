@@ -6,7 +6,6 @@ use crate::scale::{Plan, ScaleError, Target, growing_topics};
 
 fn with_topic(nodes: u64) -> State {
     let mut state = formed(nodes);
-    state.image.level = FormatLevel::V0_1;
     run(&mut state, topic("fees", 1, 20, None)).expect("create");
     state
 }

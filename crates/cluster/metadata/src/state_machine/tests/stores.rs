@@ -9,29 +9,16 @@ use crate::names::NameChange;
 const STORE: TopicId = TopicId::from_bytes([1; 16]);
 
 fn store(name: &str, settings: &[(&str, &str)]) -> Command {
-    let Command::CreateTopic { mut topic, rule } = topic(name, 1, 0, None) else { panic!() };
+    let Command::CreateTopic { mut topic, rule, .. } = topic(name, 1, 0, None) else { panic!() };
     let settings = settings.iter().chain(&[("streams", "on")]);
     topic.config =
         settings.map(|(key, value)| Setting::parse(key, value).expect("valid")).collect();
-    Command::CreateTopic { topic, rule }
-}
-
-fn at_level(level: FormatLevel) -> State {
-    let mut state = formed(1);
-    state.image.level = level;
-    state
-}
-
-#[test]
-fn a_store_needs_level_6_and_other_topics_do_not_store_the_setting() {
-    let mut state = at_level(FormatLevel::AUDIT);
-    assert_eq!(refusal(&mut state, store("cases", &[])), ErrorCode::LevelUnsupported);
-    assert!(!BTreeMap::from(TopicConfig::default()).contains_key("streams"));
+    Command::CreateTopic { topic, rule, name_rule: None }
 }
 
 #[test]
 fn no_policy_gives_a_store_a_retention() {
-    let mut state = at_level(FormatLevel::V0_1);
+    let mut state = formed(1);
     let settings =
         vec![Setting::RetentionTime(Some(60_000)), Setting::RetentionBytes(Some(1 << 20))];
     let pattern = serde_json::from_str("\"*\"").expect("valid");
@@ -53,7 +40,7 @@ fn no_policy_gives_a_store_a_retention() {
 
 #[test]
 fn changes_that_would_break_streams_are_refused() {
-    let mut state = at_level(FormatLevel::V0_1);
+    let mut state = formed(1);
     let invalid = [
         ("cleanup-policy", "compact"),
         ("min-acks", "leader"),

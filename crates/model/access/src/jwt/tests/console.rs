@@ -43,9 +43,7 @@ fn an_id_token_needs_the_required_claims_that_describe_or_limit_the_person() {
 }
 
 #[test]
-fn the_console_client_needs_its_format_level_and_is_no_audience() {
-    let change = Change::SetIssuer("corp".into(), Arc::new(console()));
-    assert_eq!(change.level(), quipu_types::FormatLevel::V0_1);
+fn the_console_client_is_no_audience() {
     assert!(console().check("corp").is_ok());
     assert!(Issuer { console_client: "quipu".into(), ..issuer() }.check("corp").is_err());
 }

@@ -57,8 +57,6 @@ fn an_issuer_can_require_claims_and_their_values() {
         assert!(of_issuer(&requiring(required), &good).is_ok(), "{required}");
         assert_rejected(of_issuer(&requiring(required), &bad), required);
     }
-    let change = Change::SetIssuer("corp".into(), Arc::new(requiring("azp")));
-    assert_eq!(change.level(), quipu_types::FormatLevel::V0_1);
 }
 
 #[test]

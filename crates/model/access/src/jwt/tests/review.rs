@@ -81,7 +81,6 @@ fn a_suspended_issuer_rejects_its_jwts_until_it_is_resumed() {
     assert!(of_issuer(&resumed.issuers["corp"], &json!({})).is_ok());
     assert_eq!((&resumed.groups, &resumed.users), (&before.groups, &before.users));
     assert_ne!(resumed.issuers, before.issuers, "nodes discard the keys of a changed issuer");
-    assert_eq!(suspend(true).level(), quipu_types::FormatLevel::V0_1);
 }
 
 #[test]

@@ -1,9 +1,11 @@
 //! One group of the model.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use quipu_types::{
     LeaderEpoch, MetadataVersion, Offset, PartitionId, PartitionIndex, TimestampMs, TopicId,
+    TopicName,
 };
 
 use crate::{
@@ -17,6 +19,20 @@ pub(crate) struct ModelMember {
     pub(crate) joined: u64,
     pub(crate) is_away: bool,
     pub(crate) reads: BTreeSet<TopicId>,
+    selectors: BTreeSet<Selector>,
+}
+
+/// One entry of a subscription.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Selector {
+    Name(TopicName),
+    Pattern(String),
+}
+
+fn selectors(names: &[TopicName], patterns: &[String]) -> BTreeSet<Selector> {
+    let names = names.iter().cloned().map(Selector::Name);
+    let patterns = patterns.iter().cloned().map(Selector::Pattern);
+    names.chain(patterns).collect()
 }
 
 #[derive(Clone, Debug, Default)]
@@ -32,6 +48,8 @@ pub(crate) struct ModelGroup {
     revoked: BTreeMap<PartitionId, u64>,
     pub(super) offsets: BTreeMap<PartitionId, CommittedOffset>,
     pub(super) empty_since: Option<TimestampMs>,
+    /// The selectors and the topics that the group had when it last had members.
+    remembered: Option<(BTreeSet<Selector>, BTreeMap<TopicId, u32>)>,
 }
 
 /// The parts of an update.
@@ -124,7 +142,8 @@ impl ModelGroup {
             }
             let (instance, reads) = (join.instance.clone(), join.resolved.iter().copied());
             let (joined, reads) = (self.epoch, reads.collect());
-            let member = ModelMember { instance, joined, is_away: false, reads };
+            let selectors = selectors(&join.topics, &join.patterns);
+            let member = ModelMember { instance, joined, is_away: false, reads, selectors };
             self.members.insert(join.member.clone(), member);
         }
         for one in *subscriptions {
@@ -132,10 +151,12 @@ impl ModelGroup {
                 let kept =
                     if is_behind { std::mem::take(&mut member.reads) } else { BTreeSet::new() };
                 member.reads = one.resolved.iter().copied().chain(kept).collect();
+                member.selectors = selectors(&one.topics, &one.patterns);
             }
         }
         self.count(topics);
         self.begin_added(&topics_before, now);
+        self.begin_appeared(topics, now);
         if is_idle && self.topics == topics_before {
             self.epoch -= 1;
             return;
@@ -159,16 +180,43 @@ impl ModelGroup {
 
     /// Partitions added to a subscribed topic get a position immediately.
     fn begin_added(&mut self, before: &BTreeMap<TopicId, u32>, now: TimestampMs) {
-        for (topic, count) in &self.topics {
-            for index in before.get(topic).copied().unwrap_or(*count)..*count {
-                let partition = PartitionId::new(*topic, PartitionIndex::new(index));
-                self.offsets.entry(partition).or_insert(CommittedOffset {
-                    offset: Offset::new(0),
-                    leader_epoch: LeaderEpoch::new(-1),
-                    metadata: String::new(),
-                    committed_at: now,
-                });
+        for (topic, count) in self.topics.clone() {
+            if let Some(known) = before.get(&topic) {
+                self.begin(topic, *known..count, now);
             }
+        }
+    }
+
+    /// Partitions that have appeared under the remembered subscription get a position too.
+    fn begin_appeared(&mut self, topics: &[TopicPartitions], now: TimestampMs) {
+        if self.members.is_empty() {
+            return;
+        }
+
+        let members = self.members.values();
+        let current: BTreeSet<Selector> = members.flat_map(|it| it.selectors.clone()).collect();
+        if let Some((before, counts)) = self.remembered.take() {
+            for TopicPartitions { topic, name, partitions } in topics {
+                let was_named = before.contains(&Selector::Name(name.clone()));
+                if let Some(known) = counts.get(topic) {
+                    self.begin(*topic, *known..*partitions, now);
+                } else if was_named || current.is_subset(&before) {
+                    self.begin(*topic, 0..*partitions, now);
+                }
+            }
+        }
+        self.remembered = Some((current, self.topics.clone()));
+    }
+
+    fn begin(&mut self, topic: TopicId, indexes: Range<u32>, now: TimestampMs) {
+        for index in indexes {
+            let partition = PartitionId::new(topic, PartitionIndex::new(index));
+            self.offsets.entry(partition).or_insert(CommittedOffset {
+                offset: Offset::new(0),
+                leader_epoch: LeaderEpoch::new(-1),
+                metadata: String::new(),
+                committed_at: now,
+            });
         }
     }
 

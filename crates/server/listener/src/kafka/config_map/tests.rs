@@ -1,11 +1,9 @@
 use super::*;
 
-const LEVEL: FormatLevel = FormatLevel::V0_1;
-
 /// A topic with three replicas and one Kafka setting.
-fn created(name: &str, value: &str, level: FormatLevel) -> Result<TopicConfig, String> {
+fn created(name: &str, value: &str) -> Result<TopicConfig, String> {
     let mut config = TopicConfig::default();
-    for (key, text) in settings([(name, Some(value))].into_iter(), 3, level)? {
+    for (key, text) in settings([(name, Some(value))].into_iter(), 3)? {
         config.set(&Setting::parse(&key, &text).unwrap());
     }
     Ok(config)
@@ -17,9 +15,10 @@ fn reported(stored: &TopicConfig, name: &str) -> Entry {
     entries.find(|entry| entry.name == name).expect("every setting is reported")
 }
 
-/// The value in effect, which is reported at a format level that stores no texts.
+/// The value in effect, which is reported if the written text is not stored.
 fn effective(name: &str, value: &str) -> Result<String, String> {
-    Ok(reported(&created(name, value, FormatLevel::AUDIT)?, name).value)
+    let config = TopicConfig { kafka_texts: None, ..created(name, value)? };
+    Ok(reported(&config, name).value)
 }
 
 #[test]
@@ -31,10 +30,10 @@ fn a_value_is_read_as_it_was_written_until_another_api_changes_it() {
         ("min.insync.replicas", "1"),
         ("retention.ms", LONG_MAX),
     ] {
-        let entry = reported(&created(name, value, LEVEL).unwrap(), name);
+        let entry = reported(&created(name, value).unwrap(), name);
         assert_eq!((&*entry.value, entry.source), (value, Source::Topic), "{name}");
     }
-    let mut config = created("retention.ms", "1", LEVEL).unwrap();
+    let mut config = created("retention.ms", "1").unwrap();
     assert_eq!(reported(&config, "retention.ms").note.unwrap(), "The value in effect is 60000.");
     config.retention_ms = Some(120_000);
     assert_eq!(reported(&config, "retention.ms").value, "120000");
@@ -43,7 +42,7 @@ fn a_value_is_read_as_it_was_written_until_another_api_changes_it() {
 #[test]
 fn every_codec_is_read_back_but_only_lz4_and_zstd_take_effect() {
     for &codec in CODECS {
-        let config = created("compression.type", codec, LEVEL).unwrap();
+        let config = created("compression.type", codec).unwrap();
         let expected = if matches!(codec, "lz4" | "zstd") { codec } else { "producer" };
         assert_eq!(config.get(ConfigKey::Compression).value(), expected);
         let entry = reported(&config, "compression.type");
@@ -67,7 +66,7 @@ fn values_are_kept_or_raised_to_the_minimum() {
         ("message.timestamp.type", "LogAppendTime", "LogAppendTime"),
         ("min.insync.replicas", "1", "2"),
         ("min.insync.replicas", "3", "3"),
-        ("compression.type", "zstd", "producer"),
+        ("compression.type", "gzip", "producer"),
         ("unclean.leader.election.enable", "false", "false"),
     ] {
         assert_eq!(effective(name, value).as_deref(), Ok(expected), "{name} = {value}");
@@ -93,7 +92,7 @@ fn the_whole_range_that_kafka_accepts_is_accepted() {
             effective(name, &value.to_string()).unwrap();
         }
     }
-    settings([("internal.segment.bytes", Some("1024"))].into_iter(), 3, LEVEL).unwrap();
+    settings([("internal.segment.bytes", Some("1024"))].into_iter(), 3).unwrap();
     for (name, value, expected) in [
         ("cleanup.policy", "", ""),
         ("cleanup.policy", "compact,compact", "compact"),
@@ -145,6 +144,6 @@ fn an_invalid_setting_is_rejected_with_its_kafka_name_and_the_rule() {
     ] {
         assert_eq!(effective(name, value), Err(expected.to_owned()));
     }
-    let null = settings([("retention.ms", None)].into_iter(), 1, LEVEL);
+    let null = settings([("retention.ms", None)].into_iter(), 1);
     assert_eq!(null, Err("retention.ms has no value".to_owned()));
 }

@@ -9,7 +9,7 @@ pub(super) const SETTINGS: &[Setting] = &[
         default: Some("auto"),
         doc: "Whether this node records logins, denials, administrative calls and the offsets \
              that each user published, read and committed. auto is true unless auth.client is \
-             off. The cluster must be at format level 5.",
+             off.",
     },
     Setting {
         key: "audit.interval",

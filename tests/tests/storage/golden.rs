@@ -1,28 +1,24 @@
-//! A data directory of an earlier release opens. `tests/golden/data.sh` has written it.
+//! Every release that supports format level 1 must open the data directory that
+//! `tests/golden/data.sh` has written.
 
 use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use quipu_client::{ErrorCode, NewRecord, NewTopic};
+use quipu_client::NewRecord;
 use quipu_testkit::{Cluster, ClusterOptions, package_dir, read_all};
 
 use crate::cli::operator::Operator;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn data_of_level_5_is_kept_and_a_store_can_be_used_after_finalizing() -> Result<()> {
+async fn a_data_directory_of_level_1_keeps_its_data_and_accepts_more() -> Result<()> {
     let mut cluster = Cluster::prepare(ClusterOptions { nodes: 1, ..<_>::default() })?;
-    let (archive, dir) = (package_dir().join("golden/level-5.tar.gz"), cluster.node(1).dir());
+    let (archive, dir) = (package_dir().join("golden/level-1.tar.gz"), cluster.node(1).dir());
     std::fs::create_dir_all(dir)?;
     ensure!(Command::new("tar").arg("-xzf").arg(archive).current_dir(dir).status()?.success());
     cluster.start_all()?;
     cluster.wait_healthy().await?;
     let (client, operator) = (cluster.client().await?, Operator::of(&cluster)?);
-    let create = async || client.admin().create_topic(NewTopic::store("cases")).await;
-    ensure!(create().await.is_err_and(|error| error.code() == Some(ErrorCode::LevelUnsupported)));
-    operator.run(&["cluster", "upgrade", "finalize", "--yes"]).await?.good()?;
-    create().await?;
-    client.publish(NewRecord::new("cases", "filed").key("17")).await?;
     client.publish(NewRecord::new("fees", "100")).await?;
     cluster.node(1).terminate(Duration::from_secs(60)).await?;
     cluster.start_all()?;
@@ -34,6 +30,7 @@ async fn data_of_level_5_is_kept_and_a_store_can_be_used_after_finalizing() -> R
     ensure!(positions.values().map(|it| it.offset).eq([50]), "{positions:?}");
     for (command, expected) in [
         ("sub people --from start --until end", "judge"),
+        ("sub jobs --queue mail -n 1", "second"),
         ("policy list", "7GiB"),
         ("role list", "publish:fees"),
         ("schema list", "CaseFiled"),
