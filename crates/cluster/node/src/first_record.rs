@@ -2,7 +2,7 @@
 //! consumer groups.
 
 use quipu_partition::PartitionHandle;
-use quipu_types::record::BatchHeader;
+use quipu_types::record::{BatchHeader, TimestampType};
 use quipu_types::{Offset, TimestampMs};
 
 /// The size of each read after the first, which takes one batch.
@@ -24,7 +24,7 @@ pub fn first_record(
         let Some(batches) = batches.ok().filter(|it| !it.is_empty()) else { break };
         for header in batches.iter().filter_map(|batch| BatchHeader::decode(batch)) {
             if header.has_records() {
-                return (from, Some(header.base_timestamp));
+                return (from, Some(written_at(&header)));
             }
             from = header.end_offset();
         }
@@ -32,5 +32,63 @@ pub fn first_record(
 
     // Readers that wait for an open transaction fall behind like any others.
     let waiting = handle.read(from, 1).unwrap_or_default();
-    (from, waiting.first().and_then(|it| BatchHeader::decode(it)).map(|it| it.base_timestamp))
+    (from, waiting.first().and_then(|it| BatchHeader::decode(it)).map(|it| written_at(&it)))
+}
+
+/// The timestamp that readers see for the first record of a batch. With log-append time, the leader
+/// sets only `max_timestamp`, and `base_timestamp` still has the producer's time.
+const fn written_at(header: &BatchHeader) -> TimestampMs {
+    match header.timestamp_type() {
+        TimestampType::Create => header.base_timestamp,
+        TimestampType::LogAppend => header.max_timestamp,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use quipu_disk::{Faults, FaultyDisk};
+    use quipu_partition::{Partition, PartitionEnv};
+    use quipu_types::record::{BatchBuilder, Record, ValidatedBatch};
+    use quipu_types::{LeaderEpoch, PartitionId, PartitionIndex, TopicId};
+
+    use super::*;
+
+    fn batch_created_at(first_ms: i64, last_ms: i64) -> ValidatedBatch {
+        let mut builder = BatchBuilder::new(TimestampMs::new(first_ms));
+        for timestamp in [first_ms, last_ms].map(TimestampMs::new) {
+            builder.push(&Record { timestamp, ..Record::default() }).unwrap();
+        }
+        builder.finish_plain()
+    }
+
+    /// The time that is found in a log that has only this batch.
+    fn time_of_first_record(batch: &ValidatedBatch) -> Option<TimestampMs> {
+        let disk = Arc::new(FaultyDisk::new(0, Faults::default()));
+        let env = PartitionEnv { disk, root_dir: "/partitions".into(), segment: <_>::default() };
+        let id = PartitionId::new(TopicId::from_bytes([1; 16]), PartitionIndex::new(0));
+        let mut partition = Partition::open(&env, id, <_>::default()).unwrap();
+        partition.apply_append(LeaderEpoch::new(1), batch).unwrap().unwrap();
+        partition.publish();
+
+        let (_, time) = first_record(&partition.handle(), None);
+        time
+    }
+
+    #[test]
+    fn with_create_time_the_first_record_has_the_producers_time() {
+        let batch = batch_created_at(1_000, 2_000);
+        assert_eq!(time_of_first_record(&batch), Some(TimestampMs::new(1_000)));
+    }
+
+    #[test]
+    fn with_log_append_time_the_first_record_has_the_leaders_time() {
+        let appended_at = TimestampMs::new(5_000);
+        let from_the_past = batch_created_at(1_000, 2_000).with_log_append_time(appended_at);
+        let from_the_future = batch_created_at(8_000, 9_000).with_log_append_time(appended_at);
+
+        assert_eq!(time_of_first_record(&from_the_past), Some(appended_at));
+        assert_eq!(time_of_first_record(&from_the_future), Some(appended_at));
+    }
 }

@@ -117,9 +117,9 @@ pub struct BatchHeader {
     pub attributes: i16,
     /// Offset of the last record minus the base offset.
     pub last_offset_delta: i32,
-    /// Timestamp of the first record.
+    /// The producer's timestamp of the first record. Readers ignore it with log-append time.
     pub base_timestamp: TimestampMs,
-    /// Largest timestamp of the batch.
+    /// Largest timestamp of the batch. With log-append time, it is the timestamp of every record.
     pub max_timestamp: TimestampMs,
     /// Idempotent producer, −1 for none.
     pub producer_id: ProducerId,
