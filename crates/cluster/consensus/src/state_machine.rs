@@ -195,7 +195,10 @@ pub trait SnapshotSource: Any + Send + Sync {
     ) -> Result<Option<Bytes>, StateMachineError>;
 }
 
-/// The receiving side of a snapshot. Its calls block. Dropping it discards what was received.
+/// The receiving side of a snapshot. Its calls block.
+///
+/// Dropping a receiver does not change the replicated state, but may leave the received data on
+/// disk, so that the next transfer can resume from it. [`Self::give_up`] deletes that data.
 pub trait SnapshotReceiver: Send + 'static {
     /// Describes the data that the receiver already has, for [`SnapshotSource::chunk`].
     fn have(&self) -> Bytes;

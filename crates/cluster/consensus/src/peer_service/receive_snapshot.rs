@@ -98,7 +98,8 @@ async fn manifest(
     Ok(manifest.freeze())
 }
 
-/// A snapshot transfer in progress. Dropping it discards what was received.
+/// A snapshot transfer in progress. If it is dropped, the state machine may keep the received data
+/// for the next transfer.
 pub(super) struct Transfer {
     group: RaftGroup,
     vote: RaftVote,
