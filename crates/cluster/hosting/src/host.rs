@@ -182,6 +182,10 @@ impl Host {
     }
 
     async fn open_new(&mut self, image: &Image) {
+        self.opening.retain_assigned(|shard| {
+            image.shards.get(&shard).is_some_and(|record| self.own_replica(record).is_some())
+        });
+
         for (id, record) in &image.shards {
             if *id == ShardId::METADATA || self.local.shards.get(*id).is_some() {
                 continue;

@@ -23,6 +23,13 @@ impl Opening {
         self.failures.lock().clone()
     }
 
+    /// Forgets the problems of shards that this node no longer hosts. It will not try to open them
+    /// again, so nothing else would clear their problems.
+    pub(crate) fn retain_assigned(&self, is_assigned: impl Fn(ShardId) -> bool) {
+        self.failures.lock().retain(|shard, _| is_assigned(*shard));
+        self.ended.lock().retain(|shard, _| is_assigned(*shard));
+    }
+
     pub(crate) fn has_ended(&self, shard: ShardId, replica: ReplicaId) -> bool {
         let mut ended = self.ended.lock();
         match ended.get(&shard) {
@@ -79,5 +86,32 @@ impl Opening {
             }
         }
         problems
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quipu_types::EntryId;
+
+    use super::*;
+
+    #[test]
+    fn the_problems_of_a_shard_end_when_its_replica_leaves_the_node() {
+        let assigned = ShardId::new(1);
+        let moved_away = ShardId::new(2);
+        let replica = ReplicaId::new(7);
+        let opening = Opening::default();
+        for shard in [assigned, moved_away] {
+            opening.set(shard, Some("a row is damaged".to_owned()));
+            let why = "unknown command".to_owned();
+            let stopped = StoppedAt { shard, entry: EntryId::default(), why, is_undecodable: true };
+            opening.set_ended(replica, stopped);
+        }
+
+        opening.retain_assigned(|shard| shard == assigned);
+
+        assert_eq!(Vec::from_iter(opening.failures().into_keys()), [assigned]);
+        assert!(opening.has_ended(assigned, replica));
+        assert!(!opening.has_ended(moved_away, replica));
     }
 }
