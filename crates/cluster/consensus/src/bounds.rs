@@ -52,21 +52,18 @@ pub(crate) struct Terms {
     vote: Arc<Mutex<Option<RaftVote>>>,
     journal: RaftGroupJournal,
     /// The last term that was rejected in a response, so that it is logged only once.
-    refused: Arc<AtomicU64>,
+    last_rejected_term: Arc<AtomicU64>,
 }
 
 impl Terms {
     pub(crate) fn new(vote: Arc<Mutex<Option<RaftVote>>>, journal: RaftGroupJournal) -> Self {
-        Self { vote, journal, refused: Arc::default() }
+        Self { vote, journal, last_rejected_term: Arc::default() }
     }
 
     /// Checks a term before it can be stored.
     pub(crate) fn check(&self, given: u64) -> Result<(), Implausible> {
-        let own = {
-            let vote = self.vote.lock();
-            vote.as_ref().map_or(0, |vote| vote.leader_id.term)
-        };
-        check_term(own, given, || {
+        let own_term = self.vote.lock().as_ref().map_or(0, |vote| vote.leader_id.term);
+        check_term(own_term, given, || {
             let state = self.journal.state();
             state.last.is_none() && state.purged.is_none()
         })
@@ -75,51 +72,77 @@ impl Terms {
     /// Like [`Self::check`], for a response from a remote replica. A rejection is logged only once,
     /// because that replica keeps repeating the term.
     pub(crate) fn check_response(&self, shard: ShardId, given: u64) -> Result<(), Implausible> {
-        let checked = self.check(given);
-        if let Err(why) = &checked
-            && self.refused.swap(given, Ordering::Relaxed) != given
-        {
+        let Err(why) = self.check(given) else { return Ok(()) };
+
+        let previous_term = self.last_rejected_term.swap(given, Ordering::Relaxed);
+        if previous_term != given {
             tracing::warn!(%shard, %why, "ignoring a response from a replica: replace that replica");
         }
-        checked
+        Err(why)
     }
 }
 
-fn check_term(own: u64, given: u64, is_empty: impl FnOnce() -> bool) -> Result<(), Implausible> {
-    let is_taken =
-        given <= own.saturating_add(TERM_LEAD_MAX) || given <= FIRST_TERM_MAX && is_empty();
-    if is_taken { Ok(()) } else { Err(Implausible::Term { given, own, max: TERM_LEAD_MAX }) }
+fn check_term(
+    own: u64,
+    given: u64,
+    is_log_empty: impl FnOnce() -> bool,
+) -> Result<(), Implausible> {
+    let is_plausible =
+        given <= own.saturating_add(TERM_LEAD_MAX) || (given <= FIRST_TERM_MAX && is_log_empty());
+    if is_plausible { Ok(()) } else { Err(Implausible::Term { given, own, max: TERM_LEAD_MAX }) }
 }
 
-/// Checks the sender of a message and its role. `own` is the receiving replica.
-pub(crate) fn check_role(vote: &RaftVote, is_leader: bool, own: u64) -> Result<(), Implausible> {
+/// The role that the sender of a message must have.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum SenderRole {
+    Leader,
+    Candidate,
+}
+
+/// Checks that a message comes from another replica, and that its vote fits `role`.
+pub(crate) fn check_role(
+    vote: &RaftVote,
+    role: SenderRole,
+    receiver: u64,
+) -> Result<(), Implausible> {
     let replica = vote.leader_id.voted_for;
-    if replica == own {
+    if replica == receiver {
         return Err(Implausible::Role { replica, why: "it is the receiving replica" });
     }
 
-    match (is_leader, vote.committed) {
-        (true, true) | (false, false) => Ok(()),
-        (true, false) => Err(Implausible::Role { replica, why: "it was not elected" }),
-        (false, true) => Err(Implausible::Role { replica, why: "a leader does not request votes" }),
+    let is_elected = vote.committed;
+    match role {
+        SenderRole::Leader if !is_elected => {
+            Err(Implausible::Role { replica, why: "it was not elected" })
+        }
+        SenderRole::Candidate if is_elected => {
+            Err(Implausible::Role { replica, why: "a leader does not request votes" })
+        }
+        SenderRole::Leader | SenderRole::Candidate => Ok(()),
     }
 }
 
 /// Checks that the terms of an append's entries never decrease and never exceed the leader's term.
 pub(crate) fn check_append(request: &AppendEntriesRequest<TypeConfig>) -> Result<(), Implausible> {
-    let leader = request.vote.leader_id.term;
-    let mut before = 0;
+    let leader_term = request.vote.leader_id.term;
+    let mut previous_term = 0;
     let entries = request.entries.iter().map(|entry| &entry.log_id);
     for id in request.prev_log_id.iter().chain(entries) {
         let term = id.leader_id.term;
-        if term < before {
-            return Err(Implausible::Order { entry: entry_id(id), before });
+        if term < previous_term {
+            return Err(Implausible::Order { entry: entry_id(id), before: previous_term });
         }
-        before = term;
+        previous_term = term;
     }
 
     let last = request.entries.last().map(|entry| &entry.log_id).or(request.prev_log_id.as_ref());
-    last.into_iter().chain(&request.leader_commit).try_for_each(|id| check_entry(id, leader))
+    if let Some(last) = last {
+        check_entry(last, leader_term)?;
+    }
+    if let Some(committed) = &request.leader_commit {
+        check_entry(committed, leader_term)?;
+    }
+    Ok(())
 }
 
 fn check_entry(id: &LogId, leader: u64) -> Result<(), Implausible> {
@@ -137,12 +160,16 @@ pub(crate) fn check_snapshot(
 ) -> Result<(), Implausible> {
     let Some(end) = end else { return Ok(()) };
     check_entry(end, vote.leader_id.term)?;
-    match committed {
-        Some(committed) if end > committed && end.index <= committed.index => {
-            Err(Implausible::Contradiction { end: entry_id(end), committed: entry_id(committed) })
-        }
-        Some(_) | None => Ok(()),
+    if let Some(committed) = committed
+        && end > committed
+        && end.index <= committed.index
+    {
+        return Err(Implausible::Contradiction {
+            end: entry_id(end),
+            committed: entry_id(committed),
+        });
     }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -179,11 +206,14 @@ mod tests {
     fn only_a_leader_appends_and_only_a_candidate_asks_for_votes() {
         let leader = RaftVote::new_committed(3, 1);
         let candidate = RaftVote::new(3, 1);
-        assert_eq!(check_role(&leader, true, 2), Ok(()));
-        assert_eq!(check_role(&candidate, false, 2), Ok(()));
-        assert!(check_role(&leader, false, 2).is_err());
-        assert!(check_role(&candidate, true, 2).is_err());
-        assert!(check_role(&leader, true, 1).is_err(), "the sender claims to be the receiver");
+        assert_eq!(check_role(&leader, SenderRole::Leader, 2), Ok(()));
+        assert_eq!(check_role(&candidate, SenderRole::Candidate, 2), Ok(()));
+        assert!(check_role(&leader, SenderRole::Candidate, 2).is_err());
+        assert!(check_role(&candidate, SenderRole::Leader, 2).is_err());
+        assert!(
+            check_role(&leader, SenderRole::Leader, 1).is_err(),
+            "the sender claims to be the receiver"
+        );
     }
 
     #[test]

@@ -30,9 +30,12 @@ use crate::network::Network;
 use crate::peer_channel::Connector;
 use crate::peers::{PeerStatus, Peers};
 use crate::state_machine::StateMachine;
-use crate::status::{LeaderHint, Member};
+use crate::status::{LeaderHint, RaftGroupStatus};
 
 mod reach;
+
+/// How long a shutdown waits for the Raft groups to stop.
+const SHUTDOWN_WAIT: Duration = Duration::from_secs(10);
 
 /// Consensus on one node.
 pub struct Consensus {
@@ -120,8 +123,12 @@ impl Consensus {
         let raft_config = self.raft_config().map_err(OpenRaftGroupError::Config)?;
         let fatal = self.tasks.fatal().clone();
 
-        let skipped = config.skipped_entries.iter().filter(|(of, _)| *of == shard);
-        let skipped: BTreeSet<LogIndex> = skipped.map(|(_, index)| *index).collect();
+        let skipped: BTreeSet<LogIndex> = config
+            .skipped_entries
+            .iter()
+            .filter(|(entry_shard, _)| *entry_shard == shard)
+            .map(|(_, index)| *index)
+            .collect();
         let last_skipped = skipped.last().copied();
         let machine = Machine::open(shard, machine, skipped, fatal.clone())
             .map_err(|error| OpenRaftGroupError::Checkpoint(error.to_string()))?;
@@ -134,25 +141,28 @@ impl Consensus {
         let terms = log.terms();
         let network = Network::new(Arc::clone(&self.peers), shard, terms.clone());
         let applier = Applier::new(machine.clone(), journal.clone());
-        let raft = Raft::new(replica.get(), raft_config, network, log, applier).await;
-        let raft = raft.map_err(|error| match machine.stopped_at() {
-            Some(stopped) => OpenRaftGroupError::StoppedAt(stopped.clone()),
-            None => OpenRaftGroupError::Recovery(error.to_string()),
-        })?;
+        let raft = Raft::new(replica.get(), raft_config, network, log, applier).await.map_err(
+            |error| match machine.stopped_at() {
+                Some(stopped) => OpenRaftGroupError::StoppedAt(stopped.clone()),
+                None => OpenRaftGroupError::Recovery(error.to_string()),
+            },
+        )?;
 
         // After this round trip, the Raft core is running and has published its first metrics.
         raft.is_initialized()
             .await
             .map_err(|error| OpenRaftGroupError::Recovery(error.to_string()))?;
 
-        let is_alone = {
+        let is_sole_voter = {
             let voters: Vec<u64> = raft.voter_ids().collect();
             voters == [replica.get()]
         };
-        if is_alone {
+        if is_sole_voter {
             // A sole voter does not need to wait for an election timeout.
-            let campaign = raft.trigger().elect(false).await;
-            campaign.map_err(|error| OpenRaftGroupError::Recovery(error.to_string()))?;
+            raft.trigger()
+                .elect(false)
+                .await
+                .map_err(|error| OpenRaftGroupError::Recovery(error.to_string()))?;
         }
 
         let peers = Arc::clone(&self.peers);
@@ -170,7 +180,7 @@ impl Consensus {
 
         let supervisor = supervise(group.clone(), Arc::clone(&self.peers), fatal);
         self.tasks.spawn(&format!("shard-{shard}"), OnExit::Log, supervisor);
-        if !is_alone && !group.may_campaign() {
+        if !is_sole_voter && !group.may_campaign() {
             self.tasks.spawn(
                 &format!("doubt-{shard}"),
                 OnExit::Log,
@@ -178,11 +188,11 @@ impl Consensus {
             );
         }
         if let Some(index) = last_skipped {
-            let leave_behind = group.clone().checkpoint_after_skipped(index);
-            self.tasks.spawn(&format!("skip-{shard}"), OnExit::Log, leave_behind);
+            let checkpoint = group.clone().checkpoint_after_skipped(index);
+            self.tasks.spawn(&format!("skip-{shard}"), OnExit::Log, checkpoint);
         }
 
-        self.write_groups().insert(shard, group.clone());
+        self.groups.write().insert(shard, group.clone());
         Ok(group)
     }
 
@@ -204,10 +214,6 @@ impl Consensus {
         self.restores_leaders.store(true, Ordering::Relaxed);
     }
 
-    fn write_groups(&self) -> parking_lot::RwLockWriteGuard<'_, BTreeMap<ShardId, RaftGroup>> {
-        self.groups.write()
-    }
-
     /// The local replica of a shard, if it is open.
     #[must_use]
     pub fn group(&self, shard: ShardId) -> Option<RaftGroup> {
@@ -222,7 +228,7 @@ impl Consensus {
 
     /// Closes a replica and keeps its journal.
     pub async fn close_group(&self, shard: ShardId) {
-        let group = self.write_groups().remove(&shard);
+        let group = self.groups.write().remove(&shard);
         if let Some(group) = group {
             group.shutdown().await;
         }
@@ -230,7 +236,7 @@ impl Consensus {
 
     /// Maintains a connection to a node from now on.
     pub fn connect_peer(&self, node: NodeId) {
-        drop(self.peers.keep(node));
+        drop(self.peers.keep_connected(node));
     }
 
     /// Probes a current or former address of this node to find out which process responds there.
@@ -257,7 +263,7 @@ impl Consensus {
         self.peers.is_heard(node)
     }
 
-    /// Whether a node runs, by this node's own evidence or by that of a peer. Clients may reach it
+    /// Whether this node or one of its peers receives messages from a node. Clients may reach it
     /// although one link between two nodes is broken.
     #[must_use]
     pub fn is_up(&self, node: NodeId) -> bool {
@@ -275,16 +281,10 @@ impl Consensus {
     /// voters.
     #[must_use]
     pub fn live_voters(&self, group: &RaftGroup) -> (usize, usize) {
-        let voters = group.members().into_iter().filter(|member| member.is_voter);
-        let mut live = 0;
-        let mut all = 0;
-        for voter in voters {
-            all += 1;
-            if self.is_alive(voter.node) {
-                live += 1;
-            }
-        }
-        (live, all)
+        let mut voters = group.members();
+        voters.retain(|member| member.is_voter);
+        let live_count = voters.iter().filter(|voter| self.is_alive(voter.node)).count();
+        (live_count, voters.len())
     }
 
     /// Whether this node can reach a majority of a Raft group's voters. A leader without a majority
@@ -304,11 +304,11 @@ impl Consensus {
     /// Records a disk space measurement. If the state changed, notifies the peers immediately and
     /// returns the new state.
     pub fn disk_measured(&self, free: u64, required: u64) -> Option<DiskState> {
-        let news = self.disk().measured(free, required);
-        if news.is_some() {
-            self.peers.beat_now();
+        let new_state = self.disk().record_measurement(free, required);
+        if new_state.is_some() {
+            self.peers.request_heartbeat();
         }
-        news
+        new_state
     }
 
     /// Whether a node last reported that it is low on disk space.
@@ -320,17 +320,16 @@ impl Consensus {
     /// The last known leader of a shard, including shards without a local replica.
     #[must_use]
     pub fn leader_hint(&self, shard: ShardId) -> Option<LeaderHint> {
-        let own = self.group(shard).and_then(|group| {
-            let status = group.status();
-            let status = status.borrow();
-            status.leader.map(|(_, node)| LeaderHint { node, term: status.term })
+        let local = self.group(shard).and_then(|group| {
+            let RaftGroupStatus { term, leader, .. } = *group.status().borrow();
+            leader.map(|(_, node)| LeaderHint { node, term })
         });
 
-        let heard = self.peers.hint(shard);
-        match (own, heard) {
-            (Some(own), Some(heard)) if heard.term > own.term => Some(heard),
-            (Some(own), _) => Some(own),
-            (None, heard) => heard,
+        let reported = self.peers.hint(shard);
+        match (local, reported) {
+            (Some(local), Some(reported)) if reported.term > local.term => Some(reported),
+            (Some(local), _) => Some(local),
+            (None, reported) => reported,
         }
     }
 
@@ -352,46 +351,49 @@ impl Consensus {
     }
 
     /// The replica that a message is for.
-    pub(crate) fn addressed(&self, target: &proto::Target) -> Result<RaftGroup, String> {
-        let group = self.group(ShardId::new(target.shard));
-        let group = group.filter(|group| group.replica().get() == target.replica);
-        group.ok_or_else(|| {
-            format!("replica {} of shard {} is not open on this node", target.replica, target.shard)
-        })
+    pub(crate) fn target_group(&self, target: &proto::Target) -> Result<RaftGroup, String> {
+        self.group(ShardId::new(target.shard))
+            .filter(|group| group.replica().get() == target.replica)
+            .ok_or_else(|| {
+                format!(
+                    "replica {} of shard {} is not open on this node",
+                    target.replica, target.shard
+                )
+            })
     }
 
-    /// Like [`Self::addressed`], but also checks that the sender may act for the replica named in
-    /// the ballot (the vote that the message carries). If the `HelloPolicy` does not know that
+    /// Like [`Self::target_group`], but also checks that the sender may act for the replica named
+    /// in the ballot (the vote that the message carries). If the `HelloPolicy` does not know that
     /// replica yet, the membership in the Raft group's own log decides.
-    pub(crate) fn addressed_by(
+    pub(crate) fn authorized_target_group(
         &self,
         sender: &PeerIdentity,
         target: &proto::Target,
         ballot: &proto::Ballot,
     ) -> Result<RaftGroup, String> {
-        let group = self.addressed(target)?;
+        let group = self.target_group(target)?;
         let shard = group.shard();
         let replica = ReplicaId::new(ballot.replica);
-        let wanted = PeerRequest::Raft { shard, replica };
-        let checked = self.peers.policy().check_request(sender, wanted);
+        let request = PeerRequest::Raft { shard, replica };
+        let Err(rejection) = self.peers.policy().check_request(sender, request) else {
+            return Ok(group);
+        };
 
-        let is_member = |it: Member| it.replica == replica && it.node == sender.node;
-        match checked {
-            Err(rejection) if !group.members().into_iter().any(is_member) => {
-                tracing::debug!(node = %sender.node, %shard, %rejection, "refused a Raft message");
-                Err(rejection.to_string())
-            }
-            Ok(()) | Err(_) => Ok(group),
+        let is_member = group
+            .members()
+            .iter()
+            .any(|member| member.replica == replica && member.node == sender.node);
+        if is_member {
+            return Ok(group);
         }
+
+        tracing::debug!(node = %sender.node, %shard, %rejection, "refused a Raft message");
+        Err(rejection.to_string())
     }
 
     /// Whether the Raft group's leader is on a node that is no longer reachable.
     pub(crate) async fn has_lost_leader(&self, group: &RaftGroup) -> bool {
-        let (term, leader) = {
-            let status = group.status();
-            let status = status.borrow();
-            (status.term, status.leader)
-        };
+        let RaftGroupStatus { term, leader, .. } = *group.status().borrow();
         let is_fast = self.peers.config().is_failover_fast;
         if !is_fast || leader.is_none_or(|(_, node)| !self.peers.is_lost(node)) {
             return false;
@@ -405,11 +407,9 @@ impl Consensus {
 
     /// Closes all replicas and connections. The journal can be closed afterwards.
     pub async fn shutdown(&self) {
-        let groups = std::mem::take(&mut *self.write_groups());
-        let closing = groups.values().map(RaftGroup::shutdown);
-        let closed =
-            tokio::time::timeout(Duration::from_secs(10), futures::future::join_all(closing));
-        if closed.await.is_err() {
+        let groups = std::mem::take(&mut *self.groups.write());
+        let shutdowns = futures::future::join_all(groups.values().map(RaftGroup::shutdown));
+        if tokio::time::timeout(SHUTDOWN_WAIT, shutdowns).await.is_err() {
             tracing::warn!("not all Raft groups stopped in time");
         }
 
@@ -430,14 +430,17 @@ pub fn fits(journal: &RaftGroupState, applied: Option<EntryId>) -> Result<(), St
                 .to_owned(),
         );
     }
-    match journal.purged {
-        Some(purged) if applied.is_none_or(|applied| applied.index < purged.index) => Err(format!(
+
+    if let Some(purged) = journal.purged
+        && applied.is_none_or(|applied| applied.index < purged.index)
+    {
+        return Err(format!(
             "the journal begins after entry {purged} but the checkpoint ends at {}: the entries \
              in between are lost. Replace this replica with a new one",
             applied.map_or_else(|| "none".to_owned(), |applied| applied.to_string())
-        )),
-        Some(_) | None => Ok(()),
+        ));
     }
+    Ok(())
 }
 
 #[cfg(test)]

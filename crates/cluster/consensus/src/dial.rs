@@ -10,10 +10,10 @@ use quipu_runtime::Rng;
 use quipu_types::StartId;
 
 use crate::exchange::{self, Exchange, Frames, Refused};
-use crate::frame::frame_bytes;
+use crate::frame::{first_body, frame_bytes};
 use crate::identity::{Hello, check_welcome};
 use crate::link::{Link, message};
-use crate::peers::{Peer, Peers};
+use crate::peers::{Peer, Peers, ReplacedProcess};
 use crate::rejection::Rejection;
 use crate::wire;
 
@@ -46,36 +46,37 @@ impl End {
 }
 
 /// A warning is logged when a peer has been unreachable for this long.
-const MISSING_FIRST: Duration = Duration::from_secs(5);
+const FIRST_WARNING_AFTER: Duration = Duration::from_secs(5);
 /// Interval at which that warning is repeated.
-const MISSING_AGAIN: Duration = Duration::from_secs(60);
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Keeps reconnecting to a peer, with exponential backoff. The backoff has jitter so that nodes do
 /// not all retry at the same time.
 pub(crate) async fn keep_connected(peers: Arc<Peers>, peer: Arc<Peer>) {
     let mut rng = Rng::from_entropy();
-    let shortest = peers.config().reconnect_min;
-    let longest = peers.config().reconnect_max;
-    let mut pause = shortest;
+    let pause_min = peers.config().reconnect_min;
+    let pause_max = peers.config().reconnect_max;
+    let mut pause = pause_min;
     let mut warn_at = None;
 
     loop {
-        let end = connection(&peers, &peer).await;
-        pause = next_pause(&end, pause, shortest, longest);
+        let end = run_connection(&peers, &peer).await;
+        pause = next_pause(&end, pause, pause_min, pause_max);
 
         if let End::Absent(why) | End::Silent(why) = &end
             && !peers.policy().is_shut_out(peer.node())
         {
             let now = peers.clock().monotonic();
-            if now >= *warn_at.get_or_insert(now + MISSING_FIRST) {
+            let warning_due_at = *warn_at.get_or_insert(now + FIRST_WARNING_AFTER);
+            if now >= warning_due_at {
                 tracing::warn!(node = %peer.node(), why, "a peer cannot be reached; still retrying");
-                warn_at = Some(now + MISSING_AGAIN);
+                warn_at = Some(now + WARNING_INTERVAL);
             }
         } else {
             warn_at = None;
         }
 
-        report(&peer, end);
+        record_end(&peer, end);
         tokio::select! {
             biased;
             () = tokio::time::sleep(rng.jitter(pause, 0.2)) => {}
@@ -84,44 +85,45 @@ pub(crate) async fn keep_connected(peers: Arc<Peers>, peer: Arc<Peer>) {
     }
 }
 
-fn next_pause(end: &End, pause: Duration, shortest: Duration, longest: Duration) -> Duration {
+fn next_pause(end: &End, pause: Duration, pause_min: Duration, pause_max: Duration) -> Duration {
     match end {
-        End::Broke => shortest,
-        End::Absent(_) | End::Silent(_) => (pause * 2).min(longest),
-        End::RejectedBy(_) | End::Rejected(_) => longest,
+        End::Broke => pause_min,
+        End::Absent(_) | End::Silent(_) => (pause * 2).min(pause_max),
+        End::RejectedBy(_) | End::Rejected(_) => pause_max,
     }
 }
 
-fn report(peer: &Peer, end: End) {
+fn record_end(peer: &Peer, end: End) {
     match end {
         End::Broke => {
             tracing::info!(node = %peer.node(), "connection to peer broke");
-            peer.broke();
+            peer.record_broken_connection();
         }
         End::Absent(why) => {
             tracing::debug!(node = %peer.node(), why, "peer is unreachable");
-            peer.set_unreachable(why, false);
+            peer.record_absent(why);
         }
         End::Silent(why) => {
             tracing::debug!(node = %peer.node(), why, "peer accepts connections but does not respond");
-            peer.set_unreachable(why, true);
+            peer.record_silent(why);
         }
         End::RejectedBy(why) => {
-            if peer.set_rejected_by(Some(why.clone())) {
+            let is_new_reason = peer.set_rejected_by(Some(why.clone()));
+            if is_new_reason {
                 let why = why.to_string();
                 tracing::warn!(node = %peer.node(), why, "the peer rejects this node");
             }
-            peer.answered();
+            peer.record_response();
         }
         End::Rejected(why) => {
             peer.set_rejected(Some(why));
-            peer.answered();
+            peer.record_response();
         }
     }
 }
 
 /// Runs one connection from dialing until it breaks.
-async fn connection(peers: &Arc<Peers>, peer: &Arc<Peer>) -> End {
+async fn run_connection(peers: &Arc<Peers>, peer: &Arc<Peer>) -> End {
     let Opened { link, start, mut frames, sending } = match open(peers, peer).await {
         Ok(opened) => opened,
         Err(end) => return end,
@@ -132,11 +134,11 @@ async fn connection(peers: &Arc<Peers>, peer: &Arc<Peer>) -> End {
     // longer read.
     let unlink = Unlink { peers, peer };
     tracing::info!(node = %peer.node(), "connected to peer");
-    peers.note_change();
+    peers.notify_change();
 
     let receiving = async {
         while let Some(frame) = frames.next(peers.config()).await {
-            if !peer.heard(start, peers.clock().monotonic()) {
+            if let Err(ReplacedProcess) = peer.record_message(start, peers.clock().monotonic()) {
                 // The peer restarted, and this connection belongs to its previous process.
                 break;
             }
@@ -159,6 +161,7 @@ async fn connection(peers: &Arc<Peers>, peer: &Arc<Peer>) -> End {
     End::Broke
 }
 
+/// Removes the peer's link when it is dropped.
 struct Unlink<'a> {
     peers: &'a Arc<Peers>,
     peer: &'a Arc<Peer>,
@@ -167,7 +170,7 @@ struct Unlink<'a> {
 impl Drop for Unlink<'_> {
     fn drop(&mut self) {
         self.peer.set_link(None);
-        self.peers.note_change();
+        self.peers.notify_change();
     }
 }
 
@@ -190,66 +193,71 @@ async fn open(peers: &Arc<Peers>, peer: &Arc<Peer>) -> Result<Opened, End> {
     }
 
     let addresses = peers.addresses(peer);
-    let mut refused = None;
-    let mut absent = Vec::new();
+    let mut last_rejection = None;
+    let mut failures = Vec::new();
     let mut is_silent = false;
     let timeout = peers.config().connect_timeout * 2;
 
     for address in &addresses {
-        let opened = tokio::time::timeout(timeout, open_at(peers, peer, address.clone())).await;
-        match opened {
-            Ok(Ok(opened)) => {
-                peer.reached(address.clone());
+        let Ok(attempt) =
+            tokio::time::timeout(timeout, open_at(peers, peer, address.clone())).await
+        else {
+            is_silent = true;
+            failures.push(format!("{address}: accepts connections but does not respond"));
+            continue;
+        };
+
+        match attempt {
+            Ok(opened) => {
+                peer.record_connection(address.clone());
                 return Ok(opened);
             }
-            Ok(Err(End::Absent(why))) => absent.push(why),
+            Err(End::Absent(why)) => failures.push(why),
             // A different node responds at this address.
-            Ok(Err(End::RejectedBy(why) | End::Rejected(why)))
+            Err(End::RejectedBy(why) | End::Rejected(why))
                 if addresses.len() > 1 && why.is_wrong_address() =>
             {
-                absent.push(format!("{address}: {why}"));
+                failures.push(format!("{address}: {why}"));
             }
-            Ok(Err(end)) => refused = Some(end),
-            Err(_) => {
-                is_silent = true;
-                absent.push(format!("{address}: accepts connections but does not respond"));
-            }
+            Err(end) => last_rejection = Some(end),
         }
     }
 
     if addresses.is_empty() {
-        absent.push("the node has no known address".to_owned());
+        failures.push("the node has no known address".to_owned());
     } else if let Some(source) = peer.source().map(|source| source.to_string()) {
         // DNS may still have the IP address of the peer's previous process. A failure here says
         // nothing about the peer, because the source may be a proxy.
         let opened = tokio::time::timeout(timeout, open_at(peers, peer, source.clone())).await;
         if let Ok(Ok(opened)) = opened {
             tracing::info!(node = %peer.node(), source, "the peer's name does not reach it: using the address from which it connected");
-            peer.reached(source);
+            peer.record_connection(source);
             return Ok(opened);
         }
     }
 
-    let absent = absent.join("; ");
-    let end = if is_silent { End::Silent(absent) } else { End::Absent(absent) };
-    Err(refused.unwrap_or(end))
+    if let Some(rejection) = last_rejection {
+        return Err(rejection);
+    }
+    let why = failures.join("; ");
+    Err(if is_silent { End::Silent(why) } else { End::Absent(why) })
 }
 
 async fn open_at(peers: &Arc<Peers>, peer: &Arc<Peer>, address: String) -> Result<Opened, End> {
-    let carrier = peers.connect(peer.node(), address.clone()).await.map_err(End::Absent)?;
-    let (link, outgoing) = Link::new(carrier.clone());
+    let channel = peers.connect(peer.node(), address.clone()).await.map_err(End::Absent)?;
+    let (link, outgoing) = Link::new(channel.clone());
     let hello = message(Body::Hello(wire::to_hello(&peers.hello(peer.node()))));
     let outgoing = outgoing.frames(hello, peers.traffic().sent.clone());
 
-    let begun = exchange::begin(peer.node(), &address, carrier, outgoing, peers.config()).await;
-    let Exchange { mut frames, mut sending } = begun.map_err(|refused| match refused {
+    let handshake = exchange::begin(peer.node(), &address, channel, outgoing, peers.config()).await;
+    let Exchange { mut frames, mut sending } = handshake.map_err(|refused| match refused {
         Refused::ByPeer(why) => End::rejected_by(&address, why),
         Refused::Absent(why) => End::Absent(why),
     })?;
 
     let start = tokio::select! {
         biased;
-        welcomed = welcomed(peers, peer, &address, &mut frames) => welcomed?,
+        start = read_welcome(peers, peer, &address, &mut frames) => start?,
         () = &mut sending => return Err(End::absent(&address, "the connection broke")),
     };
     Ok(Opened { link: Arc::new(link), start, frames, sending })
@@ -257,39 +265,35 @@ async fn open_at(peers: &Arc<Peers>, peer: &Arc<Peer>, address: String) -> Resul
 
 /// Reads the peer's welcome message, which is its response to this node's hello, and returns the
 /// peer's start id.
-async fn welcomed(
+async fn read_welcome(
     peers: &Peers,
     peer: &Peer,
     address: &str,
     frames: &mut Frames,
 ) -> Result<StartId, End> {
     // If the peer rejects this node's certificate, the first read fails with the reason.
-    let first =
+    let frame =
         frames.try_next(peers.config()).await.map_err(|error| End::absent(address, error))?;
-    let first = first.and_then(|frame| frame.messages.into_iter().next());
-    let welcome = match first.and_then(|message| message.body) {
+    let welcome = match frame.and_then(first_body) {
         Some(Body::Welcome(welcome)) => welcome,
         Some(Body::Refused(why)) => return Err(End::rejected_by(address, why.into())),
         _ => return Err(End::absent(address, "the connection handshake did not complete")),
     };
 
     peer.set_rejected_by(None);
-    let identity = wire::from_identity(&welcome);
-    let identity =
-        identity.ok_or_else(|| End::absent(address, "the peer's welcome message is incomplete"))?;
+    let identity = wire::from_identity(&welcome)
+        .ok_or_else(|| End::absent(address, "the peer's welcome message is incomplete"))?;
     let start = identity.starts.current();
     let hello = Hello { sender: identity, receiver: peers.node() };
 
-    let checked =
-        check_welcome(peer.node(), &hello.sender).and_then(|()| peers.check_hello(&hello));
-    checked.map_err(|rejection| {
+    check_welcome(peer.node(), &hello.sender).map_err(End::Rejected)?;
+    match peers.check_hello(&hello) {
+        Ok(()) => {}
         // Another process with the peer's node id is connected, or has only just disconnected.
         // Treat the duplicate as an unreachable address.
-        if let Rejection::Duplicate(duplicate) = rejection {
-            return End::Absent(duplicate.to_string());
-        }
-        End::Rejected(rejection)
-    })?;
+        Err(Rejection::Duplicate(duplicate)) => return Err(End::Absent(duplicate.to_string())),
+        Err(rejection) => return Err(End::Rejected(rejection)),
+    }
 
     peer.record_identity(&hello.sender, peers.clock().monotonic());
     Ok(start)
@@ -310,34 +314,35 @@ pub enum ProbeResult {
 /// Probes one of this node's own addresses to find out which process responds there.
 pub(crate) async fn probe_own_address(peers: &Arc<Peers>, address: String) -> ProbeResult {
     let config = peers.config();
-    let Ok(carrier) = peers.connect(peers.node(), address.clone()).await else {
+    let Ok(channel) = peers.connect(peers.node(), address.clone()).await else {
         return ProbeResult::NoRival;
     };
 
-    let (_link, outgoing) = Link::new(carrier.clone());
+    let (_link, outgoing) = Link::new(channel.clone());
     let hello = message(Body::Hello(wire::to_hello(&peers.hello(peers.node()))));
     let outgoing = outgoing.frames(hello, peers.traffic().sent.clone());
-    let beginning = exchange::begin(peers.node(), &address, carrier, outgoing, config);
+    let connecting = exchange::begin(peers.node(), &address, channel, outgoing, config);
 
     // A suspended process accepts the connection, but does not complete a TLS handshake.
-    let Ok(begun) = tokio::time::timeout(config.connect_timeout * 2, beginning).await else {
+    let Ok(handshake) = tokio::time::timeout(config.connect_timeout * 2, connecting).await else {
         return ProbeResult::Silent;
     };
-    let Ok(Exchange { mut frames, sending }) = begun else { return ProbeResult::NoRival };
+    let Ok(Exchange { mut frames, sending }) = handshake else { return ProbeResult::NoRival };
 
-    let answer = async {
+    let response = async {
         tokio::select! {
             biased;
             frame = frames.next(config) => frame,
             () = sending => None,
         }
     };
-    let Ok(answer) = tokio::time::timeout(config.connect_timeout * 2, answer).await else {
+    let Ok(response) = tokio::time::timeout(config.connect_timeout * 2, response).await else {
         return ProbeResult::Silent;
     };
 
-    let body = answer.and_then(|frame| frame.messages.into_iter().next()?.body);
-    let Some(Body::Refused(why)) = body else { return ProbeResult::NoRival };
+    let Some(Body::Refused(why)) = response.and_then(first_body) else {
+        return ProbeResult::NoRival;
+    };
 
     let rejection = Rejection::from(why);
     if rejection.is_duplicate() { ProbeResult::Rival(rejection) } else { ProbeResult::NoRival }

@@ -50,18 +50,19 @@ impl DiskState {
 #[derive(Debug, Default)]
 pub struct DiskSpace {
     /// A [`DiskState`], as measured.
-    room: AtomicU8,
+    state: AtomicU8,
+    /// Free bytes at the last measurement.
     free: AtomicU64,
     /// Bytes that must stay free, or 0 if the disk is not being measured.
     required: AtomicU64,
     /// Bytes admitted since the last measurement began.
-    taken: AtomicU64,
+    admitted_bytes: AtomicU64,
     /// Bytes admitted in the interval before the last measurement. They are still counted, because
     /// they may not have been on disk yet when the measurement was taken.
-    taken_before: AtomicU64,
+    earlier_admitted_bytes: AtomicU64,
     /// Bytes reserved for incoming snapshots, whose data is written a second time during
     /// installation.
-    reserved: AtomicU64,
+    reserved_bytes: AtomicU64,
     /// Notified when an early measurement is needed.
     due: Notify,
 }
@@ -76,15 +77,15 @@ pub(crate) struct Reservation {
 impl Reservation {
     /// Reserves `bytes` for installing the data that an earlier transfer has already delivered.
     pub(crate) fn new(space: Arc<DiskSpace>, bytes: u64) -> Self {
-        space.reserved.fetch_add(bytes, Ordering::AcqRel);
+        space.reserved_bytes.fetch_add(bytes, Ordering::AcqRel);
         Self { space, bytes }
     }
 
     /// Admits `bytes` more bytes and reserves the same amount for the installation.
     pub(crate) fn grow(&mut self, bytes: usize) -> Result<(), Full> {
-        let bytes = count(bytes);
+        let bytes = to_u64(bytes);
         let needed = Needed { now: bytes, later: bytes };
-        self.space.take(needed, DiskState::Short, CRITICAL_DIVISOR)?;
+        self.space.try_admit(needed, DiskState::Short, CRITICAL_DIVISOR)?;
         self.bytes += bytes;
         Ok(())
     }
@@ -92,7 +93,7 @@ impl Reservation {
 
 impl Drop for Reservation {
     fn drop(&mut self) {
-        self.space.reserved.fetch_sub(self.bytes, Ordering::AcqRel);
+        self.space.reserved_bytes.fetch_sub(self.bytes, Ordering::AcqRel);
     }
 }
 
@@ -100,18 +101,18 @@ impl DiskSpace {
     /// Must be called before each measurement. Bytes that are admitted from now on are counted
     /// separately, because the measurement may not include them.
     pub fn begin_measuring(&self) {
-        let taken = self.taken.swap(0, Ordering::AcqRel);
-        self.taken_before.store(taken, Ordering::Release);
+        let admitted_bytes = self.admitted_bytes.swap(0, Ordering::AcqRel);
+        self.earlier_admitted_bytes.store(admitted_bytes, Ordering::Release);
     }
 
     /// Records a measurement. Returns the new state if it changed.
-    pub(crate) fn measured(&self, free: u64, required: u64) -> Option<DiskState> {
+    pub(crate) fn record_measurement(&self, free: u64, required: u64) -> Option<DiskState> {
         let before = self.measured_state();
-        let now = judge(free, required, before);
+        let after = next_state(free, required, before);
         self.free.store(free, Ordering::Release);
         self.required.store(required, Ordering::Release);
-        self.room.store(now as u8, Ordering::Release);
-        (before != now).then_some(now)
+        self.state.store(after as u8, Ordering::Release);
+        (before != after).then_some(after)
     }
 
     /// Waits until an early measurement is needed, because a write was rejected based on the
@@ -125,7 +126,7 @@ impl DiskSpace {
     /// # Errors
     /// [`Full`] if there is too little free space. The call then reserves no space.
     pub fn admit(&self, bytes: usize) -> Result<(), Full> {
-        self.take(Needed::at_once(bytes), DiskState::Enough, ESTIMATE_DIVISOR)
+        self.try_admit(Needed::for_entries(bytes), DiskState::Enough, ESTIMATE_DIVISOR)
     }
 
     /// Admits `bytes` bytes of entries from a leader on another node.
@@ -133,45 +134,56 @@ impl DiskSpace {
     /// # Errors
     /// [`Full`] if there is too little free space. The call then reserves no space.
     pub fn admit_entries(&self, bytes: usize) -> Result<(), Full> {
-        let taken = self.take(Needed::at_once(bytes), DiskState::Short, CRITICAL_DIVISOR);
-        if taken.is_err() && bytes <= SMALL_BYTES && self.left() >= SHUTDOWN_RESERVE_BYTES {
-            self.taken.fetch_add(Needed::at_once(bytes).now, Ordering::AcqRel);
+        let result = self.try_admit(Needed::for_entries(bytes), DiskState::Short, CRITICAL_DIVISOR);
+        if result.is_err()
+            && bytes <= SMALL_BYTES
+            && self.estimated_free_bytes() >= SHUTDOWN_RESERVE_BYTES
+        {
+            self.admitted_bytes.fetch_add(Needed::for_entries(bytes).now, Ordering::AcqRel);
             return Ok(());
         }
-        taken
+        result
     }
 
-    fn take(&self, needed: Needed, room_max: DiskState, part: u64) -> Result<(), Full> {
+    /// Accounts for a write, unless the measured state is worse than `worst_state`, or the write
+    /// would leave less than `required / divisor` bytes free.
+    fn try_admit(&self, needed: Needed, worst_state: DiskState, divisor: u64) -> Result<(), Full> {
         let Needed { now, later } = needed;
         let required = self.required.load(Ordering::Acquire);
-        let left = self.left();
-        let room = self.measured_state();
+        let free_bytes = self.estimated_free_bytes();
+        let state = self.measured_state();
 
-        if room as u8 > room_max as u8 {
-            return Err(Full { free: left, required });
+        if state as u8 > worst_state as u8 {
+            return Err(Full { free: free_bytes, required });
         }
-        if required > 0 && left < now.saturating_add(later).saturating_add(required / part) {
+        if required > 0 && free_bytes < now.saturating_add(later).saturating_add(required / divisor)
+        {
             self.due.notify_one();
-            return Err(Full { free: left, required });
+            return Err(Full { free: free_bytes, required });
         }
 
-        self.taken.fetch_add(now, Ordering::AcqRel);
-        self.reserved.fetch_add(later, Ordering::AcqRel);
+        self.admitted_bytes.fetch_add(now, Ordering::AcqRel);
+        self.reserved_bytes.fetch_add(later, Ordering::AcqRel);
         Ok(())
     }
 
-    fn left(&self) -> u64 {
-        let taken = self.taken.load(Ordering::Acquire);
-        let taken = taken.saturating_add(self.taken_before.load(Ordering::Acquire));
-        let reserved = self.reserved.load(Ordering::Acquire);
-        self.free.load(Ordering::Acquire).saturating_sub(taken).saturating_sub(reserved)
+    fn estimated_free_bytes(&self) -> u64 {
+        let admitted_bytes = self
+            .admitted_bytes
+            .load(Ordering::Acquire)
+            .saturating_add(self.earlier_admitted_bytes.load(Ordering::Acquire));
+        let reserved_bytes = self.reserved_bytes.load(Ordering::Acquire);
+        self.free
+            .load(Ordering::Acquire)
+            .saturating_sub(admitted_bytes)
+            .saturating_sub(reserved_bytes)
     }
 
     /// The state at the last measurement.
     #[must_use]
     pub fn measured_state(&self) -> DiskState {
-        let room = self.room.load(Ordering::Acquire);
-        DiskState::ALL.into_iter().find(|it| *it as u8 == room).unwrap_or_default()
+        let state = self.state.load(Ordering::Acquire);
+        DiskState::ALL.into_iter().find(|it| *it as u8 == state).unwrap_or_default()
     }
 
     /// The error with which writes are rejected, if the last measurement found too little free
@@ -188,7 +200,7 @@ impl DiskSpace {
     pub fn spare(&self) -> u64 {
         match self.required.load(Ordering::Acquire) {
             0 => u64::MAX,
-            required => self.left().saturating_sub(required),
+            required => self.estimated_free_bytes().saturating_sub(required),
         }
     }
 }
@@ -196,25 +208,28 @@ impl DiskSpace {
 /// The disk space that a write needs, in bytes.
 struct Needed {
     now: u64,
+    /// Needed when a snapshot is installed.
     later: u64,
 }
 
 impl Needed {
-    fn at_once(bytes: usize) -> Self {
-        Self { now: count(bytes).saturating_mul(COPIES), later: 0 }
+    fn for_entries(bytes: usize) -> Self {
+        Self { now: to_u64(bytes).saturating_mul(COPIES), later: 0 }
     }
 }
 
-fn count(bytes: usize) -> u64 {
+fn to_u64(bytes: usize) -> u64 {
     u64::try_from(bytes).unwrap_or(u64::MAX)
 }
 
 /// Computes the state that follows `before`. The threshold for returning to a better state is
 /// higher than the threshold for leaving it.
-fn judge(free: u64, required: u64, before: DiskState) -> DiskState {
-    let relief = |limit: u64| limit.saturating_add(limit / HYSTERESIS_DIVISOR);
-    let is_below =
-        |limit: u64, was_below: bool| free < if was_below { relief(limit) } else { limit };
+fn next_state(free: u64, required: u64, before: DiskState) -> DiskState {
+    let is_below = |limit: u64, was_below: bool| {
+        let margin = if was_below { limit / HYSTERESIS_DIVISOR } else { 0 };
+        free < limit.saturating_add(margin)
+    };
+
     if is_below(required / CRITICAL_DIVISOR, before == DiskState::Critical) {
         DiskState::Critical
     } else if is_below(required, before != DiskState::Enough) {

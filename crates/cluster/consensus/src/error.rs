@@ -10,7 +10,7 @@ use crate::state_machine::StateMachineError;
 pub enum ProposeError {
     /// This replica is not the leader, or it is the leader in a different term than that of the
     /// given `Leadership`.
-    #[error("not the leader (leader: {})", known(*leader))]
+    #[error("not the leader (leader: {})", describe_leader(*leader))]
     NotLeader {
         /// The leader's node, if known.
         leader: Option<NodeId>,
@@ -40,7 +40,7 @@ pub enum ProposeError {
     Stopped,
 }
 
-fn known(leader: Option<NodeId>) -> String {
+fn describe_leader(leader: Option<NodeId>) -> String {
     leader.map_or_else(|| "unknown".to_owned(), |node| format!("node {node}"))
 }
 
@@ -59,7 +59,7 @@ impl ProposeError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadIndexError {
     /// This replica is not the leader.
-    #[error("not the leader (leader: {})", known(*leader))]
+    #[error("not the leader (leader: {})", describe_leader(*leader))]
     NotLeader {
         /// The leader's node, if known.
         leader: Option<NodeId>,
@@ -142,7 +142,7 @@ pub enum CheckpointError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TransferError {
     /// This replica is not the leader.
-    #[error("not the leader (leader: {})", known(*leader))]
+    #[error("not the leader (leader: {})", describe_leader(*leader))]
     NotLeader {
         /// The leader's node, if known.
         leader: Option<NodeId>,
@@ -187,7 +187,7 @@ pub enum InitializeError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeMembersError {
     /// This replica is not the leader.
-    #[error("not the leader (leader: {})", known(*leader))]
+    #[error("not the leader (leader: {})", describe_leader(*leader))]
     NotLeader {
         /// The leader's node, if known.
         leader: Option<NodeId>,

@@ -57,6 +57,7 @@ impl Frames {
         let next = async {
             match self {
                 Self::Socket(reader) => reader.next().await,
+                // A failed call is treated like the end of the stream: both end the exchange.
                 Self::Call(frames) => Ok(frames.message().await.ok().flatten()),
             }
         };
@@ -83,13 +84,13 @@ pub(crate) enum Refused {
 pub(crate) async fn begin(
     node: NodeId,
     address: &str,
-    carrier: PeerChannel,
+    channel: PeerChannel,
     outgoing: impl Stream<Item = proto::Frame> + Send + 'static,
     config: &Config,
 ) -> Result<Exchange, Refused> {
-    if let PeerChannel::Function(_) = carrier {
-        let answered = transport::client(carrier).exchange(outgoing).await;
-        let frames = answered.map_err(|status| match rejection::in_status(&status) {
+    if let PeerChannel::Function(_) = channel {
+        let response = transport::client(channel).exchange(outgoing).await;
+        let frames = response.map_err(|status| match rejection::in_status(&status) {
             Some(rejection) => Refused::ByPeer(rejection.into()),
             None => Refused::Absent(format!("{address}: {}", status.message())),
         })?;
@@ -111,8 +112,7 @@ pub(crate) async fn send(
     frames: impl Stream<Item = proto::Frame>,
     target: impl AsyncWrite + Unpin,
 ) {
-    let sent = codec::write(frames, target).await;
-    if let Err(error) = sent {
+    if let Err(error) = codec::write(frames, target).await {
         tracing::debug!(%error, "cannot send frames any more");
     }
 }

@@ -8,7 +8,7 @@
 //! leader lost ignores that leader's lease. Raft's own timeouts cover all other cases. Safety does
 //! not depend on this mechanism.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ use crate::DiskState;
 use crate::consensus::Consensus;
 use crate::group::RaftGroup;
 use crate::metrics;
-use crate::status::{Member, Role};
+use crate::status::{Member, RaftGroupStatus, Role};
 
 /// Maximum number of campaigns before falling back to Raft's election timeouts.
 const ATTEMPTS_MAX: u32 = 5;
@@ -41,10 +41,10 @@ pub(crate) async fn send_heartbeats(consensus: Arc<Consensus>) {
         tokio::select! {
             biased;
             _ = tick.tick() => {}
-            () = peers.beat_wanted() => {}
+            () = peers.heartbeat_requested() => {}
         }
 
-        let beat = beat(&consensus);
+        let beat = build_heartbeat(&consensus);
         for link in peers.all().iter().filter_map(|peer| peer.link()) {
             if link.send_urgent(Body::Beat(beat.clone())).is_err() {
                 tracing::debug!("a peer is not reading: it will soon be considered lost");
@@ -54,17 +54,18 @@ pub(crate) async fn send_heartbeats(consensus: Arc<Consensus>) {
     }
 }
 
-fn beat(consensus: &Consensus) -> proto::Beat {
+fn build_heartbeat(consensus: &Consensus) -> proto::Beat {
     let groups = consensus.groups();
     let leads = groups.iter().filter_map(|group| {
         let leadership = group.leadership()?;
         Some(proto::LeaderHint { shard: leadership.shard().get(), term: leadership.term().get() })
     });
-    let (heard, relayed) = consensus.peer_table().heard_and_relayed();
+    let peers = consensus.peer_table();
+    let heard_peers = peers.heard_peers();
     proto::Beat {
-        heard,
-        relayed,
-        lost: consensus.peer_table().lost().into_iter().map(NodeId::get).collect(),
+        heard: heard_peers.iter().map(|peer| peer.node().get()).collect(),
+        relayed: peers.hints_to_relay(&heard_peers),
+        lost: peers.lost().into_iter().map(NodeId::get).collect(),
         leads: leads.collect(),
         is_short_of_disk: consensus.disk().measured_state() != DiskState::Enough,
     }
@@ -72,18 +73,18 @@ fn beat(consensus: &Consensus) -> proto::Beat {
 
 /// Records each peer's maximum lag across the Raft groups that this node leads.
 fn record_lag(consensus: &Consensus) {
-    let mut worst = std::collections::BTreeMap::<NodeId, u64>::new();
+    let mut lag_by_node = BTreeMap::<NodeId, u64>::new();
     for group in consensus.groups().iter().filter(|group| group.leadership().is_some()) {
-        let last = group.positions().last.map_or(0, |id| id.index.get() + 1);
+        let log_end = group.positions().last.map_or(0, |id| id.index.get() + 1);
         for (_, node, matched) in group.replication() {
-            let matched = matched.map_or(0, |index: LogIndex| index.get() + 1);
-            let lag = worst.entry(node).or_default();
-            *lag = (*lag).max(last.saturating_sub(matched));
+            let matched_end = matched.map_or(0, |index: LogIndex| index.get() + 1);
+            let lag = lag_by_node.entry(node).or_default();
+            *lag = (*lag).max(log_end.saturating_sub(matched_end));
         }
     }
 
     for peer in consensus.peer_table().all() {
-        let lag = worst.get(&peer.node()).copied().unwrap_or(0);
+        let lag = lag_by_node.get(&peer.node()).copied().unwrap_or(0);
         peer.metrics().lag_entries.set(lag as f64);
     }
 }
@@ -94,7 +95,7 @@ pub(crate) async fn watch(consensus: Arc<Consensus>) {
     let campaigning = Arc::new(Campaigning::default());
     let mut tick = tokio::time::interval(peers.config().heartbeat_interval);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut linked = BTreeSet::new();
+    let mut previously_connected = BTreeSet::new();
 
     loop {
         tokio::select! {
@@ -103,23 +104,23 @@ pub(crate) async fn watch(consensus: Arc<Consensus>) {
             () = peers.changed() => {}
         }
 
-        let now: BTreeSet<NodeId> = peers
+        let connected: BTreeSet<NodeId> = peers
             .all()
             .iter()
             .filter(|peer| peer.link().is_some())
             .map(|peer| peer.node())
             .collect();
-        for node in now.difference(&linked) {
+        for node in connected.difference(&previously_connected) {
             resume_replication(&consensus, *node).await;
         }
-        linked = now;
+        previously_connected = connected;
 
         if !peers.config().is_failover_fast {
             continue;
         }
         for group in consensus.groups() {
             if let Some(lost) = lost_leader(&consensus, &group) {
-                campaign(&consensus, group, lost, &campaigning);
+                spawn_campaign(&consensus, group, lost, &campaigning);
             }
         }
     }
@@ -128,10 +129,16 @@ pub(crate) async fn watch(consensus: Arc<Consensus>) {
 /// Resets the replication backoff for a node that has reconnected.
 async fn resume_replication(consensus: &Consensus, node: NodeId) {
     for group in consensus.groups().into_iter().filter(|group| group.leadership().is_some()) {
-        let members = group.members();
-        let there = members.iter().filter(|member| member.node == node);
-        let replicas: Vec<u64> = there.map(|member| member.replica.get()).collect();
-        if !replicas.is_empty() && group.raft().trigger().reset_backoff(replicas).await.is_err() {
+        let replicas: Vec<u64> = group
+            .members()
+            .iter()
+            .filter(|member| member.node == node)
+            .map(|member| member.replica.get())
+            .collect();
+        if replicas.is_empty() {
+            continue;
+        }
+        if group.raft().trigger().reset_backoff(replicas).await.is_err() {
             tracing::debug!(shard = %group.shard(), "the group has stopped");
         }
     }
@@ -139,19 +146,15 @@ async fn resume_replication(consensus: &Consensus, node: NodeId) {
 
 /// A leader that a majority of the voters can no longer reach.
 #[derive(Clone, Copy, PartialEq, Eq)]
-struct Lost {
+struct LostLeader {
     term: Term,
     node: NodeId,
 }
 
 /// Returns the leader's node if a majority of the voters can no longer reach it and this replica is
 /// a voter.
-fn lost_leader(consensus: &Consensus, group: &RaftGroup) -> Option<Lost> {
-    let (role, term, leader) = {
-        let status = group.status();
-        let status = status.borrow();
-        (status.role, status.term, status.leader)
-    };
+fn lost_leader(consensus: &Consensus, group: &RaftGroup) -> Option<LostLeader> {
+    let RaftGroupStatus { role, term, leader, .. } = *group.status().borrow();
     if !matches!(role, Role::Follower | Role::Candidate) {
         return None;
     }
@@ -164,14 +167,14 @@ fn lost_leader(consensus: &Consensus, group: &RaftGroup) -> Option<Lost> {
 
     let voters: Vec<Member> =
         group.members().into_iter().filter(|member| member.is_voter).collect();
-    let own = peers.node();
+    let own_node = peers.node();
     let witnesses = voters.iter().filter(|voter| {
-        voter.node == own
-            || voter.node != node
+        voter.node == own_node
+            || (voter.node != node
                 && peers.is_alive(voter.node)
-                && peers.reports_lost(voter.node, node)
+                && peers.reports_lost(voter.node, node))
     });
-    (witnesses.count() > voters.len() / 2).then_some(Lost { term, node })
+    (witnesses.count() > voters.len() / 2).then_some(LostLeader { term, node })
 }
 
 /// Shards with a campaign in progress.
@@ -179,7 +182,8 @@ fn lost_leader(consensus: &Consensus, group: &RaftGroup) -> Option<Lost> {
 struct Campaigning(Mutex<BTreeSet<ShardId>>);
 
 impl Campaigning {
-    fn begin(&self, shard: ShardId) -> bool {
+    /// Returns false if the shard already has a campaign.
+    fn try_begin(&self, shard: ShardId) -> bool {
         self.0.lock().insert(shard)
     }
 
@@ -188,14 +192,14 @@ impl Campaigning {
     }
 }
 
-fn campaign(
+fn spawn_campaign(
     consensus: &Arc<Consensus>,
     group: RaftGroup,
-    lost: Lost,
+    lost: LostLeader,
     campaigning: &Arc<Campaigning>,
 ) {
     let shard = group.shard();
-    if !campaigning.begin(shard) {
+    if !campaigning.try_begin(shard) {
         return;
     }
 
@@ -205,39 +209,40 @@ fn campaign(
     let tasks = consensus.tasks().clone();
 
     tasks.spawn(&format!("campaign-{shard}"), OnExit::Log, async move {
-        run(&consensus, &group, lost, rank).await;
+        run_campaign(&consensus, &group, lost, rank).await;
         campaigning.end(shard);
     });
 }
 
 /// This replica's rank: the number of live voters with a lower replica id.
 fn rank(consensus: &Consensus, group: &RaftGroup, lost: NodeId) -> u32 {
-    let own = group.replica();
-    let before = group.members().into_iter().filter(|member| {
+    let own_replica = group.replica();
+    let lower_voters = group.members().into_iter().filter(|member| {
         let is_live = member.node != lost && consensus.peer_table().is_alive(member.node);
-        member.is_voter && member.replica < own && is_live
+        member.is_voter && member.replica < own_replica && is_live
     });
-    u32::try_from(before.count()).unwrap_or(u32::MAX)
+    u32::try_from(lower_voters.count()).unwrap_or(u32::MAX)
 }
 
-async fn run(consensus: &Consensus, group: &RaftGroup, lost: Lost, rank: u32) {
+async fn run_campaign(consensus: &Consensus, group: &RaftGroup, lost: LostLeader, rank: u32) {
     let peers = consensus.peer_table();
     let mut rng = Rng::from_entropy();
     let mut pause = peers.config().rank_delay * rank;
 
     for attempt in 0..ATTEMPTS_MAX {
-        if is_settled_within(consensus, group, lost, pause).await {
+        if wait_for_end_of_failover(consensus, group, lost, pause).await {
             return;
         }
         pause = rng.jitter(ATTEMPT_PAUSE * 2_u32.pow(attempt), 0.5);
 
         // The status may be stale. Campaigning based on it could depose a newly elected leader.
         let Ok(vote) = group.vote().await else { return };
-        let is_anothers = vote.leader_id.term > lost.term.get()
+        let is_vote_for_rival = vote.leader_id.term > lost.term.get()
             && vote.leader_id.voted_for != group.replica().get();
+        let has_new_leader = is_vote_for_rival && vote.committed;
         let cannot_win =
             peers.has_seen_longer_log(group.shard(), lost.term) || !group.may_campaign();
-        if is_anothers && vote.committed || cannot_win {
+        if has_new_leader || cannot_win {
             return;
         }
 
@@ -245,7 +250,7 @@ async fn run(consensus: &Consensus, group: &RaftGroup, lost: Lost, rank: u32) {
         // only on the first attempt. After this replica has campaigned, its stored vote may name
         // another candidate merely because a response carried that vote, not because this replica
         // granted it.
-        if is_anothers && attempt == 0 {
+        if is_vote_for_rival && attempt == 0 {
             continue;
         }
 
@@ -262,20 +267,26 @@ async fn run(consensus: &Consensus, group: &RaftGroup, lost: Lost, rank: u32) {
 
 /// Waits up to `wait` until the Raft group has a new leader or the lost leader is reachable again.
 /// Returns whether no campaign is needed any more.
-async fn is_settled_within(
+async fn wait_for_end_of_failover(
     consensus: &Consensus,
     group: &RaftGroup,
-    lost: Lost,
+    lost: LostLeader,
     wait: Duration,
 ) -> bool {
     let mut status = group.status();
-    let settled =
-        async { while !is_settled(consensus, group, lost) && status.changed().await.is_ok() {} };
-    tokio::time::timeout(wait, settled).await.is_ok() || is_settled(consensus, group, lost)
+    let failover_end = async {
+        while !is_failover_over(consensus, group, lost) {
+            if status.changed().await.is_err() {
+                break;
+            }
+        }
+    };
+    tokio::time::timeout(wait, failover_end).await.is_ok()
+        || is_failover_over(consensus, group, lost)
 }
 
 /// Whether the Raft group has a leader that may be alive, or the lost leader is reachable again.
-fn is_settled(consensus: &Consensus, group: &RaftGroup, lost: Lost) -> bool {
+fn is_failover_over(consensus: &Consensus, group: &RaftGroup, lost: LostLeader) -> bool {
     let status = group.status();
     let status = status.borrow();
     match status.leader {

@@ -20,14 +20,14 @@ const SENDERS_MAX: usize = 4_096;
 /// The epoch of this node, and the highest epoch received from each other node.
 #[derive(Debug, Default)]
 pub(crate) struct Fences {
-    own: AtomicU64,
+    own_epoch: AtomicU64,
     received: Mutex<BTreeMap<NodeId, u64>>,
 }
 
 impl Fences {
     /// The fence for a request to the leader of `term`.
     pub(crate) fn current(&self, term: u64) -> Fence {
-        Fence { term, epoch: self.own.load(Ordering::Relaxed) }
+        Fence { term, epoch: self.own_epoch.load(Ordering::Relaxed) }
     }
 
     /// Records that a request with this fence got no reply, and may still be in flight.
@@ -37,7 +37,7 @@ impl Fences {
 
     /// Adopts the epoch that a leader has on record for this node, for example after a restart.
     pub(crate) fn catch_up(&self, epoch: u64) {
-        self.own.fetch_max(epoch, Ordering::Relaxed);
+        self.own_epoch.fetch_max(epoch, Ordering::Relaxed);
     }
 
     /// Calls `propose` if the fence is current for the leader of `term`. No other request is

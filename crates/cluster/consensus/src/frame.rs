@@ -15,6 +15,8 @@ use tokio::sync::mpsc;
 const FRAME_BYTES: usize = 256 << 10;
 /// Approximate size of a message without entries.
 const MESSAGE_BYTES: usize = 48;
+/// Approximate size of an entry without its payload.
+const ENTRY_BYTES: usize = 8;
 
 /// The two outgoing queues from which frames are built. Urgent messages overtake data.
 pub(crate) struct Outgoing {
@@ -54,17 +56,21 @@ impl Outgoing {
         let first = tokio::select! {
             biased;
             Some(message) = self.urgent.recv() => message,
-            Some(message) = self.bulk.recv() => self.counted(message),
+            Some(message) = self.bulk.recv() => {
+                self.release_bulk_bytes(&message);
+                message
+            }
             else => return None,
         };
 
-        let mut frame = Bundle::default();
+        let mut frame = FrameBuilder::default();
         frame.push(first);
         while frame.bytes < FRAME_BYTES {
             if let Ok(message) = self.urgent.try_recv() {
                 frame.push(message);
             } else if let Ok(message) = self.bulk.try_recv() {
-                frame.push(self.counted(message));
+                self.release_bulk_bytes(&message);
+                frame.push(message);
             } else {
                 break;
             }
@@ -73,19 +79,18 @@ impl Outgoing {
         Some(proto::Frame { messages: frame.messages.into() })
     }
 
-    fn counted(&self, message: proto::Message) -> proto::Message {
-        self.bulk_bytes.fetch_sub(weight(&message), Ordering::Relaxed);
-        message
+    fn release_bulk_bytes(&self, message: &proto::Message) {
+        self.bulk_bytes.fetch_sub(estimated_bytes(message), Ordering::Relaxed);
     }
 }
 
 #[derive(Default)]
-struct Bundle {
+struct FrameBuilder {
     messages: VecDeque<proto::Message>,
     bytes: usize,
 }
 
-impl Bundle {
+impl FrameBuilder {
     /// Adds a message. An acknowledgement replaces the previous message if that is an older
     /// acknowledgement of the same replication session.
     fn push(&mut self, message: proto::Message) {
@@ -95,7 +100,7 @@ impl Bundle {
             *last = message;
             return;
         }
-        self.bytes += weight(&message);
+        self.bytes += estimated_bytes(&message);
         self.messages.push_back(message);
     }
 }
@@ -114,19 +119,25 @@ fn supersedes(newer: &proto::Message, older: &proto::Message) -> bool {
 }
 
 /// The approximate size of a message in bytes.
-pub(crate) fn weight(message: &proto::Message) -> usize {
+pub(crate) fn estimated_bytes(message: &proto::Message) -> usize {
     match &message.body {
         Some(Body::Append(append)) => {
-            let payloads: usize = append.entries.iter().map(|entry| entry.payload.len() + 8).sum();
-            MESSAGE_BYTES + payloads
+            let entry_bytes: usize =
+                append.entries.iter().map(|entry| entry.payload.len() + ENTRY_BYTES).sum();
+            MESSAGE_BYTES + entry_bytes
         }
         _ => MESSAGE_BYTES,
     }
 }
 
+/// The body of a frame's first message.
+pub(crate) fn first_body(frame: proto::Frame) -> Option<Body> {
+    frame.messages.into_iter().next()?.body
+}
+
 /// The bytes of a frame, as counted in the metrics.
 pub(crate) fn frame_bytes(frame: &proto::Frame) -> u64 {
-    u64::try_from(frame.messages.iter().map(weight).sum::<usize>()).unwrap_or(u64::MAX)
+    u64::try_from(frame.messages.iter().map(estimated_bytes).sum::<usize>()).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]
@@ -154,7 +165,7 @@ mod tests {
         let outgoing = Outgoing::new(urgent_queue, bulk_queue, Arc::clone(&queued));
         let mut frames = Box::pin(outgoing.frames(hello, Counter::noop()));
         for _ in 0..4 {
-            queued.fetch_add(weight(&append(100 << 10)), Ordering::Relaxed);
+            queued.fetch_add(estimated_bytes(&append(100 << 10)), Ordering::Relaxed);
             bulk.try_send(append(100 << 10)).expect("room");
         }
         urgent.try_send(message(Body::Beat(proto::Beat::default()))).expect("room");
@@ -174,7 +185,7 @@ mod tests {
 
     #[test]
     fn acknowledgements_of_one_session_merge() {
-        let mut bundle = Bundle::default();
+        let mut bundle = FrameBuilder::default();
         for (session, number) in [(1, 1), (1, 2), (2, 1), (1, 3), (1, 4)] {
             bundle.push(matched(session, number));
         }

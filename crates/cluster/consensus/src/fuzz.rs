@@ -61,9 +61,9 @@ pub fn message(message: &proto::Message) -> Option<proto::Message> {
             Body::Welcome(wire::to_identity(&wire::from_identity(&identity)?))
         }
         Body::Append(append) => append_request(append)?,
-        Body::Appended(answer) => {
-            let _ = wire::from_outcome(answer.result.clone()).ok()?;
-            Body::Appended(answer)
+        Body::Appended(response) => {
+            let _ = wire::from_outcome(response.result.clone()).ok()?;
+            Body::Appended(response)
         }
         Body::Vote(vote) => {
             let target = vote.target.unwrap_or_default();
@@ -96,5 +96,6 @@ fn append_request(append: proto::Append) -> Option<Body> {
     let number = append.number;
     let target = append.target.unwrap_or_default();
     let request = wire::from_append(append).ok()?;
-    Some(Body::Append(wire::to_append(&request, target, session, number).0))
+    let (append, _entry_bytes) = wire::to_append(&request, target, session, number);
+    Some(Body::Append(append))
 }

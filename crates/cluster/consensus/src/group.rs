@@ -11,7 +11,7 @@ use quipu_journal::RaftGroupJournal;
 use quipu_types::{NodeId, ReplicaId, ShardId};
 use tokio::sync::watch;
 
-use crate::bounds::{self, Implausible, Terms};
+use crate::bounds::{self, Implausible, SenderRole, Terms};
 use crate::config::Config;
 use crate::error::StoppedAt;
 use crate::log_store::LogSize;
@@ -28,6 +28,7 @@ mod propose;
 mod supervise;
 mod transfer;
 
+pub use members::FormerVoters;
 pub use propose::{COMMAND_BYTES_MAX, Proposed};
 pub(crate) use supervise::supervise;
 
@@ -137,8 +138,12 @@ impl RaftGroup {
     }
 
     /// Validates the role and term that a peer claims, before either is stored.
-    pub(crate) fn check_ballot(&self, vote: &RaftVote, is_leader: bool) -> Result<(), Implausible> {
-        bounds::check_role(vote, is_leader, self.inner.replica.get())?;
+    pub(crate) fn check_ballot(
+        &self,
+        vote: &RaftVote,
+        role: SenderRole,
+    ) -> Result<(), Implausible> {
+        bounds::check_role(vote, role, self.inner.replica.get())?;
         self.inner.terms.check(vote.leader_id.term)
     }
 
@@ -153,15 +158,15 @@ impl RaftGroup {
     #[must_use]
     pub fn leadership(&self) -> Option<Leadership> {
         let status = self.inner.status.borrow();
-        let leads = matches!(status.role, Role::Leader { .. });
-        leads.then(|| Leadership::new(self.inner.shard, status.term))
+        let is_leader = matches!(status.role, Role::Leader { .. });
+        is_leader.then(|| Leadership::new(self.inner.shard, status.term))
     }
 
     /// The leader's node, unless it is this node.
     fn other_leader(&self) -> Option<NodeId> {
-        let own = self.inner.peers.node();
+        let own_node = self.inner.peers.node();
         let leader = self.inner.status.borrow().leader.map(|(_, node)| node);
-        leader.filter(|node| *node != own)
+        leader.filter(|node| *node != own_node)
     }
 
     /// Stops the replica. Returns once none of its work is running, so that its stored data can be

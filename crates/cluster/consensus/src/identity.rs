@@ -32,8 +32,8 @@ impl PeerIdentity {
     /// message from the previous process, and a copy finds the original by probing that address.
     #[must_use]
     pub fn is_copy_of(&self, other: &Self) -> bool {
-        let earlier = self.starts.ids().split_last().map_or(&[][..], |(_, earlier)| earlier);
-        self.address != other.address && earlier.contains(&other.starts.current())
+        let Some((_current, earlier_starts)) = self.starts.ids().split_last() else { return false };
+        self.address != other.address && earlier_starts.contains(&other.starts.current())
     }
 }
 
@@ -172,7 +172,7 @@ pub(crate) fn check_hello(
         return Err(Rejection::WrongReceiver { expected: hello.receiver, found: own.node });
     }
     if hello.sender.node == own.node {
-        return Err(same_node(own, &hello.sender));
+        return Err(reject_same_node(own, &hello.sender));
     }
 
     let ours = own.cluster;
@@ -191,7 +191,7 @@ pub(crate) fn check_hello(
 
 /// Builds the rejection for a sender that claims this node's id. The sender is either this same
 /// process or a duplicate.
-fn same_node(own: &PeerIdentity, sender: &PeerIdentity) -> Rejection {
+fn reject_same_node(own: &PeerIdentity, sender: &PeerIdentity) -> Rejection {
     let start = own.starts.current();
     if start != StartId::default() && start == sender.starts.current() {
         return Rejection::SameProcess;

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use quipu_peer_proto as proto;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::frame::{Outgoing, weight};
+use crate::frame::{Outgoing, estimated_bytes};
 use crate::peer_channel::PeerChannel;
 
 /// Maximum number of messages waiting to be framed. Each replication session limits its in-flight
@@ -43,13 +43,13 @@ pub(crate) struct Link {
     queued_bytes: Arc<AtomicUsize>,
     /// The waiters, by request or session number. `None` once the link is closed.
     waiting: Mutex<Option<HashMap<u64, Waiter>>>,
-    next: AtomicU64,
-    carrier: PeerChannel,
+    next_number: AtomicU64,
+    channel: PeerChannel,
 }
 
 impl Link {
-    /// Creates a link over `carrier`. Also returns its outgoing queues.
-    pub(crate) fn new(carrier: PeerChannel) -> (Self, Outgoing) {
+    /// Creates a link over `channel`. Also returns its outgoing queues.
+    pub(crate) fn new(channel: PeerChannel) -> (Self, Outgoing) {
         let (urgent, urgent_queue) = mpsc::channel(QUEUE_MESSAGES_MAX);
         let (bulk, bulk_queue) = mpsc::channel(QUEUE_MESSAGES_MAX);
         let queued_bytes = Arc::new(AtomicUsize::new(0));
@@ -59,36 +59,38 @@ impl Link {
             bulk,
             queued_bytes,
             waiting: Mutex::new(Some(HashMap::new())),
-            next: AtomicU64::new(1),
-            carrier,
+            next_number: AtomicU64::new(1),
+            channel,
         };
         (link, outgoing)
     }
 
     /// The underlying connection, for calls outside the stream.
-    pub(crate) fn carrier(&self) -> PeerChannel {
-        self.carrier.clone()
+    pub(crate) fn channel(&self) -> PeerChannel {
+        self.channel.clone()
     }
 
     /// Allocates an id that is unique among the requests and sessions of this link.
-    pub(crate) fn number(&self) -> u64 {
-        self.next.fetch_add(1, Ordering::Relaxed)
+    pub(crate) fn allocate_number(&self) -> u64 {
+        self.next_number.fetch_add(1, Ordering::Relaxed)
     }
 
     /// Queues a message in order behind other data.
     pub(crate) fn send(&self, body: proto::message::Body) -> Result<(), Disconnected> {
         let message = message(body);
-        let bytes = weight(&message);
-        if self.queued_bytes.fetch_add(bytes, Ordering::Relaxed) > QUEUE_BYTES_MAX {
+        let bytes = estimated_bytes(&message);
+        let queued_bytes_before = self.queued_bytes.fetch_add(bytes, Ordering::Relaxed);
+        if queued_bytes_before > QUEUE_BYTES_MAX {
             self.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
             return Err(Disconnected);
         }
 
-        self.bulk.try_send(message).map_err(|_| {
+        if self.bulk.try_send(message).is_err() {
             // The message was not queued, so its bytes must not be counted.
             self.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
-            Disconnected
-        })
+            return Err(Disconnected);
+        }
+        Ok(())
     }
 
     /// Queues a message ahead of data.
@@ -96,14 +98,14 @@ impl Link {
         self.urgent.try_send(message(body)).map_err(|_| Disconnected)
     }
 
-    /// Registers a session. Its responses are delivered to `answers`, which must have capacity for
-    /// its whole window.
+    /// Registers a session. Its responses are delivered to `responses`, which must have capacity
+    /// for its whole window.
     pub(crate) fn open_session(
         &self,
         session: u64,
-        answers: mpsc::Sender<proto::Appended>,
+        responses: mpsc::Sender<proto::Appended>,
     ) -> Result<(), Disconnected> {
-        self.register(session, Waiter::Session(answers))
+        self.register(session, Waiter::Session(responses))
     }
 
     /// Sends one request and waits for its response.
@@ -112,13 +114,13 @@ impl Link {
         number: u64,
         body: proto::message::Body,
     ) -> Result<PeerResponse, Disconnected> {
-        let (sender, answer) = oneshot::channel();
+        let (sender, response) = oneshot::channel();
         self.register(number, Waiter::Request(sender))?;
         let forget = Forget { link: self, number };
         self.send_urgent(body)?;
-        let answer = answer.await.map_err(|_| Disconnected);
+        let response = response.await.map_err(|_| Disconnected);
         drop(forget);
-        answer
+        response
     }
 
     fn register(&self, number: u64, waiter: Waiter) -> Result<(), Disconnected> {
@@ -143,10 +145,10 @@ impl Link {
         let Some(waiting) = waiting.as_mut() else { return };
         match body {
             Body::Appended(appended) => {
-                if let Some(Waiter::Session(answers)) = waiting.get(&appended.session) {
+                if let Some(Waiter::Session(responses)) = waiting.get(&appended.session) {
                     // The channel holds a whole window, so it is full only if the peer sends
                     // unsolicited responses.
-                    drop(answers.try_send(appended));
+                    drop(responses.try_send(appended));
                 }
             }
             Body::Voted(voted) => {

@@ -45,8 +45,9 @@ pub async fn serve_peers_on(
     let service = consensus.peer_service();
     let incoming = ReceiverStream::new(connections);
     let peers = Arc::clone(consensus.peer_table());
-    let visitors = ConnectionLayer::with_headers(move |headers| peers.is_of_this_cluster(headers));
-    let mut server = transport::server().layer(visitors);
+    let connection_layer =
+        ConnectionLayer::with_headers(move |headers| peers.is_of_this_cluster(headers));
+    let mut server = transport::server().layer(connection_layer);
     let serving = server.add_service(service).serve_with_incoming(incoming);
 
     let accepting = async {
@@ -76,9 +77,10 @@ async fn route(consensus: Arc<Consensus>, connection: Connection) -> Option<Stre
     let encryption = &consensus.peer_table().config().encryption;
     let from = connection.peer_addr();
     let handle = connection.visitor().clone();
-    let first = connection.first_byte().await?;
+    let first_byte = connection.first_byte().await?;
 
-    let stream = match (first == FIRST_BYTE, encryption.port()) {
+    let is_tls = first_byte == FIRST_BYTE;
+    let stream = match (is_tls, encryption.port()) {
         (true, Some(tls)) => connection.encrypt(tls).await?,
         (true, None) => {
             handle.handshake_failed(
@@ -93,11 +95,17 @@ async fn route(consensus: Arc<Consensus>, connection: Connection) -> Option<Stre
 
     let session = stream.session().cloned();
     let certified = secure::certified_node(encryption, session.as_deref());
-    let certified = certified.inspect_err(|rejection| handle.handshake_failed(from, rejection));
+    if let Err(rejection) = &certified {
+        handle.handshake_failed(from, rejection);
+    }
 
-    if session.as_ref().map_or(first == GREETING[0], |session| session.protocol == EXCHANGE) {
+    let is_exchange = match &session {
+        Some(session) => session.protocol == EXCHANGE,
+        None => first_byte == GREETING[0],
+    };
+    if is_exchange {
         // An exchange sends the rejection as its response to the hello.
-        Box::pin(exchange(&consensus, stream, session.as_deref(), from, &handle)).await;
+        Box::pin(serve_exchange(&consensus, stream, session.as_deref(), from, &handle)).await;
     } else if let Err(rejection) = certified {
         refuse_http2(stream, &rejection.to_string()).await;
     } else {
@@ -107,7 +115,7 @@ async fn route(consensus: Arc<Consensus>, connection: Connection) -> Option<Stre
 }
 
 /// Serves one exchange initiated by a peer, from its hello to its end.
-async fn exchange(
+async fn serve_exchange(
     consensus: &Arc<Consensus>,
     stream: Stream<Connection>,
     session: Option<&Session>,
@@ -122,13 +130,13 @@ async fn exchange(
     }
 
     match peer_service::begin(consensus, Frames::Socket(reader), session).await {
-        Ok((incoming, answers)) => {
-            incoming.note_source(from);
+        Ok((incoming, responses)) => {
+            incoming.record_source(from);
             visitor.mark_valid();
             tokio::select! {
                 biased;
                 () = incoming.run() => {}
-                () = send(answers, target) => {}
+                () = send(responses, target) => {}
             }
         }
         Err(status) => {
@@ -139,9 +147,9 @@ async fn exchange(
 
             let refused = message(Body::Refused(rejection));
             let frame = proto::Frame { messages: vec![refused] };
-            let answer = futures::stream::iter([frame]);
+            let response = futures::stream::iter([frame]);
             // The rejected peer may already have disconnected.
-            let _ = codec::write(answer, target).await;
+            let _ = codec::write(response, target).await;
         }
     }
 }

@@ -82,7 +82,7 @@ impl LogStore {
     }
 
     /// The part of a range that the log holds.
-    fn held(&self, range: &impl RangeBounds<u64>) -> Option<(LogIndex, LogIndex)> {
+    fn stored_range(&self, range: &impl RangeBounds<u64>) -> Option<(LogIndex, LogIndex)> {
         let state = self.journal.state();
         let first = state.first?;
         let last = state.last?.index;
@@ -117,26 +117,33 @@ struct Cursor {
     log: LogStore,
     next: LogIndex,
     end: LogIndex,
-    read: std::vec::IntoIter<Entry>,
+    /// Entries before `next` that were read but not returned yet.
+    chunk: std::vec::IntoIter<Entry>,
 }
 
 impl Cursor {
+    /// A cursor over the part of `range` that the log holds, which may be empty.
+    fn new(log: &LogStore, range: &impl RangeBounds<u64>) -> Self {
+        let (next, end) = log.stored_range(range).unwrap_or_default();
+        Self { log: log.clone(), next, end, chunk: Vec::new().into_iter() }
+    }
+
     async fn next(&mut self) -> io::Result<Option<Entry>> {
-        if let Some(entry) = self.read.next() {
+        if let Some(entry) = self.chunk.next() {
             return Ok(Some(entry));
         }
         if self.next >= self.end {
             return Ok(None);
         }
 
-        let read = self.log.read(self.next, self.end).await?;
-        let Some(last) = read.last() else {
+        let entries = self.log.read(self.next, self.end).await?;
+        let Some(last) = entries.last() else {
             return Err(io::Error::other(format!("entry {} is not in the log", self.next)));
         };
 
         self.next = entry_id(&last.log_id).index.next();
-        self.read = read.into_iter();
-        Ok(self.read.next())
+        self.chunk = entries.into_iter();
+        Ok(self.chunk.next())
     }
 }
 
@@ -148,8 +155,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        let (next, end) = self.held(&range).unwrap_or_default();
-        let cursor = Cursor { log: self.clone(), next, end, read: Vec::new().into_iter() };
+        let cursor = Cursor::new(self, &range);
         let steps = stream::unfold(Some(cursor), async |cursor| {
             let mut cursor = cursor?;
             match cursor.next().await {
@@ -165,8 +171,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        let (next, end) = self.held(&range).unwrap_or_default();
-        let mut cursor = Cursor { log: self.clone(), next, end, read: Vec::new().into_iter() };
+        let mut cursor = Cursor::new(self, &range);
         let mut entries = Vec::new();
         while let Some(entry) = cursor.next().await? {
             entries.push(entry);
@@ -183,14 +188,15 @@ impl RaftLogReader<TypeConfig> for LogStore {
         start: u64,
         end: u64,
     ) -> Result<Vec<Entry>, io::Error> {
-        let read = self.read(LogIndex::new(start), LogIndex::new(end)).await?;
-        let is_purged = || self.journal.state().purged.is_some_and(|at| start <= at.index.get());
+        let entries = self.read(LogIndex::new(start), LogIndex::new(end)).await?;
+        let is_purged =
+            || self.journal.state().purged.is_some_and(|purged| start <= purged.index.get());
         // An empty read after a concurrent purge is not corruption. In that case openraft falls
         // back to a snapshot.
-        if read.is_empty() && start < end && !is_purged() {
+        if entries.is_empty() && start < end && !is_purged() {
             return Err(io::Error::other(format!("entry {start} is not in the log")));
         }
-        Ok(read)
+        Ok(entries)
     }
 
     async fn get_key_log_ids(
@@ -255,11 +261,13 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn read_committed(&mut self) -> Result<Option<LogId>, io::Error> {
         let state = self.journal.state();
-        let Some(saved) = state.committed.as_ref() else { return Ok(None) };
-        let saved = vote::decode_committed(saved).map_err(io::Error::other)?;
+        let Some(encoded) = state.committed.as_ref() else { return Ok(None) };
+        let saved = vote::decode_committed(encoded).map_err(io::Error::other)?;
         // Cap the committed mark at the journal's last entry, or openraft would try to read entries
         // that do not exist.
-        Ok(state.last.map(|last| if saved.index > last.index { last } else { saved }).map(log_id))
+        let Some(last) = state.last else { return Ok(None) };
+        let committed = if saved.index > last.index { last } else { saved };
+        Ok(Some(log_id(committed)))
     }
 
     async fn append<I>(
@@ -274,8 +282,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let mut hooks = Vec::new();
         let mut stored = Vec::new();
         for entry in entries {
-            if let EntryPayload::Normal(command) = &entry.payload {
-                hooks.extend(command.take_hook());
+            if let EntryPayload::Normal(command) = &entry.payload
+                && let Some(hook) = command.take_hook()
+            {
+                hooks.push(hook);
             }
             stored.push(encode(&entry));
         }

@@ -36,8 +36,8 @@ const ROUND_ENTRIES: usize = 256;
 /// The state machine of one Raft group and its applied position. Clones share it.
 #[derive(Clone)]
 pub(crate) struct Machine {
-    hosted: Arc<Mutex<MachineState>>,
-    /// Held during a checkpoint, which runs concurrently with applies. Acquire it before `hosted`.
+    state: Arc<Mutex<MachineState>>,
+    /// Held during a checkpoint, which runs concurrently with applies. Acquire it before `state`.
     checkpointing: Arc<Mutex<()>>,
     check: CommandCheck,
     /// The entry at which this replica stopped, if any.
@@ -56,9 +56,9 @@ struct MachineState {
     /// The last durable checkpoint.
     checkpointed: Meta,
     /// The checkpoint in progress.
-    begun: Option<PendingCheckpoint>,
+    pending_checkpoint: Option<PendingCheckpoint>,
     /// Cleanup work left by the last checkpoint.
-    leftover: Option<CheckpointCleanup>,
+    cleanup: Option<CheckpointCleanup>,
     /// Entries that are skipped, at the operator's request, if they cannot be decoded.
     skipped: BTreeSet<LogIndex>,
 }
@@ -81,20 +81,20 @@ impl MachineState {
     /// Completes the checkpoint whose job has finished. After a failed job the state on disk is
     /// unknown, so the state machine is closed.
     fn end_checkpoint(&mut self) {
-        let Some(begun) = self.begun.take() else { return };
+        let Some(pending_checkpoint) = self.pending_checkpoint.take() else { return };
         if self.is_closed {
             return;
         }
 
-        if begun.is_durable.get() == Some(&true) {
-            self.leftover = self.machine.end_checkpoint();
-            self.checkpointed = begun.meta;
+        if pending_checkpoint.is_durable.get() == Some(&true) {
+            self.cleanup = self.machine.end_checkpoint();
+            self.checkpointed = pending_checkpoint.meta;
         } else {
             self.is_closed = true;
         }
     }
 
-    fn state(&self) -> AppliedState {
+    fn applied_state(&self) -> AppliedState {
         AppliedState {
             applied: self.applied.as_ref().map(entry_id),
             membership: membership::encode_stored(&self.membership),
@@ -109,17 +109,15 @@ impl MachineState {
         let payload = entry::payload(&entry.payload);
         let id = entry_id(&entry.log_id);
         quipu_failpoint::hit("consensus.apply.before");
-        let applied = guarded(|| self.machine.apply(id, payload));
-
-        let is_skipped = |error: &StateMachineError| {
-            error.cause == Cause::UndecodableEntry && self.skipped.contains(&id.index)
-        };
-        let reply = match applied {
-            Err(error) if is_skipped(&error) => {
+        let reply = match catch_panic(|| self.machine.apply(id, payload)) {
+            Ok(reply) => reply,
+            Err(error)
+                if error.cause == Cause::UndecodableEntry && self.skipped.contains(&id.index) =>
+            {
                 tracing::warn!(entry = %id, %error, "skipping an entry as requested by the operator");
                 Reply::default()
             }
-            applied => applied?,
+            Err(error) => return Err(error),
         };
         quipu_failpoint::hit("consensus.apply.after");
 
@@ -135,12 +133,12 @@ impl MachineState {
         meta: &Meta,
         received: Box<dyn SnapshotReceiver>,
     ) -> Result<(), StateMachineError> {
-        let state = AppliedState {
+        let applied_state = AppliedState {
             applied: meta.last_log_id.as_ref().map(entry_id),
             membership: membership::encode_stored(&meta.last_membership),
         };
 
-        guarded(|| self.machine.install(state, received))?;
+        catch_panic(|| self.machine.install(applied_state, received))?;
         self.applied = meta.last_log_id;
         self.membership = meta.last_membership.clone();
         self.checkpointed = meta.clone();
@@ -150,7 +148,9 @@ impl MachineState {
 
 /// Converts a panic into an error. Otherwise a panic in apply would leave a leader running without
 /// its state machine.
-fn guarded<T>(call: impl FnOnce() -> Result<T, StateMachineError>) -> Result<T, StateMachineError> {
+fn catch_panic<T>(
+    call: impl FnOnce() -> Result<T, StateMachineError>,
+) -> Result<T, StateMachineError> {
     catch_unwind(AssertUnwindSafe(call)).unwrap_or_else(|panic| {
         Err(StateMachineError::panicked(format!("panicked: {}", panic_message(panic.as_ref()))))
     })
@@ -166,26 +166,25 @@ impl Machine {
         fatal: Fatal,
     ) -> Result<Self, entry::Undecodable> {
         let check = machine.command_check();
-        let state = machine.applied_state();
-        let applied = state.applied.map(log_id);
-        let membership = membership::decode_stored(state.membership)?;
+        let applied_state = machine.applied_state();
+        let applied = applied_state.applied.map(log_id);
+        let membership = membership::decode_stored(applied_state.membership)?;
         let checkpointed =
             SnapshotMeta { last_log_id: applied, last_membership: membership.clone() };
 
-        let hosted = MachineState {
+        let state = MachineState {
             machine,
             is_closed: false,
             applied,
             membership,
             checkpointed,
-            begun: None,
-            leftover: None,
+            pending_checkpoint: None,
+            cleanup: None,
             skipped,
         };
 
-        let hosted = Arc::new(Mutex::new(hosted));
         Ok(Self {
-            hosted,
+            state: Arc::new(Mutex::new(state)),
             checkpointing: Arc::default(),
             check,
             stopped_at: Arc::default(),
@@ -206,7 +205,7 @@ impl Machine {
     }
 
     /// Stops this replica if the entry would fail again at every start. Otherwise stops the node.
-    fn stop_at(&self, hosted: &mut MachineState, id: EntryId, error: &StateMachineError) {
+    fn stop_at(&self, state: &mut MachineState, id: EntryId, error: &StateMachineError) {
         let is_undecodable = match error.cause {
             Cause::Replica => {
                 self.fatal.stop_node(format!("shard {}: apply: {error}", self.shard));
@@ -216,7 +215,7 @@ impl Machine {
             Cause::Panic => false,
         };
 
-        hosted.is_closed = true;
+        state.is_closed = true;
         let shard = self.shard;
         let why = error.to_string();
         let stopped = StoppedAt { shard, entry: id, why, is_undecodable };
@@ -233,20 +232,20 @@ impl Machine {
         if quipu_failpoint::is_planted("plant.group.works-after-close") {
             return;
         }
-        self.hosted.lock().await.is_closed = true;
+        self.state.lock().await.is_closed = true;
         drop(self.checkpointing.lock().await);
     }
 
     /// The last applied entry. Immediately after opening, this is the last entry that the
     /// checkpoint covers.
     pub(crate) async fn applied(&self) -> Option<EntryId> {
-        self.hosted.lock().await.applied.as_ref().map(entry_id)
+        self.state.lock().await.applied.as_ref().map(entry_id)
     }
 
     /// The index of the last durable checkpoint.
     pub(crate) async fn checkpointed(&self) -> Option<LogIndex> {
-        let hosted = self.hosted.lock().await;
-        hosted.checkpointed.last_log_id.map(|id| entry_id(&id).index)
+        let state = self.state.lock().await;
+        state.checkpointed.last_log_id.map(|id| entry_id(&id).index)
     }
 
     /// Makes all applied entries durable. The journal is flushed up to that point first, so that
@@ -257,31 +256,31 @@ impl Machine {
         journal: &RaftGroupJournal,
     ) -> Result<Option<LogIndex>, CheckpointError> {
         let checkpointing = Arc::clone(&self.checkpointing).lock_owned().await;
-        let hosted = self.settled().await?;
-        hosted.check_open().map_err(|_| CheckpointError::Stopped)?;
+        let state = self.lock_and_end_checkpoint().await?;
+        state.check_open().map_err(|_| CheckpointError::Stopped)?;
 
-        let Some(applied) = hosted.applied else { return Ok(None) };
-        if hosted.checkpointed.last_log_id == Some(applied) {
+        let Some(applied) = state.applied else { return Ok(None) };
+        if state.checkpointed.last_log_id == Some(applied) {
             return Ok(Some(entry_id(&applied).index));
         }
 
-        flushed(journal).await?;
+        flush_journal(journal).await?;
         quipu_failpoint::hit("consensus.checkpoint.journal-flushed");
 
         // The job owns the checkpoint lock, so the lock is held until the job ends even if the
         // caller stops waiting.
-        let make = move || Ok((make_checkpoint(hosted), checkpointing));
-        let (done, checkpointing) = joined(run_blocking(make).await)?;
-        self.checked("make a checkpoint", done)?;
+        let job = move || Ok((make_checkpoint(state), checkpointing));
+        let (result, checkpointing) = job_result(run_blocking(job).await)?;
+        self.stop_node_on_error("make a checkpoint", result)?;
 
-        let leftover = self.settled().await?.leftover.take();
-        if let Some(leftover) = leftover {
-            let clear = move || {
-                leftover();
+        let cleanup = self.lock_and_end_checkpoint().await?.cleanup.take();
+        if let Some(cleanup) = cleanup {
+            let job = move || {
+                cleanup();
                 drop(checkpointing);
                 Ok(())
             };
-            joined(run_blocking(clear).await)?;
+            job_result(run_blocking(job).await)?;
         }
 
         Ok(Some(entry_id(&applied).index))
@@ -295,21 +294,23 @@ impl Machine {
 
     /// Locks the state and completes the last checkpoint. The caller must hold the `checkpointing`
     /// lock, which guarantees that the checkpoint's job has finished.
-    async fn settled(&self) -> Result<OwnedMutexGuard<MachineState>, StateMachineError> {
-        let mut hosted = Arc::clone(&self.hosted).lock_owned().await;
-        if hosted.begun.is_none() {
-            return Ok(hosted);
+    async fn lock_and_end_checkpoint(
+        &self,
+    ) -> Result<OwnedMutexGuard<MachineState>, StateMachineError> {
+        let mut state = Arc::clone(&self.state).lock_owned().await;
+        if state.pending_checkpoint.is_none() {
+            return Ok(state);
         }
 
-        let end = move || {
-            guarded(|| {
-                hosted.end_checkpoint();
+        let job = move || {
+            catch_panic(|| {
+                state.end_checkpoint();
                 Ok(())
             })?;
-            Ok(hosted)
+            Ok(state)
         };
-        let ended = joined(run_blocking(end).await);
-        self.checked("end a checkpoint", ended)
+        let result = job_result(run_blocking(job).await);
+        self.stop_node_on_error("end a checkpoint", result)
     }
 
     /// Prepares to receive a snapshot.
@@ -317,24 +318,26 @@ impl Machine {
         &self,
         manifest: Bytes,
     ) -> Result<Box<dyn SnapshotReceiver>, StateMachineError> {
-        let mut hosted = Arc::clone(&self.hosted).lock_owned().await;
-        hosted.check_open()?;
-        let made = run_blocking(move || guarded(|| hosted.machine.receiver(manifest)));
-        joined(made.await)
+        let mut state = Arc::clone(&self.state).lock_owned().await;
+        state.check_open()?;
+        let job = run_blocking(move || catch_panic(|| state.machine.receiver(manifest)));
+        job_result(job.await)
     }
 
     /// Stops the node if the state machine failed.
-    fn checked<T>(
+    fn stop_node_on_error<T>(
         &self,
-        what: &str,
+        operation: &str,
         outcome: Result<T, StateMachineError>,
     ) -> Result<T, StateMachineError> {
         if let Err(error) = &outcome {
-            self.fatal.stop_node(format!("shard {}: {what}: {error}", self.shard));
+            self.fatal.stop_node(format!("shard {}: {operation}: {error}", self.shard));
         }
         outcome
     }
 
+    /// The last applied entry, and a snapshot of the state after it. Returns `None` if no snapshot
+    /// can be taken, which fails only the caller's backup and not the node.
     pub(crate) async fn view(&self) -> Option<(Option<EntryId>, Arc<dyn SnapshotSource>)> {
         let Snapshot { meta, snapshot } = self.live_snapshot().await.ok()??;
         let SnapshotData::Source(source) = snapshot else { return None };
@@ -342,38 +345,43 @@ impl Machine {
     }
 
     async fn live_snapshot(&self) -> Result<Option<Snapshot>, StateMachineError> {
-        let mut hosted = self.hosted.lock().await;
-        if hosted.is_closed || hosted.applied.is_none() {
+        let mut state = self.state.lock().await;
+        if state.is_closed || state.applied.is_none() {
             return Ok(None);
         }
-        let meta = hosted.meta();
-        let source = guarded(|| hosted.machine.snapshot())?;
+        let meta = state.meta();
+        let source = catch_panic(|| state.machine.snapshot())?;
         Ok(Some(Snapshot { meta, snapshot: SnapshotData::Source(source) }))
     }
 }
 
 /// Starts a checkpoint, then runs its job without holding the state lock.
-fn make_checkpoint(mut hosted: OwnedMutexGuard<MachineState>) -> Result<(), StateMachineError> {
+fn make_checkpoint(mut state: OwnedMutexGuard<MachineState>) -> Result<(), StateMachineError> {
     let is_durable = Arc::new(OnceLock::new());
-    hosted.begun =
-        Some(PendingCheckpoint { meta: hosted.meta(), is_durable: Arc::clone(&is_durable) });
-    let state = hosted.state();
-    let begun = guarded(|| hosted.machine.begin_checkpoint(state));
-    drop(hosted);
-    let done = begun.and_then(guarded);
-    let _ = is_durable.set(done.is_ok());
-    done
+    state.pending_checkpoint =
+        Some(PendingCheckpoint { meta: state.meta(), is_durable: Arc::clone(&is_durable) });
+    let applied_state = state.applied_state();
+    let job = catch_panic(|| state.machine.begin_checkpoint(applied_state));
+    drop(state);
+
+    let result = job.and_then(catch_panic);
+    // Nothing else sets this cell, so the call cannot fail.
+    let _ = is_durable.set(result.is_ok());
+    result
 }
 
-fn joined<T>(done: Result<Result<T, StateMachineError>, JobLost>) -> Result<T, StateMachineError> {
-    done.unwrap_or_else(|_| Err(StateMachineError::new("the runtime is shutting down")))
+/// The result of a job on the blocking pool. A job that did not finish counts as failed.
+fn job_result<T>(
+    result: Result<Result<T, StateMachineError>, JobLost>,
+) -> Result<T, StateMachineError> {
+    result.unwrap_or_else(|_| Err(StateMachineError::new("the runtime is shutting down")))
 }
 
 /// Waits until everything previously submitted to the journal is durable.
-pub(crate) async fn flushed(journal: &RaftGroupJournal) -> Result<(), CheckpointError> {
-    let (done, flushed) = oneshot::channel();
-    journal.barrier(Box::new(move |result| drop(done.send(result))));
-    match flushed.await {
+pub(crate) async fn flush_journal(journal: &RaftGroupJournal) -> Result<(), CheckpointError> {
+    let (sender, receiver) = oneshot::channel();
+    journal.barrier(Box::new(move |result| drop(sender.send(result))));
+    match receiver.await {
         Ok(Ok(())) => Ok(()),
         Ok(Err(_)) | Err(_) => Err(CheckpointError::Journal),
     }
@@ -381,32 +389,42 @@ pub(crate) async fn flushed(journal: &RaftGroupJournal) -> Result<(), Checkpoint
 
 /// openraft's handle to the state machine. It also holds the journal, which must be flushed before
 /// a snapshot is installed.
-pub(crate) struct Applier(Machine, RaftGroupJournal);
+pub(crate) struct Applier {
+    machine: Machine,
+    journal: RaftGroupJournal,
+}
 
 impl Applier {
     pub(crate) const fn new(machine: Machine, journal: RaftGroupJournal) -> Self {
-        Self(machine, journal)
+        Self { machine, journal }
     }
 
-    fn end_round(&self, hosted: &mut MachineState, unsent: &mut Unsent) -> Result<(), io::Error> {
-        if let Some(applied) = &hosted.applied {
-            self.1.mark_applied(entry_id(applied).index);
+    fn end_round(
+        &self,
+        state: &mut MachineState,
+        replies: &mut PendingReplies,
+    ) -> Result<(), io::Error> {
+        if let Some(applied) = &state.applied {
+            self.journal.mark_applied(entry_id(applied).index);
         }
-        let ended = end_round(hosted, unsent);
-        self.0.checked("end a round", ended).map_err(io::Error::other)
+        let result = publish_and_reply(state, replies);
+        self.machine.stop_node_on_error("end a round", result).map_err(io::Error::other)
     }
 }
 
 /// Replies are held here until the changes that they report are visible.
-type Unsent = Vec<(ApplyResponder<TypeConfig>, Reply)>;
+type PendingReplies = Vec<(ApplyResponder<TypeConfig>, Reply)>;
 
-fn end_round(hosted: &mut MachineState, unsent: &mut Unsent) -> Result<(), StateMachineError> {
-    guarded(|| {
-        hosted.machine.end_of_round();
+fn publish_and_reply(
+    state: &mut MachineState,
+    replies: &mut PendingReplies,
+) -> Result<(), StateMachineError> {
+    catch_panic(|| {
+        state.machine.end_of_round();
         Ok(())
     })?;
     quipu_failpoint::hit("consensus.reply.before");
-    for (responder, reply) in unsent.drain(..) {
+    for (responder, reply) in replies.drain(..) {
         responder.send(reply);
     }
     quipu_failpoint::hit("consensus.reply.after");
@@ -415,61 +433,65 @@ fn end_round(hosted: &mut MachineState, unsent: &mut Unsent) -> Result<(), State
 
 impl RaftStateMachine<TypeConfig> for Applier {
     type SnapshotData = SnapshotData;
-    type SnapshotBuilder = Builder;
+    type SnapshotBuilder = SnapshotBuilder;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), io::Error> {
-        let hosted = self.0.hosted.lock().await;
-        Ok((hosted.applied, hosted.membership.clone()))
+        let state = self.machine.state.lock().await;
+        Ok((state.applied, state.membership.clone()))
     }
 
     async fn apply<Strm>(&mut self, mut entries: Strm) -> Result<(), io::Error>
     where
         Strm: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
     {
-        let mut hosted = self.0.hosted.lock().await;
-        hosted.check_open().map_err(io::Error::other)?;
+        let mut state = self.machine.state.lock().await;
+        state.check_open().map_err(io::Error::other)?;
 
-        let mut unsent = Unsent::new();
-        let mut in_round = 0;
+        let mut replies = PendingReplies::new();
+        let mut entries_in_round = 0;
         while let Some(next) = entries.next().await {
             let (entry, responder) = next?;
-            let reply = match hosted.apply(&entry) {
+            let reply = match state.apply(&entry) {
                 Ok(reply) => reply,
                 Err(error) => {
                     if error.cause == Cause::UndecodableEntry {
                         // The failed entry changed nothing, so the entries applied before it are
                         // published and their replies are sent.
-                        self.end_round(&mut hosted, &mut unsent)?;
+                        self.end_round(&mut state, &mut replies)?;
                     }
-                    self.0.stop_at(&mut hosted, entry_id(&entry.log_id), &error);
+                    self.machine.stop_at(&mut state, entry_id(&entry.log_id), &error);
                     return Err(io::Error::other(error));
                 }
             };
 
-            unsent.extend(responder.map(|responder| (responder, reply)));
-            in_round += 1;
-            if in_round == ROUND_ENTRIES {
-                in_round = 0;
-                self.end_round(&mut hosted, &mut unsent)?;
+            if let Some(responder) = responder {
+                replies.push((responder, reply));
+            }
+            entries_in_round += 1;
+            if entries_in_round == ROUND_ENTRIES {
+                entries_in_round = 0;
+                self.end_round(&mut state, &mut replies)?;
                 tokio::task::yield_now().await;
             }
         }
-        self.end_round(&mut hosted, &mut unsent)
+        self.end_round(&mut state, &mut replies)
     }
 
     /// openraft sets `is_forced` at startup if the log was purged and there is no snapshot. The
     /// snapshot then covers all applied entries. Otherwise it represents the last durable
     /// checkpoint.
-    async fn try_create_snapshot_builder(&mut self, is_forced: bool) -> Option<Builder> {
-        let hosted = self.0.hosted.lock().await;
-        let meta = if is_forced { hosted.meta() } else { hosted.checkpointed.clone() };
-        drop(hosted);
-        let is_something = is_forced || meta.last_log_id.is_some();
-        is_something.then_some(Builder(meta))
+    async fn try_create_snapshot_builder(&mut self, is_forced: bool) -> Option<SnapshotBuilder> {
+        let state = self.machine.state.lock().await;
+        let meta = if is_forced { state.meta() } else { state.checkpointed.clone() };
+        drop(state);
+        if !is_forced && meta.last_log_id.is_none() {
+            return None;
+        }
+        Some(SnapshotBuilder { meta })
     }
 
-    async fn get_snapshot_builder(&mut self) -> Builder {
-        Builder(self.0.hosted.lock().await.checkpointed.clone())
+    async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
+        SnapshotBuilder { meta: self.machine.state.lock().await.checkpointed.clone() }
     }
 
     async fn install_snapshot(
@@ -477,39 +499,43 @@ impl RaftStateMachine<TypeConfig> for Applier {
         meta: &Meta,
         snapshot: SnapshotData,
     ) -> Result<(), io::Error> {
-        let received = snapshot.received(&self.0).await.map_err(io::Error::other)?;
+        let received = snapshot.into_receiver(&self.machine).await.map_err(io::Error::other)?;
 
         // openraft requests the truncation of a log tail that conflicts with the snapshot, but does
         // not wait until the truncation is durable, so flush the journal first. Otherwise a crash
         // after the installation could leave a log that is older than the applied state, and the
         // replica could never start again.
         quipu_failpoint::hit("consensus.install.before");
-        flushed(&self.1).await.map_err(io::Error::other)?;
+        flush_journal(&self.journal).await.map_err(io::Error::other)?;
         quipu_failpoint::hit("consensus.install.journal-flushed");
 
-        let _no_checkpoint = self.0.checkpointing.lock().await;
-        let mut hosted = self.0.settled().await.map_err(io::Error::other)?;
-        hosted.check_open().map_err(io::Error::other)?;
+        let _no_checkpoint = self.machine.checkpointing.lock().await;
+        let mut state = self.machine.lock_and_end_checkpoint().await.map_err(io::Error::other)?;
+        state.check_open().map_err(io::Error::other)?;
 
         let meta = meta.clone();
-        let done = run_blocking(move || hosted.install(&meta, received));
-        self.0.checked("install a snapshot", joined(done.await)).map_err(io::Error::other)
+        let job = run_blocking(move || state.install(&meta, received));
+        self.machine
+            .stop_node_on_error("install a snapshot", job_result(job.await))
+            .map_err(io::Error::other)
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, io::Error> {
-        let snapshot = self.0.live_snapshot().await;
-        self.0.checked("take a snapshot", snapshot).map_err(io::Error::other)
+        let snapshot = self.machine.live_snapshot().await;
+        self.machine.stop_node_on_error("take a snapshot", snapshot).map_err(io::Error::other)
     }
 }
 
 /// "Building" a snapshot only reports what a checkpoint covers, and copies nothing. The snapshot
 /// sent to a follower is taken separately when it is needed.
-pub(crate) struct Builder(Meta);
+pub(crate) struct SnapshotBuilder {
+    meta: Meta,
+}
 
-impl RaftSnapshotBuilder<TypeConfig> for Builder {
+impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
     type SnapshotData = SnapshotData;
 
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
-        Ok(Snapshot { meta: self.0.clone(), snapshot: SnapshotData::Checkpoint })
+        Ok(Snapshot { meta: self.meta.clone(), snapshot: SnapshotData::Checkpoint })
     }
 }

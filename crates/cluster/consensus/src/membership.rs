@@ -20,6 +20,10 @@ use crate::type_config::{Membership, ReplicaLocation, StoredMembership, entry_id
 
 /// The format version. It is persisted, so never reuse a value.
 const VERSION: u8 = 1;
+/// The first byte of a stored membership that no entry has created.
+const WITHOUT_ID: u8 = 0;
+/// The first byte of a stored membership if an entry id follows.
+const WITH_ID: u8 = 1;
 
 /// Appends a membership.
 pub(crate) fn encode(members: &Membership, out: &mut BytesMut) {
@@ -33,9 +37,9 @@ pub(crate) fn encode(members: &Membership, out: &mut BytesMut) {
     }
 
     out.put_u32_le(count(members.nodes().count()));
-    for (replica, place) in members.nodes() {
+    for (replica, location) in members.nodes() {
         out.put_u64_le(*replica);
-        out.put_u64_le(place.node.get());
+        out.put_u64_le(location.node.get());
     }
 }
 
@@ -45,9 +49,9 @@ fn count(len: usize) -> u32 {
 
 /// Decodes a membership, which must span the entire input.
 pub(crate) fn decode(from: &mut Bytes) -> Result<Membership, Undecodable> {
-    let whole = from.len();
+    let total_bytes = from.len();
     let why = "membership is truncated or has an unknown version";
-    read(from).ok_or_else(|| Undecodable::new(whole, why))
+    read(from).ok_or_else(|| Undecodable::new(total_bytes, why))
 }
 
 fn read(from: &mut Bytes) -> Option<Membership> {
@@ -64,17 +68,17 @@ fn read(from: &mut Bytes) -> Option<Membership> {
         sets.push(set);
     }
 
-    let mut places = BTreeMap::new();
+    let mut locations = BTreeMap::new();
     for _ in 0..from.try_get_u32_le().ok()? {
         let replica = from.try_get_u64_le().ok()?;
         let node = NodeId::new(from.try_get_u64_le().ok()?);
-        places.insert(replica, ReplicaLocation { node });
+        locations.insert(replica, ReplicaLocation { node });
     }
 
     if from.has_remaining() {
         return None;
     }
-    Membership::new(sets, places).ok()
+    Membership::new(sets, locations).ok()
 }
 
 /// Encodes a membership with the id of the entry that created it. The state before the first
@@ -82,9 +86,9 @@ fn read(from: &mut Bytes) -> Option<Membership> {
 pub(crate) fn encode_stored(stored: &StoredMembership) -> Bytes {
     let mut out = BytesMut::new();
     match stored.log_id() {
-        None => out.put_u8(0),
+        None => out.put_u8(WITHOUT_ID),
         Some(id) => {
-            out.put_u8(1);
+            out.put_u8(WITH_ID);
             out.put_u64_le(entry_id(id).term.get());
             out.put_u64_le(entry_id(id).index.get());
         }
@@ -99,22 +103,16 @@ pub(crate) fn decode_stored(mut from: Bytes) -> Result<StoredMembership, Undecod
         return Ok(StoredMembership::default());
     }
 
-    let cut = Undecodable::new(from.len(), "stored membership is truncated");
-    let id = match from.get_u8() {
-        0 => None,
-        _ => {
-            let term = from.try_get_u64_le().map_err(|_| cut.clone())?;
-            let index = from.try_get_u64_le().map_err(|_| cut)?;
-            Some(log_id(EntryId::new(Term::new(term), LogIndex::new(index))))
-        }
-    };
-
-    if id.is_none() {
+    let truncated = Undecodable::new(from.len(), "stored membership is truncated");
+    let id_flag = from.get_u8();
+    if id_flag == WITHOUT_ID {
         // The state before the first membership has no voters, which the decoder rejects.
-        return Ok(decode(&mut from).map_or_else(
-            |_| StoredMembership::default(),
-            |members| StoredMembership::new(None, members),
-        ));
+        let Ok(members) = decode(&mut from) else { return Ok(StoredMembership::default()) };
+        return Ok(StoredMembership::new(None, members));
     }
-    Ok(StoredMembership::new(id, decode(&mut from)?))
+
+    let term = from.try_get_u64_le().map_err(|_| truncated.clone())?;
+    let index = from.try_get_u64_le().map_err(|_| truncated)?;
+    let id = log_id(EntryId::new(Term::new(term), LogIndex::new(index)));
+    Ok(StoredMembership::new(Some(id), decode(&mut from)?))
 }

@@ -59,8 +59,8 @@ pub fn describe() {
     );
 
     fast_elections().increment(0);
-    snapshot_bytes("in").increment(0);
-    snapshot_bytes("out").increment(0);
+    snapshot_bytes_received().increment(0);
+    snapshot_bytes_sent().increment(0);
 }
 
 /// The metrics of one Raft group.
@@ -120,9 +120,12 @@ pub(crate) fn fast_elections() -> Counter {
     counter!("quipu_raft_fast_elections_total")
 }
 
-/// Bytes of snapshots, `in` or `out`.
-pub(crate) fn snapshot_bytes(direction: &'static str) -> Counter {
-    counter!("quipu_snapshot_bytes_total", "direction" => direction)
+pub(crate) fn snapshot_bytes_received() -> Counter {
+    counter!("quipu_snapshot_bytes_total", "direction" => "in")
+}
+
+pub(crate) fn snapshot_bytes_sent() -> Counter {
+    counter!("quipu_snapshot_bytes_total", "direction" => "out")
 }
 
 /// The current rate limit for bulk transfers to other nodes, in bytes per second.
@@ -131,6 +134,6 @@ pub(crate) fn catch_up_rate() -> Gauge {
 }
 
 /// Counts a connection to a peer that fell back to plain text.
-pub(crate) fn plain_fallback() {
+pub(crate) fn count_plain_fallback() {
     metrics::counter!(PLAIN_FALLBACKS).increment(1);
 }

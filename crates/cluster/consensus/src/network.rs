@@ -39,7 +39,22 @@ use session::Session;
 /// The error that openraft expects from a failed RPC.
 type Failure = RPCError<TypeConfig>;
 /// The responses of one replication session.
-type Answers<'s> = BoxStream<'s, Result<StreamAppendResult<TypeConfig>, Failure>>;
+type Responses<'s> = BoxStream<'s, Result<StreamAppendResult<TypeConfig>, Failure>>;
+
+/// Which of a link's two queues a client's appends use.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Priority {
+    /// Heartbeats, which overtake queued data.
+    Urgent,
+    Bulk,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum VoteKind {
+    /// Checks whether an election could succeed, without changing any term.
+    PreVote,
+    Vote,
+}
 
 /// Creates the clients of one Raft group.
 pub(crate) struct Network {
@@ -56,9 +71,9 @@ impl Network {
         Self { peers, shard, terms, acked: BTreeMap::new() }
     }
 
-    fn client(&mut self, replica: u64, node: NodeId, is_urgent: bool) -> Client {
-        let keeps = self.peers.keep(node);
-        if keeps.is_none() {
+    fn client(&mut self, replica: u64, node: NodeId, priority: Priority) -> Client {
+        let peer = self.peers.keep_connected(node);
+        if peer.is_none() {
             tracing::warn!(shard = %self.shard, replica, %node, "another replica of this shard is on this node");
         }
 
@@ -66,20 +81,20 @@ impl Network {
         let acked = Arc::clone(self.acked.entry(replica).or_default());
         let peers = Arc::clone(&self.peers);
         let terms = self.terms.clone();
-        Client { peers, terms, node, target, acked, is_urgent }
+        Client { peers, terms, node, target, acked, priority }
     }
 }
 
 impl RaftNetworkFactory<TypeConfig> for Network {
     type Network = Client;
 
-    async fn new_client(&mut self, target: u64, place: &ReplicaLocation) -> Client {
-        self.client(target, place.node, false)
+    async fn new_client(&mut self, target: u64, location: &ReplicaLocation) -> Client {
+        self.client(target, location.node, Priority::Bulk)
     }
 
     /// Creates a client whose heartbeats are sent ahead of queued data.
-    async fn new_heartbeat_client(&mut self, target: u64, place: &ReplicaLocation) -> Client {
-        self.client(target, place.node, true)
+    async fn new_heartbeat_client(&mut self, target: u64, location: &ReplicaLocation) -> Client {
+        self.client(target, location.node, Priority::Urgent)
     }
 }
 
@@ -90,7 +105,7 @@ pub(crate) struct Client {
     node: NodeId,
     target: proto::Target,
     acked: Arc<Mutex<Acked>>,
-    is_urgent: bool,
+    priority: Priority,
 }
 
 /// An error after which openraft backs off. The backoff is reset when the connection is restored.
@@ -102,12 +117,12 @@ fn unreachable(why: impl ToString) -> Unreachable<TypeConfig> {
 /// after it has received the first request, because openraft applies its backoff before it produces
 /// that request. An immediate error would skip the backoff, and openraft would retry in a busy loop
 /// until the peer reconnects.
-fn absent<'s, S>(mut input: S, why: Unreachable<TypeConfig>) -> Answers<'s>
+fn fail_after_first_request<'s, S>(mut input: S, why: Unreachable<TypeConfig>) -> Responses<'s>
 where
     S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 's,
 {
-    let answer = async move { input.next().await.map(|_| Err(why.into())) };
-    stream::once(answer).filter_map(std::future::ready).boxed()
+    let response = async move { input.next().await.map(|_| Err(why.into())) };
+    stream::once(response).filter_map(std::future::ready).boxed()
 }
 
 impl Client {
@@ -128,40 +143,40 @@ impl Client {
         body: impl FnOnce(u64) -> Body,
     ) -> Result<PeerResponse, Failure> {
         let link = self.link()?;
-        let number = link.number();
-        let answer = link.request(number, body(number));
-        match tokio::time::timeout(option.hard_ttl(), answer).await {
-            Ok(Ok(answer)) => Ok(answer),
-            Ok(Err(gone)) => Err(unreachable(gone).into()),
+        let number = link.allocate_number();
+        let response = link.request(number, body(number));
+        match tokio::time::timeout(option.hard_ttl(), response).await {
+            Ok(Ok(response)) => Ok(response),
+            Ok(Err(disconnected)) => Err(unreachable(disconnected).into()),
             Err(_) => {
                 Err(unreachable(format!("node {} did not respond in time", self.node)).into())
             }
         }
     }
 
-    async fn poll_vote(
+    async fn request_vote(
         &self,
         request: &VoteRequest<TypeConfig>,
         option: &RPCOption,
-        is_pre_vote: bool,
+        kind: VoteKind,
     ) -> Result<VoteResponse<TypeConfig>, Failure> {
+        let is_pre_vote = kind == VoteKind::PreVote;
         let body = |number| Body::Vote(wire::to_vote(request, self.target, number, is_pre_vote));
-        match self.request(option, body).await? {
-            PeerResponse::Voted(voted) if voted.unavailable.is_empty() => {
-                let response = wire::from_voted(&voted);
-                let response = response.ok_or_else(|| unreachable("the response is incomplete"))?;
-                self.check_term(response.vote.leader_id.term)?;
-                if !response.vote_granted && response.last_log_id > request.last_log_id {
-                    let term = Term::new(request.vote.leader_id.term);
-                    self.peers.note_longer_log(ShardId::new(self.target.shard), term);
-                }
-                Ok(response)
-            }
-            PeerResponse::Voted(voted) => Err(unreachable(voted.unavailable).into()),
-            PeerResponse::Transferred(_) => {
-                Err(unreachable("the response has the wrong type").into())
-            }
+        let PeerResponse::Voted(voted) = self.request(option, body).await? else {
+            return Err(unreachable("the response has the wrong type").into());
+        };
+        if !voted.unavailable.is_empty() {
+            return Err(unreachable(voted.unavailable).into());
         }
+
+        let response =
+            wire::from_voted(&voted).ok_or_else(|| unreachable("the response is incomplete"))?;
+        self.check_term(response.vote.leader_id.term)?;
+        if !response.vote_granted && response.last_log_id > request.last_log_id {
+            let term = Term::new(request.vote.leader_id.term);
+            self.peers.record_longer_log(ShardId::new(self.target.shard), term);
+        }
+        Ok(response)
     }
 }
 
@@ -176,19 +191,23 @@ impl NetStreamAppend<TypeConfig> for Client {
         &'s mut self,
         input: S,
         option: RPCOption,
-    ) -> BoxFuture<'s, Result<Answers<'s>, Failure>>
+    ) -> BoxFuture<'s, Result<Responses<'s>, Failure>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
         // openraft's timeout suits a heartbeat, but data may have to wait for a busy disk.
-        let timeout =
-            if self.is_urgent { option.hard_ttl() } else { self.peers.config().append_timeout };
-        let answers = match self.link() {
-            Ok(link) => Session::open(link, self, timeout, input)
-                .map_or_else(|input| absent(input, unreachable(Disconnected)), StreamExt::boxed),
-            Err(why) => absent(input, why),
+        let timeout = match self.priority {
+            Priority::Urgent => option.hard_ttl(),
+            Priority::Bulk => self.peers.config().append_timeout,
         };
-        std::future::ready(Ok(answers)).boxed()
+        let responses = match self.link() {
+            Ok(link) => match Session::open(link, self, timeout, input) {
+                Ok(session) => session.boxed(),
+                Err(input) => fail_after_first_request(input, unreachable(Disconnected)),
+            },
+            Err(why) => fail_after_first_request(input, why),
+        };
+        std::future::ready(Ok(responses)).boxed()
     }
 }
 
@@ -198,7 +217,7 @@ impl NetVote<TypeConfig> for Client {
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, Failure> {
-        self.poll_vote(&request, &option, false).await
+        self.request_vote(&request, &option, VoteKind::Vote).await
     }
 
     async fn pre_vote(
@@ -206,7 +225,7 @@ impl NetVote<TypeConfig> for Client {
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, Failure> {
-        self.poll_vote(&request, &option, true).await
+        self.request_vote(&request, &option, VoteKind::PreVote).await
     }
 }
 
@@ -248,7 +267,7 @@ impl NetSnapshot<TypeConfig> for Client {
             return Err(unreachable("a received snapshot cannot be forwarded").into());
         };
 
-        let sent = send_snapshot::send(
+        let transfer = send_snapshot::send(
             &self.peers,
             self.node,
             self.target,
@@ -258,8 +277,8 @@ impl NetSnapshot<TypeConfig> for Client {
         tokio::select! {
             biased;
             closed = cancel => Err(closed.into()),
-            sent = sent => {
-                let vote = sent.map_err(|why| {
+            result = transfer => {
+                let vote = result.map_err(|why| {
                     let shard = self.target.shard;
                     tracing::warn!(node = %self.node, shard, why, "snapshot not sent");
                     unreachable(why)
@@ -279,15 +298,15 @@ mod tests {
     async fn a_peer_that_is_away_answers_only_after_the_backoff_before_the_first_request() {
         let (request, requests) = futures::channel::oneshot::channel();
         let input = requests.into_stream().map(|request| request.expect("the request is sent"));
-        let mut answers = absent(input, unreachable("away"));
-        assert!(answers.next().now_or_never().is_none(), "openraft still backs off");
+        let mut responses = fail_after_first_request(input, unreachable("away"));
+        assert!(responses.next().now_or_never().is_none(), "openraft still backs off");
         let vote = RaftVote::new_committed(1, 1);
         let prev_log_id = None;
         let leader_commit = None;
         let entries = Vec::new();
         let sent = request.send(AppendEntriesRequest { vote, prev_log_id, entries, leader_commit });
         assert!(sent.is_ok());
-        assert!(matches!(answers.next().await, Some(Err(RPCError::Unreachable(_)))));
-        assert!(answers.next().await.is_none());
+        assert!(matches!(responses.next().await, Some(Err(RPCError::Unreachable(_)))));
+        assert!(responses.next().await.is_none());
     }
 }

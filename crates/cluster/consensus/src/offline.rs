@@ -80,43 +80,45 @@ impl OfflineLog {
     /// When its vote cannot be read.
     pub fn next_term(&self) -> Result<Term, OfflineError> {
         let state = self.journal.state();
-        let voted = state.vote.as_ref().map(vote::decode).transpose()?;
-        let voted = voted.map_or(0, |vote| vote.leader_id.term);
-        let last = state.last.map_or(0, |last| last.term.get());
-        Ok(Term::new(voted.max(last).saturating_add(TERMS_SKIPPED)))
+        let vote = state.vote.as_ref().map(vote::decode).transpose()?;
+        let vote_term = vote.map_or(0, |vote| vote.leader_id.term);
+        let log_term = state.last.map_or(0, |last| last.term.get());
+        Ok(Term::new(vote_term.max(log_term).saturating_add(TERMS_SKIPPED)))
     }
 
-    /// Calls `each` for every entry after `after`, reading the log in chunks.
+    /// Calls `visit` for every entry after `after`, reading the log in chunks.
     ///
     /// # Errors
-    /// If an entry cannot be read, or if `each` fails.
+    /// If an entry cannot be read, or if `visit` fails.
     pub fn entries_after<E: From<OfflineError>>(
         &self,
         after: Option<EntryId>,
-        mut each: impl FnMut(EntryId, Payload) -> Result<(), E>,
+        mut visit: impl FnMut(EntryId, Payload) -> Result<(), E>,
     ) -> Result<(), E> {
         let state = self.journal.state();
         let (Some(first), Some(last)) = (state.first, state.last) else { return Ok(()) };
 
         let mut next = after.map_or(first, |after| first.max(after.index.next()));
         while next <= last.index {
-            let read = self.journal.read(next, last.index.next(), READ_BYTES_MAX);
-            let read = read.map_err(OfflineError::from)?;
-            if read.is_empty() {
+            let entries = self
+                .journal
+                .read(next, last.index.next(), READ_BYTES_MAX)
+                .map_err(OfflineError::from)?;
+            if entries.is_empty() {
                 let missing = format!("entry {next} is not in the log");
                 return Err(OfflineError::Undecodable(missing).into());
             }
 
-            for JournalEntry { id, payload } in read {
+            for JournalEntry { id, payload } in entries {
                 let decoded = entry::decode(log_id(id), payload).map_err(OfflineError::from)?;
-                each(id, entry::payload(&decoded.payload))?;
+                visit(id, entry::payload(&decoded.payload))?;
                 next = id.index.next();
             }
         }
         Ok(())
     }
 
-    /// Whether the nodes that satisfy `is_such` form a majority of the Raft group, using the
+    /// Whether the nodes that satisfy `is_counted` form a majority of the Raft group, using the
     /// membership at the end of the log. False if the Raft group was never initialized.
     ///
     /// # Errors
@@ -124,7 +126,7 @@ impl OfflineLog {
     pub fn has_majority_on(
         &self,
         applied: &AppliedState,
-        is_such: impl Fn(NodeId) -> bool,
+        is_counted: impl Fn(NodeId) -> bool,
     ) -> Result<bool, OfflineError> {
         let stored = membership::decode_stored(applied.membership.clone())?;
         let mut members = stored.membership().clone();
@@ -135,12 +137,14 @@ impl OfflineLog {
             Ok::<_, OfflineError>(())
         })?;
 
-        let places: BTreeMap<u64, NodeId> =
-            members.nodes().map(|(replica, place)| (*replica, place.node)).collect();
-        let is_left = |replica: &&u64| places.get(*replica).is_some_and(|node| is_such(*node));
-        let sets = members.get_joint_config();
-        let has_majority = |set: &BTreeSet<u64>| 2 * set.iter().filter(is_left).count() > set.len();
-        Ok(!sets.is_empty() && sets.iter().all(has_majority))
+        let locations: BTreeMap<u64, NodeId> =
+            members.nodes().map(|(replica, location)| (*replica, location.node)).collect();
+        let has_majority = |voters: &BTreeSet<u64>| {
+            let nodes = voters.iter().filter_map(|replica| locations.get(replica));
+            2 * nodes.filter(|node| is_counted(**node)).count() > voters.len()
+        };
+        let voter_sets = members.get_joint_config();
+        Ok(!voter_sets.is_empty() && voter_sets.iter().all(has_majority))
     }
 
     /// Makes this replica the only member of its Raft group. The replica keeps all entries in its
@@ -155,7 +159,7 @@ impl OfflineLog {
     ) -> Result<(), OfflineError> {
         let term = self.next_term()?;
         let index = self.last().map_or(LogIndex::new(0), |last| last.index.next());
-        let members = EntryPayload::Membership(members((replica, node), &[]));
+        let members = EntryPayload::Membership(single_voter_membership((replica, node), &[]));
         let id = EntryId::new(term, index);
 
         // Use the same order as a leader: first the vote, then the entry.
@@ -188,15 +192,19 @@ pub fn membership_since(
     voter: (ReplicaId, NodeId),
     learners: &[(ReplicaId, NodeId)],
 ) -> Bytes {
-    let stored = StoredMembership::new(Some(log_id(at)), members(voter, learners));
+    let stored = StoredMembership::new(Some(log_id(at)), single_voter_membership(voter, learners));
     membership::encode_stored(&stored)
 }
 
-fn members(voter: (ReplicaId, NodeId), learners: &[(ReplicaId, NodeId)]) -> Membership {
-    let places: BTreeMap<u64, ReplicaLocation> = std::iter::once(&voter)
+fn single_voter_membership(
+    voter: (ReplicaId, NodeId),
+    learners: &[(ReplicaId, NodeId)],
+) -> Membership {
+    let locations: BTreeMap<u64, ReplicaLocation> = std::iter::once(&voter)
         .chain(learners)
         .map(|(replica, node)| (replica.get(), ReplicaLocation { node: *node }))
         .collect();
-    let voters = vec![BTreeSet::from([voter.0.get()])];
-    Membership::new(voters, places).expect("the voter has a node")
+    let (voting_replica, _) = voter;
+    let voters = vec![BTreeSet::from([voting_replica.get()])];
+    Membership::new(voters, locations).expect("the voter has a node")
 }

@@ -69,7 +69,7 @@ impl Service<Request<Body>> for PeerChannel {
     fn call(&mut self, request: Request<Body>) -> ResponseFuture {
         match self {
             Self::Http2(channel) => {
-                channel.call(request).map(|answer| answer.map_err(Into::into)).boxed()
+                channel.call(request).map(|response| response.map_err(Into::into)).boxed()
             }
             Self::Function(function) => function(request),
         }

@@ -19,6 +19,7 @@ use crate::call::CALL_BY_ADDRESS;
 use crate::config::Config;
 use crate::consensus::Consensus;
 use crate::exchange::Frames;
+use crate::frame::first_body;
 use crate::identity::{Hello, PeerIdentity, PeerRequest};
 use crate::link::message;
 use crate::{secure, wire};
@@ -58,7 +59,7 @@ impl Consensus {
     }
 }
 
-type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+type Responses<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 impl Service {
     /// Validates a hello and returns it if the sender is accepted.
@@ -67,10 +68,9 @@ impl Service {
     }
 
     /// Rejects a request that the sender is not allowed to make.
-    fn check(&self, sender: &PeerIdentity, wanted: PeerRequest<'_>) -> Result<(), Status> {
+    fn check(&self, sender: &PeerIdentity, request: PeerRequest<'_>) -> Result<(), Status> {
         let policy = self.consensus.peer_table().policy();
-        let checked = policy.check_request(sender, wanted);
-        checked.map_err(|rejection| {
+        policy.check_request(sender, request).map_err(|rejection| {
             tracing::debug!(node = %sender.node, %rejection, "refused a peer's request");
             rejection.into()
         })
@@ -113,40 +113,39 @@ pub(crate) async fn begin(
     let sender = admit(consensus, Some(&hello), session)?.sender;
 
     let peer = peers
-        .guest(sender.node)
+        .member_or_guest(sender.node)
         .ok_or_else(|| Status::internal("a node cannot be its own peer"))?;
 
-    let (incoming, answers) = Incoming::new(Arc::clone(consensus), peer, sender, frames);
+    let (incoming, responses) = Incoming::new(Arc::clone(consensus), peer, sender, frames);
     let welcome = message(Body::Welcome(wire::to_identity(&peers.identity())));
-    Ok((incoming, answers.frames(welcome, peers.traffic().sent.clone())))
+    Ok((incoming, responses.frames(welcome, peers.traffic().sent.clone())))
 }
 
 async fn first_hello(frames: &mut Frames, config: &Config) -> Result<proto::Hello, Status> {
-    let first = tokio::time::timeout(HELLO_WAIT, frames.next(config));
-    let first =
-        first.await.map_err(|_| Status::deadline_exceeded("timed out waiting for the hello"))?;
-    let first = first.and_then(|frame| frame.messages.into_iter().next());
-    match first.and_then(|message| message.body) {
-        Some(Body::Hello(hello)) => Ok(hello),
-        Some(_) | None => Err(Status::invalid_argument("the first message is not a hello")),
-    }
+    let frame = tokio::time::timeout(HELLO_WAIT, frames.next(config))
+        .await
+        .map_err(|_| Status::deadline_exceeded("timed out waiting for the hello"))?;
+    let Some(Body::Hello(hello)) = frame.and_then(first_body) else {
+        return Err(Status::invalid_argument("the first message is not a hello"));
+    };
+    Ok(hello)
 }
 
 #[tonic::async_trait]
 impl PeerRpc for Service {
-    type ExchangeStream = Answers<proto::Frame>;
-    type InstallSnapshotStream = Answers<proto::SnapshotAnswer>;
+    type ExchangeStream = Responses<proto::Frame>;
+    type InstallSnapshotStream = Responses<proto::SnapshotAnswer>;
 
     async fn exchange(
         &self,
         request: Request<Streaming<proto::Frame>>,
     ) -> Result<Response<Self::ExchangeStream>, Status> {
         let (_, call, frames) = request.into_parts();
-        let (incoming, answers) =
+        let (incoming, responses) =
             begin(&self.consensus, Frames::Call(frames), session_of(&call)).await?;
         let tasks = self.consensus.peer_table().tasks();
         tasks.spawn("incoming", OnExit::Log, incoming.run());
-        Ok(Response::new(Box::pin(answers.map(Ok))))
+        Ok(Response::new(Box::pin(responses.map(Ok))))
     }
 
     async fn install_snapshot(
@@ -154,19 +153,21 @@ impl PeerRpc for Service {
         request: Request<Streaming<proto::SnapshotPart>>,
     ) -> Result<Response<Self::InstallSnapshotStream>, Status> {
         let (_, call, mut parts) = request.into_parts();
-        let begin = receive_snapshot::begin(&mut parts).await?;
+        let begin = receive_snapshot::read_begin(&mut parts).await?;
         let sender = self.admit(begin.hello.as_ref(), &call)?.sender;
 
         let target = begin.target.unwrap_or_default();
         let leader = begin.leader.unwrap_or_default();
-        let group = self.consensus.addressed_by(&sender, &target, &leader);
-        let group = group.map_err(Status::unavailable)?;
+        let group = self
+            .consensus
+            .authorized_target_group(&sender, &target, &leader)
+            .map_err(Status::unavailable)?;
 
-        let snapshot_slot = receive_snapshot::snapshot_slot(&self.snapshot_slots, &group).await?;
+        let snapshot_slot = receive_snapshot::acquire_slot(&self.snapshot_slots, &group).await?;
         let disk = Arc::clone(self.consensus.peer_table().disk());
         let transfer =
             receive_snapshot::Transfer::open(snapshot_slot, disk, group, begin, &mut parts).await?;
-        Ok(Response::new(Box::pin(transfer.answers(parts))))
+        Ok(Response::new(Box::pin(transfer.responses(parts))))
     }
 
     async fn forward(
@@ -175,17 +176,15 @@ impl PeerRpc for Service {
     ) -> Result<Response<proto::ForwardReply>, Status> {
         let (_, call, request) = request.into_parts();
         let sender = self.admit(request.hello.as_ref(), &call)?.sender;
-        let wanted =
-            PeerRequest::Forward { shard: ShardId::new(request.shard), command: &request.command };
-        self.check(&sender, wanted)?;
-
-        let wait = Duration::from_millis(u64::from(request.timeout_ms));
-        let deadline = Deadline::after(self.consensus.peer_table().clock(), wait);
         let shard = ShardId::new(request.shard);
-        let from = request.fence.map(|fence| (sender.node, fence));
-        let replied = self.consensus.propose_here(shard, request.command, from, deadline).await;
+        self.check(&sender, PeerRequest::Forward { shard, command: &request.command })?;
 
-        let result = match replied {
+        let timeout = Duration::from_millis(u64::from(request.timeout_ms));
+        let deadline = Deadline::after(self.consensus.peer_table().clock(), timeout);
+        let from = request.fence.map(|fence| (sender.node, fence));
+        let outcome = self.consensus.propose_here(shard, request.command, from, deadline).await;
+
+        let result = match outcome {
             Ok(reply) => proto::forward_reply::Result::Reply(reply.0),
             Err(failure) => proto::forward_reply::Result::Failure(failure),
         };
@@ -209,8 +208,11 @@ impl PeerRpc for Service {
             sender.node
         };
 
-        let handler = self.consensus.handlers().get(request.kind);
-        let handler = handler.ok_or_else(|| Status::unimplemented("no handler of this kind"))?;
+        let handler = self
+            .consensus
+            .handlers()
+            .get(request.kind)
+            .ok_or_else(|| Status::unimplemented("no handler of this kind"))?;
         let result = match handler.call(from, request.payload).await {
             Ok(payload) => proto::call_reply::Result::Payload(payload),
             Err(why) => proto::call_reply::Result::Refused(why),

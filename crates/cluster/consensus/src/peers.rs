@@ -40,11 +40,11 @@ mod reports;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use peer::Peer;
 pub use peer::PeerStatus;
+pub(crate) use peer::{Peer, ReplacedProcess};
 
 /// The request header that carries the caller's cluster id.
-const CLUSTER: &str = "quipu-cluster-bin";
+const CLUSTER_HEADER: &str = "quipu-cluster-bin";
 
 /// All peers of a node, and its own identity.
 pub(crate) struct Peers {
@@ -63,7 +63,7 @@ pub(crate) struct Peers {
     beat: Notify,
     traffic: TrafficMetrics,
     /// The rate limiter for snapshots and for log replication to learners.
-    pub(crate) pace: TransferThrottle,
+    pub(crate) throttle: TransferThrottle,
     /// Shards in which another voter has a longer log than this node's replica, with the term of
     /// the campaign in which that voter reported it.
     longer_logs: Mutex<BTreeMap<ShardId, Term>>,
@@ -80,7 +80,7 @@ impl Peers {
         clock: Clock,
         tasks: TaskGroup,
     ) -> Arc<Self> {
-        let pace = TransferThrottle::new(config.catch_up_rate);
+        let throttle = TransferThrottle::new(config.catch_up_rate);
         Arc::new(Self {
             config,
             identity: ArcSwap::from_pointee(identity),
@@ -94,7 +94,7 @@ impl Peers {
             changed: Notify::new(),
             beat: Notify::new(),
             traffic: TrafficMetrics::new(),
-            pace,
+            throttle,
             longer_logs: Mutex::default(),
             learners: Mutex::default(),
             disk: Arc::default(),
@@ -109,7 +109,7 @@ impl Peers {
     /// appends.
     pub(crate) fn set_learners(&self, shard: ShardId, replicas: impl Iterator<Item = ReplicaId>) {
         let mut learners = self.learners();
-        learners.retain(|(of, _)| *of != shard);
+        learners.retain(|(learner_shard, _)| *learner_shard != shard);
         learners.extend(replicas.map(|replica| (shard, replica)));
     }
 
@@ -176,18 +176,18 @@ impl Peers {
         connector.connect(node, address, &self.config)
     }
 
-    /// A node's addresses: first those in the address book, then the one that it advertised.
+    /// A node's addresses: first from the address book, then the address that it advertised.
     pub(crate) fn addresses(&self, peer: &Peer) -> Vec<String> {
         if self.addresses.is_removed(peer.node()) {
             return Vec::new();
         }
 
         let mut addresses = self.addresses.addresses(peer.node());
-        if let Some(told) = peer.identity().map(|identity| identity.address)
-            && !told.is_empty()
-            && !addresses.contains(&told)
+        if let Some(advertised) = peer.identity().map(|identity| identity.address)
+            && !advertised.is_empty()
+            && !addresses.contains(&advertised)
         {
-            addresses.push(told);
+            addresses.push(advertised);
         }
         addresses
     }
@@ -198,8 +198,8 @@ impl Peers {
     }
 
     /// The address at which a node last responded.
-    pub(crate) fn answering_address(&self, node: NodeId) -> Option<String> {
-        self.peer(node)?.answering_address()
+    pub(crate) fn last_working_address(&self, node: NodeId) -> Option<String> {
+        self.peer(node)?.last_working_address()
     }
 
     /// The hello (handshake message) that this node sends to `receiver`.
@@ -213,14 +213,14 @@ impl Peers {
     pub(crate) fn request<T>(&self, message: T) -> tonic::Request<T> {
         let mut request = tonic::Request::new(message);
         let cluster = MetadataValue::from_bytes(&self.identity.load().cluster.to_bytes());
-        request.metadata_mut().insert_bin(CLUSTER, cluster);
+        request.metadata_mut().insert_bin(CLUSTER_HEADER, cluster);
         request
     }
 
     /// Whether a call's headers carry this cluster's id; see [`Self::request`].
     pub(crate) fn is_of_this_cluster(&self, headers: &HeaderMap) -> bool {
         let cluster = MetadataValue::from_bytes(&self.identity.load().cluster.to_bytes());
-        headers.get(CLUSTER).is_some_and(|it| it.as_bytes() == cluster.as_encoded_bytes())
+        headers.get(CLUSTER_HEADER).is_some_and(|it| it.as_bytes() == cluster.as_encoded_bytes())
     }
 
     /// Validates a hello and records the result. A peer's response to this node's hello is
@@ -236,19 +236,14 @@ impl Peers {
             && *rejection != Rejection::SameProcess
             && self.node() != NodeId::UNASSIGNED
         {
-            // A rejected peer retries every second, so a reason is logged only when it is new.
-            let known = self.peer(hello.sender.node).map(|it| it.status(self.clock.monotonic()));
-            let reason = Some(rejection.clone());
-            if known.is_none_or(|it| it.rejected != reason && it.duplicate != reason) {
-                tracing::warn!(node = %hello.sender.node, %rejection, "rejected a peer");
-            }
+            self.log_rejection(hello.sender.node, rejection);
         }
 
         if let Some(peer) = self.peer(hello.sender.node) {
             match &verdict {
                 Err(duplicate @ Rejection::Duplicate(_)) => {
                     let start = hello.sender.starts.current();
-                    peer.note_duplicate(start, duplicate.clone(), self.clock.monotonic());
+                    peer.record_duplicate(start, duplicate.clone(), self.clock.monotonic());
                 }
                 Err(rejection) => peer.set_rejected(Some(rejection.clone())),
                 Ok(()) => peer.set_rejected(None),
@@ -257,17 +252,29 @@ impl Peers {
         verdict
     }
 
+    /// Logs a rejection if its reason is new. A rejected peer retries every second.
+    fn log_rejection(&self, node: NodeId, rejection: &Rejection) {
+        let is_repeated = self.peer(node).is_some_and(|peer| {
+            let status = peer.status(self.clock.monotonic());
+            status.rejected.as_ref() == Some(rejection)
+                || status.duplicate.as_ref() == Some(rejection)
+        });
+        if !is_repeated {
+            tracing::warn!(%node, %rejection, "rejected a peer");
+        }
+    }
+
     pub(crate) fn policy(&self) -> Arc<dyn HelloPolicy> {
         Arc::clone(&self.policy.read())
     }
 
     /// Returns the peer for a node that opened a stream to this node. For a node outside the
     /// cluster, no state is kept after the stream ends, because any caller can invent node ids.
-    pub(crate) fn guest(self: &Arc<Self>, node: NodeId) -> Option<Arc<Peer>> {
+    pub(crate) fn member_or_guest(self: &Arc<Self>, node: NodeId) -> Option<Arc<Peer>> {
         if node != self.node() && self.peer(node).is_none() && !self.policy().is_known(node) {
             return Some(Arc::new(Peer::guest(node)));
         }
-        self.keep(node)
+        self.keep_connected(node)
     }
 
     /// Rejects a second process of a node while the first process may still exist, even if it is
@@ -285,16 +292,15 @@ impl Peers {
         let Some(peer) = self.peer(sender.node) else { return Ok(()) };
         let Some(running) = peer.identity() else { return Ok(()) };
 
-        let is_another = running.directory == sender.directory
+        let is_other_process = running.directory == sender.directory
             && running.starts.current() != sender.starts.current();
-        let is_original = || {
-            policy.is_registered(sender)
-                || (running.is_copy_of(sender) && !policy.is_registered(&running))
-        };
-        if is_another && peer.may_be_there(&sender.address) && !is_original() {
-            return Err(duplicate(&running, sender));
+        if !is_other_process || !peer.may_still_run(&sender.address) {
+            return Ok(());
         }
-        Ok(())
+
+        let is_original = policy.is_registered(sender)
+            || (running.is_copy_of(sender) && !policy.is_registered(&running));
+        if is_original { Ok(()) } else { Err(duplicate(&running, sender)) }
     }
 
     /// The peer for a node, if a connection to it is being maintained.
@@ -308,7 +314,7 @@ impl Peers {
     }
 
     /// Maintains a connection to a node from now on. Returns `None` for this node.
-    pub(crate) fn keep(self: &Arc<Self>, node: NodeId) -> Option<Arc<Peer>> {
+    pub(crate) fn keep_connected(self: &Arc<Self>, node: NodeId) -> Option<Arc<Peer>> {
         if node == self.node() {
             return None;
         }
@@ -332,24 +338,29 @@ impl Peers {
     /// Whether `node` is alive: it is this node, or this node has a connection to it and has
     /// recently received a message from it.
     pub(crate) fn is_alive(&self, node: NodeId) -> bool {
-        let answers = |peer: &Peer| peer.link().is_some() && self.hears(peer);
-        node == self.node() || self.peer(node).is_some_and(|peer| answers(&peer))
+        node == self.node()
+            || self
+                .peer(node)
+                .is_some_and(|peer| peer.link().is_some() && self.has_recent_message(&peer))
     }
 
     /// Whether `node` is this node, or has recently sent a message on either connection.
     pub(crate) fn is_heard(&self, node: NodeId) -> bool {
-        node == self.node() || self.peer(node).is_some_and(|peer| self.hears(&peer))
+        node == self.node() || self.peer(node).is_some_and(|peer| self.has_recent_message(&peer))
     }
 
     /// Whether `node` is alive and also has its own connection to this node.
     pub(crate) fn is_mutual(&self, node: NodeId) -> bool {
-        let has_dialed = |peer: Arc<Peer>| peer.health().incoming > 0;
-        self.is_alive(node) && (node == self.node() || self.peer(node).is_some_and(has_dialed))
+        if node == self.node() {
+            return true;
+        }
+        self.is_alive(node)
+            && self.peer(node).is_some_and(|peer| peer.health().incoming_streams > 0)
     }
 
     /// Records that a voter refused to vote for this node's replica because the voter's log is more
     /// up to date.
-    pub(crate) fn note_longer_log(&self, shard: ShardId, term: Term) {
+    pub(crate) fn record_longer_log(&self, shard: ShardId, term: Term) {
         self.longer_logs.lock().insert(shard, term);
     }
 
@@ -371,27 +382,26 @@ impl Peers {
         let is_one_way = since.is_some_and(|since| {
             self.clock.monotonic().saturating_sub(since) > self.config.silence_max
         });
-        peer.was_heard() && (is_one_way || !self.hears(peer))
+        peer.was_heard() && (is_one_way || !self.has_recent_message(peer))
     }
 
-    fn hears(&self, peer: &Peer) -> bool {
+    /// Whether one of the two connections is open, and a message arrived within `silence_max`.
+    fn has_recent_message(&self, peer: &Peer) -> bool {
         let now = self.clock.monotonic();
         let silence_max = self.config.silence_max;
         let is_connected = peer.link().is_some();
         let health = peer.health();
-        (is_connected || health.incoming > 0)
+        (is_connected || health.incoming_streams > 0)
             && health.last_heard.is_some_and(|at| now.saturating_sub(at) <= silence_max)
     }
 
     /// The previously reachable nodes that are now unreachable.
     pub(crate) fn lost(&self) -> BTreeSet<NodeId> {
-        let all = self.all();
-        let lost = all.iter().filter(|peer| self.has_lost(peer));
-        lost.map(|peer| peer.node()).collect()
+        self.all().iter().filter(|peer| self.has_lost(peer)).map(|peer| peer.node()).collect()
     }
 
     /// Signals that a connection was opened or closed.
-    pub(crate) fn note_change(&self) {
+    pub(crate) fn notify_change(&self) {
         self.changed.notify_one();
         self.beat.notify_one();
     }
@@ -402,12 +412,12 @@ impl Peers {
     }
 
     /// Requests an immediate heartbeat.
-    pub(crate) fn beat_now(&self) {
+    pub(crate) fn request_heartbeat(&self) {
         self.beat.notify_one();
     }
 
     /// Waits until an early heartbeat is requested. Only one task may wait.
-    pub(crate) async fn beat_wanted(&self) {
+    pub(crate) async fn heartbeat_requested(&self) {
         self.beat.notified().await;
     }
 

@@ -35,12 +35,12 @@ pub(crate) fn check_sender(
     session: Option<&Session>,
     claimed: NodeId,
 ) -> Result<(), Rejection> {
-    match certified_node(encryption, session)? {
-        Some(certified) if certified != claimed => {
-            Err(Rejection::CertificateOfOtherNode { certified, claimed })
-        }
-        Some(_) | None => Ok(()),
+    if let Some(certified) = certified_node(encryption, session)?
+        && certified != claimed
+    {
+        return Err(Rejection::CertificateOfOtherNode { certified, claimed });
     }
+    Ok(())
 }
 
 /// Connects to `node` at an address, for an application protocol. [`NodeId::UNASSIGNED`] stands for
@@ -54,12 +54,12 @@ pub(crate) async fn connect(
     protocol: &[u8],
     config: &Config,
 ) -> io::Result<Stream<TcpStream>> {
-    let socket = tcp(address, config).await?;
+    let socket = connect_tcp(address, config).await?;
     let Some(port) = config.encryption.port() else { return Ok(Stream::plain(socket)) };
 
     match Box::pin(port.dial(socket, protocol)).await {
         Ok(stream) => {
-            let session = stream.session().map(|it| &**it);
+            let session = stream.session().map(|session| &**session);
             let checked = match node {
                 NodeId::UNASSIGNED => certified_node(&config.encryption, session).map(drop),
                 _ => check_sender(&config.encryption, session, node),
@@ -74,15 +74,15 @@ pub(crate) async fn connect(
              certificate, and set its tls.peer to accept or require",
         )),
         Err(HandshakeError::NotTls) => {
-            metrics::plain_fallback();
+            metrics::count_plain_fallback();
             tracing::warn!(%node, address, "the peer does not use TLS: connecting in plain text (tls.peer = accept)");
-            tcp(address, config).await.map(Stream::plain)
+            connect_tcp(address, config).await.map(Stream::plain)
         }
-        Err(failed) => Err(io::Error::other(failed.to_string())),
+        Err(error) => Err(io::Error::other(error.to_string())),
     }
 }
 
-async fn tcp(address: &str, config: &Config) -> io::Result<TcpStream> {
+async fn connect_tcp(address: &str, config: &Config) -> io::Result<TcpStream> {
     let connected = tokio::time::timeout(config.connect_timeout, TcpStream::connect(address)).await;
     let socket = connected.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
     socket.set_nodelay(true)?;

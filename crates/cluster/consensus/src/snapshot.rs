@@ -33,7 +33,7 @@ impl fmt::Debug for SnapshotData {
 impl SnapshotData {
     /// Returns the snapshot in a form that can be installed. A source is first copied into a
     /// receiver of `machine`.
-    pub(crate) async fn received(
+    pub(crate) async fn into_receiver(
         self,
         machine: &Machine,
     ) -> Result<Box<dyn SnapshotReceiver>, StateMachineError> {
@@ -44,7 +44,7 @@ impl SnapshotData {
         };
 
         let mut receiver = machine.receiver(source.manifest()).await?;
-        let copied = run_blocking(move || {
+        let job = run_blocking(move || {
             let have = receiver.have();
             let mut cursor = SnapshotCursor::default();
             while let Some(chunk) = source.chunk(&have, &mut cursor)? {
@@ -53,7 +53,7 @@ impl SnapshotData {
             receiver.finish()?;
             Ok(receiver)
         });
-        copied.await.map_err(|_| StateMachineError::new("copying a snapshot panicked"))?
+        job.await.map_err(|_| StateMachineError::new("copying a snapshot panicked"))?
     }
 }
 
@@ -65,11 +65,11 @@ pub(crate) async fn read_chunk(
 ) -> Result<(Option<Bytes>, SnapshotCursor), StateMachineError> {
     let source = Arc::clone(source);
     let have = have.clone();
-    let read = run_blocking(move || {
+    let job = run_blocking(move || {
         let mut cursor = cursor;
         source.chunk(&have, &mut cursor).map(|chunk| (chunk, cursor))
     });
-    read.await.map_err(|_| StateMachineError::new("reading a snapshot panicked"))?
+    job.await.map_err(|_| StateMachineError::new("reading a snapshot panicked"))?
 }
 
 /// Writes one chunk on the blocking pool.
@@ -78,14 +78,14 @@ pub(crate) async fn write_chunk(
     chunk: Bytes,
 ) -> Result<Box<dyn SnapshotReceiver>, StateMachineError> {
     quipu_failpoint::hit("consensus.snapshot.receive.before");
-    let written = run_blocking(move || receiver.write(chunk).map(|()| receiver));
-    written.await.map_err(|_| StateMachineError::new("writing a snapshot panicked"))?
+    let job = run_blocking(move || receiver.write(chunk).map(|()| receiver));
+    job.await.map_err(|_| StateMachineError::new("writing a snapshot panicked"))?
 }
 
 /// Completes a transfer on the blocking pool.
 pub(crate) async fn finish(
     mut receiver: Box<dyn SnapshotReceiver>,
 ) -> Result<Box<dyn SnapshotReceiver>, StateMachineError> {
-    let finished = run_blocking(move || receiver.finish().map(|()| receiver));
-    finished.await.map_err(|_| StateMachineError::new("finishing a snapshot panicked"))?
+    let job = run_blocking(move || receiver.finish().map(|()| receiver));
+    job.await.map_err(|_| StateMachineError::new("finishing a snapshot panicked"))?
 }

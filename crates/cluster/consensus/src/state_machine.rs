@@ -37,9 +37,9 @@ pub struct Reply(pub Bytes);
 ///
 /// Deterministic rejections, which every replica computes identically, are replies and not errors.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{what}")]
+#[error("{message}")]
 pub struct StateMachineError {
-    what: String,
+    message: String,
     pub(crate) cause: Cause,
 }
 
@@ -55,21 +55,21 @@ pub(crate) enum Cause {
 }
 
 impl StateMachineError {
-    /// Creates an error that stops the node. `what` describes the failure.
+    /// Creates an error that stops the node. `message` describes the failure.
     #[must_use]
-    pub fn new(what: impl Into<String>) -> Self {
-        Self { what: what.into(), cause: Cause::Replica }
+    pub fn new(message: impl Into<String>) -> Self {
+        Self { message: message.into(), cause: Cause::Replica }
     }
 
     /// Creates an error for an entry that is not a valid command and has changed nothing. Its shard
     /// stops on this node, and the node keeps running.
     #[must_use]
     pub fn undecodable(why: impl Into<String>) -> Self {
-        Self { what: why.into(), cause: Cause::UndecodableEntry }
+        Self { message: why.into(), cause: Cause::UndecodableEntry }
     }
 
-    pub(crate) fn panicked(what: impl Into<String>) -> Self {
-        Self { what: what.into(), cause: Cause::Panic }
+    pub(crate) fn panicked(message: impl Into<String>) -> Self {
+        Self { message: message.into(), cause: Cause::Panic }
     }
 }
 
@@ -123,10 +123,11 @@ pub trait StateMachine: Send + 'static {
     /// Ends a round of applies by publishing its changes. Replies are sent afterwards.
     fn end_of_round(&mut self);
 
-    /// Captures the applied state, together with `state`, and returns the job that makes it
-    /// durable. Applies and snapshots continue concurrently with that job. No other checkpoint or
-    /// installation starts until the job has finished. If the job fails, the state machine is never
-    /// called again.
+    /// Captures the effects of all applied entries, and returns the job that makes them durable.
+    /// The job also stores `state`, which [`Self::applied_state`] returns after a restart. Applies
+    /// and snapshots continue concurrently with that job. No other checkpoint or installation
+    /// starts until the job has finished. If the job fails, the state machine is never called
+    /// again.
     ///
     /// # Errors
     /// If a disk operation fails.
@@ -139,14 +140,15 @@ pub trait StateMachine: Send + 'static {
         None
     }
 
-    /// Synchronously makes everything applied durable, together with `state`.
+    /// Runs all steps of a checkpoint on the calling thread.
     ///
     /// # Errors
     /// If a disk operation fails.
     fn checkpoint(&mut self, state: AppliedState) -> Result<(), StateMachineError> {
-        self.begin_checkpoint(state)?()?;
-        if let Some(leftover) = self.end_checkpoint() {
-            leftover();
+        let make_durable = self.begin_checkpoint(state)?;
+        make_durable()?;
+        if let Some(cleanup) = self.end_checkpoint() {
+            cleanup();
         }
         Ok(())
     }
@@ -175,16 +177,22 @@ pub trait StateMachine: Send + 'static {
     ) -> Result<(), StateMachineError>;
 }
 
-/// The sender's position in a snapshot: two numbers that only the source interprets.
+/// The sender's position in a snapshot. It starts at zero, and only the source interprets it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct SnapshotCursor(pub u64, pub u64);
+pub struct SnapshotCursor {
+    /// The part that is being sent, if the snapshot has several.
+    pub part: u64,
+    /// The position within that part.
+    pub position: u64,
+}
 
 /// The sending side of a snapshot. Its calls block.
 pub trait SnapshotSource: Any + Send + Sync {
     /// A description of the snapshot's contents.
     fn manifest(&self) -> Bytes;
 
-    /// The next chunk that the receiver does not have, or `None` at the end.
+    /// The next chunk that the receiver does not have, or `None` at the end. `have` is the result
+    /// of the receiver's [`SnapshotReceiver::have`].
     ///
     /// # Errors
     /// If a disk operation fails.
@@ -198,7 +206,7 @@ pub trait SnapshotSource: Any + Send + Sync {
 /// The receiving side of a snapshot. Its calls block.
 ///
 /// Dropping a receiver does not change the replicated state, but may leave the received data on
-/// disk, so that the next transfer can resume from it. [`Self::give_up`] deletes that data.
+/// disk, so that the next transfer can resume from it. [`Self::discard`] deletes that data.
 pub trait SnapshotReceiver: Send + 'static {
     /// Describes the data that the receiver already has, for [`SnapshotSource::chunk`].
     fn have(&self) -> Bytes;
@@ -209,7 +217,7 @@ pub trait SnapshotReceiver: Send + 'static {
     }
 
     /// Removes the staged data from disk, so that the next transfer starts from scratch.
-    fn give_up(self: Box<Self>) {}
+    fn discard(self: Box<Self>) {}
 
     /// Writes one chunk.
     ///

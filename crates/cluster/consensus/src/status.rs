@@ -145,11 +145,11 @@ pub struct LeaderHint {
 /// The members of a stored membership.
 pub(crate) fn members(stored: &StoredMembership) -> Vec<Member> {
     let voters: Vec<u64> = stored.voter_ids().collect();
-    let nodes = stored.nodes();
-    nodes
-        .map(|(replica, place)| Member {
+    stored
+        .nodes()
+        .map(|(replica, location)| Member {
             replica: ReplicaId::new(*replica),
-            node: place.node,
+            node: location.node,
             is_voter: voters.contains(replica),
         })
         .collect()
@@ -173,7 +173,7 @@ pub(crate) fn status(metrics: &openraft::RaftMetrics<TypeConfig>) -> RaftGroupSt
     let positions = positions(metrics);
     let members = &metrics.membership_config;
     let leader = metrics.current_leader.and_then(|replica| {
-        members.get_node(&replica).map(|place| (ReplicaId::new(replica), place.node))
+        members.get_node(&replica).map(|location| (ReplicaId::new(replica), location.node))
     });
     RaftGroupStatus {
         term: Term::new(metrics.current_term),
@@ -193,7 +193,7 @@ pub(crate) fn positions(metrics: &openraft::RaftMetrics<TypeConfig>) -> Position
     let committed = metrics.local_committed.as_ref().map(entry_id);
     let last = metrics.last_log_index.map(LogIndex::new).map(|index| match committed {
         Some(committed) if committed.index >= index => committed,
-        Some(_) | None => EntryId::new(Term::new(metrics.current_term), index),
+        _ => EntryId::new(Term::new(metrics.current_term), index),
     });
     Positions {
         last,

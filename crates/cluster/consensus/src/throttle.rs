@@ -1,5 +1,6 @@
 //! Rate limiting of outgoing snapshots, so that catch-up transfers leave capacity for live traffic.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use ::metrics::Gauge;
@@ -15,6 +16,10 @@ const RATE_MIN_DIVISOR: u64 = 1 << 3;
 const APPEND_RATE_FACTOR: u64 = 1 << 2;
 /// After each window without slow appends, the rate rises by `rate_max / RATE_STEP_DIVISOR`.
 const RATE_STEP_DIVISOR: u64 = 20;
+/// While there are appends, a new transfer starts at `rate_max / RATE_START_DIVISOR`.
+const RATE_START_DIVISOR: u64 = 4;
+/// A window has the weight `1 / BASELINE_WINDOWS` in the baseline latency.
+const BASELINE_WINDOWS: u32 = 8;
 /// Length of the measurement window between rate adjustments.
 const WINDOW: Duration = Duration::from_millis(200);
 /// After this long without appends, transfers run at the maximum rate.
@@ -30,7 +35,7 @@ const SLOW_LATENCY_MIN: Duration = Duration::from_millis(10);
 #[derive(Debug)]
 pub(crate) struct TransferThrottle {
     state: Mutex<State>,
-    shown: Gauge,
+    rate_gauge: Gauge,
 }
 
 #[derive(Debug)]
@@ -39,7 +44,7 @@ struct State {
     /// The current rate in bytes per second.
     rate: u64,
     /// When the next bytes may be sent.
-    next: Duration,
+    next_slot_at: Duration,
     window: Window,
     /// The baseline: the moving average of the append latency while no transfer is running.
     baseline: Option<Duration>,
@@ -50,8 +55,8 @@ struct State {
 /// The samples recorded since the current window began.
 #[derive(Debug, Default)]
 struct Window {
-    began: Duration,
-    sum: Duration,
+    began_at: Duration,
+    latency_sum: Duration,
     count: u32,
     bytes: u64,
     has_sent: bool,
@@ -60,29 +65,36 @@ struct Window {
 impl TransferThrottle {
     pub(crate) fn new(bytes_per_second_max: u64) -> Self {
         let rate_max = bytes_per_second_max.max(1);
-        let next = Duration::ZERO;
+        let next_slot_at = Duration::ZERO;
         let window = Window::default();
-        let state =
-            State { rate_max, rate: rate_max, next, window, baseline: None, last_append_at: None };
+        let state = State {
+            rate_max,
+            rate: rate_max,
+            next_slot_at,
+            window,
+            baseline: None,
+            last_append_at: None,
+        };
 
-        let shown = metrics::catch_up_rate();
-        shown.set(rate_max as f64);
-        Self { state: Mutex::new(state), shown }
+        let rate_gauge = metrics::catch_up_rate();
+        rate_gauge.set(rate_max as f64);
+        Self { state: Mutex::new(state), rate_gauge }
     }
 
     /// Records the latency of appends of the given size.
-    pub(crate) fn record_latency(&self, clock: &Clock, bytes: usize, took: Duration) {
+    pub(crate) fn record_latency(&self, clock: &Clock, bytes: usize, latency: Duration) {
         let mut state = self.state();
-        if state.record_latency(clock.monotonic(), bytes, took) {
-            self.shown.set(state.rate as f64);
+        let has_ended_window = state.record_latency(clock.monotonic(), bytes, latency);
+        if has_ended_window {
+            self.rate_gauge.set(state.rate as f64);
         }
     }
 
     /// Waits until `bytes` may be sent.
     pub(crate) async fn admit(&self, clock: &Clock, bytes: usize) {
         let now = clock.monotonic();
-        let (starts, _) = self.book(now, bytes);
-        let wait = starts.saturating_sub(now);
+        let slot = self.reserve_slot(now, bytes);
+        let wait = slot.start.saturating_sub(now);
         if !wait.is_zero() {
             tokio::time::sleep(wait).await;
         }
@@ -91,8 +103,8 @@ impl TransferThrottle {
     /// Accounts for bytes that were already sent. Returns the delay before more may be sent.
     pub(crate) fn charge(&self, clock: &Clock, bytes: usize) -> Duration {
         let now = clock.monotonic();
-        let (_, ends) = self.book(now, bytes);
-        ends.saturating_sub(now)
+        let slot = self.reserve_slot(now, bytes);
+        slot.end.saturating_sub(now)
     }
 
     /// Like [`Self::admit`], but returns false immediately if the wait would exceed `wait_max`.
@@ -102,19 +114,19 @@ impl TransferThrottle {
         bytes: usize,
         wait_max: Duration,
     ) -> bool {
-        if self.state().next.saturating_sub(clock.monotonic()) > wait_max {
+        if self.state().next_slot_at.saturating_sub(clock.monotonic()) > wait_max {
             return false;
         }
         self.admit(clock, bytes).await;
         true
     }
 
-    /// Reserves a time slot for these bytes. Returns its start and end.
-    fn book(&self, now: Duration, bytes: usize) -> (Duration, Duration) {
+    /// Reserves a time slot for these bytes.
+    fn reserve_slot(&self, now: Duration, bytes: usize) -> Range<Duration> {
         let mut state = self.state();
-        let starts = state.book(now, bytes);
-        self.shown.set(state.rate as f64);
-        (starts, state.next)
+        let start = state.reserve_slot(now, bytes);
+        self.rate_gauge.set(state.rate as f64);
+        start..state.next_slot_at
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -124,58 +136,61 @@ impl TransferThrottle {
 
 impl State {
     /// Reserves a time slot for these bytes and returns its start. Later reservations follow it.
-    fn book(&mut self, now: Duration, bytes: usize) -> Duration {
+    fn reserve_slot(&mut self, now: Duration, bytes: usize) -> Duration {
         if self.last_append_at.is_none_or(|at| now.saturating_sub(at) > IDLE_AFTER) {
             self.rate = self.rate_max;
         }
 
         self.window.has_sent = true;
         let nanos = u128::from(to_u64(bytes)) * 1_000_000_000 / u128::from(self.rate);
-        let takes = Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX));
-        let starts = now.max(self.next);
-        self.next = starts.saturating_add(takes);
-        starts
+        let duration = Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX));
+        let start = now.max(self.next_slot_at);
+        self.next_slot_at = start.saturating_add(duration);
+        start
     }
 
     /// Records a sample. Returns true if the rate may have changed.
-    fn record_latency(&mut self, now: Duration, bytes: usize, took: Duration) -> bool {
+    fn record_latency(&mut self, now: Duration, bytes: usize, latency: Duration) -> bool {
         self.last_append_at = Some(now);
-        let has_learned = now.saturating_sub(self.window.began) >= WINDOW;
-        if has_learned {
-            self.learn(now);
+        let is_window_over = now.saturating_sub(self.window.began_at) >= WINDOW;
+        if is_window_over {
+            self.end_window(now);
         }
 
-        self.window.sum += took;
+        self.window.latency_sum += latency;
         self.window.count += 1;
         self.window.bytes = self.window.bytes.saturating_add(to_u64(bytes));
-        has_learned
+        is_window_over
     }
 
     /// Ends a window. Lowers the rate if appends were slow, and raises it otherwise.
-    fn learn(&mut self, now: Duration) {
-        let is_sending = self.next > self.window.began || self.window.has_sent;
-        let last = std::mem::replace(&mut self.window, Window { began: now, ..<_>::default() });
-        if last.count == 0 {
+    fn end_window(&mut self, now: Duration) {
+        let is_sending = self.next_slot_at > self.window.began_at || self.window.has_sent;
+        let window =
+            std::mem::replace(&mut self.window, Window { began_at: now, ..<_>::default() });
+        if window.count == 0 {
             return;
         }
 
-        let mean = last.sum / last.count;
-        let baseline = *self.baseline.get_or_insert(mean);
+        let mean_latency = window.latency_sum / window.count;
+        let baseline = *self.baseline.get_or_insert(mean_latency);
         if !is_sending {
-            self.baseline = Some((baseline * 7 + mean) / 8);
+            self.baseline =
+                Some((baseline * (BASELINE_WINDOWS - 1) + mean_latency) / BASELINE_WINDOWS);
             // A new transfer starts at a reduced rate and ramps up.
-            self.rate = self.rate_max / 4;
-        } else if mean > SLOW_LATENCY_MIN.max(baseline * SLOW_LATENCY_FACTOR) {
+            self.rate = self.rate_max / RATE_START_DIVISOR;
+        } else if mean_latency > SLOW_LATENCY_MIN.max(baseline * SLOW_LATENCY_FACTOR) {
             self.rate /= 2;
         } else {
             self.rate = self.rate.saturating_add(self.rate_max / RATE_STEP_DIVISOR);
         }
 
-        let millis = now.saturating_sub(last.began).as_millis().max(1);
-        let live = u128::from(last.bytes) * 1_000 / millis;
-        let live = u64::try_from(live).unwrap_or(u64::MAX).saturating_mul(APPEND_RATE_FACTOR);
+        let window_ms = now.saturating_sub(window.began_at).as_millis().max(1);
+        let append_rate = u128::from(window.bytes) * 1_000 / window_ms;
+        let catch_up_rate =
+            u64::try_from(append_rate).unwrap_or(u64::MAX).saturating_mul(APPEND_RATE_FACTOR);
         let rate_min = (self.rate_max / RATE_MIN_DIVISOR).max(1);
-        self.rate = self.rate.max(live).clamp(rate_min, self.rate_max);
+        self.rate = self.rate.max(catch_up_rate).clamp(rate_min, self.rate_max);
     }
 }
 
@@ -198,21 +213,25 @@ mod tests {
     #[test]
     fn bytes_go_at_the_rate_and_unused_time_is_not_saved() {
         let mut pace = state(1_000);
-        assert_eq!(pace.book(at(0), 500), at(0));
-        assert_eq!(pace.book(at(100), 1_000), at(500), "starts after the first reservation");
-        assert_eq!(pace.book(at(200), 1), at(1_500), "starts after both reservations");
-        assert_eq!(pace.book(at(60_000), 2_000), at(60_000));
-        assert_eq!(pace.book(at(60_000), 1), at(62_000), "idle time earns no credit");
+        assert_eq!(pace.reserve_slot(at(0), 500), at(0));
+        assert_eq!(
+            pace.reserve_slot(at(100), 1_000),
+            at(500),
+            "starts after the first reservation"
+        );
+        assert_eq!(pace.reserve_slot(at(200), 1), at(1_500), "starts after both reservations");
+        assert_eq!(pace.reserve_slot(at(60_000), 2_000), at(60_000));
+        assert_eq!(pace.reserve_slot(at(60_000), 1), at(62_000), "idle time earns no credit");
     }
 
     /// Simulates one second with a one-byte append every 10 ms, with or without a concurrent
     /// transfer.
-    fn second(pace: &mut State, from: u64, took: Duration, is_sending: bool) {
+    fn second(pace: &mut State, from: u64, latency: Duration, is_sending: bool) {
         for now in (from..from + 1_000).step_by(10) {
             if is_sending {
-                pace.book(at(now), 1);
+                pace.reserve_slot(at(now), 1);
             }
-            pace.record_latency(at(now), 1, took);
+            pace.record_latency(at(now), 1, latency);
         }
     }
 
@@ -259,9 +278,9 @@ mod tests {
         second(&mut pace, 0, at(5), false);
         second(&mut pace, 1_000, at(500), true);
         assert_eq!(pace.rate, 2_000);
-        pace.book(at(2_500), 1);
+        pace.reserve_slot(at(2_500), 1);
         assert_eq!(pace.rate, 2_000, "appends are still recent");
-        pace.book(at(3_500), 1);
+        pace.reserve_slot(at(3_500), 1);
         assert_eq!(pace.rate, 16_000);
     }
 
@@ -276,7 +295,7 @@ mod tests {
         );
         assert!(!pace.admit_within(&clock, 1, most).await, "the wait would be six seconds");
         assert_eq!(
-            pace.state().next,
+            pace.state().next_slot_at,
             Duration::from_secs(6),
             "a rejected transfer reserves nothing"
         );

@@ -65,8 +65,8 @@ pub(crate) fn connect(node: NodeId, address: String, config: &Config) -> Result<
 }
 
 /// A client whose limits allow the largest message.
-pub(crate) fn client(carrier: PeerChannel) -> PeerClient<PeerChannel> {
-    PeerClient::new(carrier)
+pub(crate) fn client(channel: PeerChannel) -> PeerClient<PeerChannel> {
+    PeerClient::new(channel)
         .max_decoding_message_size(limits::GRPC_MESSAGE_BYTES_MAX)
         .max_encoding_message_size(limits::GRPC_MESSAGE_BYTES_MAX)
 }

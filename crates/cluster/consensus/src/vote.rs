@@ -16,10 +16,12 @@ use crate::type_config::RaftVote;
 
 /// The format version. It is stored on disk, so never reuse a number.
 const VERSION: u8 = 1;
+const VOTE_BYTES: usize = 18;
+const COMMITTED_MARK_BYTES: usize = 17;
 
 /// The stored form of a vote.
 pub(crate) fn encode(vote: &RaftVote) -> Bytes {
-    let mut out = BytesMut::with_capacity(18);
+    let mut out = BytesMut::with_capacity(VOTE_BYTES);
     out.put_u8(VERSION);
     out.put_u64_le(vote.leader_id.term);
     out.put_u64_le(vote.leader_id.voted_for);
@@ -29,22 +31,24 @@ pub(crate) fn encode(vote: &RaftVote) -> Bytes {
 
 /// A vote from its stored form.
 pub(crate) fn decode(from: &Bytes) -> Result<RaftVote, Undecodable> {
-    if from.len() != 18 || from[0] != VERSION {
+    if from.len() != VOTE_BYTES || from[0] != VERSION {
         return Err(Undecodable::new(from.len(), "not a vote of version 1"));
     }
 
     let mut rest = from.slice(1..);
     let term = rest.get_u64_le();
     let replica = rest.get_u64_le();
-    Ok(match rest.get_u8() {
-        0 => RaftVote::new(term, replica),
-        _ => RaftVote::new_committed(term, replica),
+    let is_granted = rest.get_u8() != 0;
+    Ok(if is_granted {
+        RaftVote::new_committed(term, replica)
+    } else {
+        RaftVote::new(term, replica)
     })
 }
 
 /// Encodes the last entry known to be committed.
 pub(crate) fn encode_committed(committed: EntryId) -> Bytes {
-    let mut out = BytesMut::with_capacity(17);
+    let mut out = BytesMut::with_capacity(COMMITTED_MARK_BYTES);
     out.put_u8(VERSION);
     out.put_u64_le(committed.term.get());
     out.put_u64_le(committed.index.get());
@@ -53,7 +57,7 @@ pub(crate) fn encode_committed(committed: EntryId) -> Bytes {
 
 /// The reverse of [`encode_committed`].
 pub(crate) fn decode_committed(from: &Bytes) -> Result<EntryId, Undecodable> {
-    if from.len() != 17 || from[0] != VERSION {
+    if from.len() != COMMITTED_MARK_BYTES || from[0] != VERSION {
         return Err(Undecodable::new(from.len(), "not a committed mark of version 1"));
     }
     let mut rest = from.slice(1..);

@@ -25,7 +25,7 @@ const VERSION: u32 = 4;
 const SLICE_BYTES_MIN: usize = 4 << 10;
 
 /// Maximum length of the address that a node advertises.
-const ADDRESS_MAX: usize = 512;
+const ADDRESS_BYTES_MAX: usize = 512;
 
 pub(crate) fn to_target(shard: ShardId, replica: ReplicaId) -> proto::Target {
     proto::Target { shard: shard.get(), replica: replica.get() }
@@ -49,7 +49,7 @@ fn start_bytes(start: &StartId) -> Bytes {
 
 pub(crate) fn from_identity(identity: &proto::Identity) -> Option<PeerIdentity> {
     // A host name has at most 253 characters.
-    if identity.address.len() > ADDRESS_MAX {
+    if identity.address.len() > ADDRESS_BYTES_MAX {
         return None;
     }
 
@@ -110,16 +110,19 @@ pub(crate) fn to_append(
     session: u64,
     number: u64,
 ) -> (proto::Append, usize) {
-    let mut bytes = 0;
-    let entries = request.entries.iter().map(|entry| {
-        let payload = entry::encode(&entry.payload);
-        bytes += payload.len();
-        proto::Entry {
-            term: entry.log_id.leader_id.term,
-            payload_crc: payload.crc(),
-            payload: payload.into_bytes(),
-        }
-    });
+    let entries: Vec<proto::Entry> = request
+        .entries
+        .iter()
+        .map(|entry| {
+            let payload = entry::encode(&entry.payload);
+            proto::Entry {
+                term: entry.log_id.leader_id.term,
+                payload_crc: payload.crc(),
+                payload: payload.into_bytes(),
+            }
+        })
+        .collect();
+    let bytes = entries.iter().map(|entry| entry.payload.len()).sum();
 
     let append = proto::Append {
         session,
@@ -127,7 +130,7 @@ pub(crate) fn to_append(
         target: Some(target),
         leader: Some(to_ballot(&request.vote)),
         previous: request.prev_log_id.as_ref().map(to_id),
-        entries: entries.collect(),
+        entries,
         committed: request.leader_commit.as_ref().map(to_id),
     };
     (append, bytes)
@@ -143,7 +146,7 @@ pub(crate) fn from_append(
     let entries = indexes.zip(append.entries).map(|(index, entry)| {
         let id = EntryId::new(Term::new(entry.term), LogIndex::new(index));
         let bytes = entry.payload.len();
-        let payload = Payload::checked(unpinned(entry.payload), entry.payload_crc)
+        let payload = Payload::checked(copy_if_small(entry.payload), entry.payload_crc)
             .ok_or_else(|| Undecodable::new(bytes, "its checksum does not match"))?;
         entry::decode(log_id(id), payload)
     });
@@ -166,7 +169,7 @@ fn indexes(previous: Option<&LogId>, entries: usize) -> Result<Range<u64>, Undec
         .ok_or(Undecodable::new(0, "the indexes overflow"))
 }
 
-fn unpinned(payload: Bytes) -> Bytes {
+fn copy_if_small(payload: Bytes) -> Bytes {
     if payload.len() < SLICE_BYTES_MIN { Bytes::copy_from_slice(&payload) } else { payload }
 }
 

@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quipu_consensus::{ChangeMembersError, Leadership};
+use quipu_consensus::{ChangeMembersError, FormerVoters, Leadership};
 use quipu_metadata::{Command, ShardRecord};
 use quipu_node::{Node, long_poll};
 use quipu_runtime::Deadline;
@@ -100,7 +100,9 @@ async fn advance(local: &Node, shard: &Shard, record: &ShardRecord, as_of: Metad
             group.add_learner(leadership, replica, node).await
         }
         Step::SetVoters(voters) => {
-            group.change_voters(leadership, voters.into_iter().collect(), true).await
+            group
+                .change_voters(leadership, voters.into_iter().collect(), FormerVoters::Demote)
+                .await
         }
         Step::RemoveLearners(replicas) => group.remove_learners(leadership, replicas).await,
         Step::HandOver(successors) => return hand_over(shard, successors).await,

@@ -36,16 +36,16 @@ impl Consensus {
         let clock = self.peers.clock();
         if node == self.peers.node() {
             let handler = self.handlers.get(kind).ok_or(CallError::NoHandler { node, kind })?;
-            let answer = deadline.timeout(clock, handler.call(node, payload)).await;
-            return answer.map_err(|_| CallError::Deadline)?.map_err(CallError::Refused);
+            let response = deadline.timeout(clock, handler.call(node, payload)).await;
+            return response.map_err(|_| CallError::Deadline)?.map_err(CallError::Refused);
         }
 
         let link = self.peers.peer(node).and_then(|peer| peer.link());
-        let carrier = link.ok_or(CallError::Unreachable { node })?.carrier();
+        let channel = link.ok_or(CallError::Unreachable { node })?.channel();
         let hello = Some(wire::to_hello(&self.peers.hello(node)));
         let request = proto::CallRequest { hello, kind, payload };
 
-        let mut client = transport::client(carrier);
+        let mut client = transport::client(channel);
         let reply = deadline.timeout(clock, client.call(self.peers.request(request))).await;
         match reply.map_err(|_| CallError::Deadline)? {
             Ok(reply) => match reply.into_inner().result {
@@ -71,15 +71,14 @@ impl Consensus {
         payload: Bytes,
         deadline: Deadline,
     ) -> Result<Bytes, String> {
-        let carrier = self.peers.connect(NodeId::UNASSIGNED, address.to_owned()).await?;
+        let channel = self.peers.connect(NodeId::UNASSIGNED, address.to_owned()).await?;
         let request = proto::CallRequest { hello: None, kind: CALL_BY_ADDRESS, payload };
-        let mut client = transport::client(carrier);
-        let reply = deadline.timeout(self.peers.clock(), client.call(request)).await;
-
-        let reply = reply.map_err(|_| "no response in time")?.map_err(|status| {
-            let cause = std::iter::successors(status.source(), |it| (*it).source()).last();
-            cause.map_or_else(|| status.message().to_owned(), ToString::to_string)
-        })?;
+        let mut client = transport::client(channel);
+        let reply = deadline
+            .timeout(self.peers.clock(), client.call(request))
+            .await
+            .map_err(|_| "no response in time")?
+            .map_err(|status| root_cause(&status))?;
 
         match reply.into_inner().result.ok_or("the response is empty")? {
             proto::call_reply::Result::Payload(payload) => Ok(payload),
@@ -89,15 +88,15 @@ impl Consensus {
 
     /// Records the latency of appends of the given size, so that bulk transfers slow down when they
     /// delay appends.
-    pub fn record_latency(&self, bytes: usize, took: Duration) {
-        self.peers.pace.record_latency(self.peers.clock(), bytes, took);
+    pub fn record_latency(&self, bytes: usize, latency: Duration) {
+        self.peers.throttle.record_latency(self.peers.clock(), bytes, latency);
     }
 
     /// Waits until `bytes` of bulk data may be sent under the rate limit shared with snapshots. If
     /// the wait would exceed `wait_max`, returns false and does not count the bytes against the
     /// limit.
     pub async fn admit_bulk(&self, bytes: usize, wait_max: Duration) -> bool {
-        self.peers.pace.admit_within(self.peers.clock(), bytes, wait_max).await
+        self.peers.throttle.admit_within(self.peers.clock(), bytes, wait_max).await
     }
 
     /// Proposes a command on another node or on this one. Concurrent commands are not ordered
@@ -121,15 +120,20 @@ impl Consensus {
             return Err(ProposeError::TooLarge { bytes: command.len(), max: COMMAND_BYTES_MAX });
         }
 
+        // If the term is unknown or stale, the leader rejects the first attempt and names its term.
         let mut term = self.leader_hint(shard).map_or(0, |hint| hint.term.get());
         for _ in 0..FENCE_ATTEMPTS {
             let fence = self.fences.current(term);
-            let sent = self.send_forward(node, shard, command.clone(), fence, deadline).await;
-            let reply = sent.inspect_err(|error| {
-                if error.effect() == Effect::Unknown {
-                    self.fences.abandon(fence);
+            let reply = match self.send_forward(node, shard, command.clone(), fence, deadline).await
+            {
+                Ok(reply) => reply,
+                Err(error) => {
+                    if error.effect() == Effect::Unknown {
+                        self.fences.abandon(fence);
+                    }
+                    return Err(error);
                 }
-            })?;
+            };
 
             let Some(accepted) = accepted_fence(&reply) else { return from_forwarded(reply) };
             term = accepted.term;
@@ -148,7 +152,7 @@ impl Consensus {
         deadline: Deadline,
     ) -> Result<proto::ForwardReply, ProposeError> {
         let link = self.peers.peer(node).and_then(|peer| peer.link());
-        let carrier = link.ok_or(ProposeError::NotLeader { leader: None })?.carrier();
+        let channel = link.ok_or(ProposeError::NotLeader { leader: None })?.channel();
 
         let clock = self.peers.clock();
         let timeout_ms = u32::try_from(deadline.remaining(clock).as_millis()).unwrap_or(u32::MAX);
@@ -160,7 +164,7 @@ impl Consensus {
             fence: Some(fence),
         };
 
-        let mut client = transport::client(carrier);
+        let mut client = transport::client(channel);
         let reply = deadline.timeout(clock, client.forward(self.peers.request(request))).await;
         match reply.map_err(|_| ProposeError::Deadline)? {
             Ok(reply) => Ok(reply.into_inner()),
@@ -179,24 +183,33 @@ impl Consensus {
         deadline: Deadline,
     ) -> Result<Reply, proto::ForwardFailure> {
         let Some(group) = self.group(shard) else {
-            let own = self.peers.node();
+            let own_node = self.peers.node();
             let hint = self.peers.hint(shard).map(|hint| hint.node);
-            let leader = hint.filter(|node| *node != own);
+            let leader = hint.filter(|node| *node != own_node);
             return Err(to_failure(ProposeError::NotLeader { leader }));
         };
 
         let leadership = group.check_forwarded(&command).map_err(to_failure)?;
         let propose = || group.propose(leadership, command, None);
-        let proposed = match from {
+        let proposal = match from {
             Some((sender, fence)) => {
                 self.fences.admit(sender, fence, leadership.term(), propose).map_err(fenced)?
             }
             None => propose(),
         };
 
-        let proposed = deadline.timeout(self.peers.clock(), proposed).await;
-        Ok(proposed.unwrap_or(Err(ProposeError::Deadline)).map_err(to_failure)?.reply)
+        let result = deadline
+            .timeout(self.peers.clock(), proposal)
+            .await
+            .unwrap_or(Err(ProposeError::Deadline));
+        result.map(|proposed| proposed.reply).map_err(to_failure)
     }
+}
+
+/// The message of the innermost error behind a failed call.
+fn root_cause(status: &Status) -> String {
+    let cause = std::iter::successors(status.source(), |error| (*error).source()).last();
+    cause.map_or_else(|| status.message().to_owned(), ToString::to_string)
 }
 
 /// The fence that the leader accepts, if it rejected the request's fence.

@@ -18,9 +18,9 @@ fn states_follow_the_free_space_and_do_not_flap() {
         (Enough, 0, Critical),
     ];
     for (before, free, after) in steps {
-        assert_eq!(judge(free, 800, before), after, "{before:?}, {free} free");
+        assert_eq!(next_state(free, 800, before), after, "{before:?}, {free} free");
     }
-    assert_eq!(judge(0, 0, Enough), Enough, "a requirement of 0 disables the check");
+    assert_eq!(next_state(0, 0, Enough), Enough, "a requirement of 0 disables the check");
 }
 
 #[test]
@@ -33,17 +33,17 @@ fn an_unmeasured_disk_admits_every_write() {
 #[test]
 fn a_measurement_closes_it_and_another_opens_it() {
     let space = DiskSpace::default();
-    assert_eq!(space.measured(7_000, 1_000), None);
+    assert_eq!(space.record_measurement(7_000, 1_000), None);
     assert_eq!((space.admit(100), space.spare()), (Ok(()), 5_800));
-    assert_eq!(space.measured(700, 1_000), Some(Short));
+    assert_eq!(space.record_measurement(700, 1_000), Some(Short));
     let full = Full { free: 700, required: 1_000 };
     assert_eq!(space.full(), Some(full));
     assert_eq!(space.admit(1), Err(Full { free: 500, ..full }));
     assert_eq!(space.admit_entries(1), Ok(()));
-    assert_eq!(space.measured(200, 1_000), Some(Critical));
+    assert_eq!(space.record_measurement(200, 1_000), Some(Critical));
     assert!(space.admit_entries(1).is_err());
     assert_eq!(full.to_string(), "0.0 MiB of disk space free, 0.0 MiB required");
-    assert_eq!(space.measured(7_000, 1_000), Some(Enough));
+    assert_eq!(space.record_measurement(7_000, 1_000), Some(Enough));
     assert_eq!((space.full(), space.admit(1)), (None, Ok(())));
 }
 
@@ -51,11 +51,11 @@ fn a_measurement_closes_it_and_another_opens_it() {
 #[test]
 fn small_entries_are_admitted_while_events_are_rejected() {
     let space = DiskSpace::default();
-    space.measured(11 << 20, 67 << 20);
+    space.record_measurement(11 << 20, 67 << 20);
     assert_eq!(space.measured_state(), Critical);
     assert!(space.admit(100).is_err() && space.admit_entries(100 << 10).is_err());
     assert_eq!(space.admit_entries(100), Ok(()));
-    space.measured(1 << 19, 67 << 20);
+    space.record_measurement(1 << 19, 67 << 20);
     assert!(space.admit_entries(100).is_err());
     let full = Full { free: 11 << 20, required: 70_424_166 };
     assert_eq!(full.to_string(), "11.0 MiB of disk space free, 67.1 MiB required");
@@ -69,14 +69,14 @@ fn a_snapshot_needs_twice_its_size_until_it_is_installed() {
     drop(unmeasured);
     space.begin_measuring();
     space.begin_measuring();
-    space.measured(10_000, 1_000);
+    space.record_measurement(10_000, 1_000);
     let mut room = Reservation::new(Arc::clone(&space), 2_000);
     assert_eq!(room.grow(3_000), Ok(()));
     let full = Full { free: 2_000, required: 1_000 };
     assert_eq!(room.grow(1_000), Err(full), "2,000 again, 3,000 and 3,000 again");
     space.begin_measuring();
     space.begin_measuring();
-    space.measured(7_000, 1_000);
+    space.record_measurement(7_000, 1_000);
     assert_eq!(space.spare(), 1_000, "the received bytes have been written");
     drop(room);
     assert_eq!(space.spare(), 6_000);
@@ -90,7 +90,7 @@ async fn load_between_two_measurements_is_counted() {
         tokio::time::timeout(Duration::from_secs(1), due).await.is_ok()
     };
     space.begin_measuring();
-    space.measured(2_000, 1_000);
+    space.record_measurement(2_000, 1_000);
     assert_eq!(space.admit(700), Ok(()));
     assert!(!is_due().await);
     // Between measurements, client writes may use only half of the required space. The other half
@@ -106,9 +106,9 @@ async fn load_between_two_measurements_is_counted() {
     assert!(is_due().await);
     // Admitted bytes may not be on the disk yet.
     space.begin_measuring();
-    space.measured(2_000, 1_000);
+    space.record_measurement(2_000, 1_000);
     assert!(space.admit(100).is_err());
     space.begin_measuring();
-    space.measured(1_200, 1_000);
+    space.record_measurement(1_200, 1_000);
     assert_eq!(space.admit(100), Ok(()), "the admitted bytes are on disk by now");
 }

@@ -26,6 +26,8 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 const HEADER_BYTES: usize = 16;
 /// Position of the checksum in the header.
 const CRC_AT: usize = 12;
+/// Size of each length field.
+const LENGTH_BYTES: usize = 4;
 /// Smaller payloads stay in the message, because a separate buffer costs more than copying them.
 const PAYLOAD_BYTES_MIN: usize = 4 << 10;
 /// Size limit of the first frame, which bounds the memory that an unidentified peer can occupy.
@@ -52,12 +54,12 @@ pub(crate) struct Reader<R> {
     source: R,
     frame_bytes_max: usize,
     /// Buffered bytes of the next frames.
-    read: BytesMut,
+    buffer: BytesMut,
 }
 
 impl<R: AsyncRead + Unpin> Reader<R> {
     pub(crate) fn new(source: R) -> Self {
-        Self { source, frame_bytes_max: FIRST_FRAME_BYTES_MAX, read: BytesMut::new() }
+        Self { source, frame_bytes_max: FIRST_FRAME_BYTES_MAX, buffer: BytesMut::new() }
     }
 
     /// Returns the next frame, or `None` at the end of the stream. Cancel-safe.
@@ -66,39 +68,38 @@ impl<R: AsyncRead + Unpin> Reader<R> {
     /// If the source fails, ends in the middle of a frame, or yields bytes that are not a frame.
     pub(crate) async fn next(&mut self) -> io::Result<Option<proto::Frame>> {
         loop {
-            let missing = match frame_bytes(&self.read)? {
-                Some(whole) if whole > self.frame_bytes_max => {
+            let missing_bytes = match frame_bytes(&self.buffer)? {
+                Some(total_bytes) if total_bytes > self.frame_bytes_max => {
                     return Err(damaged("it is too large for the first frame of a connection"));
                 }
-                Some(whole) if self.read.len() >= whole => {
+                Some(total_bytes) if self.buffer.len() >= total_bytes => {
                     self.frame_bytes_max = GRPC_MESSAGE_BYTES_MAX;
-                    return decode(self.read.split_to(whole).freeze()).map(Some);
+                    return decode(self.buffer.split_to(total_bytes).freeze()).map(Some);
                 }
-                Some(whole) => whole - self.read.len(),
+                Some(total_bytes) => total_bytes - self.buffer.len(),
                 None => READ_BYTES,
             };
 
-            self.read.reserve(missing);
-            if self.source.read_buf(&mut self.read).await? == 0 {
-                return if self.read.is_empty() {
-                    Ok(None)
-                } else {
-                    Err(damaged("it is truncated"))
-                };
+            self.buffer.reserve(missing_bytes);
+            if self.source.read_buf(&mut self.buffer).await? == 0 {
+                if self.buffer.is_empty() {
+                    return Ok(None);
+                }
+                return Err(damaged("it is truncated"));
             }
         }
     }
 
     /// Consumes the bytes that must precede the first frame.
     pub(crate) async fn expect(&mut self, bytes: &[u8]) -> io::Result<()> {
-        while self.read.len() < bytes.len() {
-            self.read.reserve(READ_BYTES);
-            if self.source.read_buf(&mut self.read).await? == 0 {
+        while self.buffer.len() < bytes.len() {
+            self.buffer.reserve(READ_BYTES);
+            if self.source.read_buf(&mut self.buffer).await? == 0 {
                 return Err(damaged("the greeting is missing"));
             }
         }
 
-        let found = self.read.split_to(bytes.len());
+        let found = self.buffer.split_to(bytes.len());
         if found == bytes { Ok(()) } else { Err(damaged("the greeting is invalid")) }
     }
 }
@@ -114,10 +115,13 @@ fn encode(mut frame: proto::Frame) -> Pieces {
 
     let payload_bytes: usize = pieces.iter().map(Bytes::len).sum();
     let message_bytes = frame.encoded_len();
-    let mut head = BytesMut::with_capacity(HEADER_BYTES + 4 * pieces.len() + message_bytes);
-    for length in [message_bytes, pieces.len(), payload_bytes, 0] {
+    let mut head =
+        BytesMut::with_capacity(HEADER_BYTES + LENGTH_BYTES * pieces.len() + message_bytes);
+    for length in [message_bytes, pieces.len(), payload_bytes] {
         head.put_u32(wire_length(length));
     }
+    // The checksum is filled in below.
+    head.put_u32(0);
     for payload in &pieces {
         head.put_u32(wire_length(payload.len()));
     }
@@ -137,38 +141,51 @@ fn wire_length(length: usize) -> u32 {
 
 /// The total length of the frame that starts with these bytes, or `None` if the header is
 /// incomplete.
-fn frame_bytes(read: &[u8]) -> io::Result<Option<usize>> {
-    let Some(mut header) = read.get(..HEADER_BYTES) else { return Ok(None) };
-    let mut next = || usize::try_from(header.get_u32()).unwrap_or(usize::MAX);
-    let message = next();
-    let payloads = next();
-    let payload_bytes = next();
+fn frame_bytes(buffer: &[u8]) -> io::Result<Option<usize>> {
+    let Some(mut header) = buffer.get(..HEADER_BYTES) else { return Ok(None) };
+    let message_bytes = get_length(&mut header);
+    let payload_count = get_length(&mut header);
+    let payload_bytes = get_length(&mut header);
 
-    let whole = payloads.checked_mul(4).and_then(|lengths| {
-        HEADER_BYTES.checked_add(lengths)?.checked_add(message)?.checked_add(payload_bytes)
-    });
-    let whole = whole.filter(|whole| *whole <= GRPC_MESSAGE_BYTES_MAX);
-    whole.map(Some).ok_or_else(|| damaged("it exceeds the maximum frame size"))
+    let total_bytes = HEADER_BYTES
+        .saturating_add(payload_count.saturating_mul(LENGTH_BYTES))
+        .saturating_add(message_bytes)
+        .saturating_add(payload_bytes);
+    if total_bytes > GRPC_MESSAGE_BYTES_MAX {
+        return Err(damaged("it exceeds the maximum frame size"));
+    }
+    Ok(Some(total_bytes))
+}
+
+fn get_length(bytes: &mut impl Buf) -> usize {
+    usize::try_from(bytes.get_u32()).unwrap_or(usize::MAX)
 }
 
 /// Decodes a complete frame, whose length is given by [`frame_bytes`].
 fn decode(mut bytes: Bytes) -> io::Result<proto::Frame> {
     let mut header = bytes.split_to(HEADER_BYTES);
-    let message_bytes = usize::try_from(header.get_u32()).unwrap_or(usize::MAX);
-    let payloads = usize::try_from(header.get_u32()).unwrap_or(usize::MAX);
-    header.advance(4);
-    if crc32c::crc32c(&bytes[..payloads * 4 + message_bytes]) != header.get_u32() {
+    let message_bytes = get_length(&mut header);
+    let payload_count = get_length(&mut header);
+    let _payload_bytes = get_length(&mut header);
+    let crc = header.get_u32();
+
+    let length_table_bytes = payload_count * LENGTH_BYTES;
+    if crc32c::crc32c(&bytes[..length_table_bytes + message_bytes]) != crc {
         return Err(damaged("its checksum does not match"));
     }
 
-    let mut lengths = bytes.split_to(payloads * 4);
+    let mut lengths = bytes.split_to(length_table_bytes);
     let message = bytes.split_to(message_bytes);
     let mut frame = proto::Frame::decode(message).map_err(|error| damaged(&error.to_string()))?;
 
     for entry in entries(&mut frame).filter(|entry| entry.payload.is_empty()) {
-        let length = lengths.try_get_u32().ok().and_then(|length| usize::try_from(length).ok());
-        let length = length.filter(|length| (1..=bytes.len()).contains(length));
-        entry.payload = bytes.split_to(length.ok_or_else(|| damaged("a payload is missing"))?);
+        let length = lengths
+            .try_get_u32()
+            .ok()
+            .and_then(|length| usize::try_from(length).ok())
+            .filter(|length| (1..=bytes.len()).contains(length))
+            .ok_or_else(|| damaged("a payload is missing"))?;
+        entry.payload = bytes.split_to(length);
     }
 
     if lengths.has_remaining() || bytes.has_remaining() {
@@ -205,8 +222,10 @@ impl Buf for Pieces {
     }
 
     fn chunks_vectored<'a>(&'a self, into: &mut [IoSlice<'a>]) -> usize {
-        let slices = into.iter_mut().zip(&self.pieces);
-        slices.map(|(slice, piece)| *slice = IoSlice::new(piece)).count()
+        for (slice, piece) in into.iter_mut().zip(&self.pieces) {
+            *slice = IoSlice::new(piece);
+        }
+        into.len().min(self.pieces.len())
     }
 
     fn advance(&mut self, mut count: usize) {
@@ -226,8 +245,8 @@ impl Buf for Pieces {
 /// Decodes a buffer that contains exactly one complete frame.
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) fn read_whole(bytes: Bytes) -> Option<proto::Frame> {
-    let whole = frame_bytes(&bytes).ok().flatten()?;
-    if whole == bytes.len() { decode(bytes).ok() } else { None }
+    let total_bytes = frame_bytes(&bytes).ok().flatten()?;
+    if total_bytes == bytes.len() { decode(bytes).ok() } else { None }
 }
 
 /// Encodes a frame into a single buffer.

@@ -34,16 +34,20 @@ impl RaftGroup {
         let Some(covered) = self.inner.machine.checkpoint(&self.inner.journal).await? else {
             return Ok(None);
         };
-        self.purge_behind(covered).await?;
+        self.purge_covered(covered).await?;
         Ok(Some(covered))
     }
 
     /// Takes a checkpoint once a skipped entry has been passed, so that later starts do not replay
     /// that entry.
     pub(crate) async fn checkpoint_after_skipped(self, index: LogIndex) {
+        // Both steps fail only if the replica or the node stops. The next start tries again.
         let wait = self.inner.raft.wait(None);
-        let applied = wait.applied_index_at_least(Some(index.get()), "skip").await;
-        if applied.is_ok() && self.checkpoint().await.is_ok() {
+        if wait.applied_index_at_least(Some(index.get()), "skip").await.is_err() {
+            return;
+        }
+
+        if self.checkpoint().await.is_ok() {
             let shard = self.inner.shard;
             tracing::info!(%shard, %index, "a checkpoint now covers the skipped entry: later starts do not need --skip-entry");
         }
@@ -60,16 +64,19 @@ impl RaftGroup {
         let _one_at_a_time = self.inner.checkpointing.lock().await;
         if self.positions().purged.is_none() {
             self.purge(BEGINNING).await?;
-            let purged = |metrics: &RaftMetrics<TypeConfig>| metrics.purged.is_some();
-            let waited = self.inner.raft.wait(Some(ANNOUNCE_WAIT)).metrics(purged, "purged").await;
-            waited.map_err(|_| CheckpointError::Stopped)?;
+            self.inner
+                .raft
+                .wait(Some(ANNOUNCE_WAIT))
+                .metrics(|metrics: &RaftMetrics<TypeConfig>| metrics.purged.is_some(), "purged")
+                .await
+                .map_err(|_| CheckpointError::Stopped)?;
         }
 
-        machine::flushed(&self.inner.journal).await
+        machine::flush_journal(&self.inner.journal).await
     }
 
     /// The index up to which entries have been purged.
-    fn purged(&self) -> u64 {
+    fn purged_index(&self) -> u64 {
         self.positions().purged.map_or(0, |id| id.index.get())
     }
 
@@ -85,7 +92,7 @@ impl RaftGroup {
     /// such files even if nothing was applied since the previous checkpoint.
     #[must_use]
     pub fn pins_journal_files(&self) -> bool {
-        self.last_pinning_entry().is_some_and(|last| last.get() > self.purged())
+        self.last_pinning_entry().is_some_and(|last| last.get() > self.purged_index())
     }
 
     /// Makes all current files of the node's journal old, so that checkpoints purge them.
@@ -106,28 +113,30 @@ impl RaftGroup {
         self.inner.machine.can_checkpoint()
     }
 
-    async fn purge_behind(&self, covered: LogIndex) -> Result<(), CheckpointError> {
-        let heavy = {
-            let log_size = self.inner.log_size.lock();
-            log_size.tail_start(self.inner.config.bytes_kept).map_or(0, LogIndex::get)
-        };
-        let many = covered.get().saturating_sub(self.inner.config.entries_kept);
-        let newest =
-            covered.get().saturating_sub(ENTRIES_KEPT_MIN.min(self.inner.config.entries_kept));
+    /// Purges the entries that a checkpoint covers, except for a tail that lagging followers may
+    /// need. Each `upto` below is the last index to purge, and 0 purges nothing.
+    async fn purge_covered(&self, covered: LogIndex) -> Result<(), CheckpointError> {
+        let config = &self.inner.config;
+        let tail_start = self.inner.log_size.lock().tail_start(config.bytes_kept);
+        let upto_by_bytes = tail_start.map_or(0, |start| start.get().saturating_sub(1));
+        let upto_by_count = covered.get().saturating_sub(config.entries_kept);
+        let upto_max = covered.get().saturating_sub(ENTRIES_KEPT_MIN.min(config.entries_kept));
+        let upto_by_size = upto_by_count.max(upto_by_bytes).min(upto_max);
 
         // Purge all entries that are in old journal files, because one remaining entry pins a whole
         // file, including data that other shards deleted.
-        let old = self.last_pinning_entry().map_or(0, LogIndex::get).min(covered.get());
+        let upto_by_age = self.last_pinning_entry().map_or(0, LogIndex::get).min(covered.get());
 
-        // Entries up to and including this index may be purged.
-        let upto = many.max(heavy.saturating_sub(1)).min(newest).max(old);
-        if upto <= self.purged() { Ok(()) } else { self.purge(LogIndex::new(upto)).await }
+        let upto = upto_by_size.max(upto_by_age);
+        if upto <= self.purged_index() {
+            return Ok(());
+        }
+        self.purge(LogIndex::new(upto)).await
     }
 
     async fn purge(&self, upto: LogIndex) -> Result<(), CheckpointError> {
         self.announce_checkpoint(upto).await?;
-        let purged = self.inner.raft.trigger().purge_log(upto.get()).await;
-        purged.map_err(|_| CheckpointError::Stopped)
+        self.inner.raft.trigger().purge_log(upto.get()).await.map_err(|_| CheckpointError::Stopped)
     }
 
     /// Reports the checkpoint to openraft as a snapshot, because openraft purges only entries that

@@ -12,17 +12,19 @@ use crate::type_config::{LogId, entry_id};
 
 /// Duration of the restriction, as a multiple of the maximum election timeout. That is 10 s by
 /// default.
-const TIMEOUTS: u32 = 5;
+const RESTRICTION_TIMEOUTS: u32 = 5;
 
 impl RaftGroup {
     /// Whether this replica may vote for a candidate whose log ends at `last`.
     pub(crate) fn check_candidate(&self, last: Option<&LogId>) -> Result<(), String> {
-        match self.inner.journal.state().doubted {
-            Some(doubted) if last.map(entry_id) < Some(doubted) => Err(format!(
+        if let Some(doubted) = self.inner.journal.state().doubted
+            && last.map(entry_id) < Some(doubted)
+        {
+            return Err(format!(
                 "this replica may have lost entry {doubted}, and the candidate does not have it"
-            )),
-            Some(_) | None => Ok(()),
+            ));
         }
+        Ok(())
     }
 
     /// Whether this replica may request votes.
@@ -44,8 +46,8 @@ impl RaftGroup {
 
         self.inner.raft.runtime_config().elect(false);
         let clock = self.inner.peers.clock();
-        let end = clock.monotonic() + config.election_timeout_max * TIMEOUTS;
-        while !self.may_campaign() && clock.monotonic() < end {
+        let expires_at = clock.monotonic() + config.election_timeout_max * RESTRICTION_TIMEOUTS;
+        while !self.may_campaign() && clock.monotonic() < expires_at {
             tokio::time::sleep(config.heartbeat_interval).await;
         }
 

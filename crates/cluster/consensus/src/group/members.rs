@@ -13,6 +13,15 @@ use crate::error::{ChangeMembersError, InitializeError};
 use crate::status::{self, Leadership, Member, MembersChange};
 use crate::type_config::{LeaderOfTerm, ReplicaLocation, TypeConfig, entry_id};
 
+/// What becomes of the replicas that lose their vote in a membership change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FormerVoters {
+    /// They stay members, as learners.
+    Demote,
+    /// They leave the Raft group.
+    Remove,
+}
+
 impl RaftGroup {
     /// All members, as this replica knows them.
     #[must_use]
@@ -25,10 +34,12 @@ impl RaftGroup {
     pub fn voter_sets(&self) -> Vec<Vec<Member>> {
         let stored = self.inner.raft.metrics().borrow_watched().membership_config.clone();
         let members = status::members(&stored);
-        let of = |set: &BTreeSet<u64>| {
-            members.iter().copied().filter(|it| set.contains(&it.replica.get())).collect()
-        };
-        stored.membership().get_joint_config().iter().map(of).collect()
+        let mut voter_sets = Vec::new();
+        for replicas in stored.membership().get_joint_config() {
+            let voters = members.iter().filter(|member| replicas.contains(&member.replica.get()));
+            voter_sets.push(voters.copied().collect());
+        }
+        voter_sets
     }
 
     /// The progress of the latest membership change.
@@ -55,12 +66,14 @@ impl RaftGroup {
     pub fn replication(&self) -> Vec<(ReplicaId, NodeId, Option<LogIndex>)> {
         let metrics = self.inner.raft.metrics();
         let metrics = metrics.borrow_watched();
-        let matches = metrics.replication.iter().flatten();
-        matches
+        metrics
+            .replication
+            .iter()
+            .flatten()
             .filter_map(|(replica, matched)| {
-                let place = metrics.membership_config.get_node(replica)?;
+                let location = metrics.membership_config.get_node(replica)?;
                 let index = matched.as_ref().map(|id| entry_id(id).index);
-                Some((ReplicaId::new(*replica), place.node, index))
+                Some((ReplicaId::new(*replica), location.node, index))
             })
             .collect()
     }
@@ -75,13 +88,12 @@ impl RaftGroup {
         &self,
         members: Vec<(ReplicaId, NodeId)>,
     ) -> Result<(), InitializeError> {
-        let places: BTreeMap<u64, ReplicaLocation> = members
+        let locations: BTreeMap<u64, ReplicaLocation> = members
             .into_iter()
             .map(|(replica, node)| (replica.get(), ReplicaLocation { node }))
             .collect();
 
-        let formed = self.inner.raft.initialize(places).await;
-        formed.map_err(|error| match error {
+        self.inner.raft.initialize(locations).await.map_err(|error| match error {
             RaftError::APIError(openraft::errors::InitializeError::NotAllowed(_)) => {
                 InitializeError::Already
             }
@@ -113,13 +125,14 @@ impl RaftGroup {
         replica: ReplicaId,
         node: NodeId,
     ) -> Result<(), ChangeMembersError> {
-        let place = BTreeMap::from([(replica.get(), ReplicaLocation { node })]);
-        self.change_members(leadership, ChangeMembers::AddNodes(place), true).await
+        let location = BTreeMap::from([(replica.get(), ReplicaLocation { node })]);
+        self.change_members(leadership, ChangeMembers::AddNodes(location), FormerVoters::Demote)
+            .await
     }
 
     /// Makes exactly these replicas the voters, using joint consensus. All of them must already be
-    /// members. Former voters are removed, or stay as learners if `keep_removed` is set. As with
-    /// [`Self::add_learner`], the change takes effect only in the term of `leadership`.
+    /// members. As with [`Self::add_learner`], the change takes effect only in the term of
+    /// `leadership`.
     ///
     /// # Errors
     /// `LeadershipLost`: the change may still happen.
@@ -127,10 +140,10 @@ impl RaftGroup {
         &self,
         leadership: Leadership,
         voters: Vec<ReplicaId>,
-        keep_removed: bool,
+        former_voters: FormerVoters,
     ) -> Result<(), ChangeMembersError> {
         let voters: BTreeSet<u64> = voters.into_iter().map(ReplicaId::get).collect();
-        self.change_members(leadership, ChangeMembers::from(voters), keep_removed).await
+        self.change_members(leadership, ChangeMembers::from(voters), former_voters).await
     }
 
     /// Removes learners. As with [`Self::add_learner`], the change takes effect only in the term of
@@ -144,14 +157,15 @@ impl RaftGroup {
         replicas: Vec<ReplicaId>,
     ) -> Result<(), ChangeMembersError> {
         let replicas: BTreeSet<u64> = replicas.into_iter().map(ReplicaId::get).collect();
-        self.change_members(leadership, ChangeMembers::RemoveNodes(replicas), false).await
+        self.change_members(leadership, ChangeMembers::RemoveNodes(replicas), FormerVoters::Remove)
+            .await
     }
 
     async fn change_members(
         &self,
         leadership: Leadership,
         change: ChangeMembers<u64, ReplicaLocation>,
-        keep_removed: bool,
+        former_voters: FormerVoters,
     ) -> Result<(), ChangeMembersError> {
         assert_eq!(leadership.shard(), self.inner.shard, "the leadership belongs to another shard");
 
@@ -161,10 +175,15 @@ impl RaftGroup {
             committed_leader_id: LeaderOfTerm::new(leadership.term().get()),
         };
         let is_planted = quipu_failpoint::is_planted("plant.members.any-term");
-        let in_term = (!is_planted).then_some(in_term);
+        let precondition = if is_planted { None } else { Some(in_term) };
 
-        let changed = self.inner.raft.change_membership_if(change, keep_removed, in_term).await;
-        changed.map(drop).map_err(|error| self.membership_error(error))
+        let retain = former_voters == FormerVoters::Demote;
+        self.inner
+            .raft
+            .change_membership_if(change, retain, precondition)
+            .await
+            .map(drop)
+            .map_err(|error| self.membership_error(error))
     }
 
     fn membership_error(
@@ -173,7 +192,7 @@ impl RaftGroup {
     ) -> ChangeMembersError {
         match error {
             RaftError::APIError(ClientWriteError::ForwardToLeader(to)) => {
-                ChangeMembersError::NotLeader { leader: self.forwarded(&to) }
+                ChangeMembersError::NotLeader { leader: self.leader_named_in(&to) }
             }
             // A joint-consensus change takes two entries. The term may have ended after the first
             // was written, so the effect is unknown.

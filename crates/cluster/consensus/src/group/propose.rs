@@ -51,15 +51,15 @@ impl RaftGroup {
         command: impl Into<Proposal>,
         on_flushed: Option<FlushHook>,
     ) -> impl Future<Output = Result<Proposed, ProposeError>> + Send + 'static {
-        let started = self.inner.peers.clock().monotonic();
-        let handed_over = self.submit(leadership, command.into(), on_flushed);
+        let started_at = self.inner.peers.clock().monotonic();
+        let submission = self.submit(leadership, command.into(), on_flushed);
         let group = self.clone();
         async move {
-            let answer = handed_over?;
-            let result = group.proposed(answer.await);
+            let response = submission?;
+            let result = group.proposal_result(response.await);
             if result.is_ok() {
-                let took = group.inner.peers.clock().monotonic().saturating_sub(started);
-                group.inner.metrics.commit_seconds.record(took.as_secs_f64());
+                let latency = group.inner.peers.clock().monotonic().saturating_sub(started_at);
+                group.inner.metrics.commit_seconds.record(latency.as_secs_f64());
             }
             result
         }
@@ -78,7 +78,7 @@ impl RaftGroup {
             return Err(ProposeError::TooLarge { bytes, max: COMMAND_BYTES_MAX });
         }
 
-        let (responder, answer) = QuietResponder::pair();
+        let (responder, response) = QuietResponder::pair();
         let write = self
             .inner
             .raft
@@ -90,37 +90,37 @@ impl RaftGroup {
         // future is unconstrained so that tokio's cooperative budget cannot make that poll return
         // pending.
         match tokio::task::unconstrained(write.into_future()).now_or_never() {
-            Some(Ok(())) => Ok(answer),
+            Some(Ok(())) => Ok(response),
             Some(Err(_)) => Err(ProposeError::Stopped),
+            // The queue is full, so nothing was submitted, and the caller may retry.
             None => Err(ProposeError::NotLeader { leader: None }),
         }
     }
 
-    fn proposed(
+    fn proposal_result(
         &self,
-        answer: Result<ClientWriteResult<TypeConfig>, oneshot::error::RecvError>,
+        response: Result<ClientWriteResult<TypeConfig>, oneshot::error::RecvError>,
     ) -> Result<Proposed, ProposeError> {
-        match answer {
-            Ok(Ok(written)) => Ok(Proposed { id: entry_id(&written.log_id), reply: written.data }),
-            Ok(Err(ClientWriteError::ForwardToLeader(forward))) => {
-                Err(ProposeError::NotLeader { leader: self.forwarded(&forward) })
+        // If the responder was dropped without a reply, the Raft core has stopped or is stopping.
+        let Ok(result) = response else { return Err(ProposeError::LeadershipLost) };
+        match result {
+            Ok(written) => Ok(Proposed { id: entry_id(&written.log_id), reply: written.data }),
+            Err(ClientWriteError::ForwardToLeader(forward)) => {
+                Err(ProposeError::NotLeader { leader: self.leader_named_in(&forward) })
             }
-            Ok(Err(ClientWriteError::LogEntryDiscarded(_))) => Err(ProposeError::LeadershipLost),
-            Ok(Err(
+            Err(ClientWriteError::LogEntryDiscarded(_)) => Err(ProposeError::LeadershipLost),
+            Err(
                 ClientWriteError::ChangeMembershipError(_)
                 | ClientWriteError::PreconditionFailed(_),
-            )) => unreachable!("a command changes no members and has no precondition"),
-            // The responder was dropped without a reply, so the Raft core has stopped or is
-            // stopping.
-            Err(_) => Err(ProposeError::LeadershipLost),
+            ) => unreachable!("a command changes no members and has no precondition"),
         }
     }
 
     /// The leader's node as named in a rejection from openraft, or `None` if that is this node.
     /// This case occurs because a leader that is stepping down names itself.
-    pub(super) fn forwarded(&self, forward: &ForwardToLeader<TypeConfig>) -> Option<NodeId> {
-        let own = self.inner.peers.node();
-        forward.leader_node.map(|place| place.node).filter(|node| *node != own)
+    pub(super) fn leader_named_in(&self, forward: &ForwardToLeader<TypeConfig>) -> Option<NodeId> {
+        let own_node = self.inner.peers.node();
+        forward.leader_node.map(|location| location.node).filter(|node| *node != own_node)
     }
 
     /// Checks a forwarded command, and returns the leadership under which to propose it. The
@@ -134,8 +134,10 @@ impl RaftGroup {
             return Err(ProposeError::TooLarge { bytes: command.len(), max: COMMAND_BYTES_MAX });
         }
 
-        let checked = self.inner.machine.check_command(command.clone());
-        checked.map_err(|invalid| ProposeError::Invalid { why: invalid.to_string() })?;
+        self.inner
+            .machine
+            .check_command(command.clone())
+            .map_err(|invalid| ProposeError::Invalid { why: invalid.to_string() })?;
         Ok(leadership)
     }
 
@@ -174,10 +176,16 @@ impl RaftGroup {
     async fn confirmed_leader(&self, deadline: Deadline) -> Result<LeaderOfTerm, ReadIndexError> {
         let clock = self.inner.peers.clock();
         let read = async {
-            let linearizer = self.inner.raft.get_read_linearizer(ReadPolicy::ReadIndex).await;
-            let linearizer = linearizer.map_err(|error| self.read_index_error(&error))?;
-            let ready = linearizer.await_ready(&self.inner.raft).await;
-            let ready = ready.map_err(|_| ReadIndexError::Stopped)?;
+            let linearizer = self
+                .inner
+                .raft
+                .get_read_linearizer(ReadPolicy::ReadIndex)
+                .await
+                .map_err(|error| self.read_index_error(&error))?;
+            let ready = linearizer
+                .await_ready(&self.inner.raft)
+                .await
+                .map_err(|_| ReadIndexError::Stopped)?;
             Ok(*ready.read_log_id().committed_leader_id())
         };
 
@@ -190,7 +198,7 @@ impl RaftGroup {
     ) -> ReadIndexError {
         match error {
             RaftError::APIError(LinearizableReadError::ForwardToLeader(to)) => {
-                ReadIndexError::NotLeader { leader: self.forwarded(to) }
+                ReadIndexError::NotLeader { leader: self.leader_named_in(to) }
             }
             RaftError::APIError(LinearizableReadError::QuorumNotEnough(_)) => {
                 ReadIndexError::NoQuorum

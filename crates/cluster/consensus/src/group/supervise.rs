@@ -25,17 +25,21 @@ const CORE_PANICKED: &str = "its core panicked (see the preceding log lines). If
 /// cannot be applied, because a restart would stop at the same entry.
 pub(crate) async fn supervise(group: RaftGroup, peers: Arc<Peers>, fatal: Fatal) {
     let raft = group.raft();
-    let mut reports = Reports::new(raft.server_metrics(), raft.data_metrics(), raft.metrics());
+    let mut channels =
+        MetricsChannels::new(raft.server_metrics(), raft.data_metrics(), raft.metrics());
     loop {
-        let metrics = reports.take();
-        if let Some(end) = ended(&metrics) {
-            return report(&group, &fatal, &end);
+        let metrics = channels.read_latest();
+        if let Some(reason) = stop_reason(&metrics) {
+            return handle_stop(&group, &fatal, &reason);
         }
 
-        let is_unready_leader = publish(&group, &metrics, &peers);
-        if !reports.changed(&metrics, is_unready_leader).await {
-            let end = ended(&reports.take()).unwrap_or_else(|| CORE_PANICKED.to_owned());
-            return report(&group, &fatal, &end);
+        let role = publish(&group, &metrics, &peers);
+        let is_unready_leader = role == Role::Leader { is_ready: false };
+        let is_running = channels.changed(&metrics, is_unready_leader).await;
+        if !is_running {
+            let reason =
+                stop_reason(&channels.read_latest()).unwrap_or_else(|| CORE_PANICKED.to_owned());
+            return handle_stop(&group, &fatal, &reason);
         }
     }
 }
@@ -43,59 +47,63 @@ pub(crate) async fn supervise(group: RaftGroup, peers: Arc<Peers>, fatal: Fatal)
 /// The three metrics channels in which openraft reports on one Raft group.
 ///
 /// `server` reports status changes, and `data` reports the values that change with every entry.
-/// `whole` has everything needed to build a status. openraft updates `whole` last, so `whole` may
+/// `full` has everything needed to build a status. openraft updates `full` last, so `full` may
 /// still be stale when `server` or `data` wakes the reader. A reader that treated the stale value
 /// as the update would miss the change, and the Raft group would appear leaderless until the next
 /// change.
-struct Reports {
+struct MetricsChannels {
     server: WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>,
     data: WatchReceiverOf<TypeConfig, RaftDataMetrics<TypeConfig>>,
-    whole: WatchReceiverOf<TypeConfig, RaftMetrics<TypeConfig>>,
+    full: WatchReceiverOf<TypeConfig, RaftMetrics<TypeConfig>>,
 }
 
-impl Reports {
+impl MetricsChannels {
     const fn new(
         server: WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>,
         data: WatchReceiverOf<TypeConfig, RaftDataMetrics<TypeConfig>>,
-        whole: WatchReceiverOf<TypeConfig, RaftMetrics<TypeConfig>>,
+        full: WatchReceiverOf<TypeConfig, RaftMetrics<TypeConfig>>,
     ) -> Self {
-        Self { server, data, whole }
+        Self { server, data, full }
     }
 
-    /// The latest full metrics.
-    fn take(&mut self) -> RaftMetrics<TypeConfig> {
+    /// Returns the latest full metrics, and marks all three channels as seen.
+    fn read_latest(&mut self) -> RaftMetrics<TypeConfig> {
         self.server.borrow_and_update();
         self.data.borrow_and_update();
-        self.whole.borrow_and_update().clone()
+        self.full.borrow_and_update().clone()
     }
 
-    /// Waits until the status differs from `taken`. While this replica is a leader that is not yet
-    /// ready, a change of the applied index also ends the wait. Returns false if the Raft core has
-    /// stopped.
-    async fn changed(&mut self, taken: &RaftMetrics<TypeConfig>, is_unready_leader: bool) -> bool {
-        let is_behind = self.is_behind(taken, is_unready_leader);
+    /// Waits until the status differs from `last_read`. While this replica is a leader that is not
+    /// yet ready, a change of the applied index also ends the wait. Returns false if the Raft core
+    /// has stopped.
+    async fn changed(
+        &mut self,
+        last_read: &RaftMetrics<TypeConfig>,
+        is_unready_leader: bool,
+    ) -> bool {
+        let is_behind = self.is_behind(last_read, is_unready_leader);
         let changed = tokio::select! {
             biased;
             changed = self.server.changed() => changed,
             changed = self.data.changed(), if is_unready_leader => changed,
-            changed = self.whole.changed(), if is_behind => changed,
+            changed = self.full.changed(), if is_behind => changed,
         };
         changed.is_ok()
     }
 
-    /// Whether `server` or `data` has changes that `whole` does not have yet.
-    fn is_behind(&self, whole: &RaftMetrics<TypeConfig>, is_unready_leader: bool) -> bool {
+    /// Whether `server` or `data` has changes that `full` does not have yet.
+    fn is_behind(&self, full: &RaftMetrics<TypeConfig>, is_unready_leader: bool) -> bool {
         let server = self.server.borrow_watched();
-        let is_standing_old = server.state != whole.state
-            || server.vote != whole.vote
-            || server.current_leader != whole.current_leader
-            || server.membership_config != whole.membership_config;
-        is_standing_old
-            || is_unready_leader && self.data.borrow_watched().last_applied != whole.last_applied
+        let is_status_stale = server.state != full.state
+            || server.vote != full.vote
+            || server.current_leader != full.current_leader
+            || server.membership_config != full.membership_config;
+        is_status_stale
+            || (is_unready_leader && self.data.borrow_watched().last_applied != full.last_applied)
     }
 }
 
-fn ended(metrics: &RaftMetrics<TypeConfig>) -> Option<String> {
+fn stop_reason(metrics: &RaftMetrics<TypeConfig>) -> Option<String> {
     match &metrics.running_state {
         Ok(()) => None,
         Err(RaftFatal::Stopped) => Some("stopped".to_owned()),
@@ -103,65 +111,66 @@ fn ended(metrics: &RaftMetrics<TypeConfig>) -> Option<String> {
     }
 }
 
-fn report(group: &RaftGroup, fatal: &Fatal, end: &str) {
-    let was_asked = group.inner.status.borrow().role == Role::Stopped;
+fn handle_stop(group: &RaftGroup, fatal: &Fatal, reason: &str) {
+    let was_shut_down = group.inner.status.borrow().role == Role::Stopped;
     group.inner.status.send_if_modified(|status| {
-        let changes = status.role != Role::Stopped;
+        let is_changed = status.role != Role::Stopped;
         status.role = Role::Stopped;
         status.leader = None;
-        changes
+        is_changed
     });
-    if !was_asked && group.stopped_at().is_none() {
-        fatal.stop_node(format!("raft of shard {} ended: {end}", group.shard()));
+    if !was_shut_down && group.stopped_at().is_none() {
+        fatal.stop_node(format!("raft of shard {} ended: {reason}", group.shard()));
     }
 }
 
-/// Publishes the status. Returns whether this replica is a leader that is not yet ready.
-fn publish(group: &RaftGroup, metrics: &RaftMetrics<TypeConfig>, peers: &Arc<Peers>) -> bool {
-    let now = status::status(metrics);
-    keep_connected(group, &now, peers);
-    let is_unready_leader = now.role == Role::Leader { is_ready: false };
+/// Publishes the status. Returns the replica's role.
+fn publish(group: &RaftGroup, metrics: &RaftMetrics<TypeConfig>, peers: &Arc<Peers>) -> Role {
+    let current = status::status(metrics);
+    keep_connected(group, &current, peers);
+    let role = current.role;
 
     let mut has_new_leader = false;
-    group.inner.status.send_if_modified(|before| {
-        if before.role == Role::Stopped {
+    group.inner.status.send_if_modified(|published| {
+        if published.role == Role::Stopped {
             return false;
         }
-        let changes = !before.is_same_ignoring_positions(&now);
-        has_new_leader = changes && now.leader.is_some() && now.leader != before.leader;
+        let is_changed = !published.is_same_ignoring_positions(&current);
+        has_new_leader =
+            is_changed && current.leader.is_some() && current.leader != published.leader;
 
-        let leads = matches!(now.role, Role::Leader { .. });
-        if has_new_leader || leads && now.term != before.term {
+        let is_leader = matches!(current.role, Role::Leader { .. });
+        if has_new_leader || (is_leader && current.term != published.term) {
             tracing::info!(
                 shard = %group.shard(),
-                term = %now.term,
-                leader = now.leader.map(|(replica, _)| replica.get()),
-                node = now.leader.map(|(_, node)| node.get()),
+                term = %current.term,
+                leader = current.leader.map(|(replica, _)| replica.get()),
+                node = current.leader.map(|(_, node)| node.get()),
                 "shard has a leader"
             );
         }
 
-        *before = now;
-        changes
+        *published = current;
+        is_changed
     });
 
     if has_new_leader {
         group.inner.metrics.leadership_changes.increment(1);
-        peers.beat_now();
+        peers.request_heartbeat();
     }
-    is_unready_leader
+    role
 }
 
 /// Connects to all members, not only the leader, because failure detection needs every member's
 /// report of the nodes that it cannot reach.
-fn keep_connected(group: &RaftGroup, now: &RaftGroupStatus, peers: &Arc<Peers>) {
-    if now.members_since != group.inner.status.borrow().members_since {
+fn keep_connected(group: &RaftGroup, status: &RaftGroupStatus, peers: &Arc<Peers>) {
+    if status.members_since != group.inner.status.borrow().members_since {
         let members = group.members();
         for member in &members {
-            drop(peers.keep(member.node));
+            drop(peers.keep_connected(member.node));
         }
-        let newcomers = members.iter().filter(|member| !member.is_voter);
-        peers.set_learners(group.shard(), newcomers.map(|member| member.replica));
+        let learners = members.iter().filter(|member| !member.is_voter);
+        peers.set_learners(group.shard(), learners.map(|member| member.replica));
     }
 }
 
@@ -179,58 +188,61 @@ mod tests {
     /// Sends metrics in the same order as the Raft core: data, server, whole.
     #[tokio::test]
     async fn a_change_is_not_missed_when_the_full_metrics_arrive_late() {
-        let whole = RaftMetrics::<TypeConfig>::new_initial(1);
+        let full = RaftMetrics::<TypeConfig>::new_initial(1);
         let first = RaftServerMetrics {
-            id: whole.id,
-            vote: whole.vote,
-            state: whole.state,
-            current_leader: whole.current_leader,
-            membership_config: whole.membership_config.clone(),
-            committed_membership_config: whole.committed_membership_config.clone(),
+            id: full.id,
+            vote: full.vote,
+            state: full.state,
+            current_leader: full.current_leader,
+            membership_config: full.membership_config.clone(),
+            committed_membership_config: full.committed_membership_config.clone(),
         };
         let (send_server, server) = TypeConfig::watch_channel(first.clone());
         let (send_data, data) = TypeConfig::watch_channel(RaftDataMetrics::default());
-        let (send_whole, received) = TypeConfig::watch_channel(whole.clone());
-        let mut reports = Reports::new(server, data, received);
-        let taken = reports.take();
-        assert!(reports.changed(&taken, false).now_or_never().is_none(), "nothing has changed");
+        let (send_whole, received) = TypeConfig::watch_channel(full.clone());
+        let mut channels = MetricsChannels::new(server, data, received);
+        let last_read = channels.read_latest();
+        assert!(
+            channels.changed(&last_read, false).now_or_never().is_none(),
+            "nothing has changed"
+        );
 
         let vote = RaftVote::new_committed(1, 1);
         let leads = (ServerState::Leader, Some(1));
         let server = RaftServerMetrics { vote, state: leads.0, current_leader: leads.1, ..first };
         send_server.send(server).unwrap();
-        assert_eq!(reports.changed(&taken, false).now_or_never(), Some(true));
-        let taken = reports.take();
-        assert_eq!(taken.state, whole.state, "the full metrics are still stale");
-        assert!(reports.changed(&taken, false).now_or_never().is_none());
-        let led = RaftMetrics { vote, state: leads.0, current_leader: leads.1, ..whole };
+        assert_eq!(channels.changed(&last_read, false).now_or_never(), Some(true));
+        let last_read = channels.read_latest();
+        assert_eq!(last_read.state, full.state, "the full metrics are still stale");
+        assert!(channels.changed(&last_read, false).now_or_never().is_none());
+        let led = RaftMetrics { vote, state: leads.0, current_leader: leads.1, ..full };
         send_whole.send(led.clone()).unwrap();
         assert_eq!(
-            reports.changed(&taken, false).now_or_never(),
+            channels.changed(&last_read, false).now_or_never(),
             Some(true),
             "the new leader is noticed"
         );
-        let taken = reports.take();
-        assert_eq!(taken.state, ServerState::Leader);
-        assert!(reports.changed(&taken, true).now_or_never().is_none());
+        let last_read = channels.read_latest();
+        assert_eq!(last_read.state, ServerState::Leader);
+        assert!(channels.changed(&last_read, true).now_or_never().is_none());
 
         let applied = Some(log_id(EntryId::new(Term::new(1), LogIndex::new(1))));
         let data = RaftDataMetrics { last_applied: applied, ..RaftDataMetrics::default() };
         send_data.send(data).unwrap();
-        assert_eq!(reports.changed(&taken, true).now_or_never(), Some(true));
-        let taken = reports.take();
-        assert_eq!(taken.last_applied, None, "the full metrics are still stale");
-        assert!(reports.changed(&taken, true).now_or_never().is_none());
+        assert_eq!(channels.changed(&last_read, true).now_or_never(), Some(true));
+        let last_read = channels.read_latest();
+        assert_eq!(last_read.last_applied, None, "the full metrics are still stale");
+        assert!(channels.changed(&last_read, true).now_or_never().is_none());
         send_whole.send(RaftMetrics { last_applied: applied, ..led }).unwrap();
         assert_eq!(
-            reports.changed(&taken, true).now_or_never(),
+            channels.changed(&last_read, true).now_or_never(),
             Some(true),
             "the leader has become ready"
         );
-        assert_eq!(reports.take().last_applied, applied);
+        assert_eq!(channels.read_latest().last_applied, applied);
         // Once the leader is ready, applying entries does not wake any watcher.
-        let taken = reports.take();
+        let last_read = channels.read_latest();
         send_data.send(RaftDataMetrics::default()).unwrap();
-        assert!(reports.changed(&taken, false).now_or_never().is_none());
+        assert!(channels.changed(&last_read, false).now_or_never().is_none());
     }
 }

@@ -25,11 +25,11 @@ impl RaftGroup {
         trigger.transfer_leader(to.get()).await.map_err(|_| TransferError::Stopped)?;
 
         let mut status = self.status();
-        let taken = status.wait_for(|status| {
+        let takeover = status.wait_for(|status| {
             status.leader.is_some_and(|(leader, _)| leader == to) || status.role == Role::Stopped
         });
         let timeout = self.inner.config.election_timeout_max * 2;
-        match tokio::time::timeout(timeout, taken).await {
+        match tokio::time::timeout(timeout, takeover).await {
             Ok(Ok(status)) if status.role != Role::Stopped => Ok(()),
             Ok(_) => Err(TransferError::Stopped),
             Err(_) => Err(TransferError::TimedOut(to)),
@@ -46,17 +46,23 @@ impl RaftGroup {
         }
 
         let members = self.members();
-        let member = members.iter().find(|member| member.replica == to && member.is_voter);
-        let member = member.ok_or(TransferError::NotVoter(to))?;
-        // A follower needs no connection of its own, but a candidate cannot request votes without.
+        let member = members
+            .iter()
+            .find(|member| member.replica == to && member.is_voter)
+            .ok_or(TransferError::NotVoter(to))?;
+        // A follower needs no connection of its own, but a candidate needs one to request votes.
         if !self.inner.peers.is_mutual(member.node) {
             return Err(TransferError::NotAlive(to));
         }
 
-        let last = self.positions().last.map_or(0, |last| last.index.get() + 1);
-        let matched = self.replication().into_iter().find(|(replica, _, _)| *replica == to);
-        let matched = matched.and_then(|(_, _, matched)| matched).map_or(0, |at| at.get() + 1);
-        let entries = last.saturating_sub(matched);
+        let log_end = self.positions().last.map_or(0, |last| last.index.get() + 1);
+        let matched_end = self
+            .replication()
+            .into_iter()
+            .find(|(replica, _, _)| *replica == to)
+            .and_then(|(_, _, matched)| matched)
+            .map_or(0, |index| index.get() + 1);
+        let entries = log_end.saturating_sub(matched_end);
         if entries > TRANSFER_LAG_MAX {
             return Err(TransferError::Behind { replica: to, entries });
         }

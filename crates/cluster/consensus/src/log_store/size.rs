@@ -14,35 +14,43 @@ const MARK_BYTES: u64 = 1 << 20;
 #[derive(Debug, Default)]
 pub(crate) struct LogSize {
     /// Bytes appended so far.
-    total: u64,
-    /// The marks in ascending order. Each is a log index and the value of `total` just before that
-    /// entry.
-    marks: VecDeque<(LogIndex, u64)>,
+    total_bytes: u64,
+    /// In ascending order.
+    marks: VecDeque<Mark>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Mark {
+    index: LogIndex,
+    /// The total just before the entry at `index` was appended.
+    bytes_before: u64,
 }
 
 impl LogSize {
     /// Accounts for appended entries.
     pub(crate) fn append(&mut self, entries: &[JournalEntry]) {
         for entry in entries {
-            if self.marks.back().is_none_or(|(_, total)| self.total - total >= MARK_BYTES) {
-                self.marks.push_back((entry.id.index, self.total));
+            if self.marks.back().is_none_or(|mark| self.bytes_since(mark) >= MARK_BYTES) {
+                self.marks
+                    .push_back(Mark { index: entry.id.index, bytes_before: self.total_bytes });
             }
-            self.total += u64::try_from(entry.payload.len()).unwrap_or(u64::MAX);
+            self.total_bytes += u64::try_from(entry.payload.len()).unwrap_or(u64::MAX);
         }
     }
 
     /// Removes the marks of truncated entries.
     pub(crate) fn truncate_after(&mut self, last_kept: Option<LogIndex>) {
-        while self.marks.back().is_some_and(|(index, _)| Some(*index) > last_kept) {
-            if let Some((_, total)) = self.marks.pop_back() {
-                self.total = total;
-            }
+        while let Some(&mark) = self.marks.back()
+            && Some(mark.index) > last_kept
+        {
+            self.total_bytes = mark.bytes_before;
+            self.marks.pop_back();
         }
     }
 
     /// Removes the marks of purged entries.
     pub(crate) fn purge(&mut self, upto: LogIndex) {
-        while self.marks.get(1).is_some_and(|(index, _)| *index <= upto) {
+        while self.marks.get(1).is_some_and(|second| second.index <= upto) {
             self.marks.pop_front();
         }
     }
@@ -50,12 +58,18 @@ impl LogSize {
     /// The first marked index at which the rest of the log is at most `bytes` long, or `None` if
     /// the whole log is within that size.
     pub(crate) fn tail_start(&self, bytes: u64) -> Option<LogIndex> {
-        let (_, first) = self.marks.front()?;
-        if self.total - first <= bytes {
+        if self.bytes_since(self.marks.front()?) <= bytes {
             return None;
         }
-        let fits = self.marks.iter().find(|(_, total)| self.total - total <= bytes);
-        fits.or_else(|| self.marks.back()).map(|(index, _)| *index)
+        self.marks
+            .iter()
+            .find(|mark| self.bytes_since(mark) <= bytes)
+            .or_else(|| self.marks.back())
+            .map(|mark| mark.index)
+    }
+
+    const fn bytes_since(&self, mark: &Mark) -> u64 {
+        self.total_bytes - mark.bytes_before
     }
 }
 

@@ -34,15 +34,18 @@ pub(super) struct Acked {
 impl Acked {
     /// Records that `leader` is sending a request. A change of leader resets the index, because
     /// another leader may have truncated the follower's log.
-    pub(super) fn lead(&mut self, leader: &RaftVote) {
+    pub(super) fn set_leader(&mut self, leader: &RaftVote) {
         if self.leader.as_ref() != Some(leader) {
             *self = Self { leader: Some(*leader), index: 0 };
         }
     }
 
     /// Records a response. Returns the lost entries if it contradicts an earlier acknowledgement.
-    pub(super) fn note(&mut self, answer: &StreamAppendResult<TypeConfig>) -> Option<LostEntries> {
-        match answer {
+    pub(super) fn record_response(
+        &mut self,
+        response: &StreamAppendResult<TypeConfig>,
+    ) -> Option<LostEntries> {
+        match response {
             Ok(Some(acked)) => {
                 self.index = self.index.max(acked.index());
                 None
@@ -74,16 +77,28 @@ mod tests {
     #[test]
     fn a_follower_that_lost_acknowledged_entries_is_distinguished_from_a_lagging_one() {
         let mut acked = Acked::default();
-        acked.lead(&leader(1));
+        acked.set_leader(&leader(1));
         let conflict = |index| Err(StreamAppendError::Conflict(id(index)));
-        assert_eq!(acked.note(&conflict(12)), None, "the follower has acknowledged nothing yet");
-        assert_eq!(acked.note(&Ok(Some(id(10)))), None);
-        assert_eq!(acked.note(&conflict(11)), None, "the missing entry was never acknowledged");
+        assert_eq!(
+            acked.record_response(&conflict(12)),
+            None,
+            "the follower has acknowledged nothing yet"
+        );
+        assert_eq!(acked.record_response(&Ok(Some(id(10)))), None);
+        assert_eq!(
+            acked.record_response(&conflict(11)),
+            None,
+            "the missing entry was never acknowledged"
+        );
         let lost = LostEntries { acked: 10, missing: 10 };
-        assert_eq!(acked.note(&conflict(10)), Some(lost));
-        assert_eq!(acked.note(&conflict(5)), None, "a loss is reported only once");
-        assert_eq!(acked.note(&Ok(Some(id(10)))), None);
-        acked.lead(&leader(2));
-        assert_eq!(acked.note(&conflict(10)), None, "another leader may have truncated the log");
+        assert_eq!(acked.record_response(&conflict(10)), Some(lost));
+        assert_eq!(acked.record_response(&conflict(5)), None, "a loss is reported only once");
+        assert_eq!(acked.record_response(&Ok(Some(id(10)))), None);
+        acked.set_leader(&leader(2));
+        assert_eq!(
+            acked.record_response(&conflict(10)),
+            None,
+            "another leader may have truncated the log"
+        );
     }
 }

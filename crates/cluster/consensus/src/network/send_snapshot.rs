@@ -39,33 +39,36 @@ pub(super) async fn send(
     target: proto::Target,
     offer: Offer,
 ) -> Result<RaftVote, String> {
-    let address = peers.answering_address(node).ok_or("there is no connection to the node")?;
-    let carrier = peers.connect(node, address).await?;
+    let address = peers.last_working_address(node).ok_or("there is no connection to the node")?;
+    let channel = peers.connect(node, address).await?;
 
     let manifest = offer.source.manifest();
     let begin = Part::Begin(begin(peers, node, target, &offer, manifest.len()));
     let opening = std::iter::once(begin).chain(pieces(manifest).map(Part::Manifest));
     let (parts, queue) = mpsc::channel(CHUNKS_AHEAD);
-    let all = futures::stream::iter(opening.map(part)).chain(ReceiverStream::new(queue));
+    let all_parts = futures::stream::iter(opening.map(part)).chain(ReceiverStream::new(queue));
 
-    let answers = transport::client(carrier).install_snapshot(peers.request(all)).await;
-    let mut answers = answers.map_err(|status| status.message().to_owned())?.into_inner();
-    let Answer::Have(have) = next(&mut answers).await? else {
+    let mut responses = transport::client(channel)
+        .install_snapshot(peers.request(all_parts))
+        .await
+        .map_err(|status| status.message().to_owned())?
+        .into_inner();
+    let Answer::Have(have) = next_response(&mut responses).await? else {
         return Err("the receiver did not report the data that it already has".to_owned());
     };
 
     // Send chunks and wait for a response concurrently. A response that arrives before the last
     // chunk was sent is a rejection, and stops the transfer.
-    let installed = tokio::select! {
+    let last_response = tokio::select! {
         biased;
-        answer = next(&mut answers) => answer?,
+        response = next_response(&mut responses) => response?,
         sent = push_chunks(peers, &parts, &offer.source, have) => {
             sent?;
-            next(&mut answers).await?
+            next_response(&mut responses).await?
         }
     };
 
-    match installed {
+    match last_response {
         Answer::Installed(vote) => Ok(wire::from_ballot(&vote)),
         Answer::Have(_) => Err("the receiver restarted the transfer".to_owned()),
     }
@@ -92,7 +95,10 @@ fn begin(
 fn pieces(mut manifest: Bytes) -> impl Iterator<Item = Bytes> {
     std::iter::from_fn(move || {
         let length = manifest.len().min(MANIFEST_PIECE_BYTES);
-        (length > 0).then(|| manifest.split_to(length))
+        if length == 0 {
+            return None;
+        }
+        Some(manifest.split_to(length))
     })
 }
 
@@ -111,15 +117,15 @@ async fn push_chunks(
     have: Bytes,
 ) -> Result<(), String> {
     let mut cursor = SnapshotCursor::default();
-    let sent = metrics::snapshot_bytes("out");
+    let bytes_sent = metrics::snapshot_bytes_sent();
     loop {
-        let read = snapshot::read_chunk(source, &have, cursor).await;
-        let (chunk, next) = read.map_err(|error| error.to_string())?;
-        cursor = next;
+        let (chunk, next_cursor) =
+            snapshot::read_chunk(source, &have, cursor).await.map_err(|error| error.to_string())?;
+        cursor = next_cursor;
         let Some(chunk) = chunk else { break };
 
-        peers.pace.admit(peers.clock(), chunk.len()).await;
-        sent.increment(u64::try_from(chunk.len()).expect("a length fits in u64"));
+        peers.throttle.admit(peers.clock(), chunk.len()).await;
+        bytes_sent.increment(u64::try_from(chunk.len()).expect("a length fits in u64"));
         quipu_failpoint::hit("consensus.snapshot.send.before");
         push(parts, Part::Chunk(chunk)).await?;
         quipu_failpoint::hit("consensus.snapshot.send.after");
@@ -128,8 +134,8 @@ async fn push_chunks(
     push(parts, Part::End(proto::SnapshotEnd {})).await
 }
 
-async fn next(answers: &mut Streaming<proto::SnapshotAnswer>) -> Result<Answer, String> {
-    match answers.message().await {
+async fn next_response(responses: &mut Streaming<proto::SnapshotAnswer>) -> Result<Answer, String> {
+    match responses.message().await {
         Ok(Some(proto::SnapshotAnswer { answer: Some(answer) })) => Ok(answer),
         Ok(_) => Err("the receiver ended the transfer".to_owned()),
         Err(status) => Err(status.message().to_owned()),

@@ -20,7 +20,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, Sleep};
 
 use super::acked::Acked;
-use super::{Client, Failure, unreachable};
+use super::{Client, Failure, Priority, unreachable};
 use crate::bounds::Terms;
 use crate::link::{Disconnected, Link};
 use crate::peers::Peers;
@@ -42,22 +42,22 @@ pub(super) struct Session<S> {
     terms: Terms,
     target: proto::Target,
     acked: Arc<Mutex<Acked>>,
-    is_urgent: bool,
+    priority: Priority,
     session: u64,
-    sent: u64,
-    answers: mpsc::Receiver<proto::Appended>,
+    requests_sent: u64,
+    responses: mpsc::Receiver<proto::Appended>,
     in_flight: VecDeque<InFlight>,
     in_flight_bytes: usize,
     /// The highest index in any request that has received a response.
     responded_up_to: Option<u64>,
     /// A request that carries only the commit index, delayed in case an append with entries
     /// replaces it.
-    held: Option<AppendEntriesRequest<TypeConfig>>,
-    hold: Pin<Box<Sleep>>,
+    delayed_request: Option<AppendEntriesRequest<TypeConfig>>,
+    delay_timer: Pin<Box<Sleep>>,
     /// The throttling delay before more data may be sent to a learner.
-    pause: Option<Pin<Box<Sleep>>>,
+    throttle_pause: Option<Pin<Box<Sleep>>>,
     request_timeout: Duration,
-    timer: Pin<Box<Sleep>>,
+    overdue_timer: Pin<Box<Sleep>>,
     is_over: bool,
 }
 
@@ -78,8 +78,8 @@ impl<S> Session<S> {
         request_timeout: Duration,
         input: S,
     ) -> Result<Self, S> {
-        let session = link.number();
-        let (sender, answers) = mpsc::channel(limits::PEER_APPENDS_IN_FLIGHT_MAX + 1);
+        let session = link.allocate_number();
+        let (sender, responses) = mpsc::channel(limits::PEER_APPENDS_IN_FLIGHT_MAX + 1);
         if link.open_session(session, sender).is_err() {
             return Err(input);
         }
@@ -90,18 +90,18 @@ impl<S> Session<S> {
             terms: client.terms.clone(),
             target: client.target,
             acked: Arc::clone(&client.acked),
-            is_urgent: client.is_urgent,
+            priority: client.priority,
             session,
-            sent: 0,
-            answers,
+            requests_sent: 0,
+            responses,
             in_flight: VecDeque::new(),
             in_flight_bytes: 0,
             responded_up_to: None,
-            held: None,
-            hold: Box::pin(tokio::time::sleep(COMMIT_DELAY)),
-            pause: None,
+            delayed_request: None,
+            delay_timer: Box::pin(tokio::time::sleep(COMMIT_DELAY)),
+            throttle_pause: None,
             request_timeout,
-            timer: Box::pin(tokio::time::sleep(request_timeout)),
+            overdue_timer: Box::pin(tokio::time::sleep(request_timeout)),
             is_over: false,
         })
     }
@@ -112,80 +112,102 @@ impl<S> Session<S> {
     }
 
     fn send(&mut self, request: &AppendEntriesRequest<TypeConfig>) -> Result<(), Disconnected> {
-        self.sent += 1;
-        self.acked.lock().lead(&request.vote);
-        let (append, bytes) = wire::to_append(request, self.target, self.session, self.sent);
+        self.requests_sent += 1;
+        self.acked.lock().set_leader(&request.vote);
+        let (append, bytes) =
+            wire::to_append(request, self.target, self.session, self.requests_sent);
 
         let overdue_at = Instant::now() + self.request_timeout;
-        let last = request.entries.last().map(|entry| &entry.log_id);
-        let last = last.or(request.prev_log_id.as_ref()).map(|id| id.index);
-        self.in_flight.push_back(InFlight { number: self.sent, last, bytes, overdue_at });
+        let last = request
+            .entries
+            .last()
+            .map(|entry| &entry.log_id)
+            .or(request.prev_log_id.as_ref())
+            .map(|id| id.index);
+        self.in_flight.push_back(InFlight { number: self.requests_sent, last, bytes, overdue_at });
         self.in_flight_bytes += bytes;
 
-        self.pause = self.pause_after(bytes).map(|pause| Box::pin(tokio::time::sleep(pause)));
+        self.throttle_pause =
+            self.charge_throttle(bytes).map(|pause| Box::pin(tokio::time::sleep(pause)));
         let body = Body::Append(append);
-        if self.is_urgent { self.link.send_urgent(body) } else { self.link.send(body) }
+        match self.priority {
+            Priority::Urgent => self.link.send_urgent(body),
+            Priority::Bulk => self.link.send(body),
+        }
     }
 
-    /// The throttling delay after sending `bytes` to a learner. No commit waits for a learner, so
-    /// replication to learners is rate-limited in favor of client appends.
-    fn pause_after(&self, bytes: usize) -> Option<Duration> {
+    /// Counts bytes sent to a learner against the rate limit, and returns the resulting delay. No
+    /// commit waits for a learner, so replication to learners is rate-limited in favor of client
+    /// appends.
+    fn charge_throttle(&self, bytes: usize) -> Option<Duration> {
         let shard = ShardId::new(self.target.shard);
         let replica = self.target.replica;
         if bytes == 0 || !self.peers.is_learner(shard, ReplicaId::new(replica)) {
             return None;
         }
-        let pause = self.peers.pace.charge(self.peers.clock(), bytes);
-        (!pause.is_zero()).then_some(pause)
+        let throttle_pause = self.peers.throttle.charge(self.peers.clock(), bytes);
+        (!throttle_pause.is_zero()).then_some(throttle_pause)
     }
 
     /// Sends a request immediately, or delays it if it carries only the commit index.
-    fn take(&mut self, request: AppendEntriesRequest<TypeConfig>) -> Result<(), Disconnected> {
+    fn send_or_delay(
+        &mut self,
+        request: AppendEntriesRequest<TypeConfig>,
+    ) -> Result<(), Disconnected> {
         // The first request of a session is never delayed, because it probes for the point at which
         // the logs match.
-        if self.is_urgent || self.sent == 0 || !request.entries.is_empty() {
-            self.held = None;
+        if self.priority == Priority::Urgent
+            || self.requests_sent == 0
+            || !request.entries.is_empty()
+        {
+            self.delayed_request = None;
             return self.send(&request);
         }
 
-        if self.held.is_none() {
-            self.hold.as_mut().reset(Instant::now() + COMMIT_DELAY);
+        if self.delayed_request.is_none() {
+            self.delay_timer.as_mut().reset(Instant::now() + COMMIT_DELAY);
         }
-        self.held = Some(request);
+        self.delayed_request = Some(request);
         Ok(())
     }
 
     /// Sends the delayed request once its delay has elapsed.
-    fn poll_held(&mut self, cx: &mut Context<'_>) -> Result<(), Disconnected> {
-        if self.held.is_some()
-            && (self.input.is_none() || self.hold.as_mut().poll(cx).is_ready())
-            && let Some(request) = self.held.take()
-        {
+    fn send_delayed_if_due(&mut self, cx: &mut Context<'_>) -> Result<(), Disconnected> {
+        if self.delayed_request.is_none() {
+            return Ok(());
+        }
+
+        let is_due = self.input.is_none() || self.delay_timer.as_mut().poll(cx).is_ready();
+        if is_due && let Some(request) = self.delayed_request.take() {
             self.send(&request)?;
         }
         Ok(())
     }
 
-    fn settle(
+    /// Removes the requests that a response covers from the window, and validates the response.
+    /// Any response other than a match ends the session.
+    fn handle_response(
         &mut self,
-        answer: proto::Appended,
+        response: proto::Appended,
     ) -> Result<StreamAppendResult<TypeConfig>, Failure> {
         while let Some(first) = self.in_flight.front()
-            && first.number <= answer.number
+            && first.number <= response.number
         {
             self.in_flight_bytes -= first.bytes;
             self.responded_up_to = self.responded_up_to.max(first.last);
             self.in_flight.pop_front();
         }
 
-        let result = wire::from_outcome(answer.result);
-        self.is_over = !matches!(result, Ok(Ok(_)));
-        let result = result.map_err(unreachable)?;
+        let result = match wire::from_outcome(response.result) {
+            Ok(result) => result,
+            Err(why) => return Err(self.fail(why)),
+        };
+        self.is_over = result.is_err();
         if let Err(why) = self.check(&result) {
             return Err(self.fail(why));
         }
 
-        if let Some(lost) = self.acked.lock().note(&result) {
+        if let Some(lost) = self.acked.lock().record_response(&result) {
             tracing::error!(shard = self.target.shard, replica = self.target.replica, %lost);
         }
         Ok(result)
@@ -194,24 +216,27 @@ impl<S> Session<S> {
     /// Rejects a response that refers to entries that were never sent, or that has an implausible
     /// term. The entries must be checked because the match that a follower reports counts toward
     /// the quorum.
-    fn check(&self, answer: &StreamAppendResult<TypeConfig>) -> Result<(), String> {
-        let named = match answer {
+    fn check(&self, response: &StreamAppendResult<TypeConfig>) -> Result<(), String> {
+        let reported_index = match response {
             Ok(matched) => matched.as_ref().map(|id| id.index),
             Err(StreamAppendError::Conflict(id)) => Some(id.index),
             Err(StreamAppendError::HigherVote(vote)) => {
                 let shard = ShardId::new(self.target.shard);
-                let checked = self.terms.check_response(shard, vote.leader_id.term);
-                return checked.map_err(|why| why.to_string());
+                return self
+                    .terms
+                    .check_response(shard, vote.leader_id.term)
+                    .map_err(|why| why.to_string());
             }
         };
 
         let last = self.responded_up_to;
         let replica = self.target.replica;
-        if named <= last {
+        if reported_index <= last {
             return Ok(());
         }
         Err(format!(
-            "replica {replica} responded for entry {named:?}, but the last entry sent was {last:?}"
+            "replica {replica} responded for entry {reported_index:?}, but the last entry sent \
+             was {last:?}"
         ))
     }
 
@@ -224,14 +249,14 @@ impl<S> Session<S> {
     fn poll_overdue(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         loop {
             let Some(oldest) = self.in_flight.front() else { return Poll::Pending };
-            ready!(self.timer.as_mut().poll(cx));
+            ready!(self.overdue_timer.as_mut().poll(cx));
             let overdue_at = oldest.overdue_at;
             if Instant::now() >= overdue_at {
                 return Poll::Ready(());
             }
             // The timer was set for a request that has since received its response. Requests time
             // out in order, so the timer only moves forward and is reset only when it fires.
-            self.timer.as_mut().reset(overdue_at);
+            self.overdue_timer.as_mut().reset(overdue_at);
         }
     }
 }
@@ -249,39 +274,41 @@ where
         }
 
         loop {
-            match this.answers.poll_recv(cx) {
-                Poll::Ready(Some(answer)) => return Poll::Ready(Some(this.settle(answer))),
+            match this.responses.poll_recv(cx) {
+                Poll::Ready(Some(response)) => {
+                    return Poll::Ready(Some(this.handle_response(response)));
+                }
                 Poll::Ready(None) => {
                     return Poll::Ready(Some(Err(this.fail("the connection broke"))));
                 }
                 Poll::Pending => {}
             }
 
-            if let Err(gone) = this.poll_held(cx) {
-                return Poll::Ready(Some(Err(this.fail(gone))));
+            if let Err(disconnected) = this.send_delayed_if_due(cx) {
+                return Poll::Ready(Some(Err(this.fail(disconnected))));
             }
 
             if !this.has_capacity() {
                 break;
             }
-            if let Some(pause) = this.pause.as_mut() {
-                if pause.as_mut().poll(cx).is_pending() {
+            if let Some(throttle_pause) = this.throttle_pause.as_mut() {
+                if throttle_pause.as_mut().poll(cx).is_pending() {
                     break;
                 }
-                this.pause = None;
+                this.throttle_pause = None;
             }
 
             let Some(input) = this.input.as_mut() else { break };
             match Pin::new(input).poll_next(cx) {
                 Poll::Ready(Some(request)) => {
-                    if let Err(gone) = this.take(request) {
-                        return Poll::Ready(Some(Err(this.fail(gone))));
+                    if let Err(disconnected) = this.send_or_delay(request) {
+                        return Poll::Ready(Some(Err(this.fail(disconnected))));
                     }
                 }
                 Poll::Ready(None) => {
                     this.input = None;
-                    if let Err(gone) = this.poll_held(cx) {
-                        return Poll::Ready(Some(Err(this.fail(gone))));
+                    if let Err(disconnected) = this.send_delayed_if_due(cx) {
+                        return Poll::Ready(Some(Err(this.fail(disconnected))));
                     }
                     break;
                 }

@@ -15,7 +15,7 @@ use quipu_peer_proto::appended::Result as Outcome;
 use quipu_peer_proto::message::Body;
 use tokio::sync::mpsc;
 
-use crate::bounds;
+use crate::bounds::{self, SenderRole};
 use crate::consensus::Consensus;
 use crate::disk_space::DiskSpace;
 use crate::exchange::Frames;
@@ -23,23 +23,24 @@ use crate::frame::{Outgoing, frame_bytes};
 use crate::group::RaftGroup;
 use crate::identity::PeerIdentity;
 use crate::link::message;
-use crate::peers::Peer;
+use crate::peers::{Peer, ReplacedProcess};
 use crate::type_config::TypeConfig;
 use crate::wire;
 
 /// Maximum number of requests that are being processed and have no response yet. The sender's own
 /// limits on in-flight requests are lower.
-const UNANSWERED_MAX: usize = 4_096;
+const IN_PROGRESS_MAX: usize = 4_096;
 
 /// Reads one stream until it breaks.
 pub(crate) struct Incoming {
     consensus: Arc<Consensus>,
     peer: Arc<Peer>,
     sender: PeerIdentity,
-    /// Cache of the replicas that the peer is allowed to act for. It is cleared at each heartbeat.
-    allowed: BTreeSet<(u32, u64)>,
+    /// Cache of the replicas, as (shard, replica), that the peer is allowed to act for. It is
+    /// cleared at each heartbeat.
+    allowed_replicas: BTreeSet<(u32, u64)>,
     frames: Frames,
-    answers: mpsc::Sender<proto::Message>,
+    responses: mpsc::Sender<proto::Message>,
     /// Requests start in arrival order, so they reach a Raft group in the order in which they were
     /// sent.
     work: FuturesUnordered<BoxFuture<'static, Body>>,
@@ -53,22 +54,22 @@ impl Incoming {
         frames: Frames,
     ) -> (Self, Outgoing) {
         // Responses are small and need only one priority, so they all use the urgent queue.
-        let (answers, queue) = mpsc::channel(UNANSWERED_MAX);
+        let (responses, queue) = mpsc::channel(IN_PROGRESS_MAX);
         let (_, no_bulk) = mpsc::channel(1);
 
         let peers = consensus.peer_table();
         peer.record_identity(&sender, peers.clock().monotonic());
-        peer.opened();
-        peers.note_change();
+        peer.add_incoming_stream();
+        peers.notify_change();
 
-        let allowed = BTreeSet::new();
+        let allowed_replicas = BTreeSet::new();
         let work = FuturesUnordered::new();
-        let incoming = Self { consensus, peer, sender, allowed, frames, answers, work };
+        let incoming = Self { consensus, peer, sender, allowed_replicas, frames, responses, work };
         (incoming, Outgoing::new(queue, no_bulk, Arc::default()))
     }
 
     /// Records from where the peer has connected, if it advertises a host name.
-    pub(crate) fn note_source(&self, from: SocketAddr) {
+    pub(crate) fn record_source(&self, from: SocketAddr) {
         let address = &self.sender.address;
         let is_name = address.parse::<SocketAddr>().is_err();
         let port = if is_name {
@@ -84,16 +85,17 @@ impl Incoming {
         loop {
             tokio::select! {
                 biased;
-                Some(answer) = self.work.next() => {
-                    if self.answers.send(message(answer)).await.is_err() {
+                Some(response) = self.work.next() => {
+                    if self.responses.send(message(response)).await.is_err() {
                         break;
                     }
                 }
-                frame = self.frames.next(&config), if self.work.len() < UNANSWERED_MAX => {
+                frame = self.frames.next(&config), if self.work.len() < IN_PROGRESS_MAX => {
                     let Some(frame) = frame else { break };
 
                     let now = self.consensus.peer_table().clock().monotonic();
-                    if !self.peer.heard(self.sender.starts.current(), now) {
+                    let start = self.sender.starts.current();
+                    if let Err(ReplacedProcess) = self.peer.record_message(start, now) {
                         tracing::warn!(node = %self.peer.node(), "closing the stream of a peer process that has been replaced by \
                              another start");
                         break;
@@ -102,34 +104,35 @@ impl Incoming {
                         break;
                     }
 
-                    self.take(frame);
+                    self.dispatch(frame);
                 }
             }
         }
     }
 
-    fn take(&mut self, frame: proto::Frame) {
+    fn dispatch(&mut self, frame: proto::Frame) {
         let peers = self.consensus.peer_table();
         peers.traffic().received.increment(frame_bytes(&frame));
         for body in frame.messages.into_iter().filter_map(|message| message.body) {
             match body {
                 Body::Append(append) => {
-                    let group = self.addressed(append.target, append.leader);
-                    self.start(append_to(self.consensus.disk(), group, append));
+                    let group = self.target_group(append.target, append.leader);
+                    self.start_request(handle_append(self.consensus.disk(), group, append));
                 }
                 Body::Vote(vote) => {
-                    let group = self.addressed(vote.target, vote.candidate);
-                    self.start(vote_in(Arc::clone(&self.consensus), group, vote));
+                    let group = self.target_group(vote.target, vote.candidate);
+                    self.start_request(handle_vote(Arc::clone(&self.consensus), group, vote));
                 }
                 Body::Transfer(transfer) => {
-                    let group = self.addressed(transfer.target, transfer.leader);
-                    self.start(transfer_to(group, transfer));
+                    let group = self.target_group(transfer.target, transfer.leader);
+                    self.start_request(handle_transfer(group, transfer));
                 }
                 Body::Beat(beat) => {
-                    self.allowed.clear();
+                    self.allowed_replicas.clear();
                     self.promote_guest();
-                    self.beat(&beat);
-                    self.start(std::future::ready(Body::Beat(proto::Beat::default())));
+                    self.record_heartbeat(&beat);
+                    // The empty response shows the peer that its connection still works.
+                    self.start_request(std::future::ready(Body::Beat(proto::Beat::default())));
                 }
                 Body::Hello(_)
                 | Body::Welcome(_)
@@ -145,19 +148,19 @@ impl Incoming {
 
     /// The replica that a message is addressed to, if the peer is allowed to act for the sending
     /// replica.
-    fn addressed(
+    fn target_group(
         &mut self,
         target: Option<proto::Target>,
         ballot: Option<proto::Ballot>,
     ) -> Result<RaftGroup, String> {
         let target = target.unwrap_or_default();
         let ballot = ballot.unwrap_or_default();
-        if self.allowed.contains(&(target.shard, ballot.replica)) {
-            return self.consensus.addressed(&target);
+        if self.allowed_replicas.contains(&(target.shard, ballot.replica)) {
+            return self.consensus.target_group(&target);
         }
 
-        let group = self.consensus.addressed_by(&self.sender, &target, &ballot)?;
-        self.allowed.insert((target.shard, ballot.replica));
+        let group = self.consensus.authorized_target_group(&self.sender, &target, &ballot)?;
+        self.allowed_replicas.insert((target.shard, ballot.replica));
         Ok(group)
     }
 
@@ -169,39 +172,41 @@ impl Incoming {
             return;
         }
 
-        if let Some(peer) = peers.guest(self.sender.node).filter(|peer| !peer.is_guest()) {
+        if let Some(peer) = peers.member_or_guest(self.sender.node).filter(|peer| !peer.is_guest())
+        {
             peer.record_identity(&self.sender, peers.clock().monotonic());
             peer.set_source(self.peer.source());
-            peer.opened();
-            std::mem::replace(&mut self.peer, peer).closed();
-            peers.note_change();
+            peer.add_incoming_stream();
+            self.peer.remove_incoming_stream();
+            self.peer = peer;
+            peers.notify_change();
         }
     }
 
-    fn start(&self, work: impl Future<Output = Body> + Send + 'static) {
+    fn start_request(&self, work: impl Future<Output = Body> + Send + 'static) {
         // Unconstrained, so that tokio's cooperative budget cannot let a later request overtake
         // this one.
         self.work.push(tokio::task::unconstrained(work).boxed());
     }
 
-    fn beat(&self, beat: &proto::Beat) {
+    fn record_heartbeat(&self, beat: &proto::Beat) {
         if self.peer.is_guest() {
             // A peer's reports about other nodes and shards are ignored until the peer belongs to
             // the cluster.
             return;
         }
-        self.consensus.peer_table().take_beat(&self.peer, beat);
+        self.consensus.peer_table().record_heartbeat(&self.peer, beat);
     }
 }
 
 impl Drop for Incoming {
     fn drop(&mut self) {
-        self.peer.closed();
-        self.consensus.peer_table().note_change();
+        self.peer.remove_incoming_stream();
+        self.consensus.peer_table().notify_change();
     }
 }
 
-fn append_to(
+fn handle_append(
     disk: &DiskSpace,
     group: Result<RaftGroup, String>,
     append: proto::Append,
@@ -210,15 +215,12 @@ fn append_to(
     let number = append.number;
     let bytes: usize = append.entries.iter().map(|entry| entry.payload.len()).sum();
     // Heartbeats and commit notifications need no disk space.
-    let has_room = bytes == 0 || disk.admit_entries(bytes).is_ok();
-    let group = match group {
-        Ok(_) if !has_room => Err("the disk is full".to_owned()),
-        group => group,
-    };
+    let has_disk_space = bytes == 0 || disk.admit_entries(bytes).is_ok();
     let request = wire::from_append(append).map_err(|error| error.to_string());
 
     async move {
         let result = match (group, request) {
+            (Ok(_), _) if !has_disk_space => Outcome::Unavailable("the disk is full".to_owned()),
             (Ok(group), Ok(request)) => append_entries(&group, request).await,
             (Err(why), _) | (_, Err(why)) => Outcome::Unavailable(why),
         };
@@ -227,7 +229,7 @@ fn append_to(
 }
 
 async fn append_entries(group: &RaftGroup, request: AppendEntriesRequest<TypeConfig>) -> Outcome {
-    let checked = group.check_ballot(&request.vote, true);
+    let checked = group.check_ballot(&request.vote, SenderRole::Leader);
     if let Err(why) = checked.and_then(|()| bounds::check_append(&request)) {
         return Outcome::Unavailable(why.to_string());
     }
@@ -244,43 +246,45 @@ fn last_id(request: &AppendEntriesRequest<TypeConfig>) -> Option<LogIdOf<TypeCon
     request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id)
 }
 
-async fn vote_in(
+async fn handle_vote(
     consensus: Arc<Consensus>,
     group: Result<RaftGroup, String>,
     vote: proto::Vote,
 ) -> Body {
-    let unavailable =
-        |why: String| proto::Voted { request: vote.request, unavailable: why, ..<_>::default() };
     let voted = match group {
-        Ok(group) => poll_group(&consensus, &group, &vote).await,
+        Ok(group) => decide_vote(&consensus, &group, &vote).await,
         Err(why) => Err(why),
     };
-    Body::Voted(voted.unwrap_or_else(unavailable))
+    Body::Voted(voted.unwrap_or_else(|why| proto::Voted {
+        request: vote.request,
+        unavailable: why,
+        ..<_>::default()
+    }))
 }
 
-async fn poll_group(
+async fn decide_vote(
     consensus: &Consensus,
     group: &RaftGroup,
     vote: &proto::Vote,
 ) -> Result<proto::Voted, String> {
     let mut request = wire::from_vote(vote).ok_or("a vote without a candidate")?;
-    group.check_ballot(&request.vote, false).map_err(|why| why.to_string())?;
+    group.check_ballot(&request.vote, SenderRole::Candidate).map_err(|why| why.to_string())?;
     group.check_candidate(request.last_log_id.as_ref())?;
 
     // The lease protects a live leader from being deposed. If the leader's node is dead, mark the
     // request as a transfer so that openraft ignores the lease.
     request.leadership_transfer |= consensus.has_lost_leader(group).await;
 
-    let response = if vote.is_pre_vote {
+    let result = if vote.is_pre_vote {
         group.raft().pre_vote(request).await
     } else {
         group.raft().vote(request).await
     };
-    let response = response.map_err(|error| error.to_string())?;
+    let response = result.map_err(|error| error.to_string())?;
     Ok(wire::to_voted(&response, vote.request))
 }
 
-async fn transfer_to(group: Result<RaftGroup, String>, transfer: proto::Transfer) -> Body {
+async fn handle_transfer(group: Result<RaftGroup, String>, transfer: proto::Transfer) -> Body {
     let refused = match group {
         Ok(group) => take_over(&group, &transfer).await.err(),
         Err(why) => Some(why),
@@ -292,15 +296,16 @@ async fn transfer_to(group: Result<RaftGroup, String>, transfer: proto::Transfer
 }
 
 async fn take_over(group: &RaftGroup, transfer: &proto::Transfer) -> Result<(), String> {
-    let leader = transfer.leader.as_ref().ok_or("a transfer without a leader")?;
-    let leader = wire::from_ballot(leader);
-    group.check_ballot(&leader, true).map_err(|why| why.to_string())?;
+    let ballot = transfer.leader.as_ref().ok_or("a transfer without a leader")?;
+    let leader = wire::from_ballot(ballot);
+    group.check_ballot(&leader, SenderRole::Leader).map_err(|why| why.to_string())?;
 
     let request = openraft::raft::TransferLeaderRequest::new(
         leader,
         transfer.successor,
         transfer.last.as_ref().map(wire::from_id),
     );
-    let taken = group.raft().handle_transfer_leader(request).await;
-    taken.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
+    let response =
+        group.raft().handle_transfer_leader(request).await.map_err(|error| error.to_string())?;
+    response.map_err(|error| error.to_string())
 }

@@ -17,12 +17,13 @@ use quipu_types::health::Full;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::{Status, Streaming};
 
+use crate::bounds::{self, SenderRole};
 use crate::disk_space::{DiskSpace, Reservation};
 use crate::group::RaftGroup;
 use crate::snapshot::{self, SnapshotData};
 use crate::state_machine::SnapshotReceiver;
 use crate::type_config::{LogId, RaftVote, TypeConfig};
-use crate::{bounds, membership, metrics, wire};
+use crate::{membership, metrics, wire};
 
 /// Larger manifests are rejected, because a manifest is kept in memory until the snapshot is
 /// installed.
@@ -39,24 +40,31 @@ const DISK_FULL_PAUSE: Duration = Duration::from_secs(5);
 type Meta = openraft::alias::SnapshotMetaOf<TypeConfig>;
 
 /// Reads the first part.
-pub(super) async fn begin(
+pub(super) async fn read_begin(
     parts: &mut Streaming<proto::SnapshotPart>,
 ) -> Result<proto::SnapshotBegin, Status> {
-    let first = tokio::time::timeout(super::HELLO_WAIT, parts.message()).await;
-    let first = first.map_err(|_| {
-        Status::deadline_exceeded("timed out waiting for the start of the snapshot")
-    })??;
-    match first {
-        Some(proto::SnapshotPart { part: Some(Part::Begin(begin)) }) => Ok(begin),
-        Some(_) | None => {
-            Err(Status::invalid_argument("the first part is not the start of a snapshot"))
-        }
-    }
+    let first =
+        tokio::time::timeout(super::HELLO_WAIT, parts.message()).await.map_err(|_| {
+            Status::deadline_exceeded("timed out waiting for the start of the snapshot")
+        })??;
+    let Some(proto::SnapshotPart { part: Some(Part::Begin(begin)) }) = first else {
+        return Err(Status::invalid_argument("the first part is not the start of a snapshot"));
+    };
+    Ok(begin)
+}
+
+/// Reads a later part, or returns `None` at the end of the stream. Without the timeout, a silent
+/// sender would keep its transfer slot forever.
+async fn next_part(parts: &mut Streaming<proto::SnapshotPart>) -> Result<Option<Part>, Status> {
+    let message = tokio::time::timeout(PART_WAIT, parts.message())
+        .await
+        .map_err(|_| Status::deadline_exceeded("timed out waiting for the sender"))??;
+    Ok(message.and_then(|message| message.part))
 }
 
 /// Waits for one of the limited slots for receiving a shard's snapshot. The metadata snapshot is
 /// small and needs no slot.
-pub(super) async fn snapshot_slot(
+pub(super) async fn acquire_slot(
     snapshot_slots: &Arc<Semaphore>,
     group: &RaftGroup,
 ) -> Result<Option<OwnedSemaphorePermit>, Status> {
@@ -68,31 +76,27 @@ pub(super) async fn snapshot_slot(
 }
 
 /// Reads the manifest, which follows the first part.
-async fn manifest(
+async fn read_manifest(
     parts: &mut Streaming<proto::SnapshotPart>,
-    announced: u64,
+    announced_bytes: u64,
 ) -> Result<Bytes, Status> {
-    if announced > MANIFEST_BYTES_MAX {
+    if announced_bytes > MANIFEST_BYTES_MAX {
         return Err(Status::resource_exhausted(format!(
-            "the manifest has {announced} bytes, the limit is {MANIFEST_BYTES_MAX}"
+            "the manifest has {announced_bytes} bytes, the limit is {MANIFEST_BYTES_MAX}"
         )));
     }
 
-    let announced = usize::try_from(announced).expect("the bound fits in usize");
+    let announced_bytes = usize::try_from(announced_bytes).expect("the bound fits in usize");
     // The buffer grows with the bytes received, not with the announced size.
     let mut manifest = BytesMut::new();
-    while manifest.len() < announced {
-        // Use a timeout, because a silent sender would otherwise keep its transfer slot forever.
-        let next = tokio::time::timeout(PART_WAIT, parts.message()).await;
-        let next =
-            next.map_err(|_| Status::deadline_exceeded("timed out waiting for the sender"))??;
-        match next.and_then(|part| part.part) {
+    while manifest.len() < announced_bytes {
+        match next_part(parts).await? {
             Some(Part::Manifest(piece)) if !piece.is_empty() => manifest.extend_from_slice(&piece),
-            Some(_) | None => return Err(Status::invalid_argument("the manifest is truncated")),
+            _ => return Err(Status::invalid_argument("the manifest is truncated")),
         }
     }
 
-    if manifest.len() > announced {
+    if manifest.len() > announced_bytes {
         return Err(Status::invalid_argument("the manifest is longer than announced"));
     }
     Ok(manifest.freeze())
@@ -105,7 +109,7 @@ pub(super) struct Transfer {
     vote: RaftVote,
     meta: Meta,
     receiver: Box<dyn SnapshotReceiver>,
-    room: Reservation,
+    reservation: Reservation,
     _slot: Option<OwnedSemaphorePermit>,
 }
 
@@ -117,54 +121,58 @@ impl Transfer {
         begin: proto::SnapshotBegin,
         parts: &mut Streaming<proto::SnapshotPart>,
     ) -> Result<Self, Status> {
-        let vote = begin.leader.as_ref().map(wire::from_ballot);
-        let vote = vote.ok_or_else(|| Status::invalid_argument("a snapshot without a leader"))?;
+        let vote = begin
+            .leader
+            .as_ref()
+            .map(wire::from_ballot)
+            .ok_or_else(|| Status::invalid_argument("a snapshot without a leader"))?;
         let last_membership = membership::decode_stored(begin.membership)
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
         let last_log_id = begin.last.as_ref().map(wire::from_id);
         check(&group, &vote, last_log_id).await?;
 
         let meta = SnapshotMeta { last_log_id, last_membership };
-        let manifest = manifest(parts, begin.manifest_bytes).await?;
-        let receiver = group.machine().receiver(manifest).await;
-        let receiver = receiver.map_err(|error| Status::aborted(error.to_string()))?;
+        let manifest = read_manifest(parts, begin.manifest_bytes).await?;
+        let receiver = group
+            .machine()
+            .receiver(manifest)
+            .await
+            .map_err(|error| Status::aborted(error.to_string()))?;
 
         tracing::info!(shard = %group.shard(), %meta, "receiving a snapshot");
-        let room = Reservation::new(disk, receiver.staged_bytes());
-        Ok(Self { group, vote, meta, receiver, room, _slot: snapshot_slot })
+        let reservation = Reservation::new(disk, receiver.staged_bytes());
+        Ok(Self { group, vote, meta, receiver, reservation, _slot: snapshot_slot })
     }
 
     /// Returns the stream of two responses to the sender. The first response describes the data
     /// that this node already has. The second is sent after the last part of the snapshot has
     /// arrived, and carries the replica's vote.
-    pub(super) fn answers(
+    pub(super) fn responses(
         self,
         parts: Streaming<proto::SnapshotPart>,
     ) -> impl Stream<Item = Result<proto::SnapshotAnswer, Status>> + Send {
         let have = Answer::Have(self.receiver.have());
         let installed = futures::stream::once(async move { self.receive(parts).await });
-        let answers = futures::stream::once(std::future::ready(Ok(have))).chain(installed);
-        answers.map(|answer| answer.map(|answer| proto::SnapshotAnswer { answer: Some(answer) }))
+        let responses = futures::stream::once(std::future::ready(Ok(have))).chain(installed);
+        responses.map(|answer| answer.map(|answer| proto::SnapshotAnswer { answer: Some(answer) }))
     }
 
     async fn receive(
         mut self,
         mut parts: Streaming<proto::SnapshotPart>,
     ) -> Result<Answer, Status> {
-        let refused = |error: crate::StateMachineError| Status::aborted(error.to_string());
-        let received = metrics::snapshot_bytes("in");
+        let to_status = |error: crate::StateMachineError| Status::aborted(error.to_string());
+        let bytes_received = metrics::snapshot_bytes_received();
         loop {
-            let next = tokio::time::timeout(PART_WAIT, parts.message()).await;
-            let next =
-                next.map_err(|_| Status::deadline_exceeded("timed out waiting for the sender"))??;
-            match next.and_then(|part| part.part) {
+            match next_part(&mut parts).await? {
                 Some(Part::Chunk(chunk)) => {
-                    if let Err(full) = self.room.grow(chunk.len()) {
-                        return Err(self.give_up(full).await);
+                    if let Err(full) = self.reservation.grow(chunk.len()) {
+                        return Err(self.discard(full).await);
                     }
-                    received.increment(u64::try_from(chunk.len()).expect("a length fits in u64"));
-                    let written = snapshot::write_chunk(self.receiver, chunk).await;
-                    self.receiver = written.map_err(refused)?;
+                    bytes_received
+                        .increment(u64::try_from(chunk.len()).expect("a length fits in u64"));
+                    self.receiver =
+                        snapshot::write_chunk(self.receiver, chunk).await.map_err(to_status)?;
                 }
                 Some(Part::End(_)) => break,
                 Some(Part::Begin(_) | Part::Manifest(_)) | None => {
@@ -173,15 +181,15 @@ impl Transfer {
             }
         }
 
-        self.receiver = snapshot::finish(self.receiver).await.map_err(refused)?;
+        self.receiver = snapshot::finish(self.receiver).await.map_err(to_status)?;
         self.install().await
     }
 
     /// Abandons a snapshot that does not fit on the disk. Its received data is deleted to free
     /// space for more important writes.
-    async fn give_up(self, full: Full) -> Status {
+    async fn discard(self, full: Full) -> Status {
         tracing::warn!(shard = %self.group.shard(), %full, "abandoning a snapshot");
-        if run_blocking(move || self.receiver.give_up()).await.is_err() {
+        if run_blocking(move || self.receiver.discard()).await.is_err() {
             return Status::internal("abandoning a snapshot panicked");
         }
         tokio::time::sleep(DISK_FULL_PAUSE).await;
@@ -191,31 +199,37 @@ impl Transfer {
     async fn install(self) -> Result<Answer, Status> {
         // Check again, because more entries may have been committed since the transfer began.
         check(&self.group, &self.vote, self.meta.last_log_id).await?;
-        if let Some(answer) = from_log(&self.group, self.vote, self.meta.last_log_id).await? {
-            return Ok(answer);
+        if let Some(response) =
+            try_continue_from_log(&self.group, self.vote, self.meta.last_log_id).await?
+        {
+            return Ok(response);
         }
 
         let data = SnapshotData::Received(self.receiver);
         let snapshot: SnapshotOf<TypeConfig, SnapshotData> =
             openraft::Snapshot { meta: self.meta, snapshot: data };
-        let installed = self.group.raft().install_full_snapshot(self.vote, snapshot).await;
-        let installed = installed.map_err(|error| Status::unavailable(error.to_string()))?;
+        let response = self
+            .group
+            .raft()
+            .install_full_snapshot(self.vote, snapshot)
+            .await
+            .map_err(|error| Status::unavailable(error.to_string()))?;
         tracing::info!(shard = %self.group.shard(), "installed a snapshot");
-        Ok(Answer::Installed(wire::to_ballot(&installed.vote)))
+        Ok(Answer::Installed(wire::to_ballot(&response.vote)))
     }
 }
 
 /// Rejects a snapshot that would make openraft crash the node.
 async fn check(group: &RaftGroup, vote: &RaftVote, end: Option<LogId>) -> Result<(), Status> {
-    let committed = group.committed().await;
-    let committed = committed.map_err(|error| Status::unavailable(error.to_string()))?;
-    let checked = group.check_ballot(vote, true);
-    let checked =
-        checked.and_then(|()| bounds::check_snapshot(vote, end.as_ref(), committed.as_ref()));
-    checked.map_err(|why| {
-        tracing::warn!(shard = %group.shard(), %why);
-        Status::failed_precondition(why.to_string())
-    })
+    let committed =
+        group.committed().await.map_err(|error| Status::unavailable(error.to_string()))?;
+    group
+        .check_ballot(vote, SenderRole::Leader)
+        .and_then(|()| bounds::check_snapshot(vote, end.as_ref(), committed.as_ref()))
+        .map_err(|why| {
+            tracing::warn!(shard = %group.shard(), %why);
+            Status::failed_precondition(why.to_string())
+        })
 }
 
 /// Checks whether the replica's log reached the snapshot's end while the snapshot was in flight. If
@@ -226,17 +240,17 @@ async fn check(group: &RaftGroup, vote: &RaftVote, end: Option<LogId>) -> Result
 /// to the snapshot's end. Later entries would then not be applied until another entry arrives. The
 /// check is an empty AppendEntries request, like a leader's probe of a follower. That request
 /// validates the leader's vote and ensures that the acknowledged state is on disk.
-async fn from_log(
+async fn try_continue_from_log(
     group: &RaftGroup,
     vote: RaftVote,
     end: Option<LogId>,
 ) -> Result<Option<Answer>, Status> {
-    let question =
+    let probe =
         AppendEntriesRequest { vote, prev_log_id: end, leader_commit: end, entries: Vec::new() };
-    let answer = group.raft().append_entries(question).await;
-    let ballot = match answer.map_err(|error| Status::unavailable(error.to_string()))? {
+    let response = group.raft().append_entries(probe).await;
+    let ballot = match response.map_err(|error| Status::unavailable(error.to_string()))? {
         AppendEntriesResponse::Conflict => return Ok(None),
-        AppendEntriesResponse::HigherVote(vote) => vote,
+        AppendEntriesResponse::HigherVote(higher_vote) => higher_vote,
         AppendEntriesResponse::Success | AppendEntriesResponse::PartialSuccess(_) => vote,
     };
     Ok(Some(Answer::Installed(wire::to_ballot(&ballot))))

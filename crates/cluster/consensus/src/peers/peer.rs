@@ -56,6 +56,10 @@ impl PeerStatus {
     }
 }
 
+/// A message came from a process of the peer that another process has replaced.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ReplacedProcess;
+
 /// How long a rejected second process is reported.
 const DUPLICATE_REPORT_WINDOW: Duration = Duration::from_secs(60);
 
@@ -73,7 +77,7 @@ pub(crate) struct Peer {
 #[derive(Default)]
 pub(super) struct Health {
     /// Number of open streams that the peer initiated to this node.
-    pub(super) incoming: usize,
+    pub(super) incoming_streams: usize,
     pub(super) last_heard: Option<Duration>,
     /// Since when the peer has been sending messages while this node has no connection to it.
     pub(super) one_way_since: Option<Duration>,
@@ -94,37 +98,33 @@ pub(super) struct Health {
     /// Whether the peer's process may be suspended rather than dead. This is true from the moment
     /// the connection breaks until an attempt to reconnect finishes. It is also true while the
     /// peer's address accepts connections without responding.
-    may_hang: bool,
+    may_be_suspended: bool,
 }
 
 /// A rejected second process.
 struct Duplicate {
     start: StartId,
     at: Duration,
-    which: Rejection,
+    rejection: Rejection,
     /// Whether the process was seen more than once. A single hello may be a late message from a
     /// process that has exited.
-    is_there: bool,
+    is_confirmed: bool,
 }
 
 impl Peer {
     pub(super) fn new(node: NodeId) -> Self {
-        Self::with_metrics(node, PeerMetrics::new(node), false)
+        Self { metrics: PeerMetrics::new(node), is_guest: false, ..Self::guest(node) }
     }
 
     /// Creates a peer that does not, or not yet, belong to the cluster. It has no metrics.
     pub(super) fn guest(node: NodeId) -> Self {
-        Self::with_metrics(node, PeerMetrics::none(), true)
-    }
-
-    fn with_metrics(node: NodeId, metrics: PeerMetrics, is_guest: bool) -> Self {
         Self {
             node,
             link: RwLock::new(None),
             health: Mutex::default(),
             wake: Notify::new(),
-            metrics,
-            is_guest,
+            metrics: PeerMetrics::none(),
+            is_guest: true,
         }
     }
 
@@ -153,12 +153,9 @@ impl Peer {
 
     pub(crate) fn set_link(&self, link: Option<Arc<Link>>) {
         self.metrics.connected.set(if link.is_some() { 1.0 } else { 0.0 });
-        let old = {
-            let mut held = self.link.write();
-            std::mem::replace(&mut *held, link)
-        };
-        if let Some(old) = old {
-            old.close();
+        let old_link = std::mem::replace(&mut *self.link.write(), link);
+        if let Some(old_link) = old_link {
+            old_link.close();
         }
     }
 
@@ -166,27 +163,36 @@ impl Peer {
         self.health().last_heard.is_some()
     }
 
-    /// Records a message from the peer's process that `start` identifies. Returns false if that
+    /// Records a message from the peer's process that `start` identifies. Fails if that
     /// process has been replaced by another process of the peer. A replaced process may resume
     /// after a long suspension, and its messages must then be ignored.
-    pub(crate) fn heard(&self, start: StartId, at: Duration) -> bool {
+    pub(crate) fn record_message(
+        &self,
+        start: StartId,
+        at: Duration,
+    ) -> Result<(), ReplacedProcess> {
         let is_one_way = self.link().is_none();
         let mut health = self.health();
-        let present = health.identity.as_ref().map(|identity| identity.starts.current());
-        if present.is_some_and(|present| present != start) {
-            return false;
+        if let Some(identity) = &health.identity
+            && identity.starts.current() != start
+        {
+            return Err(ReplacedProcess);
         }
 
         health.last_heard = Some(at);
-        health.one_way_since = is_one_way.then_some(health.one_way_since.unwrap_or(at));
-        true
+        if !is_one_way {
+            health.one_way_since = None;
+        } else if health.one_way_since.is_none() {
+            health.one_way_since = Some(at);
+        }
+        Ok(())
     }
 
     /// Records that the peer's identity was accepted.
     pub(crate) fn record_identity(&self, identity: &PeerIdentity, at: Duration) {
         let mut health = self.health();
-        let start = |identity: &PeerIdentity| identity.starts.current();
-        if health.identity.as_ref().map(start) != Some(start(identity)) {
+        let previous_start = health.identity.as_ref().map(|previous| previous.starts.current());
+        if previous_start != Some(identity.starts.current()) {
             // Clear the report of a duplicate. If the node restarted quickly, its new process was
             // rejected as a duplicate while the connection of the old one was still closing.
             health.duplicate = None;
@@ -202,52 +208,59 @@ impl Peer {
         self.health().identity.clone()
     }
 
-    /// Records why there is no connection.
-    pub(crate) fn set_unreachable(&self, why: String, may_hang: bool) {
+    /// Records that none of the peer's addresses reaches it.
+    pub(crate) fn record_absent(&self, why: String) {
         let mut health = self.health();
         health.unreachable = Some(why);
-        health.may_hang = may_hang;
+        health.may_be_suspended = false;
+    }
+
+    /// Records that an address of the peer accepts connections but does not respond.
+    pub(crate) fn record_silent(&self, why: String) {
+        let mut health = self.health();
+        health.unreachable = Some(why);
+        health.may_be_suspended = true;
     }
 
     /// Records a broken connection. Whether the process has exited is unknown until the next
     /// attempt finishes.
-    pub(crate) fn broke(&self) {
-        self.health().may_hang = true;
+    pub(crate) fn record_broken_connection(&self) {
+        self.health().may_be_suspended = true;
     }
 
     /// Records a response from the peer's address. Even a rejection shows that the process there is
     /// not suspended.
-    pub(crate) fn answered(&self) {
-        self.health().may_hang = false;
+    pub(crate) fn record_response(&self) {
+        self.health().may_be_suspended = false;
     }
 
     /// Whether the peer's known process may still exist, even if it is unresponsive. Called when a
     /// new process of the peer advertises `address`. If that is the known process's address too, an
     /// unresponsive process there is assumed to be the new process, which is still starting.
-    pub(super) fn may_be_there(&self, address: &str) -> bool {
+    pub(super) fn may_still_run(&self, address: &str) -> bool {
         let is_connected = self.link().is_some();
         let health = self.health();
         let has_moved = health.identity.as_ref().is_some_and(|last| last.address != address);
-        is_connected || health.incoming > 0 || (health.may_hang && has_moved)
+        is_connected || health.incoming_streams > 0 || (health.may_be_suspended && has_moved)
     }
 
     /// Records a successful connection to this address.
-    pub(crate) fn reached(&self, address: String) {
+    pub(crate) fn record_connection(&self, address: String) {
         let mut health = self.health();
         health.unreachable = None;
-        health.may_hang = false;
+        health.may_be_suspended = false;
         health.address = Some(address);
     }
 
     /// The address at which the peer last responded.
-    pub(crate) fn answering_address(&self) -> Option<String> {
+    pub(crate) fn last_working_address(&self) -> Option<String> {
         self.health().address.clone()
     }
 
     /// The IP address of the peer's open connection to this node, with the port that it advertises.
     pub(crate) fn source(&self) -> Option<SocketAddr> {
         let health = self.health();
-        health.source.filter(|_| health.incoming > 0)
+        if health.incoming_streams > 0 { health.source } else { None }
     }
 
     pub(crate) fn set_source(&self, source: Option<SocketAddr>) {
@@ -255,31 +268,33 @@ impl Peer {
     }
 
     /// Records that a second process of the peer was rejected.
-    pub(crate) fn note_duplicate(&self, start: StartId, which: Rejection, at: Duration) {
+    pub(crate) fn record_duplicate(&self, start: StartId, rejection: Rejection, at: Duration) {
         let mut health = self.health();
-        let is_there = health.duplicate.as_ref().is_some_and(|last| last.start == start);
-        health.duplicate = Some(Duplicate { start, at, which, is_there });
+        let is_confirmed = health.duplicate.as_ref().is_some_and(|last| last.start == start);
+        health.duplicate = Some(Duplicate { start, at, rejection, is_confirmed });
     }
 
     /// Returns whether the reason differs from the previous one.
     pub(crate) fn set_rejected_by(&self, why: Option<Rejection>) -> bool {
         let mut health = self.health();
-        std::mem::replace(&mut health.rejected_by, why) != health.rejected_by
+        let is_changed = health.rejected_by != why;
+        health.rejected_by = why;
+        is_changed
     }
 
     pub(crate) fn set_rejected(&self, why: Option<Rejection>) {
         self.health().rejected = why;
     }
 
-    pub(crate) fn opened(&self) {
-        self.health().incoming += 1;
+    pub(crate) fn add_incoming_stream(&self) {
+        self.health().incoming_streams += 1;
         self.wake.notify_one();
     }
 
-    pub(crate) fn closed(&self) {
+    pub(crate) fn remove_incoming_stream(&self) {
         let mut health = self.health();
-        health.incoming -= 1;
-        if health.incoming == 0 {
+        health.incoming_streams -= 1;
+        if health.incoming_streams == 0 {
             health.lost.clear();
             health.heard.clear();
             health.one_way_since = None;
@@ -293,9 +308,9 @@ impl Peer {
 
     pub(super) fn status(&self, now: Duration) -> PeerStatus {
         let health = self.health();
-        let is_news =
-            |it: &&Duplicate| it.is_there && now.saturating_sub(it.at) <= DUPLICATE_REPORT_WINDOW;
-        let duplicate = health.duplicate.as_ref().filter(is_news);
+        let duplicate = health.duplicate.as_ref().filter(|duplicate| {
+            duplicate.is_confirmed && now.saturating_sub(duplicate.at) <= DUPLICATE_REPORT_WINDOW
+        });
         PeerStatus {
             node: self.node,
             is_connected: self.link().is_some(),
@@ -304,7 +319,7 @@ impl Peer {
             rejected_by: health.rejected_by.clone(),
             rejected: health.rejected.clone(),
             unreachable: health.unreachable.clone(),
-            duplicate: duplicate.map(|it| it.which.clone()),
+            duplicate: duplicate.map(|duplicate| duplicate.rejection.clone()),
         }
     }
 }
@@ -320,7 +335,7 @@ mod tests {
         let told = |at| peer.status(Duration::from_secs(at)).duplicate;
         let turned_away = |start, at| {
             let start = StartId::from_bytes([start; 16]);
-            peer.note_duplicate(start, rejection.clone(), Duration::from_secs(at));
+            peer.record_duplicate(start, rejection.clone(), Duration::from_secs(at));
         };
         turned_away(1, 10);
         assert_eq!(told(10), None);

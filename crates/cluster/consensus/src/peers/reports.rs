@@ -1,6 +1,7 @@
 //! What peers report in their heartbeats about other nodes and about leaders.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use quipu_peer_proto as proto;
 use quipu_types::{NodeId, ShardId, Term};
@@ -10,51 +11,73 @@ use crate::status::LeaderHint;
 
 impl Peers {
     /// Processes a heartbeat from a peer.
-    pub(crate) fn take_beat(&self, peer: &Peer, beat: &proto::Beat) {
-        let nodes = |ids: &[u64]| BTreeSet::from_iter(ids.iter().copied().map(NodeId::new));
-        let is_news = {
-            let mut health = peer.health();
-            health.heard = nodes(&beat.heard);
-            health.is_short_of_disk = beat.is_short_of_disk;
-            std::mem::replace(&mut health.lost, nodes(&beat.lost)) != health.lost
-        };
+    pub(crate) fn record_heartbeat(&self, peer: &Peer, beat: &proto::Beat) {
+        let lost_nodes = node_set(&beat.lost);
+        let mut health = peer.health();
+        let have_lost_nodes_changed = health.lost != lost_nodes;
+        health.lost = lost_nodes;
+        health.heard = node_set(&beat.heard);
+        health.is_short_of_disk = beat.is_short_of_disk;
+        drop(health);
 
-        let own = beat.leads.iter().map(|it| (it.shard, it.term, peer.node()));
-        let relayed = beat.relayed.iter().map(|it| (it.shard, it.term, NodeId::new(it.node)));
-        let mut hints = self.hints.lock();
-        for (shard, term, node) in own.chain(relayed).filter(|(.., node)| *node != self.node()) {
-            let hint = LeaderHint { node, term: Term::new(term) };
-            let known = hints.entry(ShardId::new(shard)).or_insert(hint);
-            if hint.term >= known.term {
-                *known = hint;
-            }
-        }
-        drop(hints);
-
-        if is_news {
+        self.record_leader_hints(peer.node(), beat);
+        if have_lost_nodes_changed {
             self.changed.notify_one();
         }
     }
 
-    /// The peers that have recently sent a message, and the shards of those that another peer misses.
-    pub(crate) fn heard_and_relayed(&self) -> (Vec<u64>, Vec<proto::RelayedHint>) {
+    /// Records the shards that `sender` leads, and the leaders that it relays for other nodes.
+    fn record_leader_hints(&self, sender: NodeId, beat: &proto::Beat) {
+        let led_by_sender = beat.leads.iter().map(|hint| (hint.shard, hint.term, sender));
+        let relayed =
+            beat.relayed.iter().map(|hint| (hint.shard, hint.term, NodeId::new(hint.node)));
+
+        let mut hints = self.hints.lock();
+        for (shard, term, node) in led_by_sender.chain(relayed) {
+            // This node knows best which shards it leads.
+            if node == self.node() {
+                continue;
+            }
+            let hint = LeaderHint { node, term: Term::new(term) };
+            let known_hint = hints.entry(ShardId::new(shard)).or_insert(hint);
+            if hint.term >= known_hint.term {
+                *known_hint = hint;
+            }
+        }
+    }
+
+    /// The peers that have recently sent a message to this node.
+    pub(crate) fn heard_peers(&self) -> Vec<Arc<Peer>> {
         let mut peers = self.all();
-        peers.retain(|peer| self.hears(peer));
-        let heard = Vec::from_iter(peers.iter().map(|peer| peer.node()));
+        peers.retain(|peer| self.has_recent_message(peer));
+        peers
+    }
 
-        let is_missed = |node: &&NodeId| {
-            peers.iter().any(|peer| peer.node() != **node && !peer.health().heard.contains(node))
-        };
-        let missed = BTreeSet::from_iter(heard.iter().filter(is_missed));
+    /// The leader hints that this node passes on in its heartbeats. If one peer receives no
+    /// messages from another, it can learn only through a third node which shards the other peer
+    /// leads.
+    pub(crate) fn hints_to_relay(&self, heard_peers: &[Arc<Peer>]) -> Vec<proto::RelayedHint> {
+        let mut relayed_nodes = BTreeSet::new();
+        for node in heard_peers.iter().map(|peer| peer.node()) {
+            let reaches_all_peers = heard_peers
+                .iter()
+                .filter(|other| other.node() != node)
+                .all(|other| other.health().heard.contains(&node));
+            if !reaches_all_peers {
+                relayed_nodes.insert(node);
+            }
+        }
 
-        let hints = self.hints.lock();
-        let relayed = hints.iter().filter(|(_, hint)| missed.contains(&hint.node));
-        let relayed = relayed.map(|(shard, hint)| proto::RelayedHint {
-            shard: shard.get(),
-            term: hint.term.get(),
-            node: hint.node.get(),
-        });
-        (heard.iter().map(|node| node.get()).collect(), relayed.collect())
+        self.hints
+            .lock()
+            .iter()
+            .filter(|(_, hint)| relayed_nodes.contains(&hint.node))
+            .map(|(shard, hint)| proto::RelayedHint {
+                shard: shard.get(),
+                term: hint.term.get(),
+                node: hint.node.get(),
+            })
+            .collect()
     }
 
     /// Whether `node` sends messages to this node or to one of its peers. Reports count only after
@@ -64,11 +87,17 @@ impl Peers {
             return true;
         }
 
-        let last = self.peer(node).and_then(|peer| peer.health().last_heard);
-        let is_settled =
-            |at| self.clock.monotonic().saturating_sub(at) > 2 * self.config.silence_max;
-        last.is_none_or(is_settled)
-            && self.all().iter().any(|peer| self.hears(peer) && peer.health().heard.contains(&node))
+        let last_heard = self.peer(node).and_then(|peer| peer.health().last_heard);
+        if let Some(last_heard) = last_heard {
+            let silence = self.clock.monotonic().saturating_sub(last_heard);
+            if silence <= 2 * self.config.silence_max {
+                return false;
+            }
+        }
+
+        self.all()
+            .iter()
+            .any(|peer| self.has_recent_message(peer) && peer.health().heard.contains(&node))
     }
 
     /// Whether `witness` reported that it can no longer reach `node`.
@@ -80,4 +109,8 @@ impl Peers {
     pub(crate) fn hint(&self, shard: ShardId) -> Option<LeaderHint> {
         self.hints.lock().get(&shard).copied()
     }
+}
+
+fn node_set(ids: &[u64]) -> BTreeSet<NodeId> {
+    ids.iter().copied().map(NodeId::new).collect()
 }

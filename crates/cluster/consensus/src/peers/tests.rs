@@ -58,9 +58,9 @@ fn accepts_second(first: &PeerIdentity, second: &PeerIdentity, registered: u8) -
     let (own, addresses) = (process(1, &[9], "one:9292"), Arc::new(NoAddresses));
     let peers = Peers::new(Config::default(), own, addresses, Clock::system(), tasks);
     peers.set_policy(Arc::new(Registered(start(registered))));
-    let peer = peers.keep(first.node).unwrap();
+    let peer = peers.keep_connected(first.node).unwrap();
     peer.record_identity(first, peers.clock().monotonic());
-    peer.opened();
+    peer.add_incoming_stream();
     match peers.check_hello(&Hello { sender: second.clone(), receiver: peers.node() }) {
         Ok(()) => true,
         Err(Rejection::Duplicate(_)) => false,

@@ -162,8 +162,8 @@ impl SnapshotSource for Source {
         have: &Bytes,
         cursor: &mut SnapshotCursor,
     ) -> Result<Option<Bytes>, StateMachineError> {
-        let at = have.clone().get_u64() + cursor.0;
-        cursor.0 += 1;
+        let at = have.clone().get_u64() + cursor.position;
+        cursor.position += 1;
         Ok(self.0.get(usize::try_from(at).unwrap()).cloned())
     }
 }

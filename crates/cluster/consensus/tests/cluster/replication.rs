@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
-use quipu_consensus::{ChangeMembersError, Config, ProposeError, ReadIndexError, Role};
+use quipu_consensus::{
+    ChangeMembersError, Config, FormerVoters, ProposeError, ReadIndexError, Role,
+};
 use quipu_runtime::{Clock, Deadline};
 use quipu_types::{LogIndex, NodeId, ReplicaId};
 
@@ -168,13 +170,13 @@ async fn a_learner_joins_and_becomes_a_voter() {
     cluster.agree_on(&all).await;
     assert_eq!(cluster.group(3).status().borrow().role, Role::Learner);
     let voters = [1, 2, 3].map(ReplicaId::new).to_vec();
-    leader.change_voters(leadership, voters, false).await.unwrap();
+    leader.change_voters(leadership, voters, FormerVoters::Remove).await.unwrap();
     until("the learner to become a voter", || {
         (cluster.group(3).status().borrow().role == Role::Follower).then_some(())
     })
     .await;
     let voters = [2, 3].map(ReplicaId::new).to_vec();
-    leader.change_voters(leadership, voters, false).await.unwrap();
+    leader.change_voters(leadership, voters, FormerVoters::Remove).await.unwrap();
     let voters = |group: &quipu_consensus::RaftGroup| group.members().len();
     until("the first replica to be removed", || (voters(&cluster.group(3)) == 2).then_some(()))
         .await;
@@ -220,7 +222,7 @@ async fn members_change_only_in_the_term_in_which_it_was_decided() {
     .await;
     until_async("changing the voters to be refused", async || {
         leads().await?;
-        is_lost(leader.change_voters(decided, vec![leader.replica()], true).await)
+        is_lost(leader.change_voters(decided, vec![leader.replica()], FormerVoters::Demote).await)
     })
     .await;
     assert_eq!(leader.members().len(), 2);

@@ -8,7 +8,7 @@
 
 use std::collections::BTreeSet;
 
-use quipu_consensus::{ChangeMembersError, Member, MembersChange, RaftGroup};
+use quipu_consensus::{ChangeMembersError, FormerVoters, Member, MembersChange, RaftGroup};
 use quipu_types::{NodeId, ReplicaId};
 
 use super::Controller;
@@ -59,7 +59,9 @@ pub(super) async fn step(controller: &Controller, image: &Image, liveness: &Live
     tracing::info!(?step, "changing the members of the metadata group");
     let done = match step {
         Step::Vote(voters) => {
-            group.change_voters(leadership, voters.into_iter().collect(), true).await
+            group
+                .change_voters(leadership, voters.into_iter().collect(), FormerVoters::Demote)
+                .await
         }
         Step::Forget(replicas) => group.remove_learners(leadership, replicas).await,
         Step::HandOver(successors) => return hand_over(group, successors).await,

@@ -48,9 +48,9 @@ impl SnapshotSource for Source {
         cursor: &mut SnapshotCursor,
     ) -> Result<Option<Bytes>, StateMachineError> {
         let document = self.document();
-        let start = usize::try_from(cursor.0).unwrap_or(usize::MAX).min(document.len());
+        let start = usize::try_from(cursor.position).unwrap_or(usize::MAX).min(document.len());
         let end = document.len().min(start + CHUNK_BYTES);
-        cursor.0 = u64::try_from(end).expect("a length fits in 64 bits");
+        cursor.position = u64::try_from(end).expect("a length fits in 64 bits");
         Ok((start < end).then(|| document.slice(start..end)))
     }
 }

@@ -181,7 +181,7 @@ impl SnapshotReceiver for Receiver {
         self.lease.with(|staged| staged.bytes()).unwrap_or_default()
     }
 
-    fn give_up(self: Box<Self>) {
+    fn discard(self: Box<Self>) {
         drop(self.lease.take_staged());
     }
 

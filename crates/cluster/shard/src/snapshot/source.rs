@@ -45,8 +45,8 @@ impl SnapshotSource for Source {
         Manifest { rows, groups: self.groups.clone() }.encode()
     }
 
-    /// The cursor has two parts: the partition's index in the manifest, and the next offset to send
-    /// plus one. The second part is 0 if nothing of that partition has been sent yet.
+    /// The cursor's part is the partition's index in the manifest. Its position is the next offset
+    /// to send plus one, or 0 if nothing of that partition has been sent yet.
     fn chunk(
         &self,
         have: &Bytes,
@@ -57,9 +57,9 @@ impl SnapshotSource for Source {
 
         let mut chunk = ChunkBuilder::new();
         while chunk.len() < CHUNK_BYTES {
-            let place = usize::try_from(cursor.0).unwrap_or(usize::MAX);
+            let place = usize::try_from(cursor.part).unwrap_or(usize::MAX);
             let Some(partition) = self.partitions.get(place) else { break };
-            let from = match cursor.1 {
+            let from = match cursor.position {
                 0 => first_missing(&partition.row, &have),
                 next => Offset::new(next - 1),
             };
@@ -67,10 +67,10 @@ impl SnapshotSource for Source {
             let batches = partition.read(from, CHUNK_BYTES - chunk.len())?;
             match batches.last() {
                 Some(last) => {
-                    chunk.push(u32::try_from(cursor.0).unwrap_or(u32::MAX), &batches);
-                    cursor.1 = end_of(last).get() + 1;
+                    chunk.push(u32::try_from(cursor.part).unwrap_or(u32::MAX), &batches);
+                    cursor.position = end_of(last).get() + 1;
                 }
-                None => *cursor = SnapshotCursor(cursor.0 + 1, 0),
+                None => *cursor = SnapshotCursor { part: cursor.part + 1, position: 0 },
             }
         }
         Ok((chunk.len() > 0).then(|| chunk.finish()))

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quipu_consensus::{ChangeMembersError, InitializeError, RaftGroup};
+use quipu_consensus::{ChangeMembersError, FormerVoters, InitializeError, RaftGroup};
 use quipu_hosting::Hosting;
 use quipu_metadata::{Images, Metadata, MetadataError, NodeRegistration, sim};
 use quipu_node::{Node, NodeEnv};
@@ -203,7 +203,7 @@ impl Process {
             return Ok(true);
         };
         voters.push(next);
-        group.change_voters(leadership, voters, true).await?;
+        group.change_voters(leadership, voters, FormerVoters::Demote).await?;
         let event = format_args!("replica {next} becomes a voter of the metadata group");
         self.cluster_env.context.count(Event::MetadataVoterAdded, event);
         Ok(true)
@@ -252,7 +252,7 @@ async fn promote_early(hosted: RunningShard, metadata: Metadata) {
             let voters = members.iter().filter(|member| member.is_voter).map(|it| it.replica);
             // This fails while another change is in progress.
             let all = voters.chain([learns.replica]).collect();
-            let _ = hosted.group.change_voters(leadership, all, true).await;
+            let _ = hosted.group.change_voters(leadership, all, FormerVoters::Demote).await;
         }
     }
 }
