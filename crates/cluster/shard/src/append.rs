@@ -126,19 +126,19 @@ pub struct AppendFuture(BoxFuture<'static, Result<Appended, AppendError>>);
 
 impl AppendFuture {
     /// A future that is already resolved.
-    pub(crate) fn ready(answer: Result<Appended, AppendError>) -> Self {
-        Self(Box::pin(std::future::ready(answer)))
+    pub(crate) fn ready(result: Result<Appended, AppendError>) -> Self {
+        Self(Box::pin(std::future::ready(result)))
     }
 
     /// A future that waits for the bundler's response.
     pub(crate) fn waiting(
-        answer: oneshot::Receiver<Result<Appended, AppendError>>,
+        receiver: oneshot::Receiver<Result<Appended, AppendError>>,
         deadline: Deadline,
         clock: Clock,
     ) -> Self {
         Self(Box::pin(async move {
-            match deadline.timeout(&clock, answer).await {
-                Ok(Ok(answer)) => answer,
+            match deadline.timeout(&clock, receiver).await {
+                Ok(Ok(result)) => result,
                 // The bundler exited without responding, so the bundle may still be in flight.
                 Ok(Err(_)) => Err(AppendError::LeadershipLost),
                 Err(_) => Err(AppendError::Deadline),

@@ -42,6 +42,18 @@ mod tag {
     pub(super) const TRANSACTION: u8 = 19;
 }
 
+/// Bytes of an encoded [`PartitionId`].
+pub(crate) const PARTITION_ID_BYTES: usize = 20;
+/// Bytes of an encoded [`PartitionConfig`].
+const CONFIG_BYTES: usize = 16;
+const MOVE_ID_BYTES: usize = 8;
+const OFFSET_BYTES: usize = 8;
+/// Bytes of an `Open` command's body: the epoch base and the configuration.
+const OPEN_BYTES: usize = 4 + CONFIG_BYTES;
+/// Bytes of a `Receive` command's body: the move, the restart flag and the configuration.
+const RECEIVE_BYTES: usize = MOVE_ID_BYTES + 1 + CONFIG_BYTES;
+/// Bytes of a `TakeOver` command's body: the move, the log start and the high watermark.
+const TAKE_OVER_BYTES: usize = MOVE_ID_BYTES + 2 * OFFSET_BYTES;
 /// Bytes of an `AppendIf` command's body before its batch.
 const APPEND_IF_BYTES: usize = 12;
 /// Bytes of an `Import` command's body before its batch.
@@ -302,7 +314,7 @@ impl Command {
                 Self::Append { batch, .. } => batch.bytes().len(),
                 Self::AppendIf { batch, .. } => APPEND_IF_BYTES + batch.bytes().len(),
                 Self::Import { batch, .. } => IMPORT_BYTES + batch.bytes().len(),
-                Self::Control(control) => control.layout().1,
+                Self::Control(control) => control.body_bytes(),
                 Self::Group(command) => command.len(),
                 Self::Queue { command, .. } => command.encoded_bytes(),
                 Self::Transaction { command, .. } => command.encoded_bytes(),
@@ -314,15 +326,15 @@ impl Command {
             Self::Append { .. } => tag::APPEND,
             Self::AppendIf { .. } => tag::APPEND_IF,
             Self::Import { .. } => tag::IMPORT,
-            Self::Control(control) => control.layout().0,
+            Self::Control(control) => control.tag(),
             Self::Group(_) => tag::GROUP,
             Self::Queue { .. } => tag::QUEUE,
             Self::Transaction { .. } => tag::TRANSACTION,
         };
 
-        let body = self.encoded_bytes() - COMMAND_HEADER_BYTES;
+        let body_bytes = self.encoded_bytes() - COMMAND_HEADER_BYTES;
         into.put_slice(&[tag, 0, 0, 0]);
-        into.put_u32(u32::try_from(body).expect("a batch is below 4 GiB"));
+        into.put_u32(u32::try_from(body_bytes).expect("a batch is below 4 GiB"));
         put_partition(into, self.partition());
 
         match self {
@@ -345,7 +357,7 @@ impl Command {
     }
 
     fn decode(bytes: &mut Bytes) -> Result<Self, InvalidBundle> {
-        need(bytes, COMMAND_HEADER_BYTES)?;
+        check_remaining(bytes, COMMAND_HEADER_BYTES)?;
         let tag = bytes.get_u8();
         if bytes.get_u8() != 0 || bytes.get_u16() != 0 {
             return Err(InvalidBundle::Reserved);
@@ -353,21 +365,17 @@ impl Command {
 
         let length = usize::try_from(bytes.get_u32()).unwrap_or(usize::MAX);
         let partition = get_partition(bytes);
-        need(bytes, length)?;
+        check_remaining(bytes, length)?;
         let mut body = bytes.split_to(length);
 
         match tag {
-            tag::APPEND => ValidatedBatch::parse(body)
-                .map(|batch| Self::Append { partition, batch })
-                .map_err(|source| InvalidBundle::Batch { partition, source }),
+            tag::APPEND => Ok(Self::Append { partition, batch: parse_batch(partition, body)? }),
             tag::APPEND_IF => {
-                need(&body, APPEND_IF_BYTES)?;
+                check_remaining(&body, APPEND_IF_BYTES)?;
                 let found = body.get_u32();
                 let slot = Slot::new(found).ok_or(InvalidBundle::Slot { found })?;
                 let check = SlotCheck { slot, checked_at: Offset::new(body.get_u64()) };
-                ValidatedBatch::parse(body)
-                    .map(|batch| Self::AppendIf { partition, check, batch })
-                    .map_err(|source| InvalidBundle::Batch { partition, source })
+                Ok(Self::AppendIf { partition, check, batch: parse_batch(partition, body)? })
             }
             tag::IMPORT => {
                 let found = body.len();
@@ -376,21 +384,25 @@ impl Command {
                 }
                 let by = MoveId::new(body.get_u64());
                 let log_start = Offset::new(body.get_u64());
-                ValidatedBatch::parse(body)
-                    .map(|batch| Self::Import { partition, by, log_start, batch })
-                    .map_err(|source| InvalidBundle::Batch { partition, source })
+                Ok(Self::Import { partition, by, log_start, batch: parse_batch(partition, body)? })
             }
-            tag::OPEN..=tag::TRIM | tag::RECEIVE | tag::SEAL..=tag::TAKE_OVER => {
-                PartitionControl::decode(tag, partition, body).map(Self::Control)
-            }
+            tag::OPEN
+            | tag::CLOSE
+            | tag::TRIM
+            | tag::RECEIVE
+            | tag::SEAL
+            | tag::UNSEAL
+            | tag::ADOPT
+            | tag::CUT
+            | tag::TAKE_OVER => PartitionControl::decode(tag, partition, body).map(Self::Control),
             tag::GROUP => Ok(Self::Group(body)),
             tag::QUEUE => quipu_delivery::Command::decode(&body)
                 .map(|command| Self::Queue { partition, command })
                 .map_err(|source| InvalidBundle::Queue { partition, source }),
-            tag::TRANSACTION => ParticipantCommand::take(&mut body)
-                .filter(|_| body.is_empty())
-                .map(|command| Self::Transaction { partition, command })
-                .ok_or(InvalidBundle::Body { tag, found: length }),
+            tag::TRANSACTION => match ParticipantCommand::take(&mut body) {
+                Some(command) if body.is_empty() => Ok(Self::Transaction { partition, command }),
+                _ => Err(InvalidBundle::Body { tag, found: length }),
+            },
             found => Err(InvalidBundle::Tag { found }),
         }
     }
@@ -413,19 +425,31 @@ impl PartitionControl {
         }
     }
 
-    /// The command's tag, and the length of its body in bytes.
-    fn layout(&self) -> (u8, usize) {
+    const fn tag(&self) -> u8 {
         match self {
-            Self::Open { .. } => (tag::OPEN, 20),
-            Self::Close { arrived_by: None, .. } => (tag::CLOSE, 0),
-            Self::Close { .. } => (tag::CLOSE, 8),
-            Self::Trim { .. } => (tag::TRIM, 8),
-            Self::Receive { .. } => (tag::RECEIVE, 25),
-            Self::Cut { .. } => (tag::CUT, 0),
-            Self::TakeOver { .. } => (tag::TAKE_OVER, 24),
-            Self::Seal { .. } => (tag::SEAL, 8),
-            Self::Unseal { .. } => (tag::UNSEAL, 8),
-            Self::Adopt { state, .. } => (tag::ADOPT, ADOPT_BYTES + state.len()),
+            Self::Open { .. } => tag::OPEN,
+            Self::Close { .. } => tag::CLOSE,
+            Self::Trim { .. } => tag::TRIM,
+            Self::Receive { .. } => tag::RECEIVE,
+            Self::Cut { .. } => tag::CUT,
+            Self::TakeOver { .. } => tag::TAKE_OVER,
+            Self::Seal { .. } => tag::SEAL,
+            Self::Unseal { .. } => tag::UNSEAL,
+            Self::Adopt { .. } => tag::ADOPT,
+        }
+    }
+
+    fn body_bytes(&self) -> usize {
+        match self {
+            Self::Open { .. } => OPEN_BYTES,
+            Self::Close { arrived_by: None, .. } | Self::Cut { .. } => 0,
+            Self::Close { arrived_by: Some(_), .. } | Self::Seal { .. } | Self::Unseal { .. } => {
+                MOVE_ID_BYTES
+            }
+            Self::Trim { .. } => OFFSET_BYTES,
+            Self::Receive { .. } => RECEIVE_BYTES,
+            Self::TakeOver { .. } => TAKE_OVER_BYTES,
+            Self::Adopt { state, .. } => ADOPT_BYTES + state.len(),
         }
     }
 
@@ -460,25 +484,27 @@ impl PartitionControl {
 
     fn decode(tag: u8, partition: PartitionId, mut body: Bytes) -> Result<Self, InvalidBundle> {
         match (tag, body.len()) {
-            (tag::OPEN, 20) => Ok(Self::Open {
+            (tag::OPEN, OPEN_BYTES) => Ok(Self::Open {
                 partition,
                 epoch_base: body.get_i32(),
                 config: PartitionConfig::decode(&mut body),
             }),
             (tag::CLOSE, 0) => Ok(Self::Close { partition, arrived_by: None }),
-            (tag::CLOSE, 8) => {
+            (tag::CLOSE, MOVE_ID_BYTES) => {
                 let arrived_by = Some(MoveId::new(body.get_u64()));
                 Ok(Self::Close { partition, arrived_by })
             }
-            (tag::TRIM, 8) => Ok(Self::Trim { partition, to: Offset::new(body.get_u64()) }),
-            (tag::RECEIVE, 25) => Ok(Self::Receive {
+            (tag::TRIM, OFFSET_BYTES) => {
+                Ok(Self::Trim { partition, to: Offset::new(body.get_u64()) })
+            }
+            (tag::RECEIVE, RECEIVE_BYTES) => Ok(Self::Receive {
                 partition,
                 by: MoveId::new(body.get_u64()),
                 is_restart: body.get_u8() != 0,
                 config: PartitionConfig::decode(&mut body),
             }),
             (tag::CUT, 0) => Ok(Self::Cut { partition }),
-            (tag::TAKE_OVER, 24) => {
+            (tag::TAKE_OVER, TAKE_OVER_BYTES) => {
                 let by = MoveId::new(body.get_u64());
                 let start = body.get_u64();
                 let end = body.get_u64();
@@ -488,8 +514,12 @@ impl PartitionControl {
                 let progress = Progress::new(Offset::new(start), Offset::new(end));
                 Ok(Self::TakeOver { partition, by, progress })
             }
-            (tag::SEAL, 8) => Ok(Self::Seal { partition, by: MoveId::new(body.get_u64()) }),
-            (tag::UNSEAL, 8) => Ok(Self::Unseal { partition, by: MoveId::new(body.get_u64()) }),
+            (tag::SEAL, MOVE_ID_BYTES) => {
+                Ok(Self::Seal { partition, by: MoveId::new(body.get_u64()) })
+            }
+            (tag::UNSEAL, MOVE_ID_BYTES) => {
+                Ok(Self::Unseal { partition, by: MoveId::new(body.get_u64()) })
+            }
             (tag::ADOPT, ADOPT_BYTES..) => Ok(Self::Adopt {
                 partition,
                 by: MoveId::new(body.get_u64()),
@@ -555,7 +585,7 @@ impl Bundle {
     /// # Errors
     /// [`InvalidBundle`] names the field.
     pub fn decode(mut bytes: Bytes) -> Result<Self, InvalidBundle> {
-        need(&bytes, BUNDLE_HEADER_BYTES)?;
+        check_remaining(&bytes, BUNDLE_HEADER_BYTES)?;
         match bytes.get_u8() {
             VERSION => {}
             found => return Err(InvalidBundle::Version { found }),
@@ -580,7 +610,11 @@ impl Bundle {
     }
 }
 
-fn need(bytes: &Bytes, needed: usize) -> Result<(), InvalidBundle> {
+fn parse_batch(partition: PartitionId, body: Bytes) -> Result<ValidatedBatch, InvalidBundle> {
+    ValidatedBatch::parse(body).map_err(|source| InvalidBundle::Batch { partition, source })
+}
+
+fn check_remaining(bytes: &Bytes, needed: usize) -> Result<(), InvalidBundle> {
     let left = bytes.len();
     if left < needed { Err(InvalidBundle::Short { needed, left }) } else { Ok(()) }
 }

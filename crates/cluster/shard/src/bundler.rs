@@ -3,6 +3,8 @@
 //! The bundler proposes immediately while fewer than [`BUNDLES_IN_FLIGHT_MAX`] bundles are in
 //! flight, so a single append has no added delay. Under load, commands accumulate in the queue
 //! while the bundler waits, so bundles grow automatically.
+//!
+//! Sending a response fails only if the caller has stopped waiting, so such failures are ignored.
 
 use std::future::Future;
 use std::pin::pin;
@@ -25,7 +27,7 @@ use crate::bundle::{Bundle, Command};
 use crate::control::{ControlError, ControlResponder};
 use crate::metrics::ShardMetrics;
 use crate::queue::{Permit, Queue};
-use crate::replication::{Applied, Live, OnFlushed, ProposerRole, Replication, Unproposed};
+use crate::replication::{Applied, Live, OnFlushed, ProposalFailure, ProposerRole, Replication};
 use crate::reply::{self, Outcome};
 
 mod provisional;
@@ -53,7 +55,7 @@ pub(crate) struct Waiting {
 /// The caller that waits for a command's outcome.
 #[derive(Debug)]
 pub(crate) struct Waiter {
-    pub(crate) answer: Responder,
+    pub(crate) responder: Responder,
     /// Releases the command's queue capacity when the response is sent.
     pub(crate) _permit: Option<Permit>,
 }
@@ -74,7 +76,7 @@ pub(crate) struct AppendWaiter {
     /// When the request arrived, by the monotonic clock.
     pub(crate) begun: Duration,
     /// `None` once the response is sent, and for `acks=none`.
-    pub(crate) answer: Option<AppendResponder>,
+    pub(crate) responder: Option<AppendResponder>,
 }
 
 /// Turns the queue into bundles. One task per shard owns it.
@@ -93,30 +95,32 @@ struct Proposed {
     waiters: Vec<Waiter>,
     provisional: Provisional,
     /// Measurements of the bundle's appends; `None` if it has no appends.
-    appends: Option<Appends>,
+    appends: Option<AppendMeasurements>,
     _turn: Turn,
 }
 
 /// Measurements of the appends in one bundle.
 #[derive(Clone, Default)]
-struct Appends {
+struct AppendMeasurements {
     count: usize,
     bytes: usize,
-    proposed: Duration,
+    proposed_at: Duration,
     /// When this node flushed the bundle to its own disk.
-    flushed: Arc<OnceLock<Duration>>,
+    flushed_at: Arc<OnceLock<Duration>>,
 }
 
+/// The right to have a bundle in flight; see [`Bundler::proposing`].
 type Turn = OwnedRwLockReadGuard<()>;
 type InFlight = FuturesUnordered<BoxFuture<'static, (Proposed, Applied)>>;
-type Holding = FuturesUnordered<BoxFuture<'static, ()>>;
+/// The waits of committed appends that need more replicas than a majority.
+type InsyncWaits = FuturesUnordered<BoxFuture<'static, ()>>;
 
 impl<R: Replication> Bundler<R> {
     /// Runs until `stopped`, then rejects the queued commands and completes the in-flight ones.
     pub(crate) async fn run(self, stopped: impl Future<Output = ()>) {
         let mut stopped = pin!(stopped);
         let mut in_flight = InFlight::new();
-        let mut holding = Holding::new();
+        let mut insync_waits = InsyncWaits::new();
         let mut becoming_ready: Option<BoxFuture<'static, ()>> = None;
 
         loop {
@@ -129,14 +133,20 @@ impl<R: Replication> Bundler<R> {
                 biased;
                 () = &mut stopped => break,
                 Some((bundle, applied)) = in_flight.next(), if !in_flight.is_empty() => {
-                    self.settle(bundle, applied, &mut holding);
+                    self.complete_bundle(bundle, applied, &mut insync_waits);
                 }
-                Some(()) = holding.next(), if !holding.is_empty() => {}
+                Some(()) = insync_waits.next(), if !insync_waits.is_empty() => {}
                 () = ready_or_never(&mut becoming_ready) => becoming_ready = None,
                 turn = self.turn(), if can_propose => {
                     match self.replication.proposer_role() {
-                        ProposerRole::Leader(witness) => in_flight.extend(self.propose(witness, turn)),
-                        ProposerRole::LeaderNotReady => becoming_ready = Some(self.replication.leader_ready()),
+                        ProposerRole::Leader(witness) => {
+                            if let Some(proposal) = self.propose(witness, turn) {
+                                in_flight.push(proposal);
+                            }
+                        }
+                        ProposerRole::LeaderNotReady => {
+                            becoming_ready = Some(self.replication.leader_ready());
+                        }
                         ProposerRole::Follower { leader } => self.refuse_queue(leader),
                         ProposerRole::Stopped => break,
                     }
@@ -153,7 +163,7 @@ impl<R: Replication> Bundler<R> {
 
         let drain = async {
             while let Some((bundle, applied)) = in_flight.next().await {
-                self.settle(bundle, applied, &mut holding);
+                self.complete_bundle(bundle, applied, &mut insync_waits);
             }
         };
         // Bundles still in flight after the timeout are dropped, so their callers receive
@@ -173,29 +183,26 @@ impl<R: Replication> Bundler<R> {
         witness: R::Witness,
         turn: Turn,
     ) -> Option<BoxFuture<'static, (Proposed, Applied)>> {
-        let waiting = self.queue.take(BUNDLE_COMMANDS_MAX, BUNDLE_BYTES_MAX);
+        let queued = self.queue.take(BUNDLE_COMMANDS_MAX, BUNDLE_BYTES_MAX);
         self.update_queue_bytes();
 
         let live = self.replication.live();
-        let mut waiters = Vec::with_capacity(waiting.len());
-        let mut commands = Vec::with_capacity(waiting.len());
+        let mut waiters = Vec::with_capacity(queued.len());
+        let mut commands = Vec::with_capacity(queued.len());
         let provisional = Provisional::default();
-        for one in waiting {
-            let partition = one.command.partition();
-            match self.refusal(&one, live) {
-                Some(refusal) => {
-                    self.metrics.refused.increment(1);
-                    refuse(one.waiter, &refusal, ControlError::Stopping);
-                }
-                None => {
-                    let mut waiter = one.waiter;
-                    let log_start =
-                        self.replication.progress(partition).unwrap_or_default().log_start();
-                    provisional.move_in(waiters.len(), &mut waiter, log_start);
-                    waiters.push(waiter);
-                    commands.push(one.command);
-                }
+        for waiting in queued {
+            if let Some(refusal) = self.refusal(&waiting, live) {
+                self.metrics.refused.increment(1);
+                // Only appends are refused here, so the control error is never sent.
+                refuse(waiting.waiter, &refusal, ControlError::Stopping);
+                continue;
             }
+
+            let Waiting { command, mut waiter } = waiting;
+            let progress = self.replication.progress(command.partition()).unwrap_or_default();
+            provisional.take_responder(waiters.len(), &mut waiter, progress.log_start());
+            waiters.push(waiter);
+            commands.push(command);
         }
 
         if commands.is_empty() {
@@ -210,7 +217,7 @@ impl<R: Replication> Bundler<R> {
         );
 
         let proposed_at = TimestampMs::new(self.clock.cluster_ms());
-        let appends = self.appends(&commands, &waiters);
+        let appends = self.measure_appends(&commands, &waiters);
         let entry = Bundle { proposed_at, commands };
         let bytes = entry.encoded_bytes();
 
@@ -231,14 +238,18 @@ impl<R: Replication> Bundler<R> {
     }
 
     /// Measures the appends of a bundle that is about to be proposed.
-    fn appends(&self, commands: &[Command], waiters: &[Waiter]) -> Option<Appends> {
-        let proposed = self.clock.monotonic();
-        let mut appends = Appends { proposed, ..Appends::default() };
+    fn measure_appends(
+        &self,
+        commands: &[Command],
+        waiters: &[Waiter],
+    ) -> Option<AppendMeasurements> {
+        let proposed_at = self.clock.monotonic();
+        let mut appends = AppendMeasurements { proposed_at, ..AppendMeasurements::default() };
         for (command, waiter) in commands.iter().zip(waiters) {
-            if let Responder::Append(waiter) = &waiter.answer {
+            if let Responder::Append(waiter) = &waiter.responder {
                 appends.count += 1;
                 appends.bytes += command.encoded_bytes();
-                self.metrics.phases.queue.record(proposed.saturating_sub(waiter.begun));
+                self.metrics.phases.queue.record(proposed_at.saturating_sub(waiter.begun));
             }
         }
         (appends.count > 0).then_some(appends)
@@ -246,34 +257,38 @@ impl<R: Replication> Bundler<R> {
 
     /// Returns a callback that records when the leader flushed the appends, and then acknowledges
     /// those with `acks=leader`.
-    fn on_flushed(&self, appends: Option<Appends>, answer: Option<OnFlushed>) -> Option<OnFlushed> {
-        let Some(appends) = appends else { return answer };
+    fn on_flushed(
+        &self,
+        appends: Option<AppendMeasurements>,
+        acknowledge: Option<OnFlushed>,
+    ) -> Option<OnFlushed> {
+        let Some(appends) = appends else { return acknowledge };
         let clock = self.clock.clone();
         Some(Box::new(move || {
             // An entry is flushed only once, so `set` cannot fail.
-            let _ = appends.flushed.set(clock.monotonic());
-            if let Some(answer) = answer {
-                answer();
+            let _ = appends.flushed_at.set(clock.monotonic());
+            if let Some(acknowledge) = acknowledge {
+                acknowledge();
             }
         }))
     }
 
     /// Records the latency of a bundle's appends, by phase.
-    fn measure(&self, appends: &Appends) {
+    fn record_latencies(&self, appends: &AppendMeasurements) {
         let now = self.clock.monotonic();
         // A quorum of followers may be faster than the leader's own disk.
-        let flushed = appends.flushed.get().copied().unwrap_or(now);
+        let flushed_at = appends.flushed_at.get().copied().unwrap_or(now);
 
         let phases = &self.metrics.phases;
-        phases.append.record_many(flushed.saturating_sub(appends.proposed), appends.count);
-        phases.replicate.record_many(now.saturating_sub(flushed), appends.count);
-        self.replication.record_latency(appends.bytes, now.saturating_sub(appends.proposed));
+        phases.append.record_many(flushed_at.saturating_sub(appends.proposed_at), appends.count);
+        phases.replicate.record_many(now.saturating_sub(flushed_at), appends.count);
+        self.replication.record_latency(appends.bytes, now.saturating_sub(appends.proposed_at));
     }
 
     /// Returns the reason to reject an append, if there is one. The check runs before the proposal,
     /// while a rejection still guarantees that the append had no effect.
     fn refusal(&self, waiting: &Waiting, live: Live) -> Option<AppendError> {
-        let Responder::Append(waiter) = &waiting.waiter.answer else { return None };
+        let Responder::Append(waiter) = &waiting.waiter.responder else { return None };
         let required = live.required(waiter.min_insync);
         if self.replication.progress(waiting.command.partition()).is_none() {
             Some(AppendError::PartitionNotReady)
@@ -304,7 +319,7 @@ impl<R: Replication> Bundler<R> {
     fn refuse_queue(&self, leader: Option<NodeId>) {
         for waiting in self.queue.take(usize::MAX, usize::MAX) {
             self.metrics.refused.increment(1);
-            let refusal = match &waiting.waiter.answer {
+            let refusal = match &waiting.waiter.responder {
                 Responder::Append(waiter) => {
                     not_leader(&*self.replication, leader, waiter.acks, waiter.min_insync)
                 }
@@ -315,43 +330,53 @@ impl<R: Replication> Bundler<R> {
         self.update_queue_bytes();
     }
 
-    fn settle(&self, bundle: Proposed, applied: Applied, holding: &mut Holding) {
+    /// Responds to the callers of a bundle that was applied or has failed.
+    fn complete_bundle(&self, bundle: Proposed, applied: Applied, insync_waits: &mut InsyncWaits) {
         let Proposed { bytes, waiters, provisional, appends, _turn } = bundle;
-        let waiters = provisional.give_back(waiters);
+        let waiters = provisional.return_responders(waiters);
         match applied {
             Ok((index, reply)) => {
                 if let Some(appends) = appends {
-                    self.measure(&appends);
+                    self.record_latencies(&appends);
                 }
-                let held = self.distribute(waiters, &reply);
+                let held = self.send_outcomes(waiters, &reply);
                 if !held.is_empty() {
-                    holding.push(Box::pin(hold(Arc::clone(&self.replication), index, held)));
+                    insync_waits.push(Box::pin(wait_for_min_insync(
+                        Arc::clone(&self.replication),
+                        index,
+                        held,
+                    )));
                 }
             }
-            Err(why) => refuse_unproposed(waiters, bytes, why),
+            Err(why) => fail_bundle(waiters, bytes, why),
         }
     }
 
     /// Responds to every caller whose outcome is final. Returns the appends that still wait for
     /// more replicas.
-    fn distribute(&self, waiters: Vec<Waiter>, reply: &Bytes) -> Vec<Held> {
+    fn send_outcomes(&self, waiters: Vec<Waiter>, reply: &Bytes) -> Vec<HeldAppend> {
+        // A reply that cannot be decoded has no outcomes, so the next check reports it.
         let outcomes = reply::decode(reply).unwrap_or_default();
         if outcomes.len() != waiters.len() {
             // Only a bug leads here. The entry is committed, so the outcome is unknown.
             let outcomes = outcomes.len();
             let commands = waiters.len();
             tracing::error!(outcomes, commands, "reply does not match its bundle");
-            refuse_unproposed(waiters, 0, Unproposed::Lost);
+            for waiter in waiters {
+                refuse(waiter, &AppendError::LeadershipLost, ControlError::LeadershipLost);
+            }
             return Vec::new();
         }
 
         let majority = self.replication.live().majority();
         let mut held = Vec::new();
         for (waiter, outcome) in waiters.into_iter().zip(outcomes) {
-            match waiter.answer {
-                Responder::Control(answer) => drop(answer.send(Ok(outcome))),
+            match waiter.responder {
+                Responder::Control(responder) => drop(responder.send(Ok(outcome))),
                 Responder::Append(waiter) => {
-                    held.extend(respond_to_append(waiter, &outcome, majority))
+                    if let Some(append) = respond_to_append(waiter, &outcome, majority) {
+                        held.push(append);
+                    }
                 }
             }
         }
@@ -383,22 +408,22 @@ pub(crate) fn not_leader(
 
 /// Fails a command that has no outcome.
 pub(crate) fn refuse(waiter: Waiter, append: &AppendError, control: ControlError) {
-    match waiter.answer {
-        Responder::Append(AppendWaiter { answer: Some(answer), .. }) => {
-            drop(answer.send(Err(append.clone())));
+    match waiter.responder {
+        Responder::Append(AppendWaiter { responder: Some(responder), .. }) => {
+            drop(responder.send(Err(append.clone())));
         }
-        Responder::Append(AppendWaiter { answer: None, .. }) => {}
-        Responder::Control(answer) => drop(answer.send(Err(control))),
+        Responder::Append(AppendWaiter { responder: None, .. }) => {}
+        Responder::Control(responder) => drop(responder.send(Err(control))),
     }
 }
 
-fn refuse_unproposed(waiters: Vec<Waiter>, bytes: usize, why: Unproposed) {
+fn fail_bundle(waiters: Vec<Waiter>, bytes: usize, why: ProposalFailure) {
     let (append, control) = match why {
-        Unproposed::NotLeader { leader } => {
+        ProposalFailure::NotLeader { leader } => {
             (AppendError::NotLeader { leader }, ControlError::NotLeader { leader })
         }
-        Unproposed::Lost => (AppendError::LeadershipLost, ControlError::LeadershipLost),
-        Unproposed::TooLarge => {
+        ProposalFailure::Lost => (AppendError::LeadershipLost, ControlError::LeadershipLost),
+        ProposalFailure::TooLarge => {
             (AppendError::TooLarge { bytes, limit: BATCH_BYTES_MAX }, ControlError::Overloaded)
         }
     };
@@ -408,22 +433,26 @@ fn refuse_unproposed(waiters: Vec<Waiter>, bytes: usize, why: Unproposed) {
 }
 
 /// Responds to an append, unless it waits for more replicas than a majority.
-fn respond_to_append(waiter: AppendWaiter, outcome: &Outcome, majority: usize) -> Option<Held> {
-    let answer = waiter.answer?;
+fn respond_to_append(
+    waiter: AppendWaiter,
+    outcome: &Outcome,
+    majority: usize,
+) -> Option<HeldAppend> {
+    let responder = waiter.responder?;
     quipu_failpoint::hit("shard.append.answer.before");
     let required = usize::from(waiter.min_insync);
-    match to_append(outcome, waiter.log_append_time) {
+    match append_result(outcome, waiter.log_append_time) {
         Ok(appended) if waiter.acks == Acks::Quorum && required > majority => {
-            Some(Held { answer, appended, required })
+            Some(HeldAppend { responder, appended, required })
         }
         result => {
-            drop(answer.send(result));
+            drop(responder.send(result));
             None
         }
     }
 }
 
-fn to_append(
+fn append_result(
     outcome: &Outcome,
     log_append_time: Option<TimestampMs>,
 ) -> Result<Appended, AppendError> {
@@ -434,7 +463,11 @@ fn to_append(
             is_duplicate: appended.is_duplicate,
             // A duplicate reports the timestamp of the first attempt, because the stored batch has
             // that timestamp.
-            log_append_time: log_append_time.map(|_| appended.max_timestamp),
+            log_append_time: if log_append_time.is_some() {
+                Some(appended.max_timestamp)
+            } else {
+                None
+            },
         }),
         Outcome::Refused(refused) => Err(AppendError::Refused(*refused)),
         Outcome::UnknownPartition => Err(AppendError::UnknownPartition),
@@ -455,23 +488,29 @@ fn to_append(
 }
 
 /// An append that is committed, but whose `min_insync` requires more replicas than a majority.
-struct Held {
-    answer: AppendResponder,
+struct HeldAppend {
+    responder: AppendResponder,
     appended: Appended,
     required: usize,
 }
 
 /// Responds to each held append once enough replicas have flushed the entry. Appends whose caller
 /// has stopped waiting are dropped.
-async fn hold<R: Replication>(replication: Arc<R>, index: LogIndex, mut held: Vec<Held>) {
+async fn wait_for_min_insync<R: Replication>(
+    replication: Arc<R>,
+    index: LogIndex,
+    mut held: Vec<HeldAppend>,
+) {
     loop {
         let flushed_by = replication.flushed_by(index);
-        for one in std::mem::take(&mut held) {
+        for append in std::mem::take(&mut held) {
             match flushed_by {
-                Some(count) if count >= one.required => drop(one.answer.send(Ok(one.appended))),
-                Some(_) if one.answer.is_closed() => {}
-                Some(_) => held.push(one),
-                None => drop(one.answer.send(Err(AppendError::LeadershipLost))),
+                Some(count) if count >= append.required => {
+                    drop(append.responder.send(Ok(append.appended)))
+                }
+                Some(_) if append.responder.is_closed() => {}
+                Some(_) => held.push(append),
+                None => drop(append.responder.send(Err(AppendError::LeadershipLost))),
             }
         }
         if held.is_empty() {

@@ -14,7 +14,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Maximum delay of a shard's first checkpoint after a start, and of a checkpoint that releases
 /// journal files. It is short, so that a node that is killed repeatedly still completes checkpoints
 /// and the disk does not fill up.
-const SOON: Duration = Duration::from_secs(5);
+const SHORT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// When a shard is checkpointed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,11 +49,11 @@ struct Checkpointer {
     shards: Shards,
     clock: Clock,
     /// When each shard was last checkpointed, or first seen.
-    last: BTreeMap<ShardId, Last>,
+    last: BTreeMap<ShardId, LastCheckpoint>,
 }
 
 #[derive(Clone, Copy)]
-struct Last {
+struct LastCheckpoint {
     at: Duration,
     /// Whether the shard has not been checkpointed since the node started.
     is_first: bool,
@@ -63,64 +63,65 @@ impl Checkpointer {
     async fn run(mut self) {
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
-            let mut due = self.due();
-            due.sort_by_key(|shard| std::cmp::Reverse(shard.debt_bytes()));
-            for shard in due {
-                let last = Last { at: self.clock.monotonic(), is_first: false };
+            let mut due_shards = self.due_shards();
+            due_shards.sort_by_key(|shard| std::cmp::Reverse(shard.debt_bytes()));
+            for shard in due_shards {
+                let last = LastCheckpoint { at: self.clock.monotonic(), is_first: false };
                 self.last.insert(shard.id(), last);
                 checkpoint(&shard, &self.clock).await;
             }
         }
     }
 
-    fn due(&mut self) -> Vec<Shard> {
+    fn due_shards(&mut self) -> Vec<Shard> {
         let now = self.clock.monotonic();
-        let mut due = self.shards.all();
-        due.retain(|shard| {
-            let last = self.last.entry(shard.id()).or_insert(Last { at: now, is_first: true });
-            let holds_back = shard.group().pins_journal_files();
+        let mut due_shards = self.shards.all();
+        due_shards.retain(|shard| {
+            let last =
+                self.last.entry(shard.id()).or_insert(LastCheckpoint { at: now, is_first: true });
+            let pins_journal_files = shard.group().pins_journal_files();
             let is_dirty = shard.is_dirty();
-            let work = if holds_back || (is_dirty && last.is_first) {
-                Work::Soon
+            let urgency = if pins_journal_files || (is_dirty && last.is_first) {
+                Urgency::Soon
             } else if is_dirty {
-                Work::Any
+                Urgency::Normal
             } else {
-                Work::None
+                Urgency::None
             };
 
             // Skip a shard that is installing a snapshot. Installing takes a long time, and the
             // checkpoints of the other shards must not wait for it.
-            is_due(&self.config, shard.debt_bytes(), work, now.saturating_sub(last.at))
+            is_due(&self.config, shard.debt_bytes(), urgency, now.saturating_sub(last.at))
                 && shard.group().can_checkpoint()
         });
-        due
+        due_shards
     }
 }
 
 /// How urgently a shard needs a checkpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Work {
+enum Urgency {
     None,
-    Any,
+    Normal,
     /// The checkpoint should not wait for the full interval.
     Soon,
 }
 
-fn is_due(config: &CheckpointConfig, debt: u64, work: Work, age: Duration) -> bool {
-    let interval = match work {
-        Work::None => return false,
-        Work::Any => config.interval,
-        Work::Soon => config.interval.min(SOON),
+fn is_due(config: &CheckpointConfig, debt_bytes: u64, urgency: Urgency, age: Duration) -> bool {
+    let interval = match urgency {
+        Urgency::None => return false,
+        Urgency::Normal => config.interval,
+        Urgency::Soon => config.interval.min(SHORT_INTERVAL),
     };
-    debt > config.journal_bytes_max || age >= interval
+    debt_bytes > config.journal_bytes_max || age >= interval
 }
 
 async fn checkpoint(shard: &Shard, clock: &Clock) {
-    let started = clock.monotonic();
+    let started_at = clock.monotonic();
     let debt = shard.debt_bytes();
     match shard.group().checkpoint().await {
         Ok(upto) => {
-            let took = clock.monotonic().saturating_sub(started);
+            let took = clock.monotonic().saturating_sub(started_at);
             shard.metrics().checkpoint_seconds.record(took.as_secs_f64());
             let upto = upto.map(|index| index.get());
             tracing::debug!(shard = %shard.id(), upto, debt, ?took, "checkpoint is durable");
@@ -141,18 +142,18 @@ mod tests {
     fn a_shard_is_due_by_bytes_or_by_age_but_never_when_clean() {
         let config = CheckpointConfig::default();
         let minute = Duration::from_secs(60);
-        assert!(is_due(&config, (64 << 20) + 1, Work::Any, Duration::ZERO));
-        assert!(!is_due(&config, 64 << 20, Work::Any, Duration::from_secs(59)));
-        assert!(is_due(&config, 1, Work::Any, minute));
-        assert!(!is_due(&config, 0, Work::None, minute * 100));
+        assert!(is_due(&config, (64 << 20) + 1, Urgency::Normal, Duration::ZERO));
+        assert!(!is_due(&config, 64 << 20, Urgency::Normal, Duration::from_secs(59)));
+        assert!(is_due(&config, 1, Urgency::Normal, minute));
+        assert!(!is_due(&config, 0, Urgency::None, minute * 100));
     }
 
     #[test]
     fn a_node_that_runs_for_only_seconds_still_checkpoints() {
         let config = CheckpointConfig::default();
-        assert!(!is_due(&config, 1, Work::Soon, Duration::from_secs(4)));
-        assert!(is_due(&config, 1, Work::Soon, Duration::from_secs(5)));
+        assert!(!is_due(&config, 1, Urgency::Soon, Duration::from_secs(4)));
+        assert!(is_due(&config, 1, Urgency::Soon, Duration::from_secs(5)));
         let often = CheckpointConfig { interval: Duration::from_secs(1), ..config };
-        assert!(is_due(&often, 1, Work::Soon, Duration::from_secs(1)));
+        assert!(is_due(&often, 1, Urgency::Soon, Duration::from_secs(1)));
     }
 }

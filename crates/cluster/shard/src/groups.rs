@@ -26,8 +26,8 @@ struct Watched {
 
 impl GroupTable {
     /// Reads the groups as applied so far.
-    pub fn read<T>(&self, look: impl FnOnce(&Groups) -> T) -> T {
-        look(&self.groups.read())
+    pub fn read<T>(&self, read: impl FnOnce(&Groups) -> T) -> T {
+        read(&self.groups.read())
     }
 
     /// Returns a receiver that is notified when the assignments of a group's members may have
@@ -69,11 +69,11 @@ impl GroupTable {
     pub(crate) fn publish(&self) {
         let mut watched = self.watched();
         for group in std::mem::take(&mut watched.changed) {
-            let waiting = watched.groups.get(&group);
-            if waiting.is_some_and(|changes| changes.receiver_count() == 0) {
+            let Some(changes) = watched.groups.get(&group) else { continue };
+            if changes.receiver_count() == 0 {
                 watched.groups.remove(&group);
-            } else if let Some(changes) = waiting {
-                changes.send_modify(|changes| *changes += 1);
+            } else {
+                changes.send_modify(|count| *count += 1);
             }
         }
     }

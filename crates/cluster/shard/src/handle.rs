@@ -19,7 +19,7 @@ use crate::control::{ControlError, control_at};
 use crate::groups::GroupTable;
 use crate::metrics::ShardMetrics;
 use crate::ownership::Ownership;
-use crate::queue::{Full, Permit, Queue};
+use crate::queue::{Permit, PushError, Queue};
 use crate::replication::{ProposerRole, RaftReplication, Replication};
 use crate::reply::Outcome;
 use crate::snapshot_progress::SnapshotProgress;
@@ -28,7 +28,7 @@ use crate::table::{CheckpointDebt, HostedPartition, PartitionTable};
 pub(crate) mod open;
 
 /// A permit counts in units of this many bytes.
-const PERMIT_UNIT: usize = 1 << 10;
+const PERMIT_UNIT_BYTES: usize = 1 << 10;
 /// Hard limit on the queue, for callers without a permit. Callers with permits stay below it.
 const QUEUE_BYTES_HARD_MAX: usize = 2 * SHARD_QUEUE_BYTES_MAX;
 
@@ -108,17 +108,17 @@ impl Shard {
 
         let is_log_append = batch.header().timestamp_type() == TimestampType::LogAppend;
         let log_append_time = is_log_append.then_some(batch.header().max_timestamp);
-        let (answer, answered) = oneshot::channel();
-        let answer = (acks != Acks::None).then_some(answer);
-        let waiter = AppendWaiter { acks, min_insync, log_append_time, begun, answer };
+        let (sender, response) = oneshot::channel();
+        let responder = if acks == Acks::None { None } else { Some(sender) };
+        let waiter = AppendWaiter { acks, min_insync, log_append_time, begun, responder };
         let command = match check {
             Some(check) => Command::AppendIf { partition, check, batch },
             None => Command::Append { partition, batch },
         };
 
-        self.push(command, Responder::Append(waiter), permit).map_err(|full| match full {
-            Full::Closed => AppendError::Stopping,
-            Full::Bytes => AppendError::Overloaded,
+        self.push(command, Responder::Append(waiter), permit).map_err(|error| match error {
+            PushError::Closed => AppendError::Stopping,
+            PushError::Full => AppendError::Overloaded,
         })?;
 
         if acks == Acks::None {
@@ -127,18 +127,18 @@ impl Shard {
                 Appended { base_offset: None, log_start, is_duplicate: false, log_append_time };
             return Ok(AppendFuture::ready(Ok(appended)));
         }
-        Ok(AppendFuture::waiting(answered, deadline, self.inner.clock.clone()))
+        Ok(AppendFuture::waiting(response, deadline, self.inner.clock.clone()))
     }
 
     fn push(
         &self,
         command: Command,
-        answer: Responder,
+        responder: Responder,
         permit: Option<Permit>,
-    ) -> Result<(), Full> {
+    ) -> Result<(), PushError> {
         let partition = command.partition();
         let bytes = command.encoded_bytes();
-        let waiting = Waiting { command, waiter: Waiter { answer, _permit: permit } };
+        let waiting = Waiting { command, waiter: Waiter { responder, _permit: permit } };
         self.inner.queue.push(partition, bytes, waiting, QUEUE_BYTES_HARD_MAX)?;
         self.inner.metrics.queue_bytes.set(self.inner.queue.bytes() as f64);
         Ok(())
@@ -148,8 +148,9 @@ impl Shard {
     ///
     /// Dropping the future reserves nothing.
     pub async fn admit(&self, bytes: usize) -> Permit {
-        let units = bytes.min(SHARD_QUEUE_BYTES_MAX).div_ceil(PERMIT_UNIT);
-        let units = u32::try_from(units).expect("SHARD_QUEUE_BYTES_MAX in KiB fits in a u32");
+        let reserved_bytes = bytes.min(SHARD_QUEUE_BYTES_MAX);
+        let units = u32::try_from(reserved_bytes.div_ceil(PERMIT_UNIT_BYTES))
+            .expect("SHARD_QUEUE_BYTES_MAX in KiB fits in a u32");
         let capacity = Arc::clone(&self.inner.capacity);
         let acquired = capacity.acquire_many_owned(units).await;
         Permit { _capacity: acquired.expect("the semaphore is never closed") }
@@ -206,7 +207,7 @@ impl Shard {
         let submitted = self.submit(Command::Group(command), deadline);
         async move {
             let outcome = submitted.await?;
-            if let Outcome::Group(answer) = outcome { Ok(answer) } else { Err(ControlError::Reply) }
+            if let Outcome::Group(reply) = outcome { Ok(reply) } else { Err(ControlError::Reply) }
         }
     }
 
@@ -252,23 +253,24 @@ impl Shard {
         command: Command,
         deadline: Deadline,
     ) -> impl Future<Output = Result<Outcome, ControlError>> + Send + use<> {
-        let (answer, answered) = oneshot::channel();
+        let (responder, response) = oneshot::channel();
         let pushed = match self.inner.replication.proposer_role() {
             ProposerRole::Follower { leader } => Err(ControlError::NotLeader { leader }),
             ProposerRole::Stopped => Err(ControlError::Stopping),
-            ProposerRole::Leader(_) | ProposerRole::LeaderNotReady => {
-                self.push(command, Responder::Control(answer), None).map_err(|full| match full {
-                    Full::Closed => ControlError::Stopping,
-                    Full::Bytes => ControlError::Overloaded,
-                })
-            }
+            ProposerRole::Leader(_) | ProposerRole::LeaderNotReady => self
+                .push(command, Responder::Control(responder), None)
+                .map_err(|error| match error {
+                    PushError::Closed => ControlError::Stopping,
+                    PushError::Full => ControlError::Overloaded,
+                }),
         };
 
         let clock = self.inner.clock.clone();
         async move {
             pushed?;
-            match deadline.timeout(&clock, answered).await {
-                Ok(Ok(answer)) => answer,
+            match deadline.timeout(&clock, response).await {
+                Ok(Ok(result)) => result,
+                // The bundler exited without responding, so the command may still be in flight.
                 Ok(Err(_)) => Err(ControlError::LeadershipLost),
                 Err(_) => Err(ControlError::Deadline),
             }
@@ -384,7 +386,7 @@ impl Shard {
     /// The progress of the snapshot that this replica is receiving, if any.
     #[must_use]
     pub fn receiving(&self) -> Option<SnapshotProgress> {
-        self.inner.metrics.progress_tracker.now()
+        self.inner.metrics.progress_tracker.current()
     }
 
     pub(crate) fn proposing(&self) -> Arc<RwLock<()>> {

@@ -105,8 +105,8 @@ impl LocalReplicas {
             return Err(LocalReplicasError::ReplicaLost { shard, replica, first: self.first });
         }
 
-        let known = self.kv.get(&Key::ShardReplica(shard))?;
-        match known.map(|bytes| decode(&bytes)).transpose()? {
+        let owner_row = self.kv.get(&Key::ShardReplica(shard))?;
+        match owner_row.map(|bytes| decode_owner(&bytes)).transpose()? {
             Some(known) if known == replica => return Ok(()),
             Some(known) => {
                 tracing::info!(%shard, %known, %replica, "deleting another replica's data");
@@ -114,7 +114,7 @@ impl LocalReplicas {
             }
             None => {}
         }
-        self.note(shard, replica)
+        self.record_owner(shard, replica)
     }
 
     /// Deletes all data of a shard. `partitions` lists partitions that may not be in a checkpoint
@@ -127,15 +127,16 @@ impl LocalReplicas {
         shard: ShardId,
         partitions: &[(PartitionId, Option<MoveId>)],
     ) -> Result<(), LocalReplicasError> {
-        self.note(shard, NO_OWNER)?;
+        self.record_owner(shard, NO_OWNER)?;
         quipu_failpoint::hit("shard.evict.noted");
         self.remove_journal(shard)?;
         quipu_failpoint::hit("shard.evict.journal-removed");
 
         let mut batch = WriteBatch::new();
-        let first = |(id, by): &(_, _)| (*id, Ownership::first_generation(*by));
-        let unknown = partitions.iter().map(first);
-        let mut dirs: Vec<(PartitionId, u32)> = unknown.collect();
+        let mut dirs: Vec<(PartitionId, u32)> = partitions
+            .iter()
+            .map(|(partition, arrived_by)| (*partition, Ownership::first_generation(*arrived_by)))
+            .collect();
         if let Some(bytes) = self.kv.get(&Key::ShardCheckpoint(shard))? {
             dirs.extend(ShardRow::decode(&bytes)?.garbage);
         }
@@ -160,7 +161,8 @@ impl LocalReplicas {
         Ok(())
     }
 
-    fn note(&self, shard: ShardId, replica: ReplicaId) -> Result<(), LocalReplicasError> {
+    /// Durably records which replica owns the shard's data on this node.
+    fn record_owner(&self, shard: ShardId, replica: ReplicaId) -> Result<(), LocalReplicasError> {
         let mut batch = WriteBatch::new();
         let bytes = Bytes::copy_from_slice(&replica.get().to_be_bytes());
         batch.put(&Key::ShardReplica(shard), bytes);
@@ -210,7 +212,7 @@ pub fn checkpointed_logs(
     kv: &Store,
     root: &Path,
 ) -> Result<Vec<(PathBuf, Progress)>, LocalReplicasError> {
-    let mut found = Vec::new();
+    let mut logs = Vec::new();
     for (shard, _) in residents(kv)?.into_iter().filter(|(_, owner)| *owner != NO_OWNER) {
         for (key, bytes) in kv.scan(KeyPrefix::PartitionCheckpoint(shard))? {
             let Key::PartitionCheckpoint(_, partition) = key else { return Err(InvalidRow.into()) };
@@ -219,23 +221,23 @@ pub fn checkpointed_logs(
             let progress = state.progress();
             if progress.log_start() < progress.high_watermark() {
                 let parent = generation_root(root, shard, row.generation);
-                found.push((parent.join(partition.to_string()), progress));
+                logs.push((parent.join(partition.to_string()), progress));
             }
         }
     }
-    Ok(found)
+    Ok(logs)
 }
 
 fn residents(kv: &Store) -> Result<Vec<(ShardId, ReplicaId)>, LocalReplicasError> {
-    let mut found = Vec::new();
+    let mut owners = Vec::new();
     for (key, bytes) in kv.scan(KeyPrefix::ShardReplicas)? {
         let Key::ShardReplica(shard) = key else { return Err(InvalidRow.into()) };
-        found.push((shard, decode(&bytes)?));
+        owners.push((shard, decode_owner(&bytes)?));
     }
-    Ok(found)
+    Ok(owners)
 }
 
-fn decode(bytes: &[u8]) -> Result<ReplicaId, InvalidRow> {
+fn decode_owner(bytes: &[u8]) -> Result<ReplicaId, InvalidRow> {
     let bytes: [u8; 8] = bytes.try_into().map_err(|_| InvalidRow)?;
     Ok(ReplicaId::new(u64::from_be_bytes(bytes)))
 }

@@ -101,12 +101,12 @@ impl PhaseMetric {
     }
 
     /// Records the latency of one request, or of one of its batches.
-    pub fn record(&self, took: Duration) {
-        self.0.record(took.as_secs_f64());
+    pub fn record(&self, latency: Duration) {
+        self.0.record(latency.as_secs_f64());
     }
 
-    pub(crate) fn record_many(&self, took: Duration, count: usize) {
-        self.0.record_many(took.as_secs_f64(), count);
+    pub(crate) fn record_many(&self, latency: Duration, count: usize) {
+        self.0.record_many(latency.as_secs_f64(), count);
     }
 }
 
@@ -120,8 +120,12 @@ pub(crate) struct AppendPhases {
 
 impl AppendPhases {
     fn new() -> Self {
-        let of = |phase| PhaseMetric::new("produce", phase);
-        Self { queue: of(Phase::Queue), append: of(Phase::Append), replicate: of(Phase::Replicate) }
+        let metric = |phase| PhaseMetric::new("produce", phase);
+        Self {
+            queue: metric(Phase::Queue),
+            append: metric(Phase::Append),
+            replicate: metric(Phase::Replicate),
+        }
     }
 }
 

@@ -15,7 +15,7 @@ use crate::row::InvalidRow;
 const GENERATIONS_PER_MOVE: u32 = 1 << 4;
 /// The first generation number for partitions that moved here. Partitions that were created here
 /// use lower numbers.
-const MOVED: u32 = 1 << 31;
+const FIRST_MOVED_GENERATION: u32 = 1 << 31;
 
 /// Bits of the first byte. Persisted; never reuse.
 mod flag {
@@ -76,26 +76,31 @@ impl Ownership {
     }
 
     pub(crate) fn claim(self, by: MoveId) -> Claim {
-        let is_newer = self.arrived_by.is_none_or(|known| known < by);
+        if self.arrived_by == Some(by) {
+            return Claim::Same;
+        }
+
+        let is_newer = self.arrived_by.is_none_or(|arrived_by| arrived_by < by);
         match self.stage {
-            _ if self.arrived_by == Some(by) => Claim::Same,
             Stage::Receiving if is_newer => Claim::Replaces,
-            Stage::Sealed(gone_by) if is_newer && gone_by < by => Claim::Replaces,
+            Stage::Sealed(sealed_by) if is_newer && sealed_by < by => Claim::Replaces,
             Stage::Open | Stage::Receiving | Stage::Sealed(_) => Claim::Refused,
         }
     }
 
     /// Whether a directory generation belongs to a partition that moved here.
     pub(crate) const fn is_moved(generation: u32) -> bool {
-        generation >= MOVED
+        generation >= FIRST_MOVED_GENERATION
     }
 
     /// The partition's first directory generation.
     #[must_use]
     pub fn first_generation(arrived_by: Option<MoveId>) -> u32 {
         let Some(by) = arrived_by else { return 0 };
-        let number = u32::try_from(by.get() % u64::from(MOVED / GENERATIONS_PER_MOVE));
-        MOVED + number.expect("the remainder is less than a u32 divisor") * GENERATIONS_PER_MOVE
+        let number =
+            u32::try_from(by.get() % u64::from(FIRST_MOVED_GENERATION / GENERATIONS_PER_MOVE));
+        FIRST_MOVED_GENERATION
+            + number.expect("the remainder is less than a u32 divisor") * GENERATIONS_PER_MOVE
     }
 
     /// The first byte of the stored form; [`Self::put_moves`] writes the rest.
@@ -126,17 +131,14 @@ impl Ownership {
 
     /// Reads what [`Self::flags`] and [`Self::put_moves`] wrote.
     pub(crate) fn get(flags: u8, bytes: &mut impl Buf) -> Result<Self, InvalidRow> {
-        let mut next = || {
-            let is_there = bytes.remaining() >= 8;
-            if is_there { Ok(MoveId::new(bytes.get_u64())) } else { Err(InvalidRow) }
-        };
+        let mut get_move = || bytes.try_get_u64().map(MoveId::new).map_err(|_| InvalidRow);
 
         let has_arrived = flags & flag::ARRIVED != 0;
-        let arrived_by = if has_arrived { Some(next()?) } else { None };
+        let arrived_by = if has_arrived { Some(get_move()?) } else { None };
         let stage = match flags & !flag::ARRIVED {
             0 => Stage::Open,
             flag::RECEIVING if has_arrived => Stage::Receiving,
-            flag::SEALED => Stage::Sealed(next()?),
+            flag::SEALED => Stage::Sealed(get_move()?),
             _ => return Err(InvalidRow),
         };
         Ok(Self { arrived_by, stage })

@@ -15,7 +15,7 @@ use tokio::sync::{Notify, OwnedSemaphorePermit};
 mod tests;
 
 /// The bytes that a partition may take from the queue in one turn: a sixteenth of a bundle.
-const QUANTUM: usize = 64 << 10;
+const QUANTUM_BYTES: usize = 64 << 10;
 
 /// A queue that is fair between partitions. No locks, no tasks.
 #[derive(Debug)]
@@ -30,8 +30,10 @@ pub(crate) struct FairQueue<T> {
 
 #[derive(Debug)]
 struct Lane<T> {
+    /// Each item with its size in bytes.
     items: VecDeque<(usize, T)>,
-    credit: usize,
+    /// How much the partition may still dequeue before its turn ends.
+    credit_bytes: usize,
 }
 
 impl<T> Default for FairQueue<T> {
@@ -55,7 +57,7 @@ impl<T> FairQueue<T> {
     pub(crate) fn push(&mut self, partition: PartitionId, bytes: usize, item: T) {
         let lane = self.lanes.entry(partition).or_insert_with(|| {
             self.ring.push_back(partition);
-            Lane { items: VecDeque::new(), credit: QUANTUM }
+            Lane { items: VecDeque::new(), credit_bytes: QUANTUM_BYTES }
         });
         lane.items.push_back((bytes, item));
         self.bytes += bytes;
@@ -68,11 +70,10 @@ impl<T> FairQueue<T> {
             let partition = *self.ring.front()?;
             let lane =
                 self.lanes.get_mut(&partition).expect("every partition in the ring has a lane");
-            let (bytes, _) = lane.items.front().expect("an empty lane is removed");
-            let bytes = *bytes;
+            let &(bytes, _) = lane.items.front().expect("an empty lane is removed");
 
-            if bytes > lane.credit {
-                lane.credit += QUANTUM;
+            if bytes > lane.credit_bytes {
+                lane.credit_bytes += QUANTUM_BYTES;
                 self.ring.rotate_left(1);
                 continue;
             }
@@ -80,7 +81,7 @@ impl<T> FairQueue<T> {
                 return None;
             }
 
-            lane.credit -= bytes;
+            lane.credit_bytes -= bytes;
             let (_, item) =
                 lane.items.pop_front().expect("the lane was just checked to be non-empty");
             if lane.items.is_empty() {
@@ -120,11 +121,11 @@ pub struct Permit {
 
 /// Why the queue rejected an item.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Full {
+pub(crate) enum PushError {
     /// The bundler has exited.
     Closed,
     /// `bytes_max` would be exceeded.
-    Bytes,
+    Full,
 }
 
 impl<T> Queue<T> {
@@ -141,13 +142,13 @@ impl<T> Queue<T> {
         bytes: usize,
         item: T,
         bytes_max: usize,
-    ) -> Result<(), Full> {
+    ) -> Result<(), PushError> {
         let mut state = self.lock();
         if state.is_closed {
-            return Err(Full::Closed);
+            return Err(PushError::Closed);
         }
         if !state.waiting.is_empty() && state.waiting.bytes() + bytes > bytes_max {
-            return Err(Full::Bytes);
+            return Err(PushError::Full);
         }
 
         state.waiting.push(partition, bytes, item);
@@ -160,14 +161,15 @@ impl<T> Queue<T> {
     /// The first item is returned regardless of its size.
     pub(crate) fn take(&self, count_max: usize, bytes_max: usize) -> Vec<T> {
         let mut state = self.lock();
-        let mut taken = Vec::new();
-        let mut bytes_left = usize::MAX;
-        while taken.len() < count_max {
-            let Some((bytes, item)) = state.waiting.pop(bytes_left) else { break };
-            bytes_left = bytes_left.min(bytes_max).saturating_sub(bytes);
-            taken.push(item);
+        let mut items = Vec::new();
+        let mut bytes_left = bytes_max;
+        while items.len() < count_max {
+            let item_bytes_max = if items.is_empty() { usize::MAX } else { bytes_left };
+            let Some((bytes, item)) = state.waiting.pop(item_bytes_max) else { break };
+            bytes_left = bytes_left.saturating_sub(bytes);
+            items.push(item);
         }
-        taken
+        items
     }
 
     /// Total bytes queued.

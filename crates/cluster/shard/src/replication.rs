@@ -48,7 +48,7 @@ impl Live {
 
 /// Why a proposal has no reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Unproposed {
+pub(crate) enum ProposalFailure {
     /// The proposal was rejected before anything was written.
     NotLeader { leader: Option<NodeId> },
     /// The outcome is unknown: the entry may have been written.
@@ -60,7 +60,7 @@ pub(crate) enum Unproposed {
 /// Called when the leader has flushed the entry to its own disk.
 pub(crate) type OnFlushed = Box<dyn FnOnce() + Send>;
 /// The index and the reply of an applied entry.
-pub(crate) type Applied = Result<(LogIndex, Bytes), Unproposed>;
+pub(crate) type Applied = Result<(LogIndex, Bytes), ProposalFailure>;
 
 /// One Raft group as the bundler sees it.
 pub(crate) trait Replication: Send + Sync + 'static {
@@ -76,8 +76,8 @@ pub(crate) trait Replication: Send + Sync + 'static {
     /// The number of voters that have flushed the entry at `index`; `None` if this replica is no
     /// longer the leader.
     fn flushed_by(&self, index: LogIndex) -> Option<usize>;
-    /// Records that a bundle with `bytes` of appends took `took` to be applied.
-    fn record_latency(&self, bytes: usize, took: Duration);
+    /// Records that a bundle with `bytes` of appends took `latency` to be applied.
+    fn record_latency(&self, bytes: usize, latency: Duration);
     /// Proposes a bundle. Bundles are proposed in call order, even if the returned future has not
     /// been polled yet.
     fn propose(
@@ -99,10 +99,11 @@ pub(crate) struct RaftReplication {
 impl RaftReplication {
     /// The leader's node, if it is another replica, is known and sends messages.
     fn leader(&self) -> Option<NodeId> {
-        let own = self.group.replica();
-        let known = self.group.status().borrow().leader;
-        let leader = match known {
-            Some((replica, node)) => (replica != own).then_some(node),
+        let own_replica = self.group.replica();
+        let known_leader = self.group.status().borrow().leader;
+        let leader = match known_leader {
+            Some((replica, _)) if replica == own_replica => None,
+            Some((_, node)) => Some(node),
             None => self.consensus.leader_hint(self.shard).map(|hint| hint.node),
         };
         leader.filter(|node| self.consensus.is_heard(*node))
@@ -146,15 +147,20 @@ impl Replication for RaftReplication {
     fn flushed_by(&self, index: LogIndex) -> Option<usize> {
         self.group.leadership()?;
         let members = self.group.members();
-        let votes = |replica| members.iter().any(|one| one.is_voter && one.replica == replica);
 
-        let flushed = self.group.replication().into_iter();
-        let has_it = |matched: Option<LogIndex>| matched >= Some(index);
-        Some(flushed.filter(|(replica, _, matched)| has_it(*matched) && votes(*replica)).count())
+        let mut voter_count = 0;
+        for (replica, _, matched) in self.group.replication() {
+            let is_voter =
+                members.iter().any(|member| member.is_voter && member.replica == replica);
+            if is_voter && matched >= Some(index) {
+                voter_count += 1;
+            }
+        }
+        Some(voter_count)
     }
 
-    fn record_latency(&self, bytes: usize, took: Duration) {
-        self.consensus.record_latency(bytes, took);
+    fn record_latency(&self, bytes: usize, latency: Duration) {
+        self.consensus.record_latency(bytes, latency);
     }
 
     fn propose(
@@ -168,20 +174,20 @@ impl Replication for RaftReplication {
         Box::pin(async move {
             match proposed.await {
                 Ok(proposed) => Ok((proposed.id.index, proposed.reply.0)),
-                Err(error) => Err(unproposed(&error)),
+                Err(error) => Err(proposal_failure(&error)),
             }
         })
     }
 }
 
 /// What a failed proposal means for the waiting callers.
-pub(crate) const fn unproposed(error: &ProposeError) -> Unproposed {
+pub(crate) const fn proposal_failure(error: &ProposeError) -> ProposalFailure {
     match error {
-        ProposeError::NotLeader { leader } => Unproposed::NotLeader { leader: *leader },
+        ProposeError::NotLeader { leader } => ProposalFailure::NotLeader { leader: *leader },
         ProposeError::LeadershipLost | ProposeError::Deadline | ProposeError::Stopped => {
-            Unproposed::Lost
+            ProposalFailure::Lost
         }
         // Only commands forwarded by another node are rejected as invalid.
-        ProposeError::TooLarge { .. } | ProposeError::Invalid { .. } => Unproposed::TooLarge,
+        ProposeError::TooLarge { .. } | ProposeError::Invalid { .. } => ProposalFailure::TooLarge,
     }
 }

@@ -5,7 +5,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use quipu_consensus::AppliedState;
 use quipu_types::{EntryId, LogIndex, PartitionId, Term};
 
-use crate::bundle::{PartitionConfig, get_partition, put_partition};
+use crate::bundle::{PARTITION_ID_BYTES, PartitionConfig, get_partition, put_partition};
 use crate::ownership::Ownership;
 
 /// The format version of the rows; there is only one so far. Persisted; never reuse.
@@ -13,7 +13,13 @@ const VERSION: u8 = 1;
 /// Bytes of a [`header`].
 pub(crate) const HEADER_BYTES: usize = 4;
 /// CRC32C over everything before it.
-const CRC_BYTES: usize = 4;
+pub(crate) const CRC_BYTES: usize = 4;
+/// Bytes of a partition's row between its header and its move ids.
+const PARTITION_FIELDS_BYTES: usize = 32;
+/// Bytes of a shard's row between its header and its list of garbage.
+const SHARD_FIELDS_BYTES: usize = 20;
+/// Bytes of one entry in that list: a partition and a generation.
+const GARBAGE_ENTRY_BYTES: usize = PARTITION_ID_BYTES + 4;
 
 /// A row is damaged, or written by a newer release.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -48,7 +54,7 @@ pub(crate) struct ShardRow {
 impl PartitionRow {
     pub(crate) fn encode(&self) -> Bytes {
         let mut bytes = header(self.ownership.flags());
-        bytes.reserve(36 + self.checkpoint.len());
+        bytes.reserve(PARTITION_FIELDS_BYTES + self.checkpoint.len() + CRC_BYTES);
         bytes.put_u32(self.generation);
         bytes.put_u64(self.opened.get());
         bytes.put_i32(self.epoch_base);
@@ -59,7 +65,7 @@ impl PartitionRow {
     }
 
     pub(crate) fn decode(bytes: &Bytes) -> Result<Self, InvalidRow> {
-        let (flags, mut bytes) = unseal(bytes, 32)?;
+        let (flags, mut bytes) = unseal(bytes, PARTITION_FIELDS_BYTES)?;
         Ok(Self {
             generation: bytes.get_u32(),
             opened: LogIndex::new(bytes.get_u64()),
@@ -98,15 +104,15 @@ impl ShardRow {
     }
 
     pub(crate) fn decode(bytes: &Bytes) -> Result<Self, InvalidRow> {
-        let (is_some, mut bytes) = unseal(bytes, 20)?;
+        let (applied_flag, mut bytes) = unseal(bytes, SHARD_FIELDS_BYTES)?;
         let applied = EntryId::new(Term::new(bytes.get_u64()), LogIndex::new(bytes.get_u64()));
         let count = usize::try_from(bytes.get_u32()).map_err(|_| InvalidRow)?;
-        if bytes.len() / 24 < count {
+        if bytes.len() / GARBAGE_ENTRY_BYTES < count {
             return Err(InvalidRow);
         }
 
         let garbage = (0..count).map(|_| (get_partition(&mut bytes), bytes.get_u32())).collect();
-        Ok(Self { applied: (is_some != 0).then_some(applied), membership: bytes, garbage })
+        Ok(Self { applied: (applied_flag != 0).then_some(applied), membership: bytes, garbage })
     }
 }
 
@@ -126,17 +132,19 @@ pub(crate) fn seal(mut bytes: BytesMut) -> Bytes {
     bytes.freeze()
 }
 
-/// Checks the version and the checksum, and that there are at least `least` bytes between the
-/// header and the checksum. Returns the flags of the [`header`] and those bytes.
-pub(crate) fn unseal(bytes: &Bytes, least: usize) -> Result<(u8, Bytes), InvalidRow> {
-    let body = bytes.len().checked_sub(CRC_BYTES).filter(|body| *body >= HEADER_BYTES + least);
-    let body = body.ok_or(InvalidRow)?;
-
-    let mut crc = &bytes[body..];
-    if crc.get_u32() != crc32c::crc32c(&bytes[..body]) || bytes[0] != VERSION {
+/// Checks the version and the checksum, and that there are at least `body_bytes_min` bytes between
+/// the header and the checksum. Returns the flags of the [`header`] and those bytes.
+pub(crate) fn unseal(bytes: &Bytes, body_bytes_min: usize) -> Result<(u8, Bytes), InvalidRow> {
+    if bytes.len() < HEADER_BYTES + body_bytes_min + CRC_BYTES {
         return Err(InvalidRow);
     }
-    Ok((bytes[1], bytes.slice(HEADER_BYTES..body)))
+
+    let crc_at = bytes.len() - CRC_BYTES;
+    let mut crc = &bytes[crc_at..];
+    if crc.get_u32() != crc32c::crc32c(&bytes[..crc_at]) || bytes[0] != VERSION {
+        return Err(InvalidRow);
+    }
+    Ok((bytes[1], bytes.slice(HEADER_BYTES..crc_at)))
 }
 
 #[cfg(test)]

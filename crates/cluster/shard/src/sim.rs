@@ -75,7 +75,7 @@ impl SimView {
         clock: Clock,
         tasks: &TaskGroup,
     ) -> Shard {
-        Shard::around(group, consensus, self.state.clone(), clock, tasks)
+        Shard::from_group(group, consensus, self.state.clone(), clock, tasks)
     }
 
     /// The consumer groups.

@@ -24,12 +24,13 @@ pub(crate) use stage::{StageReader, Staged, StagingSlot};
 
 /// The first offset of a partition that the follower needs. Both sides compute the same value.
 fn first_missing(row: &ManifestRow, have: &Have) -> Offset {
-    match have.row(row.partition) {
-        // The follower has the same instance of the partition, and its end offset is within the
-        // leader's log, so the transfer continues from that offset.
-        Some(has) if has.opened == row.opened && has.high_watermark >= row.log_start => {
-            has.high_watermark
-        }
-        Some(_) | None => row.log_start,
+    // If the follower has the same instance of the partition, and its end offset is within the
+    // leader's log, the transfer continues from that offset.
+    if let Some(follower) = have.row(row.partition)
+        && follower.opened == row.opened
+        && follower.high_watermark >= row.log_start
+    {
+        return follower.high_watermark;
     }
+    row.log_start
 }

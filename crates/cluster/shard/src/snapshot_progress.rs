@@ -31,7 +31,7 @@ pub(crate) struct SnapshotProgressTracker {
 struct State {
     /// The number of transfers so far. A newer transfer supersedes an older one.
     transfers: u64,
-    now: Option<(Instant, SnapshotProgress)>,
+    current: Option<(Instant, SnapshotProgress)>,
 }
 
 /// The receiver's handle for reporting the progress of one transfer. It is dropped when the
@@ -55,14 +55,17 @@ impl SnapshotProgressTracker {
     pub(crate) fn begin(&self) -> SnapshotProgressReporter {
         let mut state = self.state();
         state.transfers += 1;
-        state.now = Some((Clock::thread_instant(), SnapshotProgress::default()));
+        state.current = Some((Clock::thread_instant(), SnapshotProgress::default()));
         SnapshotProgressReporter { progress_tracker: self.clone(), transfer: state.transfers }
     }
 
     /// The progress of the current transfer.
-    pub(crate) fn now(&self) -> Option<SnapshotProgress> {
-        let now = self.state().now;
-        now.map(|(begun, progress)| SnapshotProgress { elapsed: begun.elapsed(), ..progress })
+    pub(crate) fn current(&self) -> Option<SnapshotProgress> {
+        let current = self.state().current;
+        current.map(|(started_at, progress)| SnapshotProgress {
+            elapsed: started_at.elapsed(),
+            ..progress
+        })
     }
 }
 
@@ -74,7 +77,7 @@ impl SnapshotProgressReporter {
             return;
         }
 
-        if let Some((_, progress)) = &mut state.now {
+        if let Some((_, progress)) = &mut state.current {
             if bytes > 0 {
                 progress.records += progress.missing.saturating_sub(missing);
             }
@@ -89,7 +92,7 @@ impl Drop for SnapshotProgressReporter {
     fn drop(&mut self) {
         let mut state = self.progress_tracker.state();
         if state.transfers == self.transfer {
-            state.now = None;
+            state.current = None;
             self.progress_tracker.missing.set(0.0);
         }
     }
@@ -102,20 +105,20 @@ mod tests {
     #[test]
     fn only_the_progress_of_the_newest_transfer_is_reported() {
         let progress_tracker = SnapshotProgressTracker::new(metrics::gauge!("test"));
-        assert_eq!(progress_tracker.now(), None);
+        assert_eq!(progress_tracker.current(), None);
         let first = progress_tracker.begin();
         first.report(0, 100);
         first.report(500, 70);
         first.report(500, 60);
-        let now = progress_tracker.now().unwrap();
-        assert_eq!((now.bytes, now.records, now.missing), (1_000, 40, 60));
+        let current = progress_tracker.current().unwrap();
+        assert_eq!((current.bytes, current.records, current.missing), (1_000, 40, 60));
         let second = progress_tracker.begin();
         second.report(0, 60);
         first.report(500, 50);
         drop(first);
-        let now = progress_tracker.now().unwrap();
-        assert_eq!((now.bytes, now.records, now.missing), (0, 0, 60));
+        let current = progress_tracker.current().unwrap();
+        assert_eq!((current.bytes, current.records, current.missing), (0, 0, 60));
         drop(second);
-        assert_eq!(progress_tracker.now(), None);
+        assert_eq!(progress_tracker.current(), None);
     }
 }

@@ -59,17 +59,18 @@ pub struct ShardStateMachine {
     /// applied together and then published to readers.
     touched: BTreeSet<PartitionId>,
     /// Partitions whose rows in the [`PartitionTable`] may be stale until the end of this round.
-    controlled: BTreeSet<PartitionId>,
+    stale_table_rows: BTreeSet<PartitionId>,
     /// Whether a consumer group may have changed in this round.
     is_group_touched: bool,
-    /// Directories to remove once a checkpoint that no longer references them is durable.
+    /// Directories, as (partition, generation), to remove once a checkpoint that no longer
+    /// references them is durable.
     garbage: BTreeSet<(PartitionId, u32)>,
     /// The directories that the background removal has reported as removed.
     removed: Arc<Mutex<Vec<(PartitionId, u32)>>>,
     /// The applied state as of the last durable checkpoint.
     durable: AppliedState,
     /// The checkpoint in progress.
-    begun: Option<checkpoint::PendingCheckpoint>,
+    pending_checkpoint: Option<checkpoint::PendingCheckpoint>,
     /// A counter that gives each staged snapshot a unique name.
     next_stage: AtomicU64,
     staging_slot: StagingSlot,
@@ -93,9 +94,9 @@ struct PartitionEntry {
 
 impl PartitionEntry {
     /// Applies the configuration to the open log too, so that a change needs no restart.
-    fn reconfigure(&mut self, node: &SegmentConfig, config: PartitionConfig) {
+    fn reconfigure(&mut self, node_defaults: &SegmentConfig, config: PartitionConfig) {
         self.config = config;
-        self.partition.reconfigure(&segment_config(node.clone(), config));
+        self.partition.reconfigure(&segment_config(node_defaults.clone(), config));
     }
 
     /// The row that callers see in the partition table.
@@ -127,12 +128,12 @@ impl ShardStateMachine {
             env,
             hosted: BTreeMap::new(),
             touched: BTreeSet::new(),
-            controlled: BTreeSet::new(),
+            stale_table_rows: BTreeSet::new(),
             is_group_touched: false,
             garbage: shard_row.garbage.iter().copied().collect(),
             removed: Arc::default(),
             durable: shard_row.state(),
-            begun: None,
+            pending_checkpoint: None,
             next_stage: AtomicU64::new(0),
             staging_slot: StagingSlot::default(),
         };
@@ -219,14 +220,14 @@ impl ShardStateMachine {
             "a directory that awaits removal is not reused"
         );
         self.hosted.insert(partition, hosted);
-        self.controlled.insert(partition);
+        self.stale_table_rows.insert(partition);
     }
 
     /// Stops hosting a partition. Its directory is removed after the next checkpoint.
     fn unhost(&mut self, partition: PartitionId) {
         let Some(hosted) = self.hosted.remove(&partition) else { return };
         self.forget_removed();
-        self.controlled.insert(partition);
+        self.stale_table_rows.insert(partition);
         self.garbage.insert((partition, hosted.generation));
         quipu_failpoint::hit("shard.partition.close.after");
     }
@@ -234,9 +235,10 @@ impl ShardStateMachine {
     /// The lowest directory generation of a partition that is neither in use nor waiting to be
     /// removed. The durable checkpoint cannot refer to such a generation, so it is safe to use.
     fn free_generation(&self, partition: PartitionId, ownership: Ownership) -> u32 {
-        let hosted = self.hosted.get(&partition).map(|hosted| hosted.generation);
+        let current_generation = self.hosted.get(&partition).map(|hosted| hosted.generation);
         let is_taken = |generation: &u32| {
-            hosted == Some(*generation) || self.garbage.contains(&(partition, *generation))
+            current_generation == Some(*generation)
+                || self.garbage.contains(&(partition, *generation))
         };
         let mut generations = Ownership::first_generation(ownership.arrived_by)..;
         generations
@@ -254,23 +256,26 @@ impl ShardStateMachine {
     fn apply_bundle(&mut self, id: EntryId, bytes: Bytes) -> Result<Reply, StateMachineError> {
         self.env.debt.add(bytes.len());
 
-        let undecodable = |why: String| StateMachineError::undecodable(why);
-        let bundle = Bundle::decode(bytes).map_err(|error| undecodable(error.to_string()))?;
+        let bundle = Bundle::decode(bytes)
+            .map_err(|error| StateMachineError::undecodable(error.to_string()))?;
         // Decode everything before changing anything, because a skipped entry must have no effect.
-        let groups = decode_groups(&bundle).map_err(|error| undecodable(error.to_string()))?;
-        let mut groups = groups.into_iter();
+        let mut group_commands = decode_group_commands(&bundle)
+            .map_err(|error| StateMachineError::undecodable(error.to_string()))?
+            .into_iter();
 
         let mut outcomes = Vec::with_capacity(bundle.commands.len());
         for command in &bundle.commands {
-            let before = cfg!(debug_assertions).then(|| self.summary(command.partition()));
-            let outcome = self.apply_command(id, bundle.proposed_at, command, &mut groups)?;
-            if let Some(before) = before {
+            let before =
+                if cfg!(debug_assertions) { self.summary(command.partition()) } else { None };
+            let outcome =
+                self.apply_command(id, bundle.proposed_at, command, &mut group_commands)?;
+            if cfg!(debug_assertions) {
                 self.check_transition(before, command, &outcome);
             }
             outcomes.push(outcome);
         }
 
-        debug_assert_eq!(groups.len(), 0, "every group command is applied");
+        debug_assert_eq!(group_commands.len(), 0, "every group command is applied");
         Ok(Reply(reply::encode(&outcomes)))
     }
 
@@ -279,60 +284,62 @@ impl ShardStateMachine {
         id: EntryId,
         proposed_at: TimestampMs,
         command: &Command,
-        groups: &mut impl Iterator<Item = quipu_group_state::Command>,
+        group_commands: &mut impl Iterator<Item = quipu_group_state::Command>,
     ) -> Result<Outcome, StateMachineError> {
         match command {
             Command::Append { partition, batch } | Command::AppendIf { partition, batch, .. } => {
-                let Some(hosted) = self.open_mut(*partition) else {
+                let Some(hosted) = self.served_partition_mut(*partition) else {
                     return Ok(Outcome::UnknownPartition);
                 };
 
                 let epoch = leader_epoch(hosted.epoch_base, id.term);
-                let applied = if let Command::AppendIf { check, .. } = command {
+                let result = if let Command::AppendIf { check, .. } = command {
                     hosted.partition.apply_append_if(epoch, *check, batch)
                 } else {
                     hosted.partition.apply_append(epoch, batch)
                 };
-                let applied =
-                    applied.map_err(|error| failed("append to partition", partition, error))?;
+                let verdict =
+                    result.map_err(|error| failed("append to partition", partition, error))?;
 
                 self.touched.insert(*partition);
-                Ok(applied.map_or_else(Outcome::Refused, Outcome::Appended))
+                Ok(verdict.map_or_else(Outcome::Refused, Outcome::Appended))
             }
             Command::Import { partition, by, log_start, batch } => {
                 self.apply_import(*partition, *by, *log_start, batch)
             }
             Command::Control(control) => self.apply_control(id, control),
             Command::Queue { partition, command } => {
-                let Some(hosted) = self.open_mut(*partition) else {
+                let Some(hosted) = self.served_partition_mut(*partition) else {
                     return Ok(Outcome::UnknownPartition);
                 };
                 let reply = hosted.partition.apply_to_queues(command);
                 Ok(Outcome::Queue(reply.encode().into()))
             }
             Command::Transaction { partition, command } => {
-                let Some(hosted) = self.open_mut(*partition) else {
+                let Some(hosted) = self.served_partition_mut(*partition) else {
                     return Ok(Outcome::UnknownPartition);
                 };
 
                 let epoch = leader_epoch(hosted.epoch_base, id.term);
-                let applied = hosted.partition.apply_to_transactions(epoch, proposed_at, *command);
-                let is_accepted =
-                    applied.map_err(|error| failed("append a marker to", partition, error))?;
+                let is_accepted = hosted
+                    .partition
+                    .apply_to_transactions(epoch, proposed_at, *command)
+                    .map_err(|error| failed("append a marker to", partition, error))?;
 
                 self.touched.insert(*partition);
                 Ok(Outcome::Transaction { is_accepted })
             }
             Command::Group(_) => {
-                let command =
-                    groups.next().expect("every group command of the bundle was decoded above");
+                let command = group_commands
+                    .next()
+                    .expect("every group command of the bundle was decoded above");
                 // Offset commits change no assignment, so no watcher needs to be woken.
                 self.is_group_touched |= command.reassigns().is_some();
 
                 quipu_failpoint::hit("shard.group.apply.before");
-                let answer = self.env.groups.apply(id.term, proposed_at, command);
+                let reply = self.env.groups.apply(id.term, proposed_at, command);
                 quipu_failpoint::hit("shard.group.apply.after");
-                Ok(Outcome::Group(answer.encode()))
+                Ok(Outcome::Group(reply.encode()))
             }
         }
     }
@@ -342,7 +349,7 @@ impl ShardStateMachine {
         id: EntryId,
         control: &PartitionControl,
     ) -> Result<Outcome, StateMachineError> {
-        self.controlled.insert(control.partition());
+        self.stale_table_rows.insert(control.partition());
         match *control {
             PartitionControl::Open { partition, epoch_base, config } => {
                 self.apply_open(id, partition, epoch_base, config)
@@ -363,7 +370,7 @@ impl ShardStateMachine {
                 self.apply_adopt(id, partition, by, epoch_after, state)
             }
             PartitionControl::Trim { partition, to } => {
-                let Some(hosted) = self.open_mut(partition) else {
+                let Some(hosted) = self.served_partition_mut(partition) else {
                     return Ok(Outcome::UnknownPartition);
                 };
                 let progress = hosted
@@ -390,7 +397,7 @@ impl ShardStateMachine {
     }
 
     /// A partition that this shard owns and serves.
-    fn open_mut(&mut self, partition: PartitionId) -> Option<&mut PartitionEntry> {
+    fn served_partition_mut(&mut self, partition: PartitionId) -> Option<&mut PartitionEntry> {
         self.hosted.get_mut(&partition).filter(|hosted| hosted.ownership.is_open())
     }
 
@@ -418,30 +425,34 @@ impl ShardStateMachine {
 
     /// Makes the changes of this round visible to readers. No other function writes the table.
     fn publish(&mut self) {
-        let controlled = std::mem::take(&mut self.controlled);
+        let stale_table_rows = std::mem::take(&mut self.stale_table_rows);
+        let touched = std::mem::take(&mut self.touched);
 
         // Publish the offsets before the table rows, because a reader that sees a partition as
         // sealed must also see its final offsets.
-        for partition in std::mem::take(&mut self.touched).union(&controlled) {
+        for partition in touched.union(&stale_table_rows) {
             if let Some(hosted) = self.hosted.get_mut(partition) {
                 hosted.partition.publish();
             }
         }
 
-        if !controlled.is_empty() {
-            let row = |id| (id, self.hosted.get(&id).map(PartitionEntry::table_row));
-            self.env.table.update(controlled.into_iter().map(row));
+        if !stale_table_rows.is_empty() {
+            let rows = stale_table_rows
+                .into_iter()
+                .map(|id| (id, self.hosted.get(&id).map(PartitionEntry::table_row)));
+            self.env.table.update(rows);
             self.env.metrics.partitions.set(self.hosted.len() as f64);
         }
 
-        if std::mem::take(&mut self.is_group_touched) {
+        if self.is_group_touched {
+            self.is_group_touched = false;
             self.env.groups.publish();
         }
     }
 }
 
 /// The consumer group commands of a bundle, in order.
-fn decode_groups(
+fn decode_group_commands(
     bundle: &Bundle,
 ) -> Result<Vec<quipu_group_state::Command>, quipu_group_state::UndecodableCommand> {
     let commands = bundle.commands.iter().filter_map(|command| match command {
@@ -459,7 +470,7 @@ fn decode_groups(
 /// Whether bytes are a bundle that [`ShardStateMachine::apply_bundle`] can decode.
 fn check_command(command: Bytes) -> Result<(), InvalidCommand> {
     let bundle = Bundle::decode(command).map_err(|error| InvalidCommand::new(error.to_string()))?;
-    decode_groups(&bundle).map(drop).map_err(|error| InvalidCommand::new(error.to_string()))
+    decode_group_commands(&bundle).map(drop).map_err(|error| InvalidCommand::new(error.to_string()))
 }
 
 impl StateMachine for ShardStateMachine {
@@ -480,6 +491,7 @@ impl StateMachine for ShardStateMachine {
                         hosted.partition.forget_producers();
                     }
                 }
+                // The entry has no bytes to apply, but the next checkpoint must still cover it.
                 self.env.debt.add(0);
                 Ok(Reply(Bytes::new()))
             }
@@ -498,12 +510,12 @@ impl StateMachine for ShardStateMachine {
     ) -> Result<CheckpointJob, StateMachineError> {
         let shard = self.shard;
         let failed = move |error| failed("checkpoint shard", shard, error);
-        let job = self.begin_durable(&state).map_err(failed)?;
+        let job = self.prepare_checkpoint(&state).map_err(failed)?;
         Ok(Box::new(move || job().map_err(failed)))
     }
 
     fn end_checkpoint(&mut self) -> Option<CheckpointCleanup> {
-        let removal = self.end_durable()?;
+        let removal = self.complete_checkpoint()?;
         Some(Box::new(move || removal.run()))
     }
 
@@ -517,12 +529,14 @@ impl StateMachine for ShardStateMachine {
     ) -> Result<Box<dyn SnapshotReceiver>, StateMachineError> {
         self.publish();
         let stage = self.next_stage.fetch_add(1, Ordering::Relaxed);
-        let have = self.have();
+        let have = self.local_end_offsets();
 
         let disk = Arc::clone(&self.env.partitions.disk);
         let dir = stage_dir(&self.env.snapshot_dir, self.shard, stage);
-        let lease = self.staging_slot.begin(|| Staged::create(disk, dir));
-        let lease = lease.map_err(|error| failed("stage snapshot of shard", self.shard, error))?;
+        let lease = self
+            .staging_slot
+            .begin(|| Staged::create(disk, dir))
+            .map_err(|error| failed("stage snapshot of shard", self.shard, error))?;
 
         let reporter = self.env.metrics.progress_tracker.begin();
         let receiver = Receiver::create(lease, reporter, &manifest, have)
@@ -547,8 +561,8 @@ impl StateMachine for ShardStateMachine {
 }
 
 /// The segment limits of a partition: its own configuration, or else the node's defaults.
-fn segment_config(node: SegmentConfig, config: PartitionConfig) -> SegmentConfig {
-    let mut segment = node;
+fn segment_config(node_defaults: SegmentConfig, config: PartitionConfig) -> SegmentConfig {
+    let mut segment = node_defaults;
     if config.segment_bytes != 0 {
         segment.segment_bytes = config.segment_bytes;
     }

@@ -36,17 +36,17 @@ pub struct HostedPartition {
 impl PartitionTable {
     /// A reader's handle to an open partition.
     pub(crate) fn handle(&self, partition: PartitionId) -> Option<PartitionHandle> {
-        self.open(partition, |row| row.handle.clone())
+        self.read_if_open(partition, |row| row.handle.clone())
     }
 
     /// The progress of an open partition.
     pub(crate) fn progress(&self, partition: PartitionId) -> Option<Progress> {
-        self.open(partition, |row| row.handle.progress())
+        self.read_if_open(partition, |row| row.handle.progress())
     }
 
     /// The leader epoch of an open partition in a term.
     pub(crate) fn leader_epoch(&self, partition: PartitionId, term: Term) -> Option<LeaderEpoch> {
-        self.open(partition, |row| leader_epoch(row.epoch_base, term))
+        self.read_if_open(partition, |row| leader_epoch(row.epoch_base, term))
     }
 
     /// Every open partition, in order.
@@ -71,12 +71,12 @@ impl PartitionTable {
         self.read().get(&partition).map(|row| row.ownership)
     }
 
-    fn open<T>(
+    fn read_if_open<T>(
         &self,
         partition: PartitionId,
-        look: impl FnOnce(&HostedPartition) -> T,
+        read_row: impl FnOnce(&HostedPartition) -> T,
     ) -> Option<T> {
-        self.read().get(&partition).filter(|row| row.ownership.is_open()).map(look)
+        self.read().get(&partition).filter(|row| row.ownership.is_open()).map(read_row)
     }
 
     /// Replaces the rows of some partitions in one step. `None` removes a row.
@@ -107,7 +107,7 @@ pub(crate) fn leader_epoch(base: i32, term: Term) -> LeaderEpoch {
 
 /// A count of applied entries and of their bytes.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Applied {
+pub(crate) struct AppliedTotals {
     entries: u64,
     bytes: u64,
 }
@@ -128,15 +128,15 @@ impl CheckpointDebt {
     }
 
     /// The current totals.
-    pub(crate) fn now(&self) -> Applied {
-        Applied {
+    pub(crate) fn totals(&self) -> AppliedTotals {
+        AppliedTotals {
             entries: self.entries.load(Ordering::Relaxed),
             bytes: self.bytes.load(Ordering::Relaxed),
         }
     }
 
     /// Subtracts the totals that a durable checkpoint covers.
-    pub(crate) fn settle(&self, covered: Applied) {
+    pub(crate) fn subtract(&self, covered: AppliedTotals) {
         self.entries.fetch_sub(covered.entries, Ordering::Relaxed);
         self.bytes.fetch_sub(covered.bytes, Ordering::Relaxed);
     }

@@ -17,20 +17,22 @@ use crate::row::{InvalidRow, PartitionRow, ShardRow};
 /// # Errors
 /// Fails if the tables cannot be read.
 pub fn checkpoints(kv: &Store) -> Result<BTreeMap<ShardId, EntryId>, LocalReplicasError> {
-    let mut found = BTreeMap::new();
+    let mut last_entries = BTreeMap::new();
     for (key, bytes) in kv.scan(KeyPrefix::ShardCheckpoints)? {
         let Key::ShardCheckpoint(shard) = key else { return Err(InvalidRow.into()) };
         if let Some(applied) = ShardRow::decode(&bytes)?.applied {
-            found.insert(shard, applied);
+            last_entries.insert(shard, applied);
         }
     }
-    Ok(found)
+    Ok(last_entries)
 }
 
 /// The state of one shard's partitions, advanced entry by entry as apply would advance it, but
 /// without writing anything.
 #[derive(Debug)]
-pub struct Tally(BTreeMap<PartitionId, PartitionCheckpoint>);
+pub struct Tally {
+    partitions: BTreeMap<PartitionId, PartitionCheckpoint>,
+}
 
 impl Tally {
     /// The partitions as of the last checkpoint.
@@ -44,7 +46,7 @@ impl Tally {
             let state = PartitionCheckpoint::decode(&PartitionRow::decode(&bytes)?.checkpoint);
             partitions.insert(partition, state.map_err(|_| InvalidRow)?);
         }
-        Ok(Self(partitions))
+        Ok(Self { partitions })
     }
 
     /// Advances the partitions by one entry that follows the checkpoint.
@@ -55,29 +57,30 @@ impl Tally {
         for command in Bundle::decode(entry)?.commands {
             match command {
                 Command::Append { partition, batch } => {
-                    if let Some(state) = self.0.get_mut(&partition) {
+                    if let Some(state) = self.partitions.get_mut(&partition) {
                         state.follow(&batch);
                     }
                 }
                 Command::AppendIf { partition, check, batch } => {
-                    if let Some(state) = self.0.get_mut(&partition) {
+                    if let Some(state) = self.partitions.get_mut(&partition) {
                         state.follow_if(check, &batch);
                     }
                 }
                 Command::Transaction { partition, command } => {
-                    if let Some(state) = self.0.get_mut(&partition) {
+                    if let Some(state) = self.partitions.get_mut(&partition) {
                         state.follow_participant(command);
                     }
                 }
                 Command::Control(PartitionControl::Open { partition, .. }) => {
-                    self.0.entry(partition).or_default();
+                    self.partitions.entry(partition).or_default();
                 }
                 Command::Control(PartitionControl::Close { partition, .. }) => {
-                    self.0.remove(&partition);
+                    self.partitions.remove(&partition);
                 }
                 Command::Control(PartitionControl::Adopt { partition, state, .. }) => {
+                    // Apply also rejects a state that it cannot decode.
                     if let Ok(state) = PartitionCheckpoint::decode(&state) {
-                        self.0.insert(partition, state);
+                        self.partitions.insert(partition, state);
                     }
                 }
                 // These commands change no end offset that readers see.
@@ -92,6 +95,8 @@ impl Tally {
 
     /// The offset that the next event of each partition would get.
     pub fn ends(&self) -> impl Iterator<Item = (PartitionId, Offset)> + '_ {
-        self.0.iter().map(|(partition, state)| (*partition, state.progress().high_watermark()))
+        self.partitions
+            .iter()
+            .map(|(partition, state)| (*partition, state.progress().high_watermark()))
     }
 }

@@ -56,14 +56,19 @@ impl Shard {
     /// Pauses writes, waits until the bundles in flight are applied, and takes a view. Returns `None`
     /// if this replica does not lead. Dropping the future ends the pause.
     pub async fn hold(&self) -> Option<(WriteHold, ShardView)> {
-        let paused = Some(self.proposing().write_owned().await);
-        let leadership = self.group().leadership().filter(|_| self.is_ready_leader())?;
+        let pause = self.proposing().write_owned().await;
+        let leadership = self.group().leadership()?;
+        if !self.is_ready_leader() {
+            return None;
+        }
 
         let (applied, source) = self.group().view().await?;
         let source: Arc<dyn Any + Send + Sync> = source;
         let view = ShardView { source: source.downcast().ok()?, term: leadership.term() };
 
-        let paused = paused.filter(|_| !quipu_failpoint::is_planted("plant.backup.without-hold"));
+        // A deliberate bug that the tests of backups must detect.
+        let skips_pause = quipu_failpoint::is_planted("plant.backup.without-hold");
+        let paused = if skips_pause { None } else { Some(pause) };
         Some((WriteHold { shard: self.clone(), leadership, applied, paused }, view))
     }
 }
@@ -85,22 +90,26 @@ impl WriteHold {
 impl ShardView {
     /// The complete partitions, including those that are moving away.
     pub fn partitions(&self) -> impl Iterator<Item = ViewedPartition> {
-        self.source.partitions.iter().filter_map(|it| self.viewed(it))
+        self.source.partitions.iter().filter_map(|partition| self.view_if_complete(partition))
     }
 
     /// One of [`Self::partitions`].
     #[must_use]
     pub fn partition(&self, id: PartitionId) -> Option<ViewedPartition> {
-        let all = &self.source.partitions;
-        let place = all.binary_search_by_key(&id, |it| it.row.partition).ok()?;
-        self.viewed(&all[place])
+        let partitions = &self.source.partitions;
+        let index =
+            partitions.binary_search_by_key(&id, |partition| partition.row.partition).ok()?;
+        self.view_if_complete(&partitions[index])
     }
 
-    fn viewed(
+    fn view_if_complete(
         &self,
         SourcePartition { row, handle, .. }: &SourcePartition,
     ) -> Option<ViewedPartition> {
-        (row.ownership.stage != Stage::Receiving).then(|| ViewedPartition {
+        if row.ownership.stage == Stage::Receiving {
+            return None;
+        }
+        Some(ViewedPartition {
             handle: handle.clone(),
             progress: Progress::new(row.log_start, row.high_watermark),
             leader_epoch: leader_epoch(row.epoch_base, self.term),
@@ -108,13 +117,15 @@ impl ShardView {
         })
     }
 
-    /// The positions of all groups that the shard coordinates, each group's stored ones before its
-    /// staged ones. Also the shard's transactions whose commit has not reached all participants.
+    /// The positions of all groups that the shard coordinates, with a group's committed positions
+    /// before its staged positions. Also returns the shard's transactions whose commit has not
+    /// reached all participants.
     #[must_use]
     pub fn coordinated(&self) -> (Vec<ViewedPosition>, Vec<TransactionKey>) {
         let groups = Groups::import(&self.source.groups).expect("this process encoded them");
         let mut positions = Vec::new();
-        for (name, group) in groups.names().filter_map(|it| Some((it, groups.group(it)?))) {
+        for name in groups.names() {
+            let Some(group) = groups.group(name) else { continue };
             let mut add = |partition, committed, staged_by| {
                 positions.push(ViewedPosition {
                     group: name.clone(),
@@ -136,10 +147,13 @@ impl ShardView {
             }
         }
 
-        let unfinished = groups.transactions().unfinished().map(|(_, _, it)| it);
-        let committed =
-            unfinished.filter(|it| it.state == TransactionState::Ending(TransactionResult::Commit));
-        (positions, committed.map(|it| it.key).collect())
+        let mut committing = Vec::new();
+        for (_, _, transaction) in groups.transactions().unfinished() {
+            if transaction.state == TransactionState::Ending(TransactionResult::Commit) {
+                committing.push(transaction.key);
+            }
+        }
+        (positions, committing)
     }
 }
 

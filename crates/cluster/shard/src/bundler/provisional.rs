@@ -19,18 +19,19 @@ pub(super) struct Provisional {
 
 impl Provisional {
     /// Takes over the response channel of an append with `acks=leader`.
-    pub(super) fn move_in(&self, place: usize, waiter: &mut Waiter, log_start: Offset) {
-        let Responder::Append(append) = &mut waiter.answer else { return };
-        let waits = !quipu_failpoint::is_planted("plant.quorum.not-awaited");
-        if append.acks == Acks::None || append.acks == Acks::Quorum && waits {
+    pub(super) fn take_responder(&self, index: usize, waiter: &mut Waiter, log_start: Offset) {
+        let Responder::Append(append) = &mut waiter.responder else { return };
+        // A deliberate bug that the tests must detect.
+        let skips_quorum = quipu_failpoint::is_planted("plant.quorum.not-awaited");
+        if append.acks == Acks::None || (append.acks == Acks::Quorum && !skips_quorum) {
             return;
         }
 
         let log_append_time = append.log_append_time;
         let appended =
             Appended { base_offset: None, log_start, is_duplicate: false, log_append_time };
-        if let Some(answer) = append.answer.take() {
-            self.lock().insert(place, (answer, appended));
+        if let Some(responder) = append.responder.take() {
+            self.lock().insert(index, (responder, appended));
         }
     }
 
@@ -39,21 +40,23 @@ impl Provisional {
         if self.lock().is_empty() {
             return None;
         }
-        let own = self.clone();
+        let provisional = self.clone();
         Some(Box::new(move || {
-            for (_, (answer, appended)) in std::mem::take(&mut *own.lock()) {
-                drop(answer.send(Ok(appended)));
+            for (_, (responder, appended)) in std::mem::take(&mut *provisional.lock()) {
+                drop(responder.send(Ok(appended)));
             }
         }))
     }
 
     /// Moves the response channels that the flush callback has not used back into `waiters`. Some
     /// remain if the final outcome arrives before the leader's own flush.
-    pub(super) fn give_back(&self, mut waiters: Vec<Waiter>) -> Vec<Waiter> {
-        for (place, (answer, _)) in std::mem::take(&mut *self.lock()) {
-            if let Some(Waiter { answer: Responder::Append(waiter), .. }) = waiters.get_mut(place) {
-                debug_assert!(waiter.answer.is_none(), "an append has one response channel");
-                waiter.answer = Some(answer);
+    pub(super) fn return_responders(&self, mut waiters: Vec<Waiter>) -> Vec<Waiter> {
+        for (index, (responder, _)) in std::mem::take(&mut *self.lock()) {
+            if let Some(Waiter { responder: Responder::Append(waiter), .. }) =
+                waiters.get_mut(index)
+            {
+                debug_assert!(waiter.responder.is_none(), "an append has one response channel");
+                waiter.responder = Some(responder);
             }
         }
         waiters

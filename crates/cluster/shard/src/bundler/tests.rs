@@ -13,7 +13,7 @@ use crate::bundle::PartitionControl;
 use crate::replication::OnFlushed;
 use crate::test_batch::{batch, batch_of, partition};
 
-type Reply = Result<(LogIndex, Bytes), Unproposed>;
+type Reply = Result<(LogIndex, Bytes), ProposalFailure>;
 
 /// One proposal, for the test to complete.
 struct Call {
@@ -75,7 +75,7 @@ impl Replication for FakeReplication {
         let (reply, replied) = oneshot::channel();
         self.calls.lock().push(Call { bundle, on_flushed, reply });
         self.called.notify_one();
-        Box::pin(async move { replied.await.unwrap_or(Err(Unproposed::Lost)) })
+        Box::pin(async move { replied.await.unwrap_or(Err(ProposalFailure::Lost)) })
     }
 }
 
@@ -126,12 +126,12 @@ impl Bench {
         acks: Acks,
         min_insync: u8,
     ) -> Answered {
-        let (answer, answered) = oneshot::channel();
+        let (responder, answered) = oneshot::channel();
         let begun = Duration::ZERO;
-        let answer = Some(answer);
-        let waiter = AppendWaiter { acks, min_insync, log_append_time: None, begun, answer };
+        let responder = Some(responder);
+        let waiter = AppendWaiter { acks, min_insync, log_append_time: None, begun, responder };
         let command = Command::Append { partition: partition(to), batch };
-        let waiter = Waiter { answer: Responder::Append(waiter), _permit: None };
+        let waiter = Waiter { responder: Responder::Append(waiter), _permit: None };
         let bytes = command.encoded_bytes();
         self.queue
             .push(partition(to), bytes, Waiting { command, waiter }, usize::MAX)
@@ -332,7 +332,7 @@ async fn a_queued_command_fails_without_effect_and_names_the_leader_when_leaders
 async fn a_proposed_command_has_an_unknown_effect_when_leadership_is_lost() {
     let bench = Bench::start();
     let waiting = bench.append(1, Acks::Quorum, 1);
-    bench.call().await.reply.send(Err(Unproposed::Lost)).unwrap();
+    bench.call().await.reply.send(Err(ProposalFailure::Lost)).unwrap();
     assert_eq!(answer(waiting).await, Err(AppendError::LeadershipLost));
 }
 
@@ -384,7 +384,7 @@ async fn acks_leader_resolve_at_the_leaders_flush_or_at_the_apply_if_that_is_fir
     let mut call = bench.call().await;
     call.on_flushed.take().expect("a caller waits for the flush")();
     assert_eq!(answer(waiting).await.unwrap().base_offset, None, "provisional");
-    call.reply.send(Err(Unproposed::Lost)).unwrap();
+    call.reply.send(Err(ProposalFailure::Lost)).unwrap();
 
     let waiting = bench.append(1, Acks::Leader, 1);
     let call = bench.call().await;
@@ -413,7 +413,7 @@ async fn control_commands_share_the_queue_and_get_their_outcome() {
     let (sender, outcome) = oneshot::channel();
     let command =
         Command::Control(PartitionControl::Close { partition: partition(4), arrived_by: None });
-    let waiter = Waiter { answer: Responder::Control(sender), _permit: None };
+    let waiter = Waiter { responder: Responder::Control(sender), _permit: None };
     bench
         .queue
         .push(partition(4), 28, Waiting { command, waiter }, usize::MAX)
@@ -432,7 +432,7 @@ async fn imported_batches_are_not_measured_as_appends() {
         Command::Import { partition: partition(4), by, log_start, batch }
     };
     let (sender, imported) = oneshot::channel();
-    let waiter = Waiter { answer: Responder::Control(sender), _permit: None };
+    let waiter = Waiter { responder: Responder::Control(sender), _permit: None };
     let bytes = import().encoded_bytes();
     let waiting = Waiting { command: import(), waiter };
     bench.queue.push(partition(4), bytes, waiting, usize::MAX).expect("the queue has capacity");

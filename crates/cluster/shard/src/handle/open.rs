@@ -12,7 +12,7 @@ use quipu_types::limits::SHARD_QUEUE_BYTES_MAX;
 use quipu_types::{ReplicaId, ShardId};
 use tokio::sync::Semaphore;
 
-use super::{Inner, PERMIT_UNIT, Shard};
+use super::{Inner, PERMIT_UNIT_BYTES, Shard};
 use crate::bundler::Bundler;
 use crate::error::StateMachineOpenError;
 use crate::groups::GroupTable;
@@ -120,11 +120,11 @@ impl Shard {
             .open_group(shard, replica, env.journal, Box::new(machine))
             .await
             .map_err(|source| OpenError::Group { shard, source })?;
-        Ok(Self::around(group, env.consensus, state, env.clock, &env.tasks))
+        Ok(Self::from_group(group, env.consensus, state, env.clock, &env.tasks))
     }
 
     /// Builds the handle for a Raft group whose state machine shares `state`.
-    pub(crate) fn around(
+    pub(crate) fn from_group(
         group: RaftGroup,
         consensus: Arc<Consensus>,
         state: SharedState,
@@ -140,7 +140,7 @@ impl Shard {
             table: Arc::clone(&table),
         });
 
-        let own = Self {
+        let handle = Self {
             inner: Arc::new(Inner {
                 shard,
                 group,
@@ -148,7 +148,7 @@ impl Shard {
                 table,
                 groups,
                 queue: Arc::new(Queue::new()),
-                capacity: Arc::new(Semaphore::new(SHARD_QUEUE_BYTES_MAX / PERMIT_UNIT)),
+                capacity: Arc::new(Semaphore::new(SHARD_QUEUE_BYTES_MAX / PERMIT_UNIT_BYTES)),
                 proposing: Arc::default(),
                 debt,
                 metrics,
@@ -157,8 +157,8 @@ impl Shard {
                 joining: tokio::sync::Mutex::default(),
             }),
         };
-        own.spawn_bundler();
-        own
+        handle.spawn_bundler();
+        handle
     }
 
     fn spawn_bundler(&self) {

@@ -58,7 +58,7 @@ fn two_busy_partitions_get_the_same_bytes() {
         bytes[usize::from(size == 1_000)] += size;
     }
     let difference = bytes[0].abs_diff(bytes[1]);
-    assert!(difference <= 2 * QUANTUM, "{bytes:?}");
+    assert!(difference <= 2 * QUANTUM_BYTES, "{bytes:?}");
 }
 
 #[test]
@@ -78,9 +78,9 @@ fn a_bundle_stops_at_its_bounds_but_always_takes_one() {
 fn a_full_or_closed_queue_gives_the_item_back() {
     let queue = Queue::new();
     queue.push(partition(0), 900, 'a', 1000).unwrap();
-    assert_eq!(queue.push(partition(0), 200, 'b', 1000), Err(Full::Bytes));
+    assert_eq!(queue.push(partition(0), 200, 'b', 1000), Err(PushError::Full));
     assert_eq!(queue.close(), ['a']);
-    assert_eq!(queue.push(partition(0), 1, 'c', 1000), Err(Full::Closed));
+    assert_eq!(queue.push(partition(0), 1, 'c', 1000), Err(PushError::Closed));
 }
 
 #[test]

@@ -24,7 +24,7 @@ impl InvalidChunk {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Section {
     /// The partition's index in the manifest.
-    pub(crate) place: u32,
+    pub(crate) row_index: u32,
     pub(crate) batches: Bytes,
 }
 
@@ -42,8 +42,8 @@ impl ChunkBuilder {
         self.bytes.len() - HEADER_BYTES
     }
 
-    pub(crate) fn push(&mut self, place: u32, batches: &[Bytes]) {
-        self.bytes.put_u32(place);
+    pub(crate) fn push(&mut self, row_index: u32, batches: &[Bytes]) {
+        self.bytes.put_u32(row_index);
         self.bytes.put_u32(length(batches.iter().map(Bytes::len).sum()));
         for batch in batches {
             self.bytes.extend_from_slice(batch);
@@ -64,12 +64,12 @@ pub(crate) fn sections(chunk: &Bytes) -> Result<Vec<Section>, InvalidChunk> {
             return Err(InvalidChunk::new("section header is truncated"));
         }
 
-        let place = bytes.get_u32();
+        let row_index = bytes.get_u32();
         let length = usize::try_from(bytes.get_u32()).unwrap_or(usize::MAX);
         if bytes.len() < length {
             return Err(InvalidChunk::new("section is truncated"));
         }
-        sections.push(Section { place, batches: bytes.split_to(length) });
+        sections.push(Section { row_index, batches: bytes.split_to(length) });
     }
     Ok(sections)
 }

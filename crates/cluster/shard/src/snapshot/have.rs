@@ -5,7 +5,7 @@ use bytes::{Buf, BufMut, Bytes};
 use quipu_types::{LogIndex, Offset, PartitionId};
 
 use crate::bundle::{get_partition, put_partition};
-use crate::row::{InvalidRow, header, seal, unseal};
+use crate::row::{CRC_BYTES, InvalidRow, header, seal, unseal};
 
 /// Bytes of a row.
 const ROW_BYTES: usize = 36;
@@ -32,7 +32,7 @@ impl Have {
     /// Encodes rows that are in order of partition.
     pub(crate) fn encode(rows: &[HaveRow]) -> Bytes {
         let mut bytes = header(0);
-        bytes.reserve(ROW_BYTES * rows.len() + 4);
+        bytes.reserve(ROW_BYTES * rows.len() + CRC_BYTES);
         for row in rows {
             put_partition(&mut bytes, row.partition);
             bytes.put_u64(row.opened.get());
@@ -53,7 +53,7 @@ impl Have {
         let mut end = self.rows.len() / ROW_BYTES;
         while start < end {
             let middle = start + (end - start) / 2;
-            let row = self.at(middle);
+            let row = self.row_at(middle);
             match row.partition.cmp(&partition) {
                 std::cmp::Ordering::Equal => return Some(row),
                 std::cmp::Ordering::Less => start = middle + 1,
@@ -63,8 +63,8 @@ impl Have {
         None
     }
 
-    fn at(&self, place: usize) -> HaveRow {
-        let mut row = &self.rows[place * ROW_BYTES..(place + 1) * ROW_BYTES];
+    fn row_at(&self, index: usize) -> HaveRow {
+        let mut row = &self.rows[index * ROW_BYTES..(index + 1) * ROW_BYTES];
         HaveRow {
             partition: get_partition(&mut row),
             opened: LogIndex::new(row.get_u64()),

@@ -7,6 +7,8 @@ use crate::bundle::{PartitionConfig, get_partition, put_partition};
 use crate::ownership::Ownership;
 use crate::row::{InvalidRow, header, length, seal, unseal};
 
+/// Bytes of the number of rows.
+const COUNT_BYTES: usize = 4;
 /// Bytes of a row before its state.
 const ROW_BYTES: usize = 68;
 
@@ -37,12 +39,12 @@ pub(crate) struct ManifestRow {
 
 impl Manifest {
     pub(crate) fn encode(&self) -> Bytes {
-        let has_moved = self.rows.iter().any(|row| row.ownership != Ownership::default());
-        let mut bytes = header(u8::from(has_moved));
+        let has_ownerships = self.rows.iter().any(|row| row.ownership != Ownership::default());
+        let mut bytes = header(u8::from(has_ownerships));
         bytes.put_u32(length(self.rows.len()));
 
         for row in &self.rows {
-            if has_moved {
+            if has_ownerships {
                 bytes.put_u8(row.ownership.flags());
                 row.ownership.put_moves(&mut bytes);
             }
@@ -61,14 +63,15 @@ impl Manifest {
     }
 
     pub(crate) fn decode(bytes: &Bytes) -> Result<Self, InvalidRow> {
-        let (has_moved, mut bytes) = unseal(bytes, 4)?;
+        let (flags, mut bytes) = unseal(bytes, COUNT_BYTES)?;
+        let has_ownerships = flags != 0;
         let count = usize::try_from(bytes.get_u32()).map_err(|_| InvalidRow)?;
         let mut rows: Vec<ManifestRow> = Vec::with_capacity(count.min(bytes.len() / ROW_BYTES));
 
         for _ in 0..count {
             let ownership =
-                if has_moved != 0 { get_ownership(&mut bytes)? } else { Ownership::default() };
-            let row = ManifestRow { ownership, ..ManifestRow::decode(&mut bytes)? };
+                if has_ownerships { get_ownership(&mut bytes)? } else { Ownership::default() };
+            let row = ManifestRow::decode(&mut bytes, ownership)?;
             if rows.last().is_some_and(|last| last.partition >= row.partition) {
                 return Err(InvalidRow);
             }
@@ -79,32 +82,39 @@ impl Manifest {
 
     /// The row of a partition.
     pub(crate) fn row(&self, partition: PartitionId) -> Option<&ManifestRow> {
-        let place = self.rows.binary_search_by_key(&partition, |row| row.partition);
-        place.ok().and_then(|place| self.rows.get(place))
+        let index = self.rows.binary_search_by_key(&partition, |row| row.partition).ok()?;
+        self.rows.get(index)
     }
 }
 
 impl ManifestRow {
-    fn decode(bytes: &mut Bytes) -> Result<Self, InvalidRow> {
+    fn decode(bytes: &mut Bytes, ownership: Ownership) -> Result<Self, InvalidRow> {
         if bytes.len() < ROW_BYTES {
             return Err(InvalidRow);
         }
-        let mut row = Self {
-            partition: get_partition(bytes),
-            opened: LogIndex::new(bytes.get_u64()),
-            epoch_base: bytes.get_i32(),
-            config: PartitionConfig::decode(bytes),
-            log_start: Offset::new(bytes.get_u64()),
-            high_watermark: Offset::new(bytes.get_u64()),
-            ownership: Ownership::default(),
-            state: Bytes::new(),
-        };
-        let state = usize::try_from(bytes.get_u32()).map_err(|_| InvalidRow)?;
-        if bytes.len() < state || row.log_start > row.high_watermark {
+
+        let partition = get_partition(bytes);
+        let opened = LogIndex::new(bytes.get_u64());
+        let epoch_base = bytes.get_i32();
+        let config = PartitionConfig::decode(bytes);
+        let log_start = Offset::new(bytes.get_u64());
+        let high_watermark = Offset::new(bytes.get_u64());
+        let state_bytes = usize::try_from(bytes.get_u32()).map_err(|_| InvalidRow)?;
+        if bytes.len() < state_bytes || log_start > high_watermark {
             return Err(InvalidRow);
         }
-        row.state = bytes.split_to(state);
-        Ok(row)
+
+        let state = bytes.split_to(state_bytes);
+        Ok(Self {
+            partition,
+            opened,
+            epoch_base,
+            config,
+            log_start,
+            high_watermark,
+            ownership,
+            state,
+        })
     }
 }
 

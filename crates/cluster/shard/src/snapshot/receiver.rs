@@ -31,11 +31,11 @@ pub(crate) struct Receiver {
     /// The staged data, once it is complete and durable. From then on, a newer transfer cannot take
     /// it over.
     finished: Option<Staged>,
-    have_bytes: Bytes,
+    encoded_have: Bytes,
     /// Reports the progress of the transfer.
     reporter: SnapshotProgressReporter,
     /// The index in the manifest of the partition that is currently being received.
-    place: usize,
+    row_index: usize,
     /// For each partition, the first offset that this replica was missing, and the next offset that
     /// it expects.
     bounds: Vec<Bounds>,
@@ -56,30 +56,32 @@ impl Receiver {
         lease: SlotLease,
         reporter: SnapshotProgressReporter,
         manifest: &Bytes,
-        have: Vec<HaveRow>,
+        mut local_rows: Vec<HaveRow>,
     ) -> Result<Self, String> {
         let manifest = Manifest::decode(manifest).map_err(|error| error.to_string())?;
         let superseded = |error: Superseded| error.to_string();
 
-        let whole = lease.with(|staged| staged.whole().clone()).map_err(superseded)?;
-        let have: Vec<HaveRow> =
-            have.into_iter().filter(|row| !whole.contains(&row.partition)).collect();
-        let own = Have::open(&Have::encode(&have)).expect("the rows were just encoded");
+        let full_copies = lease.with(|staged| staged.full_copies().clone()).map_err(superseded)?;
+        local_rows.retain(|row| !full_copies.contains(&row.partition));
+        let local = Have::open(&Have::encode(&local_rows)).expect("the rows were just encoded");
 
         let is_kept = |partition, staged: &StagedPartition| {
-            manifest.row(partition).is_some_and(|row| is_reusable(row, &own, staged))
+            manifest.row(partition).is_some_and(|row| is_reusable(row, &local, staged))
         };
         lease.with(|staged| staged.retain(is_kept)).map_err(superseded)?;
 
+        // The sender learns the end of a partition's staged data, or else the end of its local log.
         let mut have: BTreeMap<PartitionId, HaveRow> =
-            have.into_iter().map(|row| (row.partition, row)).collect();
+            local_rows.into_iter().map(|row| (row.partition, row)).collect();
         let mut bounds = Vec::with_capacity(manifest.rows.len());
         let mut resumed = 0;
         for row in &manifest.rows {
-            let first = first_missing(row, &own);
+            let first = first_missing(row, &local);
             let mut next = first;
-            let end = |staged: &mut Staged| staged.partition(row.partition).map(|it| it.end);
-            if let Some(end) = lease.with(end).map_err(superseded)? {
+            let staged_end = lease
+                .with(|staged| staged.partition(row.partition).map(|partition| partition.end))
+                .map_err(superseded)?;
+            if let Some(end) = staged_end {
                 next = end;
                 resumed += next.get() - first.get();
                 let partition = row.partition;
@@ -90,9 +92,9 @@ impl Receiver {
         }
 
         let rows: Vec<HaveRow> = have.into_values().collect();
-        let have_bytes = Have::encode(&rows);
-        let finished = None;
-        let receiver = Self { manifest, lease, finished, have_bytes, reporter, place: 0, bounds };
+        let encoded_have = Have::encode(&rows);
+        let receiver =
+            Self { manifest, lease, finished: None, encoded_have, reporter, row_index: 0, bounds };
 
         let missing = receiver.report_progress(0);
         tracing::info!(resumed, missing, "starting to receive a snapshot");
@@ -102,9 +104,9 @@ impl Receiver {
     /// Reports that `bytes` more bytes were received. Returns the number of records still missing.
     fn report_progress(&self, bytes: usize) -> u64 {
         let rows = self.manifest.rows.iter().zip(&self.bounds);
-        let missing =
-            rows.map(|(row, bounds)| row.high_watermark.get().saturating_sub(bounds.next.get()));
-        let missing = missing.sum();
+        let missing = rows
+            .map(|(row, bounds)| row.high_watermark.get().saturating_sub(bounds.next.get()))
+            .sum();
         self.reporter.report(bytes, missing);
         missing
     }
@@ -118,27 +120,27 @@ impl Receiver {
         (std::mem::take(&mut self.manifest), staged)
     }
 
-    /// Validates every batch of a section, and checks that it continues the preceding data. Returns
-    /// the partition's index in the manifest.
-    fn check(&mut self, section: &Section) -> Result<usize, InvalidChunk> {
-        let place = usize::try_from(section.place).unwrap_or(usize::MAX);
-        if place < self.place || place >= self.manifest.rows.len() {
+    /// Validates every batch of a section, and checks that it continues the preceding data.
+    /// Advances the partition's next offset, and returns its index in the manifest.
+    fn accept_section(&mut self, section: &Section) -> Result<usize, InvalidChunk> {
+        let row_index = usize::try_from(section.row_index).unwrap_or(usize::MAX);
+        if row_index < self.row_index || row_index >= self.manifest.rows.len() {
             return Err(InvalidChunk::new("partitions are out of order"));
         }
-        self.check_complete(place)?;
-        self.place = place;
+        self.check_complete(row_index)?;
+        self.row_index = row_index;
 
-        let end_of_view = self.manifest.rows[place].high_watermark;
+        let end_of_view = self.manifest.rows[row_index].high_watermark;
         let mut batches = section.batches.clone();
         while !batches.is_empty() {
             let batch = ValidatedBatch::split_first(&mut batches)
                 .map_err(|error| InvalidChunk::new(error.to_string()))?;
 
-            if batch.header().has_gaps() && self.bounds[place].is_continued {
-                let partition = self.manifest.rows[place].partition;
+            if batch.header().has_gaps() && self.bounds[row_index].is_continued {
+                let partition = self.manifest.rows[row_index].partition;
                 // Ignore the error: if a newer transfer has taken over the stage, it will detect
                 // the gaps itself.
-                let _ = self.lease.with(|staged| staged.want_whole(partition));
+                let _ = self.lease.with(|staged| staged.require_full_copy(partition));
                 return Err(InvalidChunk::new(format!(
                     "partition {partition} was compacted beyond the local data: it must be \
                      transferred whole"
@@ -147,18 +149,18 @@ impl Receiver {
 
             let base = batch.header().base_offset;
             let end = batch.header().end_offset();
-            let next = &mut self.bounds[place].next;
+            let next = &mut self.bounds[row_index].next;
             if base > *next || end <= *next || end > end_of_view {
                 return Err(InvalidChunk::new(format!("batch at {base} is out of order")));
             }
             *next = end;
         }
-        Ok(place)
+        Ok(row_index)
     }
 
-    /// Checks that all partitions before index `place` are complete.
-    fn check_complete(&self, place: usize) -> Result<(), InvalidChunk> {
-        let rows = self.manifest.rows.iter().zip(&self.bounds).take(place).skip(self.place);
+    /// Checks that all partitions before index `row_index` are complete.
+    fn check_complete(&self, row_index: usize) -> Result<(), InvalidChunk> {
+        let rows = self.manifest.rows.iter().zip(&self.bounds).take(row_index).skip(self.row_index);
         for (row, Bounds { next, .. }) in rows {
             if *next < row.high_watermark {
                 let partition = row.partition;
@@ -174,28 +176,31 @@ impl Receiver {
 
 impl SnapshotReceiver for Receiver {
     fn have(&self) -> Bytes {
-        self.have_bytes.clone()
+        self.encoded_have.clone()
     }
 
     fn staged_bytes(&self) -> u64 {
+        // A superseded transfer has no staged data, and its next write fails.
         self.lease.with(|staged| staged.bytes()).unwrap_or_default()
     }
 
     fn discard(self: Box<Self>) {
+        // Dropping the stage deletes it. If this transfer was superseded, a newer one owns the
+        // stage.
         drop(self.lease.take_staged());
     }
 
     fn write(&mut self, chunk: Bytes) -> Result<(), StateMachineError> {
         let refuse = |error| failed("receive", "snapshot", error);
         for section in sections(&chunk).map_err(refuse)? {
-            let place = self.check(&section).map_err(refuse)?;
-            let Bounds { first, next, .. } = self.bounds[place];
-            let partition = self.manifest.rows[place].partition;
-            let opened = self.manifest.rows[place].opened;
-            let begin = StagedPartition::new(opened, first);
+            let row_index = self.accept_section(&section).map_err(refuse)?;
+            let Bounds { first, next, .. } = self.bounds[row_index];
+            let partition = self.manifest.rows[row_index].partition;
+            let opened = self.manifest.rows[row_index].opened;
+            let empty_partition = StagedPartition::new(opened, first);
 
             self.lease
-                .with(|staged| staged.push(partition, begin, &section.batches, next))
+                .with(|staged| staged.push(partition, empty_partition, &section.batches, next))
                 .map_err(|error| failed("stage", "snapshot", error))?
                 .map_err(|error| failed("stage", "snapshot", error))?;
         }
@@ -223,8 +228,8 @@ impl SnapshotReceiver for Receiver {
 }
 
 /// Whether the staged batches of a partition are a prefix of the data that this replica is missing.
-fn is_reusable(row: &ManifestRow, own: &Have, staged: &StagedPartition) -> bool {
+fn is_reusable(row: &ManifestRow, local: &Have, staged: &StagedPartition) -> bool {
     staged.opened == row.opened
-        && staged.from == first_missing(row, own)
+        && staged.from == first_missing(row, local)
         && staged.end <= row.high_watermark
 }

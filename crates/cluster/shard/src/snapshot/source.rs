@@ -57,8 +57,8 @@ impl SnapshotSource for Source {
 
         let mut chunk = ChunkBuilder::new();
         while chunk.len() < CHUNK_BYTES {
-            let place = usize::try_from(cursor.part).unwrap_or(usize::MAX);
-            let Some(partition) = self.partitions.get(place) else { break };
+            let row_index = usize::try_from(cursor.part).unwrap_or(usize::MAX);
+            let Some(partition) = self.partitions.get(row_index) else { break };
             let from = match cursor.position {
                 0 => first_missing(&partition.row, &have),
                 next => Offset::new(next - 1),
@@ -73,7 +73,8 @@ impl SnapshotSource for Source {
                 None => *cursor = SnapshotCursor { part: cursor.part + 1, position: 0 },
             }
         }
-        Ok((chunk.len() > 0).then(|| chunk.finish()))
+
+        if chunk.len() > 0 { Ok(Some(chunk.finish())) } else { Ok(None) }
     }
 }
 

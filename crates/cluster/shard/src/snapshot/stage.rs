@@ -24,11 +24,11 @@ pub(crate) struct Staged {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     file: Box<dyn DiskFile>,
-    end: u64,
+    file_bytes: u64,
     writeback: Writeback,
     partitions: BTreeMap<PartitionId, StagedPartition>,
     /// Partitions that are transferred from their log start, regardless of any local data.
-    whole: BTreeSet<PartitionId>,
+    full_copies: BTreeSet<PartitionId>,
 }
 
 /// The staged part of a partition: whole batches without a gap.
@@ -41,8 +41,14 @@ pub(crate) struct StagedPartition {
     pub(crate) from: Offset,
     /// The offset after its last batch.
     pub(crate) end: Offset,
-    /// The positions and lengths of its batches in the file.
-    pieces: Vec<(u64, u32)>,
+    pieces: Vec<Piece>,
+}
+
+/// The location of consecutive batches in the stage's file.
+#[derive(Clone, Copy, Debug)]
+struct Piece {
+    position: u64,
+    length: u32,
 }
 
 impl StagedPartition {
@@ -59,32 +65,41 @@ impl Staged {
         let file = disk.open(&dir.join(FILE), OpenMode::CreateNew)?;
         let writeback = Writeback::default();
         let partitions = BTreeMap::new();
-        Ok(Self { disk, dir, file, end: 0, writeback, partitions, whole: BTreeSet::new() })
+        Ok(Self {
+            disk,
+            dir,
+            file,
+            file_bytes: 0,
+            writeback,
+            partitions,
+            full_copies: BTreeSet::new(),
+        })
     }
 
-    /// Appends batches that continue a partition's staged data up to `end`.
+    /// Appends batches that continue a partition's staged data up to `end`. `empty_partition` is
+    /// the starting point if nothing of the partition is staged yet.
     pub(crate) fn push(
         &mut self,
         partition: PartitionId,
-        begin: StagedPartition,
+        empty_partition: StagedPartition,
         batches: &Bytes,
         end: Offset,
     ) -> io::Result<()> {
         let length = u32::try_from(batches.len()).map_err(io::Error::other)?;
-        self.file.write_all_at(batches, self.end)?;
+        self.file.write_all_at(batches, self.file_bytes)?;
         quipu_failpoint::hit("shard.stage.write.after");
 
-        let staged = self.partitions.entry(partition).or_insert(begin);
-        staged.pieces.push((self.end, length));
+        let staged = self.partitions.entry(partition).or_insert(empty_partition);
+        staged.pieces.push(Piece { position: self.file_bytes, length });
         staged.end = end;
-        self.end += u64::from(length);
-        self.writeback.advance(&*self.file, self.end);
+        self.file_bytes += u64::from(length);
+        self.writeback.advance(&*self.file, self.file_bytes);
         Ok(())
     }
 
     /// The size of the stage on disk.
     pub(crate) const fn bytes(&self) -> u64 {
-        self.end
+        self.file_bytes
     }
 
     /// The staged part of a partition, if any.
@@ -99,14 +114,14 @@ impl Staged {
     }
 
     /// Makes the next transfer copy a partition whole, and discards its staged data.
-    pub(crate) fn want_whole(&mut self, partition: PartitionId) {
+    pub(crate) fn require_full_copy(&mut self, partition: PartitionId) {
         self.partitions.remove(&partition);
-        self.whole.insert(partition);
+        self.full_copies.insert(partition);
     }
 
     /// The partitions to transfer whole. None of their earlier local data is kept.
-    pub(crate) const fn whole(&self) -> &BTreeSet<PartitionId> {
-        &self.whole
+    pub(crate) const fn full_copies(&self) -> &BTreeSet<PartitionId> {
+        &self.full_copies
     }
 
     /// Makes the stage durable, because the install may read it back after it was evicted from the
@@ -122,7 +137,13 @@ impl Staged {
 
     /// Returns a reader that reads the stage partition by partition.
     pub(crate) fn reader(&self) -> StageReader<'_> {
-        StageReader { staged: self, partition: None, next: 0, batches: Bytes::new(), read: 0 }
+        StageReader {
+            staged: self,
+            partition: None,
+            next_piece: 0,
+            batches: Bytes::new(),
+            pieces_read: 0,
+        }
     }
 }
 
@@ -148,7 +169,7 @@ pub(crate) struct StagingSlot(Arc<Mutex<SlotState>>);
 struct SlotState {
     staged: Option<Staged>,
     /// The number of the newest transfer.
-    newest: u64,
+    newest_transfer: u64,
     /// Whether the newest transfer is still running.
     is_used: bool,
 }
@@ -179,34 +200,35 @@ impl StagingSlot {
         if state.staged.is_none() {
             state.staged = Some(create()?);
         }
-        state.newest += 1;
+        state.newest_transfer += 1;
         state.is_used = true;
-        Ok(SlotLease { staging_slot: self.clone(), number: state.newest })
+        Ok(SlotLease { staging_slot: self.clone(), number: state.newest_transfer })
     }
 
     /// Removes the data that an interrupted transfer left.
     pub(crate) fn clear(&self) {
         let mut state = self.lock();
-        let left = if state.is_used { None } else { state.staged.take() };
+        let abandoned_stage = if state.is_used { None } else { state.staged.take() };
+        // Dropping a stage deletes its files, which must not happen under the lock.
         drop(state);
-        drop(left);
+        drop(abandoned_stage);
     }
 }
 
 impl SlotLease {
-    /// Runs `act` on the stage, unless this transfer was superseded.
-    pub(crate) fn with<T>(&self, act: impl FnOnce(&mut Staged) -> T) -> Result<T, Superseded> {
+    /// Runs `action` on the stage, unless this transfer was superseded.
+    pub(crate) fn with<T>(&self, action: impl FnOnce(&mut Staged) -> T) -> Result<T, Superseded> {
         let mut state = self.staging_slot.lock();
-        if state.newest != self.number {
+        if state.newest_transfer != self.number {
             return Err(Superseded);
         }
-        state.staged.as_mut().map(act).ok_or(Superseded)
+        state.staged.as_mut().map(action).ok_or(Superseded)
     }
 
     /// Takes the stage out of the slot for installation.
     pub(crate) fn take_staged(&self) -> Result<Staged, Superseded> {
         let mut state = self.staging_slot.lock();
-        let is_newest = state.newest == self.number;
+        let is_newest = state.newest_transfer == self.number;
         if is_newest { state.staged.take().ok_or(Superseded) } else { Err(Superseded) }
     }
 }
@@ -214,7 +236,7 @@ impl SlotLease {
 impl Drop for SlotLease {
     fn drop(&mut self) {
         let mut state = self.staging_slot.lock();
-        if state.newest == self.number {
+        if state.newest_transfer == self.number {
             state.is_used = false;
         }
     }
@@ -225,10 +247,10 @@ pub(crate) struct StageReader<'a> {
     staged: &'a Staged,
     partition: Option<PartitionId>,
     /// The index of the partition's next piece.
-    next: usize,
+    next_piece: usize,
     batches: Bytes,
     /// The number of pieces read, across all partitions.
-    read: usize,
+    pieces_read: usize,
 }
 
 /// Why a stage cannot be read back.
@@ -252,19 +274,21 @@ impl StageReader<'_> {
                 "a partition is read to its end before the next one is read"
             );
             self.partition = Some(partition);
-            self.next = 0;
+            self.next_piece = 0;
         }
 
         while self.batches.is_empty() {
             let staged = self.staged.partition(partition);
-            let Some(&(at, length)) = staged.and_then(|it| it.pieces.get(self.next)) else {
+            let Some(&Piece { position, length }) =
+                staged.and_then(|it| it.pieces.get(self.next_piece))
+            else {
                 return Ok(None);
             };
             let mut bytes = BytesMut::zeroed(usize::try_from(length).map_err(io::Error::other)?);
-            self.staged.file.read_exact_at(&mut bytes, at)?;
+            self.staged.file.read_exact_at(&mut bytes, position)?;
             self.batches = bytes.freeze();
-            self.next += 1;
-            self.read += 1;
+            self.next_piece += 1;
+            self.pieces_read += 1;
         }
 
         let batch = ValidatedBatch::split_first(&mut self.batches)
@@ -274,7 +298,7 @@ impl StageReader<'_> {
 
     /// Whether every batch was read.
     pub(crate) fn is_at_end(&self) -> bool {
-        let all: usize = self.staged.partitions.values().map(|it| it.pieces.len()).sum();
-        self.batches.is_empty() && self.read == all
+        let piece_count: usize = self.staged.partitions.values().map(|it| it.pieces.len()).sum();
+        self.batches.is_empty() && self.pieces_read == piece_count
     }
 }

@@ -15,7 +15,7 @@ use quipu_types::{PartitionId, ShardId};
 use super::{PartitionEntry, ShardStateMachine};
 use crate::layout::generation_root;
 use crate::row::{PartitionRow, ShardRow};
-use crate::table::Applied;
+use crate::table::AppliedTotals;
 
 /// Maximum number of partitions flushed concurrently.
 const FLUSH_THREADS: usize = 32;
@@ -39,7 +39,7 @@ pub(super) struct PendingCheckpoint {
     partitions: Vec<(PartitionId, u32)>,
     /// The directories that the checkpoint no longer references.
     garbage: BTreeSet<(PartitionId, u32)>,
-    covered: Applied,
+    covered: AppliedTotals,
 }
 
 /// The part of a checkpoint that is written concurrently with further applies.
@@ -54,7 +54,7 @@ impl Job {
     /// old or the new checkpoint exists, never a mixture.
     fn run(self) -> Result<(), CheckpointError> {
         in_parallel(self.flushes, |(partition, flush)| {
-            flush.run().map_err(|error| not_flushed(partition, &error))
+            flush.run().map_err(|error| flush_error(partition, &error))
         })?;
 
         quipu_failpoint::hit("shard.checkpoint.segments-flushed");
@@ -69,9 +69,9 @@ impl Job {
 impl ShardStateMachine {
     /// Makes the applied state durable synchronously.
     pub(super) fn make_durable(&mut self, state: &AppliedState) -> Result<(), CheckpointError> {
-        let job = self.begin_durable(state)?;
+        let job = self.prepare_checkpoint(state)?;
         job()?;
-        if let Some(removal) = self.end_durable() {
+        if let Some(removal) = self.complete_checkpoint() {
             removal.run();
         }
         Ok(())
@@ -79,7 +79,7 @@ impl ShardStateMachine {
 
     /// Writes the changed partitions to their files and captures the rows. The returned job makes
     /// them durable.
-    pub(super) fn begin_durable(
+    pub(super) fn prepare_checkpoint(
         &mut self,
         state: &AppliedState,
     ) -> Result<impl FnOnce() -> Result<(), CheckpointError> + Send + use<>, CheckpointError> {
@@ -91,7 +91,7 @@ impl ShardStateMachine {
         let mut partitions = Vec::new();
         for (partition, hosted) in self.hosted.iter_mut().filter(|(_, hosted)| hosted.is_changed())
         {
-            let row = hosted.row().map_err(|error| not_flushed(*partition, &error))?;
+            let row = hosted.build_row().map_err(|error| flush_error(*partition, &error))?;
             rows.put(&Key::PartitionCheckpoint(self.shard, *partition), row.encode());
             hosted.is_row_stale = false;
             partitions.push((*partition, hosted.generation));
@@ -108,6 +108,21 @@ impl ShardStateMachine {
             }
         }
 
+        self.put_group_rows(&mut rows);
+
+        let row = ShardRow::new(state, self.garbage.iter().copied().collect());
+        rows.put(&Key::ShardCheckpoint(self.shard), row.encode());
+
+        let garbage = self.garbage.clone();
+        let covered = self.env.debt.totals();
+        self.pending_checkpoint =
+            Some(PendingCheckpoint { state: state.clone(), partitions, garbage, covered });
+        let job = Job { flushes, rows, kv: self.env.kv.clone() };
+        Ok(move || job.run())
+    }
+
+    /// Adds the rows of the consumer groups that changed since the last checkpoint.
+    fn put_group_rows(&self, rows: &mut WriteBatch) {
         self.env.groups.write(|groups| {
             for (group, row) in groups.stale_rows() {
                 let key = Key::ConsumerGroup(self.shard, group.text().into());
@@ -120,48 +135,40 @@ impl ShardStateMachine {
             // state machine stops if the flush fails.
             groups.note_durable();
         });
-
-        let row = ShardRow::new(state, self.garbage.iter().copied().collect());
-        rows.put(&Key::ShardCheckpoint(self.shard), row.encode());
-
-        let garbage = self.garbage.clone();
-        let covered = self.env.debt.now();
-        self.begun = Some(PendingCheckpoint { state: state.clone(), partitions, garbage, covered });
-        let job = Job { flushes, rows, kv: self.env.kv.clone() };
-        Ok(move || job.run())
     }
 
     /// Completes a checkpoint that has become durable. Data that only the previous checkpoint
     /// needed can now be removed.
-    pub(super) fn end_durable(&mut self) -> Option<Removal> {
-        let begun = self.begun.take()?;
-        for (partition, generation) in &begun.partitions {
-            let hosted = self.hosted.get_mut(partition);
-            if let Some(hosted) = hosted.filter(|it| it.generation == *generation) {
+    pub(super) fn complete_checkpoint(&mut self) -> Option<Removal> {
+        let pending_checkpoint = self.pending_checkpoint.take()?;
+        for (partition, generation) in &pending_checkpoint.partitions {
+            if let Some(hosted) = self.hosted.get_mut(partition)
+                && hosted.generation == *generation
+            {
                 hosted.partition.checkpoint_is_durable();
             }
         }
 
-        self.durable = begun.state;
-        self.env.debt.settle(begun.covered);
-        self.env.metrics.checkpoint_partitions.record(begun.partitions.len() as f64);
+        self.durable = pending_checkpoint.state;
+        self.env.debt.subtract(pending_checkpoint.covered);
+        self.env.metrics.checkpoint_partitions.record(pending_checkpoint.partitions.len() as f64);
         quipu_failpoint::hit("shard.checkpoint.after");
-        Some(self.removal(&begun.garbage))
+        Some(self.removal(&pending_checkpoint.garbage))
     }
 
     /// Writes the partitions that changed into their files, several at a time.
     fn begin_flushes(&mut self) -> Result<Vec<(PartitionId, Flush)>, CheckpointError> {
         let changed = self.hosted.iter_mut().filter(|(_, hosted)| hosted.is_changed());
-        let begun = in_parallel(changed.collect(), |(partition, hosted)| {
-            let flush = hosted.begin_state().map_err(|error| not_flushed(*partition, &error))?;
+        let flushes = in_parallel(changed.collect(), |(partition, hosted)| {
+            let flush = hosted.begin_state().map_err(|error| flush_error(*partition, &error))?;
             Ok(flush.map(|flush| (*partition, flush)))
         })?;
-        Ok(begun.into_iter().flatten().collect())
+        Ok(flushes.into_iter().flatten().collect())
     }
 
-    /// Prepares the removal of the directories in `forgotten`, which the durable checkpoint no
+    /// Prepares the removal of the directories in `unreferenced`, which the durable checkpoint no
     /// longer references.
-    pub(super) fn removal(&self, forgotten: &BTreeSet<(PartitionId, u32)>) -> Removal {
+    pub(super) fn removal(&self, unreferenced: &BTreeSet<(PartitionId, u32)>) -> Removal {
         debug_assert!(
             self.garbage.iter().all(|(partition, generation)| self
                 .hosted
@@ -174,7 +181,7 @@ impl ShardStateMachine {
             disk: Arc::clone(&self.env.partitions.disk),
             root: self.env.partitions.root_dir.clone(),
             shard: self.shard,
-            dirs: self.garbage.intersection(forgotten).copied().collect(),
+            dirs: self.garbage.intersection(unreferenced).copied().collect(),
             removed: Arc::clone(&self.removed),
         }
     }
@@ -205,7 +212,7 @@ impl Removal {
         for (partition, generation) in self.dirs {
             let parent = generation_root(&self.root, self.shard, generation);
             let dir = parent.join(partition.to_string());
-            let gone = parents.entry(parent).or_insert_with(Vec::new);
+            let removed_dirs = parents.entry(parent).or_insert_with(Vec::new);
             if self.disk.exists(&dir) {
                 quipu_failpoint::hit("shard.garbage.remove.before");
                 let removed = self.disk.remove_dir_all(&dir);
@@ -216,51 +223,53 @@ impl Removal {
                     continue;
                 }
             }
-            gone.push((partition, generation));
+            removed_dirs.push((partition, generation));
         }
 
-        for (parent, gone) in parents {
+        for (parent, removed_dirs) in parents {
             // The next checkpoint no longer lists the removed directories as garbage, so their
             // removal must be durable before that checkpoint is written.
-            match self.disk.sync_dir(&parent) {
-                Err(error) if self.disk.exists(&parent) => {
-                    tracing::warn!(dir = %parent.display(), %error, "cannot flush the removal");
-                }
-                Err(_) | Ok(()) => self.removed.lock().extend(gone),
+            // A parent that does not exist has nothing to flush.
+            if let Err(error) = self.disk.sync_dir(&parent)
+                && self.disk.exists(&parent)
+            {
+                tracing::warn!(dir = %parent.display(), %error, "cannot flush the removal");
+                continue;
             }
+            self.removed.lock().extend(removed_dirs);
         }
     }
 }
 
-/// Runs `does` on every item, on several threads. This speeds up flushes, because a flush mostly
+/// Runs `work` on every item, on several threads. This speeds up flushes, because a flush mostly
 /// waits for the disk and the file system combines concurrent flushes.
 fn in_parallel<T: Send, U: Send>(
-    mut all: Vec<T>,
-    does: impl Fn(T) -> Result<U, CheckpointError> + Sync,
+    mut items: Vec<T>,
+    work: impl Fn(T) -> Result<U, CheckpointError> + Sync,
 ) -> Result<Vec<U>, CheckpointError> {
-    let one_share = |share: Vec<T>| share.into_iter().map(&does).collect::<Result<Vec<U>, _>>();
-    if all.len() <= FLUSH_SHARE_MIN {
-        return one_share(all);
+    let run_share = |share: Vec<T>| share.into_iter().map(&work).collect::<Result<Vec<U>, _>>();
+    if items.len() <= FLUSH_SHARE_MIN {
+        return run_share(items);
     }
 
-    let length = all.len().div_ceil(FLUSH_THREADS).max(FLUSH_SHARE_MIN);
-    let one_share = &one_share;
+    let items_per_thread = items.len().div_ceil(FLUSH_THREADS).max(FLUSH_SHARE_MIN);
+    let run_share = &run_share;
     std::thread::scope(|scope| {
         let mut threads = Vec::new();
-        while !all.is_empty() {
-            let share = all.split_off(all.len().saturating_sub(length));
-            threads.push(scope.spawn(move || one_share(share)));
+        while !items.is_empty() {
+            let share = items.split_off(items.len().saturating_sub(items_per_thread));
+            threads.push(scope.spawn(move || run_share(share)));
         }
 
-        let mut done = Vec::new();
+        let mut results = Vec::new();
         for thread in threads {
-            done.extend(thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?);
+            results.extend(thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?);
         }
-        Ok(done)
+        Ok(results)
     })
 }
 
-fn not_flushed(partition: PartitionId, error: &impl std::fmt::Display) -> CheckpointError {
+fn flush_error(partition: PartitionId, error: &impl std::fmt::Display) -> CheckpointError {
     CheckpointError::Partition { partition, reason: error.to_string() }
 }
 
@@ -271,7 +280,7 @@ impl PartitionEntry {
     }
 
     /// The partition's encoded state, after flushing all data that it refers to.
-    fn state(&mut self) -> Result<Bytes, StorageError> {
+    fn flush_and_encode_state(&mut self) -> Result<Bytes, StorageError> {
         if let Some(flush) = self.begin_state()? {
             flush.run().map_err(|error| StorageError::Log(error.into()))?;
         }
@@ -291,9 +300,9 @@ impl PartitionEntry {
         Ok(Some(flush))
     }
 
-    fn row(&mut self) -> Result<PartitionRow, StorageError> {
+    fn build_row(&mut self) -> Result<PartitionRow, StorageError> {
         Ok(PartitionRow {
-            checkpoint: self.state()?,
+            checkpoint: self.flush_and_encode_state()?,
             opened: self.opened,
             epoch_base: self.epoch_base,
             config: self.config,

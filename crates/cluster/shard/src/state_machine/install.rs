@@ -17,7 +17,7 @@ use crate::snapshot::{
 impl ShardStateMachine {
     /// The end offset of each partition on this replica. An offset is enough to describe the local
     /// data, because the committed prefix of a partition is the same on every replica.
-    pub(super) fn have(&self) -> Vec<HaveRow> {
+    pub(super) fn local_end_offsets(&self) -> Vec<HaveRow> {
         let rows = self.hosted.iter().map(|(partition, hosted)| {
             let progress = hosted.partition.progress();
             HaveRow {
@@ -34,8 +34,8 @@ impl ShardStateMachine {
     pub(super) fn snapshot_source(&mut self) -> Arc<Source> {
         self.publish();
         quipu_failpoint::hit("shard.snapshot.build.before");
-        let partitions = self.hosted.iter().map(|(id, hosted)| source_partition(*id, hosted));
-        let partitions = partitions.collect();
+        let partitions =
+            self.hosted.iter().map(|(id, hosted)| source_partition(*id, hosted)).collect();
         quipu_failpoint::hit("shard.snapshot.build.after");
         let groups = self.env.groups.read(Groups::export);
         Arc::new(Source::new(partitions, groups))
@@ -59,7 +59,7 @@ impl ShardStateMachine {
             groups = Groups::default();
         }
 
-        for partition in staged.whole() {
+        for partition in staged.full_copies() {
             self.unhost(*partition);
         }
         self.drop_closed_partitions(&manifest);
@@ -101,11 +101,12 @@ impl ShardStateMachine {
     /// Drops the local partitions that were closed before the snapshot was taken. This includes
     /// partitions that were reopened since, because the local data belongs to the earlier instance.
     pub(super) fn drop_closed_partitions(&mut self, manifest: &Manifest) {
-        let is_closed = |(id, hosted): &(&PartitionId, &PartitionEntry)| {
-            manifest.row(**id).is_none_or(|row| row.opened != hosted.opened)
-        };
-        let closed: Vec<PartitionId> =
-            self.hosted.iter().filter(is_closed).map(|(id, _)| *id).collect();
+        let closed: Vec<PartitionId> = self
+            .hosted
+            .iter()
+            .filter(|(id, hosted)| manifest.row(**id).is_none_or(|row| row.opened != hosted.opened))
+            .map(|(id, _)| *id)
+            .collect();
         for partition in closed {
             self.unhost(partition);
         }
@@ -130,8 +131,8 @@ impl ShardStateMachine {
 
         let state = PartitionCheckpoint::decode(&row.state)
             .map_err(|error| failed("install partition", id, error))?;
-        let has = hosted.partition.progress().high_watermark();
-        let mut batches = std::iter::from_fn(|| next_missing(reader, id, has).transpose());
+        let local_end = hosted.partition.progress().high_watermark();
+        let mut batches = std::iter::from_fn(|| next_missing(reader, id, local_end).transpose());
         hosted
             .partition
             .install(state, &mut batches)
@@ -148,22 +149,21 @@ impl ShardStateMachine {
 fn next_missing(
     reader: &mut StageReader<'_>,
     partition: PartitionId,
-    has: Offset,
+    local_end: Offset,
 ) -> Result<Option<ValidatedBatch>, StateMachineError> {
-    loop {
-        let next =
-            reader.next_of(partition).map_err(|error| failed("read", "staged snapshot", error))?;
-        match next {
-            Some(batch) if batch.header().base_offset < has => {
-                // A batch without records may start before the local end offset and extend beyond
-                // it. Keep only the part beyond that offset.
-                if let Some(rest) = batch.cut_to(has, Offset::new(u64::MAX)) {
-                    return Ok(Some(rest));
-                }
-            }
-            next => return Ok(next),
+    while let Some(batch) =
+        reader.next_of(partition).map_err(|error| failed("read", "staged snapshot", error))?
+    {
+        if batch.header().base_offset >= local_end {
+            return Ok(Some(batch));
+        }
+        // A batch without records may start before the local end offset and extend beyond it. Keep
+        // only the part beyond that offset.
+        if let Some(rest) = batch.cut_to(local_end, Offset::new(u64::MAX)) {
+            return Ok(Some(rest));
         }
     }
+    Ok(None)
 }
 
 fn source_partition(partition: PartitionId, hosted: &PartitionEntry) -> SourcePartition {

@@ -36,7 +36,10 @@ impl ShardStateMachine {
             }
         }
 
-        let hosted = self.open_new(partition, id.index, 0, Ownership::receiving(by), config)?;
+        // `Adopt` raises the epoch base before the partition accepts appends.
+        let epoch_base = 0;
+        let hosted =
+            self.open_new(partition, id.index, epoch_base, Ownership::receiving(by), config)?;
         self.host(partition, hosted);
         quipu_failpoint::hit("shard.move.receive.after");
         Ok(Outcome::Opened { is_new: true })
@@ -50,8 +53,10 @@ impl ShardStateMachine {
         let Some(hosted) = self.hosted.get_mut(&partition) else {
             return Ok(Outcome::UnknownPartition);
         };
-        let cut = hosted.partition.apply_cut();
-        cut.map(Outcome::Cut)
+        hosted
+            .partition
+            .apply_cut()
+            .map(Outcome::Cut)
             .map_err(|error| failed("seal the active segment of", partition, error))
     }
 
@@ -64,24 +69,24 @@ impl ShardStateMachine {
         by: MoveId,
         progress: Progress,
     ) -> Result<Outcome, StateMachineError> {
-        let found = self.hosted.get(&partition);
-        let Some(hosted) = found.filter(|hosted| hosted.ownership.is_receiving(by)) else {
+        let entry = self.hosted.get(&partition);
+        let Some(hosted) = entry.filter(|hosted| hosted.ownership.is_receiving(by)) else {
             return Ok(Outcome::Misplaced);
         };
 
-        let has = hosted.partition.progress();
-        if has.high_watermark() >= progress.high_watermark() {
-            return Ok(Outcome::Imported(has));
+        let local_progress = hosted.partition.progress();
+        if local_progress.high_watermark() >= progress.high_watermark() {
+            return Ok(Outcome::Imported(local_progress));
         }
-        if has.high_watermark() > Offset::ZERO {
+        if local_progress.high_watermark() > Offset::ZERO {
             return Ok(Outcome::Misplaced);
         }
 
         let env = self.partition_env(hosted.generation, hosted.config);
-        let taken = Partition::take_over(&env, partition, progress)
+        let new_partition = Partition::take_over(&env, partition, progress)
             .map_err(|error| failed("take over the files of", partition, error))?;
         let hosted = self.hosted.get_mut(&partition).expect("the partition was looked up above");
-        *hosted.partition = taken;
+        *hosted.partition = new_partition;
         quipu_failpoint::hit("shard.move.take-over.after");
         Ok(Outcome::Imported(progress))
     }
@@ -94,23 +99,23 @@ impl ShardStateMachine {
         log_start: Offset,
         batch: &ValidatedBatch,
     ) -> Result<Outcome, StateMachineError> {
-        let found = self.hosted.get_mut(&partition);
-        let Some(hosted) = found.filter(|hosted| hosted.ownership.is_receiving(by)) else {
+        let entry = self.hosted.get_mut(&partition);
+        let Some(hosted) = entry.filter(|hosted| hosted.ownership.is_receiving(by)) else {
             return Ok(Outcome::Misplaced);
         };
 
         let progress = hosted.partition.progress();
         let base = batch.header().base_offset;
-        let has = progress.high_watermark();
+        let local_end = progress.high_watermark();
         let end = batch.header().end_offset();
-        if end <= has {
+        if end <= local_end {
             return Ok(Outcome::Imported(progress));
         }
 
         // A batch may start beyond the local end if the source trimmed the offsets in between
         // during the move.
-        let is_behind_a_hole = has < base && base <= log_start;
-        if base != has && !is_behind_a_hole {
+        let follows_trimmed_range = local_end < base && base <= log_start;
+        if base != local_end && !follows_trimmed_range {
             return Ok(Outcome::Misplaced);
         }
 
@@ -145,15 +150,15 @@ impl ShardStateMachine {
             return Outcome::UnknownPartition;
         };
 
-        let is_old = hosted.ownership.arrived_by.is_some_and(|arrived| arrived >= by);
+        let is_stale_move = hosted.ownership.arrived_by.is_some_and(|arrived| arrived >= by);
         match hosted.ownership.stage {
             Stage::Open if quipu_failpoint::is_planted("plant.move.not-sealed") => {}
-            Stage::Open if !is_old => {
+            Stage::Open if !is_stale_move => {
                 hosted.ownership.stage = Stage::Sealed(by);
                 hosted.is_row_stale = true;
                 quipu_failpoint::hit("shard.move.seal.after");
             }
-            Stage::Sealed(known) if known == by => {}
+            Stage::Sealed(sealed_by) if sealed_by == by => {}
             Stage::Open | Stage::Receiving | Stage::Sealed(_) => return Outcome::Misplaced,
         }
 
@@ -169,7 +174,7 @@ impl ShardStateMachine {
             return Outcome::UnknownPartition;
         };
         match hosted.ownership.stage {
-            Stage::Sealed(known) if known == by => {
+            Stage::Sealed(sealed_by) if sealed_by == by => {
                 hosted.ownership.stage = Stage::Open;
                 hosted.is_row_stale = true;
                 quipu_failpoint::hit("shard.move.unseal.after");
@@ -189,8 +194,8 @@ impl ShardStateMachine {
         epoch_after: LeaderEpoch,
         state: &Bytes,
     ) -> Result<Outcome, StateMachineError> {
-        let found = self.hosted.get_mut(&partition);
-        let Some(hosted) = found.filter(|hosted| hosted.ownership.arrived_by == Some(by)) else {
+        let entry = self.hosted.get_mut(&partition);
+        let Some(hosted) = entry.filter(|hosted| hosted.ownership.arrived_by == Some(by)) else {
             return Ok(Outcome::Misplaced);
         };
         if hosted.ownership.stage != Stage::Receiving {
@@ -198,12 +203,14 @@ impl ShardStateMachine {
         }
 
         let Ok(state) = PartitionCheckpoint::decode(state) else { return Ok(Outcome::Misplaced) };
-        let has = hosted.partition.progress();
-        let whole = state.progress();
-        let is_empty = whole.log_start() == whole.high_watermark();
-        let is_whole = has.high_watermark() == whole.high_watermark()
-            || (is_empty && has.high_watermark() < whole.high_watermark());
-        if !is_whole || has.log_start() > whole.log_start() {
+        let local_progress = hosted.partition.progress();
+        let source_progress = state.progress();
+        let is_source_empty = source_progress.log_start() == source_progress.high_watermark();
+        // If the source has trimmed all its records, the offsets up to its end need no batches.
+        let is_complete = local_progress.high_watermark() == source_progress.high_watermark()
+            || (is_source_empty
+                && local_progress.high_watermark() < source_progress.high_watermark());
+        if !is_complete || local_progress.log_start() > source_progress.log_start() {
             return Ok(Outcome::Misplaced);
         }
 
@@ -215,6 +222,7 @@ impl ShardStateMachine {
             hosted.partition.forget_producers();
         }
 
+        // Choose the base so that the epoch in the current term is above `epoch_after`.
         let term = leader_epoch(0, id.term);
         let base = epoch_after.get().saturating_add(1).saturating_sub(term.get());
         hosted.epoch_base = hosted.epoch_base.max(base);
