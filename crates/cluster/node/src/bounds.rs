@@ -42,8 +42,7 @@ impl Node {
         let known = self.image_with_partitions(std::iter::once(partition), deadline).await;
         let route = known.route(partition.topic, partition.index)?;
         let shard = self.led_shard(route.shard)?;
-        let confirmed = shard.group().ensure_linearizable(deadline).await;
-        confirmed.map_err(BoundsError::Unconfirmed)?;
+        shard.group().ensure_linearizable(deadline).await.map_err(BoundsError::Unconfirmed)?;
         // Look the partition up only after leadership is confirmed, so that no bounds are returned
         // for a partition that has moved in the meantime.
         Ok(route.find(&shard)?.progress())

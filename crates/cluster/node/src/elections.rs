@@ -21,12 +21,13 @@ pub(crate) struct Elections(Mutex<BTreeMap<ShardId, Duration>>);
 impl Elections {
     /// Records whether a shard is electing a leader, and returns whether requests wait for it.
     pub(crate) fn observe(&self, shard: ShardId, is_electing: bool, now: Duration) -> bool {
-        let mut since = self.0.lock();
+        let mut elections = self.0.lock();
         if !is_electing {
-            since.remove(&shard);
+            elections.remove(&shard);
             return false;
         }
-        now < *since.entry(shard).or_insert(now) + WAIT_MAX
+        let first_seen_at = *elections.entry(shard).or_insert(now);
+        now < first_seen_at + WAIT_MAX
     }
 }
 

@@ -5,34 +5,53 @@ use quipu_partition::PartitionHandle;
 use quipu_types::record::{BatchHeader, TimestampType};
 use quipu_types::{Offset, TimestampMs};
 
-/// The size of each read after the first, which takes one batch.
+/// A read returns at least one batch whatever its limit, so this limit reads exactly one.
+const ONE_BATCH: usize = 1;
+/// The size of each further read, if the first batch has no records.
 const READ_BYTES: usize = 256 << 10;
-/// The search is repeated every few seconds, so it does not pass a very large aborted transaction.
+/// Limits the cost of a search, which is repeated every few seconds. The search therefore stops in
+/// the middle of an aborted transaction that is larger than these reads.
 const READS_MAX: usize = 256;
 
 /// Returns the first offset that may have a record, at or after `position`, and the time at which
 /// its batch was written. Without a position, the search begins at the log start. Markers, aborted
-/// batches and those that compaction left empty are skipped. The time is `None` at the end of the
+/// batches and batches that compaction left empty are skipped. The time is `None` at the end of the
 /// log, or if the log cannot be read.
 pub fn first_record(
     handle: &PartitionHandle,
     position: Option<Offset>,
 ) -> (Offset, Option<TimestampMs>) {
     let mut from = handle.progress().log_start().max(position.unwrap_or_default());
-    for reads in 0..READS_MAX {
-        let batches = handle.read_committed(from, if reads == 0 { 1 } else { READ_BYTES });
-        let Some(batches) = batches.ok().filter(|it| !it.is_empty()) else { break };
+    let mut bytes_max = ONE_BATCH;
+    for _ in 0..READS_MAX {
+        // After an error, the read below tries once more.
+        let Ok(batches) = handle.read_committed(from, bytes_max) else { break };
+        if batches.is_empty() {
+            break;
+        }
+
         for header in batches.iter().filter_map(|batch| BatchHeader::decode(batch)) {
             if header.has_records() {
                 return (from, Some(written_at(&header)));
             }
             from = header.end_offset();
         }
+        bytes_max = READ_BYTES;
     }
 
-    // Readers that wait for an open transaction fall behind like any others.
-    let waiting = handle.read(from, 1).unwrap_or_default();
-    (from, waiting.first().and_then(|it| BatchHeader::decode(it)).map(|it| written_at(&it)))
+    // No committed record was found, but an open transaction may block readers at `from`. They lag
+    // while they wait for it, so its uncommitted batch provides the time.
+    (from, time_of_batch_at(handle, from))
+}
+
+/// The time of the batch at `offset`, whether or not it is committed.
+fn time_of_batch_at(handle: &PartitionHandle, offset: Offset) -> Option<TimestampMs> {
+    // A concurrent trim or close fails the read, and the next search succeeds. Fetches and the
+    // scrub report corruption. In both cases only the time is missing, and the lag in records is
+    // shown.
+    let batches = handle.read(offset, ONE_BATCH).ok()?;
+    let header = BatchHeader::decode(batches.first()?)?;
+    Some(written_at(&header))
 }
 
 /// The timestamp that readers see for the first record of a batch. With log-append time, the leader

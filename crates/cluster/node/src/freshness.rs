@@ -51,7 +51,7 @@ impl Freshness {
         *self.requested_at.lock()
     }
 
-    fn note(&self, requested_at: Duration) {
+    fn record_success(&self, requested_at: Duration) {
         *self.requested_at.lock() = Some(requested_at);
     }
 }
@@ -88,9 +88,13 @@ impl Node {
         self.image_in_which(is_placed, deadline).await
     }
 
-    async fn image_in_which(&self, holds: impl Fn(&Image) -> bool, deadline: Deadline) -> Known {
+    async fn image_in_which(
+        &self,
+        is_sufficient: impl Fn(&Image) -> bool,
+        deadline: Deadline,
+    ) -> Known {
         let image = self.image();
-        if holds(&image) {
+        if is_sufficient(&image) {
             return Known { image, is_confirmed: true };
         }
         let is_confirmed = self.confirm_image(deadline).await;
@@ -102,12 +106,14 @@ impl Node {
     /// short wait, and the read uses the local image.
     pub async fn confirm_for_reader(&self, deadline: Deadline) {
         let clock = &self.clock;
-        let alone = deadline.earlier(Deadline::after(clock, READER_WAIT_MAX));
-        let led = deadline.earlier(Deadline::after(clock, READER_WAIT_MAX_WITH_CONTROLLER));
-        while !self.confirm_image(led).await {
+        let deadline_without_controller = deadline.earlier(Deadline::after(clock, READER_WAIT_MAX));
+        let deadline_with_controller =
+            deadline.earlier(Deadline::after(clock, READER_WAIT_MAX_WITH_CONTROLLER));
+        while !self.confirm_image(deadline_with_controller).await {
             let has_controller = self.leader_of(ShardId::METADATA).is_some();
-            let until = if has_controller { led } else { alone };
-            if until.is_past(clock) {
+            let give_up_at =
+                if has_controller { deadline_with_controller } else { deadline_without_controller };
+            if give_up_at.is_past(clock) {
                 return;
             }
             tokio::time::sleep(INTERVAL_MIN).await;
@@ -142,30 +148,32 @@ impl Node {
 
     async fn confirm(&self, freshness: &Freshness, deadline: Deadline) -> bool {
         let called_at = self.clock.monotonic();
-        let _turn = freshness.request_slot.acquire().await.expect("the semaphore is never closed");
-        let last = freshness.requested_at();
-        if last.is_some_and(|requested_at| requested_at >= called_at) {
+        let _permit =
+            freshness.request_slot.acquire().await.expect("the semaphore is never closed");
+        let last_request_at = freshness.requested_at();
+        if last_request_at.is_some_and(|requested_at| requested_at >= called_at) {
             return true;
         }
 
         if freshness.is_paced
-            && let Some(requested_at) = last
+            && let Some(requested_at) = last_request_at
         {
-            let since = self.clock.monotonic().saturating_sub(requested_at);
-            tokio::time::sleep(INTERVAL_MIN.saturating_sub(since)).await;
+            let elapsed = self.clock.monotonic().saturating_sub(requested_at);
+            tokio::time::sleep(INTERVAL_MIN.saturating_sub(elapsed)).await;
         }
 
         let requested_at = self.clock.monotonic();
         let Some(version) = self.controller_version(deadline).await else {
             return false;
         };
-        let is_here = self.metadata.wait_for(version, deadline).await;
-        if is_here {
-            freshness.note(requested_at);
+        let has_caught_up = self.metadata.wait_for(version, deadline).await;
+        if has_caught_up {
+            freshness.record_success(requested_at);
         }
-        is_here
+        has_caught_up
     }
 
+    /// Returns `None` after any failure. The image then counts as unconfirmed.
     async fn controller_version(&self, deadline: Deadline) -> Option<MetadataVersion> {
         if let Some(version) = self.own_confirmed_version(deadline).await {
             return Some(version);

@@ -21,24 +21,34 @@ pub fn step_at(time: TimestampMs) -> u32 {
 /// entry, and no figure more than about 500 bytes.
 #[derive(Clone, Debug, Default)]
 pub struct History {
-    /// Each value with the first step that has it.
-    changes: Vec<(u32, f32)>,
+    changes: Vec<Change>,
     last_step: u32,
+}
+
+/// A value that holds from a step until the next change.
+#[derive(Clone, Copy, Debug)]
+struct Change {
+    first_step: u32,
+    value: f32,
 }
 
 impl History {
     /// Sets the value of a step. Later steps, which exist if the clock was set back, are removed.
     pub fn record(&mut self, step: u32, value: f32) {
         let changes = &mut self.changes;
-        changes.truncate(changes.partition_point(|(first, _)| *first < step));
-        let old = changes.partition_point(|(first, _)| (step - first) as usize >= SUMMARY_POINTS);
-        changes.drain(..old.saturating_sub(1));
+        changes.truncate(changes.partition_point(|change| change.first_step < step));
+
+        // Of the changes that are older than the series, the newest still provides its first
+        // values.
+        let old_count =
+            changes.partition_point(|change| (step - change.first_step) as usize >= SUMMARY_POINTS);
+        changes.drain(..old_count.saturating_sub(1));
 
         if !changes.is_empty() && step.saturating_sub(self.last_step) > 1 {
-            changes.push((self.last_step + 1, f32::NAN));
+            changes.push(Change { first_step: self.last_step + 1, value: f32::NAN });
         }
-        if changes.last().is_none_or(|(_, last)| last.to_bits() != value.to_bits()) {
-            changes.push((step, value));
+        if changes.last().is_none_or(|last| last.value.to_bits() != value.to_bits()) {
+            changes.push(Change { first_step: step, value });
         }
         self.last_step = step;
     }
@@ -48,8 +58,11 @@ impl History {
     pub fn series(&self, end: u32) -> Vec<f32> {
         let mut series = vec![f32::NAN; SUMMARY_POINTS];
         for (value, step) in series.iter_mut().rev().zip((0..end).rev()) {
-            let change = self.changes.iter().rfind(|(first, _)| *first <= step);
-            *value = change.filter(|_| step <= self.last_step).map_or(f32::NAN, |it| it.1);
+            if step <= self.last_step
+                && let Some(change) = self.changes.iter().rfind(|change| change.first_step <= step)
+            {
+                *value = change.value;
+            }
         }
         series
     }
@@ -74,8 +87,9 @@ impl Reading {
 #[derive(Debug)]
 pub struct RateMeter {
     last: Reading,
-    /// The starts of the previous and the current [`RATE_WINDOW`].
-    windows: [Reading; 2],
+    /// The start of the previous [`RATE_WINDOW`].
+    previous_window_start: Reading,
+    window_start: Reading,
     step_start: Reading,
     history: History,
 }
@@ -85,7 +99,13 @@ impl RateMeter {
     #[must_use]
     pub fn new(at: Duration, total: u64) -> Self {
         let last = Reading { at, total };
-        Self { last, windows: [last; 2], step_start: last, history: History::default() }
+        Self {
+            last,
+            previous_window_start: last,
+            window_start: last,
+            step_start: last,
+            history: History::default(),
+        }
     }
 
     /// Adds a reading. A step without one is a gap.
@@ -98,8 +118,9 @@ impl RateMeter {
             self.step_start = self.last;
         }
         self.last = Reading { at, total };
-        if at >= self.windows[1].at + RATE_WINDOW {
-            self.windows = [self.windows[1], self.last];
+        if at >= self.window_start.at + RATE_WINDOW {
+            self.previous_window_start = self.window_start;
+            self.window_start = self.last;
         }
 
         self.history.record(step, self.last.rate_since(self.step_start).unwrap_or(f32::NAN));
@@ -108,7 +129,7 @@ impl RateMeter {
     /// The rate of the last few seconds. `None` before the second reading.
     #[must_use]
     pub fn current(&self) -> Option<f32> {
-        self.last.rate_since(self.windows[0])
+        self.last.rate_since(self.previous_window_start)
     }
 
     /// The average rate in each step.

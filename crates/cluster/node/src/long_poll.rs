@@ -18,7 +18,7 @@ pub enum Woken {
 /// Cancel-safe: if the future is dropped, a change is not marked as seen.
 pub async fn wait<'a, P, S>(
     progress: impl Iterator<Item = &'a mut watch::Receiver<P>>,
-    standings: &'a mut [watch::Receiver<S>],
+    statuses: &'a mut [watch::Receiver<S>],
     clock: &Clock,
     deadline: Deadline,
 ) -> Woken
@@ -27,14 +27,14 @@ where
     S: Send + Sync + 'a,
 {
     let changes: Vec<BoxFuture<'a, ()>> =
-        progress.map(changed).chain(standings.iter_mut().map(changed)).collect();
-    let any: BoxFuture<'a, ()> = if changes.is_empty() {
+        progress.map(changed).chain(statuses.iter_mut().map(changed)).collect();
+    let first_change: BoxFuture<'a, ()> = if changes.is_empty() {
         std::future::pending().boxed()
     } else {
         select_all(changes).map(drop).boxed()
     };
 
-    match deadline.timeout(clock, any).await {
+    match deadline.timeout(clock, first_change).await {
         Ok(()) => Woken::Changed,
         Err(_) => Woken::Deadline,
     }
@@ -59,10 +59,10 @@ mod tests {
         let deadline = Deadline::after(&clock, WAIT);
         let (quiet, mut first) = watch::channel(0);
         let (busy, mut second) = watch::channel(0);
-        let mut standings: [watch::Receiver<u8>; 0] = [];
+        let mut statuses: [watch::Receiver<u8>; 0] = [];
         busy.send_replace(1);
         let watches = [&mut first, &mut second].into_iter();
-        assert_eq!(wait(watches, &mut standings, &clock, deadline).await, Woken::Changed);
+        assert_eq!(wait(watches, &mut statuses, &clock, deadline).await, Woken::Changed);
         assert_eq!(deadline.remaining(&clock), WAIT, "no time passed");
         drop(quiet);
     }
@@ -89,8 +89,8 @@ mod tests {
         assert_eq!(woken, Woken::Changed);
         let (gone, mut watch) = watch::channel(0);
         drop(gone);
-        let mut standings: [watch::Receiver<u8>; 0] = [];
-        let woken = wait([&mut watch].into_iter(), &mut standings, &clock, deadline).await;
+        let mut statuses: [watch::Receiver<u8>; 0] = [];
+        let woken = wait([&mut watch].into_iter(), &mut statuses, &clock, deadline).await;
         assert_eq!(woken, Woken::Changed);
     }
 }

@@ -99,7 +99,7 @@ pub struct NodeMetrics {
     others: OnceLock<TopicMetrics>,
     /// The topics whose size and retention are exported. A gauge cannot be removed, so it must be
     /// updated from then on.
-    gauged: Mutex<HashSet<TopicId>>,
+    topics_with_gauges: Mutex<HashSet<TopicId>>,
     all: Arc<AllTopics>,
 }
 
@@ -135,73 +135,71 @@ struct AllTopics {
 impl NodeMetrics {
     /// The metric handles of a topic.
     pub fn topic(&self, topic: &TopicRecord) -> TopicMetrics {
-        self.counters(topic.id, topic.name.as_str())
+        self.register_counters(topic.id, topic.name.as_str())
     }
 
-    fn counters(&self, id: TopicId, name: &str) -> TopicMetrics {
-        let known = self.topics.read();
-        if let Some(metrics) = known.get(&id) {
+    fn register_counters(&self, id: TopicId, name: &str) -> TopicMetrics {
+        let topics = self.topics.read();
+        if let Some(metrics) = topics.get(&id) {
             return metrics.clone();
         }
-        let is_below_limit = known.len() < TOPICS_MAX;
-        drop(known);
+        let is_below_limit = topics.len() < TOPICS_MAX;
+        drop(topics);
 
         if !is_below_limit {
-            let others = || TopicMetrics::new(OTHER, Arc::clone(&self.all));
-            return self.others.get_or_init(others).clone();
+            return self
+                .others
+                .get_or_init(|| TopicMetrics::new(OTHER, Arc::clone(&self.all)))
+                .clone();
         }
 
         let metrics = TopicMetrics::new(name, Arc::clone(&self.all));
-        let mut known = self.topics.write();
-        known.insert(id, metrics.clone());
+        self.topics.write().insert(id, metrics.clone());
         metrics
     }
 
     /// Sets a topic's gauges. Its size and its retention time are not subject to the limit on
     /// topics: a sum over nodes needs every size that is not 0, and an alert compares the lag of a
     /// group with the retention time.
-    pub fn show(&self, topic: &TopicRecord, census: &TopicGauges) {
+    pub fn show(&self, topic: &TopicRecord, values: &TopicGauges) {
         let name = topic.name.as_str();
-        let gauges = self.gauges(topic.id, name, census);
+        let gauges = self.register_gauges(topic.id, name, values);
         if gauges != Gauges::None {
-            gauge!(TOPIC_SIZE, "topic" => name.to_owned()).set(census.bytes_led);
-            gauge!(TOPIC_RETENTION, "topic" => name.to_owned()).set(census.retention_seconds);
+            gauge!(TOPIC_SIZE, "topic" => name.to_owned()).set(values.bytes_led);
+            gauge!(TOPIC_RETENTION, "topic" => name.to_owned()).set(values.retention_seconds);
         }
         if gauges == Gauges::All {
-            gauge!(TOPIC_PARTITIONS, "topic" => name.to_owned()).set(census.partitions);
-            gauge!(TOPIC_OLDEST, "topic" => name.to_owned()).set(census.oldest_age_seconds);
+            gauge!(TOPIC_PARTITIONS, "topic" => name.to_owned()).set(values.partitions);
+            gauge!(TOPIC_OLDEST, "topic" => name.to_owned()).set(values.oldest_age_seconds);
         }
     }
 
-    fn gauges(&self, id: TopicId, name: &str, census: &TopicGauges) -> Gauges {
-        if census.topics_in_cluster <= IDLE_TOPICS_MAX {
-            self.counters(id, name);
+    /// Decides which gauges a topic gets, and records the decision for later scrapes.
+    fn register_gauges(&self, id: TopicId, name: &str, values: &TopicGauges) -> Gauges {
+        if values.topics_in_cluster <= IDLE_TOPICS_MAX {
+            self.register_counters(id, name);
         }
         if self.topics.read().contains_key(&id) {
             return Gauges::All;
         }
 
-        let mut gauged = self.gauged.lock();
-        if census.bytes_led > 0.0 || census.has_group {
-            gauged.insert(id);
+        let mut topics_with_gauges = self.topics_with_gauges.lock();
+        if values.bytes_led > 0.0 || values.has_group {
+            topics_with_gauges.insert(id);
         }
-        if gauged.contains(&id) { Gauges::SizeAndRetention } else { Gauges::None }
+        if topics_with_gauges.contains(&id) { Gauges::SizeAndRetention } else { Gauges::None }
     }
 
     /// Bytes that clients produced and fetched since startup.
     pub fn bytes(&self) -> (u64, u64) {
-        let of = |bytes: &AtomicU64| bytes.load(Ordering::Relaxed);
-        (of(&self.all.bytes_in), of(&self.all.bytes_out))
+        (self.all.bytes_in.load(Ordering::Relaxed), self.all.bytes_out.load(Ordering::Relaxed))
     }
 
     /// Releases the instruments of deleted topics. The broker omits their series from the metrics
     /// page.
     pub fn retain(&self, image: &Image) {
-        let mut known = self.topics.write();
-        known.retain(|topic, _| image.topic_by_id(topic).is_some());
-        drop(known);
-        let mut gauged = self.gauged.lock();
-        gauged.retain(|topic| image.topic_by_id(topic).is_some());
+        self.topics.write().retain(|topic, _| image.topic_by_id(topic).is_some());
+        self.topics_with_gauges.lock().retain(|topic| image.topic_by_id(topic).is_some());
     }
 }
 
@@ -216,6 +214,7 @@ enum Gauges {
 impl TopicMetrics {
     fn new(topic: &str, all: Arc<AllTopics>) -> Self {
         let topic = topic.to_owned();
+        // Create the series now, so that their rate is 0 instead of missing.
         for reason in DeletionReason::ALL {
             count_deleted(&topic, reason, 0, 0);
         }
@@ -239,7 +238,8 @@ impl TopicMetrics {
     pub fn expired(&self, records: u32, now: Duration) -> bool {
         self.inner.expired.increment(records.into());
         let hour = 1 + now.as_secs() / 3_600;
-        self.inner.expired_warning_hour.swap(hour, Ordering::Relaxed) != hour
+        let last_warning_hour = self.inner.expired_warning_hour.swap(hour, Ordering::Relaxed);
+        last_warning_hour != hour
     }
 
     /// Starts tracking a batch that is being appended, and that arrived with `sent_bytes`.
@@ -363,21 +363,25 @@ mod tests {
         let metrics = NodeMetrics::default();
         for number in 1..=2 * TOPICS_MAX {
             let expected = if number <= IDLE_TOPICS_MAX { Gauges::All } else { Gauges::None };
-            assert_eq!(metrics.gauges(id(number), "idle", &idle(number)), expected);
+            assert_eq!(metrics.register_gauges(id(number), "idle", &idle(number)), expected);
         }
-        assert_eq!(metrics.counters(id(0), "busy").inner.topic, "busy");
-        assert_eq!(metrics.gauges(id(0), "busy", &idle(9_999)), Gauges::All);
+        assert_eq!(metrics.register_counters(id(0), "busy").inner.topic, "busy");
+        assert_eq!(metrics.register_gauges(id(0), "busy", &idle(9_999)), Gauges::All);
     }
 
     #[test]
     fn size_and_retention_are_exported_beyond_the_limit_if_a_sum_or_an_alert_needs_them() {
         let metrics = NodeMetrics::default();
-        (10..10 + TOPICS_MAX).for_each(|number| drop(metrics.counters(id(number), "busy")));
-        assert_eq!(metrics.counters(id(1), "late").inner.topic, OTHER);
+        (10..10 + TOPICS_MAX)
+            .for_each(|number| drop(metrics.register_counters(id(number), "busy")));
+        assert_eq!(metrics.register_counters(id(1), "late").inner.topic, OTHER);
         let stored = TopicGauges { bytes_led: 7.0, ..idle(9_999) };
         let read = TopicGauges { has_group: true, ..idle(9_999) };
-        for (number, census) in [(1, stored), (2, read), (1, idle(9_999))] {
-            assert_eq!(metrics.gauges(id(number), "late", &census), Gauges::SizeAndRetention);
+        for (number, values) in [(1, stored), (2, read), (1, idle(9_999))] {
+            assert_eq!(
+                metrics.register_gauges(id(number), "late", &values),
+                Gauges::SizeAndRetention
+            );
         }
     }
 }

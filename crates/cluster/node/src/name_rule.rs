@@ -53,8 +53,10 @@ pub async fn with_rule<T: Send + 'static>(
     work: impl FnOnce(Rule) -> T + Send + 'static,
 ) -> Result<T, RuleError> {
     let text = text.to_owned();
-    let done = run_blocking(move || Rule::new(&text).map(work)).await;
-    done.map_err(|_| RuleError::Stopping)?.map_err(|reason| RuleError::Invalid { reason })
+    run_blocking(move || Rule::new(&text).map(work))
+        .await
+        .map_err(|_| RuleError::Stopping)?
+        .map_err(|reason| RuleError::Invalid { reason })
 }
 
 /// Checks the name of a new topic against a rule. A name that is too long for any topic passes, so
@@ -63,11 +65,23 @@ pub async fn check_name(name: &str, rule: &str) -> Result<(), RuleError> {
     if name.len() > TOPIC_NAME_BYTES_MAX {
         return Ok(());
     }
-    let owned = name.to_owned();
-    if with_rule(rule, move |rule| rule.allows(&owned)).await? {
+    let owned_name = name.to_owned();
+    if with_rule(rule, move |rule| rule.allows(&owned_name)).await? {
         return Ok(());
     }
     Err(RuleError::Mismatch { name: name.to_owned(), rule: rule.to_owned() })
+}
+
+/// The error is the last line of the library's message. The earlier lines only quote the pattern.
+fn compile(pattern: &str) -> Result<Regex, String> {
+    // Names are ASCII, and without Unicode a class such as `\w` is small.
+    RegexBuilder::new(pattern).unicode(false).size_limit(COMPILED_BYTES_MAX).build().map_err(
+        |error| {
+            let message = error.to_string();
+            let last_line = message.lines().last().unwrap_or_default();
+            last_line.trim_start_matches("error: ").trim_end_matches('.').to_owned()
+        },
+    )
 }
 
 /// A compiled rule.
@@ -83,17 +97,6 @@ impl Rule {
                 "it has {actual} bytes; at most {NAME_RULE_BYTES_MAX} are allowed"
             ));
         }
-
-        // Names are ASCII, and without Unicode a class such as `\w` is small.
-        let compile = |text: &str| {
-            let built =
-                RegexBuilder::new(text).unicode(false).size_limit(COMPILED_BYTES_MAX).build();
-            built.map_err(|error| {
-                let error = error.to_string();
-                let last = error.lines().last().unwrap_or_default();
-                last.trim_start_matches("error: ").trim_end_matches('.').to_owned()
-            })
-        };
 
         // The text is first compiled alone, so that a stray parenthesis cannot close the group.
         compile(text)?;

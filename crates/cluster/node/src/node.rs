@@ -106,9 +106,9 @@ impl Node {
     pub fn on_call<A: Future<Output = Result<Bytes, String>> + Send + 'static>(
         self: &Arc<Self>,
         kind: u32,
-        answer: impl Fn(Arc<Self>, Bytes) -> A + Send + Sync + 'static,
+        respond: impl Fn(Arc<Self>, Bytes) -> A + Send + Sync + 'static,
     ) {
-        self.on_checked_call(kind, |_, _, _| Ok(()), answer);
+        self.on_checked_call(kind, |_, _, _| Ok(()), respond);
     }
 
     /// Like [`Self::on_call`], for a call that reads or moves the records of the partition at the
@@ -116,38 +116,25 @@ impl Node {
     pub fn on_partition_call<A: Future<Output = Result<Bytes, String>> + Send + 'static>(
         self: &Arc<Self>,
         kind: u32,
-        answer: impl Fn(Arc<Self>, Bytes) -> A + Send + Sync + 'static,
+        respond: impl Fn(Arc<Self>, Bytes) -> A + Send + Sync + 'static,
     ) {
-        let check = |image: &Image, from: NodeId, payload: Bytes| {
-            let (partition, _) =
-                PartitionId::decode_front(payload).ok_or("the payload names no partition")?;
-            let shards =
-                [image.shard_of(partition), image.move_of(partition).map(|moving| moving.to)];
-            let mut records = shards.iter().flatten().filter_map(|shard| image.shards.get(shard));
-            if records.any(|record| record.replica_on(from).is_some()) {
-                return Ok(());
-            }
-            Err(format!(
-                "node {from} has no replica of partition {partition}, as far as this node knows"
-            ))
-        };
-
-        self.on_checked_call(kind, check, answer);
+        self.on_checked_call(kind, check_caller_has_replica, respond);
     }
 
     fn on_checked_call<A: Future<Output = Result<Bytes, String>> + Send + 'static>(
         self: &Arc<Self>,
         kind: u32,
         check: fn(&Image, NodeId, Bytes) -> Result<(), String>,
-        answer: impl Fn(Arc<Self>, Bytes) -> A + Send + Sync + 'static,
+        respond: impl Fn(Arc<Self>, Bytes) -> A + Send + Sync + 'static,
     ) {
         let node = Arc::downgrade(self);
         let handler = move |from: NodeId, payload: Bytes| {
             let node = node.upgrade().ok_or_else(|| "the node is shutting down".to_owned());
-            let answer = node.and_then(|node| {
-                check(&node.image(), from, payload.clone()).map(|()| answer(node, payload))
+            let response = node.and_then(|node| {
+                check(&node.image(), from, payload.clone())?;
+                Ok(respond(node, payload))
             });
-            async move { answer?.await }
+            async move { response?.await }
         };
         self.consensus.on_call(kind, Arc::new(handler));
     }
@@ -163,4 +150,23 @@ impl Node {
     pub fn is_stopping(&self) -> bool {
         self.tasks.token().is_cancelled()
     }
+}
+
+/// Checks that the caller has a replica of the current or the next shard of the payload's
+/// partition.
+fn check_caller_has_replica(image: &Image, from: NodeId, payload: Bytes) -> Result<(), String> {
+    let (partition, _) =
+        PartitionId::decode_front(payload).ok_or("the payload names no partition")?;
+    let current_shard = image.shard_of(partition);
+    let next_shard = image.move_of(partition).map(|moving| moving.to);
+
+    let has_replica = [current_shard, next_shard]
+        .iter()
+        .flatten()
+        .filter_map(|shard| image.shards.get(shard))
+        .any(|record| record.replica_on(from).is_some());
+    if has_replica {
+        return Ok(());
+    }
+    Err(format!("node {from} has no replica of partition {partition}, as far as this node knows"))
 }

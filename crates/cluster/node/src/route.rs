@@ -84,7 +84,7 @@ fn shard_of(topic: &TopicRecord, index: PartitionIndex) -> Result<ShardId, Route
     let partitions = topic.partitions.len();
     usize::try_from(index.get())
         .ok()
-        .and_then(|at| topic.partitions.get(at))
+        .and_then(|position| topic.partitions.get(position))
         .copied()
         .ok_or(RouteError::UnknownPartition { index, partitions })
 }
@@ -97,8 +97,7 @@ impl Node {
 
     /// The leader of a shard, if it sends messages to this node.
     pub fn leader_of(&self, shard: ShardId) -> Option<NodeId> {
-        let leader = self.known_leader_of(shard);
-        leader.filter(|node| self.consensus.is_heard(*node))
+        self.known_leader_of(shard).filter(|node| self.consensus.is_heard(*node))
     }
 
     /// Waits until these shards have leaders, but at most until 500 ms after the first request that
@@ -107,8 +106,11 @@ impl Node {
         loop {
             let now = self.clock.monotonic();
             // Each round checks all shards, because a node that stops loses them one by one.
-            let waits = |it: &&ShardId| self.elections.observe(**it, self.is_electing(**it), now);
-            if shards.iter().filter(waits).count() == 0 {
+            let mut must_wait = false;
+            for &shard in shards {
+                must_wait |= self.elections.observe(shard, self.is_electing(shard), now);
+            }
+            if !must_wait {
                 return;
             }
             tokio::time::sleep(elections::POLL_INTERVAL).await;
@@ -117,26 +119,26 @@ impl Node {
 
     /// Whether a shard has no leader that serves it, but enough live replicas to elect one.
     fn is_electing(&self, shard: ShardId) -> bool {
-        let is_served = |leader| leader != self.id || self.led_shard(shard).is_ok();
-        if self.leader_for_clients(shard).is_some_and(is_served) {
+        if let Some(leader) = self.leader_for_clients(shard)
+            && (leader != self.id || self.led_shard(shard).is_ok())
+        {
             return false;
         }
         let replicas = self.image().replica_nodes(shard);
         2 * replicas.iter().filter(|node| self.consensus.is_alive(**node)).count() > replicas.len()
     }
 
-    /// The leader of a shard as far as this node knows. It uses whichever information has the
-    /// higher term: that of the local replica, or that reported by peers.
+    /// The leader of a shard as far as this node knows. If the local replica and the peers' reports
+    /// differ, the higher term wins.
     pub fn known_leader_of(&self, shard: ShardId) -> Option<NodeId> {
-        let own = self.consensus.group(shard).map(|group| {
+        let from_replica = self.consensus.group(shard).map(|group| {
             let status = group.status();
             let status = status.borrow();
             (status.term, status.leader.map(|(_, node)| node))
         });
-        let from_peers = self.consensus.leader_hint(shard);
-        let from_peers = from_peers.map(|hint| (hint.term, Some(hint.node)));
+        let from_peers = self.consensus.leader_hint(shard).map(|hint| (hint.term, Some(hint.node)));
         // If there is a newer term without a leader yet, do not return the old leader.
-        own.max(from_peers).and_then(|(_, node)| node)
+        from_replica.max(from_peers).and_then(|(_, node)| node)
     }
 
     /// The leader of a shard, if it is another node. A client whose request this node rejected can

@@ -18,31 +18,32 @@ pub(crate) const JUMP_TRUSTED_AFTER: Duration = Duration::from_secs(86_400);
 pub(crate) struct SteadyClock {
     /// A monotonic instant and the trusted wall time at that instant.
     anchor: Option<(Duration, i64)>,
-    strayed_since: Option<Duration>,
+    /// When the wall clock began to deviate, on the monotonic clock.
+    deviating_since: Option<Duration>,
 }
 
 impl SteadyClock {
     /// Creates a clock that trusts `wall_ms` at the given monotonic instant.
     pub(crate) const fn starting(monotonic: Duration, wall_ms: i64) -> Self {
-        Self { anchor: Some((monotonic, wall_ms)), strayed_since: None }
+        Self { anchor: Some((monotonic, wall_ms)), deviating_since: None }
     }
 
     /// Returns the trusted time, given the current reading of the wall clock.
     pub(crate) fn trusted_now(&mut self, monotonic: Duration, wall_ms: i64) -> TimestampMs {
-        let (then, trusted_ms) = *self.anchor.get_or_insert((monotonic, wall_ms));
-        let expected = trusted_ms.saturating_add(millis(monotonic.saturating_sub(then)));
-        let has_strayed = u128::from(wall_ms.abs_diff(expected)) > DRIFT_MAX.as_millis();
+        let (anchored_at, trusted_ms) = *self.anchor.get_or_insert((monotonic, wall_ms));
+        let expected_ms = trusted_ms.saturating_add(millis(monotonic.saturating_sub(anchored_at)));
+        let is_deviating = u128::from(wall_ms.abs_diff(expected_ms)) > DRIFT_MAX.as_millis();
 
-        let since = *self.strayed_since.get_or_insert(monotonic);
-        if has_strayed && monotonic.saturating_sub(since) < JUMP_TRUSTED_AFTER {
-            if since == monotonic {
-                let seconds = (wall_ms - expected) / 1_000;
+        let deviating_since = *self.deviating_since.get_or_insert(monotonic);
+        if is_deviating && monotonic.saturating_sub(deviating_since) < JUMP_TRUSTED_AFTER {
+            if deviating_since == monotonic {
+                let seconds = (wall_ms - expected_ms) / 1_000;
                 tracing::warn!(seconds, "the wall clock jumped; retention does not follow it yet");
             }
-            return TimestampMs::new(expected);
+            return TimestampMs::new(expected_ms);
         }
 
-        self.strayed_since = None;
+        self.deviating_since = None;
         self.anchor = Some((monotonic, wall_ms));
         TimestampMs::new(wall_ms)
     }

@@ -64,17 +64,36 @@ pub(crate) struct TrustedTime {
 #[derive(Debug)]
 struct State {
     steady: SteadyClock,
-    others: BTreeMap<NodeId, Other>,
+    others: BTreeMap<NodeId, OtherClock>,
     /// The highest number of other clocks seen in one comparison.
     compared_with: usize,
     /// Since when this node has waited for a trusted time.
-    began: Duration,
+    began_at: Duration,
     /// The trusted time of the previous process on this disk when it exited. Unit: milliseconds.
-    noted: Option<i64>,
+    recorded_time: Option<i64>,
     /// Whether this node has been the only node of its cluster.
     was_alone: bool,
     /// Since when the majority of clocks has been far behind the time used for timestamps.
     behind_since: Option<Duration>,
+}
+
+impl State {
+    /// Makes timestamps follow the majority's time. A backward jump is followed only after it has
+    /// lasted for [`BACKDATING_WAIT`].
+    fn update_cluster_time(&mut self, clock: &Clock, compared_at: Duration, majority_ms: i64) {
+        let behind_ms = clock.cluster_ms().saturating_sub(majority_ms);
+        // Before the first comparison, timestamps follow this node's clock, which may be wrong.
+        let is_behind = self.compared_with > 0 && behind_ms > millis(DRIFT_MAX);
+        if is_behind {
+            let behind_since = *self.behind_since.get_or_insert(compared_at);
+            if compared_at.saturating_sub(behind_since) < BACKDATING_WAIT {
+                return;
+            }
+        }
+
+        self.behind_since = None;
+        clock.set_cluster_origin_ms(majority_ms.saturating_sub(millis(compared_at)));
+    }
 }
 
 /// Another node's response to a clock request. Its times are converted to the origin of this node's
@@ -90,31 +109,31 @@ struct ClockReading {
 
 /// Another node's clock.
 #[derive(Clone, Copy, Debug)]
-struct Other {
+struct OtherClock {
     /// The other node's wall time at the origin of this node's monotonic clock. Unit: milliseconds.
     origin_ms: i64,
     /// When the reading was taken, on the monotonic clock.
-    seen: Duration,
+    compared_at: Duration,
 }
 
 impl TrustedTime {
-    /// `noted` is the trusted time of the previous process on this disk when it exited.
-    pub(crate) fn new(clock: &Clock, noted: Option<TimestampMs>) -> Self {
+    /// `recorded_time` is the trusted time of the previous process on this disk when it exited.
+    pub(crate) fn new(clock: &Clock, recorded_time: Option<TimestampMs>) -> Self {
         let now = clock.wall_ms();
-        let began = clock.monotonic();
-        let noted = noted.map(TimestampMs::get);
-        let steady = SteadyClock::starting(began, at_start(noted, now));
+        let began_at = clock.monotonic();
+        let recorded_time = recorded_time.map(TimestampMs::get);
+        let steady = SteadyClock::starting(began_at, initial_time_ms(recorded_time, now));
         let state = State {
             steady,
             others: BTreeMap::new(),
             compared_with: 0,
-            began,
-            noted,
+            began_at,
+            recorded_time,
             was_alone: false,
             behind_since: None,
         };
 
-        let origin_ms = now.saturating_sub(millis(began));
+        let origin_ms = now.saturating_sub(millis(began_at));
         clock.set_cluster_origin_ms(origin_ms);
         Self {
             state: Mutex::new(state),
@@ -138,8 +157,8 @@ impl TrustedTime {
     fn steady(&self, clock: &Clock, is_alone: bool) -> Option<TimestampMs> {
         let mut state = self.state();
         let monotonic = clock.monotonic();
-        let waits = !is_alone && state.compared_with == 0;
-        if waits && monotonic.saturating_sub(state.began) < UNREACHABLE_WAIT {
+        let is_waiting = !is_alone && state.compared_with == 0;
+        if is_waiting && monotonic.saturating_sub(state.began_at) < UNREACHABLE_WAIT {
             return None;
         }
         Some(state.steady.trusted_now(monotonic, self.majority_time(clock).get()))
@@ -171,29 +190,33 @@ impl TrustedTime {
     }
 
     /// Records that this is the only node of its cluster, so that it follows its own clock.
-    fn note_alone(&self) {
+    fn record_alone(&self) {
         let mut state = self.state();
         state.compared_with = 0;
         state.was_alone = true;
     }
 
     /// Records the readings of other nodes' clocks.
-    fn note(&self, clock: &Clock, found: Vec<(NodeId, ClockReading)>) {
+    fn record_readings(&self, clock: &Clock, readings: Vec<(NodeId, ClockReading)>) {
         let mut state = self.state();
-        let seen = clock.monotonic();
+        let compared_at = clock.monotonic();
         let wall_ms = clock.wall_ms();
 
-        state.others.retain(|_, other| seen.saturating_sub(other.seen) < READING_TTL);
-        for (node, reading) in &found {
-            state.others.insert(*node, Other { origin_ms: reading.origin_ms, seen });
+        state.others.retain(|_, other| compared_at.saturating_sub(other.compared_at) < READING_TTL);
+        for (node, reading) in &readings {
+            state.others.insert(*node, OtherClock { origin_ms: reading.origin_ms, compared_at });
         }
 
-        let clocks =
-            state.others.values().map(|other| other.origin_ms.saturating_add(millis(seen)));
-        let clocks: Vec<i64> = clocks.chain([wall_ms]).collect();
+        let clocks: Vec<i64> = state
+            .others
+            .values()
+            .map(|other| other.origin_ms.saturating_add(millis(compared_at)))
+            .chain([wall_ms])
+            .collect();
         let previous_ms = self.majority_time(clock).get();
         let majority_ms = if state.compared_with == 0 {
-            let first = self.compare_first(clock, &mut state, &found, clocks, seen, wall_ms);
+            let first =
+                self.compare_first(clock, &mut state, &readings, clocks, compared_at, wall_ms);
             let Some(majority_ms) = first else { return };
             majority_ms
         } else if state.others.is_empty() {
@@ -204,18 +227,10 @@ impl TrustedTime {
             median(clocks, Some(previous_ms)).unwrap_or(wall_ms)
         };
 
-        let origin_ms = majority_ms.saturating_sub(millis(seen));
-        let behind_ms = clock.cluster_ms().saturating_sub(majority_ms);
-        // Before the first comparison, timestamps follow this node's clock, which may be wrong.
-        let is_behind = state.compared_with > 0 && behind_ms > millis(DRIFT_MAX);
-        state.behind_since = is_behind.then(|| state.behind_since.unwrap_or(seen));
-        if state.behind_since.is_none_or(|since| seen.saturating_sub(since) >= BACKDATING_WAIT) {
-            state.behind_since = None;
-            clock.set_cluster_origin_ms(origin_ms);
-        }
+        state.update_cluster_time(clock, compared_at, majority_ms);
 
-        state.compared_with = state.compared_with.max(found.len());
-        self.follow(seen, wall_ms, majority_ms);
+        state.compared_with = state.compared_with.max(readings.len());
+        self.store_majority_time(compared_at, wall_ms, majority_ms);
     }
 
     /// Returns the majority's time in the first comparison, or `None` if it is unknown which half
@@ -224,61 +239,71 @@ impl TrustedTime {
         &self,
         clock: &Clock,
         state: &mut State,
-        found: &[(NodeId, ClockReading)],
+        readings: &[(NodeId, ClockReading)],
         clocks: Vec<i64>,
-        seen: Duration,
+        compared_at: Duration,
         wall_ms: i64,
     ) -> Option<i64> {
         // Prefer the other nodes' trusted time to their wall clocks, because those clocks have been
         // read only once. If the other nodes have also just started, they have no trusted time, and
         // all clocks may show the same wrong time. In that case use the time recorded on this disk.
-        let elapsed_ms = millis(seen.saturating_sub(state.began));
-        let noted = state.noted.map(|noted| noted.saturating_add(elapsed_ms));
-        let trusted = found.iter().filter_map(|(_, reading)| reading.trusted_origin_ms);
-        let trusted = trusted.map(|origin_ms| origin_ms.saturating_add(millis(seen))).collect();
-        let trusted = median(trusted, noted);
-        let reference = trusted.or(noted);
+        let elapsed_ms = millis(compared_at.saturating_sub(state.began_at));
+        let recorded_time =
+            state.recorded_time.map(|recorded_time| recorded_time.saturating_add(elapsed_ms));
+        let trusted_times = readings
+            .iter()
+            .filter_map(|(_, reading)| reading.trusted_origin_ms)
+            .map(|origin_ms| origin_ms.saturating_add(millis(compared_at)))
+            .collect();
+        let trusted_ms = median(trusted_times, recorded_time);
+        let reference_ms = trusted_ms.or(recorded_time);
 
         let (_, later_ms) = middle(clocks.clone())?;
-        let majority_ms = median(clocks, reference)?;
-        if reference.is_none() && later_ms.saturating_sub(majority_ms) > millis(DRIFT_MAX) {
-            state.began = seen;
-            self.follow(seen, wall_ms, majority_ms);
+        let majority_ms = median(clocks, reference_ms)?;
+        if reference_ms.is_none() && later_ms.saturating_sub(majority_ms) > millis(DRIFT_MAX) {
+            state.began_at = compared_at;
+            self.store_majority_time(compared_at, wall_ms, majority_ms);
             let timestamp_ms = if state.was_alone { wall_ms } else { later_ms };
-            let origin_ms = timestamp_ms.saturating_sub(millis(seen));
+            let origin_ms = timestamp_ms.saturating_sub(millis(compared_at));
             clock.set_cluster_origin_ms(origin_ms);
             return None;
         }
 
-        if !found.is_empty() {
-            let first = trusted.unwrap_or_else(|| at_start(noted, majority_ms));
-            state.steady = SteadyClock::starting(seen, first);
+        if !readings.is_empty() {
+            let initial_ms =
+                trusted_ms.unwrap_or_else(|| initial_time_ms(recorded_time, majority_ms));
+            state.steady = SteadyClock::starting(compared_at, initial_ms);
         }
         Some(majority_ms)
     }
 
-    /// Stores the majority's time at the monotonic instant `seen`, when this clock showed `wall_ms`.
-    fn follow(&self, seen: Duration, wall_ms: i64, majority_ms: i64) {
+    /// Stores the majority's time at the monotonic instant `compared_at`, when this clock showed
+    /// `wall_ms`.
+    fn store_majority_time(&self, compared_at: Duration, wall_ms: i64, majority_ms: i64) {
         self.ahead_ms.store(majority_ms.saturating_sub(wall_ms), Ordering::Relaxed);
-        self.origin_ms.store(majority_ms.saturating_sub(millis(seen)), Ordering::Relaxed);
+        self.origin_ms.store(majority_ms.saturating_sub(millis(compared_at)), Ordering::Relaxed);
     }
 }
 
-/// When another node read its clock, in a call that started at `asked` and ends now. Unit:
+/// When another node read its clock, in a call that started at `requested_at` and ends now. Unit:
 /// milliseconds on the monotonic clock.
 ///
 /// It is the moment of the call at which the two clocks differ least. With the middle of the call, a
 /// slow request would make a correct clock seem ahead, and delayed records would be early.
-fn read_at(clock: &Clock, asked: Duration, their_wall_ms: i64) -> i64 {
+fn read_at(clock: &Clock, requested_at: Duration, their_wall_ms: i64) -> i64 {
     let ago_ms = clock.wall_ms().saturating_sub(their_wall_ms).max(0);
-    millis(clock.monotonic()).saturating_sub(ago_ms).max(millis(asked))
+    millis(clock.monotonic()).saturating_sub(ago_ms).max(millis(requested_at))
 }
 
-/// The initial trusted time: normally `now`. If `now` is far from the time that the previous
+/// The initial trusted time: normally `now_ms`. If `now_ms` is far from the time that the previous
 /// process recorded, the clocks may be wrong, so the recorded time is used.
-fn at_start(noted: Option<i64>, now: i64) -> i64 {
-    let is_far = |noted: &i64| u128::from(now.abs_diff(*noted)) > ABSENCE_MAX.as_millis();
-    noted.filter(is_far).unwrap_or(now)
+fn initial_time_ms(recorded_time: Option<i64>, now_ms: i64) -> i64 {
+    if let Some(recorded_time) = recorded_time
+        && u128::from(now_ms.abs_diff(recorded_time)) > ABSENCE_MAX.as_millis()
+    {
+        return recorded_time;
+    }
+    now_ms
 }
 
 /// Returns the median of the times. With an even count, this is normally the earlier of the two
@@ -296,8 +321,11 @@ fn median(times: Vec<i64>, expected: Option<i64>) -> Option<i64> {
 
 /// The two middle values of the times. With an odd count, they are the same.
 fn middle(mut times: Vec<i64>) -> Option<(i64, i64)> {
+    if times.is_empty() {
+        return None;
+    }
     times.sort_unstable();
-    Some((times[times.len().checked_sub(1)? / 2], times[times.len() / 2]))
+    Some((times[(times.len() - 1) / 2], times[times.len() / 2]))
 }
 
 impl Node {
@@ -316,17 +344,18 @@ impl Node {
 
     /// Compares the clocks of the given nodes until cancelled.
     async fn compare_clocks_of(&self, nodes: &[NodeId]) {
-        let began = self.clock.monotonic();
+        let began_at = self.clock.monotonic();
         let others: Vec<NodeId> = nodes.iter().copied().filter(|node| *node != self.id).collect();
         let count = others.len();
         if self.is_alone() {
-            self.trusted_time.note_alone();
+            self.trusted_time.record_alone();
         }
 
         loop {
-            let found = join_all(others.iter().map(|node| self.query_clock(*node))).await;
-            self.trusted_time.note(&self.clock, found.into_iter().flatten().collect());
-            let elapsed = self.clock.monotonic().saturating_sub(began);
+            let readings = join_all(others.iter().map(|node| self.query_clock(*node))).await;
+            self.trusted_time
+                .record_readings(&self.clock, readings.into_iter().flatten().collect());
+            let elapsed = self.clock.monotonic().saturating_sub(began_at);
             tokio::time::sleep(self.trusted_time.interval(count, elapsed)).await;
         }
     }
@@ -359,8 +388,8 @@ impl Node {
     /// Whether [`Self::cluster_time`] agrees with the trusted time.
     pub fn is_clock_trusted(&self) -> bool {
         let now_ms = self.clock.cluster_ms();
-        self.trusted_time().is_some_and(|trusted_value| {
-            u128::from(now_ms.abs_diff(trusted_value.get())) <= DRIFT_MAX.as_millis()
+        self.trusted_time().is_some_and(|trusted_time| {
+            u128::from(now_ms.abs_diff(trusted_time.get())) <= DRIFT_MAX.as_millis()
         })
     }
 
@@ -380,17 +409,18 @@ impl Node {
     /// Queries another node's clock and compares it with this node's.
     async fn query_clock(&self, node: NodeId) -> Option<(NodeId, ClockReading)> {
         let clock = &self.clock;
-        let asked = clock.monotonic();
+        let requested_at = clock.monotonic();
         let deadline = Deadline::after(clock, WAIT);
-        let reading = self.consensus.call(node, calls::CLOCK, Bytes::new(), deadline).await;
-        let reading = reading.ok()?;
-        let (their_wall_ms, trusted_value) = <(i64, i64)>::decode(reading)?;
+        // A node that does not respond is left out of this comparison.
+        let response =
+            self.consensus.call(node, calls::CLOCK, Bytes::new(), deadline).await.ok()?;
+        let (their_wall_ms, their_trusted_ms) = <(i64, i64)>::decode(response)?;
 
-        let here = read_at(clock, asked, their_wall_ms);
+        let read_at_ms = read_at(clock, requested_at, their_wall_ms);
         let reading = ClockReading {
-            origin_ms: their_wall_ms.saturating_sub(here),
-            trusted_origin_ms: (trusted_value != NOT_TRUSTED)
-                .then(|| trusted_value.saturating_sub(here)),
+            origin_ms: their_wall_ms.saturating_sub(read_at_ms),
+            trusted_origin_ms: (their_trusted_ms != NOT_TRUSTED)
+                .then(|| their_trusted_ms.saturating_sub(read_at_ms)),
         };
         Some((node, reading))
     }
@@ -417,10 +447,10 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_slow_call_does_not_make_equal_clocks_differ() {
         let clock = Clock::fixed(NOW_MS);
-        let asked = clock.monotonic();
+        let requested_at = clock.monotonic();
         tokio::time::advance(Duration::from_secs(1)).await;
-        let read = [-100, -DAY_MS, DAY_MS].map(|it| read_at(&clock, asked, NOW_MS + it));
-        assert_eq!(read.map(|it| it - millis(asked)), [900, 0, 1_000]);
+        let read = [-100, -DAY_MS, DAY_MS].map(|it| read_at(&clock, requested_at, NOW_MS + it));
+        assert_eq!(read.map(|it| it - millis(requested_at)), [900, 0, 1_000]);
     }
 
     #[tokio::test(start_paused = true)]
@@ -429,7 +459,7 @@ mod tests {
         let time = TrustedTime::new(&clock, None);
         let late = 2 * READING_TTL;
         assert_eq!(time.interval(1, late), INTERVAL_FIRST, "no node has responded");
-        time.note(&clock, vec![reading(&clock, 2, 30 * DAY_MS)]);
+        time.record_readings(&clock, vec![reading(&clock, 2, 30 * DAY_MS)]);
         assert_eq!(time.now(&clock, false), None, "either clock may be wrong");
         assert_eq!(time.interval(1, INTERVAL), INTERVAL_FIRST);
         assert_eq!(time.interval(1, late), INTERVAL);
@@ -441,7 +471,7 @@ mod tests {
             let clock = Clock::fixed(NOW_MS + wrong * DAY_MS);
             let time = TrustedTime::new(&clock, None);
             assert_eq!(time.now(&clock, false), None, "no node has reported its time yet");
-            time.note(
+            time.record_readings(
                 &clock,
                 vec![reading(&clock, 2, -wrong * DAY_MS), reading(&clock, 3, -wrong * DAY_MS)],
             );
@@ -455,8 +485,11 @@ mod tests {
         let time = TrustedTime::new(&clock, None);
         assert_eq!(clock.cluster_ms() / DAY_MS, 970, "no other node was seen");
         assert_eq!(time.problem(), None);
-        time.note(&clock, vec![reading(&clock, 2, 30 * DAY_MS)]);
-        time.note(&clock, vec![reading(&clock, 2, 30 * DAY_MS), reading(&clock, 3, 30 * DAY_MS)]);
+        time.record_readings(&clock, vec![reading(&clock, 2, 30 * DAY_MS)]);
+        time.record_readings(
+            &clock,
+            vec![reading(&clock, 2, 30 * DAY_MS), reading(&clock, 3, 30 * DAY_MS)],
+        );
         assert_eq!(clock.cluster_ms() / DAY_MS, 1_000);
         assert_eq!(time.problem(), Some(Problem::ClockDiffers { ahead_s: -30 * DAY_MS / 1_000 }));
     }
@@ -468,23 +501,25 @@ mod tests {
             let time = TrustedTime::new(&clock, None);
             let of = |node, day| reading(&clock, node, (day - own) * DAY_MS);
             let days_used = || (days(time.now(&clock, false)), clock.cluster_ms() / DAY_MS);
-            time.note(&clock, vec![of(2, other)]);
+            time.record_readings(&clock, vec![of(2, other)]);
             assert_eq!(days_used(), (None, own.max(other)));
-            time.note(&clock, vec![of(2, other), of(3, 1_000)]);
+            time.record_readings(&clock, vec![of(2, other), of(3, 1_000)]);
             assert_eq!(days_used(), (Some(1_000), 1_000), "the third clock decides");
         }
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_node_that_ran_alone_does_not_follow_the_wrong_clock_of_a_second_node() {
-        for (noted, trusted) in [(None, None), (Some(TimestampMs::new(NOW_MS)), Some(1_020))] {
+        for (recorded_time, trusted) in
+            [(None, None), (Some(TimestampMs::new(NOW_MS)), Some(1_020))]
+        {
             for wrong in [30, -30] {
                 let clock = Clock::fixed(NOW_MS);
-                let time = TrustedTime::new(&clock, noted);
-                time.note_alone();
+                let time = TrustedTime::new(&clock, recorded_time);
+                time.record_alone();
                 tokio::time::advance(Duration::from_secs(20 * 86_400)).await;
                 clock.set_wall_ms(1_020 * DAY_MS);
-                time.note(&clock, vec![reading(&clock, 2, wrong * DAY_MS)]);
+                time.record_readings(&clock, vec![reading(&clock, 2, wrong * DAY_MS)]);
                 assert_eq!(days(time.now(&clock, false)), trusted);
                 assert_eq!(clock.cluster_ms() / DAY_MS, 1_020);
             }
@@ -497,10 +532,10 @@ mod tests {
         let clock = Clock::fixed(1_030 * DAY_MS);
         let time = TrustedTime::new(&clock, None);
         let correct = |node| reading(&clock, node, -30 * DAY_MS);
-        time.note_alone();
-        time.note(&clock, vec![correct(2)]);
+        time.record_alone();
+        time.record_readings(&clock, vec![correct(2)]);
         assert_eq!(time.steady(&clock, false), None);
-        time.note(&clock, vec![correct(2), correct(3)]);
+        time.record_readings(&clock, vec![correct(2), correct(3)]);
         assert_eq!(days(time.steady(&clock, false)), Some(1_000));
         assert_eq!(clock.cluster_ms() / DAY_MS, 1_000);
     }
@@ -510,10 +545,10 @@ mod tests {
         let clock = Clock::fixed(NOW_MS + 40 * DAY_MS);
         let time = TrustedTime::new(&clock, Some(TimestampMs::new(NOW_MS)));
         let alike = || vec![reading(&clock, 2, 0), reading(&clock, 3, 0)];
-        time.note(&clock, alike());
+        time.record_readings(&clock, alike());
         assert_eq!(days(time.now(&clock, false)), Some(1_000));
         tokio::time::advance(JUMP_TRUSTED_AFTER + Duration::from_secs(1)).await;
-        time.note(&clock, alike());
+        time.record_readings(&clock, alike());
         assert_eq!(days(time.now(&clock, false)), Some(1_040));
     }
 
@@ -523,15 +558,15 @@ mod tests {
         let time = TrustedTime::new(&clock, Some(TimestampMs::new(NOW_MS)));
         assert_eq!(days(time.now(&clock, true)), Some(1_000));
         tokio::time::advance(JUMP_TRUSTED_AFTER + Duration::from_secs(1)).await;
-        time.note(&clock, Vec::new());
+        time.record_readings(&clock, Vec::new());
         assert_eq!(days(time.now(&clock, true)), Some(1_030));
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_single_node_that_was_down_for_a_night_trusts_its_clock_immediately() {
         let clock = Clock::fixed(NOW_MS);
-        let noted = TimestampMs::new(NOW_MS - DAY_MS / 2);
-        let time = TrustedTime::new(&clock, Some(noted));
+        let recorded_time = TimestampMs::new(NOW_MS - DAY_MS / 2);
+        let time = TrustedTime::new(&clock, Some(recorded_time));
         assert_eq!(time.now(&clock, true), Some(TimestampMs::new(NOW_MS)));
     }
 
@@ -546,7 +581,7 @@ mod tests {
             let origin_ms = reading(&clock, 2, 0).1.origin_ms;
             let trusted_origin_ms = trusted_ahead_ms.map(|ahead_ms| origin_ms + ahead_ms);
             let ahead = ClockReading { origin_ms, trusted_origin_ms };
-            time.note(&clock, vec![(NodeId::new(2), ahead), (NodeId::new(3), ahead)]);
+            time.record_readings(&clock, vec![(NodeId::new(2), ahead), (NodeId::new(3), ahead)]);
             if trusted_ahead_ms.is_some() {
                 assert_eq!(
                     time.now(&clock, false),
@@ -555,7 +590,7 @@ mod tests {
                 );
             }
             clock.set_wall_ms(NOW_MS);
-            time.note(&clock, vec![reading(&clock, 2, 0), reading(&clock, 3, 0)]);
+            time.record_readings(&clock, vec![reading(&clock, 2, 0), reading(&clock, 3, 0)]);
             assert_eq!(time.now(&clock, false), Some(TimestampMs::new(NOW_MS)), "corrected");
         }
     }
@@ -569,11 +604,11 @@ mod tests {
             let clock = Clock::fixed(own_ms);
             let time = TrustedTime::new(&clock, Some(TimestampMs::new(NOW_MS - 5_000)));
             for when in ["at the start", "later"] {
-                time.note(&clock, vec![reading(&clock, 2, other_ahead_ms)]);
+                time.record_readings(&clock, vec![reading(&clock, 2, other_ahead_ms)]);
                 assert_eq!(time.now(&clock, false), Some(TimestampMs::new(NOW_MS)), "{when}");
             }
             tokio::time::advance(READING_TTL).await;
-            time.note(&clock, Vec::new());
+            time.record_readings(&clock, Vec::new());
             let later = TimestampMs::new(NOW_MS + millis(READING_TTL));
             assert_eq!(time.now(&clock, false), Some(later), "both other nodes are unreachable");
         }
@@ -583,7 +618,7 @@ mod tests {
     async fn a_clock_that_jumps_between_two_comparisons_changes_no_timestamp() {
         let clock = Clock::fixed(NOW_MS);
         let time = TrustedTime::new(&clock, None);
-        time.note(&clock, vec![reading(&clock, 2, 0), reading(&clock, 3, 0)]);
+        time.record_readings(&clock, vec![reading(&clock, 2, 0), reading(&clock, 3, 0)]);
         clock.set_wall_ms(NOW_MS - DAY_MS);
         tokio::time::advance(Duration::from_secs(5)).await;
         assert_eq!(clock.cluster_ms(), NOW_MS + 5_000);
@@ -595,7 +630,7 @@ mod tests {
         let time = TrustedTime::new(&clock, None);
         let readings = vec![reading(&clock, 2, 0), reading(&clock, 3, 0)];
         clock.set_wall_ms(NOW_MS - DAY_MS);
-        time.note(&clock, readings);
+        time.record_readings(&clock, readings);
         assert_eq!(clock.cluster_ms(), NOW_MS);
     }
 
@@ -605,7 +640,7 @@ mod tests {
         let time = TrustedTime::new(&clock, None);
         let day_of_timestamps = |day_of_clocks| {
             clock.set_wall_ms(day_of_clocks * DAY_MS);
-            time.note(&clock, vec![reading(&clock, 2, 0), reading(&clock, 3, 0)]);
+            time.record_readings(&clock, vec![reading(&clock, 2, 0), reading(&clock, 3, 0)]);
             clock.cluster_ms() / DAY_MS
         };
         assert_eq!(day_of_timestamps(1_000), 1_000);
