@@ -35,17 +35,17 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// Interval at which unfinished moves are retried.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-type IncomingMove = FuturesUnordered<BoxFuture<'static, (PartitionId, Result<(), MoveError>)>>;
+type RunningMoves = FuturesUnordered<BoxFuture<'static, (PartitionId, Result<(), MoveError>)>>;
 
 /// Registers the call handlers with which target shards fetch moving partitions from this node.
 pub(crate) fn serve(local: &Arc<Node>, damages: Arc<Damages>) {
     local.on_partition_call(calls::MOVING_PIECE, move |local, payload| {
-        piece::answer_piece(local, Arc::clone(&damages), payload)
+        piece::serve_piece(local, Arc::clone(&damages), payload)
     });
     // Allows only one file handover at a time.
-    let turn = Arc::default();
+    let hand_over_lock = Arc::default();
     local.on_partition_call(calls::HAND_OVER, move |local, payload| {
-        hand_over::answer_hand_over(local, Arc::clone(&turn), payload)
+        hand_over::serve_hand_over(local, Arc::clone(&hand_over_lock), payload)
     });
 }
 
@@ -53,38 +53,39 @@ pub(crate) fn serve(local: &Arc<Node>, damages: Arc<Damages>) {
 pub(crate) async fn run(local: Arc<Node>, shard: Shard) {
     let mut images = local.metadata.watch();
     let mut status_watch = [shard.group().status()];
-    let mut in_flight = BTreeSet::new();
-    let mut in_progress = IncomingMove::new();
-    let mut last: Option<PartitionId> = None;
+    let mut running_partitions = BTreeSet::new();
+    let mut running_moves = RunningMoves::new();
+    let mut last_started: Option<PartitionId> = None;
 
     loop {
         status_watch[0].borrow_and_update();
         let image = Arc::clone(&images.borrow_and_update());
 
         if shard.is_ready_leader() {
-            let free = CONCURRENT_MAX.saturating_sub(in_flight.len());
-            let waiting = image.arriving_at(shard.id()).filter(|(id, _)| !in_flight.contains(id));
-            let next: Vec<_> = in_turn(waiting, last).take(free).collect();
+            let free_slots = CONCURRENT_MAX.saturating_sub(running_partitions.len());
+            let waiting =
+                image.arriving_at(shard.id()).filter(|(id, _)| !running_partitions.contains(id));
+            let next: Vec<_> = round_robin(waiting, last_started).take(free_slots).collect();
             for (partition, moving) in next {
-                in_flight.insert(partition);
-                last = Some(partition);
-                in_progress.push(copy_in(Arc::clone(&local), shard.clone(), partition, moving));
+                running_partitions.insert(partition);
+                last_started = Some(partition);
+                running_moves.push(copy_in(Arc::clone(&local), shard.clone(), partition, moving));
             }
         } else {
             // This node is not the leader. The leader resumes the moves from the replicated state.
-            in_progress.clear();
-            in_flight.clear();
+            running_moves.clear();
+            running_partitions.clear();
         }
 
         let clock = &local.clock;
         let deadline = Deadline::after(clock, INTERVAL);
-        let news =
+        let change =
             long_poll::wait(std::iter::once(&mut images), &mut status_watch, clock, deadline);
         tokio::select! {
-            _ = news => {}
-            Some((partition, copied)) = in_progress.next(), if !in_progress.is_empty() => {
-                in_flight.remove(&partition);
-                if let Err(why) = copied {
+            _ = change => {}
+            Some((partition, result)) = running_moves.next(), if !running_moves.is_empty() => {
+                running_partitions.remove(&partition);
+                if let Err(why) = result {
                     tracing::info!(shard = %shard.id(), %partition, %why, "partition move is not complete yet");
                 }
             }
@@ -99,23 +100,23 @@ fn copy_in(
     moving: PartitionMove,
 ) -> BoxFuture<'static, (PartitionId, Result<(), MoveError>)> {
     Box::pin(async move {
-        let copied = copy::copy_in(&local, &shard, partition, moving).await;
-        if copied.is_err() {
+        let result = copy::copy_in(&local, &shard, partition, moving).await;
+        if result.is_err() {
             tokio::time::sleep(PAUSE).await;
         }
-        (partition, copied)
+        (partition, result)
     })
 }
 
 /// Orders partitions round-robin, starting after `last`, so that a stuck move does not starve the
 /// other moves.
-fn in_turn<T>(
+fn round_robin<T>(
     waiting: impl Iterator<Item = (PartitionId, T)>,
     last: Option<PartitionId>,
 ) -> impl Iterator<Item = (PartitionId, T)> {
-    let (before, behind): (Vec<_>, Vec<_>) =
+    let (before, after): (Vec<_>, Vec<_>) =
         waiting.partition(|(partition, _)| last.is_some_and(|last| *partition <= last));
-    behind.into_iter().chain(before)
+    after.into_iter().chain(before)
 }
 
 #[cfg(test)]
@@ -129,7 +130,7 @@ mod tests {
         let id = |index| PartitionId::new(TopicId::from_bytes([1; 16]), PartitionIndex::new(index));
         let turn = |last: Option<u32>| -> Vec<u32> {
             let waiting = [0, 1, 2].map(|index| (id(index), ()));
-            let turn = in_turn(waiting.into_iter(), last.map(id));
+            let turn = round_robin(waiting.into_iter(), last.map(id));
             turn.map(|(partition, ())| partition.index.get()).collect()
         };
         assert_eq!(turn(None), [0, 1, 2]);

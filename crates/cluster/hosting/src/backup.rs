@@ -7,6 +7,8 @@ mod items;
 mod point;
 mod views;
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use quipu_metadata::MetadataError;
 use quipu_node::error::RETRY_LATER;
@@ -18,6 +20,7 @@ pub(crate) use point::serve;
 pub use point::{HOLD_MAX, Point};
 pub(crate) use views::Views;
 
+use self::views::View;
 use crate::Hosting;
 
 /// The reason why a call for a backup failed.
@@ -56,17 +59,17 @@ pub struct Read {
     pub bytes_max: usize,
 }
 
+/// The possible reasons why a node has no view of a backup point.
 const DROPPED: &str = "it restarted, its disk is low, or the backup was idle for 5 minutes or \
                        displaced by newer ones";
 
 impl Hosting {
     /// The contents of this node's view, from the item with this index.
     pub async fn describe_view(&self, point: u64, from: u64) -> Result<Page, BackupError> {
-        let view = self.damages.views.renew(point, &self.local.clock);
-        let view = view.ok_or_else(|| self.lost(DROPPED))?;
+        let view = self.renew_view(point)?;
         let from = usize::try_from(from).unwrap_or(usize::MAX);
-        let page = move || items::page(view.items.get_or_init(|| items::of(&view)), from);
-        run_blocking(page).await.map_err(|_| self.lost("it is shutting down"))
+        let page = move || items::page(view.items.get_or_init(|| items::of_view(&view)), from);
+        run_blocking(page).await.map_err(|_| self.point_lost("it is shutting down"))
     }
 
     /// Reads whole batches, up to the end of the view.
@@ -79,37 +82,53 @@ impl Hosting {
         let damages = &self.damages;
         let clock = &self.local.clock;
 
-        let renew = || damages.views.renew(point, clock).ok_or_else(|| self.lost(DROPPED));
-        let viewed = renew()?.shards.get(&shard).and_then(|it| it.partition(partition));
-        let viewed = viewed
-            .filter(|it| (it.progress.log_start()..=it.progress.high_watermark()).contains(&from))
+        let viewed = self
+            .renew_view(point)?
+            .shards
+            .get(&shard)
+            .and_then(|shard_view| shard_view.partition(partition))
+            .filter(|viewed| {
+                (viewed.progress.log_start()..=viewed.progress.high_watermark()).contains(&from)
+            })
             .ok_or(BackupError::NotInView { shard, partition, from })?;
 
-        let range = (from, viewed.progress.high_watermark());
+        let range = from..viewed.progress.high_watermark();
         let batches = damages.read_range(viewed.handle.clone(), range, bytes_max).await;
 
         // These checks follow the read, because the files may have changed during it.
-        let unreadable = |why: &str| {
-            let topic = self.local.image().topic_by_id(&partition.topic).cloned();
-            self.lost(&topic.map_or_else(
-                || "a topic was deleted".to_owned(),
-                |topic| format!("partition {}/{} {why}", topic.name, partition.index),
-            ))
-        };
-        if viewed.handle.watch().has_changed().is_err() {
-            return Err(unreadable("was moved"));
+        let is_closed = viewed.handle.watch().has_changed().is_err();
+        if is_closed {
+            return Err(self.unreadable(partition, "was moved"));
         }
-        if damages.is_replacing(partition) || renew()?.replaced.lock().contains(&partition) {
-            return Err(unreadable("was damaged, and is replaced by another replica's copy"));
+        if damages.is_replacing(partition)
+            || self.renew_view(point)?.replaced.lock().contains(&partition)
+        {
+            return Err(self
+                .unreadable(partition, "was damaged, and is replaced by another replica's copy"));
         }
 
-        let batches = batches.map_err(|why| unreadable(&format!("cannot be read ({why})")))?;
+        let batches = batches
+            .map_err(|why| self.unreadable(partition, &format!("cannot be read ({why})")))?;
         let bytes = batches.iter().map(Bytes::len).sum();
         let is_admitted = self.local.consensus.admit_bulk(bytes, deadline.remaining(clock)).await;
         if is_admitted { Ok(batches) } else { Err(BackupError::Busy) }
     }
 
-    fn lost(&self, why: &str) -> BackupError {
+    /// Returns the view of a backup point, and postpones its expiry.
+    fn renew_view(&self, point: u64) -> Result<Arc<View>, BackupError> {
+        self.damages.views.renew(point, &self.local.clock).ok_or_else(|| self.point_lost(DROPPED))
+    }
+
+    fn unreadable(&self, partition: PartitionId, why: &str) -> BackupError {
+        match self.local.image().topic_by_id(&partition.topic) {
+            Some(topic) => {
+                self.point_lost(&format!("partition {}/{} {why}", topic.name, partition.index))
+            }
+            None => self.point_lost("a topic was deleted"),
+        }
+    }
+
+    fn point_lost(&self, why: &str) -> BackupError {
         BackupError::Lost { node: self.local.id, why: why.to_owned() }
     }
 }

@@ -28,7 +28,8 @@ pub(crate) async fn run(local: Arc<Node>, damages: Arc<Damages>, shard: Shard, i
         reclaim_trimmed(&local, &damages, &shard).await;
         // Tombstones are removed by age, so use the trusted time and not this node's clock alone.
         while let Some(now) = local.trusted_time() {
-            if !pass(&local, &damages, &shard, now).await {
+            let has_more = compact_partitions(&local, &damages, &shard, now).await;
+            if !has_more {
                 break;
             }
         }
@@ -39,34 +40,41 @@ pub(crate) async fn run(local: Arc<Node>, damages: Arc<Damages>, shard: Shard, i
 async fn reclaim_trimmed(local: &Node, damages: &Damages, shard: &Shard) {
     let image = local.image();
     let partitions = image.served_by(shard.id());
-    let cut_through: Vec<PartitionHandle> = partitions
+    let partly_trimmed: Vec<PartitionHandle> = partitions
         .filter(|(id, topic)| !topic.moves.contains_key(&id.index))
         .filter_map(|(partition, _)| shard.partition(partition))
         .filter(PartitionHandle::has_trimmed_prefix)
         .collect();
 
-    for handle in cut_through {
-        let _turn = damages.compacting.lock().await;
+    for handle in partly_trimmed {
+        let _guard = damages.rewrite_lock.lock().await;
         let partition = handle.id();
         if damages.is_replacing(partition) {
             continue;
         }
-        match run_blocking(move || handle.shorten()).await {
-            Ok(Ok(0)) => {}
-            Ok(Ok(bytes)) => {
+        let result = run_blocking(move || handle.shorten())
+            .await
+            .unwrap_or_else(|lost| panic!("shorten {partition}: {lost}"));
+        match result {
+            Ok(0) => {}
+            Ok(bytes) => {
                 tracing::info!(%partition, bytes, "reclaimed the disk space of trimmed records")
             }
-            Ok(Err(error)) => {
+            Err(error) => {
                 tracing::warn!(%partition, %error, "cannot reclaim the disk space of trimmed records yet");
             }
-            Err(undone) => panic!("shorten {partition}: {undone}"),
         }
     }
 }
 
 /// Runs one compaction round on each compacted partition. Returns whether any of them has more
 /// work.
-async fn pass(local: &Node, damages: &Damages, shard: &Shard, now: TimestampMs) -> bool {
+async fn compact_partitions(
+    local: &Node,
+    damages: &Damages,
+    shard: &Shard,
+    now: TimestampMs,
+) -> bool {
     let image = local.image();
     let compacted = image
         .served_by(shard.id())
@@ -79,9 +87,8 @@ async fn pass(local: &Node, damages: &Damages, shard: &Shard, now: TimestampMs) 
 
     let mut has_more = false;
     for (handle, topic) in compacted {
-        let rule = rule(&topic.config, now);
         // Compact one partition at a time on the whole node, to bound memory use.
-        let _turn = damages.compacting.lock().await;
+        let _guard = damages.rewrite_lock.lock().await;
         let partition = handle.id();
         if damages.is_replacing(partition) {
             continue;
@@ -89,40 +96,52 @@ async fn pass(local: &Node, damages: &Damages, shard: &Shard, now: TimestampMs) 
 
         // Keep tombstones while another replica is copying the partition piece by piece, because an
         // older record of the same key may already have been copied.
-        let is_lent = damages.leases.hold(partition, local.clock.monotonic());
-        let rule = if is_lent { CompactionRule { tombstone_ms: u64::MAX, ..rule } } else { rule };
+        let is_leased = damages.leases.is_leased(partition, local.clock.monotonic());
+        let tombstone_ms = if is_leased { u64::MAX } else { topic.config.tombstone_ms };
+
         // The end is read first, so that it also bounds a view that is taken during the round.
         let end = handle.last_stable();
-        let until = damages.views.last_stable(shard.id(), partition).map_or(end, |it| it.min(end));
-        let rule = CompactionRule { until, ..rule };
+        let until = damages
+            .views
+            .last_stable(shard.id(), partition)
+            .map_or(end, |view_end| view_end.min(end));
+        let rule = rule(&topic.config, now, until, tombstone_ms);
 
-        let done = run_blocking(move || handle.compact(rule)).await;
-        has_more |= matches!(&done, Ok(Ok(report)) if report.has_more);
-        match done {
-            Ok(Ok(report)) if report.records > 0 => {
-                tracing::info!(topic = %topic.name, %partition, ?report, "compacted");
-                if shard.is_ready_leader() {
-                    let metrics = local.metrics.topic(topic);
-                    metrics.deleted(DeletionReason::Compaction, report.records, report.bytes);
-                }
-            }
-            Ok(Ok(_)) => {}
-            Ok(Err(error)) => {
+        let result = run_blocking(move || handle.compact(rule))
+            .await
+            .unwrap_or_else(|lost| panic!("compact {partition}: {lost}"));
+        let report = match result {
+            Ok(report) => report,
+            Err(error) => {
                 tracing::warn!(topic = %topic.name, %partition, %error, "cannot compact the partition");
+                continue;
             }
-            Err(undone) => panic!("compact {partition}: {undone}"),
+        };
+
+        has_more |= report.has_more;
+        if report.records > 0 {
+            tracing::info!(topic = %topic.name, %partition, ?report, "compacted");
+            if shard.is_ready_leader() {
+                let metrics = local.metrics.topic(topic);
+                metrics.deleted(DeletionReason::Compaction, report.records, report.bytes);
+            }
         }
     }
     has_more
 }
 
-fn rule(config: &TopicConfig, now: TimestampMs) -> CompactionRule {
+fn rule(
+    config: &TopicConfig,
+    now: TimestampMs,
+    until: Offset,
+    tombstone_ms: u64,
+) -> CompactionRule {
     CompactionRule {
-        until: Offset::new(u64::MAX),
+        until,
         now,
         lag_min_ms: config.compaction_lag_min_ms,
         lag_max_ms: config.compaction_lag_max_ms,
-        tombstone_ms: config.tombstone_ms,
+        tombstone_ms,
         keys_max: KEYS_MAX,
         joins: !config.cleanup.is_deleted(),
     }

@@ -10,6 +10,7 @@ mod replace;
 mod scrub;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,37 +25,39 @@ use quipu_types::{Offset, PartitionId};
 use tokio::sync::Notify;
 
 use self::copy_lease::CopyLeases;
-pub(crate) use self::repair::split;
+pub(crate) use self::repair::split_batches;
 
 /// Maximum number of corrupt locations awaiting repair. Further locations are not recorded, and are
 /// found again later.
-const PLACES_MAX: usize = 10_000;
+const LOCATIONS_MAX: usize = 10_000;
 
 /// The known corruption on this node, by partition and offset.
 #[derive(Debug, Default)]
 pub(crate) struct Damages {
-    places: Mutex<BTreeMap<(PartitionId, Offset), Option<String>>>,
+    /// Each corrupt location, with the reason why its last repair failed, if one has failed.
+    locations: Mutex<BTreeMap<(PartitionId, Offset), Option<String>>>,
     /// Partitions whose data is being replaced. Compaction skips them.
-    replaced: Mutex<BTreeSet<PartitionId>>,
-    found: Notify,
+    replacing: Mutex<BTreeSet<PartitionId>>,
+    /// Wakes the repair task.
+    new_location: Notify,
     /// Allows only one task at a time to rewrite segments.
-    pub(crate) compacting: tokio::sync::Mutex<()>,
+    pub(crate) rewrite_lock: tokio::sync::Mutex<()>,
     pub(crate) leases: CopyLeases,
     pub(crate) views: crate::backup::Views,
 }
 
 impl Damages {
-    fn places(&self) -> MutexGuard<'_, BTreeMap<(PartitionId, Offset), Option<String>>> {
-        self.places.lock()
+    fn locations(&self) -> MutexGuard<'_, BTreeMap<(PartitionId, Offset), Option<String>>> {
+        self.locations.lock()
     }
 
     /// Records that the stored batches at `at` are corrupt.
-    pub(crate) fn note(&self, partition: PartitionId, at: Offset) {
-        let mut places = self.places();
+    pub(crate) fn report(&self, partition: PartitionId, at: Offset) {
+        let mut locations = self.locations();
         // A known location is retried on its own schedule, no matter how often it is reported.
-        if places.len() < PLACES_MAX && !places.contains_key(&(partition, at)) {
-            places.insert((partition, at), None);
-            self.found.notify_one();
+        if locations.len() < LOCATIONS_MAX && !locations.contains_key(&(partition, at)) {
+            locations.insert((partition, at), None);
+            self.new_location.notify_one();
         }
     }
 
@@ -62,48 +65,50 @@ impl Damages {
     pub(crate) async fn read_range(
         &self,
         handle: PartitionHandle,
-        (from, until): (Offset, Offset),
+        range: Range<Offset>,
         bytes_max: usize,
     ) -> Result<Vec<Bytes>, String> {
         let partition = handle.id();
-        let read = run_blocking(move || handle.copy_range(from, until, bytes_max)).await;
-        let batches = read.map_err(|undone| undone.to_string())?;
+        let Range { start: from, end: until } = range;
+        let batches = run_blocking(move || handle.copy_range(from, until, bytes_max))
+            .await
+            .map_err(|lost| lost.to_string())?;
         if let Err(ReadError::Corrupt(_)) = &batches {
-            self.note(partition, from);
+            self.report(partition, from);
         }
         batches.map_err(|error| error.to_string())
     }
 
     /// All corrupt locations, sorted.
     fn all(&self) -> Vec<(PartitionId, Offset)> {
-        self.places().keys().copied().collect()
+        self.locations().keys().copied().collect()
     }
 
     /// Clears all recorded corruption in the range.
-    fn forget(&self, partition: PartitionId, (from, until): (Offset, Offset)) {
-        self.places().retain(|(of, at), _| *of != partition || *at < from || *at >= until);
+    fn forget(&self, partition: PartitionId, range: Range<Offset>) {
+        self.locations().retain(|(id, offset), _| *id != partition || !range.contains(offset));
     }
 
     /// Records why the location could not be repaired yet.
-    fn keep(&self, place: (PartitionId, Offset), why: String) {
-        if let Some(reason) = self.places().get_mut(&place) {
+    fn record_failure(&self, location: (PartitionId, Offset), why: String) {
+        if let Some(reason) = self.locations().get_mut(&location) {
             *reason = Some(why);
         }
     }
 
-    fn replaced(&self) -> MutexGuard<'_, BTreeSet<PartitionId>> {
-        self.replaced.lock()
+    fn replacing(&self) -> MutexGuard<'_, BTreeSet<PartitionId>> {
+        self.replacing.lock()
     }
 
     /// Whether a partition's data is being replaced.
     pub(crate) fn is_replacing(&self, partition: PartitionId) -> bool {
-        self.replaced().contains(&partition)
+        self.replacing().contains(&partition)
     }
 
     /// The corruption that could not be repaired so far, one problem per location.
     pub(crate) fn unrepaired(&self, image: &Image) -> Vec<Problem> {
-        let places = self.places();
-        let problems = places.iter().filter_map(|((partition, at), why)| {
+        let locations = self.locations();
+        let problems = locations.iter().filter_map(|((partition, at), why)| {
             let reason = why.clone()?;
             let topic = image.topic_by_id(&partition.topic)?.name.clone();
             Some(Problem::PartitionDamaged {
@@ -123,10 +128,10 @@ pub(crate) fn start(local: &Arc<Node>, damages: &Arc<Damages>, interval: Duratio
     let for_ranges = Arc::clone(damages);
     let for_logs = Arc::clone(damages);
     local.on_partition_call(calls::COPY_RANGE, move |local, payload| {
-        repair::answer_copy(local, Arc::clone(&for_ranges), payload)
+        repair::serve_copy(local, Arc::clone(&for_ranges), payload)
     });
     local.on_partition_call(calls::COPY_LOG, move |local, payload| {
-        copy_lease::answer_log(local, Arc::clone(&for_logs), payload)
+        copy_lease::serve_log(local, Arc::clone(&for_logs), payload)
     });
 
     local.tasks.spawn(
@@ -147,15 +152,15 @@ struct CompactionPause<'a> {
 }
 
 impl<'a> CompactionPause<'a> {
-    fn with(damages: &'a Damages, partition: PartitionId) -> Self {
-        damages.replaced().insert(partition);
+    fn new(damages: &'a Damages, partition: PartitionId) -> Self {
+        damages.replacing().insert(partition);
         Self { damages, partition }
     }
 }
 
 impl Drop for CompactionPause<'_> {
     fn drop(&mut self) {
-        self.damages.views.note_replaced(self.partition);
-        self.damages.replaced().remove(&self.partition);
+        self.damages.views.mark_replaced(self.partition);
+        self.damages.replacing().remove(&self.partition);
     }
 }

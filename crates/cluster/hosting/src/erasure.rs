@@ -73,10 +73,11 @@ impl Erasing {
     /// Checks that the node has caught up, and has no replica that it should have deleted.
     async fn check_shards(&self, image: &Image, erasure: &Erasure) -> Result<()> {
         let residents = self.opener.upgrade().ok_or("it is stopping")?.residents();
-        for (id, replica) in residents.await.map_err(|it| it.to_string())? {
-            let assigned = image.shards.get(&id).and_then(|it| it.replica_on(self.local.id));
+        for (id, replica) in residents.await.map_err(|error| error.to_string())? {
+            let assigned_replica =
+                image.shards.get(&id).and_then(|record| record.replica_on(self.local.id));
             if id != ShardId::METADATA
-                && (assigned != Some(replica) || self.local.shards.get(id).is_none())
+                && (assigned_replica != Some(replica) || self.local.shards.get(id).is_none())
             {
                 return Err(format!("its replica of shard {id} is not opened or deleted yet"));
             }
@@ -84,10 +85,10 @@ impl Erasing {
 
         for shard in self.local.shards.all() {
             self.catch_up(&shard).await?;
-            let is_left = |id: &PartitionId| {
+            let is_left_over = |id: &PartitionId| {
                 erasure.topics.contains_key(&id.topic) && image.shard_of(*id) != Some(shard.id())
             };
-            if shard.hosted().keys().any(is_left) {
+            if shard.hosted().keys().any(is_left_over) {
                 return Err(format!("shard {} still has a moved or deleted partition", shard.id()));
             }
         }
@@ -97,13 +98,14 @@ impl Erasing {
     fn replicas(&self, image: &Image, erasure: &Erasure) -> Result<Vec<Searched>> {
         let node = self.local.id;
         let mut replicas = Vec::new();
-        let is_local = |id| image.shards.get(&id).is_some_and(|it| it.replica_on(node).is_some());
+        let is_local =
+            |id| image.shards.get(&id).is_some_and(|record| record.replica_on(node).is_some());
         for topic in erasure.topics.keys().filter_map(|id| image.topic_by_id(id)) {
             for (partition, shard) in topic.placed().filter(|(_, shard)| is_local(*shard)) {
                 let name = format!("{}/{}", topic.name, partition.index);
-                let open = self.local.shards.get(shard);
-                let open = open.and_then(|it| Some((it.partition(partition)?, it)));
-                let (handle, shard) = open.ok_or_else(|| format!("{name} is not open yet"))?;
+                let not_open = || format!("{name} is not open yet");
+                let shard = self.local.shards.get(shard).ok_or_else(not_open)?;
+                let handle = shard.partition(partition).ok_or_else(not_open)?;
                 // A backup that does not know the erasure must not get a value without its tombstone.
                 if handle.eraser().is_held() {
                     return Err(format!("a backup or another replica is copying {name}"));
@@ -119,13 +121,13 @@ impl Erasing {
     /// Waits until a replica has applied all that its shard had committed.
     async fn catch_up(&self, shard: &Shard) -> Result<()> {
         let id = shard.id();
-        let goal = catching_up::goal(&self.local, shard).await;
+        let goal = catching_up::query_goal(&self.local, shard).await;
         let deadline = Deadline::after(&self.local.clock, STEP_WAIT);
         let Some(goal) = goal else {
             let confirmed = shard.group().ensure_linearizable(deadline).await;
             return confirmed.map_err(|_| format!("shard {id} has no leader"));
         };
-        while catching_up::behind(shard, goal).is_some() || shard.receiving().is_some() {
+        while catching_up::entries_behind(shard, goal).is_some() || shard.receiving().is_some() {
             if deadline.is_past(&self.local.clock) {
                 return Err(format!("its replica of shard {id} is catching up"));
             }
@@ -136,10 +138,11 @@ impl Erasing {
 
     async fn remove_copies(&self, replica: &Searched) -> Result<()> {
         let eraser = replica.handle.eraser();
-        if self.alone(replica, move || eraser.remove_copies()).await? {
+        let are_all_removed = self.run_exclusively(replica, move || eraser.remove_copies()).await?;
+        if are_all_removed {
             return Ok(());
         }
-        self.cut(replica).await?;
+        self.seal_active_segment(replica).await?;
         Err(format!("discarded segments of {} are not deleted yet", replica.name))
     }
 
@@ -153,11 +156,13 @@ impl Erasing {
         while from < end {
             let eraser = handle.eraser();
             let is_match = matcher(erasure, handle);
-            let found =
-                blocking(move || eraser.find(from, end, is_match)).await.map_err(|why| {
-                    self.damages.note(handle.id(), from);
-                    format!("cannot read {name} at offset {from}: {why}")
-                })?;
+            let found = match blocking(move || eraser.find(from, end, is_match)).await {
+                Ok(found) => found,
+                Err(why) => {
+                    self.damages.report(handle.id(), from);
+                    return Err(format!("cannot read {name} at offset {from}: {why}"));
+                }
+            };
 
             for at in found.offsets {
                 finding.records += 1;
@@ -182,7 +187,7 @@ impl Erasing {
         for replica in replicas {
             let Some(&last) = replica.segments.last() else { continue };
             if replica.handle.extent_of(last).is_some_and(|it| !it.is_sealed) {
-                self.cut(replica).await?;
+                self.seal_active_segment(replica).await?;
             }
             shards.insert(replica.shard.id(), replica.shard.clone());
         }
@@ -218,7 +223,7 @@ impl Erasing {
             return Err(format!("a segment of {name} is not sealed yet"));
         }
 
-        self.alone(replica, move || eraser.erase(at, is_match)).await
+        self.run_exclusively(replica, move || eraser.erase(at, is_match)).await
     }
 
     /// Purges everything that the journal has now, and waits until its files are cleared.
@@ -236,26 +241,36 @@ impl Erasing {
             groups.extend(self.local.shards.all().iter().map(|it| it.group().clone()));
             groups.retain(|it| it.pins_journal_files());
             for group in groups {
-                group.checkpoint().await.map_err(|it| format!("cannot purge its journal: {it}"))?;
+                group
+                    .checkpoint()
+                    .await
+                    .map_err(|error| format!("cannot purge its journal: {error}"))?;
             }
         }
         Ok(())
     }
 
-    async fn cut(&self, replica: &Searched) -> Result<()> {
+    async fn seal_active_segment(&self, replica: &Searched) -> Result<()> {
         let cut = PartitionControl::Cut { partition: replica.handle.id() };
-        let done = replica.shard.control(cut, Deadline::after(&self.local.clock, STEP_WAIT)).await;
-        done.map(drop).map_err(|it| format!("cannot seal a segment of {}: {it}", replica.name))
+        let deadline = Deadline::after(&self.local.clock, STEP_WAIT);
+        replica
+            .shard
+            .control(cut, deadline)
+            .await
+            .map(drop)
+            .map_err(|error| format!("cannot seal a segment of {}: {error}", replica.name))
     }
 
     /// Runs a job while neither compaction nor a repair changes the replica's files.
-    async fn alone<T: Send + 'static, E: ToString>(
+    async fn run_exclusively<T: Send + 'static, E: ToString>(
         &self,
         Searched { handle, name, .. }: &Searched,
         job: impl FnOnce() -> std::result::Result<T, E> + Send + 'static,
     ) -> Result<T> {
-        let _turn = self.damages.compacting.lock().await;
-        if self.damages.is_replacing(handle.id()) || handle.watch().has_changed().is_err() {
+        let _guard = self.damages.rewrite_lock.lock().await;
+        let is_replacing = self.damages.is_replacing(handle.id());
+        let is_closed = handle.watch().has_changed().is_err();
+        if is_replacing || is_closed {
             return Err(format!("its replica of {name} is being replaced"));
         }
         blocking(job).await.map_err(|why| format!("cannot rewrite {name}: {why}"))
@@ -272,12 +287,18 @@ fn matcher(
 }
 
 async fn checkpoint(shard: &Shard) -> Result<()> {
-    let done = shard.group().checkpoint().await;
-    done.map(drop).map_err(|it| format!("cannot checkpoint shard {}: {it}", shard.id()))
+    shard
+        .group()
+        .checkpoint()
+        .await
+        .map(drop)
+        .map_err(|error| format!("cannot checkpoint shard {}: {error}", shard.id()))
 }
 
 async fn blocking<T: Send + 'static, E: ToString>(
     job: impl FnOnce() -> std::result::Result<T, E> + Send + 'static,
 ) -> Result<T> {
-    run_blocking(move || job().map_err(|it| it.to_string())).await.map_err(|it| it.to_string())?
+    run_blocking(move || job().map_err(|error| error.to_string()))
+        .await
+        .map_err(|error| error.to_string())?
 }

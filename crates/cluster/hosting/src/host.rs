@@ -20,7 +20,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// How long a new Raft group waits for its preferred leader to initialize it. After each such wait,
 /// the next replica in order initializes the Raft group instead. The result is the same whichever
 /// replica does it.
-const FORM_WAIT: Duration = Duration::from_secs(3);
+const INITIALIZE_WAIT: Duration = Duration::from_secs(3);
 
 /// Timeout for confirming the image with the metadata group.
 const CONFIRM_WAIT: Duration = Duration::from_secs(2);
@@ -58,7 +58,7 @@ pub(crate) struct Host {
     connected: BTreeSet<NodeId>,
     opened: BTreeMap<ShardId, Opened>,
     /// Whether all data of replicas that this node no longer hosts has been deleted.
-    is_swept: bool,
+    are_strays_evicted: bool,
 }
 
 /// A shard the host has opened.
@@ -78,7 +78,7 @@ impl Host {
     ) -> Self {
         let connected = BTreeSet::new();
         let opened = BTreeMap::new();
-        Self { local, opener, duties, opening, connected, opened, is_swept: false }
+        Self { local, opener, duties, opening, connected, opened, are_strays_evicted: false }
     }
 
     /// Applies each new metadata image, until cancelled.
@@ -89,7 +89,7 @@ impl Host {
             self.connect(&image);
             self.close_removed(&image).await;
             self.open_new(&image).await;
-            self.form_new(&image).await;
+            self.initialize_new_groups(&image).await;
             self.evict_strays().await;
             self.local.metrics.retain(&image);
 
@@ -119,23 +119,29 @@ impl Host {
             let record = image.shards.get(&shard.id());
             let replica = record.and_then(|record| self.own_replica(record));
             if replica != Some(shard.group().replica()) {
-                tracing::info!(shard = %shard.id(), "closing a shard that this node no longer hosts");
-                if let Some(opened) = self.opened.remove(&shard.id()) {
-                    opened.tasks.cancel();
-                }
-                for duty in &self.duties {
-                    duty.stop(shard.id());
-                }
-
-                self.local.shards.remove(shard.id());
-                let hosted = shard.hosted().into_iter();
-                let partitions = hosted.map(|(id, hosted)| (id, hosted.ownership.arrived_by));
-                let partitions = partitions.collect();
-                shard.stop();
-                self.local.consensus.close_group(shard.id()).await;
-                self.is_swept &= self.evict(shard.id(), partitions).await;
+                self.close_and_evict(&shard).await;
             }
         }
+    }
+
+    async fn close_and_evict(&mut self, shard: &Shard) {
+        tracing::info!(shard = %shard.id(), "closing a shard that this node no longer hosts");
+        if let Some(opened) = self.opened.remove(&shard.id()) {
+            opened.tasks.cancel();
+        }
+        for duty in &self.duties {
+            duty.stop(shard.id());
+        }
+
+        self.local.shards.remove(shard.id());
+        let partitions = shard
+            .hosted()
+            .into_iter()
+            .map(|(id, hosted)| (id, hosted.ownership.arrived_by))
+            .collect();
+        shard.stop();
+        self.local.consensus.close_group(shard.id()).await;
+        self.evict(shard.id(), partitions).await;
     }
 
     /// Deletes leftover data of replicas that this node no longer hosts. Data is left over if the
@@ -143,7 +149,7 @@ impl Host {
     /// removed. The image is first confirmed with the metadata group, because a stale image would
     /// lack new replicas.
     async fn evict_strays(&mut self) {
-        if self.is_swept {
+        if self.are_strays_evicted {
             return;
         }
         let residents = match self.opener.residents().await {
@@ -160,25 +166,26 @@ impl Host {
         }
 
         let image = self.local.image();
-        self.is_swept = true;
+        self.are_strays_evicted = true;
         for (shard, replica) in residents {
-            let held = image.shards.get(&shard).and_then(|record| self.own_replica(record));
+            let assigned_replica =
+                image.shards.get(&shard).and_then(|record| self.own_replica(record));
             let is_open = self.local.shards.get(shard).is_some();
             // If the shard is assigned here again under another replica id, the old data is cleared
             // when it opens.
-            if held.is_none() && !is_open {
+            if assigned_replica.is_none() && !is_open {
                 tracing::info!(%shard, %replica, "deleting leftover data of a replica");
-                self.is_swept &= self.evict(shard, Vec::new()).await;
+                self.evict(shard, Vec::new()).await;
             }
         }
     }
 
-    async fn evict(&self, shard: ShardId, partitions: Vec<(PartitionId, Option<MoveId>)>) -> bool {
-        let evicted = self.opener.evict(shard, partitions).await;
-        if let Err(error) = &evicted {
+    /// Deletes a replica's data. After a failure, [`Self::evict_strays`] retries.
+    async fn evict(&mut self, shard: ShardId, partitions: Vec<(PartitionId, Option<MoveId>)>) {
+        if let Err(error) = self.opener.evict(shard, partitions).await {
             tracing::warn!(%shard, %error, "cannot delete a replica's data yet");
+            self.are_strays_evicted = false;
         }
-        evicted.is_ok()
     }
 
     async fn open_new(&mut self, image: &Image) {
@@ -191,14 +198,15 @@ impl Host {
                 continue;
             }
             let Some(replica) = self.own_replica(record) else { continue };
-            if self.opening.has_ended(*id, replica) {
+            self.opening.forget_replaced_replica(*id, replica);
+            if self.opening.is_stopped(*id) {
                 continue;
             }
 
             match self.opener.open(*id, replica).await {
                 Ok(shard) => {
                     tracing::info!(shard = %id, %replica, "opened a shard");
-                    self.opening.set(*id, None);
+                    self.opening.clear_failure(*id);
                     self.local.shards.insert(shard.clone());
                     let tasks = self.local.tasks.child(&format!("shard-{id}"));
                     for duty in &self.duties {
@@ -211,12 +219,12 @@ impl Host {
                     source: OpenRaftGroupError::StoppedAt(stopped), ..
                 }) => {
                     tracing::error!(shard = %id, "a shard stays closed: {stopped}");
-                    self.opening.set(*id, None);
-                    self.opening.set_ended(replica, stopped);
+                    self.opening.clear_failure(*id);
+                    self.opening.record_stop(replica, stopped);
                 }
                 Err(error) => {
                     tracing::error!(shard = %id, %error, "cannot open a shard; retrying");
-                    self.opening.set(*id, Some(error.to_string()));
+                    self.opening.record_failure(*id, error.to_string());
                 }
             }
         }
@@ -224,30 +232,30 @@ impl Host {
 
     /// Initializes Raft groups that no node has initialized yet. The preferred leader does so
     /// immediately, and the other replicas one after another with a delay.
-    async fn form_new(&self, image: &Image) {
+    async fn initialize_new_groups(&self, image: &Image) {
         for shard in self.local.shards.all() {
             let Some(record) = image.shards.get(&shard.id()) else { continue };
-            if self.is_turn_to_form(&shard, record) {
-                form(&shard, record).await;
+            if self.is_turn_to_initialize(&shard, record) {
+                initialize_group(&shard, record).await;
             }
         }
     }
 
-    fn is_turn_to_form(&self, shard: &Shard, record: &ShardRecord) -> bool {
-        let is_formed = shard.group().is_initialized()
+    fn is_turn_to_initialize(&self, shard: &Shard, record: &ShardRecord) -> bool {
+        let is_initialized = shard.group().is_initialized()
             || self.local.consensus.leader_hint(shard.id()).is_some();
 
         // Only one of the shard's initial replicas may initialize the Raft group. A replica that
         // has since replaced an initial replica may not.
-        let own = (shard.group().replica(), self.local.id);
-        let rank = record.founding.iter().position(|founding| *founding == own);
+        let own_member = (shard.group().replica(), self.local.id);
+        let rank = record.founding.iter().position(|founding| *founding == own_member);
         let (Some(rank), Some(opened)) = (rank, self.opened.get(&shard.id())) else { return false };
         let waited = self.local.clock.monotonic().saturating_sub(opened.at);
-        !is_formed && waited >= FORM_WAIT * u32::try_from(rank).unwrap_or(u32::MAX)
+        !is_initialized && waited >= INITIALIZE_WAIT * u32::try_from(rank).unwrap_or(u32::MAX)
     }
 }
 
-async fn form(shard: &Shard, record: &ShardRecord) {
+async fn initialize_group(shard: &Shard, record: &ShardRecord) {
     let members = record.founding.clone();
     match shard.group().initialize(members).await {
         Ok(()) => tracing::info!(shard = %shard.id(), "formed a shard's group"),

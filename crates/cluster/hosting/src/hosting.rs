@@ -68,7 +68,7 @@ impl ShardDuty for PartitionDuty {
         let damages = Arc::clone(&self.damages);
         for handle in shard.partitions().into_iter().filter_map(|id| shard.partition(id)) {
             for at in handle.damaged_at_open() {
-                damages.note(handle.id(), *at);
+                damages.report(handle.id(), *at);
             }
         }
 
@@ -94,7 +94,7 @@ impl Hosting {
         arrivals::serve(node, Arc::clone(&damages));
         crate::backup::serve(node, Arc::clone(&damages));
         node.on_call(calls::SHARD_APPLIED, |local, payload| {
-            std::future::ready(catching_up::answer_applied(&local, payload))
+            std::future::ready(catching_up::serve_applied(&local, payload))
         });
         damage::start(node, &damages, scrub_interval);
 
@@ -115,8 +115,8 @@ impl Hosting {
         let host = Host::new(local(), opener, duties, Arc::clone(&opening));
         node.tasks.spawn("host", OnExit::StopNode, host.run());
         node.tasks.spawn("clocks", OnExit::StopNode, local().compare_clocks());
-        let following = catching_up::run(local(), Arc::clone(&opening), Arc::clone(&catching_up));
-        node.tasks.spawn("catching-up", OnExit::Log, following);
+        let catch_up = catching_up::run(local(), Arc::clone(&opening), Arc::clone(&catching_up));
+        node.tasks.spawn("catching-up", OnExit::Log, catch_up);
 
         Self {
             local: local(),
@@ -140,7 +140,7 @@ impl Hosting {
     /// Queues a damaged offset for repair. Returns whether another node has a replica to repair it
     /// from.
     pub fn note_damage(&self, image: &Image, partition: PartitionId, at: Offset) -> bool {
-        self.damages.note(partition, at);
+        self.damages.report(partition, at);
         image.shard_of(partition).is_some_and(|shard| image.replica_nodes(shard).len() > 1)
     }
 
@@ -159,7 +159,7 @@ impl Hosting {
     /// Shards that stopped on this node at an entry that cannot be applied.
     #[must_use]
     pub fn ended(&self) -> Vec<Problem> {
-        self.opening.ended_shards(&self.local).values().map(StoppedAt::problem).collect()
+        self.opening.stopped_shards(&self.local).values().map(StoppedAt::problem).collect()
     }
 
     /// The reasons why this node should not currently receive clients.
@@ -168,7 +168,7 @@ impl Hosting {
     /// of service for them.
     #[must_use]
     pub fn ready_problems(&self) -> Vec<Problem> {
-        let mut problems = self.opening.started_problems(&self.local);
+        let mut problems = self.opening.startup_problems(&self.local);
         if problems.is_empty() {
             problems = self.catching_up.problems();
         }
@@ -188,56 +188,59 @@ impl Hosting {
         problems
     }
 
-    /// Updates the gauges of every topic. Call it before each metrics scrape. `read` has the names
-    /// of the topics in which this node exports the lag of a group.
-    pub async fn refresh_topics(&self, image: &Image, read: &BTreeSet<String>) {
-        crate::metrics::last_backup(image.last_backup_ms);
+    /// Updates the gauges of every topic. Call it before each metrics scrape. `topics_with_lag` has
+    /// the names of the topics in which this node exports the lag of a group.
+    pub async fn refresh_topics(&self, image: &Image, topics_with_lag: &BTreeSet<String>) {
+        crate::metrics::set_last_backup(image.last_backup_ms);
 
-        let led = self.led_partitions();
-        let mut sizes: BTreeMap<TopicId, u64> = BTreeMap::new();
-        for handle in &led {
-            *sizes.entry(handle.id().topic).or_default() += handle.size_bytes();
+        let led_here = self.led_partitions();
+        let mut bytes_by_topic: BTreeMap<TopicId, u64> = BTreeMap::new();
+        for handle in &led_here {
+            *bytes_by_topic.entry(handle.id().topic).or_default() += handle.size_bytes();
         }
 
-        let written = self.oldest.look(led, self.local.clock.monotonic()).await;
-        let mut oldest: BTreeMap<TopicId, TimestampMs> = BTreeMap::new();
-        for (partition, written) in written {
-            let of_topic = oldest.entry(partition.topic).or_insert(written);
-            *of_topic = written.min(*of_topic);
+        let oldest_by_partition = self.oldest.refresh(led_here, self.local.clock.monotonic()).await;
+        let mut oldest_by_topic: BTreeMap<TopicId, TimestampMs> = BTreeMap::new();
+        for (partition, written_at) in oldest_by_partition {
+            let oldest = oldest_by_topic.entry(partition.topic).or_insert(written_at);
+            *oldest = written_at.min(*oldest);
         }
 
         let now = self.local.cluster_time();
         for (_, topic) in &image.topics {
             let config = image.effective(topic);
-            let retention_ms = config.retention_ms.filter(|_| config.cleanup.is_deleted());
-            let census = TopicGauges {
-                bytes_led: sizes.get(&topic.id).map_or(0.0, |bytes| float(*bytes)),
-                partitions: float(topic.partitions.len() as u64),
-                retention_seconds: retention_ms.map_or(f64::INFINITY, |ms| float(ms) / 1e3),
-                oldest_age_seconds: oldest.get(&topic.id).map_or(0.0, |at| age_seconds(*at, now)),
-                has_group: read.contains(topic.name.as_str()),
+            let retention_ms = if config.cleanup.is_deleted() { config.retention_ms } else { None };
+            let gauges = TopicGauges {
+                bytes_led: bytes_by_topic.get(&topic.id).map_or(0.0, |bytes| to_f64(*bytes)),
+                partitions: to_f64(topic.partitions.len() as u64),
+                retention_seconds: retention_ms.map_or(f64::INFINITY, |ms| to_f64(ms) / 1e3),
+                oldest_age_seconds: oldest_by_topic
+                    .get(&topic.id)
+                    .map_or(0.0, |at| age_seconds(*at, now)),
+                has_group: topics_with_lag.contains(topic.name.as_str()),
                 topics_in_cluster: image.topics.len(),
             };
-            self.local.metrics.show(topic, &census);
+            self.local.metrics.show(topic, &gauges);
         }
     }
 
     /// Every open partition that this node leads.
     fn led_partitions(&self) -> Vec<PartitionHandle> {
         let shards = self.local.shards.all();
-        let led = shards.iter().filter(|shard| shard.is_ready_leader());
-        led.flat_map(|shard| shard.partitions().into_iter().filter_map(|id| shard.partition(id)))
+        let led_here = shards.iter().filter(|shard| shard.is_ready_leader());
+        led_here
+            .flat_map(|shard| shard.partitions().into_iter().filter_map(|id| shard.partition(id)))
             .collect()
     }
 }
 
-/// The age in seconds of a record written at `written`. It is clamped at zero, because a producer's
-/// clock may be ahead.
-fn age_seconds(written: TimestampMs, now: TimestampMs) -> f64 {
-    float(u64::try_from(now.get().saturating_sub(written.get())).unwrap_or(0)) / 1e3
+/// The age in seconds of a record written at `written_at`. It is clamped at zero, because a
+/// producer's clock may be ahead.
+fn age_seconds(written_at: TimestampMs, now: TimestampMs) -> f64 {
+    to_f64(u64::try_from(now.get().saturating_sub(written_at.get())).unwrap_or(0)) / 1e3
 }
 
 #[expect(clippy::cast_precision_loss, reason = "a gauge is a float")]
-const fn float(value: u64) -> f64 {
+const fn to_f64(value: u64) -> f64 {
     value as f64
 }

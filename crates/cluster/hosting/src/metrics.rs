@@ -34,21 +34,21 @@ pub fn describe() {
     }
 }
 
-pub(crate) fn last_backup(taken_at_ms: Option<i64>) {
+pub(crate) fn set_last_backup(taken_at_ms: Option<i64>) {
     metrics::gauge!(LAST_BACKUP).set(taken_at_ms.unwrap_or(0) as f64 / 1e3);
 }
 
 /// Counts a completed scrub pass.
-pub(crate) fn scrubbed() {
+pub(crate) fn count_scrub() {
     counter!(SCRUBS).increment(1);
 }
 
 /// Counts a completed partition move.
-pub(crate) fn partition_moved() {
+pub(crate) fn count_move() {
     counter!(MOVES).increment(1);
 }
 
 /// Counts bytes copied for a partition move.
-pub(crate) fn moved(bytes: usize) {
+pub(crate) fn count_moved_bytes(bytes: usize) {
     counter!(MOVED_BYTES).increment(u64::try_from(bytes).unwrap_or(u64::MAX));
 }

@@ -16,68 +16,74 @@ const CACHE_TTL: Duration = Duration::from_secs(60);
 
 /// A cache of the time at which each partition's oldest record was written.
 #[derive(Debug, Default)]
-pub(crate) struct OldestRecords(Mutex<HashMap<PartitionId, Found>>);
+pub(crate) struct OldestRecords(Mutex<HashMap<PartitionId, CacheEntry>>);
 
 #[derive(Clone, Copy, Debug)]
-struct Found {
+struct CacheEntry {
     log_start: Offset,
     /// When the partition was checked, on the monotonic clock.
     checked_at: Duration,
-    written: Option<TimestampMs>,
+    written_at: Option<TimestampMs>,
 }
 
 impl OldestRecords {
     /// Returns the time at which the oldest record was written, for the partitions in `led`, which
     /// this node leads. Missing and stale cache entries are refreshed, starting with the least
     /// recently checked. The cache entries of all other partitions are evicted.
-    pub(crate) async fn look(
+    pub(crate) async fn refresh(
         &self,
         led: Vec<PartitionHandle>,
         now: Duration,
     ) -> HashMap<PartitionId, TimestampMs> {
-        let due = self.due(&led, now);
-        let read = move || {
-            let find = |handle: PartitionHandle| {
+        let due = self.evict_and_list_due(&led, now);
+        let job = run_blocking(move || {
+            let mut entries = Vec::new();
+            for handle in due {
                 let log_start = handle.progress().log_start();
-                let (_, written) = first_record(&handle, None);
-                (handle.id(), Found { log_start, checked_at: now, written })
-            };
-            due.into_iter().map(find).collect::<Vec<_>>()
-        };
-        let found = run_blocking(read).await.unwrap_or_default();
+                let (_, written_at) = first_record(&handle, None);
+                entries.push((handle.id(), CacheEntry { log_start, checked_at: now, written_at }));
+            }
+            entries
+        });
+        // If the job is lost, its partitions stay due for the next scrape.
+        let new_entries = job.await.unwrap_or_default();
 
-        let mut known = self.lock();
-        known.extend(found);
-        known.iter().filter_map(|(id, found)| Some((*id, found.written?))).collect()
+        let mut cache = self.lock();
+        cache.extend(new_entries);
+        cache.iter().filter_map(|(id, entry)| Some((*id, entry.written_at?))).collect()
     }
 
-    fn due(&self, led: &[PartitionHandle], now: Duration) -> Vec<PartitionHandle> {
-        let mut known = self.lock();
-        let mut kept = HashMap::with_capacity(led.len());
+    /// Evicts the entries that are no longer valid, and returns the partitions to check now.
+    fn evict_and_list_due(&self, led: &[PartitionHandle], now: Duration) -> Vec<PartitionHandle> {
+        let mut cache = self.lock();
+        let mut valid_entries = HashMap::with_capacity(led.len());
         let mut due = Vec::new();
 
         for handle in led {
             let progress = handle.progress();
-            let found = known.get(&handle.id()).copied();
-            // If a trim moved the log start, the cached record has been deleted.
-            let found = found.filter(|found| found.log_start == progress.log_start());
             if progress.log_start() == progress.high_watermark() {
                 continue;
             }
 
-            let is_fresh = |found: &Found| now.saturating_sub(found.checked_at) < CACHE_TTL;
-            if !found.as_ref().is_some_and(is_fresh) {
-                due.push((found.map(|found| found.checked_at), handle));
+            // If a trim moved the log start, the cached record has been deleted.
+            if let Some(entry) = cache.get(&handle.id())
+                && entry.log_start == progress.log_start()
+            {
+                valid_entries.insert(handle.id(), *entry);
+                if now.saturating_sub(entry.checked_at) >= CACHE_TTL {
+                    due.push((Some(entry.checked_at), handle));
+                }
+            } else {
+                due.push((None, handle));
             }
-            kept.extend(found.map(|found| (handle.id(), found)));
         }
 
-        *known = kept;
+        *cache = valid_entries;
         due.sort_by_key(|(checked_at, _)| *checked_at);
         due.into_iter().take(CHECKS_MAX).map(|(_, handle)| handle.clone()).collect()
     }
 
-    fn lock(&self) -> MutexGuard<'_, HashMap<PartitionId, Found>> {
+    fn lock(&self) -> MutexGuard<'_, HashMap<PartitionId, CacheEntry>> {
         self.0.lock()
     }
 }

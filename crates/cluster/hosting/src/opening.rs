@@ -14,7 +14,7 @@ pub(crate) struct Opening {
     failures: Mutex<BTreeMap<ShardId, String>>,
     /// Shards that hit an entry that cannot be applied while they were being opened. They are not
     /// reopened, because they would hit the same entry again.
-    ended: Mutex<BTreeMap<ShardId, (ReplicaId, StoppedAt)>>,
+    stops: Mutex<BTreeMap<ShardId, (ReplicaId, StoppedAt)>>,
 }
 
 impl Opening {
@@ -27,48 +27,47 @@ impl Opening {
     /// again, so nothing else would clear their problems.
     pub(crate) fn retain_assigned(&self, is_assigned: impl Fn(ShardId) -> bool) {
         self.failures.lock().retain(|shard, _| is_assigned(*shard));
-        self.ended.lock().retain(|shard, _| is_assigned(*shard));
+        self.stops.lock().retain(|shard, _| is_assigned(*shard));
     }
 
-    pub(crate) fn has_ended(&self, shard: ShardId, replica: ReplicaId) -> bool {
-        let mut ended = self.ended.lock();
-        match ended.get(&shard) {
-            Some((known, _)) if *known == replica => true,
-            // The shard now has a new replica on this node, whose log starts without that entry, so
-            // it may be opened.
-            Some(_) => {
-                ended.remove(&shard);
-                false
-            }
-            None => false,
+    /// Forgets the stop of any replica of the shard other than `current`. The log of a new replica
+    /// starts without the entry that could not be applied, so that replica may be opened.
+    pub(crate) fn forget_replaced_replica(&self, shard: ShardId, current: ReplicaId) {
+        let mut stops = self.stops.lock();
+        if stops.get(&shard).is_some_and(|(replica, _)| *replica != current) {
+            stops.remove(&shard);
         }
     }
 
-    pub(crate) fn set_ended(&self, replica: ReplicaId, stopped: StoppedAt) {
-        let mut ended = self.ended.lock();
-        ended.insert(stopped.shard, (replica, stopped));
+    pub(crate) fn is_stopped(&self, shard: ShardId) -> bool {
+        self.stops.lock().contains_key(&shard)
     }
 
-    pub(crate) fn set(&self, shard: ShardId, failure: Option<String>) {
-        let mut failures = self.failures.lock();
-        match failure {
-            Some(reason) => failures.insert(shard, reason),
-            None => failures.remove(&shard),
-        };
+    pub(crate) fn record_stop(&self, replica: ReplicaId, stopped: StoppedAt) {
+        self.stops.lock().insert(stopped.shard, (replica, stopped));
+    }
+
+    pub(crate) fn record_failure(&self, shard: ShardId, reason: String) {
+        self.failures.lock().insert(shard, reason);
+    }
+
+    pub(crate) fn clear_failure(&self, shard: ShardId) {
+        self.failures.lock().remove(&shard);
     }
 
     /// Shards that stopped on this node at an entry that cannot be applied. The node still serves
     /// its other shards, so it counts as started and ready.
-    pub(crate) fn ended_shards(&self, local: &Node) -> BTreeMap<ShardId, StoppedAt> {
+    pub(crate) fn stopped_shards(&self, local: &Node) -> BTreeMap<ShardId, StoppedAt> {
         let groups = local.consensus.groups().into_iter();
-        let running = groups.filter_map(|group| group.stopped_at().cloned());
-        let ended = self.ended.lock();
-        let all = running.chain(ended.values().map(|(_, stopped)| stopped.clone()));
-        all.map(|stopped| (stopped.shard, stopped)).collect()
+        let stops_after_opening = groups.filter_map(|group| group.stopped_at().cloned());
+        let stops = self.stops.lock();
+        let all_stops =
+            stops_after_opening.chain(stops.values().map(|(_, stopped)| stopped.clone()));
+        all_stops.map(|stopped| (stopped.shard, stopped)).collect()
     }
 
     /// The reasons why startup is not complete, such as shards that are still being opened.
-    pub(crate) fn started_problems(&self, local: &Node) -> Vec<Problem> {
+    pub(crate) fn startup_problems(&self, local: &Node) -> Vec<Problem> {
         let image = local.image();
         let mut problems = Vec::new();
         if !image.nodes.contains_key(&local.id) {
@@ -78,8 +77,8 @@ impl Opening {
             problems.push(Problem::NoShards);
         }
 
-        let ended = self.ended_shards(local);
-        for (shard, record) in image.shards.iter().filter(|(shard, _)| !ended.contains_key(shard)) {
+        let stops = self.stopped_shards(local);
+        for (shard, record) in image.shards.iter().filter(|(shard, _)| !stops.contains_key(shard)) {
             let is_here = record.replica_on(local.id).is_some();
             if is_here && *shard != ShardId::METADATA && local.shards.get(*shard).is_none() {
                 problems.push(Problem::ShardOpening { shard: *shard });
@@ -102,16 +101,16 @@ mod tests {
         let replica = ReplicaId::new(7);
         let opening = Opening::default();
         for shard in [assigned, moved_away] {
-            opening.set(shard, Some("a row is damaged".to_owned()));
+            opening.record_failure(shard, "a row is damaged".to_owned());
             let why = "unknown command".to_owned();
             let stopped = StoppedAt { shard, entry: EntryId::default(), why, is_undecodable: true };
-            opening.set_ended(replica, stopped);
+            opening.record_stop(replica, stopped);
         }
 
         opening.retain_assigned(|shard| shard == assigned);
 
         assert_eq!(Vec::from_iter(opening.failures().into_keys()), [assigned]);
-        assert!(opening.has_ended(assigned, replica));
-        assert!(!opening.has_ended(moved_away, replica));
+        assert!(opening.is_stopped(assigned));
+        assert!(!opening.is_stopped(moved_away));
     }
 }

@@ -37,7 +37,7 @@ pub(crate) async fn run(local: Arc<Node>, shard: Shard) {
         status_watch[0].borrow_and_update();
         let image = Arc::clone(&images.borrow_and_update());
         if shard.is_ready_leader() {
-            pass(&local, &image, &shard).await;
+            reconcile_once(&local, &image, &shard).await;
         }
 
         let clock = &local.clock;
@@ -47,7 +47,7 @@ pub(crate) async fn run(local: Arc<Node>, shard: Shard) {
 }
 
 /// Reconciles one shard with the image.
-async fn pass(local: &Node, image: &Image, shard: &Shard) {
+async fn reconcile_once(local: &Node, image: &Image, shard: &Shard) {
     let id = shard.id();
     // Read the hosted partitions before the image is confirmed, so that the confirmed image is at
     // least as new as the list that it is compared with.
@@ -56,31 +56,32 @@ async fn pass(local: &Node, image: &Image, shard: &Shard) {
     if plan.must_be_confirmed() {
         let deadline = Deadline::after(&local.clock, COMMAND_WAIT);
         let is_confirmed = local.confirm_image(deadline).await;
-        let confirmed = Plan::make(&local.image(), id, &hosted);
-        plan = if is_confirmed { confirmed } else { plan.without_what_must_be_confirmed() };
+        plan =
+            if is_confirmed { Plan::make(&local.image(), id, &hosted) } else { plan.safe_part() };
     }
 
     let commands = plan.commands();
-    let done = carry_out(local, shard, commands).await;
-    if !done.is_empty() {
-        tracing::info!(shard = %id, commands = done.len(), "reconciled partitions");
+    let applied = send_commands(local, shard, commands).await;
+    if !applied.is_empty() {
+        tracing::info!(shard = %id, commands = applied.len(), "reconciled partitions");
     }
 }
 
-/// Sends commands concurrently and returns those that were applied.
-pub(crate) async fn carry_out(
+/// Sends commands concurrently and returns the applied commands. After a failure, it sends no
+/// further command.
+pub(crate) async fn send_commands(
     local: &Node,
     shard: &Shard,
     commands: Vec<PartitionControl>,
 ) -> Vec<PartitionControl> {
     let deadline = Deadline::after(&local.clock, COMMAND_WAIT);
-    let mut commands = commands.into_iter().peekable();
+    let mut commands = commands.into_iter();
     let mut in_flight = FuturesUnordered::new();
-    let mut done = Vec::new();
-    let mut failures = 0_usize;
+    let mut applied = Vec::new();
+    let mut has_failed = false;
 
     loop {
-        while in_flight.len() < COMMANDS_MAX && commands.peek().is_some() && failures == 0 {
+        while in_flight.len() < COMMANDS_MAX && !has_failed {
             let Some(command) = commands.next() else { break };
             in_flight.push(async move {
                 let outcome = shard.control_as_leader(command.clone(), deadline).await;
@@ -90,12 +91,12 @@ pub(crate) async fn carry_out(
 
         let Some((command, outcome)) = in_flight.next().await else { break };
         match outcome {
-            Ok(_) => done.push(command),
+            Ok(_) => applied.push(command),
             Err(error) => {
-                failures += 1;
+                has_failed = true;
                 tracing::debug!(shard = %shard.id(), %error, "a partition command failed; retrying soon");
             }
         }
     }
-    done
+    applied
 }

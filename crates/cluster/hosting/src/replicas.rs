@@ -28,22 +28,23 @@ use step::{LeaderView, Step};
 
 /// Poll interval for replication progress, which is not published through any watch channel.
 const INTERVAL: Duration = Duration::from_millis(250);
+/// Poll interval while nothing is moving. It is long, because a new image announces the next move.
+const IDLE_INTERVAL: Duration = Duration::from_secs(60);
 /// Timeout for confirming the image with the metadata group.
 const CONFIRM_WAIT: Duration = Duration::from_secs(2);
 /// Timeout for reporting a completed move to the metadata group.
-const SETTLE_WAIT: Duration = Duration::from_secs(5);
+const REPORT_WAIT: Duration = Duration::from_secs(5);
 
 /// Watches the image and the shard's leadership until cancelled.
 pub(crate) async fn run(local: Arc<Node>, shard: Shard) {
     let mut images = local.metadata.watch();
-    let mut raft_state = [shard.group().status()];
+    let mut status_watch = [shard.group().status()];
     loop {
-        raft_state[0].borrow_and_update();
+        status_watch[0].borrow_and_update();
         let image = Arc::clone(&images.borrow_and_update());
 
         let members = shard.group().members();
-        let record = image.shards.get(&shard.id());
-        let record = record.filter(|record| step::is_due(record, &members));
+        let record = image.shards.get(&shard.id()).filter(|record| step::is_due(record, &members));
         let is_moving = record.is_some();
         if let Some(record) = record
             && shard.is_ready_leader()
@@ -52,10 +53,9 @@ pub(crate) async fn run(local: Arc<Node>, shard: Shard) {
         }
 
         let clock = &local.clock;
-        // Poll rarely while nothing is moving, because a new image announces the next move.
-        let wait = if is_moving { INTERVAL } else { INTERVAL * 240 };
+        let wait = if is_moving { INTERVAL } else { IDLE_INTERVAL };
         let deadline = Deadline::after(clock, wait);
-        long_poll::wait(std::iter::once(&mut images), &mut raft_state, clock, deadline).await;
+        long_poll::wait(std::iter::once(&mut images), &mut status_watch, clock, deadline).await;
     }
 }
 
@@ -65,38 +65,38 @@ async fn advance(local: &Node, shard: &Shard, record: &ShardRecord, as_of: Metad
     // Capture the leadership before reading any state, so that a step based on state from an
     // earlier term is rejected.
     let Some(leadership) = group.leadership() else { return };
-    let raft_state = LeaderView {
-        own: group.replica(),
+    let view = LeaderView {
+        own_replica: group.replica(),
         change: group.change_of_members(),
         members: group.members(),
-        last: group.positions().last.map_or(0, |last| last.index.get()),
+        last_index: group.positions().last.map_or(0, |last| last.index.get()),
         replication: group.replication(),
     };
 
     let is_alive = |node| local.consensus.is_alive(node);
     let step = if record.is_moving() {
-        step::next(record, &raft_state, is_alive)
+        step::next(record, &view, is_alive)
     } else {
-        step::tidy_up(record, &raft_state)
+        step::tidy_up(record, &view)
     };
     let Some(step) = step else { return };
 
     // Without a majority, Raft rejects every new membership change and logs an error each time.
-    let is_new_change = !raft_state.is_halfway() && !matches!(step, Step::Settle(_));
+    let is_new_change = !view.is_joint() && !matches!(step, Step::Settle(_));
     if is_new_change && !local.consensus.has_majority(group) {
         return;
     }
-    if !raft_state.is_halfway() && !is_confirmed(local, shard, record).await {
+    if !view.is_joint() && !is_confirmed(local, shard, record).await {
         return;
     }
 
     tracing::info!(shard = %shard.id(), ?step, "changing the members of a shard");
     quipu_failpoint::hit("broker.replicas.step.before");
-    let done = match step {
+    let result = match step {
         Step::AddLearner { replica, node } => {
             // Wait for any file handover in progress, because only the existing members have those
             // files.
-            let _turn = shard.joining().await;
+            let _guard = shard.joining().await;
             group.add_learner(leadership, replica, node).await
         }
         Step::SetVoters(voters) => {
@@ -105,12 +105,16 @@ async fn advance(local: &Node, shard: &Shard, record: &ShardRecord, as_of: Metad
                 .await
         }
         Step::RemoveLearners(replicas) => group.remove_learners(leadership, replicas).await,
-        Step::HandOver(successors) => return hand_over(shard, successors).await,
-        Step::Settle(replicas) => return settle(local, shard, leadership, replicas, as_of).await,
+        Step::HandOver(successors) => {
+            return transfer_leadership(shard, successors).await;
+        }
+        Step::Settle(replicas) => {
+            return report_completed_move(local, shard, leadership, replicas, as_of).await;
+        }
     };
     quipu_failpoint::hit("broker.replicas.step.after");
 
-    match done {
+    match result {
         Ok(()) | Err(ChangeMembersError::NotLeader { .. } | ChangeMembersError::Stopped) => {}
         Err(error @ (ChangeMembersError::Refused(_) | ChangeMembersError::LeadershipLost)) => {
             tracing::info!(shard = %shard.id(), %error, "cannot change the members of a shard yet");
@@ -129,7 +133,7 @@ async fn is_confirmed(local: &Node, shard: &Shard, record: &ShardRecord) -> bool
         && shard.is_ready_leader()
 }
 
-async fn hand_over(shard: &Shard, successors: Vec<ReplicaId>) {
+async fn transfer_leadership(shard: &Shard, successors: Vec<ReplicaId>) {
     for successor in successors {
         match shard.group().transfer_leadership(successor).await {
             Ok(()) => return,
@@ -142,14 +146,14 @@ async fn hand_over(shard: &Shard, successors: Vec<ReplicaId>) {
 /// its report would make nodes delete voting replicas. A quorum must therefore confirm the
 /// leadership first. That confirmation comes after the metadata group has confirmed the shard
 /// record, which guarantees that every later leader acts on that record or a newer one.
-async fn settle(
+async fn report_completed_move(
     local: &Node,
     shard: &Shard,
     leadership: Leadership,
     replicas: BTreeSet<ReplicaId>,
     as_of: MetadataVersion,
 ) {
-    let deadline = Deadline::after(&local.clock, SETTLE_WAIT);
+    let deadline = Deadline::after(&local.clock, REPORT_WAIT);
     if !quipu_failpoint::is_planted("plant.members.deposed-settles")
         && let Err(error) = shard.group().confirm_leadership(leadership, deadline).await
     {

@@ -12,8 +12,8 @@ use std::time::Duration;
 use quipu_metadata::{Image, TopicConfig};
 use quipu_node::Node;
 use quipu_node::metrics::DeletionReason;
-use quipu_partition::PartitionHandle;
 use quipu_partition::retention::{Cut, Limits, SealRule};
+use quipu_partition::{PartitionHandle, ReadError};
 use quipu_runtime::run_blocking;
 use quipu_shard::{PartitionControl, Shard};
 use quipu_types::limits::TIMESTAMP_AHEAD_MS_MAX;
@@ -42,7 +42,7 @@ pub(crate) async fn run(local: Arc<Node>, shard: Shard, interval: Duration) {
         if !shard.is_ready_leader() {
             idle_since.clear();
         } else if let Some(now) = local.trusted_time() {
-            pass(&local, &shard, now, &mut idle_since).await;
+            enforce_limits(&local, &shard, now, &mut idle_since).await;
         }
     }
 }
@@ -50,24 +50,27 @@ pub(crate) async fn run(local: Arc<Node>, shard: Shard, interval: Duration) {
 /// Trims the partitions of a shard according to their retention limits. An active segment is sealed
 /// first if that allows records to be deleted. Normally a write seals the segment, but a full disk
 /// rejects writes.
-async fn pass(local: &Node, shard: &Shard, now: TimestampMs, idle_since: &mut IdleSince) {
+async fn enforce_limits(local: &Node, shard: &Shard, now: TimestampMs, idle_since: &mut IdleSince) {
     let image = local.image();
-    let kept = kept(&image, shard);
-    let before = std::mem::take(idle_since);
-    idle_since.extend(kept.iter().map(|(handle, _)| {
-        let id = handle.id();
+    let partitions = partitions_with_rules(&image, shard);
+    let previous = std::mem::take(idle_since);
+    for (handle, _) in &partitions {
         let end = handle.progress().high_watermark();
-        let same = before.get(&id).filter(|(then, _)| *then == end);
-        (id, same.copied().unwrap_or((end, now)))
-    }));
-    if kept.is_empty() {
+        let since = match previous.get(&handle.id()) {
+            Some(&(previous_end, since)) if previous_end == end => since,
+            _ => now,
+        };
+        idle_since.insert(handle.id(), (end, since));
+    }
+    if partitions.is_empty() {
         return;
     }
 
     let since: BTreeMap<_, _> = idle_since.iter().map(|(id, (_, since))| (*id, *since)).collect();
     // Determining the age of an active segment may require a disk read.
-    let looked = run_blocking(move || retention_actions(kept, now, &since)).await;
-    let Ok(actions) = looked else { return };
+    let result = run_blocking(move || retention_actions(partitions, now, &since)).await;
+    // If the job is lost, nothing is deleted before the next pass.
+    let Ok(actions) = result else { return };
 
     let commands = actions.iter().map(|(partition, action)| {
         let partition = *partition;
@@ -76,8 +79,8 @@ async fn pass(local: &Node, shard: &Shard, now: TimestampMs, idle_since: &mut Id
             RetentionAction::Seal => PartitionControl::Cut { partition },
         }
     });
-    for done in reconcile::carry_out(local, shard, commands.collect()).await {
-        let PartitionControl::Trim { partition, .. } = done else { continue };
+    for command in reconcile::send_commands(local, shard, commands.collect()).await {
+        let PartitionControl::Trim { partition, .. } = command else { continue };
         let topic = image.topic_by_id(&partition.topic);
         let (Some(topic), Some(RetentionAction::Trim(cut))) = (topic, actions.get(&partition))
         else {
@@ -105,18 +108,19 @@ struct Rules {
 }
 
 /// The partitions of a shard, with their retention rules.
-fn kept(image: &Image, shard: &Shard) -> Vec<(PartitionHandle, Rules)> {
-    let partitions = image.served_by(shard.id());
-    let kept = partitions.filter_map(|(partition, topic)| {
+fn partitions_with_rules(image: &Image, shard: &Shard) -> Vec<(PartitionHandle, Rules)> {
+    let mut partitions = Vec::new();
+    for (partition, topic) in image.served_by(shard.id()) {
+        let Some(handle) = shard.partition(partition) else { continue };
         let mut rules = rules(&image.effective(topic));
         if topic.moves.contains_key(&partition.index) {
             // Do not seal segments of a moving partition, because the move determines where its
             // files end.
             rules.seal = None;
         }
-        Some((shard.partition(partition)?, rules))
-    });
-    kept.collect()
+        partitions.push((handle, rules));
+    }
+    partitions
 }
 
 fn rules(config: &TopicConfig) -> Rules {
@@ -132,8 +136,8 @@ fn rules(config: &TopicConfig) -> Rules {
     let age_ms = (is_compacted || limits.age_ms.is_some()).then(|| segment_age_ms(config));
     // Without a retention limit, sealing frees nothing except manually trimmed records.
     let has_limit = is_compacted || !limits.is_unlimited();
-    let bytes = if has_limit { config.segment_bytes_in_effect() } else { u64::MAX };
-    let bytes = limits.bytes.map_or(bytes, |kept| kept.min(bytes));
+    let segment_bytes = if has_limit { config.segment_bytes_in_effect() } else { u64::MAX };
+    let bytes = segment_bytes.min(limits.bytes.unwrap_or(u64::MAX));
     Rules { limits, seal: Some(SealRule { bytes, age_ms, ahead_ms: limits.ahead_ms }) }
 }
 
@@ -148,32 +152,41 @@ pub(crate) fn segment_age_ms(config: &TopicConfig) -> u64 {
 
 /// Determines the retention action for each partition.
 fn retention_actions(
-    kept: Vec<(PartitionHandle, Rules)>,
+    partitions: Vec<(PartitionHandle, Rules)>,
     now: TimestampMs,
-    since: &BTreeMap<PartitionId, TimestampMs>,
+    idle_since: &BTreeMap<PartitionId, TimestampMs>,
 ) -> BTreeMap<PartitionId, RetentionAction> {
-    let action = |(handle, rules): (PartitionHandle, Rules)| {
+    let mut actions = BTreeMap::new();
+    for (handle, rules) in partitions {
         let partition = handle.id();
-        let rests_since = since.get(&partition).copied();
-        let cut = handle.retention_cut(rules.limits, now, rests_since, AGED_SEGMENTS_MAX);
-        let action = match cut {
-            Ok(Some(cut)) => Ok(Some(RetentionAction::Trim(cut))),
-            Ok(None) => rules
-                .seal
-                .map_or(Ok(false), |rule| handle.wants_seal(rule, now))
-                .map(|wants| wants.then_some(RetentionAction::Seal)),
-            Err(error) => Err(error),
-        };
-
-        match action {
-            Ok(action) => Some((partition, action?)),
+        match retention_action(&handle, rules, now, idle_since.get(&partition).copied()) {
+            Ok(Some(action)) => {
+                actions.insert(partition, action);
+            }
+            Ok(None) => {}
             Err(error) => {
                 tracing::warn!(%partition, %error, "the age of a partition cannot be read");
-                None
             }
         }
-    };
-    kept.into_iter().filter_map(action).collect()
+    }
+    actions
+}
+
+fn retention_action(
+    handle: &PartitionHandle,
+    rules: Rules,
+    now: TimestampMs,
+    idle_since: Option<TimestampMs>,
+) -> Result<Option<RetentionAction>, ReadError> {
+    if let Some(cut) = handle.retention_cut(rules.limits, now, idle_since, AGED_SEGMENTS_MAX)? {
+        return Ok(Some(RetentionAction::Trim(cut)));
+    }
+    if let Some(rule) = rules.seal
+        && handle.wants_seal(rule, now)?
+    {
+        return Ok(Some(RetentionAction::Seal));
+    }
+    Ok(None)
 }
 
 #[cfg(test)]

@@ -17,7 +17,7 @@ use crate::{metrics, reconcile};
 /// Timeout of one step.
 const STEP_WAIT: Duration = Duration::from_secs(10);
 /// Poll interval while waiting for the last records.
-const REST_PAUSE: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The reason why a partition move has not completed yet.
 #[derive(Debug, thiserror::Error)]
@@ -27,14 +27,14 @@ pub(super) enum MoveError {
     #[error("source shard {0} has no leader")]
     NoSource(ShardId),
     #[error("node {node}, the leader of the source shard: {source}")]
-    Ask { node: NodeId, source: CallError },
+    Call { node: NodeId, source: CallError },
     #[error("node {node}, the leader of the source shard: {why}")]
-    Answer { node: NodeId, why: String },
+    InvalidResponse { node: NodeId, why: String },
     #[error(
-        "the last records did not arrive: copied up to offset {has}, but the partition ends at \
+        "the last records did not arrive: copied up to offset {copied}, but the partition ends at \
          {end}"
     )]
-    Rest { has: Offset, end: Offset },
+    Incomplete { copied: Offset, end: Offset },
     #[error("this node's disk is too full")]
     DiskFull,
     #[error("the shard still holds an earlier copy of the partition")]
@@ -58,6 +58,20 @@ struct Sealed {
     state: Bytes,
 }
 
+/// What the target shard does with the records that an earlier attempt has copied.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum EarlierRecords {
+    Keep,
+    Discard,
+}
+
+/// Whether the source had more records when a piece was read.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum CopyProgress {
+    Behind,
+    CaughtUp,
+}
+
 /// A partition move and its progress on this node.
 pub(super) struct IncomingMove<'a> {
     pub(super) local: &'a Node,
@@ -69,7 +83,7 @@ pub(super) struct IncomingMove<'a> {
     /// The node that supplied the records copied so far.
     source: Option<NodeId>,
     /// The next offset to copy.
-    next: Offset,
+    next_offset: Offset,
     /// When the seal was requested. `None` if an earlier attempt sealed the partition.
     sealed_at: Option<Duration>,
 }
@@ -82,40 +96,40 @@ pub(super) async fn copy_in(
     moving: PartitionMove,
 ) -> Result<(), MoveError> {
     let from = local.image().shard_of(partition).ok_or(MoveError::Over)?;
-    let mut own = IncomingMove {
+    let mut incoming = IncomingMove {
         local,
         shard,
         partition,
         moving,
         from,
         source: None,
-        next: Offset::ZERO,
+        next_offset: Offset::ZERO,
         sealed_at: None,
     };
 
-    own.receive(false).await?;
-    if own.stage() == Some(Stage::Receiving) {
-        own.next = own.copied_until();
-        if own.must_have_one_source() && own.next > Offset::ZERO {
+    incoming.receive(EarlierRecords::Keep).await?;
+    if incoming.stage() == Some(Stage::Receiving) {
+        incoming.next_offset = incoming.copied_until();
+        if incoming.must_have_one_source() && incoming.next_offset > Offset::ZERO {
             // An earlier attempt copied some records, but it is not known which source replica
             // supplied them, so start over.
-            own.receive(true).await?;
-            own.next = Offset::ZERO;
+            incoming.receive(EarlierRecords::Discard).await?;
+            incoming.next_offset = Offset::ZERO;
         }
 
-        if own.next == Offset::ZERO {
-            own.next = own.take_over().await?;
+        if incoming.next_offset == Offset::ZERO {
+            incoming.next_offset = incoming.take_over().await?;
         }
-        while own.copy().await? {}
+        incoming.catch_up().await?;
 
-        own.sealed_at = Some(local.clock.monotonic());
-        let sealed = own.seal().await?;
-        own.copy_to(sealed.end).await?;
-        own.adopt(sealed).await?;
+        incoming.sealed_at = Some(local.clock.monotonic());
+        let sealed = incoming.seal().await?;
+        incoming.copy_to(sealed.end).await?;
+        incoming.adopt(sealed).await?;
     }
 
-    match own.stage() {
-        Some(Stage::Open) => own.finish().await,
+    match incoming.stage() {
+        Some(Stage::Open) => incoming.finish().await,
         Some(Stage::Receiving | Stage::Sealed(_)) | None => Err(MoveError::Over),
     }
 }
@@ -134,9 +148,10 @@ impl IncomingMove<'_> {
 
     /// The stage of the copy that this move creates in the target shard.
     fn stage(&self) -> Option<Stage> {
-        let ownership = self.shard.ownership(self.partition);
-        let own = ownership.filter(|ownership| ownership.arrived_by == Some(self.moving.id));
-        own.map(|ownership| ownership.stage)
+        self.shard
+            .ownership(self.partition)
+            .filter(|ownership| ownership.arrived_by == Some(self.moving.id))
+            .map(|ownership| ownership.stage)
     }
 
     fn copied_until(&self) -> Offset {
@@ -148,23 +163,33 @@ impl IncomingMove<'_> {
         Ok(self.shard.control_as_leader(command, self.deadline()).await?)
     }
 
-    async fn receive(&self, is_restart: bool) -> Result<(), MoveError> {
+    async fn receive(&self, earlier_records: EarlierRecords) -> Result<(), MoveError> {
         let image = self.local.image();
         let topic = image.topic_by_id(&self.partition.topic).ok_or(MoveError::Over)?;
         let config = reconcile::config(&image.effective(topic));
         let partition = self.partition;
         let by = self.moving.id;
+        let is_restart = earlier_records == EarlierRecords::Discard;
         let command = PartitionControl::Receive { partition, by, is_restart, config };
 
         quipu_failpoint::hold("broker.move.receive.before");
         let outcome = self.control(command).await?;
-        let is_taken = matches!(outcome, Outcome::Opened { .. });
-        if is_taken { Ok(()) } else { Err(MoveError::Occupied) }
+        let is_accepted = matches!(outcome, Outcome::Opened { .. });
+        if is_accepted { Ok(()) } else { Err(MoveError::Occupied) }
     }
 
-    /// Copies one piece, which is a run of whole batches. Returns whether more records remained in
-    /// the source when the piece was read.
-    async fn copy(&mut self) -> Result<bool, MoveError> {
+    /// Copies pieces until one of them reaches the end of the source, which may still grow.
+    async fn catch_up(&mut self) -> Result<(), MoveError> {
+        loop {
+            let progress = self.copy_piece().await?;
+            if progress == CopyProgress::CaughtUp {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Copies one piece, which is a run of whole batches.
+    async fn copy_piece(&mut self) -> Result<CopyProgress, MoveError> {
         if self.local.image().move_of(self.partition) != Some(self.moving) {
             return Err(MoveError::Over);
         }
@@ -172,8 +197,8 @@ impl IncomingMove<'_> {
             return Err(MoveError::DiskFull);
         }
 
-        let Piece { progress, batches } = self.ask().await?;
-        let before = self.next;
+        let Piece { progress, batches } = self.fetch_piece().await?;
+        let start_offset = self.next_offset;
 
         quipu_failpoint::hold("broker.move.import.before");
         let partition = self.partition;
@@ -184,50 +209,59 @@ impl IncomingMove<'_> {
             .into_iter()
             .map(|batch| self.shard.import(partition, by, progress.log_start(), batch, deadline));
         for outcome in futures::future::try_join_all(imports).await? {
-            let Outcome::Imported(progress) = outcome else { return Err(MoveError::Over) };
-            self.next = progress.high_watermark();
+            let Outcome::Imported(target_progress) = outcome else { return Err(MoveError::Over) };
+            self.next_offset = target_progress.high_watermark();
         }
 
-        metrics::moved(bytes);
+        metrics::count_moved_bytes(bytes);
         // Skip records that the source has already deleted.
-        self.next = self.next.max(progress.log_start());
+        self.next_offset = self.next_offset.max(progress.log_start());
 
-        let is_last = self.next >= progress.high_watermark();
-        if !is_last && self.next == before {
-            return Err(MoveError::Rest { has: self.next, end: progress.high_watermark() });
+        if self.next_offset >= progress.high_watermark() {
+            return Ok(CopyProgress::CaughtUp);
         }
-        Ok(!is_last)
+        if self.next_offset == start_offset {
+            return Err(MoveError::Incomplete {
+                copied: self.next_offset,
+                end: progress.high_watermark(),
+            });
+        }
+        Ok(CopyProgress::Behind)
     }
 
     /// Copies the remaining records, up to `end`. This polls, because the source's leader may
     /// confirm the seal shortly before it makes all records below `end` readable.
     async fn copy_to(&mut self, end: Offset) -> Result<(), MoveError> {
         let deadline = self.deadline();
-        while self.next < end {
-            if self.copy().await? || self.next >= end {
+        while self.next_offset < end {
+            let progress = self.copy_piece().await?;
+            if progress == CopyProgress::Behind || self.next_offset >= end {
                 continue;
             }
             if deadline.is_past(&self.local.clock) {
-                return Err(MoveError::Rest { has: self.next, end });
+                return Err(MoveError::Incomplete { copied: self.next_offset, end });
             }
-            tokio::time::sleep(REST_PAUSE).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
 
-    async fn ask(&mut self) -> Result<Piece, MoveError> {
+    async fn fetch_piece(&mut self) -> Result<Piece, MoveError> {
         let node = self.local.leader_of(self.from).ok_or(MoveError::NoSource(self.from))?;
         if self.source.is_some_and(|source| source != node) && self.must_have_one_source() {
             return Err(MoveError::SourceChanged);
         }
         self.source = Some(node);
 
-        let question =
-            PieceRequest { partition: self.partition, shard: self.from, from: self.next }.encode();
+        let request =
+            PieceRequest { partition: self.partition, shard: self.from, from: self.next_offset }
+                .encode();
         let consensus = &self.local.consensus;
-        let answer = consensus.call(node, calls::MOVING_PIECE, question, self.deadline()).await;
-        let answer = answer.map_err(|source| MoveError::Ask { node, source })?;
-        piece::decode_answer(answer).map_err(|why| MoveError::Answer { node, why })
+        let response = consensus
+            .call(node, calls::MOVING_PIECE, request, self.deadline())
+            .await
+            .map_err(|source| MoveError::Call { node, source })?;
+        piece::decode_response(response).map_err(|why| MoveError::InvalidResponse { node, why })
     }
 
     /// Seals the partition in the source shard, so that it accepts no more appends there.
@@ -266,8 +300,8 @@ impl IncomingMove<'_> {
 
         quipu_failpoint::hold("broker.move.adopt.before");
         let outcome = self.control(command).await?;
-        let is_taken = matches!(outcome, Outcome::Opened { .. });
-        if is_taken { Ok(()) } else { Err(MoveError::Occupied) }
+        let is_accepted = matches!(outcome, Outcome::Opened { .. });
+        if is_accepted { Ok(()) } else { Err(MoveError::Occupied) }
     }
 
     async fn finish(&self) -> Result<(), MoveError> {
@@ -277,7 +311,7 @@ impl IncomingMove<'_> {
         metadata.finish_partition_move(self.partition, self.moving.id, deadline).await?;
         quipu_failpoint::hold("broker.move.finish.after");
 
-        metrics::partition_moved();
+        metrics::count_move();
         let partition = self.partition;
         let from = self.from;
         let to = self.moving.to;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::try_join_all;
-use quipu_consensus::MembersChange;
+use quipu_consensus::{Leadership, MembersChange};
 use quipu_node::{Node, Payload, calls};
 use quipu_runtime::{Deadline, run_blocking};
 use quipu_shard::{HostedPartition, Outcome, PartitionControl};
@@ -51,32 +51,30 @@ impl IncomingMove<'_> {
         let members = group.members();
         let nodes: BTreeSet<NodeId> = members.iter().map(|member| member.node).collect();
 
-        let sources = self.local.image().replica_nodes(self.from);
-        let consensus = &self.local.consensus;
-        let can_give = |node: &NodeId| sources.contains(node) && consensus.is_alive(*node);
-        let is_worth = self.local.own_partition(self.partition);
-        let is_worth = is_worth.is_some_and(|it| it.size_bytes() >= HAND_OVER_BYTES_MIN);
-        if !is_worth || !nodes.iter().all(can_give) || consensus.disk().full().is_some() {
+        if !self.should_hand_over(&nodes) {
             return Ok(Offset::ZERO);
         }
 
         let partition = self.partition;
         let by = self.moving.id;
-        let target = self.shard.hosted_partition(partition);
-        let target = target.filter(|it| it.ownership.is_receiving(by)).ok_or(MoveError::Over)?;
+        let target = self
+            .shard
+            .hosted_partition(partition)
+            .filter(|hosted| hosted.ownership.is_receiving(by))
+            .ok_or(MoveError::Over)?;
 
-        let cut = self.control_source(PartitionControl::Cut { partition }).await?;
-        let Outcome::Cut(cut) = cut else { return Err(MoveError::Over) };
+        let outcome = self.control_source(PartitionControl::Cut { partition }).await?;
+        let Outcome::Cut(cut) = outcome else { return Err(MoveError::Over) };
         let until = cut.high_watermark();
 
         let from = self.from;
         let to = self.shard.id();
-        let question =
+        let request =
             HandOverRequest { partition, from, to, by, opened: target.opened, until }.encode();
-        let asked = nodes.iter().map(|node| self.ask_for_files(*node, question.clone()));
-        let log_start = match try_join_all(asked).await {
+        let responses = nodes.iter().map(|node| self.request_hand_over(*node, request.clone()));
+        let log_start = match try_join_all(responses).await {
             // Use the highest log start, so that records deleted on one replica are deleted on all.
-            Ok(starts) => starts.into_iter().fold(cut.log_start(), Offset::max).min(until),
+            Ok(log_starts) => log_starts.into_iter().fold(cut.log_start(), Offset::max).min(until),
             Err(why) => {
                 tracing::info!(%partition, %why, "cannot hand over the partition's files: copying them instead");
                 return Ok(Offset::ZERO);
@@ -86,10 +84,10 @@ impl IncomingMove<'_> {
         // Prevent new replicas from joining the shard during the takeover. A replica that joins
         // later starts from a snapshot that includes these files.
         let _joins_blocked = self.shard.joining().await;
-        let is_as_asked = group.leadership() == Some(leadership)
+        let is_group_unchanged = group.leadership() == Some(leadership)
             && group.change_of_members() == MembersChange::None
             && group.members() == members;
-        if !is_as_asked {
+        if !is_group_unchanged {
             return Ok(Offset::ZERO);
         }
 
@@ -97,55 +95,81 @@ impl IncomingMove<'_> {
         let progress = Progress::new(log_start, until);
         let command = PartitionControl::TakeOver { partition, by, progress };
 
-        let mut may_happen = false;
-        let outcome = loop {
-            match self.control(command.clone()).await {
-                // The command may still commit. No replica may join until its outcome is known.
-                Err(MoveError::Control(error))
-                    if (may_happen || error.effect() == Effect::Unknown)
-                        && group.leadership() == Some(leadership) =>
-                {
-                    may_happen = true;
-                    tokio::time::sleep(POLL_PAUSE).await;
-                }
-                outcome => break outcome?,
-            }
-        };
+        let outcome = self.control_until_known(command, leadership).await?;
 
         let Outcome::Imported(progress) = outcome else { return Err(MoveError::Over) };
         tracing::info!(%partition, %from, %to, %until, "handed over the files of a partition");
         Ok(progress.high_watermark())
     }
 
-    async fn ask_for_files(&self, node: NodeId, question: Bytes) -> Result<Offset, String> {
+    /// Whether the partition is large enough for a handover, each of the target shard's `nodes` is
+    /// alive and has its files, and this node has disk space.
+    fn should_hand_over(&self, nodes: &BTreeSet<NodeId>) -> bool {
+        let source_nodes = self.local.image().replica_nodes(self.from);
         let consensus = &self.local.consensus;
-        let answer = consensus.call(node, calls::HAND_OVER, question, self.deadline()).await;
-        let answer = answer.map_err(|error| format!("node {node}: {error}"))?;
-        Offset::decode(answer.clone()).ok_or_else(|| {
-            format!("node {node} returned an invalid response of {} bytes", answer.len())
+        let is_large = self
+            .local
+            .own_partition(self.partition)
+            .is_some_and(|handle| handle.size_bytes() >= HAND_OVER_BYTES_MIN);
+
+        is_large
+            && nodes.iter().all(|node| source_nodes.contains(node) && consensus.is_alive(*node))
+            && consensus.disk().full().is_none()
+    }
+
+    /// Sends a command, and repeats it while an earlier attempt may still commit and `leadership`
+    /// lasts. The caller must not let a replica join before the outcome is known.
+    async fn control_until_known(
+        &self,
+        command: PartitionControl,
+        leadership: Leadership,
+    ) -> Result<Outcome, MoveError> {
+        let mut may_still_commit = false;
+        loop {
+            let result = self.control(command.clone()).await;
+            let Err(MoveError::Control(error)) = &result else { return result };
+
+            may_still_commit |= error.effect() == Effect::Unknown;
+            if !may_still_commit || self.shard.group().leadership() != Some(leadership) {
+                return result;
+            }
+            tokio::time::sleep(POLL_PAUSE).await;
+        }
+    }
+
+    async fn request_hand_over(&self, node: NodeId, request: Bytes) -> Result<Offset, String> {
+        let consensus = &self.local.consensus;
+        let response = consensus
+            .call(node, calls::HAND_OVER, request, self.deadline())
+            .await
+            .map_err(|error| format!("node {node}: {error}"))?;
+        Offset::decode(response.clone()).ok_or_else(|| {
+            format!("node {node} returned an invalid response of {} bytes", response.len())
         })
     }
 }
 
 /// Hands this node's files of a partition over to its replica of the target shard. Returns the log
 /// start.
-pub(super) async fn answer_hand_over(
+pub(super) async fn serve_hand_over(
     local: Arc<Node>,
-    turn: Arc<Mutex<()>>,
+    hand_over_lock: Arc<Mutex<()>>,
     payload: Bytes,
 ) -> Result<Bytes, String> {
-    let asked = HandOverRequest::decode(payload).ok_or("payload is not a handover request")?;
-    let HandOverRequest { partition, by, opened, until, .. } = asked;
-    let from = own_shard(&local, asked.from)?;
-    let to = own_shard(&local, asked.to)?;
+    let request = HandOverRequest::decode(payload).ok_or("payload is not a handover request")?;
+    let HandOverRequest { partition, by, opened, until, .. } = request;
+    let source_shard = own_shard(&local, request.from)?;
+    let target_shard = own_shard(&local, request.to)?;
 
     let deadline = Deadline::after(&local.clock, CATCH_UP_WAIT);
     let (source, target) = loop {
-        let source = from.hosted_partition(partition).filter(|it| is_cut(it, until));
-        let target = to.hosted_partition(partition);
-        let target = target.filter(|it| it.ownership.is_receiving(by) && it.opened == opened);
-        if let Some(both) = source.zip(target) {
-            break both;
+        let source =
+            source_shard.hosted_partition(partition).filter(|hosted| is_cut(hosted, until));
+        let target = target_shard
+            .hosted_partition(partition)
+            .filter(|hosted| hosted.ownership.is_receiving(by) && hosted.opened == opened);
+        if let (Some(source), Some(target)) = (source, target) {
+            break (source, target);
         }
         if deadline.is_past(&local.clock) {
             return Err("a replica on this node is lagging".to_owned());
@@ -157,22 +181,22 @@ pub(super) async fn answer_hand_over(
     // the target's directory. Also purge the start of the target shard's Raft log. That log does
     // not contain the handed-over records, so a replica that joins later must start from a
     // snapshot.
-    from.group().checkpoint().await.map_err(|error| error.to_string())?;
-    to.group().purge_log_start().await.map_err(|error| error.to_string())?;
-    if to.hosted_partition(partition).is_none_or(|it| it.opened != opened) {
+    source_shard.group().checkpoint().await.map_err(|error| error.to_string())?;
+    target_shard.group().purge_log_start().await.map_err(|error| error.to_string())?;
+    if target_shard.hosted_partition(partition).is_none_or(|hosted| hosted.opened != opened) {
         return Err("the partition's move was restarted".to_owned());
     }
 
     // Two concurrent handovers would create the same directory. The lock is held until the I/O
     // completes, even if the caller stops waiting.
-    let turn = turn.lock_owned().await;
-    let handed = run_blocking(move || {
-        let _turn = turn;
+    let guard = hand_over_lock.lock_owned().await;
+    let job = run_blocking(move || {
+        let _guard = guard;
         source.handle.hand_over(&target.handle, until)
-    })
-    .await;
-    let start = handed.map_err(|undone| undone.to_string())?;
-    Ok(start.map_err(|error| error.to_string())?.encode())
+    });
+    let log_start =
+        job.await.map_err(|lost| lost.to_string())?.map_err(|error| error.to_string())?;
+    Ok(log_start.encode())
 }
 
 fn own_shard(local: &Node, shard: ShardId) -> Result<quipu_shard::Shard, String> {
@@ -182,8 +206,8 @@ fn own_shard(local: &Node, shard: ShardId) -> Result<quipu_shard::Shard, String>
 /// Whether this replica has applied the `Cut` command that sealed the active segment at `until`.
 /// Any record beyond `until` was appended after that command.
 fn is_cut(hosted: &HostedPartition, until: Offset) -> bool {
-    let has = hosted.handle.progress().high_watermark();
-    has > until || (has == until && hosted.handle.is_cut_at(until))
+    let end = hosted.handle.progress().high_watermark();
+    end > until || (end == until && hosted.handle.is_cut_at(until))
 }
 
 #[cfg(test)]

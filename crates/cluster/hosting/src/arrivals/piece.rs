@@ -11,7 +11,7 @@ use quipu_types::record::ValidatedBatch;
 use quipu_types::{Offset, PartitionId, Progress, ShardId};
 use serde::{Deserialize, Serialize};
 
-use crate::damage::{Damages, split};
+use crate::damage::{Damages, split_batches};
 
 /// Maximum size of a piece, which is the run of batches in one response. A larger batch is sent as
 /// a piece of its own.
@@ -37,15 +37,15 @@ pub(super) struct PieceRequest {
     pub(super) from: Offset,
 }
 
-pub(super) fn decode_answer(bytes: Bytes) -> Result<Piece, String> {
+pub(super) fn decode_response(bytes: Bytes) -> Result<Piece, String> {
     let (progress, batches) =
         Progress::decode_front(bytes).ok_or("the response has invalid partition bounds")?;
-    Ok(Piece { progress, batches: split(batches)? })
+    Ok(Piece { progress, batches: split_batches(batches)? })
 }
 
 /// Returns the stored batches of a partition that is moving away, starting at an offset, and the
 /// partition's bounds on this node.
-pub(super) async fn answer_piece(
+pub(super) async fn serve_piece(
     local: Arc<Node>,
     damages: Arc<Damages>,
     payload: Bytes,
@@ -60,16 +60,19 @@ pub(super) async fn answer_piece(
     let progress = handle.progress();
     let from = from.max(progress.log_start());
     let until = progress.high_watermark();
-    let batches = damages.read_range(handle, (from, until), PIECE_BYTES).await?;
-    let answer = progress.encode_with(&batches);
+    let batches = damages.read_range(handle, from..until, PIECE_BYTES).await?;
+    let response = progress.encode_with(&batches);
 
     // Share the node's rate limit with snapshots, to leave capacity for live traffic. Once the
     // partition is sealed, its remaining pieces bypass the limit, because the partition is
     // unavailable until they arrive.
-    if ownership.is_open() && !local.consensus.admit_bulk(answer.len(), RATE_LIMIT_WAIT).await {
-        return Err("the node has reached its rate limit for bulk transfers".to_owned());
+    if ownership.is_open() {
+        let is_admitted = local.consensus.admit_bulk(response.len(), RATE_LIMIT_WAIT).await;
+        if !is_admitted {
+            return Err("the node has reached its rate limit for bulk transfers".to_owned());
+        }
     }
-    Ok(answer)
+    Ok(response)
 }
 
 #[cfg(test)]
@@ -87,11 +90,11 @@ mod tests {
         assert_eq!(Payload::decode(bytes.clone()), Some((partition, (shard, from))));
         assert!(PieceRequest::decode(bytes.slice(1..)).is_none());
         let progress = Progress::new(Offset::new(4), Offset::new(9));
-        let piece = decode_answer(progress.encode()).expect("decode");
+        let piece = decode_response(progress.encode()).expect("decode");
         assert_eq!((piece.progress, piece.batches.len()), (progress, 0));
         let reversed = (Offset::new(9), Offset::new(4)).encode();
         for wrong in [&[][..], &[1], &reversed, &[0; 20]] {
-            assert!(decode_answer(Bytes::copy_from_slice(wrong)).is_err(), "{wrong:?}");
+            assert!(decode_response(Bytes::copy_from_slice(wrong)).is_err(), "{wrong:?}");
         }
     }
 }

@@ -13,6 +13,12 @@ use super::views::View;
 
 /// A page ends with the item that takes it beyond this size.
 const PAGE_BYTES: usize = 2 << 20;
+/// Estimated size of the fixed fields of any item.
+const ITEM_BYTES: usize = 100;
+/// Estimated size of a topic's name and settings.
+const TOPIC_BYTES: usize = 1_000;
+/// Size of the shard id that a topic has for each partition.
+const PLACEMENT_BYTES: usize = 4;
 
 /// One entry of a view.
 #[derive(Clone, Debug)]
@@ -44,18 +50,23 @@ pub struct Page {
 impl Item {
     /// An estimate of its size in a response.
     fn bytes(&self) -> usize {
-        100 + match self {
-            Self::Settings(text) | Self::Token(text) | Self::Erasure(text) => text.len(),
-            Self::Topic(topic, _, saved) => 1_000 + 4 * topic.partitions.len() + saved.len(),
-            Self::Schema(_, schema) => schema.bytes(),
-            Self::Partition(_, it) => it.checkpoint.len(),
-            Self::Position(it) => it.group.as_str().len() + it.committed.metadata.len(),
-            Self::Committed(_) => 0,
-        }
+        ITEM_BYTES
+            + match self {
+                Self::Settings(text) | Self::Token(text) | Self::Erasure(text) => text.len(),
+                Self::Topic(topic, _, saved) => {
+                    TOPIC_BYTES + PLACEMENT_BYTES * topic.partitions.len() + saved.len()
+                }
+                Self::Schema(_, schema) => schema.bytes(),
+                Self::Partition(_, partition) => partition.checkpoint.len(),
+                Self::Position(position) => {
+                    position.group.as_str().len() + position.committed.metadata.len()
+                }
+                Self::Committed(_) => 0,
+            }
     }
 }
 
-pub(super) fn of(view: &View) -> Vec<Item> {
+pub(super) fn of_view(view: &View) -> Vec<Item> {
     let mut items = view.image.get().map(|image| of_image(image)).unwrap_or_default();
     for (id, shard) in &view.shards {
         items.extend(shard.partitions().map(|it| Item::Partition(*id, it)));
@@ -75,8 +86,9 @@ fn of_image(image: &Image) -> Vec<Item> {
 
     for topic in image.topics.values() {
         let config = Box::new(image.effective(topic));
-        let saved = topic.restoring.is_none().then(|| restore::saved_topic(topic));
-        items.push(Item::Topic(Arc::clone(topic), config, saved.unwrap_or_default()));
+        let saved =
+            if topic.restoring.is_none() { restore::saved_topic(topic) } else { String::new() };
+        items.push(Item::Topic(Arc::clone(topic), config, saved));
     }
 
     for (id, schema) in image.schemas.schemas() {
@@ -85,17 +97,19 @@ fn of_image(image: &Image) -> Vec<Item> {
     items
 }
 
-pub(super) fn page(all: &[Item], from: usize) -> Page {
-    let mut bytes = 0;
-    let fitting = all.iter().skip(from).take_while(|item| {
-        let has_room = bytes < PAGE_BYTES;
-        bytes += item.bytes();
-        has_room
-    });
+pub(super) fn page(all_items: &[Item], from: usize) -> Page {
+    let mut items = Vec::new();
+    let mut page_bytes = 0;
+    for item in all_items.iter().skip(from) {
+        if page_bytes >= PAGE_BYTES {
+            break;
+        }
+        page_bytes += item.bytes();
+        items.push(item.clone());
+    }
 
-    let items = Vec::from_iter(fitting.cloned());
     let end = from + items.len();
-    Page { items, next: (end < all.len()).then_some(end as u64) }
+    Page { items, next: (end < all_items.len()).then_some(end as u64) }
 }
 
 #[cfg(test)]

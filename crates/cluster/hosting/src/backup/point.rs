@@ -15,6 +15,7 @@ use quipu_node::{Node, Payload, calls};
 use quipu_runtime::{Deadline, OnExit};
 use quipu_shard::{PartitionControl, Shard, WriteHold};
 use quipu_types::{ClusterId, FormatLevel, NodeId, ShardId, TimestampMs};
+use serde::{Deserialize, Serialize};
 
 use super::BackupError;
 use super::views::View;
@@ -42,6 +43,15 @@ pub struct Point {
     pub nodes: Vec<NodeId>,
 }
 
+/// The payload of [`calls::BACKUP_HOLD`].
+#[derive(Serialize, Deserialize)]
+struct HoldRequest {
+    point: u64,
+    /// The longest pause of writes.
+    hold_us: u64,
+    shards: Vec<ShardId>,
+}
+
 impl Hosting {
     /// Makes one attempt, which pauses writes for at most `hold`, even if the future is dropped.
     pub async fn take_point(
@@ -49,18 +59,25 @@ impl Hosting {
         hold: Duration,
         deadline: Deadline,
     ) -> Result<Point, BackupError> {
-        let before = self.current_image(deadline).await;
-        let before = before.map_err(|why| BackupError::Failed { why: why.to_owned() })?;
-        if before.topics.values().flat_map(|it| &it.restoring).any(|it| it.is_whole_cluster) {
+        let initial_image = self
+            .current_image(deadline)
+            .await
+            .map_err(|why| BackupError::Failed { why: why.to_owned() })?;
+        if initial_image
+            .topics
+            .values()
+            .flat_map(|topic| &topic.restoring)
+            .any(|restore| restore.is_whole_cluster)
+        {
             return Err(BackupError::Restoring);
         }
 
-        let id = uuid::Uuid::new_v4().as_u64_pair().0;
-        let taken = self.attempt(id, &before, hold, deadline).await;
-        if taken.is_err() {
+        let (id, _) = uuid::Uuid::new_v4().as_u64_pair();
+        let result = self.try_take_point(id, &initial_image, hold, deadline).await;
+        if result.is_err() {
             self.drop_point(id).await;
         }
-        taken.map_err(|why| BackupError::Failed { why })
+        result.map_err(|why| BackupError::Failed { why })
     }
 
     /// Drops the views of a point on all nodes that respond.
@@ -68,51 +85,63 @@ impl Hosting {
         let image = self.local.image();
         let deadline = Deadline::after(&self.local.clock, DROP_WAIT);
         let nodes = image.nodes.keys();
-        join_all(nodes.map(|node| self.ask(*node, calls::BACKUP_DROP, point.encode(), deadline)))
-            .await;
+        join_all(
+            nodes.map(|node| self.call_node(*node, calls::BACKUP_DROP, point.encode(), deadline)),
+        )
+        .await;
     }
 
-    async fn attempt(
+    async fn try_take_point(
         &self,
         id: u64,
-        before: &Image,
+        initial_image: &Image,
         hold: Duration,
         deadline: Deadline,
     ) -> Result<Point, String> {
         let local = &self.local;
-        let shards = used_shards(before).collect();
+        let shards = used_shards(initial_image).collect();
         local.wait_for_leaders(&shards).await;
 
-        let mut led = BTreeMap::from([(local.id, Vec::new())]);
+        // This node needs a view for the metadata, even if it leads no shard.
+        let mut shards_by_leader = BTreeMap::from([(local.id, Vec::new())]);
         for &shard in &shards {
             let leader =
                 local.leader_of(shard).ok_or_else(|| format!("shard {shard} has no leader"))?;
-            led.entry(leader).or_default().push(shard);
+            shards_by_leader.entry(leader).or_default().push(shard);
         }
 
         // The margin lets a leader report which shard is late.
-        let held_by = deadline.earlier(Deadline::after(&local.clock, hold + DROP_WAIT));
-        let holds = led.iter().map(|(node, shards)| {
-            let payload = ((id, micros(hold)), shards.clone()).encode();
-            self.ask(*node, calls::BACKUP_HOLD, payload, held_by)
+        let hold_deadline = deadline.earlier(Deadline::after(&local.clock, hold + DROP_WAIT));
+        let holds = shards_by_leader.iter().map(|(node, shards)| {
+            let payload =
+                HoldRequest { point: id, hold_us: micros(hold), shards: shards.clone() }.encode();
+            self.call_node(*node, calls::BACKUP_HOLD, payload, hold_deadline)
         });
         try_join_all(holds).await?;
 
-        let image = self.current_image(held_by).await?;
+        let image = self.current_image(hold_deadline).await?;
         let taken_at = local.cluster_time();
         if let Some(shard) = used_shards(&image).find(|shard| !shards.contains(shard)) {
             return Err(format!("shard {shard} came into use during the attempt"));
         }
 
-        let releases =
-            led.keys().map(|it| self.ask(*it, calls::BACKUP_RELEASE, id.encode(), deadline));
+        let releases = shards_by_leader
+            .keys()
+            .map(|node| self.call_node(*node, calls::BACKUP_RELEASE, id.encode(), deadline));
         let pauses = try_join_all(releases).await?.into_iter().filter_map(u64::decode);
         let pause = Duration::from_micros(pauses.max().unwrap_or_default());
 
         let view = self.damages.views.renew(id, &local.clock).ok_or("too many backups run")?;
         let Image { cluster, level, .. } = **view.image.get_or_init(|| image);
         tracing::info!(point = id, ?pause, "took a backup point");
-        Ok(Point { id, cluster, level, taken_at, pause, nodes: led.into_keys().collect() })
+        Ok(Point {
+            id,
+            cluster,
+            level,
+            taken_at,
+            pause,
+            nodes: shards_by_leader.into_keys().collect(),
+        })
     }
 
     async fn current_image(&self, deadline: Deadline) -> Result<Arc<Image>, &'static str> {
@@ -122,7 +151,7 @@ impl Hosting {
         Ok(self.local.image())
     }
 
-    async fn ask(
+    async fn call_node(
         &self,
         node: NodeId,
         kind: u32,
@@ -130,7 +159,7 @@ impl Hosting {
         deadline: Deadline,
     ) -> Result<Bytes, String> {
         match self.local.consensus.call(node, kind, payload, deadline).await {
-            Ok(answer) => Ok(answer),
+            Ok(response) => Ok(response),
             Err(CallError::Refused(why)) => Err(format!("on node {node}, {why}")),
             Err(error) => Err(format!("node {node} did not respond ({error})")),
         }
@@ -153,7 +182,7 @@ struct Leader {
 }
 
 struct Pause {
-    begun: Duration,
+    started_at: Duration,
     end: Deadline,
     holds: Vec<(ShardId, WriteHold)>,
 }
@@ -163,8 +192,12 @@ pub(crate) fn serve(node: &Arc<Node>, damages: Arc<Damages>) {
     let leader = Arc::new(Leader { damages, pauses: Mutex::default() });
     let holding = Arc::clone(&leader);
     let releasing = Arc::clone(&leader);
-    node.on_call(calls::BACKUP_HOLD, move |local, it| Arc::clone(&holding).hold(local, it));
-    node.on_call(calls::BACKUP_RELEASE, move |local, it| Arc::clone(&releasing).release(local, it));
+    node.on_call(calls::BACKUP_HOLD, move |local, payload| {
+        Arc::clone(&holding).hold(local, payload)
+    });
+    node.on_call(calls::BACKUP_RELEASE, move |local, payload| {
+        Arc::clone(&releasing).release(local, payload)
+    });
     node.on_call(calls::BACKUP_DROP, move |_, payload| {
         if let Some(point) = u64::decode(payload) {
             leader.pauses.lock().remove(&point);
@@ -176,8 +209,8 @@ pub(crate) fn serve(node: &Arc<Node>, damages: Arc<Damages>) {
 
 impl Leader {
     async fn hold(self: Arc<Self>, local: Arc<Node>, payload: Bytes) -> Result<Bytes, String> {
-        let ((point, hold_us), shards): ((u64, u64), Vec<ShardId>) =
-            Payload::decode(payload).ok_or("the payload is not a hold")?;
+        let HoldRequest { point, hold_us, shards } =
+            HoldRequest::decode(payload).ok_or("the payload is not a hold")?;
         if quipu_failpoint::is_planted("plant.backup.without-hold") {
             let delay_ms = 30 * (point.wrapping_add(local.id.get()) % 3);
             tokio::time::sleep(Duration::from_millis(delay_ms)).await;
@@ -190,19 +223,31 @@ impl Leader {
 
         let node = &*local;
         let hold = Duration::from_micros(hold_us).min(HOLD_MAX);
-        let begun = node.clock.monotonic();
+        let started_at = node.clock.monotonic();
         let end = Deadline::after(&node.clock, hold);
-        let held = shards.into_iter().map(|id| async move {
+        let pausing = shards.into_iter().map(|id| async move {
             let shard = node.shards.get(id).ok_or_else(|| not_led(id))?;
-            let held = end.timeout(&node.clock, shard.hold()).await;
-            let held =
-                held.map_err(|_| format!("shard {id} did not finish its writes within {hold:?}"))?;
-            held.map(|(hold, view)| ((id, hold), (id, view))).ok_or_else(|| not_led(id))
+            let (write_hold, view) = end
+                .timeout(&node.clock, shard.hold())
+                .await
+                .map_err(|_| format!("shard {id} did not finish its writes within {hold:?}"))?
+                .ok_or_else(|| not_led(id))?;
+            Ok::<_, String>((id, write_hold, view))
         });
 
-        let (holds, shards) = try_join_all(held).await?.into_iter().unzip();
-        self.damages.views.insert(point, View { shards, ..View::default() }, &node.clock);
-        self.pauses.lock().insert(point, Pause { begun, end, holds });
+        let mut holds = Vec::new();
+        let mut shard_views = BTreeMap::new();
+        for (id, write_hold, view) in try_join_all(pausing).await? {
+            holds.push((id, write_hold));
+            shard_views.insert(id, view);
+        }
+
+        self.damages.views.insert(
+            point,
+            View { shards: shard_views, ..View::default() },
+            &node.clock,
+        );
+        self.pauses.lock().insert(point, Pause { started_at, end, holds });
         node.tasks.spawn("backup-view", OnExit::Log, self.expire(Arc::clone(&local), point, end));
         Ok(Bytes::new())
     }
@@ -211,16 +256,22 @@ impl Leader {
     async fn expire(self: Arc<Self>, local: Arc<Node>, point: u64, end: Deadline) {
         tokio::time::sleep(end.remaining(&local.clock)).await;
         let views = &self.damages.views;
-        if self.pauses.lock().remove(&point).is_some() {
+        let was_unreleased = self.pauses.lock().remove(&point).is_some();
+        if was_unreleased {
             views.remove(point);
         }
 
-        while views.review(point, &local.clock, local.consensus.disk().full().is_some()) {
+        loop {
+            let is_disk_low = local.consensus.disk().full().is_some();
+            let is_kept = views.retain_if_needed(point, &local.clock, is_disk_low);
+            if !is_kept {
+                break;
+            }
             tokio::time::sleep(REVIEW_INTERVAL).await;
         }
 
         for shard in local.shards.all() {
-            reclaim(&local, &shard).await;
+            reclaim_trimmed_files(&local, &shard).await;
         }
     }
 
@@ -228,29 +279,31 @@ impl Leader {
     async fn release(self: Arc<Self>, local: Arc<Node>, payload: Bytes) -> Result<Bytes, String> {
         const LATE: &str = "the pause of writes ended before all nodes had responded";
         let point = u64::decode(payload).ok_or("the payload is not a backup point")?;
-        let Pause { begun, end, holds } = self.pauses.lock().remove(&point).ok_or(LATE)?;
+        let Pause { started_at, end, holds } = self.pauses.lock().remove(&point).ok_or(LATE)?;
 
         let clock = &local.clock;
         let deadline = Deadline::after(&local.clock, CONFIRM_WAIT);
-        let released = holds.into_iter().map(|(id, mut hold)| async move {
-            if !end.timeout(clock, hold.release()).await.map_err(|_| LATE)? {
+        let releases = holds.into_iter().map(|(id, mut hold)| async move {
+            let is_unchanged = end.timeout(clock, hold.release()).await.map_err(|_| LATE)?;
+            if !is_unchanged {
                 return Err(format!("shard {id} changed during the pause of writes"));
             }
-            let pause = micros(clock.monotonic().saturating_sub(begun));
-            if hold.confirm(deadline).await { Ok(pause) } else { Err(not_led(id)) }
+            let pause_us = micros(clock.monotonic().saturating_sub(started_at));
+            if hold.confirm(deadline).await { Ok(pause_us) } else { Err(not_led(id)) }
         });
-        Ok(try_join_all(released).await?.into_iter().max().unwrap_or_default().encode())
+        Ok(try_join_all(releases).await?.into_iter().max().unwrap_or_default().encode())
     }
 }
 
-/// Repeats a trim whose files a view has kept. Only a checkpoint deletes them, and a shard makes none
-/// until it applies another entry, which a full disk may prevent.
-async fn reclaim(local: &Node, shard: &Shard) {
+/// Frees the trimmed files that a view has kept on disk. Only a checkpoint deletes them, and a
+/// shard takes no checkpoint until it applies another entry. A full disk rejects appends, so this
+/// function provides the entry by repeating a trim.
+async fn reclaim_trimmed_files(local: &Node, shard: &Shard) {
     let trim = shard.partitions().into_iter().find_map(|partition| {
         let handle = shard.partition(partition)?;
-        let first = handle.extent_of(handle.first_offset())?;
+        let first_segment = handle.extent_of(handle.first_offset())?;
         let to = handle.progress().log_start();
-        (first.next <= to).then_some(PartitionControl::Trim { partition, to })
+        (first_segment.next <= to).then_some(PartitionControl::Trim { partition, to })
     });
 
     if let Some(trim) = trim {

@@ -15,7 +15,8 @@ use super::Item;
 
 /// A view is dropped after this long without a call.
 const IDLE_MAX: Duration = Duration::from_secs(300);
-/// A further view displaces the one that was idle longest, whose command has probably ended.
+/// Beyond this number, a new view displaces the view that was idle longest, because its backup has
+/// probably ended.
 const VIEWS_MAX: usize = 8;
 
 /// This node's part of a backup point.
@@ -29,24 +30,31 @@ pub(super) struct View {
     pub(super) replaced: Mutex<BTreeSet<PartitionId>>,
 }
 
-/// The views by backup point, each with the time of its last use.
+/// The views by backup point.
 #[derive(Default)]
-pub(crate) struct Views(Mutex<BTreeMap<u64, (Arc<View>, Duration)>>);
+pub(crate) struct Views(Mutex<BTreeMap<u64, KeptView>>);
+
+#[derive(Clone)]
+struct KeptView {
+    view: Arc<View>,
+    /// The time of the last use, on the monotonic clock.
+    used_at: Duration,
+}
 
 impl Views {
     pub(super) fn insert(&self, point: u64, view: View, clock: &Clock) {
         let mut views = self.0.lock();
         if views.len() >= VIEWS_MAX
-            && let Some((&idlest, _)) = views.iter().min_by_key(|(_, (_, used_at))| *used_at)
+            && let Some((&idlest, _)) = views.iter().min_by_key(|(_, kept)| kept.used_at)
         {
             views.remove(&idlest);
         }
-        views.insert(point, (Arc::new(view), clock.monotonic()));
+        views.insert(point, KeptView { view: Arc::new(view), used_at: clock.monotonic() });
     }
 
     pub(super) fn renew(&self, point: u64, clock: &Clock) -> Option<Arc<View>> {
         let mut views = self.0.lock();
-        let (view, used_at) = views.get_mut(&point)?;
+        let KeptView { view, used_at } = views.get_mut(&point)?;
         *used_at = clock.monotonic();
         Some(Arc::clone(view))
     }
@@ -57,8 +65,10 @@ impl Views {
 
     /// Drops a view that is idle, or that may occupy space on a low disk. A view of unchanged logs
     /// stays, so that a full cluster can be backed up. Returns whether the view remains.
-    pub(super) fn review(&self, point: u64, clock: &Clock, is_disk_low: bool) -> bool {
-        let Some((view, used_at)) = self.0.lock().get(&point).cloned() else { return false };
+    pub(super) fn retain_if_needed(&self, point: u64, clock: &Clock, is_disk_low: bool) -> bool {
+        let Some(KeptView { view, used_at }) = self.0.lock().get(&point).cloned() else {
+            return false;
+        };
         let mut partitions = view.shards.values().flat_map(ShardView::partitions);
         let why = if clock.monotonic().saturating_sub(used_at) > IDLE_MAX {
             "its command no longer calls"
@@ -78,14 +88,16 @@ impl Views {
     /// value that their key has in the backup.
     pub(crate) fn last_stable(&self, shard: ShardId, partition: PartitionId) -> Option<Offset> {
         let views = self.0.lock();
-        let viewed =
-            views.values().filter_map(|(it, _)| it.shards.get(&shard)?.partition(partition));
-        viewed.map(|it| it.last_stable()).min()
+        views
+            .values()
+            .filter_map(|kept| kept.view.shards.get(&shard)?.partition(partition))
+            .map(|viewed| viewed.last_stable())
+            .min()
     }
 
     /// Makes the current views refuse reads of a partition.
-    pub(crate) fn note_replaced(&self, partition: PartitionId) {
-        for (view, _) in self.0.lock().values() {
+    pub(crate) fn mark_replaced(&self, partition: PartitionId) {
+        for KeptView { view, .. } in self.0.lock().values() {
             view.replaced.lock().insert(partition);
         }
     }
@@ -110,9 +122,13 @@ mod tests {
             tokio::time::advance(Duration::from_secs(1)).await;
             assert!(views.renew(0, &clock).is_some());
         }
-        assert!(!views.review(1, &clock, false) && views.review(2, &clock, false));
+        assert!(
+            !views.retain_if_needed(1, &clock, false) && views.retain_if_needed(2, &clock, false)
+        );
         tokio::time::advance(IDLE_MAX).await;
-        assert!(views.review(0, &clock, false) && !views.review(2, &clock, false));
+        assert!(
+            views.retain_if_needed(0, &clock, false) && !views.retain_if_needed(2, &clock, false)
+        );
         assert!(views.renew(2, &clock).is_none());
     }
 }

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use quipu_node::{Node, Payload, calls};
 use quipu_partition::{PartitionHandle, ReadError, Repair, RepairError};
 use quipu_runtime::{Deadline, run_blocking};
-use quipu_shard::PartitionControl;
+use quipu_shard::{HostedPartition, PartitionControl};
 use quipu_types::record::ValidatedBatch;
 use quipu_types::{NodeId, Offset, PartitionId, ShardId};
 
@@ -25,12 +25,14 @@ const RETRY_PAUSE: Duration = Duration::from_secs(5);
 pub(super) const PIECE_WAIT: Duration = Duration::from_secs(10);
 /// Maximum size of a piece. A larger batch is sent as a piece of its own.
 pub(super) const PIECE_BYTES: usize = 1 << 20;
+/// A read returns at least one batch whatever its limit, so this limit reads exactly one.
+const ONE_BATCH: usize = 1;
 
 /// The reason why a location was not repaired.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum RepairFailure {
     #[error("the segment was still active; it is sealed now and will be repaired shortly")]
-    Growing,
+    SegmentActive,
     #[error(
         "the partition is moving to another shard: cancel the move so that it can be repaired in \
          place"
@@ -38,8 +40,8 @@ pub(super) enum RepairFailure {
     Moving,
     #[error("the disk is too full to fetch a copy")]
     DiskFull,
-    #[error("the copy needs {needed} bytes, but only {room} bytes of disk space are available")]
-    NoRoom { needed: u64, room: u64 },
+    #[error("the copy needs {needed} bytes, but only {spare} bytes of disk space are available")]
+    CopyTooLarge { needed: u64, spare: u64 },
     #[error("no other replica responds")]
     NoPeer,
     #[error("node {node}: {why}")]
@@ -51,19 +53,19 @@ pub(super) enum RepairFailure {
 /// Repairs reported corruption until cancelled.
 pub(super) async fn run(local: Arc<Node>, damages: Arc<Damages>) {
     loop {
-        let places = damages.all();
-        for place in &places {
-            if let Err(why) = repair_location(&local, &damages, *place).await {
-                tracing::warn!(partition = %place.0, offset = %place.1, %why, "damage is not repaired yet");
-                damages.keep(*place, why.to_string());
+        for (partition, offset) in damages.all() {
+            if let Err(why) = repair_location(&local, &damages, partition, offset).await {
+                tracing::warn!(%partition, %offset, %why, "damage is not repaired yet");
+                damages.record_failure((partition, offset), why.to_string());
             }
         }
 
-        let found = damages.found.notified();
+        let new_location = damages.new_location.notified();
         if damages.all().is_empty() {
-            found.await;
+            new_location.await;
         } else {
-            let _ = tokio::time::timeout(RETRY_PAUSE, found).await;
+            // Both the timeout and a new location start the next attempt.
+            let _ = tokio::time::timeout(RETRY_PAUSE, new_location).await;
         }
     }
 }
@@ -71,37 +73,37 @@ pub(super) async fn run(local: Arc<Node>, damages: Arc<Damages>) {
 async fn repair_location(
     local: &Node,
     damages: &Damages,
-    place: (PartitionId, Offset),
+    partition: PartitionId,
+    at: Offset,
 ) -> Result<(), RepairFailure> {
-    let (partition, at) = place;
     let image = local.image();
-    let everything = (Offset::ZERO, Offset::new(u64::MAX));
-    let open = image.shard_of(partition).and_then(|shard| local.shards.get(shard));
-    let hosted = open.and_then(|it| Some((it.clone(), it.hosted_partition(partition)?.handle)));
-    let Some((shard, handle)) = hosted else {
+    let shard = image.shard_of(partition).and_then(|id| local.shards.get(id));
+    let hosted = shard.as_ref().and_then(|shard| shard.hosted_partition(partition));
+    let (Some(shard), Some(HostedPartition { handle, .. })) = (shard, hosted) else {
         // The partition is no longer on this node, so there is nothing to repair.
-        damages.forget(partition, everything);
+        damages.forget(partition, Offset::ZERO..Offset::new(u64::MAX));
         return Ok(());
     };
 
     if let Some(page) = handle.take_damaged_page() {
-        damages.note(partition, page);
+        damages.report(partition, page);
     }
 
     let reader = handle.clone();
-    let read = run_blocking(move || reader.read(at, 1)).await;
+    let read = run_blocking(move || reader.read(at, ONE_BATCH)).await;
     let is_damaged = matches!(read, Ok(Err(ReadError::Corrupt(_))));
-    let Some(extent) = handle.extent_of(at).filter(|_| is_damaged) else {
+    let damaged_extent = if is_damaged { handle.extent_of(at) } else { None };
+    let Some(extent) = damaged_extent else {
         // The data was trimmed, or has already been repaired.
-        damages.forget(partition, (at, at.plus(1)));
+        damages.forget(partition, at..at.plus(1));
         return Ok(());
     };
     if local.consensus.disk().full().is_some() {
         return Err(RepairFailure::DiskFull);
     }
 
-    let is_elsewhere = |node: &NodeId| *node != local.id && local.consensus.is_alive(*node);
-    let peers = image.replica_nodes(shard.id()).into_iter().filter(is_elsewhere);
+    let is_live_peer = |node: &NodeId| *node != local.id && local.consensus.is_alive(*node);
+    let peers = image.replica_nodes(shard.id()).into_iter().filter(is_live_peer);
     if image.topic_by_id(&partition.topic).is_none_or(|topic| topic.was_compacted) {
         // A partition move copies from the source shard's leader, which may be this replica. All
         // records that the move copies must come from one version of the log, so the log must not
@@ -109,26 +111,26 @@ async fn repair_location(
         if image.move_of(partition).is_some() {
             return Err(RepairFailure::Moving);
         }
-        let repaired = repair_compacted(local, damages, &handle, at, peers).await;
-        if matches!(repaired, Err(RepairFailure::Growing)) {
+        let result = repair_compacted(local, damages, &handle, at, peers).await;
+        if matches!(result, Err(RepairFailure::SegmentActive)) {
             seal(local, shard.id(), &handle, at).await;
         }
-        return repaired;
+        return result;
     }
 
     // Only one task at a time may rewrite segments.
-    let _turn = damages.compacting.lock().await;
+    let _guard = damages.rewrite_lock.lock().await;
     let mut failure = RepairFailure::NoPeer;
     for node in peers {
         match repair_from(local, &handle, at, node).await {
-            Ok(true) => {
+            Ok(()) => {
                 tracing::info!(%partition, %node, ?extent, "repaired a damaged segment");
-                damages.forget(partition, (extent.base, extent.next));
+                damages.forget(partition, extent.base..extent.next);
                 return Ok(());
             }
-            Ok(false) => {
+            Err(RepairFailure::SegmentActive) => {
                 seal(local, shard.id(), &handle, at).await;
-                return Err(RepairFailure::Growing);
+                return Err(RepairFailure::SegmentActive);
             }
             Err(why) => failure = why,
         }
@@ -163,49 +165,58 @@ async fn repair_compacted(
     nodes: impl Iterator<Item = NodeId>,
 ) -> Result<(), RepairFailure> {
     let partition = handle.id();
-    let _alone = CompactionPause::with(damages, partition);
+    let _compaction_pause = CompactionPause::new(damages, partition);
     // Wait for any compaction round that is already running.
-    drop(damages.compacting.lock().await);
+    drop(damages.rewrite_lock.lock().await);
 
     let mut failure = RepairFailure::NoPeer;
     for node in nodes {
         match replace_with(local, handle, at, node).await {
-            Ok(Some(end)) => {
+            Ok(end) => {
                 tracing::info!(%partition, %node, until = %end, "repaired a damaged log");
-                damages.forget(partition, (Offset::ZERO, end));
+                damages.forget(partition, Offset::ZERO..end);
                 return Ok(());
             }
-            Ok(None) => return Err(RepairFailure::Growing),
-            Err(why @ (RepairFailure::DiskFull | RepairFailure::NoRoom { .. })) => return Err(why),
+            // Another node would not help with these failures.
+            Err(
+                why @ (RepairFailure::SegmentActive
+                | RepairFailure::DiskFull
+                | RepairFailure::CopyTooLarge { .. }),
+            ) => return Err(why),
             Err(why) => failure = why,
         }
     }
     Err(failure)
 }
 
-/// Fetches an intact copy from one node. Returns false if the segment cannot be replaced yet.
+/// Fetches an intact copy from one node. Fails with `SegmentActive` if the segment cannot be
+/// replaced yet.
 async fn repair_from(
     local: &Node,
     handle: &PartitionHandle,
     at: Offset,
     node: NodeId,
-) -> Result<bool, RepairFailure> {
+) -> Result<(), RepairFailure> {
     let reader = handle.clone();
-    let Some(mut repair) = blocking(move || reader.repair(at)).await? else { return Ok(false) };
-    while let Some(range) = repair.missing() {
+    let Some(mut repair) = blocking(move || reader.repair(at)).await? else {
+        return Err(RepairFailure::SegmentActive);
+    };
+    while let Some((from, until)) = repair.missing() {
         let deadline = Deadline::after(&local.clock, PIECE_WAIT);
-        let payload = (handle.id(), range).encode();
-        let copied = local.consensus.call(node, calls::COPY_RANGE, payload, deadline).await;
-        let refused = |why: String| RepairFailure::Peer { node, why };
-        let piece = copied.map_err(|error| refused(error.to_string()))?;
+        let payload = (handle.id(), (from, until)).encode();
+        let response = local.consensus.call(node, calls::COPY_RANGE, payload, deadline).await;
+        let peer_failure = |why: String| RepairFailure::Peer { node, why };
+        let piece = response.map_err(|error| peer_failure(error.to_string()))?;
         if piece.is_empty() {
-            return Err(refused(format!("it has no records at or after offset {}", range.0)));
+            return Err(peer_failure(format!("it has no records at or after offset {from}")));
         }
 
-        let batches = split(piece).map_err(refused)?;
+        let batches = split_batches(piece).map_err(peer_failure)?;
         repair = blocking(move || put(repair, batches)).await?;
     }
-    Ok(blocking(move || repair.finish()).await?)
+
+    let is_replaced = blocking(move || repair.finish()).await?;
+    if is_replaced { Ok(()) } else { Err(RepairFailure::SegmentActive) }
 }
 
 pub(super) async fn blocking<T: Send + 'static>(
@@ -215,12 +226,14 @@ pub(super) async fn blocking<T: Send + 'static>(
 }
 
 fn put(mut repair: Repair, batches: Vec<ValidatedBatch>) -> Result<Repair, RepairError> {
-    batches.iter().try_for_each(|batch| repair.put(batch))?;
+    for batch in &batches {
+        repair.put(batch)?;
+    }
     Ok(repair)
 }
 
 /// Splits a piece into validated batches.
-pub(crate) fn split(mut piece: Bytes) -> Result<Vec<ValidatedBatch>, String> {
+pub(crate) fn split_batches(mut piece: Bytes) -> Result<Vec<ValidatedBatch>, String> {
     let mut batches = Vec::new();
     while !piece.is_empty() {
         let batch = ValidatedBatch::split_first(&mut piece)
@@ -231,16 +244,16 @@ pub(crate) fn split(mut piece: Bytes) -> Result<Vec<ValidatedBatch>, String> {
 }
 
 /// Returns stored batches, unchanged, for another replica that lost them.
-pub(super) async fn answer_copy(
+pub(super) async fn serve_copy(
     local: Arc<Node>,
     damages: Arc<Damages>,
     payload: Bytes,
 ) -> Result<Bytes, String> {
-    let (partition, range) =
+    let (partition, (from, until)) =
         Payload::decode(payload).ok_or("payload is not a range of a partition")?;
     let handle =
         local.own_partition(partition).ok_or("this node has no replica of the partition")?;
-    let batches = damages.read_range(handle, range, PIECE_BYTES).await?;
+    let batches = damages.read_range(handle, from..until, PIECE_BYTES).await?;
     Ok(batches.concat().into())
 }
 
@@ -250,7 +263,7 @@ mod tests {
 
     #[test]
     fn a_piece_is_whole_batches_or_empty() {
-        assert!(split(Bytes::from_static(b"nonsense")).is_err());
-        assert!(split(Bytes::new()).is_ok_and(|batches| batches.is_empty()));
+        assert!(split_batches(Bytes::from_static(b"nonsense")).is_err());
+        assert!(split_batches(Bytes::new()).is_ok_and(|batches| batches.is_empty()));
     }
 }

@@ -13,49 +13,53 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quipu_node::{Node, Payload, calls};
-use quipu_partition::{PartitionHandle, Prefix, PrefixCopy, RepairError};
+use quipu_partition::{PartitionHandle, Prefix, PrefixCopy};
 use quipu_runtime::Deadline;
 use quipu_types::record::ValidatedBatch;
 use quipu_types::{NodeId, Offset};
 
-use super::copy_lease::{CopyRequest, Piece};
-use super::repair::{PIECE_WAIT, RepairFailure, blocking, split};
+use super::copy_lease::{CopyRequest, NEW_LEASE, Piece};
+use super::repair::{PIECE_WAIT, RepairFailure, blocking, split_batches};
 
 /// How long this replica may take to reach the other replica's high watermark.
 const CATCH_UP_WAIT: Duration = Duration::from_secs(10);
 
-/// Fetches the whole prefix from one node. If a segment to be replaced is still active, or no
-/// durable checkpoint covers it yet, requests sealing and returns `None`.
+/// Fetches the whole prefix from one node, and returns the offset at which it ends. If a segment to
+/// be replaced is still active, or no durable checkpoint covers it yet, requests sealing and fails
+/// with `SegmentActive`.
 pub(super) async fn replace_with(
     local: &Node,
     handle: &PartitionHandle,
     at: Offset,
     node: NodeId,
-) -> Result<Option<Offset>, RepairFailure> {
+) -> Result<Offset, RepairFailure> {
     let reader = handle.clone();
     let mut copy = match blocking(move || reader.copy_prefix(at)).await? {
         Prefix::Copy(copy) => copy,
         Prefix::Growing(at) => {
             handle.want_seal(at);
-            return Ok(None);
+            return Err(RepairFailure::SegmentActive);
         }
     };
 
-    let refused = |why: String| RepairFailure::Peer { node, why };
-    let mut lease = 0;
-    let mut reached = Offset::ZERO;
+    let peer_failure = |why: String| RepairFailure::Peer { node, why };
+    let mut lease = NEW_LEASE;
+    let mut peer_high_watermark = Offset::ZERO;
     while let Some((from, until)) = copy.missing() {
-        let asked = CopyRequest { partition: handle.id(), lease, from, until };
+        let request = CopyRequest { partition: handle.id(), lease, from, until };
         let deadline = Deadline::after(&local.clock, PIECE_WAIT);
-        let payload = asked.encode();
-        let answer = local.consensus.call(node, calls::COPY_LOG, payload, deadline).await;
-        let answer = answer.map_err(|error| refused(error.to_string()))?;
-        let (piece, batches) = Piece::decode_front(answer)
-            .ok_or_else(|| refused("its response is malformed".into()))?;
+        let payload = request.encode();
+        let response = local
+            .consensus
+            .call(node, calls::COPY_LOG, payload, deadline)
+            .await
+            .map_err(|error| peer_failure(error.to_string()))?;
+        let (piece, batches) = Piece::decode_front(response)
+            .ok_or_else(|| peer_failure("its response is malformed".into()))?;
 
-        if lease == 0 {
-            has_room(local, piece.bytes_left)?;
-            copy = begin(handle, copy, &piece).await?.map_err(refused)?;
+        if lease == NEW_LEASE {
+            check_disk_space(local, piece.bytes_left)?;
+            copy = fill_start(handle, copy, &piece, node).await?;
             tracing::info!(partition = %handle.id(), %node, until = %copy.end(),
                 bytes = piece.bytes_left, "fetching a copy of a compacted log");
         }
@@ -64,65 +68,70 @@ pub(super) async fn replace_with(
         }
 
         lease = piece.lease;
-        reached = reached.max(piece.high_watermark);
-        let batches = checked(&asked, &piece, batches).map_err(refused)?;
+        peer_high_watermark = peer_high_watermark.max(piece.high_watermark);
+        let batches = validated_batches(&request, &piece, batches).map_err(peer_failure)?;
         copy = blocking(move || {
-            batches.iter().try_for_each(|batch| copy.put(batch))?;
+            for batch in &batches {
+                copy.put(batch)?;
+            }
             Ok(copy)
         })
         .await?;
     }
 
     let mut progress = handle.watch();
-    let is_there = progress.wait_for(|progress| progress.high_watermark() >= reached);
+    let catch_up = progress.wait_for(|progress| progress.high_watermark() >= peer_high_watermark);
     let deadline = Deadline::after(&local.clock, CATCH_UP_WAIT);
-    match deadline.timeout(&local.clock, is_there).await {
+    match deadline.timeout(&local.clock, catch_up).await {
         Ok(Ok(_)) => {}
-        Ok(Err(_)) | Err(_) => return Err(refused("it is ahead of this replica".to_owned())),
+        Ok(Err(_)) | Err(_) => return Err(peer_failure("it is ahead of this replica".to_owned())),
     }
 
     let end = copy.end();
     blocking(move || copy.finish()).await?;
-    Ok(Some(end))
+    Ok(end)
 }
 
 /// Checks that the disk has `needed` bytes available beyond the reserve that must stay free.
-fn has_room(local: &Node, needed: u64) -> Result<(), RepairFailure> {
-    let room = local.consensus.disk().spare();
-    if needed > room { Err(RepairFailure::NoRoom { needed, room }) } else { Ok(()) }
+fn check_disk_space(local: &Node, needed: u64) -> Result<(), RepairFailure> {
+    let spare = local.consensus.disk().spare();
+    if needed > spare { Err(RepairFailure::CopyTooLarge { needed, spare }) } else { Ok(()) }
 }
 
 /// Fills the start of the copy from local data, because the other replica's files may begin later
 /// than the local files. Fails if `first`, the first piece received, starts after this replica's
 /// log start.
-async fn begin(
+async fn fill_start(
     handle: &PartitionHandle,
     mut copy: Box<PrefixCopy>,
     first: &Piece,
-) -> Result<Result<Box<PrefixCopy>, String>, RepairError> {
+    node: NodeId,
+) -> Result<Box<PrefixCopy>, RepairFailure> {
     let from = first.from;
     let log_start = handle.progress().log_start();
     if from > log_start {
-        return Ok(Err(format!("its log starts at offset {from}, after this replica's log start")));
+        let why = format!("its log starts at offset {from}, after this replica's log start");
+        return Err(RepairFailure::Peer { node, why });
     }
-    blocking(move || {
+
+    let job = blocking(move || {
         copy.put_own(from)?;
-        Ok(Ok(copy))
-    })
-    .await
+        Ok(copy)
+    });
+    Ok(job.await?)
 }
 
 /// Returns the batches of a piece, after checking that there is at least one and that the count
 /// matches the header.
-fn checked(
-    asked: &CopyRequest,
+fn validated_batches(
+    request: &CopyRequest,
     piece: &Piece,
     batches: Bytes,
 ) -> Result<Vec<ValidatedBatch>, String> {
     let count = piece.count;
-    let batches = split(batches)?;
+    let batches = split_batches(batches)?;
     if batches.is_empty() {
-        return Err(format!("it has no records at or after offset {}", asked.from));
+        return Err(format!("it has no records at or after offset {}", request.from));
     }
     if u32::try_from(batches.len()) != Ok(count) {
         return Err(format!(

@@ -14,36 +14,40 @@ use crate::metrics;
 
 /// Bytes per read.
 const STEP_BYTES: usize = 1 << 20;
-/// A pass aims to take `interval / PART_OF_INTERVAL`. The rest of the interval is slack for data
-/// that is written in the meantime.
-const PART_OF_INTERVAL: u32 = 2;
+/// A pass aims to take `interval / PASS_DURATION_DIVISOR`. The rest of the interval is slack for
+/// data that is written in the meantime.
+const PASS_DURATION_DIVISOR: u32 = 2;
+/// The first pass starts after `interval / FIRST_DELAY_DIVISOR`.
+const FIRST_DELAY_DIVISOR: u32 = 24;
+/// The lowest read rate.
+const BYTES_PER_SECOND_MIN: f64 = 4.0 * 1024.0 * 1024.0;
 /// Shorter pauses are accumulated until they reach this length.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 
 /// Spreads the reads of a pass evenly over its duration.
 struct Pacer {
-    /// Time per byte. Unit: nanoseconds.
-    per_byte: f64,
-    owed: Duration,
+    nanos_per_byte: f64,
+    /// The sum of the pauses that were too short to take.
+    pending_pause: Duration,
 }
 
 impl Pacer {
     fn new(bytes: u64, time: Duration) -> Self {
-        let bytes = u32::try_from(bytes >> 10).unwrap_or(u32::MAX).max(1);
-        let per_byte = time.as_secs_f64() * 1e9 / (f64::from(bytes) * 1024.0);
-        Self { per_byte, owed: Duration::ZERO }
+        let kibibytes = u32::try_from(bytes >> 10).unwrap_or(u32::MAX).max(1);
+        let nanos_per_byte = time.as_secs_f64() * 1e9 / (f64::from(kibibytes) * 1024.0);
+        Self { nanos_per_byte, pending_pause: Duration::ZERO }
     }
 
-    async fn pass(&mut self, bytes: usize) {
+    async fn pause_after(&mut self, bytes: usize) {
         let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
         // Enforce a minimum read rate, so that a small log is not stretched over the whole
         // interval.
-        let slowest = Duration::from_secs_f64(f64::from(bytes) / (4.0 * 1024.0 * 1024.0));
-        let due = Duration::from_secs_f64(f64::from(bytes) * self.per_byte / 1e9);
+        let pause_max = Duration::from_secs_f64(f64::from(bytes) / BYTES_PER_SECOND_MIN);
+        let pause = Duration::from_secs_f64(f64::from(bytes) * self.nanos_per_byte / 1e9);
 
-        self.owed += due.min(slowest);
-        if self.owed >= PAUSE_MIN {
-            tokio::time::sleep(std::mem::take(&mut self.owed)).await;
+        self.pending_pause += pause.min(pause_max);
+        if self.pending_pause >= PAUSE_MIN {
+            tokio::time::sleep(std::mem::take(&mut self.pending_pause)).await;
         }
     }
 }
@@ -51,35 +55,32 @@ impl Pacer {
 /// Runs a pass every `interval` until cancelled. The first pass starts after a small fraction of
 /// the interval, so that nodes that restart often are scrubbed too.
 pub(super) async fn run(local: Arc<Node>, damages: Arc<Damages>, interval: Duration) {
-    tokio::time::sleep(interval / 24).await;
+    tokio::time::sleep(interval / FIRST_DELAY_DIVISOR).await;
     loop {
-        let begun = tokio::time::Instant::now();
-        pass(&local, &damages, interval).await;
-        tokio::time::sleep_until(begun + interval).await;
+        let started_at = tokio::time::Instant::now();
+        scrub_all(&local, &damages, interval).await;
+        tokio::time::sleep_until(started_at + interval).await;
     }
 }
 
-async fn pass(local: &Node, damages: &Damages, interval: Duration) {
-    let handles = || {
-        let shards = local.shards.all().into_iter();
-        shards.flat_map(|shard| {
-            let partitions = shard.partitions().into_iter();
-            partitions.filter_map(move |partition| shard.partition(partition))
-        })
-    };
-
-    let bytes: u64 = handles().map(|handle| handle.size_bytes()).sum();
-    let mut pacer = Pacer::new(bytes, interval / PART_OF_INTERVAL);
-
-    let handles: Vec<PartitionHandle> = handles().filter(|it| it.size_bytes() > 0).collect();
-    for handle in handles {
-        walk(damages, handle, &mut pacer).await;
+async fn scrub_all(local: &Node, damages: &Damages, interval: Duration) {
+    let mut handles: Vec<PartitionHandle> = Vec::new();
+    for shard in local.shards.all() {
+        handles.extend(shard.partitions().into_iter().filter_map(|id| shard.partition(id)));
     }
-    metrics::scrubbed();
+    handles.retain(|handle| handle.size_bytes() > 0);
+
+    let bytes: u64 = handles.iter().map(|handle| handle.size_bytes()).sum();
+    let mut pacer = Pacer::new(bytes, interval / PASS_DURATION_DIVISOR);
+
+    for handle in handles {
+        scrub_partition(damages, handle, &mut pacer).await;
+    }
+    metrics::count_scrub();
 }
 
 /// Reads one partition from start to end, and continues after a corrupt segment.
-async fn walk(damages: &Damages, handle: PartitionHandle, pacer: &mut Pacer) {
+async fn scrub_partition(damages: &Damages, handle: PartitionHandle, pacer: &mut Pacer) {
     let mut at = handle.progress().log_start();
     loop {
         let progress = handle.progress();
@@ -89,16 +90,16 @@ async fn walk(damages: &Damages, handle: PartitionHandle, pacer: &mut Pacer) {
         }
 
         let reader = handle.clone();
-        let read = run_blocking(move || step(&reader, at, progress)).await;
+        let read = run_blocking(move || verify_batches(&reader, at, progress)).await;
         match read.expect("a scrub read does not panic") {
             Ok((next, bytes)) => {
                 at = next;
-                pacer.pass(bytes).await;
+                pacer.pause_after(bytes).await;
             }
             Err(ReadError::Corrupt(damage)) => {
                 let partition = handle.id();
                 tracing::error!(%partition, offset = %at, %damage, "stored batches are damaged");
-                damages.note(partition, at);
+                damages.report(partition, at);
                 let Some(extent) = handle.extent_of(at).filter(|extent| extent.is_sealed) else {
                     return;
                 };
@@ -116,7 +117,7 @@ async fn walk(damages: &Damages, handle: PartitionHandle, pacer: &mut Pacer) {
 }
 
 /// Reads and verifies some batches. Returns their end offset and their size in bytes.
-fn step(
+fn verify_batches(
     handle: &PartitionHandle,
     at: Offset,
     progress: Progress,
@@ -125,7 +126,7 @@ fn step(
     let bytes = batches.iter().map(bytes::Bytes::len).sum();
     let last = batches.last().and_then(|last| BatchHeader::decode(last));
     let end = match last {
-        Some(last) => last.base_offset.plus(u64::try_from(last.record_count).unwrap_or(0)),
+        Some(last) => last.end_offset(),
         None => progress.high_watermark(),
     };
     Ok((end, bytes))

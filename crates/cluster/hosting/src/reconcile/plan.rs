@@ -48,7 +48,7 @@ impl Plan {
             .collect();
 
         let is_restoring = |id: &PartitionId| {
-            image.topic_by_id(&id.topic).is_some_and(|it| it.restoring.is_some())
+            image.topic_by_id(&id.topic).is_some_and(|topic| topic.restoring.is_some())
         };
         let mut plan = Self::default();
         for (partition, config) in &wanted {
@@ -62,25 +62,28 @@ impl Plan {
             }
         }
 
-        // An incomplete copy that an earlier move left behind need not be closed, because the new
-        // move replaces it when it starts.
-        let is_arriving = |id: &PartitionId, ownership: &Ownership| {
-            let moving = image.move_of(*id).filter(|moving| moving.to == shard);
-            moving.is_some_and(|it| !ownership.is_open() || ownership.arrived_by == Some(it.id))
-        };
-        let close = hosted
-            .iter()
-            .filter(|(id, (_, ownership))| !wanted.contains_key(id) && !is_arriving(id, ownership))
-            .map(|(partition, (_, ownership))| (*partition, ownership.arrived_by));
+        for (&partition, (_, ownership)) in hosted {
+            let current_move = image.move_of(partition);
+            if wanted.contains_key(&partition) {
+                // A seal whose move no longer exists was left by a cancelled move.
+                if let Stage::Sealed(by) = ownership.stage
+                    && current_move.is_none_or(|moving| moving.id != by)
+                {
+                    plan.unseal.push((partition, by));
+                }
+                continue;
+            }
 
-        let unseal = hosted.iter().filter_map(|(partition, (_, ownership))| {
-            let Stage::Sealed(by) = ownership.stage else { return None };
-            let is_going = image.move_of(*partition).is_some_and(|moving| moving.id == by);
-            (wanted.contains_key(partition) && !is_going).then_some((*partition, by))
-        });
-
-        plan.close.extend(close);
-        plan.unseal.extend(unseal);
+            // An incomplete copy that an earlier move left behind need not be closed, because the
+            // new move replaces it when it starts.
+            let is_arriving = current_move.is_some_and(|moving| {
+                moving.to == shard
+                    && (!ownership.is_open() || ownership.arrived_by == Some(moving.id))
+            });
+            if !is_arriving {
+                plan.close.push((partition, ownership.arrived_by));
+            }
+        }
         plan
     }
 
@@ -90,25 +93,24 @@ impl Plan {
     }
 
     /// The part of the plan that is safe even if the image is stale.
-    pub(super) fn without_what_must_be_confirmed(self) -> Self {
+    pub(super) fn safe_part(self) -> Self {
         Self { configure: self.configure, ..Self::default() }
     }
 
     /// All commands of the plan.
     pub(super) fn commands(self) -> Vec<PartitionControl> {
-        let open = self.open.into_iter().chain(self.configure);
-        let open = open.map(|(partition, config)| PartitionControl::Open {
-            partition,
-            epoch_base: 0,
-            config,
-        });
-
-        let close = self.close.into_iter();
-        let close =
-            close.map(|(partition, arrived_by)| PartitionControl::Close { partition, arrived_by });
-        let unseal = self.unseal.into_iter();
-        let unseal = unseal.map(|(partition, by)| PartitionControl::Unseal { partition, by });
-        open.chain(close).chain(unseal).collect()
+        let mut commands = Vec::new();
+        // `Open` also reconfigures a hosted partition, and never lowers its epoch base.
+        for (partition, config) in self.open.into_iter().chain(self.configure) {
+            commands.push(PartitionControl::Open { partition, epoch_base: 0, config });
+        }
+        for (partition, arrived_by) in self.close {
+            commands.push(PartitionControl::Close { partition, arrived_by });
+        }
+        for (partition, by) in self.unseal {
+            commands.push(PartitionControl::Unseal { partition, by });
+        }
+        commands
     }
 }
 
@@ -119,8 +121,8 @@ pub fn config(topic: &TopicConfig) -> PartitionConfig {
     // Compaction merges small segments only in topics that do not delete old segments, so only
     // those topics may seal segments early. All other topics keep the configured segment age,
     // because a shorter age would create too many segments.
-    let joins = !topic.cleanup.is_deleted();
-    let segment_age_ms = if joins { segment_age_ms(topic) } else { topic.segment_ms };
+    let merges_segments = !topic.cleanup.is_deleted();
+    let segment_age_ms = if merges_segments { segment_age_ms(topic) } else { topic.segment_ms };
     PartitionConfig { segment_bytes, segment_age_ms }
 }
 

@@ -28,11 +28,11 @@ pub(super) enum Step {
 /// The leader's view of its Raft group.
 #[derive(Clone, Debug)]
 pub(super) struct LeaderView {
-    pub(super) own: ReplicaId,
+    pub(super) own_replica: ReplicaId,
     pub(super) change: MembersChange,
     pub(super) members: Vec<Member>,
     /// The index of the last entry.
-    pub(super) last: u64,
+    pub(super) last_index: u64,
     /// The index up to which each member's durable log matches the leader's.
     pub(super) replication: Vec<(ReplicaId, NodeId, Option<LogIndex>)>,
 }
@@ -40,7 +40,7 @@ pub(super) struct LeaderView {
 impl LeaderView {
     /// Whether a membership change is half complete. It must be finished regardless of the current
     /// target.
-    pub(super) const fn is_halfway(&self) -> bool {
+    pub(super) const fn is_joint(&self) -> bool {
         matches!(self.change, MembersChange::Joint(_))
     }
 
@@ -59,9 +59,11 @@ impl LeaderView {
     }
 
     fn has_caught_up(&self, replica: ReplicaId) -> bool {
-        let found = self.replication.iter().find(|(known, _, _)| *known == replica);
-        let matched = found.and_then(|(_, _, matched)| *matched);
-        matched.is_some_and(|at| at.get() + LAG_MAX >= self.last)
+        self.replication
+            .iter()
+            .find(|(member, _, _)| *member == replica)
+            .and_then(|(_, _, matched)| *matched)
+            .is_some_and(|matched| matched.get() + LAG_MAX >= self.last_index)
     }
 }
 
@@ -69,16 +71,21 @@ impl LeaderView {
 /// record does not list. A leader that was deposed before its step was committed may leave such a
 /// learner behind.
 pub(super) fn is_due(record: &ShardRecord, members: &[Member]) -> bool {
-    let is_known = |member: &Member| record.replica_on(member.node) == Some(member.replica);
-    record.is_moving() || !members.iter().all(|member| member.is_voter || is_known(member))
+    let has_unlisted_learner = members
+        .iter()
+        .any(|member| !member.is_voter && record.replica_on(member.node) != Some(member.replica));
+    record.is_moving() || has_unlisted_learner
 }
 
 /// The step for a shard that is not moving: removes leftover learners and changes nothing else.
 pub(super) fn tidy_up(record: &ShardRecord, view: &LeaderView) -> Option<Step> {
     let wanted: BTreeSet<ReplicaId> = record.replicas.iter().map(|(id, _)| *id).collect();
-    let rest = view.unwanted_members(&wanted);
-    let is_settled = view.change == MembersChange::None && view.voters() == wanted;
-    (is_settled && !rest.is_empty()).then_some(Step::RemoveLearners(rest))
+    let unwanted = view.unwanted_members(&wanted);
+    let are_voters_final = view.change == MembersChange::None && view.voters() == wanted;
+    if !are_voters_final || unwanted.is_empty() {
+        return None;
+    }
+    Some(Step::RemoveLearners(unwanted))
 }
 
 /// The next step towards the membership in the record. Returns `None` while a change is in progress
@@ -99,7 +106,10 @@ pub(super) fn next(
     if let Some((replica, node)) = missing {
         // Add the replica only if its node is alive. An unresponsive learner would only prevent the
         // log from being purged.
-        return is_alive(*node).then_some(Step::AddLearner { replica: *replica, node: *node });
+        if !is_alive(*node) {
+            return None;
+        }
+        return Some(Step::AddLearner { replica: *replica, node: *node });
     }
 
     let voters = view.voters();
@@ -107,45 +117,69 @@ pub(super) fn next(
         // The shard's replication factor is changing, so promote all new replicas together. Going
         // from one voter to three in two steps would pass through two voters, both of which are
         // needed for a quorum.
-        let newcomers = record.replicas.iter().filter(|(id, _)| !voters.contains(id));
-        let mut newcomers = newcomers.map(|(id, node)| view.has_caught_up(*id) && is_alive(*node));
-        return newcomers.all(|is_ready| is_ready).then(|| Step::SetVoters(&voters | &wanted));
+        let are_all_ready = record
+            .replicas
+            .iter()
+            .filter(|(id, _)| !voters.contains(id))
+            .all(|(id, node)| view.has_caught_up(*id) && is_alive(*node));
+        if !are_all_ready {
+            return None;
+        }
+        return Some(Step::SetVoters(&voters | &wanted));
     }
 
-    let mut without_vote = wanted.difference(&voters).copied();
-    if let Some(joins) = without_vote.find(|replica| view.has_caught_up(*replica)) {
+    let mut learners = wanted.difference(&voters).copied();
+    if let Some(promoted) = learners.find(|replica| view.has_caught_up(*replica)) {
         // In the same step, remove the voters that are permanently lost, because they cannot
         // contribute to a quorum.
         let lost: BTreeSet<ReplicaId> = record.lost().map(|(replica, _)| replica).collect();
         let mut voters: BTreeSet<ReplicaId> = voters.difference(&lost).copied().collect();
-        voters.insert(joins);
+        voters.insert(promoted);
         return Some(Step::SetVoters(voters));
     }
     if !wanted.is_subset(&voters) {
         return None;
     }
 
-    if !wanted.contains(&view.own) {
-        let nodes = record.replicas.iter().filter(|(_, node)| is_alive(*node));
-        let ready = nodes.filter(|(id, _)| view.has_caught_up(*id));
-        return Some(Step::HandOver(ready.map(|(id, _)| *id).collect()));
+    if !wanted.contains(&view.own_replica) {
+        return Some(Step::HandOver(ready_replicas(record, view, &is_alive)));
     }
 
     if voters != wanted {
-        let live = record.replicas.iter().filter(|(_, node)| is_alive(*node));
-        let ready = live.filter(|(id, _)| view.has_caught_up(*id)).count();
-        // Do not remove a healthy replica while one of its replacements is down.
-        let is_copy = |(id, node): &(ReplicaId, NodeId)| {
-            is_alive(*node) && record.replica_on(*node) == Some(*id)
-        };
-        let is_needed = !record.replicas.iter().all(|(_, node)| is_alive(*node))
-            && record.leaving.iter().any(is_copy);
         // The remaining replicas must be able to form a quorum on their own.
-        return (2 * ready > wanted.len() && !is_needed).then_some(Step::SetVoters(wanted));
+        let has_quorum = 2 * ready_replicas(record, view, &is_alive).len() > wanted.len();
+        if !has_quorum || needs_leaving_replica(record, &is_alive) {
+            return None;
+        }
+        return Some(Step::SetVoters(wanted));
     }
 
-    let rest = view.unwanted_members(&wanted);
-    Some(if rest.is_empty() { Step::Settle(wanted) } else { Step::RemoveLearners(rest) })
+    let unwanted = view.unwanted_members(&wanted);
+    Some(if unwanted.is_empty() { Step::Settle(wanted) } else { Step::RemoveLearners(unwanted) })
+}
+
+/// The wanted replicas that are alive and have caught up.
+fn ready_replicas(
+    record: &ShardRecord,
+    view: &LeaderView,
+    is_alive: &impl Fn(NodeId) -> bool,
+) -> Vec<ReplicaId> {
+    record
+        .replicas
+        .iter()
+        .filter(|(id, node)| is_alive(*node) && view.has_caught_up(*id))
+        .map(|(id, _)| *id)
+        .collect()
+}
+
+/// Whether a healthy replica that is to leave must stay, because a wanted replica is down.
+fn needs_leaving_replica(record: &ShardRecord, is_alive: &impl Fn(NodeId) -> bool) -> bool {
+    let is_any_wanted_down = record.replicas.iter().any(|(_, node)| !is_alive(*node));
+    is_any_wanted_down
+        && record
+            .leaving
+            .iter()
+            .any(|(id, node)| is_alive(*node) && record.replica_on(*node) == Some(*id))
 }
 
 #[cfg(test)]
@@ -171,7 +205,7 @@ mod tests {
         record
     }
 
-    fn view(own: u64, voters: &[u64], learners: &[u64], lags: &[u64]) -> LeaderView {
+    fn view(own_replica: u64, voters: &[u64], learners: &[u64], lags: &[u64]) -> LeaderView {
         let member = |replica: &u64, is_voter| Member {
             replica: id(*replica),
             node: NodeId::new(*replica),
@@ -187,7 +221,13 @@ mod tests {
             (member.replica, member.node, (!lags).then_some(LogIndex::new(1_000)))
         };
         let replication = members.iter().map(matched).collect();
-        LeaderView { own: id(own), change: MembersChange::None, members, last: 1_010, replication }
+        LeaderView {
+            own_replica: id(own_replica),
+            change: MembersChange::None,
+            members,
+            last_index: 1_010,
+            replication,
+        }
     }
 
     #[test]
@@ -343,24 +383,24 @@ mod tests {
                     let others = now.members.iter().filter(|member| !member.is_voter);
                     let mut learners: Vec<u64> =
                         others.map(|member| member.replica.get()).collect();
-                    let own = now.own.get();
+                    let own_replica = now.own_replica.get();
                     now = match step {
                         Step::AddLearner { replica, .. } => {
                             learners.push(replica.get());
-                            view(own, &voters, &learners, &[])
+                            view(own_replica, &voters, &learners, &[])
                         }
                         Step::SetVoters(set) => {
-                            assert!(set.contains(&now.own), "a leader keeps its vote");
+                            assert!(set.contains(&now.own_replica), "a leader keeps its vote");
                             let all = now.members.iter().map(|member| member.replica);
-                            let rest: Vec<u64> =
+                            let unwanted: Vec<u64> =
                                 all.filter(|id| !set.contains(id)).map(|id| id.get()).collect();
                             let set: Vec<u64> = set.iter().map(|id| id.get()).collect();
-                            view(own, &set, &rest, &[])
+                            view(own_replica, &set, &unwanted, &[])
                         }
                         Step::HandOver(to) => view(to[0].get(), &voters, &learners, &[]),
                         Step::RemoveLearners(gone) => {
                             learners.retain(|learner| !gone.contains(&id(*learner)));
-                            view(own, &voters, &learners, &[])
+                            view(own_replica, &voters, &learners, &[])
                         }
                         Step::Settle(found) => {
                             assert_eq!(found, set(new));
