@@ -15,6 +15,18 @@ use crate::reader::SegmentReader;
 use crate::rewrite::Rewrite;
 use crate::sealed::Sealed;
 
+/// What a rewrite of a segment would remove and leave.
+struct Survey {
+    removable_records: u64,
+    remaining: RemainingContents,
+}
+
+/// The segment that a rewrite has produced.
+struct Replacement {
+    bytes: u64,
+    opaque_batches: u64,
+}
+
 impl SegmentReader {
     /// Rewrites a segment without the records that `is_kept` rejects, if there are any. Points
     /// `segment` at the new segment, because the old file occupies disk space as long as it is
@@ -29,41 +41,25 @@ impl SegmentReader {
         // The segment may have been replaced by an earlier pass of this round, or trimmed.
         let Some(sealed) = self.current(segment) else { return Ok(RemainingContents::default()) };
 
-        let mut removed = 0_u64;
-        let mut left = RemainingContents::default();
-        each_batch(&sealed, |batch| {
-            if !has_keys(batch, is_aborted)? {
-                if batch.page().is_none() {
-                    removed += u64::from(batch.record_count());
-                }
-                return Ok(());
-            }
-
-            let is_open = each_record(batch, &sealed, |offset, record| {
-                if is_kept(offset, record) {
-                    left.tombstones += u64::from(is_tombstone(record));
-                } else {
-                    removed += 1;
-                }
-            })?;
-            if !is_open {
-                left.opaque += 1;
-            }
-            Ok(())
-        })?;
-
-        if removed > 0 {
-            let (bytes, opaque) = self.replace(&sealed, is_aborted, is_kept)?;
-            left.opaque = left.opaque.max(opaque);
-            report.segments += 1;
-            report.records += removed;
-            report.bytes += sealed.bytes.saturating_sub(bytes);
-            metrics::count_compacted(removed, sealed.bytes.saturating_sub(bytes));
-            if let Some(new) = self.current(&sealed) {
-                *segment = new;
-            }
+        let Survey { removable_records, mut remaining } =
+            survey(&sealed, is_aborted, &mut is_kept)?;
+        if removable_records == 0 {
+            return Ok(remaining);
         }
-        Ok(left)
+
+        let replacement = self.replace(&sealed, is_aborted, is_kept)?;
+        remaining.opaque = remaining.opaque.max(replacement.opaque_batches);
+
+        let freed_bytes = sealed.bytes.saturating_sub(replacement.bytes);
+        report.segments += 1;
+        report.records += removable_records;
+        report.bytes += freed_bytes;
+        metrics::count_compacted(removable_records, freed_bytes);
+
+        if let Some(new_segment) = self.current(&sealed) {
+            *segment = new_segment;
+        }
+        Ok(remaining)
     }
 
     /// The current segment that covers the same offset range as `sealed`.
@@ -71,14 +67,13 @@ impl SegmentReader {
         self.view().sealed_with_range(sealed.base..sealed.next)
     }
 
-    /// Rewrites a segment with only the records that `is_kept` accepts. Returns the size of the new
-    /// segment and its number of opaque batches.
+    /// Rewrites a segment with only the records that `is_kept` accepts.
     fn replace(
         &self,
         old: &Arc<Sealed>,
         is_aborted: IsAborted<'_>,
         mut is_kept: impl FnMut(Offset, &Record) -> bool,
-    ) -> Result<(u64, u64), ReadError> {
+    ) -> Result<Replacement, ReadError> {
         let mut output = CoalescingRewrite::new(Rewrite::begin(Arc::clone(old))?);
         let mut opaque_batches = 0;
 
@@ -103,8 +98,41 @@ impl SegmentReader {
         let rewrite = output.finish()?;
         let bytes = rewrite.bytes();
         rewrite.install(self)?;
-        Ok((bytes, opaque_batches))
+        Ok(Replacement { bytes, opaque_batches })
     }
+}
+
+/// Reads a segment without changing it, to find out whether a rewrite is needed.
+fn survey(
+    sealed: &Sealed,
+    is_aborted: IsAborted<'_>,
+    mut is_kept: impl FnMut(Offset, &Record) -> bool,
+) -> Result<Survey, ReadError> {
+    let mut removable_records = 0_u64;
+    let mut remaining = RemainingContents::default();
+
+    each_batch(sealed, |batch| {
+        if !has_keys(batch, is_aborted)? {
+            // Aborted batches and markers are removed, unless they hold a page of aborted ranges.
+            if batch.page().is_none() {
+                removable_records += u64::from(batch.record_count());
+            }
+            return Ok(());
+        }
+
+        let is_decodable = each_record(batch, sealed, |offset, record| {
+            if !is_kept(offset, record) {
+                removable_records += 1;
+            } else if is_tombstone(record) {
+                remaining.tombstones += 1;
+            }
+        })?;
+        if !is_decodable {
+            remaining.opaque += 1;
+        }
+        Ok(())
+    })?;
+    Ok(Survey { removable_records, remaining })
 }
 
 /// Writes a segment, merging consecutive empty batches into one.
