@@ -261,7 +261,7 @@ impl PartitionCheckpoint {
         let mut fields = unseal(bytes)?;
         // The version and the reserved bytes.
         fields.advance(4);
-        let count = fields.get_u32();
+        let producer_count = fields.get_u32();
         let log_start = fields.get_u64();
         let high_watermark = fields.get_u64();
         let end = LogEnd {
@@ -276,43 +276,22 @@ impl PartitionCheckpoint {
         }
         let progress = Progress::new(Offset::new(log_start), Offset::new(high_watermark));
 
-        let mut producers = Producers::default();
-        for _ in 0..count {
-            let (id, producer) =
-                get_producer(&mut fields).ok_or_else(|| inconsistent("producer row"))?;
-            let is_within_log = producer.batches.iter().all(|batch| {
-                batch.base_offset.plus(batch.record_count.into()) <= progress.high_watermark()
-            });
-            if !is_within_log {
-                return Err(inconsistent("producer table"));
-            }
-            producers.restore(id, producer).ok_or_else(|| inconsistent("producer table"))?;
-        }
-
-        let mut queues = Queues::default();
-        if let Some(section) = get_section(&mut fields, QUEUES_SECTION) {
-            let stored =
-                Queues::decode(section, progress).ok().filter(|it| *it != Queues::default());
-            queues = stored.ok_or_else(|| inconsistent("queues"))?;
-        }
-
-        let mut slots = Slots::default();
-        if let Some(section) = get_section(&mut fields, SLOTS_SECTION) {
-            slots = Slots::decode(section, end.next).ok_or_else(|| inconsistent("slots"))?;
-        }
-
-        let mut transactions = Arc::default();
-        if let Some(section) = get_section(&mut fields, TRANSACTIONS_SECTION) {
-            let stored = Transactions::decode(section, end.next);
-            transactions = Arc::new(stored.ok_or_else(|| inconsistent("transactions"))?);
-        }
+        let producers = get_producers(&mut fields, producer_count, end.next)?;
+        let queues = get_queues(&mut fields, progress)?;
+        let slots = get_slots(&mut fields, end.next)?;
+        let transactions = get_transactions(&mut fields, end.next)?;
 
         if fields.has_remaining() {
             return Err(inconsistent("length"));
         }
-        let producers = Arc::new(producers);
-        let queues = Arc::new(queues);
-        Ok(Self { progress, end, producers, queues, slots, transactions })
+        Ok(Self {
+            progress,
+            end,
+            producers: Arc::new(producers),
+            queues: Arc::new(queues),
+            slots,
+            transactions: Arc::new(transactions),
+        })
     }
 }
 
@@ -360,7 +339,53 @@ fn put_section(bytes: &mut BytesMut, kind: u8, body: &[u8]) {
     bytes.put_slice(body);
 }
 
-/// Consumes the next section if it is complete and of this kind.
+fn get_producers(
+    bytes: &mut &[u8],
+    count: u32,
+    high_watermark: Offset,
+) -> Result<Producers, InvalidCheckpoint> {
+    let mut producers = Producers::default();
+    for _ in 0..count {
+        let (id, producer) = get_producer(bytes).ok_or_else(|| inconsistent("producer row"))?;
+        let is_within_log = producer
+            .batches
+            .iter()
+            .all(|batch| batch.base_offset.plus(batch.record_count.into()) <= high_watermark);
+        if !is_within_log {
+            return Err(inconsistent("producer table"));
+        }
+        producers.restore(id, producer).ok_or_else(|| inconsistent("producer table"))?;
+    }
+    Ok(producers)
+}
+
+fn get_queues(bytes: &mut &[u8], progress: Progress) -> Result<Queues, InvalidCheckpoint> {
+    let Some(section) = get_section(bytes, QUEUES_SECTION) else { return Ok(Queues::default()) };
+    let queues = Queues::decode(section, progress).map_err(|_| inconsistent("queues"))?;
+    // The encoder omits the section for the default state, so that each state has one encoding.
+    if queues == Queues::default() {
+        return Err(inconsistent("queues"));
+    }
+    Ok(queues)
+}
+
+fn get_slots(bytes: &mut &[u8], high_watermark: Offset) -> Result<Slots, InvalidCheckpoint> {
+    let Some(section) = get_section(bytes, SLOTS_SECTION) else { return Ok(Slots::default()) };
+    Slots::decode(section, high_watermark).ok_or_else(|| inconsistent("slots"))
+}
+
+fn get_transactions(
+    bytes: &mut &[u8],
+    high_watermark: Offset,
+) -> Result<Transactions, InvalidCheckpoint> {
+    let Some(section) = get_section(bytes, TRANSACTIONS_SECTION) else {
+        return Ok(Transactions::default());
+    };
+    Transactions::decode(section, high_watermark).ok_or_else(|| inconsistent("transactions"))
+}
+
+/// Consumes the next section if it is complete and of this kind. A truncated, unknown or misplaced
+/// section is never consumed, so the decoder rejects it as trailing bytes.
 fn get_section<'a>(bytes: &mut &'a [u8], kind: u8) -> Option<&'a [u8]> {
     let mut rest = bytes.strip_prefix(&[kind])?;
     let length = usize::try_from(rest.try_get_u32().ok()?).ok()?;
