@@ -119,7 +119,7 @@ async fn a_position_above_the_end_is_reported_and_its_remedy_works() -> Result<(
     let operator = Operator::of(&cluster)?;
     let client = cluster.client().await?;
     client.admin().create_topic(NewTopic::new(TOPIC)).await?;
-    client.admin().reset_offsets("sms", [(TOPIC, 0, 1_000_000)], false).await?;
+    client.admin().reset_offsets("sms", [(TOPIC, 0, 1_000_000)]).await?;
     until("the position to be reported", WAIT, async || {
         has(&ask(&operator, &[]).await?, "error", "position-above-end", "group sms")
     })

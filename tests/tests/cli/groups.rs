@@ -78,7 +78,7 @@ async fn a_group_reads_what_is_there_and_stops() -> Result<()> {
 
     // A member that fails leaves its group, so that the position can be corrected immediately.
     let (admin, group) = (bench.client.admin(), bench.cluster.group());
-    admin.reset_offsets(group, [(bench.cluster.topic(), 0, 99)], false).await?;
+    admin.reset_offsets(group, [(bench.cluster.topic(), 0, 99)]).await?;
     let failed = read("-n 1").await?;
     ensure!(failed.code == Some(1) && failed.stderr.contains("QP1501"), "{failed:?}");
     bench.run("group reset $G --to end --yes").await?.good()?;
@@ -91,7 +91,7 @@ async fn a_group_stops_if_its_unread_events_are_deleted_during_the_run() -> Resu
     let bench = Bench::start().await?;
     let (admin, topic, group) =
         (bench.client.admin(), bench.cluster.topic(), bench.cluster.group());
-    admin.reset_offsets(group, [0, 1, 2].map(|partition| (topic, partition, 0)), false).await?;
+    admin.reset_offsets(group, [0, 1, 2].map(|partition| (topic, partition, 0))).await?;
     // This member reads nothing, so the command waits for its partitions.
     let _idle = bench.client.subscribe([topic]).group(group).join().await?;
     let delete = async {
@@ -119,7 +119,7 @@ async fn reading_up_to_an_end_fails_if_the_topic_is_created_again() -> Result<()
     // More than a pipe holds, so the command is blocked while the topic is missing.
     client.publish(NewRecord::new(topic, "x".repeat(200_000)).partition(0)).await?;
     let extent = Box::pin(Extent::of(&client, topic, &[])).await?;
-    admin.reset_offsets(group, [0, 1, 2].map(|partition| (topic, partition, 2)), false).await?;
+    admin.reset_offsets(group, [0, 1, 2].map(|partition| (topic, partition, 2))).await?;
     let mut command = operator.command(&["sub", topic, "--group", group, "--until", "9"])?;
     let mut sub = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
     timeout(WAIT, sub.stdout.as_mut().expect("it is piped").read_u8()).await??;
@@ -149,7 +149,7 @@ async fn lag_covers_whole_topics_until_they_are_forgotten_or_deleted() -> Result
     let bench = Bench::start().await?;
     let (admin, topic, group) =
         (bench.client.admin(), bench.cluster.topic(), bench.cluster.group());
-    admin.reset_offsets(group, [(topic, 0, 1)], false).await?;
+    admin.reset_offsets(group, [(topic, 0, 1)]).await?;
     bench.lag_becomes("5").await?;
 
     let other = format!("{topic}.v2");

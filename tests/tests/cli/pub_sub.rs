@@ -310,7 +310,7 @@ async fn letters_wait_for_a_group_that_reads_them() -> Result<()> {
 
     // The service continues under a new group name. A redriven event gets the time of the redrive
     // as its timestamp.
-    client.admin().reset_offsets("texts-1", [("orders", 0, 2)], false).await?;
+    client.admin().reset_offsets("texts-1", [("orders", 0, 2)]).await?;
     let sent = redrive(&["--group", "texts-1"]).await?;
     ensure!(sent.status.success(), "{sent:?}");
     ensure!(

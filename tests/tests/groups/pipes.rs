@@ -182,7 +182,7 @@ async fn a_step_keeps_a_revoked_partition_and_fails_for_a_lost_one() -> Result<(
     scene.publish().await?;
     // The member rejoins and gets the same partitions, but its step is from before the reset.
     let lost = step_with(&mut pipe, async |records, out| {
-        admin.reset_offsets(group, (0..4).map(|at| (cluster.topic(), at, 0)), true).await?;
+        admin.fence_and_reset_offsets(group, (0..4).map(|at| (cluster.topic(), at, 0))).await?;
         copy(records, out).await
     });
     let lost = lost.await;

@@ -45,11 +45,11 @@ async fn a_reset_is_refused_while_members_are_active_unless_it_fences_them() -> 
     is_drained(&client, group).await?;
 
     let back = || [(topic, 0, 10)];
-    let refused = client.admin().reset_offsets(group, back(), false).await;
+    let refused = client.admin().reset_offsets(group, back()).await;
     let refused = refused.err().context("the reset succeeded although the group has a member")?;
     ensure!(refused.code() == Some(ErrorCode::GroupNotEmpty), "{refused}");
     let before = log.all().len();
-    client.admin().reset_offsets(group, back(), true).await?;
+    client.admin().fence_and_reset_offsets(group, back()).await?;
     let again = all.iter().filter(|value| {
         let number: usize =
             value.rsplit('-').next().and_then(|text| text.parse().ok()).unwrap_or(0);

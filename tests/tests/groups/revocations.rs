@@ -95,7 +95,7 @@ async fn a_fenced_member_loses_what_it_holds_and_takes_it_again() -> Result<()> 
     while held.len() < 10 {
         held.push(next(&mut consumer).await?);
     }
-    client.admin().reset_offsets(group, [(topic, 0, 4)], true).await?;
+    client.admin().fence_and_reset_offsets(group, [(topic, 0, 4)]).await?;
     for acked in join_all(held.iter().map(Message::ack)).await {
         ensure!(matches!(acked, Err(AckError::AssignmentLost)), "{acked:?}");
     }

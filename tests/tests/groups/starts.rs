@@ -116,7 +116,7 @@ async fn a_position_above_the_end_follows_its_policy() -> Result<()> {
 /// Creates a group whose position is beyond the log end, and returns its name.
 async fn group_above_end(cluster: &SharedCluster, client: &Client, case: &str) -> Result<String> {
     let group = format!("{} {case}", cluster.group());
-    client.admin().reset_offsets(&group, [(cluster.topic(), 0, NOWHERE)], false).await?;
+    client.admin().reset_offsets(&group, [(cluster.topic(), 0, NOWHERE)]).await?;
     Ok(group)
 }
 

@@ -76,7 +76,7 @@ async fn by_size_the_oldest_segments_go_and_at_least_the_limit_stays() -> Result
     let (mut cluster, client) = cluster().await?;
     let topic = NewTopic::new(TOPIC).set("segment-bytes", "1MiB");
     client.admin().create_topic(topic).await?;
-    client.admin().reset_offsets("slow", [(TOPIC, 0, 10)], false).await?;
+    client.admin().reset_offsets("slow", [(TOPIC, 0, 10)]).await?;
     write(&client, RECORDS, now()?).await?;
     let limit = TopicChange::new(TOPIC).set("retention-bytes", "2MiB");
     client.admin().alter_topic(limit).await?;

@@ -305,7 +305,11 @@ async fn reset(global: &Global, client: &Client, args: ResetArgs) -> anyhow::Res
 
     confirm(&args.group, args.yes, "moves the group's positions")?;
     let offsets = moves.into_iter().map(|one| (one.topic, one.partition, one.after));
-    admin.reset_offsets(&args.group, offsets, args.fence).await?;
+    if args.fence {
+        admin.fence_and_reset_offsets(&args.group, offsets).await?;
+    } else {
+        admin.reset_offsets(&args.group, offsets).await?;
+    }
     output::note(&format!("group {} continues from the new positions", args.group));
     Ok(())
 }

@@ -51,7 +51,7 @@ impl FromStr for Bootstrap {
 
         let addresses = list
             .split(',')
-            .map(|item| address(item.trim()))
+            .map(|item| parse_address(item.trim()))
             .collect::<Result<Vec<_>, _>>()
             .map_err(invalid)?;
         Ok(Self { addresses, uses_tls })
@@ -70,29 +70,24 @@ impl fmt::Display for Bootstrap {
 }
 
 /// Parses one `host[:port]`, adding the default port if there is none.
-fn address(item: &str) -> Result<String, String> {
+fn parse_address(item: &str) -> Result<String, String> {
     if item.matches(':').count() > 1 && !item.starts_with('[') {
-        let is_split = |(host, port): &(&str, &str)| {
-            host.parse::<std::net::Ipv6Addr>().is_ok() && port.parse::<u16>().is_ok()
-        };
-        return Err(match item.rsplit_once(':').filter(is_split) {
-            Some((host, port)) => format!("write the IPv6 address as [{host}]:{port}"),
-            None => format!("write the IPv6 address as [{item}]:{PORT_DEFAULT}"),
-        });
+        if let Some((host, port)) = item.rsplit_once(':')
+            && host.parse::<std::net::Ipv6Addr>().is_ok()
+            && port.parse::<u16>().is_ok()
+        {
+            return Err(format!("write the IPv6 address as [{host}]:{port}"));
+        }
+        return Err(format!("write the IPv6 address as [{item}]:{PORT_DEFAULT}"));
     }
 
-    let port_at = match item.rfind(':') {
+    let (host, port) = match item.rsplit_once(':') {
         // The colons inside an IPv6 address do not separate a port.
-        Some(at) if !item.ends_with(']') => Some(at),
-        _ => None,
-    };
-    let (host, port) = match port_at {
-        Some(at) => {
-            let text = &item[at + 1..];
-            let port = text.parse().ok().filter(|port| *port != 0);
-            (&item[..at], port.ok_or_else(|| format!("{text:?} is not a port"))?)
-        }
-        None => (item, PORT_DEFAULT),
+        Some((host, port_text)) if !item.ends_with(']') => match port_text.parse::<u16>() {
+            Ok(0) | Err(_) => return Err(format!("{port_text:?} is not a port")),
+            Ok(port) => (host, port),
+        },
+        _ => (item, PORT_DEFAULT),
     };
 
     if host.is_empty() {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quipu_proto::v1;
-use quipu_types::{ErrorCode, NodeId, ShardId, TimestampMs, TopicId};
+use quipu_types::{ErrorCode, NodeId, ShardId, TopicId};
 
 use crate::call::{Call, Target};
 use crate::queue::Queues;
@@ -72,6 +72,13 @@ pub struct Admin {
     shared: Arc<Shared>,
 }
 
+/// Whether a node applies a change, or only validates it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Mode {
+    Apply,
+    Preview,
+}
+
 impl Admin {
     pub(crate) fn new(shared: Arc<Shared>) -> Self {
         Self { shared }
@@ -90,12 +97,12 @@ impl Admin {
     /// `INVALID_CONFIG`, `TOPIC_NAME_NOT_ALLOWED`.
     pub async fn create_topic(&self, topic: NewTopic) -> Result<TopicDescription> {
         let action = format!("create topic {:?}", topic.name);
-        let is_real = !topic.validate_only;
+        let is_preview = topic.validate_only;
         let request = topic.into_proto();
         let response = self.shared.call(action, request).await?;
 
-        let topic = described(response.topic)?;
-        if is_real {
+        let topic = require_description(response.topic)?;
+        if !is_preview {
             self.shared.view.merge_topic(&topic);
         }
         Ok(TopicDescription::from_proto(topic))
@@ -122,7 +129,7 @@ impl Admin {
         let action = format!("change topic {:?}", change.name);
         let response = self.shared.call(action, change.into_proto()).await?;
         self.shared.want_refresh();
-        Ok(TopicDescription::from_proto(described(response.topic)?))
+        Ok(TopicDescription::from_proto(require_description(response.topic)?))
     }
 
     /// Whether a change would turn on retention or compaction, or lower one of their limits.
@@ -148,7 +155,7 @@ impl Admin {
         let ticket = ticket.to_owned();
         let request = v1::ApproveTopicRequest { name, ticket, ..<_>::default() };
         let response = self.shared.call(action, request).await?;
-        Ok(TopicDescription::from_proto(described(response.topic)?))
+        Ok(TopicDescription::from_proto(require_description(response.topic)?))
     }
 
     /// All topics, sorted by name.
@@ -156,7 +163,7 @@ impl Admin {
     /// # Errors
     /// If no server responds.
     pub async fn list_topics(&self) -> Result<Vec<TopicDescription>> {
-        let topics = self.describe(Vec::new(), Target::Any).await?;
+        let topics = self.fetch_descriptions(Vec::new(), Target::Any).await?;
         Ok(topics.into_iter().map(TopicDescription::from_proto).collect())
     }
 
@@ -165,7 +172,7 @@ impl Admin {
     /// # Errors
     /// If that node does not respond.
     pub async fn list_topics_at(&self, node: NodeId) -> Result<Vec<TopicDescription>> {
-        let topics = self.describe(Vec::new(), Target::Only(node)).await?;
+        let topics = self.fetch_descriptions(Vec::new(), Target::Only(node)).await?;
         Ok(topics.into_iter().map(TopicDescription::from_proto).collect())
     }
 
@@ -186,17 +193,14 @@ impl Admin {
     }
 
     async fn describe_topic_by(&self, name: &str, target: Target) -> Result<TopicDescription> {
-        let topics = self.describe(vec![name.to_owned()], target).await?;
-        let mut topic = topics.into_iter().next().ok_or_else(|| {
-            Error::local(ErrorCode::UnknownTopic, format!("topic {name:?} not found"))
-        })?;
-        match topic.error.take() {
-            Some(error) => Err(Error::from_proto(error, "")),
-            None => Ok(TopicDescription::from_proto(topic)),
-        }
+        let topics = self.fetch_descriptions(vec![name.to_owned()], target).await?;
+        let Some(topic) = topics.into_iter().next() else {
+            return Err(Error::local(ErrorCode::UnknownTopic, format!("topic {name:?} not found")));
+        };
+        Ok(TopicDescription::from_proto(require_description(Some(topic))?))
     }
 
-    async fn describe(
+    async fn fetch_descriptions(
         &self,
         names: Vec<String>,
         target: Target,
@@ -221,16 +225,17 @@ impl Admin {
         // Deleting all records is not idempotent: a retry would also delete the records that were
         // written after the first attempt.
         let action = format!("delete records of {topic}/{partition}");
-        let call = Call::new(action, Target::Any, before.is_some());
+        let is_repeatable = before.is_some();
+        let call = Call::new(action, Target::Any, is_repeatable);
         let target =
             v1::DeleteRecordsTarget { topic: topic.to_owned(), partition, before_offset: before };
         let request = v1::DeleteRecordsRequest { targets: vec![target], ..<_>::default() };
 
         let (response, from) = self.shared.retry(&call, request).await?;
 
-        let result = response.results.into_iter().next();
-        let result = result
-            .ok_or_else(|| Error::stream_ended("call", &from, "the response has no result"))?;
+        let Some(result) = response.results.into_iter().next() else {
+            return Err(Error::stream_ended("call", &from, "the response has no result"));
+        };
         match result.error {
             Some(error) => Err(Error::from_proto(error, &from)),
             None => Ok(result.log_start),
@@ -243,7 +248,8 @@ impl Admin {
     /// # Errors
     /// If no server responds.
     pub async fn describe_cluster(&self) -> Result<ClusterDescription> {
-        self.describe_cluster_by(Target::Any, false).await.map(ClusterDescription::from_proto)
+        let request = v1::DescribeClusterRequest { with_build_digest: false };
+        self.describe_cluster_by(Target::Any, request).await.map(ClusterDescription::from_proto)
     }
 
     /// Nodes, shards and health, as `node` sees them.
@@ -251,12 +257,13 @@ impl Admin {
     /// # Errors
     /// If that node does not respond.
     pub async fn describe_cluster_at(&self, node: NodeId) -> Result<ClusterDescription> {
-        let response = self.describe_cluster_by(Target::Only(node), false).await?;
+        let request = v1::DescribeClusterRequest { with_build_digest: false };
+        let response = self.describe_cluster_by(Target::Only(node), request).await?;
         Ok(ClusterDescription::from_proto(response))
     }
 
     /// Opens a new connection to the advertised address of `node`, as a starting client does, and
-    /// closes it. Open connections outlast a certificate, so they are no evidence.
+    /// closes it. An existing connection proves nothing: it stays open after a certificate expires.
     ///
     /// # Errors
     /// Why the one attempt failed.
@@ -271,16 +278,16 @@ impl Admin {
     /// # Errors
     /// If that node does not respond.
     pub async fn build_digest(&self, node: NodeId) -> Result<Option<String>> {
-        let digest = self.describe_cluster_by(Target::Only(node), true).await?.build_digest;
-        Ok(Some(digest).filter(|it| !it.is_empty()))
+        let request = v1::DescribeClusterRequest { with_build_digest: true };
+        let response = self.describe_cluster_by(Target::Only(node), request).await?;
+        Ok(non_empty(response.build_digest))
     }
 
     async fn describe_cluster_by(
         &self,
         target: Target,
-        with_build_digest: bool,
+        request: v1::DescribeClusterRequest,
     ) -> Result<v1::DescribeClusterResponse> {
-        let request = v1::DescribeClusterRequest { with_build_digest };
         let (response, _) = self.shared.call_on(target, "describe the cluster", request).await?;
         Ok(response)
     }
@@ -297,7 +304,9 @@ impl Admin {
         partition: u32,
     ) -> Result<PartitionChecksum> {
         let request = v1::PartitionChecksumRequest { topic: topic.to_owned(), partition };
-        Ok(self.shared.call_on(Target::Only(node), "checksum a partition", request).await?.0)
+        let (checksum, _) =
+            self.shared.call_on(Target::Only(node), "checksum a partition", request).await?;
+        Ok(checksum)
     }
 
     /// The progress of `node`'s replica of a partition, including any snapshot that it is
@@ -343,13 +352,15 @@ impl Admin {
         at: OffsetAt,
     ) -> Result<BTreeMap<u32, Option<OffsetFound>>> {
         let topic = self.shared.topic(topic).await?;
-        let all: Vec<u32> = (0..topic.partitions()).collect();
-        let chosen = if partitions.is_empty() { &all[..] } else { partitions };
-        offsets::list(&self.shared, &topic, chosen, at).await
+        let all_partitions: Vec<u32> = (0..topic.partitions()).collect();
+        let chosen_partitions =
+            if partitions.is_empty() { &all_partitions[..] } else { partitions };
+        offsets::list(&self.shared, &topic, chosen_partitions, at).await
     }
 }
 
-fn described(topic: Option<v1::TopicDescription>) -> Result<v1::TopicDescription> {
+/// The description in a response, or the error that it carries. That error names no address.
+fn require_description(topic: Option<v1::TopicDescription>) -> Result<v1::TopicDescription> {
     let mut topic = topic.ok_or_else(|| Error::invalid("the response has no description"))?;
     match topic.error.take() {
         Some(error) => Err(Error::from_proto(error, "")),
@@ -357,7 +368,7 @@ fn described(topic: Option<v1::TopicDescription>) -> Result<v1::TopicDescription
     }
 }
 
-/// Converts an optional timestamp from the wire format.
-fn timestamp(ms: Option<i64>) -> Option<TimestampMs> {
-    ms.map(TimestampMs::new)
+/// Converts from the wire format, in which an absent text is empty.
+fn non_empty(text: String) -> Option<String> {
+    if text.is_empty() { None } else { Some(text) }
 }

@@ -4,21 +4,27 @@
 use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
-const FIRST: Duration = Duration::from_millis(20);
+const PAUSE_FIRST: Duration = Duration::from_millis(20);
 /// The longest pause. It is short, so that a client notices a new leader soon after an election.
-const LONGEST: Duration = Duration::from_millis(500);
+const PAUSE_MAX: Duration = Duration::from_millis(500);
+/// Enough to reach the longest pause, and few enough that the factor cannot overflow.
+const DOUBLINGS_MAX: u32 = 10;
+
+/// The number of consecutive redirects that are followed without a pause.
+pub(crate) const IMMEDIATE_REDIRECTS_MAX: u32 = 2;
 
 /// The pause before attempt `failures + 1`. It starts at 20 ms and doubles up to 500 ms, but is
 /// never less than `at_least`. The result is multiplied by a random factor between 0.8 and 1.2.
 pub(crate) fn pause(failures: u32, at_least: Duration) -> Duration {
-    let doubled = FIRST.saturating_mul(1 << failures.saturating_sub(1).min(10)).min(LONGEST);
-    with_jitter(doubled.max(at_least))
+    let doublings = failures.saturating_sub(1).min(DOUBLINGS_MAX);
+    let exponential_pause = PAUSE_FIRST.saturating_mul(1 << doublings).min(PAUSE_MAX);
+    with_jitter(exponential_pause.max(at_least))
 }
 
 /// Adds jitter: multiplies a pause by a random factor between 0.8 and 1.2.
 pub fn with_jitter(pause: Duration) -> Duration {
-    let spread = 800 + random() % 401;
-    pause.saturating_mul(u32::try_from(spread).expect("at most 1200")) / 1000
+    let factor_per_mille = 800 + random() % 401;
+    pause.saturating_mul(u32::try_from(factor_per_mille).expect("at most 1200")) / 1000
 }
 
 /// A random number from the process's hash seed. It is good enough for jitter and for choosing

@@ -1,4 +1,4 @@
-//! A short-lived cache of lookups, from which no failure is ever reported.
+//! A short-lived cache of lookups. Only a success is served from the cache.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,33 +16,67 @@ const LIFETIME: Duration = Duration::from_secs(5);
 type Cell<V> = Arc<OnceCell<Result<V>>>;
 
 #[derive(Debug, Default)]
-pub(crate) struct Cache<K, V>(Mutex<BTreeMap<K, (Instant, Cell<V>)>>);
+pub(crate) struct Cache<K, V> {
+    entries: Mutex<BTreeMap<K, Entry<V>>>,
+}
+
+/// One lookup, which may still be in progress.
+#[derive(Debug)]
+struct Entry<V> {
+    started_at: Instant,
+    cell: Cell<V>,
+}
+
+impl<V> Entry<V> {
+    fn is_fresh(&self) -> bool {
+        self.started_at.elapsed() < LIFETIME
+    }
+
+    fn has_failed(&self) -> bool {
+        matches!(self.cell.get(), Some(Err(_)))
+    }
+}
 
 impl<K: Ord + Clone, V> Cache<K, V> {
     /// Applies `check` to the value of `key`. Concurrent callers share one `look_up`. If the result
-    /// is an error, and the lookup started before this call, it is repeated.
+    /// is an error, and the lookup started before this call, the lookup is repeated.
     pub(crate) async fn check<T, F: Future<Output = Result<V>>>(
         &self,
         key: &K,
         look_up: impl Fn() -> F,
         check: impl Fn(&V) -> Result<T>,
     ) -> Result<T> {
-        let is_fresh = |(at, _): &(Instant, Cell<V>)| at.elapsed() < LIFETIME;
-        let checked = |value: &Result<V>| value.as_ref().map_err(Clone::clone).and_then(&check);
-        let known = self.0.lock().get(key).cloned().filter(is_fresh);
-        if let Some((_, cell)) = known
-            && let Ok(found) = checked(cell.get_or_init(&look_up).await)
-        {
-            return Ok(found);
+        if let Some(cell) = self.fresh_cell(key) {
+            let lookup = cell.get_or_init(&look_up).await;
+            if let Ok(value) = lookup
+                && let Ok(output) = check(value)
+            {
+                return Ok(output);
+            }
         }
 
+        let cell = self.insert_cell(key);
+        match cell.get_or_init(&look_up).await {
+            Ok(value) => check(value),
+            Err(error) => Err(error.clone()),
+        }
+    }
+
+    fn fresh_cell(&self, key: &K) -> Option<Cell<V>> {
+        let entries = self.entries.lock();
+        entries.get(key).filter(|entry| entry.is_fresh()).map(|entry| Arc::clone(&entry.cell))
+    }
+
+    /// Gives `key` an empty cell, and removes all entries that are old or have failed.
+    fn insert_cell(&self, key: &K) -> Cell<V> {
         let cell = Cell::default();
-        self.0.lock().retain(|_, it| is_fresh(it) && !matches!(it.1.get(), Some(Err(_))));
-        self.0.lock().insert(key.clone(), (Instant::now(), Arc::clone(&cell)));
-        checked(cell.get_or_init(&look_up).await)
+        let mut entries = self.entries.lock();
+        entries.retain(|_, entry| entry.is_fresh() && !entry.has_failed());
+        entries.insert(key.clone(), Entry { started_at: Instant::now(), cell: Arc::clone(&cell) });
+        cell
     }
 
     pub(crate) fn clear(&self) {
-        self.0.lock().clear();
+        self.entries.lock().clear();
     }
 }

@@ -16,7 +16,8 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::Status;
 
-use crate::channels::{self, Class};
+use crate::backoff::IMMEDIATE_REDIRECTS_MAX;
+use crate::channels::{self, Class, SHORT_CALLS_INDEX};
 use crate::error::TimeoutError;
 use crate::shared::Shared;
 use crate::transport::Channel;
@@ -54,11 +55,12 @@ trait AnyRequest: Send + Sync {
 
     fn changes_nothing(&self) -> bool;
 
-    /// Encodes the request. With the client's timeout, it also sets the node's.
-    fn encoded(&self, timeout: Option<Duration>) -> Bytes;
+    /// Encodes the request. If the client's `timeout` is given, the request gets a slightly shorter
+    /// timeout for the node.
+    fn encode_request(&self, timeout: Option<Duration>) -> Bytes;
 
     /// Decodes the response, and returns it with the error that it carried.
-    fn response(&self, encoded: Bytes) -> Result<(AnyResponse, Option<v1::Error>), Status>;
+    fn decode_response(&self, encoded: Bytes) -> Result<(AnyResponse, Option<v1::Error>), Status>;
 }
 
 /// The response to an [`AnyRequest`].
@@ -73,21 +75,21 @@ impl<Q: Rpc> AnyRequest for Q {
         self.is_read_only()
     }
 
-    fn encoded(&self, timeout: Option<Duration>) -> Bytes {
+    fn encode_request(&self, timeout: Option<Duration>) -> Bytes {
         match timeout {
             Some(timeout) => with_timeout(self.clone(), timeout).to_bytes(),
             None => self.to_bytes(),
         }
     }
 
-    fn response(&self, encoded: Bytes) -> Result<(AnyResponse, Option<v1::Error>), Status> {
+    fn decode_response(&self, encoded: Bytes) -> Result<(AnyResponse, Option<v1::Error>), Status> {
         let mut response = Q::Response::from_bytes(encoded)?;
         let error = Q::error(&mut response).and_then(Option::take);
         Ok((Box::new(response), error))
     }
 }
 
-fn typed<Q: Rpc>(response: AnyResponse) -> Q::Response {
+fn downcast_response<Q: Rpc>(response: AnyResponse) -> Q::Response {
     *response.downcast().expect("the request decoded its own response")
 }
 
@@ -109,7 +111,8 @@ impl Shared {
         action: impl Into<String>,
         request: Q,
     ) -> Result<Q::Response, Error> {
-        Ok(self.call_on(Target::Any, action, request).await?.0)
+        let (response, _) = self.call_on(Target::Any, action, request).await?;
+        Ok(response)
     }
 
     /// Like [`Self::call`], for a chosen node. Also returns the address that responded.
@@ -134,7 +137,7 @@ impl Shared {
         request: Q,
     ) -> Result<(Q::Response, String), Error> {
         let (response, address) = self.retry_boxed(call, &request).await?;
-        Ok((typed::<Q>(response), address))
+        Ok((downcast_response::<Q>(response), address))
     }
 
     fn retry_boxed<'a>(
@@ -150,11 +153,11 @@ impl Shared {
         call: &Call,
         request: &dyn AnyRequest,
     ) -> Result<(AnyResponse, String), Error> {
-        let begun = Instant::now();
-        let deadline = begun + self.settings.request_timeout;
+        let started_at = Instant::now();
+        let deadline = started_at + self.settings.request_timeout;
         let mut target = call.target.clone();
         let mut attempts = 0;
-        let mut is_unknown = false;
+        let mut may_have_effect = false;
         let mut last: Option<Error> = None;
         let mut older = BTreeSet::new();
 
@@ -162,38 +165,42 @@ impl Shared {
             attempts += 1;
             let mut called = None;
             let attempt = async {
-                let address = called.insert(self.address_of(&target).await?).clone();
+                let address = self.address_of(&target).await?;
+                called = Some(address.clone());
                 call.node.send_replace(self.view.load().node_at(&address));
                 let timeout = self.attempt_timeout(call.is_repeatable);
-                let left = deadline.saturating_duration_since(Instant::now());
-                let response = self.at_any(&address, timeout, request, Some(timeout.min(left)));
+                let time_left = deadline.saturating_duration_since(Instant::now());
+                let response =
+                    self.once_at_any(&address, timeout, request, Some(timeout.min(time_left)));
                 Ok::<_, Error>((response.await?, address))
             };
-            let Some(tried) = bounded(deadline, attempt).await else {
-                let effect = if request.changes_nothing() && !is_unknown {
+            let Ok(result) = tokio::time::timeout_at(deadline, attempt).await else {
+                let effect = if request.changes_nothing() && !may_have_effect {
                     Effect::None
                 } else {
                     Effect::Unknown
                 };
-                return Err(call.timed_out(begun, attempts, effect, last));
+                return Err(call.timeout_error(started_at, attempts, effect, last));
             };
-            let error = match tried {
-                Ok(answer) => return Ok(answer),
+            let error = match result {
+                Ok((response, address)) => return Ok((response, address)),
                 Err(error) => error,
             };
 
-            is_unknown |= error.effect() == Effect::Unknown;
+            may_have_effect |= error.effect() == Effect::Unknown;
             // The rejection of a retry says nothing about the effect of the earlier attempts.
-            let error = if is_unknown { error.with_unknown_effect() } else { error };
+            let error = if may_have_effect { error.with_unknown_effect() } else { error };
             // A retry would carry the same member epoch.
             let is_stale = error.code() == Some(ErrorCode::StaleMemberEpoch);
-            let stops = is_stale || (is_unknown && !call.is_repeatable);
+            if is_stale || (may_have_effect && !call.is_repeatable) {
+                return Err(error);
+            }
+
             // A call for a group's coordinator or a shard's leader is retried as usual. No metadata
             // request precedes it, so the response may be that of a proxy that has no route yet.
             let is_unimplemented =
                 error.is_unimplemented() && !matches!(call.target, Target::Node(_));
             let pause = match error.retry() {
-                _ if stops => return Err(error),
                 _ if is_unimplemented && called.is_some() => {
                     older.extend(called);
                     let is_redirected = last.is_some_and(|it| matches!(it.retry(), Retry::At(_)));
@@ -205,11 +212,11 @@ impl Shared {
                 Retry::Never => return Err(error),
                 Retry::At(_) if matches!(call.target, Target::Only(_)) => return Err(error),
                 Retry::At(node) => {
-                    target = self.redirected(&call.target, node);
-                    if attempts < 3 {
+                    target = self.follow_redirect(&call.target, node);
+                    if attempts <= IMMEDIATE_REDIRECTS_MAX {
                         Duration::ZERO
                     } else {
-                        backoff::pause(attempts - 2, Duration::ZERO)
+                        backoff::pause(attempts - IMMEDIATE_REDIRECTS_MAX, Duration::ZERO)
                     }
                 }
                 Retry::After(pause) => {
@@ -224,8 +231,8 @@ impl Shared {
             };
 
             if Instant::now() + pause >= deadline {
-                let effect = if is_unknown { Effect::Unknown } else { Effect::None };
-                return Err(call.timed_out(begun, attempts, effect, Some(error)));
+                let effect = if may_have_effect { Effect::Unknown } else { Effect::None };
+                return Err(call.timeout_error(started_at, attempts, effect, Some(error)));
             }
             last = Some(error);
             tokio::time::sleep(pause).await;
@@ -240,20 +247,20 @@ impl Shared {
     ) -> Result<(Q::Response, String), Error> {
         let address = self.address_of(&target).await?;
         let timeout = self.attempt_timeout(request.is_repeatable());
-        Ok((self.at(&address, timeout, request).await?, address))
+        Ok((self.once_at(&address, timeout, request).await?, address))
     }
 
     /// Makes one attempt on the node at an address.
-    pub(crate) async fn at<Q: Rpc>(
+    pub(crate) async fn once_at<Q: Rpc>(
         &self,
         address: &str,
         timeout: Duration,
         request: Q,
     ) -> Result<Q::Response, Error> {
-        self.at_any(address, timeout, &request, None).await.map(typed::<Q>)
+        self.once_at_any(address, timeout, &request, None).await.map(downcast_response::<Q>)
     }
 
-    fn at_any<'a>(
+    fn once_at_any<'a>(
         &'a self,
         address: &'a str,
         timeout: Duration,
@@ -262,7 +269,7 @@ impl Shared {
     ) -> BoxFuture<'a, Result<AnyResponse, Error>> {
         Box::pin(async move {
             let class = Class::Control;
-            let channel = self.channel(address, class, 0).await?;
+            let channel = self.channel(address, class, SHORT_CALLS_INDEX).await?;
             self.send(Attempt { channel, address, class, timeout, request, stated_timeout }).await
         })
     }
@@ -274,8 +281,8 @@ impl Shared {
         node: NodeId,
         request: Q,
     ) -> Result<Q::Response, Error> {
-        let (channel, address) = self.connect(node, class, 0).await?;
-        let timeout = self.attempt_timeout(true);
+        let (channel, address) = self.connect(node, class, SHORT_CALLS_INDEX).await?;
+        let timeout = self.repeatable_timeout();
         let attempt = Attempt {
             channel,
             address: &address,
@@ -284,7 +291,7 @@ impl Shared {
             request: &request,
             stated_timeout: Some(timeout),
         };
-        self.send(attempt).await.map(typed::<Q>)
+        self.send(attempt).await.map(downcast_response::<Q>)
     }
 
     /// Makes one attempt of a call in which the node waits for up to `wait_ms`.
@@ -295,7 +302,7 @@ impl Shared {
         request: Q,
     ) -> Result<Q::Response, Error> {
         let (channel, address, _slot) = self.reserve(node, Class::LongPoll).await?;
-        let timeout = Duration::from_millis(wait_ms.into()) + self.attempt_timeout(true);
+        let timeout = Duration::from_millis(wait_ms.into()) + self.repeatable_timeout();
         let attempt = Attempt {
             channel,
             address: &address,
@@ -304,19 +311,20 @@ impl Shared {
             request: &request,
             stated_timeout: None,
         };
-        self.send(attempt).await.map(typed::<Q>)
+        self.send(attempt).await.map(downcast_response::<Q>)
     }
 
     async fn send(&self, attempt: Attempt<'_>) -> Result<AnyResponse, Error> {
         let Attempt { channel, address, class, timeout, request, stated_timeout } = attempt;
-        let sent = channels::send_bytes(channel, request.path(), request.encoded(stated_timeout));
-        let answered = tokio::time::timeout(timeout, sent)
+        let call =
+            channels::send_bytes(channel, request.path(), request.encode_request(stated_timeout));
+        let result = tokio::time::timeout(timeout, call)
             .await
             .unwrap_or_else(|_| Err(Status::deadline_exceeded("no response received")));
 
-        match answered.and_then(|encoded| request.response(encoded)) {
+        match result.and_then(|encoded| request.decode_response(encoded)) {
             Ok((response, error)) => {
-                self.view.answered(address);
+                self.view.mark_responsive(address);
                 match error {
                     None => Ok(response),
                     Some(error) => Err(Error::from_proto(error, address)),
@@ -328,27 +336,31 @@ impl Shared {
                     self.channels.forget(address, class);
                 }
                 if matches!(error, Error::Transport(_)) {
-                    self.view.failed(address);
+                    self.view.mark_unresponsive(address);
                 }
                 Err(error)
             }
         }
     }
 
-    /// The timeout of one attempt.
-    pub(crate) fn attempt_timeout(&self, is_repeatable: bool) -> Duration {
-        let whole = self.settings.request_timeout;
-        if is_repeatable { whole.min(ATTEMPT_TIMEOUT) } else { whole }
+    /// The timeout of one attempt. A call that cannot be repeated gets the whole request timeout.
+    fn attempt_timeout(&self, is_repeatable: bool) -> Duration {
+        if is_repeatable { self.repeatable_timeout() } else { self.settings.request_timeout }
+    }
+
+    /// The timeout of one attempt of a call that may be repeated.
+    pub(crate) fn repeatable_timeout(&self) -> Duration {
+        self.settings.request_timeout.min(ATTEMPT_TIMEOUT)
     }
 
     /// The target after a server redirected the call to another node. If that node's address is not
     /// known yet, the redirect waits for the next metadata refresh.
-    fn redirected(&self, asked: &Target, node: NodeId) -> Target {
+    fn follow_redirect(&self, original_target: &Target, node: NodeId) -> Target {
         if self.view.load().nodes.contains_key(&node) {
             return Target::Node(node);
         }
         self.want_refresh();
-        asked.clone()
+        original_target.clone()
     }
 
     /// A live node that has none of these addresses.
@@ -364,7 +376,10 @@ impl Shared {
         match target {
             // A request that changes something is not retried if its outcome is unknown, so pick a
             // node that is known to respond.
-            Target::Any => Ok(refresh::from_any_node(self, Vec::new()).await?.0),
+            Target::Any => {
+                let (address, _) = refresh::from_any_node(self, Vec::new()).await?;
+                Ok(address)
+            }
             Target::Node(node) | Target::Only(node) => {
                 self.view.load().nodes.get(node).cloned().ok_or_else(|| {
                     Error::invalid(format!("node {node} is not known in this cluster"))
@@ -385,7 +400,7 @@ impl Call {
     }
 
     /// Resolves when an attempt goes to another node than this one.
-    pub(crate) async fn left(&self, node: NodeId) {
+    pub(crate) async fn moved_from(&self, node: NodeId) {
         let mut latest = self.node.subscribe();
         latest.wait_for(|it| *it != Some(node)).await.expect("the call has the sender");
     }
@@ -401,15 +416,21 @@ impl Call {
         Error::local(ErrorCode::LevelUnsupported, message)
     }
 
-    fn timed_out(
+    fn timeout_error(
         &self,
-        begun: Instant,
+        started_at: Instant,
         attempts: u32,
         effect: Effect,
         last: Option<Error>,
     ) -> Error {
         let action = self.action.clone();
-        Error::timeout(TimeoutError { action, waited: begun.elapsed(), attempts, effect, last })
+        Error::timeout(TimeoutError {
+            action,
+            waited: started_at.elapsed(),
+            attempts,
+            effect,
+            last,
+        })
     }
 }
 
@@ -420,9 +441,4 @@ fn with_timeout<Q: Rpc>(mut request: Q, timeout: Duration) -> Q {
         *field = u32::try_from(timeout.as_millis() * 9 / 10).unwrap_or(u32::MAX).max(1);
     }
     request
-}
-
-/// Awaits a future until the deadline. Returns `None` if the deadline passes first.
-async fn bounded<T>(deadline: Instant, future: impl Future<Output = T>) -> Option<T> {
-    tokio::time::timeout_at(deadline, future).await.ok()
 }

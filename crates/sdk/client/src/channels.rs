@@ -29,7 +29,11 @@ use crate::{Error, tasks};
 /// any further call would wait behind them. The rest is for short calls.
 const LONG_CALLS_MAX: usize = 200;
 
-/// Each long call holds a clone for its connection, and locks it while it opens the connection.
+/// The index of the connection that short calls use.
+pub(crate) const SHORT_CALLS_INDEX: usize = 0;
+
+/// Counts the long calls on one connection: each holds a clone of the slot. A call locks the slot
+/// while it opens the connection.
 pub(crate) type Slot = Arc<tokio::sync::Mutex<()>>;
 
 /// The class of traffic that a connection carries.
@@ -61,13 +65,13 @@ impl Key {
 pub(crate) struct Channels {
     connect_timeout: Duration,
     transport: Arc<dyn Transport>,
-    /// The connections of each key by index. Short calls use index 0.
-    open: Mutex<HashMap<Key, HashMap<usize, Channel>>>,
+    /// The connections of each key by index.
+    connections: Mutex<HashMap<Key, HashMap<usize, Channel>>>,
     slots: Mutex<HashMap<(NodeId, Class), Vec<Slot>>>,
     /// The cluster id of the first node that responded. The client connects to no other cluster.
     pub(crate) cluster: OnceLock<String>,
     /// Set while no node of that cluster responds, but a node of another cluster does.
-    replaced: Mutex<Option<Error>>,
+    replacement_error: Mutex<Option<Error>>,
 }
 
 impl Channels {
@@ -80,10 +84,10 @@ impl Channels {
         Self {
             connect_timeout,
             transport,
-            open: Mutex::default(),
+            connections: Mutex::default(),
             slots: Mutex::default(),
             cluster,
-            replaced: Mutex::default(),
+            replacement_error: Mutex::default(),
         }
     }
 
@@ -97,7 +101,8 @@ impl Channels {
 
     /// The longest wait of a call to a queue.
     pub(crate) fn long_poll_ms(&self) -> u32 {
-        if self.topic_changes().is_some() { u32::MAX } else { QUEUE_WAIT_MS_MAX }
+        let is_in_process = self.topic_changes().is_some();
+        if is_in_process { u32::MAX } else { QUEUE_WAIT_MS_MAX }
     }
 
     /// Chooses the index of a connection to `node` that has capacity for a long call.
@@ -114,7 +119,7 @@ impl Channels {
     /// The runtime for calls that must not wait for the application's threads, if the transport
     /// allows one.
     pub(crate) fn background(&self) -> Option<&'static Runtime> {
-        self.transport.allows_threads().then(tasks::background).flatten()
+        if self.transport.allows_threads() { tasks::background() } else { None }
     }
 
     /// Returns the connection to `address`, and opens it if necessary. The node must belong to this
@@ -126,62 +131,67 @@ impl Channels {
         index: usize,
     ) -> Result<Channel, Error> {
         let key = Key::new(address, class);
-        if let Some(channel) = self.open.lock().get(&key).and_then(|it| it.get(&index)) {
+        if let Some(channel) = self.connections.lock().get(&key).and_then(|it| it.get(&index)) {
             return Ok(channel.clone());
         }
 
         let channel = self.dial(address).await?;
         self.check_cluster(address, channel.clone()).await?;
-        self.open.lock().entry(key).or_default().insert(index, channel.clone());
+        self.connections.lock().entry(key).or_default().insert(index, channel.clone());
         Ok(channel)
     }
 
     /// Opens a connection outside the pool, and makes no call on it.
     pub(crate) async fn dial(&self, address: &str) -> Result<Channel, Error> {
         match tokio::time::timeout(self.connect_timeout, self.transport.connect(address)).await {
-            Ok(connected) => connected.map_err(|error| Error::unreachable(address, &error)),
+            Ok(result) => result.map_err(|error| Error::unreachable(address, &error)),
             Err(_) => {
-                let waited = self.connect_timeout.as_secs_f64();
-                let silent = std::io::Error::other(format!("no response within {waited:.1} s"));
-                Err(Error::unreachable(address, &silent))
+                let seconds = self.connect_timeout.as_secs_f64();
+                let cause = std::io::Error::other(format!("no response within {seconds:.1} s"));
+                Err(Error::unreachable(address, &cause))
             }
         }
     }
 
     async fn check_cluster(&self, address: &str, channel: Channel) -> Result<(), Error> {
-        let asked = send(channel, v1::MetadataRequest::default());
+        let call = send(channel, v1::MetadataRequest::default());
         // Ignore a failure here. The call that needs the connection will hit the same failure and
         // report it in more detail.
-        let response = match tokio::time::timeout(self.connect_timeout, asked).await {
-            Ok(Ok(response)) => response,
+        let Ok(result) = tokio::time::timeout(self.connect_timeout, call).await else {
+            return Ok(());
+        };
+        let response = match result {
+            Ok(response) => response,
             // The exception is a port that requires TLS. It gives its reason only to the first call
             // and closes the connection, so the next call may see only that it is closed.
-            Ok(Err(status)) if status.code() == Code::PermissionDenied => {
+            Err(status) if status.code() == Code::PermissionDenied => {
                 let error = Error::from_status(&status, "call", address);
                 return if error.is_about_tls() { Err(error) } else { Ok(()) };
             }
-            Ok(Err(_)) | Err(_) => return Ok(()),
+            Err(_) => return Ok(()),
         };
         self.check_id(address, &response.cluster_id)
     }
 
-    /// Fails if the node at `address` has reported the id of another cluster.
-    pub(crate) fn check_id(&self, address: &str, found: &str) -> Result<(), Error> {
-        if found.is_empty() {
+    /// Fails if the node at `address` has reported the id of another cluster. The first id that any
+    /// node reports becomes the client's.
+    pub(crate) fn check_id(&self, address: &str, reported_id: &str) -> Result<(), Error> {
+        if reported_id.is_empty() {
             return Ok(());
         }
-        let known = self.cluster.get_or_init(|| found.to_owned());
-        if known == found {
+        let cluster_id = self.cluster.get_or_init(|| reported_id.to_owned());
+        if cluster_id == reported_id {
             return Ok(());
         }
 
-        let foreign = Mismatch::OtherCluster { found: found.to_owned(), known: known.clone() };
-        Err(Error::unreachable(address, &foreign))
+        let mismatch =
+            Mismatch::OtherCluster { found: reported_id.to_owned(), known: cluster_id.clone() };
+        Err(Error::unreachable(address, &mismatch))
     }
 
-    /// Records the result of a request for metadata. `failed` is empty if any address responded.
-    pub(crate) fn note_failures(&self, failed: &[(String, Error)]) {
-        *self.replaced.lock() = failed.iter().find_map(|(address, error)| {
+    /// Records the result of a request for metadata. `failures` is empty if any address responded.
+    pub(crate) fn note_failures(&self, failures: &[(String, Error)]) {
+        *self.replacement_error.lock() = failures.iter().find_map(|(address, error)| {
             let Error::Transport(error) = error else { return None };
             if error.kind != TransportErrorKind::OtherCluster {
                 return None;
@@ -193,13 +203,13 @@ impl Channels {
 
     /// Fails if another cluster has replaced this client's, for which a consumer would wait forever.
     pub(crate) fn check_not_replaced(&self) -> Result<(), Error> {
-        self.replaced.lock().clone().map_or(Ok(()), Err)
+        self.replacement_error.lock().clone().map_or(Ok(()), Err)
     }
 
     /// Drops the connections of a class after a failure. The next call reconnects and resolves the
     /// host name again.
     pub(crate) fn forget(&self, address: &str, class: Class) {
-        self.open.lock().remove(&Key::new(address, class));
+        self.connections.lock().remove(&Key::new(address, class));
     }
 }
 

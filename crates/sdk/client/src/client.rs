@@ -71,9 +71,8 @@ pub struct ClientBuilder {
 
 impl Client {
     /// Creates a builder from bootstrap addresses: `quipu://host:port,host:port`, or `quipus://…`
-    /// for TLS. The default port
-    /// is 9192. It is enough that one address responds, because the client discovers the other
-    /// nodes from it.
+    /// for TLS. The default port is 9192. It is enough that one address responds, because the client
+    /// discovers the other nodes from it.
     pub fn builder(servers: &str) -> ClientBuilder {
         ClientBuilder {
             servers: servers.to_owned(),
@@ -161,7 +160,7 @@ impl Client {
     /// # Errors
     /// The first failure among those events.
     pub async fn flush(&self) -> Result<()> {
-        let producer = self.held_producer().clone();
+        let producer = self.lock_default_producer().clone();
         match producer {
             Some(producer) => producer.flush().await,
             None => Ok(()),
@@ -238,7 +237,7 @@ impl Client {
     /// # Errors
     /// The error of the first delivery that failed or timed out.
     pub async fn close(&self, deadline: Duration) -> Result<()> {
-        let producer = self.held_producer().take();
+        let producer = self.lock_default_producer().take();
         match producer {
             Some(producer) => producer.close(deadline).await,
             None => Ok(()),
@@ -248,15 +247,16 @@ impl Client {
     /// The producer that [`Self::publish`] uses. For `quipu-events`.
     #[doc(hidden)]
     pub fn default_producer(&self) -> Result<Producer> {
-        let mut held = self.held_producer();
-        if let Some(producer) = held.as_ref().filter(|producer| !producer.is_over()) {
+        let mut slot = self.lock_default_producer();
+        if let Some(producer) = slot.as_ref().filter(|producer| !producer.is_over()) {
             return Ok(producer.clone());
         }
-        let made = self.producer().build()?;
-        Ok(held.insert(made).clone())
+        let producer = self.producer().build()?;
+        *slot = Some(producer.clone());
+        Ok(producer)
     }
 
-    fn held_producer(&self) -> MutexGuard<'_, Option<Producer>> {
+    fn lock_default_producer(&self) -> MutexGuard<'_, Option<Producer>> {
         self.default_producer.lock()
     }
 }
@@ -338,8 +338,8 @@ impl ClientBuilder {
         let address = bootstrap.addresses().first().map_or("", String::as_str);
         let channels = Channels::new(self.settings.connect_timeout, transport, None);
 
-        let calling = channels::send(channels.dial(address).await?, v1::LoginRequest {});
-        let mut response = tokio::time::timeout(self.settings.request_timeout, calling)
+        let call = channels::send(channels.dial(address).await?, v1::LoginRequest {});
+        let mut response = tokio::time::timeout(self.settings.request_timeout, call)
             .await
             .unwrap_or_else(|_| Err(Status::deadline_exceeded("no response received")))
             .map_err(|status| Error::from_status(&status, "call", address))?;

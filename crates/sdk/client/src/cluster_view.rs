@@ -21,7 +21,7 @@ use crate::Error;
 
 /// Number of consecutive responses that must report a topic as unknown before it is dropped. A
 /// single response may predate the topic.
-const MISSED_MAX: u8 = 3;
+const UNKNOWN_REPORTS_MAX: u8 = 3;
 /// How long an unresponsive address stays at the end of the list of addresses to try. The time is
 /// limited, because the nodes that do respond may be the ones that are partitioned from the
 /// cluster.
@@ -51,7 +51,7 @@ pub(crate) struct View {
     version_at: Option<Instant>,
     pub(crate) nodes: BTreeMap<NodeId, String>,
     /// Nodes that a majority of the cluster cannot reach.
-    pub(crate) lost: BTreeSet<NodeId>,
+    pub(crate) lost_nodes: BTreeSet<NodeId>,
     pub(crate) topics: HashMap<Arc<str>, Arc<Topic>>,
     /// The topics of each alias that this client has used. All other state is kept under the names
     /// of topics, so a change of an alias does not affect records that are already enqueued.
@@ -61,16 +61,18 @@ pub(crate) struct View {
 impl View {
     /// The nodes that may be leaders: all except those that a majority cannot reach.
     pub(crate) fn live_nodes(&self) -> impl Iterator<Item = NodeId> {
-        self.nodes.keys().copied().filter(|node| !self.lost.contains(node))
+        self.nodes.keys().copied().filter(|node| !self.lost_nodes.contains(node))
     }
 
     /// Whether a response is older than the view. The controller never lags, so an older version
     /// from it means that the cluster was restored to an earlier state, which replaces the view.
     fn is_ahead_of(&self, response: &v1::MetadataResponse, from: &str) -> bool {
-        let is_controller =
-            |it: &v1::Node| Some(it.node_id) == response.controller_node && it.address == from;
-        let is_restored = self.version_at.is_some_and(|at| at.elapsed() >= OVERTAKEN_FOR)
-            && response.nodes.iter().any(is_controller);
+        let is_from_controller = response
+            .nodes
+            .iter()
+            .any(|node| Some(node.node_id) == response.controller_node && node.address == from);
+        let may_be_overtaken = self.version_at.is_none_or(|at| at.elapsed() < OVERTAKEN_FOR);
+        let is_restored = is_from_controller && !may_be_overtaken;
         response.version < self.version && !is_restored
     }
 
@@ -99,7 +101,7 @@ pub struct Topic {
     /// Whether the leader replaces timestamps, or allows them more than an hour ahead.
     pub(crate) accepts_future_timestamps: bool,
     /// Number of consecutive responses that reported the topic as unknown.
-    pub(crate) missed: u8,
+    pub(crate) unknown_reports: u8,
 }
 
 impl Topic {
@@ -131,7 +133,7 @@ pub(crate) struct ClusterView {
     rotation: AtomicUsize,
     contacts: Mutex<Contacts>,
     /// Signals that a refresh is needed.
-    pub(crate) wanted: Arc<Notify>,
+    pub(crate) refresh_requested: Arc<Notify>,
     /// Counts changes and finished refreshes.
     pub(crate) changed: watch::Sender<u64>,
     pub(crate) connection: watch::Sender<ConnectionState>,
@@ -141,9 +143,9 @@ pub(crate) struct ClusterView {
 #[derive(Debug, Default)]
 struct Contacts {
     /// The address that responded most recently.
-    latest: Option<String>,
+    latest_address: Option<String>,
     /// Addresses that did not respond to their last request, and the time of that failure.
-    silent: BTreeMap<String, Instant>,
+    unresponsive_since: BTreeMap<String, Instant>,
     /// Whether the latest metadata came from an isolated node.
     is_isolated: bool,
 }
@@ -157,7 +159,7 @@ impl ClusterView {
             ahead_ms: <_>::default(),
             rotation: AtomicUsize::new(0),
             contacts: Mutex::default(),
-            wanted: Arc::default(),
+            refresh_requested: Arc::default(),
             changed: watch::Sender::new(0),
             connection: watch::Sender::new(ConnectionState::Connected),
         }
@@ -181,7 +183,11 @@ impl ClusterView {
     /// the last topic of the alias with this name.
     pub(crate) fn written_topic(&self, name: &str) -> Option<Arc<Topic>> {
         let view = self.view.load();
-        view.topics.get(name).or_else(|| view.topics.get(view.aliases.get(name)?.last()?)).cloned()
+        if let Some(topic) = view.topics.get(name) {
+            return Some(Arc::clone(topic));
+        }
+        let last_topic = view.aliases.get(name)?.last()?;
+        view.topics.get(last_topic).cloned()
     }
 
     /// The leader of a partition, if one is known.
@@ -195,7 +201,7 @@ impl ClusterView {
 
     /// Requests a metadata refresh. [`Self::changes`] signals when it is done.
     pub(crate) fn want_refresh(&self) {
-        self.wanted.notify_one();
+        self.refresh_requested.notify_one();
     }
 
     /// Wakes after each change and each refresh.
@@ -204,27 +210,32 @@ impl ClusterView {
     }
 
     /// Records that an address did not respond. Other addresses are preferred for a while.
-    pub(crate) fn failed(&self, address: &str) {
-        self.contacts().silent.insert(address.to_owned(), Instant::now());
+    pub(crate) fn mark_unresponsive(&self, address: &str) {
+        self.contacts().unresponsive_since.insert(address.to_owned(), Instant::now());
     }
 
     /// Records that a node did not respond.
-    pub(crate) fn node_failed(&self, node: NodeId) {
+    pub(crate) fn mark_node_unresponsive(&self, node: NodeId) {
         if let Some(address) = self.view.load().nodes.get(&node) {
-            self.failed(address);
+            self.mark_unresponsive(address);
         }
     }
 
     /// Records that an address responded.
-    pub(crate) fn answered(&self, address: &str) {
+    pub(crate) fn mark_responsive(&self, address: &str) {
         let mut contacts = self.contacts();
-        contacts.silent.remove(address);
-        contacts.latest = Some(address.to_owned());
+        contacts.unresponsive_since.remove(address);
+        contacts.latest_address = Some(address.to_owned());
     }
 
     /// Records the outcome of a request for metadata that any node could have served.
     pub(crate) fn set_connection(&self, state: ConnectionState) {
-        if self.connection.send_if_modified(|known| std::mem::replace(known, state) != state) {
+        let has_changed = self.connection.send_if_modified(|current| {
+            let has_changed = *current != state;
+            *current = state;
+            has_changed
+        });
+        if has_changed {
             tracing::info!(?state, "the connection to the cluster changed");
         }
     }
@@ -268,20 +279,28 @@ impl ClusterView {
         }
 
         let is_lost =
-            |address: &str| view.node_at(address).is_some_and(|it| view.lost.contains(&it));
+            |address: &str| view.node_at(address).is_some_and(|it| view.lost_nodes.contains(&it));
         let mut contacts = self.contacts();
-        contacts.silent.retain(|_, since| since.elapsed() < UNRESPONSIVE_BACKOFF);
-        addresses.sort_by_key(|address| contacts.silent.contains_key(address) || is_lost(address));
+        contacts.unresponsive_since.retain(|_, since| since.elapsed() < UNRESPONSIVE_BACKOFF);
+        addresses.sort_by_key(|address| {
+            contacts.unresponsive_since.contains_key(address) || is_lost(address)
+        });
         addresses
     }
 
-    /// A node for a request that any node can serve: the one that responded most recently, or the
-    /// next in round-robin order after a failure.
-    pub(crate) fn any_node(&self, has_failed: bool) -> Option<NodeId> {
-        let latest = self.contacts().latest.clone();
-        let latest = if has_failed { None } else { latest };
+    /// A node for a request that any node can serve: the node that responded most recently, or else
+    /// the next in round-robin order.
+    pub(crate) fn any_node(&self) -> Option<NodeId> {
+        let latest_address = self.contacts().latest_address.clone();
+        // The rotation advances in either case.
+        let next_node = self.next_node();
+        latest_address.and_then(|address| self.view.load().node_at(&address)).or(next_node)
+    }
+
+    /// The next node in round-robin order, for a request that has failed at another node.
+    pub(crate) fn next_node(&self) -> Option<NodeId> {
         let view = self.view.load();
-        latest.into_iter().chain(self.addresses()).find_map(|address| view.node_at(&address))
+        self.addresses().iter().find_map(|address| view.node_at(address))
     }
 
     /// Merges a metadata response into the view.
@@ -289,11 +308,14 @@ impl ClusterView {
     /// # Errors
     /// If the response comes from a different cluster.
     pub(crate) fn merge(&self, response: &v1::MetadataResponse, from: &str) -> Result<(), Error> {
-        let known = self.view.load().cluster_id.clone();
-        if !known.is_empty() && !response.cluster_id.is_empty() && known != response.cluster_id {
-            let found = &response.cluster_id;
+        let cluster_id = self.view.load().cluster_id.clone();
+        if !cluster_id.is_empty()
+            && !response.cluster_id.is_empty()
+            && cluster_id != response.cluster_id
+        {
+            let reported_id = &response.cluster_id;
             return Err(Error::invalid(format!(
-                "{from} belongs to cluster {found}, this client is connected to {known}"
+                "{from} belongs to cluster {reported_id}, this client is connected to {cluster_id}"
             )));
         }
 
@@ -301,7 +323,7 @@ impl ClusterView {
             self.ahead_ms.get_or_init(|| time_ms.saturating_sub(crate::clock::wall().get()));
         }
 
-        let alive: Vec<u64> =
+        let live_nodes: Vec<u64> =
             response.nodes.iter().filter(|node| node.is_alive).map(|node| node.node_id).collect();
         self.update(|view| {
             if view.is_ahead_of(response, from) {
@@ -320,17 +342,16 @@ impl ClusterView {
                 view.cluster_id.clone_from(&response.cluster_id);
             }
             if !response.nodes.is_empty() {
-                view.nodes = response.nodes.iter().map(node).collect();
-                for address in view.nodes.values_mut() {
-                    if let Some(other) = self.node_addresses.get().and_then(|it| it.get(address)) {
-                        address.clone_from(other);
-                    }
-                }
-                view.lost = lost(&response.nodes);
+                view.nodes = response
+                    .nodes
+                    .iter()
+                    .map(|node| (NodeId::new(node.node_id), self.address_of(node)))
+                    .collect();
+                view.lost_nodes = lost_nodes(&response.nodes);
             }
 
             for topic in &response.topics {
-                merge_topic_metadata(view, topic, &alive);
+                merge_topic_metadata(view, topic, &live_nodes);
             }
             for alias in &response.aliases {
                 view.topics.remove(alias.name.as_str());
@@ -339,6 +360,12 @@ impl ClusterView {
             }
         });
         Ok(())
+    }
+
+    /// The address at which this client reaches a node.
+    fn address_of(&self, node: &v1::Node) -> String {
+        let replacement = self.node_addresses.get().and_then(|mapping| mapping.get(&node.address));
+        replacement.unwrap_or(&node.address).clone()
     }
 
     /// Merges a topic that this client created or changed, because other nodes may not know it yet.
@@ -372,9 +399,9 @@ impl ClusterView {
     pub(crate) fn set_leader(&self, topic: &str, partition: u32, leader: NodeId) {
         let Ok(index) = usize::try_from(partition) else { return };
         self.update(|view| {
-            let Some(known) = view.topics.get_mut(topic) else { return };
-            if known.leaders.get(index).is_some_and(|current| *current != Some(leader)) {
-                Arc::make_mut(known).leaders[index] = Some(leader);
+            let Some(cached_topic) = view.topics.get_mut(topic) else { return };
+            if cached_topic.leaders.get(index).is_some_and(|current| *current != Some(leader)) {
+                Arc::make_mut(cached_topic).leaders[index] = Some(leader);
             }
         });
     }
@@ -396,24 +423,26 @@ impl ClusterView {
     }
 }
 
-fn node(node: &v1::Node) -> (NodeId, String) {
-    (NodeId::new(node.node_id), node.address.clone())
-}
-
 /// The nodes that the responding node cannot reach. If the responding node cannot reach a majority,
 /// it is itself partitioned, and the result is empty.
-fn lost(nodes: &[v1::Node]) -> BTreeSet<NodeId> {
-    let silent = nodes.iter().filter(|node| !node.is_alive);
-    let silent: BTreeSet<NodeId> = silent.map(|node| NodeId::new(node.node_id)).collect();
-    if silent.len() * 2 < nodes.len() { silent } else { BTreeSet::new() }
+fn lost_nodes(nodes: &[v1::Node]) -> BTreeSet<NodeId> {
+    let silent_nodes: BTreeSet<NodeId> =
+        nodes.iter().filter(|node| !node.is_alive).map(|node| NodeId::new(node.node_id)).collect();
+    if silent_nodes.len() * 2 < nodes.len() { silent_nodes } else { BTreeSet::new() }
 }
 
 /// The node to send a partition's requests to: its leader, or a live replica if no leader is known.
 /// That replica can report the reason, for example that too few replicas are alive.
-fn leader_or_live_replica(partition: &v1::PartitionMetadata, alive: &[u64]) -> Option<NodeId> {
-    let replicas = &partition.replica_nodes;
-    let living = || replicas.iter().copied().find(|replica| alive.contains(replica));
-    partition.leader_node.or_else(living).map(NodeId::new)
+fn leader_or_live_replica(partition: &v1::PartitionMetadata, live_nodes: &[u64]) -> Option<NodeId> {
+    if let Some(leader) = partition.leader_node {
+        return Some(NodeId::new(leader));
+    }
+    partition
+        .replica_nodes
+        .iter()
+        .copied()
+        .find(|replica| live_nodes.contains(replica))
+        .map(NodeId::new)
 }
 
 /// Merges one topic of a response. A topic or partition that the responding node does not know is
@@ -421,20 +450,26 @@ fn leader_or_live_replica(partition: &v1::PartitionMetadata, alive: &[u64]) -> O
 /// If the topic was in fact deleted, a producer finds out when it sends records. A topic is dropped
 /// only after several consecutive responses report it as unknown. If topics were never dropped, a
 /// client that reads short-lived topics would request metadata for an ever-growing list of topics.
-fn merge_topic_metadata(view: &mut View, topic: &v1::TopicMetadata, alive: &[u64]) {
-    const UNDECIDED: [ErrorCode; 2] =
-        [ErrorCode::ControllerUnavailable, ErrorCode::CredentialExpired];
-    // A node reports an alias only among the aliases, so an alias with this name was removed.
-    let is_undecided = |error: &v1::Error| UNDECIDED.iter().any(|code| error.name == code.name());
-    if !topic.error.as_ref().is_some_and(is_undecided) {
+fn merge_topic_metadata(view: &mut View, topic: &v1::TopicMetadata, live_nodes: &[u64]) {
+    let has_error =
+        |code: ErrorCode| topic.error.as_ref().is_some_and(|error| error.name == code.name());
+
+    // These two errors do not show what the name stands for. Otherwise it is not an alias any more,
+    // because a node never lists an alias among the topics.
+    let is_undecided =
+        has_error(ErrorCode::ControllerUnavailable) || has_error(ErrorCode::CredentialExpired);
+    if !is_undecided {
         view.aliases.remove(topic.name.as_str());
     }
 
-    if topic.error.as_ref().is_some_and(|error| error.name == ErrorCode::UnknownTopic.name()) {
+    if has_error(ErrorCode::UnknownTopic) {
         let name = topic.name.as_str();
-        match view.topics.get_mut(name) {
-            Some(known) if known.missed + 1 < MISSED_MAX => Arc::make_mut(known).missed += 1,
-            Some(_) | None => drop(view.topics.remove(name)),
+        if let Some(cached_topic) = view.topics.get_mut(name)
+            && cached_topic.unknown_reports + 1 < UNKNOWN_REPORTS_MAX
+        {
+            Arc::make_mut(cached_topic).unknown_reports += 1;
+        } else {
+            view.topics.remove(name);
         }
         return;
     }
@@ -450,12 +485,13 @@ fn merge_topic_metadata(view: &mut View, topic: &v1::TopicMetadata, alive: &[u64
         .filter(|bytes| *bytes > 0)
         .unwrap_or(limits::BATCH_BYTES_MAX_DEFAULT);
     let mut leaders: Vec<Option<NodeId>> =
-        topic.partitions.iter().map(|it| leader_or_live_replica(it, alive)).collect();
-    if let Some(before) = view.topics.get(&name).filter(|before| before.id == id) {
-        leaders.extend(before.leaders.iter().skip(leaders.len()));
+        topic.partitions.iter().map(|it| leader_or_live_replica(it, live_nodes)).collect();
+    if let Some(previous) = view.topics.get(&name).filter(|previous| previous.id == id) {
+        // Keep the partitions that the responding node does not know yet.
+        leaders.extend(previous.leaders.iter().skip(leaders.len()));
     }
 
-    let known = Topic {
+    let cached_topic = Topic {
         name: name.clone(),
         id,
         leaders,
@@ -464,9 +500,9 @@ fn merge_topic_metadata(view: &mut View, topic: &v1::TopicMetadata, alive: &[u64
         requires_schemas: topic.requires_schemas,
         is_store: topic.is_store,
         accepts_future_timestamps: topic.has_log_append_time || topic.accepts_future_timestamps,
-        missed: 0,
+        unknown_reports: 0,
     };
-    view.topics.insert(name, Arc::new(known));
+    view.topics.insert(name, Arc::new(cached_topic));
 }
 
 #[cfg(test)]
@@ -565,10 +601,10 @@ mod tests {
     fn unresponsive_addresses_are_tried_last() {
         let view = ClusterView::new(vec!["b:1".to_owned()]);
         view.merge(&response("c", &[]), "b:1").unwrap();
-        view.failed("n1:1");
-        view.failed("n2:1");
+        view.mark_unresponsive("n1:1");
+        view.mark_unresponsive("n2:1");
         assert_eq!(view.addresses()[0], "b:1");
-        view.answered("n2:1");
+        view.mark_responsive("n2:1");
         assert_eq!(view.addresses()[0], "n2:1");
         assert_eq!(view.addresses()[2], "n1:1");
     }
@@ -576,7 +612,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn an_unresponsive_address_rejoins_the_rotation_after_a_while() {
         let view = ClusterView::new(vec!["b:1".to_owned(), "b:2".to_owned()]);
-        view.failed("b:1");
+        view.mark_unresponsive("b:1");
         assert_eq!(view.addresses(), ["b:2", "b:1"]);
         tokio::time::advance(UNRESPONSIVE_BACKOFF).await;
         assert_eq!(view.addresses(), ["b:1", "b:2"]);
@@ -599,7 +635,7 @@ mod tests {
         let view = ClusterView::new(vec![]);
         view.merge(&heard([false, true, true]), "b:1").unwrap();
         assert!((0..3).all(|_| view.addresses()[2] == "n1:1"));
-        assert!((0..3).all(|_| view.any_node(true) != Some(NodeId::new(1))));
+        assert!((0..3).all(|_| view.next_node() != Some(NodeId::new(1))));
         assert_eq!(view.load().live_nodes().count(), 2);
         view.merge(&heard([false, false, true]), "b:1").unwrap();
         let first: BTreeSet<String> = (0..3).map(|_| view.addresses()[0].clone()).collect();

@@ -88,14 +88,14 @@ pub struct Consumer {
     commands: mpsc::Sender<Command>,
     state: watch::Receiver<ConsumerState>,
     last_poll: LastPoll,
-    current: Option<Cursor>,
+    cursor: Option<Cursor>,
     turns: Turns,
     /// Messages that are delivered again before any other: see [`Self::nack`].
     nacked: VecDeque<Message>,
     /// An error that arrived while a batch was being collected.
-    stashed: Option<Error>,
+    pending_error: Option<Error>,
     must_rejoin: bool,
-    is_over: bool,
+    has_ended: bool,
 }
 
 impl Consumer {
@@ -116,12 +116,12 @@ impl Consumer {
             member_id,
             commands,
             state,
-            current: None,
+            cursor: None,
             turns: Turns::default(),
             nacked: VecDeque::new(),
-            stashed: None,
+            pending_error: None,
             must_rejoin: false,
-            is_over: false,
+            has_ended: false,
         }
     }
 
@@ -141,14 +141,17 @@ impl Consumer {
         let deadline = tokio::time::Instant::now() + wait.min(clock::FOREVER);
         let mut batch = Batch::default();
         while batch.messages.len() < max {
-            match tokio::time::timeout_at(deadline, self.next()).await {
-                Ok(Some(Ok(message))) => batch.messages.push(message),
-                Ok(Some(Err(error))) if batch.messages.is_empty() => return Err(error),
-                Ok(Some(Err(error))) => {
-                    self.stashed = Some(error);
+            let Ok(Some(item)) = tokio::time::timeout_at(deadline, self.next()).await else {
+                // The time is up, or the consumer is closed.
+                break;
+            };
+            match item {
+                Ok(message) => batch.messages.push(message),
+                Err(error) if batch.messages.is_empty() => return Err(error),
+                Err(error) => {
+                    self.pending_error = Some(error);
                     break;
                 }
-                Ok(None) | Err(_) => break,
             }
         }
         Ok(batch)
@@ -178,13 +181,13 @@ impl Consumer {
     /// ```
     pub fn nack(&mut self, message: Message) {
         // An acknowledgement waits for the earlier messages of its partition, so they come first.
-        let is_later = |it: &Message| {
-            it.offset > message.offset
-                && it.partition == message.partition
-                && it.topic == message.topic
+        let is_later = |other: &Message| {
+            other.offset > message.offset
+                && other.partition == message.partition
+                && other.topic == message.topic
         };
-        let at = self.nacked.iter().position(is_later).unwrap_or(self.nacked.len());
-        self.nacked.insert(at, message);
+        let index = self.nacked.iter().position(is_later).unwrap_or(self.nacked.len());
+        self.nacked.insert(index, message);
     }
 
     /// The group.
@@ -229,7 +232,7 @@ impl Consumer {
     /// [`Error::Invalid`] for a partition that is not assigned. The other partitions are still
     /// paused.
     pub fn pause(&self, partitions: impl IntoIterator<Item = TopicPartition>) -> Result<()> {
-        self.set_paused(partitions, true)
+        self.for_each_assigned(partitions, |id| self.table.pause(id))
     }
 
     /// Resumes delivering messages of these partitions, starting at the first one that was not
@@ -239,22 +242,23 @@ impl Consumer {
     /// [`Error::Invalid`] for a partition that is not assigned. The other partitions are still
     /// resumed.
     pub fn resume(&self, partitions: impl IntoIterator<Item = TopicPartition>) -> Result<()> {
-        self.set_paused(partitions, false)
+        self.for_each_assigned(partitions, |id| self.table.resume(id))
     }
 
-    fn set_paused(
+    /// Calls `action` for each partition that is assigned, and then fails if any other was given.
+    fn for_each_assigned(
         &self,
         partitions: impl IntoIterator<Item = TopicPartition>,
-        is_paused: bool,
+        action: impl Fn(PartitionId),
     ) -> Result<()> {
-        let mut unknown = None;
+        let mut result = Ok(());
         for name in partitions {
             match self.table.find(&name) {
-                Some(id) => self.table.set_paused(id, is_paused),
-                None => unknown = Some(name),
+                Some(id) => action(id),
+                None => result = Err(not_assigned(&name)),
             }
         }
-        unknown.map_or(Ok(()), |name| Err(not_assigned(&name)))
+        result
     }
 
     /// Continues reading one partition at `to`. Records that were fetched earlier are discarded,
@@ -268,22 +272,18 @@ impl Consumer {
     pub async fn seek(&mut self, topic: &str, partition: u32, to: Start) -> Result<()> {
         let name = TopicPartition::new(topic, partition);
         let id = self.table.find(&name).ok_or_else(|| not_assigned(&name))?;
-        let offset = match to {
-            Start::Offset(offset) => offset,
-            Start::Earliest
-            | Start::Latest
-            | Start::Last(_)
-            | Start::Timestamp(_)
-            | Start::Ago(_) => {
-                let topic = self.client.topic(topic).await?;
-                let requested = RequestedRange { start: to, end: End::Never, now: clock::wall() };
-                let requested = BTreeMap::from([(partition, requested)]);
-                let found = bounds::find(&self.client, &topic, requested).await?;
-                found.get(&partition).map_or(0, |found| found.start)
-            }
+        let offset = if let Start::Offset(offset) = to {
+            offset
+        } else {
+            let topic = self.client.topic(topic).await?;
+            let range = RequestedRange { start: to, end: End::Never, now: clock::wall() };
+            let ranges = BTreeMap::from([(partition, range)]);
+            let bounds = bounds::find(&self.client, &topic, ranges).await?;
+            bounds.get(&partition).map_or(0, |bounds| bounds.start)
         };
 
-        if self.table.seek(id, offset) { Ok(()) } else { Err(not_assigned(&name)) }
+        let is_assigned = self.table.seek(id, offset);
+        if is_assigned { Ok(()) } else { Err(not_assigned(&name)) }
     }
 
     /// Stops fetching, waits until the delivered messages are settled (acknowledged or dropped),
@@ -304,6 +304,7 @@ impl Consumer {
         self.nacked.clear();
         let (done, closed) = oneshot::channel();
         let command = Command::Shutdown { deadline, done };
+        // Both channels fail only if the membership task has ended, so nothing is left to close.
         if self.commands.send(command).await.is_err() {
             return Ok(());
         }
@@ -311,20 +312,20 @@ impl Consumer {
     }
 
     /// The next message to deliver again, or else the next record of the chunk that is being read.
-    fn read(&mut self) -> Option<Result<Message>> {
+    fn take_message(&mut self) -> Option<Result<Message>> {
         while let Some(message) = self.nacked.pop_front() {
             if !message.handle.is_leaving() {
                 return Some(Ok(message.redelivered()));
             }
         }
 
-        let cursor = self.current.as_mut()?;
+        let cursor = self.cursor.as_mut()?;
         let id = cursor.chunk.id;
         let generation = cursor.chunk.generation;
         match cursor.next() {
             Some(Ok(record)) => {
-                let Some(handle) = self.handle(id, generation, record.offset) else {
-                    self.current = None;
+                let Some(handle) = self.hand_out(id, generation, record.offset) else {
+                    self.cursor = None;
                     return None;
                 };
                 Some(Ok(Message::new(record, handle)))
@@ -332,7 +333,7 @@ impl Consumer {
             Some(Err(undecodable)) => self.skip_undecodable(id, generation, undecodable),
             None => {
                 self.table.end_chunk(id, generation, cursor.chunk.next);
-                self.current = None;
+                self.cursor = None;
                 None
             }
         }
@@ -347,7 +348,7 @@ impl Consumer {
         generation: u64,
         undecodable: Undecodable,
     ) -> Option<Result<Message>> {
-        undecodable.skipped(&self.client.service);
+        undecodable.report_skipped(&self.client.service);
         if let Some(listener) = &self.config.on_event {
             listener(ConsumerEvent::undecodable(&undecodable));
         }
@@ -355,14 +356,15 @@ impl Consumer {
         if !self.config.is_worker {
             return None;
         }
-        let Some(handle) = self.handle(id, generation, undecodable.corrupt.offset) else {
-            self.current = None;
+        let Some(handle) = self.hand_out(id, generation, undecodable.corrupt.offset) else {
+            self.cursor = None;
             return None;
         };
         Some(Ok(Message::undecodable(undecodable, handle)))
     }
 
-    fn handle(&self, id: PartitionId, generation: u64, offset: u64) -> Option<Handle> {
+    /// Records the delivery of a message. Returns `None` if its chunk is stale.
+    fn hand_out(&self, id: PartitionId, generation: u64, offset: u64) -> Option<Handle> {
         let (loss_reason, metrics) = self.table.hand_out(id, generation, offset)?;
         Some(Handle { table: self.table.clone(), id, offset, loss_reason, metrics })
     }
@@ -372,41 +374,44 @@ impl Stream for Consumer {
     type Item = Result<Message>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.last_poll.now();
-        if let Some(error) = self.stashed.take() {
+        self.last_poll.record_poll();
+        if let Some(error) = self.pending_error.take() {
             return Poll::Ready(Some(Err(error)));
         }
 
-        if self.must_rejoin && self.commands.try_send(Command::Rejoin).is_ok() {
-            self.must_rejoin = false;
+        if self.must_rejoin {
+            // If the channel is full, the next poll sends the command.
+            let is_sent = self.commands.try_send(Command::Rejoin).is_ok();
+            self.must_rejoin = !is_sent;
         }
 
         ready!(self.table.lease.poll_unexpired(context));
         // Buffered messages may keep this stream ready for a long time. Yield, so that heartbeats
         // and commits on this thread can run.
-        let turn = ready!(tokio::task::coop::poll_proceed(context));
+        let budget = ready!(tokio::task::coop::poll_proceed(context));
         let this = &mut *self;
-        this.turns.rotate(&mut this.current, &this.table.output);
+        this.turns.rotate(&mut this.cursor, &this.table.output);
 
-        while !self.is_over {
-            if let Some(item) = self.read() {
-                turn.made_progress();
+        while !self.has_ended {
+            if let Some(item) = self.take_message() {
+                budget.made_progress();
                 return Poll::Ready(Some(item));
             }
-            if self.current.is_some() {
+            if self.cursor.is_some() {
                 continue;
             }
             match ready!(self.table.output.poll_take(context)) {
                 Some(Ok(chunk)) => {
-                    if self.table.begin_chunk(chunk.id, chunk.generation, chunk.from) {
-                        self.current = Some(Cursor::new(chunk));
+                    let is_current = self.table.begin_chunk(chunk.id, chunk.generation, chunk.from);
+                    if is_current {
+                        self.cursor = Some(Cursor::new(chunk));
                     }
                 }
                 Some(Err(error)) => {
                     self.must_rejoin = matches!(error, Error::ProcessingTimeout(_));
                     return Poll::Ready(Some(Err(error)));
                 }
-                None => self.is_over = true,
+                None => self.has_ended = true,
             }
         }
         Poll::Ready(None)
@@ -421,13 +426,13 @@ struct Watcher {
 }
 
 impl Observer for Watcher {
-    fn at_end(&self, id: PartitionId, generation: u64, high_watermark: u64) {
-        self.table.at_end(id, generation, high_watermark);
+    fn on_high_watermark(&self, id: PartitionId, generation: u64, high_watermark: u64) {
+        self.table.set_high_watermark(id, generation, high_watermark);
     }
 
-    fn skipped(&self, reason: &OffsetOutOfRange) {
+    fn on_out_of_range(&self, reason: &OffsetOutOfRange) {
         if let Some(listener) = &self.config.on_event {
-            listener(ConsumerEvent::of(reason));
+            listener(ConsumerEvent::out_of_range(reason));
         }
     }
 }

@@ -135,11 +135,11 @@ impl fmt::Display for OffsetOutOfRange {
         let Self { topic, partition, offset, log_start, high_watermark } = self;
         let code = ErrorCode::OffsetOutOfRange;
         if self.is_below_start() {
-            let gone = log_start - offset;
+            let removed_events = log_start - offset;
             write!(
                 f,
                 "{code} offset {offset} of {topic}/{partition} is below the log start {log_start}: \
-                 {gone} event(s) were removed before they were read"
+                 {removed_events} event(s) were removed before they were read"
             )
         } else {
             write!(
@@ -336,7 +336,10 @@ impl Error {
     /// For `STREAM_CONFLICT`, the stream's last revision, or 0 if it does not exist.
     #[must_use]
     pub fn actual_revision(&self) -> Option<u64> {
-        self.number("actual").filter(|_| self.code() == Some(ErrorCode::StreamConflict))
+        if self.code() != Some(ErrorCode::StreamConflict) {
+            return None;
+        }
+        self.number("actual")
     }
 
     /// A value of the metrics' label `error`.
@@ -383,6 +386,7 @@ impl Error {
                 error.effect = Effect::Unknown;
                 Self::Timeout(Arc::new(error))
             }
+            // These errors have no field for the effect, so they are wrapped in one that has.
             other @ (Self::Connect(_)
             | Self::OffsetOutOfRange(_)
             | Self::NoPosition(_)

@@ -26,13 +26,16 @@ impl Shared {
     ) -> Result<Arc<Topic>> {
         let name = request.name.as_str();
         // The lock only saves requests, so a call that has waited too long continues without it.
-        let _turn = tokio::time::timeout(self.settings.request_timeout, self.creating.lock()).await;
+        let _guard =
+            tokio::time::timeout(self.settings.request_timeout, self.creation_lock.lock()).await;
         if let Some(topic) = self.view.written_topic(name) {
             return Ok(topic);
         }
 
         let action = format!("create topic {name:?} on first use");
-        let call = Call::new(action, Target::Any, true);
+        // A repetition fails with `TOPIC_EXISTS`, which counts as a success below.
+        let is_repeatable = true;
+        let call = Call::new(action, Target::Any, is_repeatable);
         // The topic may exist after an error, but no event was sent.
         let effect = Effect::None;
         match self.retry(&call, request.clone()).await {

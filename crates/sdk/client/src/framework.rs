@@ -14,6 +14,7 @@ pub use crate::cluster_view::Topic;
 pub use crate::consumer::{Handle, QueueSubscription};
 pub use crate::first_use::auto_create;
 pub use crate::metrics::{Consuming, SkipReason, skipped};
+use crate::position::NO_LEADER_EPOCH;
 pub use crate::reader::cursor::Undecodable;
 pub use crate::record::REDRIVE_TIMESTAMP;
 pub use crate::tasks::{Task, spawn_detached, spawn_owned};
@@ -77,8 +78,11 @@ pub async fn topics_of(client: &Client, name: &str) -> Result<Arc<[Arc<str>]>> {
 /// before it reads a new topic.
 pub fn aliases_of(client: &Client, topic: &str) -> Vec<Arc<str>> {
     let view = client.shared.view.load();
-    let listing = view.aliases.iter().filter(|(_, topics)| topics.iter().any(|it| **it == *topic));
-    listing.map(|(name, _)| Arc::clone(name)).collect()
+    view.aliases
+        .iter()
+        .filter(|(_, topics)| topics.iter().any(|name| **name == *topic))
+        .map(|(name, _)| Arc::clone(name))
+        .collect()
 }
 
 /// Commits offsets, each with its metadata string, for a group that has no members.
@@ -90,14 +94,20 @@ pub async fn store_offsets(
     let mut offsets = Vec::new();
     for (TopicPartition { topic, partition }, offset, metadata) in positions {
         let topic_id = client.shared.topic(&topic).await?.id.to_bytes().to_vec().into();
-        offsets.push(v1::CommitOffset { topic_id, partition, offset, leader_epoch: -1, metadata });
+        offsets.push(v1::CommitOffset {
+            topic_id,
+            partition,
+            offset,
+            leader_epoch: NO_LEADER_EPOCH,
+            metadata,
+        });
     }
 
     if offsets.is_empty() {
-        Ok(())
-    } else {
-        client.admin().store_offsets(group, offsets, false).await
+        return Ok(());
     }
+    let request = v1::CommitOffsetsRequest { group: group.to_owned(), offsets, ..<_>::default() };
+    client.admin().send_commit(request).await
 }
 
 /// Commits offsets for a group that has no members, except where its position is already further.
@@ -108,9 +118,21 @@ pub async fn advance_offsets(
 ) -> Result<()> {
     let offsets = positions.into_iter().map(|(topic, partition, offset)| {
         let topic_id = topic.to_bytes().to_vec().into();
-        v1::CommitOffset { topic_id, partition, offset, leader_epoch: -1, ..<_>::default() }
+        v1::CommitOffset {
+            topic_id,
+            partition,
+            offset,
+            leader_epoch: NO_LEADER_EPOCH,
+            ..<_>::default()
+        }
     });
-    client.admin().store_offsets(group, offsets.collect(), true).await
+    let request = v1::CommitOffsetsRequest {
+        group: group.to_owned(),
+        offsets: offsets.collect(),
+        only_forward: true,
+        ..<_>::default()
+    };
+    client.admin().send_commit(request).await
 }
 
 /// YAML without a last line of `---`, which a parser would read as a second, empty document.

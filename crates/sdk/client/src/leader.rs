@@ -6,61 +6,74 @@ use quipu_proto::Rpc;
 use quipu_types::NodeId;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::Result;
 use crate::call::{Call, Target};
 use crate::shared::Shared;
-use crate::{Error, Result};
 
 /// After this time without a response, the client checks whether the leader has changed.
 pub(crate) const OVERDUE: Duration = Duration::from_millis(500);
 
 impl Shared {
     /// Makes a repeatable call to the leader of a partition. It moves to a new leader without
-    /// waiting for the old one to time out, during which locks could end.
+    /// waiting for the old one to time out, because the locks of a queue could expire meanwhile.
     pub(crate) async fn call_leader<Q: Rpc>(
         &self,
         verb: &str,
         (topic, partition): (&str, u32),
         request: Q,
     ) -> Result<Q::Response> {
-        let begun = Instant::now();
-        let mut is_repeated = false;
+        let started_at = Instant::now();
+        let mut may_have_effect = false;
         loop {
             let leader = self.view.leader(topic, partition);
             let target = leader.map_or(Target::Any, Target::Node);
             let action = format!("{verb} {topic}/{partition}");
             let call = Call::new(action, target, request.is_repeatable());
-            let may_move = begun.elapsed() < self.settings.request_timeout;
-            let moved = async {
-                // A call that was sent to any node finds the leader by itself, unless it hangs.
-                if leader.is_none() {
-                    sleep(OVERDUE).await;
-                    self.want_refresh();
-                }
-                self.leader_changed(topic, partition, leader).await;
-                // The call may have reached that leader already. A repetition would then return the
-                // result of a second attempt, such as "already settled", although nothing failed.
-                while let Some(node) = call.node()
-                    && self.view.leader(topic, partition) == Some(node)
-                {
-                    tokio::select! {
-                        () = self.leader_changed(topic, partition, Some(node)) => {}
-                        () = call.left(node) => {}
-                    }
-                }
-            };
+            let may_move = started_at.elapsed() < self.settings.request_timeout;
+
             tokio::select! {
                 biased;
                 result = Box::pin(self.retry(&call, request.clone())) => {
-                    let unknown = |it: Error| if is_repeated { it.with_unknown_effect() } else { it };
-                    let (response, address) = result.map_err(unknown)?;
+                    let (response, address) = match result {
+                        Err(error) if may_have_effect => return Err(error.with_unknown_effect()),
+                        result => result?,
+                    };
                     if let Some(node) = self.view.load().node_at(&address) {
                         self.note_leader(topic, partition, node);
                     }
                     return Ok(response);
                 }
-                () = moved, if may_move => {
-                    is_repeated = !request.is_read_only();
+                () = self.leader_moved_from(&call, topic, partition, leader), if may_move => {
+                    may_have_effect = !request.is_read_only();
                 }
+            }
+        }
+    }
+
+    /// Resolves when `call`, which was sent to `first_leader`, waits for a node that does not lead
+    /// the partition.
+    async fn leader_moved_from(
+        &self,
+        call: &Call,
+        topic: &str,
+        partition: u32,
+        first_leader: Option<NodeId>,
+    ) {
+        // A call that was sent to any node finds the leader by itself, unless it hangs.
+        if first_leader.is_none() {
+            sleep(OVERDUE).await;
+            self.want_refresh();
+        }
+        self.leader_changed(topic, partition, first_leader).await;
+
+        // The call may have reached the new leader already. A repetition would then return the
+        // result of a second attempt, such as "already settled", although nothing failed.
+        while let Some(node) = call.node()
+            && self.view.leader(topic, partition) == Some(node)
+        {
+            tokio::select! {
+                () = self.leader_changed(topic, partition, Some(node)) => {}
+                () = call.moved_from(node) => {}
             }
         }
     }

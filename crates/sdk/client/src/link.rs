@@ -17,7 +17,7 @@ use std::time::Duration;
 use futures::future::Fuse;
 use futures::{FutureExt, Stream};
 use quipu_proto::v1;
-use quipu_types::{ErrorCode, NodeId};
+use quipu_types::{Effect, ErrorCode, NodeId};
 use tokio::sync::{Mutex, OwnedMutexGuard, mpsc, oneshot};
 use tonic::{Response, Status, Streaming};
 
@@ -143,12 +143,12 @@ pub(crate) enum LinkEvent<A> {
     Expiring {
         link: LinkId,
     },
-    /// The link is dead. `has_sent` is false when no request without a response can have had an
-    /// effect.
+    /// The link is dead.
     Down {
         link: LinkId,
         error: Error,
-        has_sent: bool,
+        /// The effect of the requests that have no response.
+        effect: Effect,
         /// Whether the server ended the stream without an error status.
         is_orderly: bool,
     },
@@ -170,10 +170,10 @@ impl<P: Protocol> Link<P> {
         id: LinkId,
         events: mpsc::Sender<LinkEvent<P::Response>>,
     ) -> Self {
-        let (requests, waiting) = mpsc::channel(LINK_REQUESTS_MAX);
-        let runtime = P::IS_IN_BACKGROUND.then(|| client.channels.background()).flatten();
+        let (requests, request_receiver) = mpsc::channel(LINK_REQUESTS_MAX);
+        let runtime = if P::IS_IN_BACKGROUND { client.channels.background() } else { None };
         let running = async move {
-            let down = run::<P>(&client, id, waiting, &events).await;
+            let down = run::<P>(&client, id, request_receiver, &events).await;
             // The owner may already have been dropped.
             let _ = events.send(down).await;
         };
@@ -252,12 +252,12 @@ impl<P: Protocol> NodeLink<P> {
     }
 
     /// A response arrived: resets the backoff.
-    pub(crate) fn succeeded(&mut self) {
+    pub(crate) fn record_success(&mut self) {
         self.failures = 0;
     }
 
     /// Closes the link and starts the backoff, which is at least the pause of a throttled client.
-    pub(crate) fn failed(&mut self, now: Duration, error: &Error) {
+    pub(crate) fn close_and_back_off(&mut self, now: Duration, error: &Error) {
         self.link = None;
         self.failures += 1;
         self.not_before =
@@ -273,6 +273,7 @@ pub(crate) fn abandon<P: Protocol>(client: &Shared, node: NodeId, waited: Durati
     Error::stream_ended(P::ACTION, &address, &why)
 }
 
+/// Runs the streams of a link, one after the other, and returns its [`LinkEvent::Down`].
 async fn run<P: Protocol>(
     client: &Shared,
     link: LinkId,
@@ -280,13 +281,15 @@ async fn run<P: Protocol>(
     events: &mpsc::Sender<LinkEvent<P::Response>>,
 ) -> LinkEvent<P::Response> {
     let (channel, address, _slot) = match client.reserve(link.node, P::CLASS).await {
-        Ok(connected) => connected,
-        Err(error) => return LinkEvent::Down { link, error, has_sent: false, is_orderly: false },
+        Ok(connection) => connection,
+        Err(error) => {
+            return LinkEvent::Down { link, error, effect: Effect::None, is_orderly: false };
+        }
     };
 
     let queue = Arc::new(Mutex::new(requests));
     let mut is_expiring;
-    let ended = loop {
+    let result = loop {
         is_expiring = false;
         let (stop, stopped) = oneshot::channel();
         // The previous stream releases the queue when its requests have ended.
@@ -311,43 +314,47 @@ async fn run<P: Protocol>(
             }
             std::future::pending().await
         };
-        let ended = tokio::select! {
+        let result = tokio::select! {
             biased;
-            ended = pass_on::<P>(link, &address, response.into_inner(), events) => ended,
+            result = forward::<P>(link, &address, response.into_inner(), events) => result,
             never = renewing => never,
         };
 
-        if ended.is_err() || !is_expiring || P::HAS_STATE {
-            break ended;
+        if result.is_err() || !is_expiring || P::HAS_STATE {
+            break result;
         }
     };
 
-    let is_orderly = ended.is_ok();
-    let orderly = || Error::stream_ended(P::ACTION, &address, "the server ended the stream");
-    let error = ended.err().unwrap_or_else(orderly);
-    if !(is_orderly && is_expiring || error.is_above_rate()) {
+    let is_orderly = result.is_ok();
+    let error = match result {
+        Ok(()) => Error::stream_ended(P::ACTION, &address, "the server ended the stream"),
+        Err(error) => error,
+    };
+    let is_connection_usable = (is_orderly && is_expiring) || error.is_above_rate();
+    if !is_connection_usable {
         client.channels.forget(&address, P::CLASS);
     }
 
     // A node checks the credential before it reads the first request. If the credential ends later,
     // or a quota ends the stream, the node first responds to all requests that it has read.
-    let has_sent = !error.is_denied()
-        && error.throttle_pause().is_none()
-        && !matches!(error.code(), Some(ErrorCode::Unauthenticated | ErrorCode::CredentialExpired));
-    LinkEvent::Down { link, has_sent, error, is_orderly }
+    let is_rejection = error.is_denied()
+        || error.throttle_pause().is_some()
+        || matches!(error.code(), Some(ErrorCode::Unauthenticated | ErrorCode::CredentialExpired));
+    let effect = if is_rejection { Effect::None } else { Effect::Unknown };
+    LinkEvent::Down { link, error, effect, is_orderly }
 }
 
-async fn pass_on<P: Protocol>(
+async fn forward<P: Protocol>(
     link: LinkId,
     address: &str,
     mut responses: Streaming<P::Response>,
     events: &mpsc::Sender<LinkEvent<P::Response>>,
 ) -> Result<(), Error> {
-    let shared: Arc<str> = address.into();
+    let shared_address: Arc<str> = address.into();
     loop {
         match responses.message().await {
             Ok(Some(response)) => {
-                let event = LinkEvent::Response { link, address: shared.clone(), response };
+                let event = LinkEvent::Response { link, address: shared_address.clone(), response };
                 if events.send(event).await.is_err() {
                     return Err(Error::Closed);
                 }

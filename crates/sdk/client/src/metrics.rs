@@ -46,23 +46,23 @@ impl Publishing {
         let publishing =
             Self { published, seconds: histogram!(PUBLISH_SECONDS, &labels), service, topic };
         for error in INITIALIZED_ERRORS {
-            publishing.errors(error).increment(0);
+            publishing.error_counter(error).increment(0);
         }
         publishing
     }
 
     /// Counts a batch as published. Called only after its acknowledgement.
-    pub(crate) fn stored(&self, events: u64, took: Duration) {
+    pub(crate) fn record_stored(&self, events: u64, duration: Duration) {
         self.published.increment(events);
-        self.seconds.record(took.as_secs_f64());
+        self.seconds.record(duration.as_secs_f64());
     }
 
     /// Counts events whose delivery failed.
-    pub(crate) fn failed(&self, events: u64, error: &str) {
-        self.errors(error).increment(events);
+    pub(crate) fn record_failed(&self, events: u64, error: &str) {
+        self.error_counter(error).increment(events);
     }
 
-    fn errors(&self, error: &str) -> Counter {
+    fn error_counter(&self, error: &str) -> Counter {
         let error = error.to_owned();
         let service = self.service.clone();
         let topic = self.topic.clone();
@@ -77,7 +77,7 @@ pub(crate) const NOT_FOUND: &str = "__unknown";
 /// Counts an event that was rejected before it was buffered, because its topic is unknown or it is
 /// too large.
 pub(crate) fn count_rejected(service: &str, topic: &str, error: &str) {
-    Publishing::new(service, topic).failed(1, error);
+    Publishing::new(service, topic).record_failed(1, error);
 }
 
 /// Registers the counter of events read from one topic, at 0.
@@ -85,7 +85,7 @@ pub(crate) fn consumed(service: &str, topic: &str) -> Counter {
     describe();
     let counter = counter!(CONSUMED, "service" => service.to_owned(), "topic" => topic.to_owned());
     counter.increment(0);
-    begin_skipped(service, topic);
+    register_skipped(service, topic);
     counter
 }
 
@@ -129,7 +129,7 @@ pub fn skipped(service: &str, topic: &str, reason: SkipReason, events: u64) {
     counter!(SKIPPED, &labels).increment(events);
 }
 
-fn begin_skipped(service: &str, topic: &str) {
+fn register_skipped(service: &str, topic: &str) {
     skipped(service, topic, SkipReason::Removed, 0);
     skipped(service, topic, SkipReason::Reset, 0);
 }
@@ -147,7 +147,7 @@ pub(crate) struct LastPoll(Gauge);
 
 impl LastPoll {
     /// Records a poll at the current time.
-    pub(crate) fn now(&self) {
+    pub(crate) fn record_poll(&self) {
         // Exact to the millisecond until the year 287396.
         #[expect(clippy::cast_precision_loss, reason = "a gauge is a float")]
         self.0.set(clock::wall().get() as f64 / 1e3);
@@ -182,7 +182,7 @@ impl Consuming {
         consumed.increment(0);
         let errors = counter!(PROCESSING_ERRORS, &labels);
         errors.increment(0);
-        begin_skipped(service, topic);
+        register_skipped(service, topic);
         let seconds = histogram!(PROCESSING_SECONDS, &labels);
         Self { consumed, seconds, errors, lag: Gauge::noop() }
     }

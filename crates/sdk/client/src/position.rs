@@ -8,6 +8,9 @@ use jiff::civil::Date;
 use jiff::tz::TimeZone;
 use quipu_types::TimestampMs;
 
+/// The leader epoch in an offset commit. This client does not track leader epochs.
+pub(crate) const NO_LEADER_EPOCH: i32 = -1;
+
 /// The first record to read, in each partition.
 ///
 /// ```
@@ -79,8 +82,8 @@ impl FromStr for Start {
                     Time::At(at) => Self::Timestamp(at),
                     Time::Ago(age) => Self::Ago(age),
                 }),
-                (None, Some(count)) => number(count).map(Self::Last),
-                (None, None) => number(trimmed).map(Self::Offset),
+                (None, Some(count)) => parse_number(count).map(Self::Last),
+                (None, None) => parse_number(trimmed).map(Self::Offset),
             },
         };
         parsed.map_err(|reason| InvalidPosition { text: text.to_owned(), reason, allowed: STARTS })
@@ -99,7 +102,7 @@ impl FromStr for End {
                     Time::At(at) => Self::Timestamp(at),
                     Time::Ago(age) => Self::Ago(age),
                 }),
-                None => number(trimmed).map(Self::Offset),
+                None => parse_number(trimmed).map(Self::Offset),
             },
         };
         parsed.map_err(|reason| InvalidPosition { text: text.to_owned(), reason, allowed: ENDS })
@@ -135,7 +138,7 @@ fn before(now: TimestampMs, age: Duration) -> TimestampMs {
     TimestampMs::new(now.get().saturating_sub(age).max(0))
 }
 
-fn number(text: &str) -> Result<u64, String> {
+fn parse_number(text: &str) -> Result<u64, String> {
     let is_digits = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
     if !is_digits {
         return Err("it is neither a word, a number nor a time".to_owned());
@@ -151,14 +154,16 @@ enum Time {
 impl Time {
     fn parse(text: &str) -> Result<Self, String> {
         if let Some(age) = text.strip_prefix('-') {
-            let age = quipu_types::parse_duration(age).map(Self::Ago);
+            if let Some(age) = quipu_types::parse_duration(age) {
+                return Ok(Self::Ago(age));
+            }
             let why = match text.parse::<jiff::Span>() {
                 Ok(span) if span.get_months() != 0 || span.get_years() != 0 => {
                     "months and years are not accepted, because their lengths vary: use 30d or 365d"
                 }
                 _ => "the age needs a unit, such as 90s, 5m, 1h or 2d",
             };
-            return age.ok_or_else(|| why.to_owned());
+            return Err(why.to_owned());
         }
 
         if let Ok(ms) = text.parse::<i64>() {
@@ -168,11 +173,15 @@ impl Time {
             return Ok(Self::At(TimestampMs::new(at.as_millisecond())));
         }
 
-        let date = text.parse::<Date>().ok().filter(|_| !text.contains(['T', ' ']));
-        match date.and_then(|date| date.to_zoned(TimeZone::UTC).ok()) {
-            Some(midnight) => Ok(Self::At(TimestampMs::new(midnight.timestamp().as_millisecond()))),
-            None => Err("the time needs a date and a zone, such as 2026-01-01T00:00Z".to_owned()),
+        // The parser of dates would also accept a time of day without a zone, and discard it.
+        let has_time_of_day = text.contains(['T', ' ']);
+        if !has_time_of_day
+            && let Ok(date) = text.parse::<Date>()
+            && let Ok(midnight) = date.to_zoned(TimeZone::UTC)
+        {
+            return Ok(Self::At(TimestampMs::new(midnight.timestamp().as_millisecond())));
         }
+        Err("the time needs a date and a zone, such as 2026-01-01T00:00Z".to_owned())
     }
 }
 

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quipu_types::record::{BatchBuilder, HEADER_BYTES, Record, RecordHeader};
+use quipu_types::record::{BatchBuilder, HEADER_BYTES, Record};
 use quipu_types::{Effect, TimestampMs, dead_letters};
 use tokio::time::Instant;
 
@@ -33,7 +33,7 @@ pub use builder::ProducerBuilder;
 pub use delivery::Delivery;
 pub use output::PipeOutput;
 
-use buffer::RecordToAppend;
+use buffer::{Buffer, RecordToAppend};
 use builder::Config;
 use inbox::Inbox;
 use topic::TopicState;
@@ -144,7 +144,7 @@ impl Producer {
     /// As [`Self::publish`].
     pub async fn submit(&self, record: NewRecord) -> Result<Delivery> {
         let topic = self.topic(&record.topic).await?;
-        if !topic.known().is_store {
+        if !topic.metadata().is_store {
             return self.enqueue_to(topic, record).await;
         }
         if self.handle.inbox.is_closed() {
@@ -152,13 +152,13 @@ impl Producer {
         }
 
         let streams = Streams { shared: self.handle.client.clone() };
-        let begun = Instant::now();
-        let stored = Box::pin(streams.publish(record)).await;
-        match &stored {
-            Ok(_) => topic.metrics().stored(1, begun.elapsed()),
-            Err(error) => topic.metrics().failed(1, error.label()),
+        let started_at = Instant::now();
+        let result = Box::pin(streams.publish(record)).await;
+        match &result {
+            Ok(_) => topic.metrics().record_stored(1, started_at.elapsed()),
+            Err(error) => topic.metrics().record_failed(1, error.label()),
         }
-        stored.map(Delivery::ready)
+        result.map(Delivery::ready)
     }
 
     /// Puts one event into the buffer and resolves with its [`Delivery`]. It waits only for buffer
@@ -183,20 +183,25 @@ impl Producer {
             && exact_bytes(&record) > dead_letters::limit_for_event(limit, &record.headers);
         if topic.check(&record).is_err() || is_too_large {
             // The topic's settings may have changed since this client cached them.
-            let found = lookup(&handle.client, &topic.known().name).await;
-            if !found.as_ref().is_err_and(Error::is_unavailable) {
-                topic = handle.inbox.topic(found?, &handle.client.service);
+            let result = lookup(&handle.client, &topic.metadata().name).await;
+            match result {
+                Ok(metadata) => topic = handle.inbox.topic(metadata, &handle.client.service),
+                // Without a response, the cached settings decide.
+                Err(error) if error.is_unavailable() => {}
+                Err(error) => return Err(error),
             }
         }
 
-        let reserved = handle.check(&topic, &record)?;
-        if !handle.inbox.try_reserve(reserved) {
+        let reserved_bytes = handle.check(&topic, &record)?;
+        if !handle.inbox.try_reserve(reserved_bytes) {
             let timeout = handle.config.delivery_timeout;
-            let begun = Instant::now();
-            let room = tokio::time::timeout(timeout, handle.inbox.reserve(reserved)).await;
-            room.map_err(|_| handle.no_room(begun))??;
+            let started_at = Instant::now();
+            match tokio::time::timeout(timeout, handle.inbox.reserve(reserved_bytes)).await {
+                Ok(result) => result?,
+                Err(_) => return Err(handle.buffer_full_error(started_at)),
+            }
         }
-        handle.join(&topic, record, reserved)
+        handle.append(&topic, record, reserved_bytes)
     }
 
     /// As [`Self::enqueue`] without waiting.
@@ -206,19 +211,19 @@ impl Producer {
     pub fn try_enqueue(&self, record: NewRecord) -> std::result::Result<Delivery, TryEnqueueError> {
         let record = record.trace_context(&TraceContext::current());
         let handle = &*self.handle;
-        let Some(topic) = handle.prepared(&record.topic) else {
+        let Some(topic) = handle.prepared_topic(&record.topic) else {
             return Err(TryEnqueueError::NotPrepared(Box::new(record)));
         };
 
-        let reserved = handle.check(&topic, &record).map_err(TryEnqueueError::Refused)?;
-        if !handle.inbox.try_reserve(reserved) {
+        let reserved_bytes = handle.check(&topic, &record).map_err(TryEnqueueError::Refused)?;
+        if !handle.inbox.try_reserve(reserved_bytes) {
             return Err(if handle.inbox.is_closed() {
                 TryEnqueueError::Refused(Error::Closed)
             } else {
                 TryEnqueueError::Full(Box::new(record))
             });
         }
-        handle.join(&topic, record, reserved).map_err(TryEnqueueError::Refused)
+        handle.append(&topic, record, reserved_bytes).map_err(TryEnqueueError::Refused)
     }
 
     /// Looks a topic up, or creates it as [`Self::publish`] does, and returns its partition count.
@@ -245,8 +250,7 @@ impl Producer {
     pub async fn close(&self, deadline: Duration) -> Result<()> {
         let inbox = &self.handle.inbox;
         inbox.close();
-        let delivered = tokio::time::timeout(deadline, inbox.flush()).await;
-        if let Ok(outcome) = delivered {
+        if let Ok(outcome) = tokio::time::timeout(deadline, inbox.flush()).await {
             return outcome;
         }
 
@@ -267,26 +271,29 @@ impl Producer {
     }
 
     async fn topic(&self, name: &str) -> Result<Arc<TopicState>> {
-        if let Some(topic) = self.handle.prepared(name) {
+        if let Some(topic) = self.handle.prepared_topic(name) {
             return Ok(topic);
         }
-        let mut known = self.handle.client.written_topic(name).await;
-        if known.as_ref().err().and_then(auto_create) == Some(true) {
-            known =
+        let mut metadata = self.handle.client.written_topic(name).await;
+        if let Err(error) = &metadata
+            && auto_create(error) == Some(true)
+        {
+            metadata =
                 Box::pin(self.handle.client.create_missing(NewTopic::new(name).into_proto())).await;
         }
 
-        let known =
-            known.inspect_err(|error| self.handle.count_rejected(metrics::NOT_FOUND, error))?;
-        Ok(self.handle.inbox.topic(known, &self.handle.client.service))
+        if let Err(error) = &metadata {
+            self.handle.count_rejected(metrics::NOT_FOUND, error);
+        }
+        Ok(self.handle.inbox.topic(metadata?, &self.handle.client.service))
     }
 }
 
 impl Handle {
     /// The topic, if it is known.
-    fn prepared(&self, name: &str) -> Option<Arc<TopicState>> {
-        let known = self.client.view.written_topic(name)?;
-        Some(self.inbox.topic(known, &self.client.service))
+    fn prepared_topic(&self, name: &str) -> Option<Arc<TopicState>> {
+        let metadata = self.client.view.written_topic(name)?;
+        Some(self.inbox.topic(metadata, &self.client.service))
     }
 
     /// Rejects a record that would make the leader reject its whole batch, or that exceeds a limit
@@ -312,41 +319,55 @@ impl Handle {
         .expect("the array has three limits");
 
         let estimate = bytes_at_most(record);
-        let reserved = if estimate > limit { exact_bytes(record) } else { estimate };
-        if reserved > limit {
+        let reserved_bytes = if estimate > limit { exact_bytes(record) } else { estimate };
+        if reserved_bytes > limit {
             // The topic's limit may have just been raised.
             self.client.want_refresh();
             let topic = record.topic.clone();
-            let too_large = TooLarge { topic, actual: reserved, limit, limited_by };
+            let too_large = TooLarge { topic, actual: reserved_bytes, limit, limited_by };
             let error = Error::TooLarge(Arc::new(too_large));
             self.count_rejected(&record.topic, &error);
             return Err(error);
         }
 
-        Ok(reserved)
+        Ok(reserved_bytes)
     }
 
     fn count_rejected(&self, topic: &str, error: &Error) {
         metrics::count_rejected(&self.client.service, topic, error.label());
     }
 
-    fn join(&self, topic: &TopicState, record: NewRecord, reserved: usize) -> Result<Delivery> {
-        let joined = self.join_buffer(topic, record, reserved);
-        if joined.is_err() {
-            self.inbox.release(reserved);
+    /// The buffer of the record's partition.
+    fn buffer_for<'a>(&self, topic: &'a TopicState, record: &NewRecord) -> Result<&'a Arc<Buffer>> {
+        let result = topic.buffer_for(record);
+        if result.is_err() {
+            // The partition may have just been added.
+            self.client.want_refresh();
         }
-        joined
+        result
     }
 
-    fn join_buffer(
+    /// Adds a record to its buffer, or releases its reserved bytes if that fails.
+    fn append(
         &self,
         topic: &TopicState,
         record: NewRecord,
-        reserved: usize,
+        reserved_bytes: usize,
     ) -> Result<Delivery> {
-        // An unknown partition may have just been added.
-        let refresh = |_: &Error| self.client.want_refresh();
-        let buffer = topic.buffer_for(&record).inspect_err(refresh)?;
+        let result = self.append_to_buffer(topic, record, reserved_bytes);
+        if result.is_err() {
+            self.inbox.release(reserved_bytes);
+        }
+        result
+    }
+
+    fn append_to_buffer(
+        &self,
+        topic: &TopicState,
+        record: NewRecord,
+        reserved_bytes: usize,
+    ) -> Result<Delivery> {
+        let buffer = self.buffer_for(topic, &record)?;
 
         let record = Record {
             timestamp: record.timestamp.unwrap_or_else(clock::wall),
@@ -354,20 +375,20 @@ impl Handle {
             value: record.value,
             headers: record.headers,
         };
-        let joining = RecordToAppend {
+        let new_record = RecordToAppend {
             record: &record,
-            reserved,
+            reserved_bytes,
             now: self.inbox.now(),
             batch_bytes: self.config.batch_bytes.min(topic.batch_bytes_max()),
         };
-        self.inbox.join(buffer, &joining)
+        self.inbox.append(buffer, &new_record)
     }
 
-    fn no_room(&self, begun: Instant) -> Error {
-        let buffer = self.config.buffer_bytes;
+    fn buffer_full_error(&self, started_at: Instant) -> Error {
+        let buffer_bytes = self.config.buffer_bytes;
         Error::timeout(TimeoutError {
-            action: format!("wait for space in the producer's buffer of {buffer} bytes"),
-            waited: begun.elapsed(),
+            action: format!("wait for space in the producer's buffer of {buffer_bytes} bytes"),
+            waited: started_at.elapsed(),
             attempts: 1,
             effect: Effect::None,
             last: self.inbox.last_error(),
@@ -377,19 +398,24 @@ impl Handle {
 
 /// An upper bound on the size of a batch that contains only this record.
 fn bytes_at_most(record: &NewRecord) -> usize {
-    let header = |header: &RecordHeader| {
-        HEADER_FRAME_BYTES + header.key().len() + header.value().map_or(0, |value| value.len())
-    };
+    let headers_bytes: usize = record
+        .headers
+        .iter()
+        .map(|header| {
+            HEADER_FRAME_BYTES + header.key().len() + header.value().map_or(0, |value| value.len())
+        })
+        .sum();
     HEADER_BYTES
         + RECORD_FRAME_BYTES
         + record.key.as_ref().map_or(0, |key| key.len())
         + record.value.as_ref().map_or(0, |value| value.len())
-        + record.headers.iter().map(header).sum::<usize>()
+        + headers_bytes
 }
 
 /// The size of an uncompressed batch that contains only this record. Slower than [`bytes_at_most`].
 fn exact_bytes(record: &NewRecord) -> usize {
     let NewRecord { key, value, headers, .. } = record.clone();
+    // The timestamp of a batch's first record does not affect its size.
     let timestamp = TimestampMs::new(0);
     BatchBuilder::new(timestamp).size_bytes_with(&Record { timestamp, key, value, headers })
 }

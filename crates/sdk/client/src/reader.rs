@@ -61,14 +61,14 @@ use plan::{Plan, PlannedPartition};
 #[derive(Debug)]
 pub struct Reader {
     output: Arc<Output>,
-    current: Option<Cursor>,
+    cursor: Option<Cursor>,
     turns: Turns,
     plan: Arc<Plan>,
     /// Next offsets of the partitions from which records have been returned.
     positions: BTreeMap<u32, u64>,
     consumed: Counter,
     service: String,
-    is_over: bool,
+    has_ended: bool,
     _fetcher: Task,
 }
 
@@ -202,16 +202,17 @@ impl ReaderBuilder {
         self.config.validate()?;
         let topic = self.client.topic(&self.topic).await?;
 
-        let mut search = Search::new(&self.client, &topic, self.requested(&topic)?);
-        let found = search.first().await?.into_iter();
-        let found = found.map(|(index, bounds)| Ok((index, Some(bounds?))));
-        let mut bounds = found.collect::<Result<BTreeMap<_, _>>>()?;
+        let mut search = Search::new(&self.client, &topic, self.requested_ranges(&topic)?);
+        let mut bounds = BTreeMap::new();
+        for (index, result) in search.resolve_available().await? {
+            bounds.insert(index, Some(result?));
+        }
 
-        let rest = search.rest();
-        bounds.extend(rest.keys().map(|index| (*index, None)));
+        let unresolved = search.into_unresolved();
+        bounds.extend(unresolved.keys().map(|index| (*index, None)));
         let is_growing = self.partitions.is_empty() && self.end == End::Never;
-        let rest = Search::new(&self.client, &topic, rest);
-        Ok(Reader::start(&self.client, &topic, bounds, is_growing, rest, self.config))
+        let remaining_search = Search::new(&self.client, &topic, unresolved);
+        Ok(Reader::start(&self.client, &topic, bounds, is_growing, remaining_search, self.config))
     }
 
     /// Returns the offset at which each partition would start, without reading any records.
@@ -221,17 +222,19 @@ impl ReaderBuilder {
     /// for too long.
     pub async fn find_starts(self) -> Result<BTreeMap<u32, u64>> {
         let topic = self.client.topic(&self.topic).await?;
-        let found = bounds::find(&self.client, &topic, self.requested(&topic)?).await?;
-        Ok(found.into_iter().map(|(index, bounds)| (index, bounds.start)).collect())
+        let bounds_by_partition =
+            bounds::find(&self.client, &topic, self.requested_ranges(&topic)?).await?;
+        Ok(bounds_by_partition.into_iter().map(|(index, bounds)| (index, bounds.start)).collect())
     }
 
-    fn requested(&self, topic: &Topic) -> Result<BTreeMap<u32, RequestedRange>> {
+    fn requested_ranges(&self, topic: &Topic) -> Result<BTreeMap<u32, RequestedRange>> {
         let now = clock::wall();
-        let requested = |index: u32| {
+        let mut ranges = BTreeMap::new();
+        for index in select_partitions(topic, &self.partitions)? {
             let start = self.start_offsets.get(&index).copied().map_or(self.start, Start::Offset);
-            (index, RequestedRange { start, end: self.end, now })
-        };
-        Ok(chosen(topic, &self.partitions)?.into_iter().map(requested).collect())
+            ranges.insert(index, RequestedRange { start, end: self.end, now });
+        }
+        Ok(ranges)
     }
 }
 
@@ -251,13 +254,13 @@ impl Config {
 }
 
 /// The partitions to read.
-fn chosen(topic: &Topic, asked: &[u32]) -> Result<Vec<u32>> {
+fn select_partitions(topic: &Topic, indexes: &[u32]) -> Result<Vec<u32>> {
     let count = topic.partitions();
-    if asked.is_empty() {
+    if indexes.is_empty() {
         return Ok((0..count).collect());
     }
-    match asked.iter().find(|index| **index >= count) {
-        None => Ok(asked.to_vec()),
+    match indexes.iter().find(|index| **index >= count) {
+        None => Ok(indexes.to_vec()),
         Some(index) => {
             let text = format!(
                 "topic {:?} has {count} partition(s); partition {index} does not exist",
@@ -274,24 +277,24 @@ impl Reader {
         topic: &Arc<Topic>,
         bounds: BTreeMap<u32, Option<Bounds>>,
         is_growing: bool,
-        rest: Search,
+        remaining_search: Search,
         config: Config,
     ) -> Self {
         let output = Arc::new(Output::new());
-        let wanted = bounds.into_iter().map(|(index, bounds)| {
+        let partitions = bounds.into_iter().map(|(index, bounds)| {
             let id = PartitionId::new(topic.id, PartitionIndex::new(index));
             (id, PlannedPartition { topic: topic.name.clone(), generation: 0, bounds })
         });
-        let plan = Arc::new(Plan::fixed(wanted.collect()));
+        let plan = Arc::new(Plan::fixed(partitions.collect()));
 
         let mut fetcher = Fetcher::new(client.clone(), plan.clone(), config);
         if is_growing {
             fetcher = fetcher.growing_with(topic.name.clone());
         }
 
-        let placing = place(plan.clone(), topic.clone(), rest);
+        let planning = plan_remaining(plan.clone(), topic.clone(), remaining_search);
         let fetching = fetcher.run(output.clone());
-        let ended = output.clone();
+        let task_output = output.clone();
         Self {
             plan,
             positions: BTreeMap::new(),
@@ -299,14 +302,14 @@ impl Reader {
             service: client.service.clone(),
             _fetcher: spawn_owned(async move {
                 tokio::select! {
-                    Err(error) = placing => ended.end(Err(error)),
+                    Err(error) = planning => task_output.end(Err(error)),
                     () = fetching => {}
                 }
             }),
             output,
-            current: None,
+            cursor: None,
             turns: Turns::default(),
-            is_over: false,
+            has_ended: false,
         }
     }
 
@@ -320,17 +323,24 @@ impl Reader {
     /// start is not yet known are omitted.
     #[must_use]
     pub fn positions(&self) -> BTreeMap<u32, u64> {
-        let planned = self.plan.read().into_iter();
-        let starts = planned.filter_map(|(id, it)| Some((id.index.get(), it.bounds?.start)));
-        starts.chain(self.positions.iter().map(|(index, next)| (*index, *next))).collect()
+        let mut positions = self.positions.clone();
+        for (id, partition) in self.plan.read() {
+            if let Some(bounds) = partition.bounds {
+                positions.entry(id.index.get()).or_insert(bounds.start);
+            }
+        }
+        positions
     }
 
     /// The end offset (exclusive) of each partition, or `None` if it has no end or the end is not
     /// yet known.
     #[must_use]
     pub fn ends(&self) -> BTreeMap<u32, Option<u64>> {
-        let planned = self.plan.read().into_iter();
-        planned.map(|(id, it)| (id.index.get(), it.bounds.and_then(|it| it.end))).collect()
+        self.plan
+            .read()
+            .into_iter()
+            .map(|(id, partition)| (id.index.get(), partition.bounds.and_then(|bounds| bounds.end)))
+            .collect()
     }
 
     fn hand_out(&mut self, record: Record) -> Record {
@@ -341,11 +351,12 @@ impl Reader {
 }
 
 /// Adds partitions to the plan as soon as their bounds are resolved.
-async fn place(plan: Arc<Plan>, topic: Arc<Topic>, mut search: Search) -> Result<()> {
-    while let Some(found) = search.next().await {
-        for (index, bounds) in found {
+async fn plan_remaining(plan: Arc<Plan>, topic: Arc<Topic>, mut search: Search) -> Result<()> {
+    while let Some(bounds_by_partition) = search.next().await {
+        for (index, bounds) in bounds_by_partition {
             let id = PartitionId::new(topic.id, PartitionIndex::new(index));
             let bounds = Some(bounds?);
+            // The partition was planned without bounds in generation 0.
             plan.set(id, PlannedPartition { topic: topic.name.clone(), generation: 1, bounds });
         }
     }
@@ -358,34 +369,34 @@ impl Stream for Reader {
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         // Buffered records may keep this stream ready for a long time, so yield to the other tasks
         // on this thread.
-        let turn = ready!(tokio::task::coop::poll_proceed(context));
+        let budget = ready!(tokio::task::coop::poll_proceed(context));
         let this = &mut *self;
-        this.turns.rotate(&mut this.current, &this.output);
+        this.turns.rotate(&mut this.cursor, &this.output);
 
-        while !self.is_over {
-            if let Some(cursor) = &mut self.current {
+        while !self.has_ended {
+            if let Some(cursor) = &mut self.cursor {
                 match cursor.next() {
                     Some(Ok(record)) => {
-                        turn.made_progress();
+                        budget.made_progress();
                         return Poll::Ready(Some(Ok(self.hand_out(record))));
                     }
                     Some(Err(undecodable)) => {
-                        undecodable.skipped(&self.service);
+                        undecodable.report_skipped(&self.service);
                         let Undecodable { corrupt, next } = undecodable;
                         self.positions.insert(corrupt.partition, next);
                         return Poll::Ready(Some(Err(Error::Undecodable(corrupt))));
                     }
-                    None => self.current = None,
+                    None => self.cursor = None,
                 }
             }
 
             match ready!(self.output.poll_take(context)) {
-                Some(Ok(chunk)) => self.current = Some(Cursor::new(chunk)),
+                Some(Ok(chunk)) => self.cursor = Some(Cursor::new(chunk)),
                 Some(Err(error)) => {
-                    self.is_over = true;
+                    self.has_ended = true;
                     return Poll::Ready(Some(Err(error)));
                 }
-                None => self.is_over = true,
+                None => self.has_ended = true,
             }
         }
         Poll::Ready(None)

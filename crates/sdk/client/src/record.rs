@@ -164,8 +164,9 @@ impl Record {
     /// letter, whose timestamp is the time of the redrive.
     #[must_use]
     pub fn happened_at(&self) -> TimestampMs {
-        let text = self.header_text(REDRIVE_TIMESTAMP);
-        text.and_then(|text| text.parse().ok()).map_or(self.timestamp, TimestampMs::new)
+        self.header_text(REDRIVE_TIMESTAMP)
+            .and_then(|text| text.parse().ok())
+            .map_or(self.timestamp, TimestampMs::new)
     }
 }
 

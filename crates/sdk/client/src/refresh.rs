@@ -16,7 +16,7 @@ mod answers;
 pub(crate) use answers::HedgedMetadataRequest;
 
 /// Minimum interval between refreshes, regardless of how many are requested.
-const GAP: Duration = Duration::from_millis(50);
+const INTERVAL_MIN: Duration = Duration::from_millis(50);
 /// After one server reports a topic as unknown or itself as isolated, how long to wait for a better
 /// response from another server.
 const OTHERS_WAIT: Duration = Duration::from_secs(1);
@@ -30,20 +30,22 @@ pub(crate) async fn keep_fresh(client: Weak<Shared>, interval: Duration) {
     let mut failures = 0;
     let mut changes = client.upgrade().and_then(|client| client.channels.topic_changes());
     loop {
-        let Some((wanted, has_aliases)) = client
-            .upgrade()
-            .map(|client| (client.view.wanted.clone(), !client.view.load().aliases.is_empty()))
-        else {
-            return;
+        // The task must not keep the client alive while it waits.
+        let (refresh_requested, has_aliases) = match client.upgrade() {
+            Some(client) => {
+                (client.view.refresh_requested.clone(), !client.view.load().aliases.is_empty())
+            }
+            None => return,
         };
 
         let interval = if has_aliases { interval.min(ALIAS_INTERVAL) } else { interval };
-        if tokio::time::timeout(interval, wanted.notified()).await.is_err()
-            && let Some(changes) = &mut changes
-        {
+        let is_requested =
+            tokio::time::timeout(interval, refresh_requested.notified()).await.is_ok();
+        // A broker in this process signals its changes, so the periodic refresh waits for one.
+        if !is_requested && let Some(changes) = &mut changes {
             tokio::select! {
                 _ = changes.changed() => {}
-                () = wanted.notified() => {}
+                () = refresh_requested.notified() => {}
             }
         }
 
@@ -53,13 +55,13 @@ pub(crate) async fn keep_fresh(client: Weak<Shared>, interval: Duration) {
             Err(error) => {
                 failures += 1;
                 tracing::debug!(%error, failures, "refresh metadata");
-                client.view.wanted.notify_one();
+                client.view.refresh_requested.notify_one();
             }
         }
 
         client.view.changed.send_modify(|count| *count += 1);
         drop(client);
-        tokio::time::sleep(backoff::pause(failures, GAP)).await;
+        tokio::time::sleep(backoff::pause(failures, INTERVAL_MIN)).await;
     }
 }
 
@@ -72,8 +74,8 @@ pub(crate) async fn refresh(client: &Shared) -> Result<(), Error> {
         let view = client.view.load();
         view.topics.keys().chain(view.aliases.keys()).map(|name| name.to_string()).collect()
     };
-    let (from, answer) = from_any_node(client, names).await?;
-    client.view.merge(&answer, &from)
+    let (from, response) = from_any_node(client, names).await?;
+    client.view.merge(&response, &from)
 }
 
 /// Requests the metadata of these topics; returns the first node that responds, and its response.
@@ -84,16 +86,23 @@ pub(crate) async fn from_any_node(
     client: &Shared,
     names: Vec<String>,
 ) -> Result<(String, v1::MetadataResponse), Error> {
-    let first =
+    let result =
         HedgedMetadataRequest::new(client, names, client.view.addresses()).first_good().await;
-    client.view.set_connection(match first {
-        Ok(_) => ConnectionState::Connected,
-        Err(_) => ConnectionState::Reconnecting,
-    });
-    client.channels.note_failures(first.as_ref().err().map_or(&[], Vec::as_slice));
-    first.map_err(|mut failed| {
-        failed.pop().map_or_else(|| Error::invalid("no address is known"), |(_, error)| error)
-    })
+    match result {
+        Ok((address, response)) => {
+            client.view.set_connection(ConnectionState::Connected);
+            client.channels.note_failures(&[]);
+            Ok((address, response))
+        }
+        Err(mut failures) => {
+            client.view.set_connection(ConnectionState::Reconnecting);
+            client.channels.note_failures(&failures);
+            match failures.pop() {
+                Some((_, error)) => Err(error),
+                None => Err(Error::invalid("no address is known")),
+            }
+        }
+    }
 }
 
 /// Looks up a topic that is not known yet. A newly created topic may be unknown to the first
@@ -103,18 +112,18 @@ pub(crate) async fn from_any_node(
 /// `UNKNOWN_TOPIC`, or an error if no server responded. If the name is an alias, the error says so,
 /// and the alias is in the view.
 pub(crate) async fn lookup(client: &Shared, name: &str) -> Result<Arc<Topic>, Error> {
-    let mut refused = None;
+    let mut best_error = None;
     let mut is_listed = false;
     let mut wait = FOREVER;
-    let mut answers =
+    let mut responses =
         HedgedMetadataRequest::new(client, vec![name.to_owned()], client.view.addresses());
 
-    while let Ok(Some((from, answer))) = tokio::time::timeout(wait, answers.next()).await {
-        match answer {
-            Ok(answer) => {
-                client.view.merge(&answer, &from)?;
+    while let Ok(Some((from, response))) = tokio::time::timeout(wait, responses.next()).await {
+        match response {
+            Ok(response) => {
+                client.view.merge(&response, &from)?;
                 // The view keeps a topic through the first responses that report it as unknown.
-                if let Some(topic) = client.view.topic(name).filter(|it| it.missed == 0) {
+                if let Some(topic) = client.view.topic(name).filter(|it| it.unknown_reports == 0) {
                     return Ok(topic);
                 }
                 if let Some(topics) = client.view.alias(name) {
@@ -124,23 +133,26 @@ pub(crate) async fn lookup(client: &Shared, name: &str) -> Result<Arc<Topic>, Er
                 }
 
                 // The view ignores a response that is older than one it has seen.
-                is_listed |= answer.topics.iter().any(|it| it.name == name && it.error.is_none());
-                let error = answer.topics.into_iter().find_map(|topic| topic.error);
-                refused = error.map(|error| Error::from_proto(error, &from)).or(refused);
+                is_listed |= response.topics.iter().any(|it| it.name == name && it.error.is_none());
+                if let Some(error) = response.topics.into_iter().find_map(|topic| topic.error) {
+                    best_error = Some(Error::from_proto(error, &from));
+                }
                 wait = OTHERS_WAIT;
             }
-            Err(error) => refused = refused.or(Some(error)),
+            // A failed call does not replace what a node has reported about the topic.
+            Err(error) => best_error = best_error.or(Some(error)),
         }
     }
 
-    Err(refused.unwrap_or_else(|| {
-        if is_listed {
-            let text = format!("only outdated metadata of topic {name:?} is available: retry");
-            let error = ServerError::local(ErrorCode::ControllerUnavailable, text);
-            return Error::Server(Arc::new(ServerError { retry: OTHERS_WAIT.into(), ..error }));
-        }
-        Error::local(ErrorCode::UnknownTopic, format!("topic {name:?} not found"))
-    }))
+    if let Some(error) = best_error {
+        return Err(error);
+    }
+    if is_listed {
+        let text = format!("only outdated metadata of topic {name:?} is available: retry");
+        let error = ServerError::local(ErrorCode::ControllerUnavailable, text);
+        return Err(Error::Server(Arc::new(ServerError { retry: OTHERS_WAIT.into(), ..error })));
+    }
+    Err(Error::local(ErrorCode::UnknownTopic, format!("topic {name:?} not found")))
 }
 
 /// The error for an alias in a place that requires a topic.
@@ -154,23 +166,24 @@ pub(crate) fn alias_error(name: &str, topics: &[Arc<str>]) -> Error {
 /// Updates the aliases among `names` until one of them lists `topic`, or all responsive servers have
 /// been queried. A group's coordinator may assign the topic before the next periodic refresh.
 pub(crate) async fn aliases_until_listed(client: &Shared, names: &[String], topic: &str) {
-    let lists = |name: &String| {
+    let lists_topic = |name: &String| {
         client.view.alias(name).is_some_and(|topics| topics.iter().any(|it| **it == *topic))
     };
     let aliases: Vec<String> =
         names.iter().filter(|name| client.view.alias(name).is_some()).cloned().collect();
-    if aliases.is_empty() || names.iter().any(|name| name == topic || lists(name)) {
+    if aliases.is_empty() || names.iter().any(|name| name == topic || lists_topic(name)) {
         return;
     }
 
     let mut wait = FOREVER;
-    let mut answers = HedgedMetadataRequest::new(client, aliases, client.view.addresses());
-    while let Ok(Some((from, answer))) = tokio::time::timeout(wait, answers.next()).await {
-        if answer.is_ok_and(|answer| client.view.merge(&answer, &from).is_ok()) {
-            if names.iter().any(lists) {
-                return;
-            }
-            wait = OTHERS_WAIT;
+    let mut responses = HedgedMetadataRequest::new(client, aliases, client.view.addresses());
+    while let Ok(Some((from, response))) = tokio::time::timeout(wait, responses.next()).await {
+        // After an error, the next server is queried.
+        let Ok(response) = response else { continue };
+        let Ok(()) = client.view.merge(&response, &from) else { continue };
+        if names.iter().any(lists_topic) {
+            return;
         }
+        wait = OTHERS_WAIT;
     }
 }

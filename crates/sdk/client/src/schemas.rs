@@ -57,6 +57,12 @@ pub struct Schemas {
     serialized: bool,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Deletion {
+    Soft,
+    Permanent,
+}
+
 impl Schemas {
     pub(crate) fn new(shared: Arc<Shared>) -> Self {
         Self { shared, include_deleted: false, serialized: false }
@@ -87,7 +93,7 @@ impl Schemas {
         let action = format!("register a schema under {:?}", new.subject);
         let request = v1::RegisterSchemaRequest {
             subject: new.subject,
-            source: Some(bounded(new.source)?),
+            source: Some(source_to_proto(new.source)?),
             id: new.id,
             version: new.version,
             initial_compatibility: new.initial_compatibility.map(|it| it.to_string()),
@@ -109,7 +115,7 @@ impl Schemas {
         let action = format!("look up a schema under {subject:?}");
         let request = v1::LookUpSchemaRequest {
             subject: subject.to_owned(),
-            source: Some(bounded(source)?),
+            source: Some(source_to_proto(source)?),
             include_deleted: self.include_deleted,
             serialized: self.serialized,
         };
@@ -127,8 +133,8 @@ impl Schemas {
         let action = format!("check a schema against {:?}", check.subject);
         let request = v1::CheckSchemaRequest {
             subject: check.subject,
-            source: Some(bounded(check.source)?),
-            version: check.against.map(number).transpose()?,
+            source: Some(source_to_proto(check.source)?),
+            version: check.against.map(version_to_proto).transpose()?,
             compatibility: check.compatibility.map(|it| it.to_string()),
             policy: check.policy.map(|it| it.to_string()),
         };
@@ -136,8 +142,8 @@ impl Schemas {
         let response = self.shared.call(action, request).await?;
         Ok(CheckedSchema {
             findings: response.findings,
-            compatibility: values::parsed(&response.compatibility)?,
-            policy: values::parsed(&response.policy)?,
+            compatibility: values::parse_field(&response.compatibility)?,
+            policy: values::parse_field(&response.policy)?,
         })
     }
 
@@ -147,7 +153,8 @@ impl Schemas {
     /// # Errors
     /// `UNKNOWN_SCHEMA`.
     pub async fn by_id(&self, id: u32) -> Result<RegisteredSchema> {
-        Ok(self.by_key(Key::Id(id)).await?.0)
+        let (schema, _max_id) = self.by_key(Key::Id(id)).await?;
+        Ok(schema)
     }
 
     /// Like [`Self::by_id`], and also returns the highest id that has been assigned.
@@ -163,7 +170,8 @@ impl Schemas {
     /// # Errors
     /// `UNKNOWN_SCHEMA`.
     pub async fn by_guid(&self, guid: SchemaGuid) -> Result<RegisteredSchema> {
-        Ok(self.by_key(Key::Guid(guid.to_string())).await?.0)
+        let (schema, _max_id) = self.by_key(Key::Guid(guid.to_string())).await?;
+        Ok(schema)
     }
 
     async fn by_key(&self, key: Key) -> Result<(RegisteredSchema, u32)> {
@@ -180,7 +188,7 @@ impl Schemas {
         let action = format!("read version {at} of {subject:?}");
         let request = v1::GetSchemaVersionRequest {
             subject: subject.to_owned(),
-            version: number(at)?,
+            version: version_to_proto(at)?,
             include_deleted: self.include_deleted,
             serialized: self.serialized,
         };
@@ -219,7 +227,7 @@ impl Schemas {
     /// As [`Self::version`].
     pub async fn referenced_by(&self, subject: &str, at: VersionAt) -> Result<Vec<SchemaVersion>> {
         let subject = subject.to_owned();
-        let version = number(at)?;
+        let version = version_to_proto(at)?;
         let target = SchemaReference { name: String::new(), subject, version };
         self.list(Of::ReferringTo(target)).await
     }
@@ -239,8 +247,8 @@ impl Schemas {
             prefix: prefix.to_owned(),
             include_deleted: self.include_deleted,
         };
-        let listed = self.shared.call("list subjects", request).await?;
-        listed.subjects.into_iter().map(SubjectSummary::from_proto).collect()
+        let response = self.shared.call("list subjects", request).await?;
+        response.subjects.into_iter().map(SubjectSummary::from_proto).collect()
     }
 
     /// Soft-deletes one version of a subject, or with `None` all of them, and returns their numbers.
@@ -251,7 +259,7 @@ impl Schemas {
     /// `SCHEMA_VERSION_DELETED` if it is already soft-deleted; `SCHEMA_REFERENCED`;
     /// `SCHEMA_CHANGE_FORBIDDEN` in the mode `READONLY`.
     pub async fn delete(&self, subject: &str, at: Option<VersionAt>) -> Result<Vec<u32>> {
-        self.send_delete(subject, at, false).await
+        self.send_delete(subject, at, Deletion::Soft).await
     }
 
     /// Like [`Self::delete`], but removes versions that are already soft-deleted. A schema that no
@@ -265,18 +273,19 @@ impl Schemas {
         subject: &str,
         at: Option<VersionAt>,
     ) -> Result<Vec<u32>> {
-        self.send_delete(subject, at, true).await
+        self.send_delete(subject, at, Deletion::Permanent).await
     }
 
     async fn send_delete(
         &self,
         subject: &str,
         at: Option<VersionAt>,
-        permanent: bool,
+        deletion: Deletion,
     ) -> Result<Vec<u32>> {
         let action = format!("delete versions of {subject:?}");
         let subject = subject.to_owned();
-        let version = at.map(number).transpose()?;
+        let version = at.map(version_to_proto).transpose()?;
+        let permanent = deletion == Deletion::Permanent;
         let request = v1::DeleteSchemaVersionsRequest { subject, version, permanent };
         Ok(self.shared.call(action, request).await?.versions)
     }
@@ -287,8 +296,8 @@ impl Schemas {
     /// If no server responds, or the metadata group has no leader.
     pub async fn settings(&self, subject: Option<&str>) -> Result<DescribedSettings> {
         let request = v1::GetSchemaSettingsRequest { subject: subject.map(str::to_owned) };
-        let found = self.shared.call("read schema settings", request).await?;
-        DescribedSettings::from_proto(found.own, found.effective)
+        let response = self.shared.call("read schema settings", request).await?;
+        DescribedSettings::from_proto(response.own, response.effective)
     }
 
     /// Changes the settings of a subject, which need not exist, or with `None` those of the
@@ -315,30 +324,30 @@ impl Schemas {
             force,
         };
 
-        let changed = self.shared.call(action, request).await?;
-        DescribedSettings::from_proto(changed.own, changed.effective)
+        let response = self.shared.call(action, request).await?;
+        DescribedSettings::from_proto(response.own, response.effective)
     }
 }
 
 /// The wire form of a version, in which 0 means the latest.
-fn number(at: VersionAt) -> Result<u32> {
+fn version_to_proto(at: VersionAt) -> Result<u32> {
     match at {
         VersionAt::Latest => Ok(0),
         VersionAt::Number(0) => Err(Error::local(
             ErrorCode::InvalidSchemaVersion,
             "there is no version 0: versions start at 1".to_owned(),
         )),
-        VersionAt::Number(number) => Ok(number),
+        VersionAt::Number(version) => Ok(version),
     }
 }
 
 /// Rejects a text that is too large here, because it may not even fit in a request.
-fn bounded(source: SchemaSource) -> Result<v1::SchemaSource> {
-    let actual = source.text.len();
-    if actual > SCHEMA_TEXT_BYTES_MAX {
+fn source_to_proto(source: SchemaSource) -> Result<v1::SchemaSource> {
+    let text_bytes = source.text.len();
+    if text_bytes > SCHEMA_TEXT_BYTES_MAX {
         let message = format!(
-            "the schema has {actual} bytes, and at most {SCHEMA_TEXT_BYTES_MAX} are allowed: move \
-             parts of it to other subjects, and refer to them"
+            "the schema has {text_bytes} bytes, and at most {SCHEMA_TEXT_BYTES_MAX} are allowed: \
+             move parts of it to other subjects, and refer to them"
         );
         return Err(Error::local(ErrorCode::SchemaTooLarge, message));
     }

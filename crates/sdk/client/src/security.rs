@@ -58,13 +58,19 @@ impl Security {
     #[must_use]
     pub fn from_env() -> Self {
         let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
-        let token = variable("QUIPU_TOKEN").map(|text| TokenSource::Text(Secret::new(text)));
-        let token = token.or_else(|| Some(TokenSource::File(variable("QUIPU_TOKEN_FILE")?.into())));
+        let token = if let Some(text) = variable("QUIPU_TOKEN") {
+            Some(TokenSource::Text(Secret::new(text)))
+        } else if let Some(path) = variable("QUIPU_TOKEN_FILE") {
+            Some(TokenSource::File(path.into()))
+        } else {
+            variable("QUIPU_TOKEN_COMMAND").map(TokenSource::Command)
+        };
+
         Self {
             ca: variable("QUIPU_TLS_CA").map(PathBuf::from),
             certificate: variable("QUIPU_TLS_CERT").map(PathBuf::from),
             key: variable("QUIPU_TLS_KEY").map(PathBuf::from),
-            token: token.or_else(|| variable("QUIPU_TOKEN_COMMAND").map(TokenSource::Command)),
+            token,
             ..Self::default()
         }
     }
@@ -100,8 +106,8 @@ impl Protection {
         }
 
         let tls = if uses_tls {
-            let loaded = ClientTls::load(ClientFiles { ca, trusts_system, certificate });
-            Some(Arc::new(loaded.map_err(|error| error.to_string())?))
+            let files = ClientFiles { ca, trusts_system, certificate };
+            Some(Arc::new(ClientTls::load(files).map_err(|error| error.to_string())?))
         } else {
             None
         };
@@ -125,16 +131,17 @@ impl Protection {
     ) -> io::Result<Stream<TcpStream>> {
         let mut socket = quipu_tls::tcp(address, timeout).await?;
         if let Some(tls) = &self.tls {
-            let reloaded = Arc::clone(tls);
-            tokio::task::spawn_blocking(move || reloaded.reload()).await?;
+            let tls_to_reload = Arc::clone(tls);
+            tokio::task::spawn_blocking(move || tls_to_reload.reload()).await?;
             let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
             match Box::pin(tls.connect(socket, host)).await {
                 Err(HandshakeError::NotTls) if self.settings.accepts_plain => {}
                 Err(HandshakeError::NotTls) => {
                     return Err(io::Error::other(Mismatch::TlsNotOffered));
                 }
-                connected => return connected.map_err(io::Error::other),
+                result => return result.map_err(io::Error::other),
             }
+            // The failed handshake has consumed the socket, so plain text needs a new one.
             socket = quipu_tls::tcp(address, timeout).await?;
         }
 

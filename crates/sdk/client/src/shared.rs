@@ -26,14 +26,14 @@ pub(crate) struct Shared {
     pub(crate) channels: Channels,
     pub(crate) view: ClusterView,
     /// Held while a missing topic is created, so that concurrent events cause only one request.
-    pub(crate) creating: tokio::sync::Mutex<()>,
+    pub(crate) creation_lock: tokio::sync::Mutex<()>,
     /// Lookups of queues, by topic and name.
     pub(crate) queues: Cache<(String, String), v1::ListQueuesResponse>,
-    own: Weak<Self>,
+    weak_self: Weak<Self>,
     /// The metadata refresh task. It ends with the runtime in which it was started.
     refresher: Mutex<Option<Task>>,
     /// The address and the error of the most recent failure to connect, until it is reached again.
-    unreached: Mutex<Option<(String, Error)>>,
+    connect_failure: Mutex<Option<(String, Error)>>,
 }
 
 /// Plain settings; see [`crate::ClientBuilder`] for their meaning.
@@ -51,35 +51,39 @@ impl Shared {
         channels: Channels,
         bootstrap: &Bootstrap,
     ) -> Arc<Self> {
-        Arc::new_cyclic(|own| Self {
+        Arc::new_cyclic(|weak_self| Self {
             service,
             settings,
             channels,
             view: ClusterView::new(bootstrap.addresses().to_vec()),
-            creating: tokio::sync::Mutex::default(),
+            creation_lock: tokio::sync::Mutex::default(),
             queues: Cache::default(),
-            own: Weak::clone(own),
+            weak_self: Weak::clone(weak_self),
             refresher: Mutex::default(),
-            unreached: Mutex::default(),
+            connect_failure: Mutex::default(),
         })
     }
 
     /// Repeats [`Self::first_contact`] while no node responds, until `wait` has passed.
     pub(crate) async fn wait_for_contact(&self, wait: Duration) -> Result<()> {
-        let begun = Instant::now();
+        let started_at = Instant::now();
         let mut stall = StallWarning::default();
         let mut attempts = 0_u32;
         loop {
             let error = match self.first_contact().await {
-                Err(Error::Connect(error)) if !error.is_about_tls() && begun.elapsed() < wait => {
+                Err(Error::Connect(error))
+                    if !error.is_about_tls() && started_at.elapsed() < wait =>
+                {
                     Error::Connect(error)
                 }
-                Err(error) if error.throttle_pause().is_some() && begun.elapsed() < wait => error,
+                Err(error) if error.throttle_pause().is_some() && started_at.elapsed() < wait => {
+                    error
+                }
                 result => return result,
             };
 
-            if stall.is_due(begun.elapsed()) {
-                let seconds = begun.elapsed().as_secs();
+            if stall.claim_warning(started_at.elapsed()) {
+                let seconds = started_at.elapsed().as_secs();
                 tracing::warn!("could not connect for {seconds} s; still retrying: {error}");
             }
             attempts = attempts.saturating_add(1);
@@ -91,14 +95,14 @@ impl Shared {
     /// Loads the view from a bootstrap address, and starts the task that refreshes it.
     async fn first_contact(&self) -> Result<()> {
         let bootstrap = self.view.bootstrap();
-        let first = refresh::HedgedMetadataRequest::new(self, Vec::new(), bootstrap.to_vec())
+        let result = refresh::HedgedMetadataRequest::new(self, Vec::new(), bootstrap.to_vec())
             .first_good()
             .await;
-        let (address, answer) = first.map_err(|mut attempts| {
+        let (address, response) = result.map_err(|mut attempts| {
             let is_rejection =
                 |error: &Error| error.is_denied() || error.throttle_pause().is_some();
-            if let Some((_, rejected)) = attempts.iter().find(|(_, error)| is_rejection(error)) {
-                return rejected.clone();
+            if let Some((_, rejection)) = attempts.iter().find(|(_, error)| is_rejection(error)) {
+                return rejection.clone();
             }
             // Report the addresses in the order in which they were configured. `attempts` is in
             // completion order, in which an address that hangs comes last.
@@ -107,7 +111,7 @@ impl Shared {
             Error::Connect(Arc::new(ConnectError { attempts }))
         })?;
 
-        self.view.merge(&answer, &address)?;
+        self.view.merge(&response, &address)?;
         self.keep_fresh();
         Ok(())
     }
@@ -125,7 +129,7 @@ impl Shared {
         let is_running = refresher.as_ref().is_some_and(|task| !task.is_finished());
         if !is_running && tokio::runtime::Handle::try_current().is_ok() {
             let interval = self.settings.metadata_refresh;
-            let task = refresh::keep_fresh(Weak::clone(&self.own), interval);
+            let task = refresh::keep_fresh(Weak::clone(&self.weak_self), interval);
             *refresher = Some(spawn_owned(task));
         }
     }
@@ -140,16 +144,16 @@ impl Shared {
             return Err(refresh::alias_error(name, &topics));
         }
 
-        let begun = Instant::now();
+        let started_at = Instant::now();
         let mut attempts = 0;
         loop {
             attempts += 1;
             let error = match refresh::lookup(self, name).await {
                 Err(error) if error.is_unavailable() => error,
-                found => return found,
+                result => return result,
             };
 
-            let waited = begun.elapsed();
+            let waited = started_at.elapsed();
             let effect = Effect::None;
             if waited >= self.settings.request_timeout {
                 let action = format!("look up topic {name:?}");
@@ -170,7 +174,7 @@ impl Shared {
     pub(crate) async fn current_topic(&self, name: &str) -> Result<Arc<Topic>> {
         match refresh::lookup(self, name).await {
             Err(error) if error.is_unavailable() => self.topic(name).await,
-            found => found,
+            result => result,
         }
     }
 
@@ -200,9 +204,10 @@ impl Shared {
     ) -> Result<(Channel, String, Slot)> {
         let (index, slot) = self.channels.slot(node, class);
         // Without the lock, each call of a burst would open a connection and keep it while it waits.
-        let opening = tokio::time::timeout(self.settings.connect_timeout, slot.lock()).await;
+        // The lock only saves connections, so a call that has waited too long continues without it.
+        let guard = tokio::time::timeout(self.settings.connect_timeout, slot.lock()).await;
         let (channel, address) = self.connect(node, class, index).await?;
-        drop(opening);
+        drop(guard);
         Ok((channel, address, slot))
     }
 
@@ -213,8 +218,7 @@ impl Shared {
         class: Class,
         index: usize,
     ) -> Result<(Channel, String)> {
-        let known = self.view.load().nodes.get(&node).cloned();
-        let Some(address) = known else {
+        let Some(address) = self.view.load().nodes.get(&node).cloned() else {
             self.want_refresh();
             return Err(Error::invalid(format!("the address of node {node} is not known yet")));
         };
@@ -229,25 +233,24 @@ impl Shared {
         class: Class,
         index: usize,
     ) -> Result<Channel> {
-        let connected = self.channels.get(address, class, index).await;
-        let Err(error) = connected else {
-            self.unreached.lock().take_if(|(failed, _)| failed.as_str() == address);
-            return connected;
+        let result = self.channels.get(address, class, index).await;
+        let Err(error) = result else {
+            self.clear_connect_failure(address);
+            return result;
         };
-        self.view.failed(address);
+        self.view.mark_unresponsive(address);
 
-        let is_advertised = |(_, known): &(&NodeId, &String)| *known == address;
         let view = self.view.load();
-        let mapped = self.view.node_addresses.get();
-        let is_mapped = mapped.is_some_and(|all| all.values().any(|it| it == address));
-        let error = match view.nodes.iter().find(is_advertised) {
-            Some((node, _)) if is_mapped => error.with_hint(|| {
+        let mapping = self.view.node_addresses.get();
+        let is_mapped = mapping.is_some_and(|mapping| mapping.values().any(|it| it == address));
+        let error = match view.node_at(address) {
+            Some(node) if is_mapped => error.with_hint(|| {
                 format!(
                     "this address replaces the one that node {node} advertises; check that the \
                      node is running, and the mapping (for the HTTP API, http.node-addresses)"
                 )
             }),
-            Some((node, _)) => error.with_hint(|| {
+            Some(node) => error.with_hint(|| {
                 format!(
                     "node {node} advertises this address; check that the node is running, and \
                      that clients can reach its listeners.client-advertise"
@@ -256,12 +259,19 @@ impl Shared {
             None => error,
         };
 
-        *self.unreached.lock() = Some((address.to_owned(), error.clone()));
+        *self.connect_failure.lock() = Some((address.to_owned(), error.clone()));
         Err(error)
+    }
+
+    fn clear_connect_failure(&self, address: &str) {
+        let mut failure = self.connect_failure.lock();
+        if failure.as_ref().is_some_and(|(failed_address, _)| failed_address == address) {
+            *failure = None;
+        }
     }
 
     /// The most recent error from connecting to a node, unless that node has been reached since.
     pub(crate) fn last_connect_error(&self) -> Option<Error> {
-        self.unreached.lock().as_ref().map(|(_, error)| error.clone())
+        self.connect_failure.lock().as_ref().map(|(_, error)| error.clone())
     }
 }

@@ -29,16 +29,16 @@ impl Process {
     /// Runs `future` as part of this process.
     pub async fn run<F: Future>(self, future: F) -> F::Output {
         let mut future = Box::pin(CURRENT.scope(self.clone(), future));
-        let mut resumed = pin!(sleep_until(Instant::now()));
-        let polled = poll_fn(|context| {
+        let mut timer = pin!(sleep_until(Instant::now()));
+        poll_fn(|context| {
             let resumes_at = *self.resumes_at.lock();
             if let Some(at) = resumes_at.filter(|at| Instant::now() < *at) {
-                resumed.as_mut().reset(at);
-                ready!(resumed.as_mut().poll(context));
+                timer.as_mut().reset(at);
+                ready!(timer.as_mut().poll(context));
             }
             future.as_mut().poll(context)
-        });
-        polled.await
+        })
+        .await
     }
 
     /// The process that the calling task is part of.

@@ -16,9 +16,10 @@ pub(crate) struct StallWarning {
 }
 
 impl StallWarning {
-    /// Whether to warn now about an operation that has been failing for `stalled`. Call it
-    /// regularly, with zero while the operation succeeds.
-    pub(crate) fn is_due(&mut self, stalled: Duration) -> bool {
+    /// Returns whether the caller must now warn about an operation that has been failing for
+    /// `stalled`, and counts that warning as given. Call it regularly, with zero while the operation
+    /// succeeds.
+    pub(crate) fn claim_warning(&mut self, stalled: Duration) -> bool {
         if stalled < DELAY {
             self.warned_after = None;
             return false;
@@ -40,7 +41,7 @@ mod tests {
         let mut warning = StallWarning::default();
         let stalls = (0..70).chain(0..10);
         let warned: Vec<u64> =
-            stalls.filter(|seconds| warning.is_due(Duration::from_secs(*seconds))).collect();
+            stalls.filter(|seconds| warning.claim_warning(Duration::from_secs(*seconds))).collect();
         assert_eq!(warned, [5, 35, 65, 5]);
     }
 }

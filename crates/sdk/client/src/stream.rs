@@ -29,6 +29,9 @@ use crate::record::{NewRecord, Receipt, Record};
 use crate::shared::Shared;
 use crate::{Error, Result, TraceContext};
 
+/// The `max` of a read that requests as many events as a page can have.
+const FULL_PAGE: u32 = 0;
+
 /// The streams of a cluster. Cheap to clone.
 ///
 /// Calls are retried within [`crate::ClientBuilder::request_timeout`], and no retry stores an event
@@ -118,8 +121,8 @@ impl Streams {
     pub(crate) async fn publish(&self, mut record: NewRecord) -> Result<Receipt> {
         let id = ensure_id(&mut record);
         let store = Arc::clone(&record.topic);
-        let stream = record.key.clone().unwrap_or(id);
-        let stream = str::from_utf8(&stream).map_err(|error| {
+        let key = record.key.clone().unwrap_or(id);
+        let stream = str::from_utf8(&key).map_err(|error| {
             let text = format!("a key in store {store} names a stream, and must be text: {error}");
             Error::local(ErrorCode::InvalidStream, text)
         })?;
@@ -133,7 +136,7 @@ impl Streams {
     /// # Errors
     /// `HISTORY_TRUNCATED` if the event at `from` was removed.
     pub async fn read(&self, store: &str, stream: &str, from: u64, max: u32) -> Result<Page> {
-        self.page(store, stream, Some(from), max).await
+        self.read_page(store, stream, Some(from), max).await
     }
 
     /// Reads all events from the revision `from` to the head into memory.
@@ -143,7 +146,7 @@ impl Streams {
     pub async fn read_all(&self, store: &str, stream: &str, mut from: u64) -> Result<Page> {
         let mut events = Vec::new();
         loop {
-            let mut page = self.read(store, stream, from, 0).await?;
+            let mut page = self.read(store, stream, from, FULL_PAGE).await?;
             let next = page.next_revision();
             events.append(&mut page.events);
             let Some(next) = next else { return Ok(Page { events, ..page }) };
@@ -156,7 +159,7 @@ impl Streams {
     /// # Errors
     /// See [`Streams`].
     pub async fn last(&self, store: &str, stream: &str) -> Result<Page> {
-        self.page(store, stream, None, 1).await
+        self.read_page(store, stream, None, 1).await
     }
 
     /// Ends a stream permanently, and returns the revision of its final record. Readers of the
@@ -173,10 +176,18 @@ impl Streams {
             id: id.to_string(),
             timeout_ms: 0,
         };
-        Ok(self.call("delete a stream of", store, stream, request).await?.0.revision)
+        let (response, _) = self.call("delete a stream of", store, stream, request).await?;
+        Ok(response.revision)
     }
 
-    async fn page(&self, store: &str, stream: &str, from: Option<u64>, max: u32) -> Result<Page> {
+    /// Without `from`, it reads the last event.
+    async fn read_page(
+        &self,
+        store: &str,
+        stream: &str,
+        from: Option<u64>,
+        max: u32,
+    ) -> Result<Page> {
         let request = |stream| v1::ReadStreamRequest { stream, from, max, timeout_ms: 0 };
         let (response, partition) = self.call("read a stream of", store, stream, request).await?;
 
@@ -196,7 +207,7 @@ impl Streams {
     }
 
     /// Calls the leader of a stream, and returns the response and the partition. The cached topic
-    /// may have been deleted, and created again.
+    /// may have been deleted, and created again, so the call is repeated once if its id is unknown.
     async fn call<Q: Rpc>(
         &self,
         verb: &str,
@@ -223,9 +234,10 @@ impl Streams {
             match shared.call_leader(verb, (store, partition), request).await {
                 Err(error) if error.code() == Some(ErrorCode::UnknownTopicId) => {
                     shared.view.forget_topic(store);
-                    if !std::mem::take(&mut may_be_stale) || error.effect() != Effect::None {
+                    if !may_be_stale || error.effect() != Effect::None {
                         return Err(error);
                     }
+                    may_be_stale = false;
                 }
                 result => return Ok((result?, partition)),
             }

@@ -17,9 +17,13 @@ const BACKGROUND_THREAD: &str = "quipu-groups";
 /// Source: `docs/adr/2026-12-28-heartbeats-on-their-own-thread.md`.
 pub(crate) fn background() -> Option<&'static Runtime> {
     static RUNTIME: LazyLock<Option<Runtime>> = LazyLock::new(|| {
-        let mut builder = Builder::new_multi_thread();
-        let built = builder.worker_threads(1).thread_name(BACKGROUND_THREAD).enable_all().build();
-        built.inspect_err(|error| tracing::warn!(%error, "cannot start the heartbeat thread")).ok()
+        Builder::new_multi_thread()
+            .worker_threads(1)
+            .thread_name(BACKGROUND_THREAD)
+            .enable_all()
+            .build()
+            .inspect_err(|error| tracing::warn!(%error, "cannot start the heartbeat thread"))
+            .ok()
     });
     RUNTIME.as_ref()
 }

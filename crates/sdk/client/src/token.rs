@@ -31,10 +31,12 @@ const FIRST_READ_TIMEOUT: Duration = Duration::from_secs(300);
 /// Timeout for each later token.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a token without a known expiry is used before its command or callback runs again.
-const KEPT: Duration = Duration::from_secs(60);
+const ASSUMED_LIFETIME: Duration = Duration::from_secs(60);
 /// The shortest and the longest pause between two attempts to get a new token.
 const PAUSE_MIN: Duration = Duration::from_millis(250);
 const PAUSE_MAX: Duration = Duration::from_secs(4);
+/// Enough to reach the longest pause, and few enough that the factor cannot overflow.
+const DOUBLINGS_MAX: u32 = 8;
 /// For how long after the start of a read calls wait for it, while the old token is valid.
 const WAIT_WITH_TOKEN: Duration = Duration::from_millis(250);
 /// The same once the old token has expired or was rejected.
@@ -58,24 +60,30 @@ pub(crate) struct CurrentToken {
 struct State {
     header: HeaderValue,
     /// When `header` expires, if a node has reported that.
-    ends: Option<Instant>,
+    expires_at: Option<Instant>,
     /// The start of the last successful read.
     read_at: Instant,
     /// When the source is read again.
-    due: Instant,
+    next_read_at: Instant,
     /// The start of the read that is in progress.
-    reading: Option<Instant>,
-    /// The number of reads that have failed since `read_at`, and the last error.
-    failure: Option<(u32, String)>,
+    reading_since: Option<Instant>,
+    /// Set if reads have failed since `read_at`.
+    failure: Option<ReadFailure>,
     has_logged_in: bool,
     /// The first rejection since the last login.
     rejected_at: Option<Instant>,
 }
 
+#[derive(Debug)]
+struct ReadFailure {
+    count: u32,
+    last_error: String,
+}
+
 impl State {
     /// Whether the source is neither being read nor waiting after a failure.
     const fn is_idle(&self) -> bool {
-        self.reading.is_none() && self.failure.is_none()
+        self.reading_since.is_none() && self.failure.is_none()
     }
 
     /// When the source is read again while its tokens are rejected. The pauses grow.
@@ -85,19 +93,19 @@ impl State {
     }
 }
 
-/// The time at which half of what remains until `ends` has passed.
-fn halfway(ends: Instant) -> Instant {
+/// The time at which half of what remains until `expires_at` has passed.
+fn halfway(expires_at: Instant) -> Instant {
     let now = Instant::now();
-    now + (ends.saturating_duration_since(now) / 2).max(PAUSE_MIN)
+    now + (expires_at.saturating_duration_since(now) / 2).max(PAUSE_MIN)
 }
 
-/// When a source is read again, if it has just returned a token that expires at `ends`.
-fn next_read(source: &TokenSource, ends: Option<Instant>) -> Instant {
+/// When a source is read again, if it has just returned a token that expires at `expires_at`.
+fn next_read(source: &TokenSource, expires_at: Option<Instant>) -> Instant {
     match source {
         TokenSource::Text(_) => Instant::now() + FOREVER,
         TokenSource::File(_) => Instant::now(),
         TokenSource::Command(_) | TokenSource::Callback(_) => {
-            ends.map_or_else(|| Instant::now() + KEPT, halfway)
+            expires_at.map_or_else(|| Instant::now() + ASSUMED_LIFETIME, halfway)
         }
     }
 }
@@ -108,10 +116,10 @@ impl CurrentToken {
         let read_at = Instant::now();
         let state = State {
             header: source.read(FIRST_READ_TIMEOUT).await?,
-            ends: None,
+            expires_at: None,
             read_at,
-            due: next_read(&source, None),
-            reading: None,
+            next_read_at: next_read(&source, None),
+            reading_since: None,
             failure: None,
             has_logged_in: false,
             rejected_at: None,
@@ -125,17 +133,19 @@ impl CurrentToken {
         let now = Instant::now();
         let mut states = self.state.subscribe();
         let mut is_due = false;
-        let mut reading = None;
+        let mut reading_since = None;
         let mut wait = WAIT_WITH_TOKEN;
         self.update(|state| {
-            is_due = now >= state.due;
+            is_due = now >= state.next_read_at;
             if is_due {
-                // This time passes only if the read panics or its runtime shuts down.
-                state.reading = Some(now);
-                state.due = now + READ_TIMEOUT + PAUSE_MAX;
+                state.reading_since = Some(now);
+                // The read replaces this time, unless it panics or its runtime shuts down.
+                state.next_read_at = now + READ_TIMEOUT + PAUSE_MAX;
             }
-            reading = state.reading;
-            if state.rejected_at.is_some() || state.ends.is_some_and(|ends| now >= ends) {
+            reading_since = state.reading_since;
+            if state.rejected_at.is_some()
+                || state.expires_at.is_some_and(|expires_at| now >= expires_at)
+            {
                 wait = WAIT_WITHOUT_TOKEN;
             }
         });
@@ -143,137 +153,160 @@ impl CurrentToken {
         if is_due {
             spawn_detached(Arc::clone(self).read(now));
         }
-        if let Some(started) = reading {
-            let ended = async { states.wait_for(|state| state.reading != reading).await.is_ok() };
-            let _ = tokio::time::timeout_at(started + wait, ended).await;
+        if let Some(started_at) = reading_since {
+            let read_ended = async {
+                states.wait_for(|state| state.reading_since != reading_since).await.is_ok()
+            };
+            // After a timeout, the call uses the old token.
+            let _ = tokio::time::timeout_at(started_at + wait, read_ended).await;
         }
         self.state.borrow().header.clone()
     }
 
-    async fn read(self: Arc<Self>, started: Instant) {
-        let read = self.source.read(READ_TIMEOUT).await;
+    async fn read(self: Arc<Self>, started_at: Instant) {
+        let result = self.source.read(READ_TIMEOUT).await;
         self.state.send_modify(|state| {
-            state.reading = None;
-            match read {
+            state.reading_since = None;
+            match result {
                 Ok(header) => {
                     if header != state.header {
                         state.header = header;
-                        state.ends = None;
+                        state.expires_at = None;
                     }
-                    state.read_at = started;
+                    state.read_at = started_at;
                     state.failure = None;
                     // The next rejection of an expired token schedules the next read.
-                    let ends = state.ends.filter(|ends| *ends > Instant::now());
-                    state.due = next_read(&self.source, ends);
+                    let expires_at =
+                        state.expires_at.filter(|expires_at| *expires_at > Instant::now());
+                    state.next_read_at = next_read(&self.source, expires_at);
                 }
                 Err(error) => {
-                    let earlier = state.failure.as_ref().map_or(0, |(count, _)| *count);
-                    if earlier.is_multiple_of(FAILURES_PER_WARNING) {
+                    let earlier_failures =
+                        state.failure.as_ref().map_or(0, |failure| failure.count);
+                    if earlier_failures.is_multiple_of(FAILURES_PER_WARNING) {
                         tracing::warn!("could not renew the token; still retrying: {error}");
                     }
-                    state.due = Instant::now() + (PAUSE_MIN * (1 << earlier.min(8))).min(PAUSE_MAX);
-                    state.failure = Some((earlier.saturating_add(1), error));
+                    let pause = PAUSE_MIN * (1 << earlier_failures.min(DOUBLINGS_MAX));
+                    state.next_read_at = Instant::now() + pause.min(PAUSE_MAX);
+                    state.failure = Some(ReadFailure {
+                        count: earlier_failures.saturating_add(1),
+                        last_error: error,
+                    });
                 }
             }
         });
     }
 
-    /// Examines the response to a call with the header `used`. If that token expires and can be
+    /// Examines the response to a call with `used_header`. If that token expires and can be
     /// renewed, a [`Renewal`] is added to the response's extensions.
     ///
     /// # Errors
     /// The node's rejection of the token, with advice to retry if another token may succeed.
     pub(crate) fn observe<B>(
         self: &Arc<Self>,
-        used: HeaderValue,
+        used_header: HeaderValue,
         response: &mut Response<B>,
     ) -> Result<(), Status> {
-        match Status::from_header_map(response.headers()) {
-            Some(status) if status.code() == Code::Unauthenticated => {
-                Err(self.rejected(&used, status))
+        if let Some(status) = Status::from_header_map(response.headers()) {
+            if status.code() == Code::Unauthenticated {
+                return Err(self.record_rejection(&used_header, status));
             }
-            None if response.status().is_success() && self.is_renewable() => {
-                let left = response.headers().get(EXPIRES_IN_HEADER);
-                let left_ms = left.and_then(|value| value.to_str().ok()?.parse().ok());
-                let ends =
-                    left_ms.map(|ms| Instant::now() + Duration::from_millis(ms).min(FOREVER));
-                self.accepted(&used, ends);
-                if let Some(ends) = ends {
-                    let token = Arc::clone(self);
-                    response.extensions_mut().insert(Renewal { token, used, ends });
-                }
-                Ok(())
-            }
-            Some(_) | None => Ok(()),
+            return Ok(());
         }
+        if !response.status().is_success() || !self.is_renewable() {
+            return Ok(());
+        }
+
+        let lifetime_ms = response
+            .headers()
+            .get(EXPIRES_IN_HEADER)
+            .and_then(|value| value.to_str().ok()?.parse().ok());
+        let expires_at =
+            lifetime_ms.map(|ms| Instant::now() + Duration::from_millis(ms).min(FOREVER));
+        self.record_acceptance(&used_header, expires_at);
+        if let Some(expires_at) = expires_at {
+            let token = Arc::clone(self);
+            response.extensions_mut().insert(Renewal { token, used_header, expires_at });
+        }
+        Ok(())
     }
 
-    fn accepted(&self, used: &HeaderValue, ends: Option<Instant>) {
+    fn record_acceptance(&self, used_header: &HeaderValue, expires_at: Option<Instant>) {
         self.update(|state| {
             state.has_logged_in = true;
-            if state.header != *used {
+            if state.header != *used_header {
                 return;
             }
             state.rejected_at = None;
-            if state.ends.is_none() && ends.is_some() {
-                state.ends = ends;
+            if state.expires_at.is_none() && expires_at.is_some() {
+                state.expires_at = expires_at;
                 if state.is_idle() {
-                    state.due = next_read(&self.source, ends);
+                    state.next_read_at = next_read(&self.source, expires_at);
                 }
             }
         });
     }
 
-    fn rejected(&self, used: &HeaderValue, status: Status) -> Status {
-        let decoded = v1::Error::decode(status.details()).ok();
-        let Some(mut error) = decoded.filter(|it| !it.code.is_empty() && it.retry.is_none()) else {
+    /// Schedules the next read of the source. Returns `status` with retry advice, and with the
+    /// reason why there is no better token.
+    fn record_rejection(&self, used_header: &HeaderValue, status: Status) -> Status {
+        // Pass on a status that is not from a node, or that already has retry advice.
+        let Ok(mut error) = v1::Error::decode(status.details()) else { return status };
+        if error.code.is_empty() || error.retry.is_some() {
             return status;
-        };
+        }
 
         let has_expired = error.fields.get(REASON_FIELD).is_some_and(|reason| reason == EXPIRED);
         let is_invalid = error.name == ErrorCode::Unauthenticated.name();
         let now = Instant::now();
         let name = self.source.name();
         let mut may_retry = false;
-        let mut note = has_expired.then(|| {
-            "this client has a fixed token: use a token file or a token command to renew it".into()
-        });
+        let mut explanation = None;
 
         if self.is_renewable() {
             self.update(|state| {
-                if state.header != *used {
+                if state.header != *used_header {
+                    // The token has already been replaced.
                     may_retry = true;
-                    note = None;
                     return;
                 }
-                let since = *state.rejected_at.get_or_insert(now);
+                let rejected_at = *state.rejected_at.get_or_insert(now);
                 if state.is_idle() {
-                    state.due = state.due.min(state.retry_at(since));
+                    state.next_read_at = state.next_read_at.min(state.retry_at(rejected_at));
                 }
 
                 // A revocation is final once the source has been read after it. A rejection of the
                 // first token is final, because it is most likely a mistake in the settings.
                 may_retry = state.has_logged_in
                     && (has_expired
-                        || state.read_at < since
-                        || (is_invalid && now < since + NEW_KEY_WAIT));
+                        || state.read_at < rejected_at
+                        || (is_invalid && now < rejected_at + NEW_KEY_WAIT));
 
-                let slow = state.reading.map(|started| now.saturating_duration_since(started));
-                note = match (&state.failure, slow.filter(|slow| *slow >= WAIT_WITHOUT_TOKEN)) {
-                    (Some((_, error)), _) => Some(error.clone()),
-                    (None, Some(slow)) => {
-                        Some(format!("{name} has not given a token for {} s", slow.as_secs()))
-                    }
-                    (None, None) => has_expired.then(|| format!("{name} has no newer token")),
-                };
+                let reading_for = state
+                    .reading_since
+                    .map_or(Duration::ZERO, |started_at| now.saturating_duration_since(started_at));
+                if let Some(failure) = &state.failure {
+                    explanation = Some(failure.last_error.clone());
+                } else if reading_for >= WAIT_WITHOUT_TOKEN {
+                    let seconds = reading_for.as_secs();
+                    explanation = Some(format!("{name} has not given a token for {seconds} s"));
+                } else if has_expired {
+                    explanation = Some(format!("{name} has no newer token"));
+                }
             });
+        } else if has_expired {
+            explanation = Some(
+                "this client has a fixed token: use a token file or a token command to renew it"
+                    .to_owned(),
+            );
         }
 
-        if let Some(note) = note {
-            error.message = format!("{}; {note}", error.message);
+        if let Some(explanation) = explanation {
+            error.message = format!("{}; {explanation}", error.message);
         }
-        error.retry =
-            may_retry.then_some(v1::Retry { after_ms: Some(RETRY_AFTER_MS), node_id: None });
+        if may_retry {
+            error.retry = Some(v1::Retry { after_ms: Some(RETRY_AFTER_MS), node_id: None });
+        }
         Status::with_details(status.code(), status.message(), error.encode_to_vec().into())
     }
 
@@ -281,6 +314,7 @@ impl CurrentToken {
         !matches!(self.source, TokenSource::Text(_))
     }
 
+    /// Changes the state without notifying its receivers.
     fn update(&self, change: impl FnOnce(&mut State)) {
         self.state.send_if_modified(|state| {
             change(state);
@@ -293,16 +327,16 @@ impl CurrentToken {
 #[derive(Clone, Debug)]
 pub(crate) struct Renewal {
     token: Arc<CurrentToken>,
-    used: HeaderValue,
-    ends: Instant,
+    used_header: HeaderValue,
+    expires_at: Instant,
 }
 
 impl Renewal {
     /// Waits until half of the token's lifetime has passed and the source has given another token.
     pub(crate) async fn ready(self) {
         loop {
-            tokio::time::sleep_until(halfway(self.ends)).await;
-            if self.token.header().await != self.used {
+            tokio::time::sleep_until(halfway(self.expires_at)).await;
+            if self.token.header().await != self.used_header {
                 return;
             }
         }

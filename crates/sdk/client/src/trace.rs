@@ -36,6 +36,8 @@ const CORRELATION_BYTES_MAX: usize = 256;
 const CAUSATION_BYTES_MAX: usize = 512;
 /// Length of a version 00 `traceparent`.
 const TRACEPARENT_BYTES: usize = 55;
+/// The only flag that version 00 defines.
+const FLAG_SAMPLED: u8 = 1;
 
 /// The identifiers by which other services refer to a span.
 ///
@@ -87,7 +89,7 @@ impl SpanContext {
     /// Whether the service that started the span records it.
     #[must_use]
     pub const fn is_sampled(&self) -> bool {
-        self.flags & 1 == 1
+        self.flags & FLAG_SAMPLED != 0
     }
 }
 
@@ -98,7 +100,7 @@ impl fmt::Display for SpanContext {
         f.write_str("-")?;
         self.span_id.iter().try_for_each(|byte| write!(f, "{byte:02x}"))?;
         // Only the flags defined in version 00 are propagated.
-        write!(f, "-{:02x}", self.flags & 1)
+        write!(f, "-{:02x}", self.flags & FLAG_SAMPLED)
     }
 }
 
@@ -109,22 +111,24 @@ impl FromStr for SpanContext {
     /// version 00. Version ff is invalid.
     fn from_str(text: &str) -> Result<Self, InvalidTraceParent> {
         let bytes = text.as_bytes();
-        let (known, rest) = bytes.split_at_checked(TRACEPARENT_BYTES).ok_or(InvalidTraceParent)?;
-        let [version] = hex(&known[..2])?;
-        let dashes = [known[2], known[35], known[52]];
+        let (fields, rest) = bytes.split_at_checked(TRACEPARENT_BYTES).ok_or(InvalidTraceParent)?;
+        // The fields have 2, 32, 16 and 2 hexadecimal digits, with a dash between them.
+        let [version] = parse_hex(&fields[..2])?;
+        let dashes = [fields[2], fields[35], fields[52]];
         let is_end = rest.is_empty() || (version != 0 && rest[0] == b'-');
         if dashes != [b'-'; 3] || version == 0xff || !is_end {
             return Err(InvalidTraceParent);
         }
 
-        let [flags] = hex(&known[53..])?;
-        let span = Self::new(hex(&known[3..35])?, hex(&known[36..52])?, flags & 1 == 1);
-        span.ok_or(InvalidTraceParent)
+        let [flags] = parse_hex(&fields[53..])?;
+        let trace_id = parse_hex(&fields[3..35])?;
+        let span_id = parse_hex(&fields[36..52])?;
+        Self::new(trace_id, span_id, flags & FLAG_SAMPLED != 0).ok_or(InvalidTraceParent)
     }
 }
 
 /// Parses lower-case hex digits. The standard forbids upper case.
-fn hex<const N: usize>(digits: &[u8]) -> Result<[u8; N], InvalidTraceParent> {
+fn parse_hex<const N: usize>(digits: &[u8]) -> Result<[u8; N], InvalidTraceParent> {
     let digit = |byte: u8| match byte {
         b'0'..=b'9' => Ok(byte - b'0'),
         b'a'..=b'f' => Ok(byte - b'a' + 10),
@@ -197,7 +201,7 @@ impl TraceContext {
     /// The `tracestate`. It is present only together with a span.
     #[must_use]
     pub fn state(&self) -> Option<&str> {
-        self.state.as_deref().filter(|_| self.span.is_some())
+        if self.span.is_some() { self.state.as_deref() } else { None }
     }
 
     /// The id shared by the whole chain of events.
@@ -243,25 +247,30 @@ impl TraceContext {
             let header = headers.iter().find(|header| header.key() == key)?;
             std::str::from_utf8(header.value()?).ok()
         };
-        let span = text(TRACEPARENT).and_then(|text| text.parse().ok());
-        let of = |key, bytes_max| text(key).and_then(|text| bounded(text, bytes_max));
+        let span: Option<SpanContext> = text(TRACEPARENT).and_then(|text| text.parse().ok());
+        let bounded_text = |key, bytes_max| text(key).and_then(|text| bounded(text, bytes_max));
         Self {
             span,
-            state: of(TRACESTATE, TRACESTATE_BYTES_MAX).filter(|_| span.is_some()),
-            correlation_id: of(CORRELATION_ID, CORRELATION_BYTES_MAX),
-            causation_id: of(EVENT_ID, CAUSATION_BYTES_MAX),
+            state: if span.is_some() {
+                bounded_text(TRACESTATE, TRACESTATE_BYTES_MAX)
+            } else {
+                None
+            },
+            correlation_id: bounded_text(CORRELATION_ID, CORRELATION_BYTES_MAX),
+            causation_id: bounded_text(EVENT_ID, CAUSATION_BYTES_MAX),
         }
     }
 
     /// Adds the context's headers without changing existing ones.
     pub(crate) fn add_to(&self, headers: &mut Vec<RecordHeader>) {
-        let has = |headers: &[RecordHeader], key| headers.iter().any(|header| header.key() == key);
+        let has_header =
+            |headers: &[RecordHeader], key| headers.iter().any(|header| header.key() == key);
         if let Some(span) = self.span
-            && !has(headers, TRACEPARENT)
+            && !has_header(headers, TRACEPARENT)
         {
             headers.push(RecordHeader::new(TRACEPARENT, Some(span.to_string().into())));
             if let Some(state) = self.state()
-                && !has(headers, TRACESTATE)
+                && !has_header(headers, TRACESTATE)
             {
                 headers.push(RecordHeader::new(TRACESTATE, Some(state.to_owned().into())));
             }
@@ -269,7 +278,7 @@ impl TraceContext {
         let ids = [(CORRELATION_ID, self.correlation_id()), (CAUSATION_ID, self.causation_id())];
         for (key, id) in ids {
             if let Some(id) = id
-                && !has(headers, key)
+                && !has_header(headers, key)
             {
                 headers.push(RecordHeader::new(key, Some(id.to_owned().into())));
             }
@@ -278,15 +287,16 @@ impl TraceContext {
 }
 
 /// The span in the headers, if it is sampled.
-pub(crate) fn recorded(headers: &[RecordHeader]) -> Option<SpanContext> {
+pub(crate) fn sampled_span(headers: &[RecordHeader]) -> Option<SpanContext> {
     // Most events have no headers.
     let header = headers.iter().find(|header| header.key() == TRACEPARENT)?;
     let span: SpanContext = std::str::from_utf8(header.value()?).ok()?.parse().ok()?;
     span.is_sampled().then_some(span)
 }
 
+/// The text, unless it is empty or too long to propagate.
 fn bounded(text: &str, bytes_max: usize) -> Option<Arc<str>> {
-    (!text.is_empty() && text.len() <= bytes_max).then(|| text.into())
+    if text.is_empty() || text.len() > bytes_max { None } else { Some(text.into()) }
 }
 
 impl NewRecord {

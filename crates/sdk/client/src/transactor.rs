@@ -42,9 +42,11 @@ impl Transactor {
     /// that is still in flight can take effect afterwards. Fails with `PRODUCER_FENCED` if another
     /// producer has the id. Cancel-safe, because the coordinator recognises a repetition.
     pub(crate) async fn restart(&mut self) -> Result<()> {
-        let next = init(&self.client, &self.id, self.timeout, Some(self.current)).await?;
+        let (current, producer) =
+            init(&self.client, &self.id, self.timeout, Some(self.current)).await?;
         self.producer.abandon();
-        (self.current, self.producer) = next;
+        self.current = current;
+        self.producer = producer;
         Ok(())
     }
 
@@ -69,7 +71,7 @@ impl Transactor {
             group: positions.group.clone(),
             timeout_ms: 0,
         };
-        let number = call(client, coordinator, ("begin", id), add).await?.number;
+        let number = call(client, coordinator, "begin", id, add).await?.number;
 
         let stage = v1::StageOffsetsRequest {
             transactional_id: id.clone(),
@@ -81,8 +83,8 @@ impl Transactor {
             offsets: positions.offsets,
             timeout_ms: 0,
         };
-        let staged = call(client, group_coordinator, ("stage the positions of", id), stage);
-        futures::future::try_join(Box::pin(output.deliver()), Box::pin(staged)).await?;
+        let staging = call(client, group_coordinator, "stage the positions of", id, stage);
+        futures::future::try_join(Box::pin(output.deliver()), Box::pin(staging)).await?;
 
         let end = v1::EndTransactionRequest {
             transactional_id: id.clone(),
@@ -91,7 +93,7 @@ impl Transactor {
             commit: true,
             timeout_ms: 0,
         };
-        call(client, coordinator, ("commit", id), end).await.map(|_| ())
+        call(client, coordinator, "commit", id, end).await.map(|_| ())
     }
 }
 
@@ -111,23 +113,25 @@ async fn init(
     let (response, from) = client.call_on(Target::Any, action, request).await?;
 
     let invalid = || Error::stream_ended("call", &from, "the producer id or epoch is invalid");
-    let given = response.producer.filter(|it| it.id >= 0 && it.epoch >= 0).ok_or_else(invalid)?;
-    let epoch = ProducerEpoch::new(i16::try_from(given.epoch).map_err(|_| invalid())?);
+    let identity =
+        response.producer.filter(|it| it.id >= 0 && it.epoch >= 0).ok_or_else(invalid)?;
+    let epoch = ProducerEpoch::new(i16::try_from(identity.epoch).map_err(|_| invalid())?);
     let producer =
-        ProducerBuilder::new(client.clone()).transactional(ProducerId::new(given.id), epoch);
-    Ok((given, producer.build()?))
+        ProducerBuilder::new(client.clone()).transactional(ProducerId::new(identity.id), epoch);
+    Ok((identity, producer.build()?))
 }
 
 /// Calls a coordinator, and remembers which node responded.
 async fn call<Q: Rpc>(
     client: &Shared,
     coordinator: &mut Option<NodeId>,
-    (verb, id): (&str, &str),
+    verb: &str,
+    id: &str,
     request: Q,
 ) -> Result<Q::Response> {
     let target = coordinator.take().map_or(Target::Any, Target::Node);
     let action = format!("{verb} a transaction of {id:?}");
     let (response, from) = client.call_on(target, action, request).await?;
-    *coordinator = client.view.load().nodes.iter().find(|(_, it)| **it == from).map(|(id, _)| *id);
+    *coordinator = client.view.load().node_at(&from);
     Ok(response)
 }

@@ -140,11 +140,11 @@ impl Tcp {
             let protection = Arc::clone(&protection);
             let rejection = rejection.clone();
             Box::pin(async move {
-                let mut used = None;
+                let mut used_token = None;
                 if let Some(token) = &protection.token {
                     let header = token.header().await;
                     request.headers_mut().insert(AUTHORIZATION, header.clone());
-                    used = Some((token, header));
+                    used_token = Some((token, header));
                 }
 
                 let calling = async {
@@ -157,7 +157,7 @@ impl Tcp {
                     _ => Status::from_error(error.into()),
                 })?;
 
-                if let Some((token, header)) = used {
+                if let Some((token, header)) = used_token {
                     token.observe(header, &mut response)?;
                 }
                 Ok(response)

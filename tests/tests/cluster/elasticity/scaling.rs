@@ -28,7 +28,7 @@ async fn one_node_that_is_scaled_to_three_may_be_lost() -> Result<()> {
         let topic = admin.describe_topic(topic).await?;
         ensure!(topic.replication == 3, "{topic:?}");
     }
-    admin.reset_offsets("sms", [(TOPIC, 0, 3)], false).await?;
+    admin.reset_offsets("sms", [(TOPIC, 0, 3)]).await?;
     Operator::of(&rig.cluster)?.run(&["pub", "early", "120"]).await?.good()?;
     let again = scale(&mut rig, &[1, 2, 3], &[]).await?;
     ensure!(again.contains("nothing to do"), "{again}");

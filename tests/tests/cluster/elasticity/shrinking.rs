@@ -10,7 +10,7 @@ use crate::cluster::elasticity::rig::{MOVE_WAIT, Rig, TOPIC};
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_third_of_three_nodes_leaves_once_the_operator_accepts_two_replicas() -> Result<()> {
     let mut rig = Rig::start(3).await?;
-    rig.admin().reset_offsets("sms", [(TOPIC, 0, 3)], false).await?;
+    rig.admin().reset_offsets("sms", [(TOPIC, 0, 3)]).await?;
     let operator = Operator::of(&rig.cluster)?;
     let refused = operator.run(&["node", "decommission", "3", "--yes"]).await?;
     ensure!(refused.code != Some(0), "{refused:?}");
@@ -29,7 +29,7 @@ async fn the_third_of_three_nodes_leaves_once_the_operator_accepts_two_replicas(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_that_lost_its_third_node_continues_with_two_and_then_with_one() -> Result<()> {
     let mut rig = Rig::start(3).await?;
-    rig.admin().reset_offsets("sms", [(TOPIC, 0, 3)], false).await?;
+    rig.admin().reset_offsets("sms", [(TOPIC, 0, 3)]).await?;
     rig.cluster.retire(3)?;
     let operator = Operator::of(&rig.cluster)?;
     until("advice to wait for the replacement", MOVE_WAIT, async || {

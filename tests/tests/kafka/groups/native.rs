@@ -46,7 +46,7 @@ async fn the_positions_of_kafka_consumers_change_only_if_they_are_fenced() -> Re
     let (mut member, admin) = (Consumer::alone(&node).await?, client.admin());
     ensure!(member.commit(8).await? == KafkaError::None);
     for result in [
-        admin.reset_offsets(GROUP, [(TOPIC, 0, 2)], false).await,
+        admin.reset_offsets(GROUP, [(TOPIC, 0, 2)]).await,
         admin.commit_offsets(GROUP, [(TOPIC, 0, 2)]).await,
         admin.delete_group(GROUP).await,
     ] {
@@ -55,7 +55,7 @@ async fn the_positions_of_kafka_consumers_change_only_if_they_are_fenced() -> Re
     }
     ensure!(member.heartbeat().await? == KafkaError::None);
 
-    admin.reset_offsets(GROUP, [(TOPIC, 0, 2)], true).await?;
+    admin.fence_and_reset_offsets(GROUP, [(TOPIC, 0, 2)]).await?;
     ensure!(member.commit(9).await? == KafkaError::UnknownMemberId);
     ensure!(member.position(TOPIC).await?.0 == 2);
     ensure!(member.describe().await?.group_state == "Empty");

@@ -105,7 +105,7 @@ async fn a_consumer_stops_when_it_loses_its_rule(site: &Site) -> Result<()> {
     drop(consumer);
 
     // The denied member could not leave, and would keep its partition until its session times out.
-    site.client.admin().reset_offsets("sms", [("fees", 0, 2)], true).await?;
+    site.client.admin().fence_and_reset_offsets("sms", [("fees", 0, 2)]).await?;
     site.set_rules("sms", &["subscribe:fees"], &[]).await?;
     let mut consumer = sms.subscribe(["fees"]).group("sms").join().await?;
     read_until(&mut consumer, "fees", "held back").await?;

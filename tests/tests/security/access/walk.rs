@@ -500,7 +500,7 @@ async fn every_method_needs_a_login_and_a_rule() -> Result<()> {
     for (at, probe) in probes.iter().filter(|probe| !probe.needs.is_empty()).enumerate() {
         // Of more than 50 failures of a caller in one audit interval, only a count is recorded.
         if at.is_multiple_of(12) {
-            site.client.admin().describe_audit(true).await?;
+            site.client.admin().flush_audit().await?;
         }
         Box::pin(probe.check_with_rules(&site, &by_token)).await.context(probe.path)?;
     }

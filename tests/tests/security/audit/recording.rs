@@ -26,7 +26,7 @@ const PROTECTED: &str = "TOPIC_PROTECTED";
 /// Makes all nodes flush, and returns the records of the topic after verifying their chains.
 pub(crate) async fn recorded(client: &Client) -> Result<Vec<Line>> {
     let heads = until("every node has flushed its audit log", WAIT, async || {
-        let described = client.admin().describe_audit(true).await?;
+        let described = client.admin().flush_audit().await?;
         ensure!(described.unflushed_nodes.is_empty(), "{described:?}");
         Ok(described.heads)
     })
@@ -288,7 +288,7 @@ async fn chains_have_no_gaps_while_leaders_change_and_heads_are_reported() -> Re
         site.secured.wait_healthy().await?;
     }
     until("each node has reported and logged a head by itself", WAIT, async || {
-        let heads = site.client.admin().describe_audit(false).await?.heads;
+        let heads = site.client.admin().describe_audit().await?.heads;
         ensure!(heads.len() == 3, "{heads:?}");
         for (head, node) in heads.iter().zip(site.secured.cluster.nodes()) {
             let text = format!("{}:{}:{}", head.chain, head.number, head.hash);

@@ -100,7 +100,7 @@ pub(super) async fn verify(
     mut visit: impl FnMut(&Line),
 ) -> anyhow::Result<Verified> {
     // The heads are read first: a node reports a head only after the topic has that record.
-    let described = client.admin().describe_audit(true).await?;
+    let described = client.admin().flush_audit().await?;
     let log = match Log::open(client, Start::Earliest).await? {
         Some(log) => log,
         None if described.heads.is_empty() => return Err(not_found()),

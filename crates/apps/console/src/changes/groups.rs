@@ -55,7 +55,11 @@ pub(crate) async fn reset(viewer: &Viewer) -> Result<Reply> {
 
         let done = format!("Moved {} of {}.", shown::counted(moves.len(), "position"), viewer.name);
         let offsets = moves.into_iter().map(|it| (it.topic, it.partition, it.offset));
-        viewer.admin.reset_offsets(&viewer.name, offsets, viewer.has("fence")).await?;
+        if viewer.has("fence") {
+            viewer.admin.fence_and_reset_offsets(&viewer.name, offsets).await?;
+        } else {
+            viewer.admin.reset_offsets(&viewer.name, offsets).await?;
+        }
         Ok(Outcome::done(done, Some(Url::group(&viewer.name))))
     };
     Change::new(viewer, format!("Reset {}", viewer.name), Some(fields)).run(act).await

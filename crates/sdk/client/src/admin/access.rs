@@ -6,7 +6,10 @@ use quipu_proto::v1;
 use quipu_types::{NodeId, Secret};
 use serde::Serialize;
 
-use super::{AccessChange, Admin, AuditDescription, Issuer, Quota, Role, User, UserGroup, Verdict};
+use super::{
+    AccessChange, Admin, AuditDescription, Issuer, Mode, Quota, Role, User, UserGroup, Verdict,
+    non_empty,
+};
 use crate::call::Target;
 use crate::{Error, Result, refresh};
 
@@ -94,8 +97,6 @@ pub struct Denial {
 impl From<v1::Token> for Token {
     fn from(token: v1::Token) -> Self {
         let v1::Token { id, user, scopes, created_ms, expires_ms, is_revoked, .. } = token;
-        let [parent, creator, creator_token] = [token.parent, token.creator, token.creator_token]
-            .map(|it| Some(it).filter(|it| !it.is_empty()));
         Self {
             id,
             user,
@@ -103,16 +104,16 @@ impl From<v1::Token> for Token {
             created_ms,
             expires_ms,
             is_revoked,
-            parent,
-            creator,
-            creator_token,
+            parent: non_empty(token.parent),
+            creator: non_empty(token.creator),
+            creator_token: non_empty(token.creator_token),
         }
     }
 }
 
-pub(crate) fn browser_token(created: v1::LoginResponse) -> Result<(Token, Secret)> {
-    let token = created.token.ok_or_else(|| Error::invalid("the response has no token"))?;
-    Ok((token.into(), Secret::new(created.secret)))
+pub(crate) fn browser_token(response: v1::LoginResponse) -> Result<(Token, Secret)> {
+    let token = response.token.ok_or_else(|| Error::invalid("the response has no token"))?;
+    Ok((token.into(), Secret::new(response.secret)))
 }
 
 impl Admin {
@@ -121,16 +122,16 @@ impl Admin {
     /// # Errors
     /// `UNAUTHENTICATED`, `CREDENTIAL_EXPIRED`.
     pub async fn who_am_i(&self) -> Result<Identity> {
-        let me = self.shared.call("identify the client", v1::WhoAmIRequest {}).await?;
+        let response = self.shared.call("identify the client", v1::WhoAmIRequest {}).await?;
         Ok(Identity {
-            principal: me.principal,
-            credential: me.credential,
-            expires_ms: me.expires_ms,
-            roles: me.roles,
-            enforcement: me.enforcement,
-            groups: me.groups,
-            tenant: Some(me.tenant).filter(|it| !it.is_empty()),
-            scopes: me.scopes,
+            principal: response.principal,
+            credential: response.credential,
+            expires_ms: response.expires_ms,
+            roles: response.roles,
+            enforcement: response.enforcement,
+            groups: response.groups,
+            tenant: non_empty(response.tenant),
+            scopes: response.scopes,
         })
     }
 
@@ -149,9 +150,9 @@ impl Admin {
     /// # Errors
     /// `DENIED` without `govern`.
     pub async fn list_issuers(&self) -> Result<(Vec<Issuer>, Vec<UserGroup>)> {
-        let listed =
+        let response =
             self.shared.call("list issuers and user groups", v1::ListAccessRequest {}).await?;
-        Ok((listed.issuers, listed.groups))
+        Ok((response.issuers, response.groups))
     }
 
     /// All roles, the built-in ones first, and all users.
@@ -159,8 +160,8 @@ impl Admin {
     /// # Errors
     /// `DENIED` without `govern`.
     pub async fn list_access(&self) -> Result<(Vec<Role>, Vec<User>)> {
-        let listed = self.shared.call("list roles and users", v1::ListAccessRequest {}).await?;
-        Ok((listed.roles, listed.users))
+        let response = self.shared.call("list roles and users", v1::ListAccessRequest {}).await?;
+        Ok((response.roles, response.users))
     }
 
     /// Applies all changes, in order, or none. They affect open streams within a second.
@@ -168,7 +169,7 @@ impl Admin {
     /// # Errors
     /// `DENIED` without `govern`; `INVALID_ACCESS`, `UNKNOWN_ACCESS_ENTRY`.
     pub async fn change_access(&self, changes: Vec<AccessChange>) -> Result<()> {
-        self.send_access(changes, false).await
+        self.send_access(changes, Mode::Apply).await
     }
 
     /// Validates changes without applying them.
@@ -176,12 +177,12 @@ impl Admin {
     /// # Errors
     /// As [`Self::change_access`].
     pub async fn preview_change_access(&self, changes: Vec<AccessChange>) -> Result<()> {
-        self.send_access(changes, true).await
+        self.send_access(changes, Mode::Preview).await
     }
 
-    async fn send_access(&self, changes: Vec<AccessChange>, validate_only: bool) -> Result<()> {
+    async fn send_access(&self, changes: Vec<AccessChange>, mode: Mode) -> Result<()> {
         let changes = changes.into_iter().map(|it| v1::AccessChange { change: Some(it) }).collect();
-        let request = v1::ChangeAccessRequest { changes, validate_only };
+        let request = v1::ChangeAccessRequest { changes, validate_only: mode == Mode::Preview };
         self.shared.call("change roles or users", request).await?;
         Ok(())
     }
@@ -197,9 +198,9 @@ impl Admin {
     ) -> Result<(Token, Secret)> {
         let lasts_ms = lasts.map(|lasts| u64::try_from(lasts.as_millis()).unwrap_or(u64::MAX));
         let request = v1::CreateTokenRequest { user: user.unwrap_or_default(), scopes, lasts_ms };
-        let created = self.shared.call("create a token", request).await?;
-        let token = created.token.ok_or_else(|| Error::invalid("the response has no token"))?;
-        Ok((token.into(), Secret::new(created.secret)))
+        let response = self.shared.call("create a token", request).await?;
+        let token = response.token.ok_or_else(|| Error::invalid("the response has no token"))?;
+        Ok((token.into(), Secret::new(response.secret)))
     }
 
     /// The caller's tokens, or with `govern` all tokens.
@@ -207,8 +208,8 @@ impl Admin {
     /// # Errors
     /// If no server responds.
     pub async fn list_tokens(&self) -> Result<Vec<Token>> {
-        let listed = self.shared.call("list tokens", v1::ListTokensRequest {}).await?;
-        Ok(listed.tokens.into_iter().map(Token::from).collect())
+        let response = self.shared.call("list tokens", v1::ListTokensRequest {}).await?;
+        Ok(response.tokens.into_iter().map(Token::from).collect())
     }
 
     /// Revokes the token with this id, which ends its streams within a second.
@@ -261,20 +262,21 @@ impl Admin {
         let mut denials = Vec::new();
         for node in view.live_nodes() {
             let request = v1::ListDenialsRequest {};
-            let (listed, _) =
+            let (response, _) =
                 self.shared.call_on(Target::Only(node), "list denials", request).await?;
-            let denial = |v1::Denial { principal, address, permission, count, last_ms }| Denial {
-                node: node.get(),
-                principal,
-                address,
-                permission,
-                count,
-                last_ms,
-            };
-            denials.extend(listed.denials.into_iter().map(denial));
+            for v1::Denial { principal, address, permission, count, last_ms } in response.denials {
+                denials.push(Denial {
+                    node: node.get(),
+                    principal,
+                    address,
+                    permission,
+                    count,
+                    last_ms,
+                });
+            }
         }
 
-        Ok(Denials { denials, down_nodes: view.lost.iter().copied().collect() })
+        Ok(Denials { denials, down_nodes: view.lost_nodes.iter().copied().collect() })
     }
 
     /// All quotas: the default, then those of tenants, then those of users. To change them, use
@@ -286,14 +288,22 @@ impl Admin {
         Ok(self.shared.call("list quotas", v1::ListQuotasRequest {}).await?.quotas)
     }
 
-    /// Returns the heads of the chains. With `flush`, every node first stores all that it has
-    /// recorded so far and reports its head, which takes up to 5 seconds.
+    /// Returns the heads of the audit log's hash chains.
     ///
     /// # Errors
     /// `DENIED` without `subscribe:__audit`; `CONTROLLER_UNAVAILABLE` if the responding node cannot
     /// confirm that its heads are current.
-    pub async fn describe_audit(&self, flush: bool) -> Result<AuditDescription> {
-        let request = v1::DescribeAuditRequest { flush, ..<_>::default() };
+    pub async fn describe_audit(&self) -> Result<AuditDescription> {
+        self.shared.call("describe the audit log", v1::DescribeAuditRequest::default()).await
+    }
+
+    /// Like [`Self::describe_audit`], but every node first stores all that it has recorded so far
+    /// and reports its head, which takes up to 5 seconds.
+    ///
+    /// # Errors
+    /// As [`Self::describe_audit`].
+    pub async fn flush_audit(&self) -> Result<AuditDescription> {
+        let request = v1::DescribeAuditRequest { flush: true, ..<_>::default() };
         self.shared.call("describe the audit log", request).await
     }
 }

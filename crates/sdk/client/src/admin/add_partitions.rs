@@ -2,7 +2,7 @@
 
 use quipu_proto::v1;
 
-use super::{Admin, TopicDescription, described};
+use super::{Admin, Mode, TopicDescription, require_description};
 use crate::Result;
 
 /// A topic that has the requested number of partitions.
@@ -40,9 +40,9 @@ impl Admin {
     /// limit.
     pub async fn add_partitions(&self, topic: &str, total: u32) -> Result<GrownTopic> {
         let action = format!("add partitions to topic {topic:?}");
-        let (grown, described) = self.grow(action, topic, total, false).await?;
-        self.shared.view.merge_topic(&described);
-        Ok(grown)
+        let (grown_topic, description) = self.grow(action, topic, total, Mode::Apply).await?;
+        self.shared.view.merge_topic(&description);
+        Ok(grown_topic)
     }
 
     /// What [`Self::add_partitions`] would do, as far as the responding node knows.
@@ -51,7 +51,8 @@ impl Admin {
     /// As [`Self::add_partitions`].
     pub async fn preview_add_partitions(&self, topic: &str, total: u32) -> Result<GrownTopic> {
         let action = format!("preview more partitions of topic {topic:?}");
-        Ok(self.grow(action, topic, total, true).await?.0)
+        let (grown_topic, _) = self.grow(action, topic, total, Mode::Preview).await?;
+        Ok(grown_topic)
     }
 
     async fn grow(
@@ -59,18 +60,19 @@ impl Admin {
         action: String,
         topic: &str,
         total: u32,
-        validate_only: bool,
+        mode: Mode,
     ) -> Result<(GrownTopic, v1::TopicDescription)> {
         let name = topic.to_owned();
+        let validate_only = mode == Mode::Preview;
         let request = v1::AddPartitionsRequest { name, total, validate_only, ..<_>::default() };
         let response = self.shared.call(action, request).await?;
 
-        let topic = described(response.topic)?;
-        let grown = GrownTopic {
+        let topic = require_description(response.topic)?;
+        let grown_topic = GrownTopic {
             topic: TopicDescription::from_proto(topic.clone()),
             before: response.partitions_before,
             is_changed: response.is_changed,
         };
-        Ok((grown, topic))
+        Ok((grown_topic, topic))
     }
 }

@@ -1,4 +1,6 @@
 //! The calls of `quipu backup create`.
+//!
+//! A *view* is the part of a backup point that one node keeps until the backup ends.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -59,28 +61,27 @@ impl Admin {
     /// Takes a backup point, in up to five attempts. `on_retry` gets the reason for each retry.
     #[doc(hidden)]
     pub async fn begin_backup(&self, mut on_retry: impl FnMut(&Error)) -> Result<BackupPoint> {
-        let transient = [ErrorCode::BackupPointFailed, ErrorCode::BackupPointLost].map(Some);
         for attempt in 0..ATTEMPTS_MAX - 1 {
             match self.attempt_backup(HOLD_MS_MAX.min(HOLD_MS_FIRST << attempt)).await {
-                Err(error) if transient.contains(&error.code()) => on_retry(&error),
+                Err(error) if is_transient(&error) => on_retry(&error),
                 result => return result,
             }
             // The random part separates two commands that began together.
-            let random = backoff::pause(ATTEMPTS_MAX, Duration::ZERO);
-            tokio::time::sleep(Duration::from_secs(1 << attempt) + random).await;
+            let jitter = backoff::pause(ATTEMPTS_MAX, Duration::ZERO);
+            tokio::time::sleep(Duration::from_secs(1 << attempt) + jitter).await;
         }
         self.attempt_backup(HOLD_MS_MAX).await
     }
 
     async fn attempt_backup(&self, hold_ms: u32) -> Result<BackupPoint> {
         let request = v1::BeginBackupRequest { hold_ms, timeout_ms: 0 };
-        let begun = self.shared.call("begin a backup", request).await?;
+        let response = self.shared.call("begin a backup", request).await?;
 
         let mut point = BackupPoint {
-            cluster_id: begun.cluster_id,
-            format_level: begun.format_level,
-            taken_at_ms: begun.taken_at_ms,
-            pause: Duration::from_micros(begun.pause_us),
+            cluster_id: response.cluster_id,
+            format_level: response.format_level,
+            taken_at_ms: response.taken_at_ms,
+            pause: Duration::from_micros(response.pause_us),
             settings: Vec::new(),
             valid_tokens: Vec::new(),
             erasures: Vec::new(),
@@ -89,12 +90,12 @@ impl Admin {
             partitions: Vec::new(),
             positions: Vec::new(),
             committed: Vec::new(),
-            id: begun.point,
-            nodes: begun.nodes,
+            id: response.point,
+            nodes: response.nodes,
             shared: Arc::clone(&self.shared),
         };
 
-        if let Err(error) = point.describe().await {
+        if let Err(error) = point.load_contents().await {
             point.abandon().await;
             return Err(error);
         }
@@ -103,14 +104,16 @@ impl Admin {
 }
 
 impl BackupPoint {
-    async fn describe(&mut self) -> Result<()> {
-        let mut viewed = BTreeMap::new();
+    /// Fills in the contents of the backup point from the views of all its nodes.
+    async fn load_contents(&mut self) -> Result<()> {
+        let mut partitions_in_views = BTreeMap::new();
         for &node in &self.nodes {
-            let mut next = Some(0);
-            while let Some(from) = next {
-                let page =
-                    self.ask(node, v1::DescribeBackupRequest { point: self.id, from }).await?;
-                next = page.next;
+            let mut next_page = Some(0);
+            while let Some(from) = next_page {
+                let page = self
+                    .call_node(node, v1::DescribeBackupRequest { point: self.id, from })
+                    .await?;
+                next_page = page.next;
                 self.settings.extend(page.settings);
                 self.valid_tokens.extend(page.valid_tokens);
                 self.erasures.extend(page.erasures);
@@ -118,8 +121,9 @@ impl BackupPoint {
                 self.schemas.extend(page.schemas);
                 self.positions.extend(page.positions);
                 self.committed.extend(page.committed);
-                for it in page.partitions {
-                    viewed.insert((it.topic_id.clone(), it.partition, it.shard), it);
+                for partition in page.partitions {
+                    let key = (partition.topic_id.clone(), partition.partition, partition.shard);
+                    partitions_in_views.insert(key, partition);
                 }
             }
         }
@@ -128,48 +132,59 @@ impl BackupPoint {
             // A moving partition is in two shards, and the topic names the one that owns it.
             for (partition, &shard) in (0..).zip(&topic.shards) {
                 let topic_id = topic.topic_id.clone();
-                let found = viewed.remove(&(topic_id.clone(), partition, shard));
-                let empty = || v1::BackupPartition { topic_id, partition, shard, ..<_>::default() };
-                self.partitions.push(found.unwrap_or_else(empty));
+                match partitions_in_views.remove(&(topic_id.clone(), partition, shard)) {
+                    Some(description) => self.partitions.push(description),
+                    None => self.partitions.push(v1::BackupPartition {
+                        topic_id,
+                        partition,
+                        shard,
+                        ..<_>::default()
+                    }),
+                }
             }
         }
 
-        let topics = BTreeSet::from_iter(self.topics.iter().map(|it| &it.topic_id));
-        self.positions.retain(|it| topics.contains(&it.topic_id));
-        self.positions =
-            decided(std::mem::take(&mut self.positions), &self.committed, self.taken_at_ms);
+        let topic_ids = BTreeSet::from_iter(self.topics.iter().map(|it| &it.topic_id));
+        self.positions.retain(|it| topic_ids.contains(&it.topic_id));
+        self.positions = resolve_staged_positions(
+            std::mem::take(&mut self.positions),
+            &self.committed,
+            self.taken_at_ms,
+        );
         Ok(())
     }
 
     /// Reads whole stored batches, of which the first contains `from`. Returns none at the end.
     pub async fn read(
         &self,
-        of: &v1::BackupPartition,
+        partition: &v1::BackupPartition,
         from: u64,
         max_bytes: u32,
     ) -> Result<Vec<Bytes>> {
-        if from == of.high_watermark {
+        if from == partition.high_watermark {
             return Ok(Vec::new());
         }
 
         let request = v1::ReadBackupRequest {
             point: self.id,
-            topic_id: of.topic_id.clone(),
-            partition: of.partition,
-            shard: of.shard,
+            topic_id: partition.topic_id.clone(),
+            partition: partition.partition,
+            shard: partition.shard,
             from,
             max_bytes,
             timeout_ms: 0,
         };
-        Ok(self.ask(of.node, request).await?.batches)
+        Ok(self.call_node(partition.node, request).await?.batches)
     }
 
-    /// Keeps the views for 5 more minutes. A view that is lost does not keep the others from that.
+    /// Keeps the views for 5 more minutes. If one view is lost, the others are still renewed.
     pub async fn renew(&self) -> Result<()> {
+        // The request renews a view. Its page is beyond the end, so the response is empty.
         let request = v1::DescribeBackupRequest { point: self.id, from: u64::MAX };
         let mut result = Ok(());
         for &node in &self.nodes {
-            result = result.and(self.ask(node, request).await.map(drop));
+            let renewal = self.call_node(node, request).await.map(drop);
+            result = result.and(renewal);
         }
         result
     }
@@ -181,6 +196,7 @@ impl BackupPoint {
 
     /// Drops the views, if the cluster responds.
     pub async fn abandon(&self) {
+        // After a failure, the views expire on their nodes.
         let _ = tokio::time::timeout(ABANDON_WAIT, self.end(None)).await;
     }
 
@@ -190,8 +206,8 @@ impl BackupPoint {
     }
 
     /// Calls the node that has a view. No other node can respond in its place.
-    async fn ask<Q: Rpc>(&self, node: u64, request: Q) -> Result<Q::Response> {
-        let begun = Instant::now();
+    async fn call_node<Q: Rpc>(&self, node: u64, request: Q) -> Result<Q::Response> {
+        let started_at = Instant::now();
         let mut attempts = 0;
         loop {
             attempts += 1;
@@ -202,14 +218,14 @@ impl BackupPoint {
             };
 
             let pause = match (error.code(), error.retry()) {
-                (None, _) if attempts > 1 && begun.elapsed() > SILENCE_MAX => {
+                (None, _) if attempts > 1 && started_at.elapsed() > SILENCE_MAX => {
                     let text = format!(
                         "node {node} has a part of the backup point, and does not respond: {error}"
                     );
                     return Err(Error::local(ErrorCode::BackupPointLost, text));
                 }
                 (None, _) => Duration::ZERO,
-                (Some(_), Retry::After(pause)) if begun.elapsed() < BUSY_MAX => pause,
+                (Some(_), Retry::After(pause)) if started_at.elapsed() < BUSY_MAX => pause,
                 (Some(_), _) => return Err(error),
             };
             tokio::time::sleep(backoff::pause(attempts, pause)).await;
@@ -217,21 +233,29 @@ impl BackupPoint {
     }
 }
 
-/// Replaces stored positions with those that a committed transaction has staged, and drops the other
-/// staged ones. A group's node lists its stored positions first.
-fn decided(
+/// Whether another attempt to take a backup point may succeed.
+fn is_transient(error: &Error) -> bool {
+    matches!(error.code(), Some(ErrorCode::BackupPointFailed | ErrorCode::BackupPointLost))
+}
+
+/// A position that a committed transaction has staged replaces the stored position, and every other
+/// staged position is dropped. This relies on a group's node listing its stored positions first.
+fn resolve_staged_positions(
     positions: Vec<v1::BackupPosition>,
     committed: &[v1::BackupTransaction],
     now_ms: i64,
 ) -> Vec<v1::BackupPosition> {
-    let mut decided = BTreeMap::new();
-    for mut it in positions {
-        match it.staged_by.take() {
+    let mut by_partition = BTreeMap::new();
+    for mut position in positions {
+        match position.staged_by.take() {
             Some(transaction) if !committed.contains(&transaction) => continue,
-            Some(_) => it.committed_at_ms = now_ms,
+            Some(_) => position.committed_at_ms = now_ms,
             None => {}
         }
-        decided.insert((it.group.clone(), it.topic_id.clone(), it.partition), it);
+        by_partition.insert(
+            (position.group.clone(), position.topic_id.clone(), position.partition),
+            position,
+        );
     }
-    decided.into_values().collect()
+    by_partition.into_values().collect()
 }

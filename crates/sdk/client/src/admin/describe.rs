@@ -226,7 +226,7 @@ impl TopicDescription {
             name: topic.name,
             topic_id: id.map(|id| id.to_string()).unwrap_or_default(),
             replication: topic.replication,
-            partitions: topic.partitions.into_iter().map(partition).collect(),
+            partitions: topic.partitions.into_iter().map(partition_from_proto).collect(),
             config: topic.config,
             approval: topic.approval,
             restoring: topic.restoring,
@@ -234,7 +234,7 @@ impl TopicDescription {
     }
 }
 
-fn partition(partition: v1::PartitionDescription) -> PartitionDescription {
+fn partition_from_proto(partition: v1::PartitionDescription) -> PartitionDescription {
     PartitionDescription {
         index: partition.index,
         shard: partition.shard,
@@ -255,8 +255,8 @@ impl ClusterDescription {
             is_isolated: cluster.is_isolated,
             last_backup_ms: cluster.last_backup_ms,
             controller: cluster.controller_node,
-            nodes: cluster.nodes.into_iter().map(node).collect(),
-            shards: cluster.shards.into_iter().map(shard).collect(),
+            nodes: cluster.nodes.into_iter().map(node_from_proto).collect(),
+            shards: cluster.shards.into_iter().map(shard_from_proto).collect(),
             topics: cluster.topics,
             partitions: cluster.partitions,
             is_healthy: cluster.is_healthy,
@@ -275,7 +275,7 @@ impl ClusterDescription {
     }
 }
 
-fn node(node: v1::Node) -> NodeDescription {
+fn node_from_proto(node: v1::Node) -> NodeDescription {
     let state = match node.state() {
         v1::NodeState::Active => "active",
         v1::NodeState::Drained => "drained",
@@ -295,7 +295,7 @@ fn node(node: v1::Node) -> NodeDescription {
     }
 }
 
-fn shard(shard: v1::ShardDescription) -> ShardDescription {
+fn shard_from_proto(shard: v1::ShardDescription) -> ShardDescription {
     ShardDescription {
         shard: shard.shard,
         leader: shard.leader_node,

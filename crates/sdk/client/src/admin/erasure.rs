@@ -31,7 +31,7 @@ impl Admin {
         let salt = Bytes::copy_from_slice(uuid::Uuid::new_v4().as_bytes());
         let request =
             v1::StartErasureRequest { keys, topics, ticket, salt, validate_only, timeout_ms: 0 };
-        present(self.shared.call("start an erasure", request).await?.erasure)
+        require_receipt(self.shared.call("start an erasure", request).await?.erasure)
     }
 
     /// The progress of an erasure, or its receipt.
@@ -40,7 +40,7 @@ impl Admin {
     /// `UNKNOWN_ERASURE`.
     pub async fn erasure(&self, id: u64) -> Result<ErasureReceipt> {
         let request = v1::DescribeErasuresRequest { id: Some(id) };
-        present(self.shared.call("describe an erasure", request).await?.erasures.pop())
+        require_receipt(self.shared.call("describe an erasure", request).await?.erasures.pop())
     }
 
     /// The last erasures, oldest first, without their replicas.
@@ -53,6 +53,6 @@ impl Admin {
     }
 }
 
-fn present(receipt: Option<ErasureReceipt>) -> Result<ErasureReceipt> {
+fn require_receipt(receipt: Option<ErasureReceipt>) -> Result<ErasureReceipt> {
     receipt.ok_or_else(|| Error::invalid("the response has no erasure"))
 }

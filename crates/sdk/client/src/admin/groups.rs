@@ -11,6 +11,7 @@ use tokio::time::Instant;
 
 use super::{Admin, Group};
 use crate::call::Target;
+use crate::position::NO_LEADER_EPOCH;
 use crate::record::TopicPartition;
 use crate::{Error, Result, refresh};
 
@@ -20,6 +21,16 @@ pub use describe::{GroupDescription, GroupMember, GroupPartition};
 
 /// How long a list waits for a missing coordinator. An election takes about a second.
 const ELECTION_WAIT: Duration = Duration::from_secs(3);
+/// How often the nodes are queried during that wait.
+const ELECTION_POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Which part of a list one node's response covers.
+pub(super) struct Coverage<'a> {
+    /// The shards whose coordinator is this node.
+    pub(super) covered_shards: &'a [u32],
+    /// All shards that have a coordinator.
+    pub(super) required_shards: &'a [u32],
+}
 
 /// A position a group has stored.
 ///
@@ -51,7 +62,10 @@ impl Admin {
     /// because a shard has had no reachable leader for three seconds.
     pub async fn list_groups(&self) -> Result<Vec<Group>> {
         let responses = self
-            .query_coordinators(v1::ListGroupsRequest {}, |it| [&it.shards, &it.coordinator_shards])
+            .query_coordinators(v1::ListGroupsRequest {}, |response| Coverage {
+                covered_shards: &response.shards,
+                required_shards: &response.coordinator_shards,
+            })
             .await?;
 
         let mut groups: BTreeMap<String, Group> = BTreeMap::new();
@@ -63,33 +77,34 @@ impl Admin {
         Ok(groups.into_values().collect())
     }
 
-    /// Responses that together cover every coordinator. `shards` returns the shards that a response
-    /// covers, and all that must be covered.
+    /// Responses that together cover every coordinator.
     pub(super) async fn query_coordinators<Q: Rpc>(
         &self,
         request: Q,
-        shards: fn(&Q::Response) -> [&Vec<u32>; 2],
+        coverage_of: fn(&Q::Response) -> Coverage<'_>,
     ) -> Result<Vec<Q::Response>> {
         let deadline = Instant::now() + ELECTION_WAIT;
         loop {
             let responses = self.query_live_nodes(request.clone()).await?;
-            let union = |at: usize| {
-                BTreeSet::from_iter(responses.iter().flat_map(|it| shards(it)[at]).copied())
-            };
-            let covered = union(0);
-            let all = union(1);
-            if covered.is_superset(&all) {
+            let mut covered_shards = BTreeSet::<u32>::new();
+            let mut required_shards = BTreeSet::<u32>::new();
+            for response in &responses {
+                let coverage = coverage_of(response);
+                covered_shards.extend(coverage.covered_shards);
+                required_shards.extend(coverage.required_shards);
+            }
+            if covered_shards.is_superset(&required_shards) {
                 return Ok(responses);
             }
 
             if Instant::now() >= deadline {
                 let message = format!(
                     "the list would be incomplete, because no leader responds for {}: run `quipu doctor`",
-                    named("shard", &all - &covered)
+                    named("shard", &required_shards - &covered_shards)
                 );
                 return Err(Error::local(ErrorCode::LeaderUnknown, message));
             }
-            tokio::time::sleep(ELECTION_WAIT / 12).await;
+            tokio::time::sleep(ELECTION_POLL_INTERVAL).await;
         }
     }
 
@@ -98,22 +113,24 @@ impl Admin {
         // The set of live nodes may have changed since the last periodic refresh.
         refresh::refresh(&self.shared).await?;
         let nodes: Vec<NodeId> = self.shared.view.load().live_nodes().collect();
-        let asked = nodes.into_iter().map(|it| self.shared.once(Target::Only(it), request.clone()));
+        let calls = nodes.into_iter().map(|it| self.shared.once(Target::Only(it), request.clone()));
 
         let mut responses = Vec::new();
-        let mut unreachable = None;
-        for response in futures::future::join_all(asked).await {
+        let mut last_error = None;
+        for response in futures::future::join_all(calls).await {
             match response {
                 Ok((response, _)) => responses.push(response),
-                Err(error) if error.is_unavailable() => unreachable = Some(error),
+                Err(error) if error.is_unavailable() => last_error = Some(error),
                 Err(error) => return Err(error),
             }
         }
 
-        match unreachable {
-            Some(error) if responses.is_empty() => Err(error),
-            Some(_) | None => Ok(responses),
+        if responses.is_empty()
+            && let Some(error) = last_error
+        {
+            return Err(error);
         }
+        Ok(responses)
     }
 
     /// Members, positions and lag of a group.
@@ -139,8 +156,8 @@ impl Admin {
         let response = self.shared.call("read the positions of a group", request).await?;
 
         let ids = response.offsets.iter().filter_map(|it| TopicId::from_slice(&it.topic_id));
-        let names = self.names(ids.collect()).await?;
-        let named = response.offsets.into_iter().filter_map(|stored| {
+        let names = self.topic_names(ids.collect()).await?;
+        let positions = response.offsets.into_iter().filter_map(|stored| {
             let name = names.get(&TopicId::from_slice(&stored.topic_id)?)?;
             let offset = GroupOffset {
                 offset: stored.offset,
@@ -149,24 +166,25 @@ impl Admin {
             };
             Some((TopicPartition::new(name.as_str(), stored.partition), offset))
         });
-        Ok(named.collect())
+        Ok(positions.collect())
     }
 
     /// Names of topics by their ids.
-    async fn names(&self, ids: Vec<TopicId>) -> Result<BTreeMap<TopicId, String>> {
-        let mut wire: Vec<TopicId> = ids;
-        wire.sort_unstable();
-        wire.dedup();
-        if wire.is_empty() {
+    async fn topic_names(&self, mut ids: Vec<TopicId>) -> Result<BTreeMap<TopicId, String>> {
+        ids.sort_unstable();
+        ids.dedup();
+        if ids.is_empty() {
             return Ok(BTreeMap::new());
         }
 
-        let topic_ids = wire.iter().map(|id| id.to_bytes().to_vec().into()).collect();
+        let topic_ids = ids.iter().map(|id| id.to_bytes().to_vec().into()).collect();
         let request = v1::MetadataRequest { topic_ids, ..Default::default() };
         let response = self.shared.call("look up topics", request).await?;
 
-        let known = response.topics.into_iter().filter(|topic| topic.error.is_none());
-        Ok(known.filter_map(|it| Some((TopicId::from_slice(&it.topic_id)?, it.name))).collect())
+        let known_topics = response.topics.into_iter().filter(|topic| topic.error.is_none());
+        Ok(known_topics
+            .filter_map(|it| Some((TopicId::from_slice(&it.topic_id)?, it.name)))
+            .collect())
     }
 
     /// Stores positions for a group that has no members. Each position consists of a topic, a
@@ -180,23 +198,15 @@ impl Admin {
         group: &str,
         offsets: impl IntoIterator<Item = (T, u32, u64)>,
     ) -> Result<()> {
-        self.store_offsets(group, self.with_ids(offsets).await?, false).await
+        let offsets = self.with_topic_ids(offsets).await?;
+        let request =
+            v1::CommitOffsetsRequest { group: group.to_owned(), offsets, ..<_>::default() };
+        self.send_commit(request).await
     }
 
-    /// Like [`Self::commit_offsets`], with a metadata string for each position.
-    pub(crate) async fn store_offsets(
-        &self,
-        group: &str,
-        offsets: Vec<v1::CommitOffset>,
-        only_forward: bool,
-    ) -> Result<()> {
-        let action = format!("commit positions of group {group:?}");
-        let request = v1::CommitOffsetsRequest {
-            group: group.to_owned(),
-            offsets,
-            only_forward,
-            ..Default::default()
-        };
+    /// Sends an offset commit, and fails with the error of the first partition that is rejected.
+    pub(crate) async fn send_commit(&self, request: v1::CommitOffsetsRequest) -> Result<()> {
+        let action = format!("commit positions of group {:?}", request.group);
         let (response, from) = self.shared.call_on(Target::Any, action, request).await?;
         match response.results.into_iter().find_map(|result| result.error) {
             Some(error) => Err(Error::from_proto(error, &from)),
@@ -204,10 +214,9 @@ impl Admin {
         }
     }
 
-    /// Sets positions manually. Each position consists of a topic, a partition, and the next offset
-    /// to read. With `fence`, all members are removed first; they rejoin and continue from the new
-    /// positions. Without `fence`, the group must have no members. Unlike a commit, a reset may set
-    /// a position above the end of its partition.
+    /// Sets the positions of a group that has no members. Each position consists of a topic, a
+    /// partition, and the next offset to read. Unlike a commit, a reset may set a position above the
+    /// end of its partition.
     ///
     /// # Errors
     /// `GROUP_NOT_EMPTY`, `UNKNOWN_GROUP`, `INVALID_COMMIT`.
@@ -215,12 +224,30 @@ impl Admin {
         &self,
         group: &str,
         offsets: impl IntoIterator<Item = (T, u32, u64)>,
-        fence: bool,
     ) -> Result<()> {
-        let action = format!("reset positions of group {group:?}");
-        let offsets = self.with_ids(offsets).await?;
-        let request =
-            v1::ResetOffsetsRequest { group: group.to_owned(), offsets, fence, ..<_>::default() };
+        let offsets = self.with_topic_ids(offsets).await?;
+        let group = group.to_owned();
+        self.send_reset(v1::ResetOffsetsRequest { group, offsets, ..<_>::default() }).await
+    }
+
+    /// Like [`Self::reset_offsets`], but removes all members first. They rejoin, and continue from
+    /// the new positions.
+    ///
+    /// # Errors
+    /// `UNKNOWN_GROUP`, `INVALID_COMMIT`.
+    pub async fn fence_and_reset_offsets<T: Into<String>>(
+        &self,
+        group: &str,
+        offsets: impl IntoIterator<Item = (T, u32, u64)>,
+    ) -> Result<()> {
+        let offsets = self.with_topic_ids(offsets).await?;
+        let group = group.to_owned();
+        let request = v1::ResetOffsetsRequest { group, offsets, fence: true, ..<_>::default() };
+        self.send_reset(request).await
+    }
+
+    async fn send_reset(&self, request: v1::ResetOffsetsRequest) -> Result<()> {
+        let action = format!("reset positions of group {:?}", request.group);
         self.shared.call(action, request).await.map(|_| ())
     }
 
@@ -258,21 +285,21 @@ impl Admin {
         self.shared.call(action, request).await.map(|_| ())
     }
 
-    async fn with_ids<T: Into<String>>(
+    async fn with_topic_ids<T: Into<String>>(
         &self,
         offsets: impl IntoIterator<Item = (T, u32, u64)>,
     ) -> Result<Vec<v1::CommitOffset>> {
-        let mut wire = Vec::new();
+        let mut wire_offsets = Vec::new();
         for (topic, partition, offset) in offsets {
             let topic = self.shared.topic(&topic.into()).await?;
-            wire.push(v1::CommitOffset {
+            wire_offsets.push(v1::CommitOffset {
                 topic_id: topic.id.to_bytes().to_vec().into(),
                 partition,
                 offset,
-                leader_epoch: -1,
+                leader_epoch: NO_LEADER_EPOCH,
                 metadata: String::new(),
             });
         }
-        Ok(wire)
+        Ok(wire_offsets)
     }
 }

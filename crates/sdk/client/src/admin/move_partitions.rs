@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use quipu_proto::v1;
 use quipu_types::ShardId;
 
-use super::{Admin, TopicDescription, described};
+use super::{Admin, TopicDescription, require_description};
 use crate::Result;
 
 impl Admin {
@@ -36,7 +36,7 @@ impl Admin {
     ) -> Result<TopicDescription> {
         let to_shards = to.iter().map(|(index, shard)| (*index, shard.get())).collect();
         let request = v1::MovePartitionsRequest { to_shards, ..<_>::default() };
-        self.relocate(format!("move partitions of topic {topic:?}"), topic, request).await
+        self.send_move(format!("move partitions of topic {topic:?}"), topic, request).await
     }
 
     /// Changes the number of replicas of `topic`: its partitions start moving to shards with that
@@ -47,7 +47,7 @@ impl Admin {
     /// `INVALID_CONFIG` for fewer replicas than the topic's min-insync.
     pub async fn set_replication(&self, topic: &str, replicas: u32) -> Result<TopicDescription> {
         let request = v1::MovePartitionsRequest { replication: Some(replicas), ..<_>::default() };
-        self.relocate(format!("set the replication of topic {topic:?}"), topic, request).await
+        self.send_move(format!("set the replication of topic {topic:?}"), topic, request).await
     }
 
     /// What [`Self::set_replication`] would do, as far as the responding node knows.
@@ -62,10 +62,10 @@ impl Admin {
         let replication = Some(replicas);
         let request =
             v1::MovePartitionsRequest { replication, validate_only: true, ..<_>::default() };
-        self.relocate(format!("preview the replication of topic {topic:?}"), topic, request).await
+        self.send_move(format!("preview the replication of topic {topic:?}"), topic, request).await
     }
 
-    async fn relocate(
+    async fn send_move(
         &self,
         action: String,
         topic: &str,
@@ -73,6 +73,6 @@ impl Admin {
     ) -> Result<TopicDescription> {
         let request = v1::MovePartitionsRequest { name: topic.to_owned(), ..request };
         let response = self.shared.call(action, request).await?;
-        Ok(TopicDescription::from_proto(described(response.topic)?))
+        Ok(TopicDescription::from_proto(require_description(response.topic)?))
     }
 }

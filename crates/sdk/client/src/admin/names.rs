@@ -2,7 +2,7 @@
 
 use quipu_proto::v1;
 
-use super::{Admin, Names, NewTopic, TopicDescription, described};
+use super::{Admin, Mode, Names, NewTopic, TopicDescription, require_description};
 use crate::Result;
 
 impl Admin {
@@ -61,7 +61,7 @@ impl Admin {
     /// # Errors
     /// `INVALID_CONFIG` if the rule is invalid, or if no name can match it.
     pub async fn set_topic_name_rule(&self, rule: Option<&str>) -> Result<Vec<String>> {
-        self.put_name_rule(rule, false).await
+        self.put_name_rule(rule, Mode::Apply).await
     }
 
     /// What [`Self::set_topic_name_rule`] would return.
@@ -69,12 +69,13 @@ impl Admin {
     /// # Errors
     /// As [`Self::set_topic_name_rule`].
     pub async fn preview_topic_name_rule(&self, rule: Option<&str>) -> Result<Vec<String>> {
-        self.put_name_rule(rule, true).await
+        self.put_name_rule(rule, Mode::Preview).await
     }
 
-    async fn put_name_rule(&self, rule: Option<&str>, validate_only: bool) -> Result<Vec<String>> {
+    async fn put_name_rule(&self, rule: Option<&str>, mode: Mode) -> Result<Vec<String>> {
         let action = "set the topic-name-rule";
         let rule = rule.map(str::to_owned);
+        let validate_only = mode == Mode::Preview;
         let request = v1::SetTopicNameRuleRequest { rule, validate_only, ..<_>::default() };
         Ok(self.shared.call(action, request).await?.mismatched_topics)
     }
@@ -93,6 +94,6 @@ impl Admin {
         let mut request = topic.validate_only().into_proto();
         request.assumed_name_rule = Some(rule.unwrap_or_default().to_owned());
         let response = self.shared.call(action, request).await?;
-        Ok(TopicDescription::from_proto(described(response.topic)?))
+        Ok(TopicDescription::from_proto(require_description(response.topic)?))
     }
 }

@@ -75,8 +75,8 @@ impl Admin {
     ///
     /// use quipu_client::{NodeChange, NodeId};
     ///
-    /// let rest = NodeChange::drain(Duration::from_secs(600));
-    /// client.admin().change_node(NodeId::new(2), rest).await?;
+    /// let drain = NodeChange::drain(Duration::from_secs(600));
+    /// client.admin().change_node(NodeId::new(2), drain).await?;
     /// # Ok(())
     /// # }
     /// ```
@@ -88,10 +88,10 @@ impl Admin {
     pub async fn change_node(&self, node: NodeId, change: NodeChange) -> Result<Vec<String>> {
         let until_restart = matches!(change, NodeChange::Drain { until_restart: true, .. });
         let force = matches!(change, NodeChange::Drain { force: true, .. });
-        let (action, change) = match change {
+        let (verb, change) = match change {
             NodeChange::Drain { span, .. } => {
-                let span = u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
-                ("drain", Change::DrainForMs(span))
+                let span_ms = u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
+                ("drain", Change::DrainForMs(span_ms))
             }
             NodeChange::CheckStop => ("check", Change::CheckStop(v1::Nothing {})),
             NodeChange::Activate => ("activate", Change::Activate(v1::Nothing {})),
@@ -101,7 +101,7 @@ impl Admin {
             NodeChange::Shrink => ("decommission", Change::Shrink(v1::Nothing {})),
         };
 
-        let action = format!("{action} node {node}");
+        let action = format!("{verb} node {node}");
         let request = v1::ChangeNodeRequest {
             node_id: node.get(),
             change: Some(change),
@@ -137,7 +137,7 @@ impl Admin {
     /// When the plan does not reach the metadata group.
     pub async fn rebalance(&self, at_once: u32) -> Result<Vec<ReplicaMove>> {
         let request = v1::RebalanceRequest { at_once, ..v1::RebalanceRequest::default() };
-        self.plan("rebalance the cluster", request).await
+        self.send_rebalance("rebalance the cluster", request).await
     }
 
     /// What [`Self::rebalance`] would do, as far as the responding node knows.
@@ -146,7 +146,7 @@ impl Admin {
     /// If no server responds.
     pub async fn preview_rebalance(&self) -> Result<Vec<ReplicaMove>> {
         let request = v1::RebalanceRequest { validate_only: true, ..<_>::default() };
-        self.plan("plan to rebalance the cluster", request).await
+        self.send_rebalance("plan to rebalance the cluster", request).await
     }
 
     /// Cancels the planned moves and returns them. Moves that have already started run to
@@ -156,7 +156,7 @@ impl Admin {
     /// If the request does not reach the metadata group.
     pub async fn cancel_moves(&self) -> Result<Vec<ReplicaMove>> {
         let request = v1::RebalanceRequest { cancel: true, ..<_>::default() };
-        self.plan("cancel planned moves", request).await
+        self.send_rebalance("cancel planned moves", request).await
     }
 
     /// Starts to decommission the nodes that have none of the listed peer addresses. Repeat the
@@ -169,7 +169,11 @@ impl Admin {
         self.shared.call("scale the cluster", request).await
     }
 
-    async fn plan(&self, action: &str, request: v1::RebalanceRequest) -> Result<Vec<ReplicaMove>> {
+    async fn send_rebalance(
+        &self,
+        action: &str,
+        request: v1::RebalanceRequest,
+    ) -> Result<Vec<ReplicaMove>> {
         let response = self.shared.call(action, request).await?;
         Ok(response.moves.into_iter().map(ReplicaMove::from_proto).collect())
     }

@@ -8,12 +8,14 @@ use quipu_proto::v1;
 use quipu_types::{Effect, ErrorCode, NodeId, Retry, TimestampMs};
 use tokio::time::Instant;
 
-use super::timestamp;
 use crate::call::Target;
 use crate::cluster_view::Topic;
 use crate::error::TimeoutError;
 use crate::shared::Shared;
 use crate::{Error, Result, backoff};
+
+/// How long a leader may take for a lookup.
+const LOOKUP_TIMEOUT_MS: u32 = 5_000;
 
 /// The kind of offset to look up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,7 +40,7 @@ pub struct OffsetFound {
 
 /// The reason why a partition's offset lookup failed.
 #[derive(Clone, Debug)]
-pub(crate) enum Refused {
+pub(crate) enum LookupError {
     /// The error is transient, so a retry may succeed.
     Transient(Error),
     Permanent(Error),
@@ -51,44 +53,52 @@ pub(crate) async fn list(
     partitions: &[u32],
     at: OffsetAt,
 ) -> Result<BTreeMap<u32, Option<OffsetFound>>> {
-    let begun = Instant::now();
-    let deadline = begun + client.settings.request_timeout;
-    let mut found = BTreeMap::new();
-    let mut open = partitions.to_vec();
+    let started_at = Instant::now();
+    let deadline = started_at + client.settings.request_timeout;
+    let mut offsets = BTreeMap::new();
+    let mut unresolved = partitions.to_vec();
     let mut attempts = 0;
-    let mut last = None;
+    let mut last_error = None;
 
-    while !open.is_empty() {
+    while !unresolved.is_empty() {
         if attempts > 0 {
             tokio::time::sleep(backoff::pause(attempts, Duration::ZERO)).await;
         }
         if Instant::now() >= deadline {
             let action = format!("find offsets of topic {:?}", topic.name);
-            let waited = begun.elapsed();
+            let waited = started_at.elapsed();
             let effect = Effect::None;
-            return Err(Error::timeout(TimeoutError { action, waited, attempts, effect, last }));
+            return Err(Error::timeout(TimeoutError {
+                action,
+                waited,
+                attempts,
+                effect,
+                last: last_error,
+            }));
         }
 
         attempts += 1;
-        let asked = by_leader(client, topic, std::mem::take(&mut open));
-        let answers = asked.into_iter().map(async |(leader, partitions)| {
+        let partitions_by_leader = by_leader(client, topic, std::mem::take(&mut unresolved));
+        let calls = partitions_by_leader.into_iter().map(async |(leader, partitions)| {
             let queries: Vec<_> = partitions.into_iter().map(|index| (index, at)).collect();
-            ask(client, topic, leader, &queries).await
+            query_leader(client, topic, leader, &queries).await
         });
 
-        for (index, response) in join_all(answers).await.into_iter().flatten() {
+        for (index, response) in join_all(calls).await.into_iter().flatten() {
             match response {
-                Ok(offset) => drop(found.insert(index, offset)),
-                Err(Refused::Permanent(error)) => return Err(error),
-                Err(Refused::Transient(error)) => {
-                    last = Some(error);
-                    open.push(index);
+                Ok(offset) => {
+                    offsets.insert(index, offset);
+                }
+                Err(LookupError::Permanent(error)) => return Err(error),
+                Err(LookupError::Transient(error)) => {
+                    last_error = Some(error);
+                    unresolved.push(index);
                 }
             }
         }
     }
 
-    Ok(found)
+    Ok(offsets)
 }
 
 /// Groups partitions by their leader, where it is known.
@@ -97,57 +107,58 @@ pub(crate) fn by_leader(
     topic: &Topic,
     partitions: impl IntoIterator<Item = u32>,
 ) -> BTreeMap<Option<NodeId>, Vec<u32>> {
-    let view = client.view.topic(&topic.name);
+    let current_topic = client.view.topic(&topic.name);
     let mut by_leader: BTreeMap<_, Vec<u32>> = BTreeMap::new();
     for index in partitions {
-        let leader = view.as_ref().and_then(|topic| topic.leader(index));
+        let leader = current_topic.as_ref().and_then(|topic| topic.leader(index));
         by_leader.entry(leader).or_default().push(index);
     }
     by_leader
 }
 
 /// Sends one request to a leader, without retries. Returns one result per query.
-pub(crate) async fn ask(
+pub(crate) async fn query_leader(
     client: &Shared,
     topic: &Topic,
     leader: Option<NodeId>,
     queries: &[(u32, OffsetAt)],
-) -> Vec<(u32, Result<Option<OffsetFound>, Refused>)> {
-    let asked = match leader {
-        Some(leader) => request(client, topic, leader, queries).await,
+) -> Vec<(u32, Result<Option<OffsetFound>, LookupError>)> {
+    let call_result = match leader {
+        Some(leader) => send_request(client, topic, leader, queries).await,
         None => {
             let text = format!("no leader of topic {:?} is known for a partition", topic.name);
-            Err(Refused::Transient(Error::local(ErrorCode::LeaderUnknown, text)))
+            Err(LookupError::Transient(Error::local(ErrorCode::LeaderUnknown, text)))
         }
     };
-    let (mut answers, from) = match asked {
+    let (mut answers, from) = match call_result {
         Ok((response, from)) => (response.answers.into_iter(), from),
-        Err(refused) => {
+        Err(failure) => {
             client.want_refresh();
-            return queries.iter().map(|(index, _)| (*index, Err(refused.clone()))).collect();
+            return queries.iter().map(|(index, _)| (*index, Err(failure.clone()))).collect();
         }
     };
 
-    let response = |(index, _): &(u32, OffsetAt)| match answers.next() {
-        Some(response) => (*index, settle(client, topic, *index, response, &from)),
-        None => {
-            let error = Error::stream_ended(
+    let mut results = Vec::with_capacity(queries.len());
+    for &(index, _) in queries {
+        let result = match answers.next() {
+            Some(answer) => handle_result(client, topic, index, answer, &from),
+            None => Err(LookupError::Transient(Error::stream_ended(
                 "list offsets of",
                 &from,
                 "a result is missing from the response",
-            );
-            (*index, Err(Refused::Transient(error)))
-        }
-    };
-    queries.iter().map(response).collect()
+            ))),
+        };
+        results.push((index, result));
+    }
+    results
 }
 
-async fn request(
+async fn send_request(
     client: &Shared,
     topic: &Topic,
     leader: NodeId,
     queries: &[(u32, OffsetAt)],
-) -> Result<(v1::ListOffsetsResponse, String), Refused> {
+) -> Result<(v1::ListOffsetsResponse, String), LookupError> {
     let queries = queries.iter().map(|(partition, at)| v1::OffsetQuery {
         topic_id: topic.id.to_bytes().to_vec().into(),
         partition: *partition,
@@ -157,35 +168,36 @@ async fn request(
             OffsetAt::Timestamp(at) => v1::offset_query::At::TimestampMs(at.get()),
         }),
     });
-    let request = v1::ListOffsetsRequest { queries: queries.collect(), timeout_ms: 5_000 };
+    let request =
+        v1::ListOffsetsRequest { queries: queries.collect(), timeout_ms: LOOKUP_TIMEOUT_MS };
 
-    let asked = client.once(Target::Node(leader), request);
-    asked.await.map_err(|error| {
+    client.once(Target::Node(leader), request).await.map_err(|error| {
         if error.retry() == Retry::Never && error.code().is_some() {
-            Refused::Permanent(error)
+            LookupError::Permanent(error)
         } else {
-            Refused::Transient(error)
+            LookupError::Transient(error)
         }
     })
 }
 
-fn settle(
+/// Converts the result of one partition. A transient error also updates the cached metadata.
+fn handle_result(
     client: &Shared,
     topic: &Topic,
     partition: u32,
     response: v1::OffsetAnswer,
     from: &str,
-) -> Result<Option<OffsetFound>, Refused> {
+) -> Result<Option<OffsetFound>, LookupError> {
     let Some(error) = response.error else {
-        let time = timestamp(response.timestamp_ms);
-        return Ok(response.offset.map(|offset| OffsetFound { offset, timestamp: time }));
+        let timestamp = response.timestamp_ms.map(TimestampMs::new);
+        return Ok(response.offset.map(|offset| OffsetFound { offset, timestamp }));
     };
 
     let error = Error::from_proto(error, from);
     match error.retry() {
-        Retry::Never => return Err(Refused::Permanent(error)),
+        Retry::Never => return Err(LookupError::Permanent(error)),
         Retry::At(node) => client.view.set_leader(&topic.name, partition, node),
         Retry::After(_) => client.want_refresh(),
     }
-    Err(Refused::Transient(error))
+    Err(LookupError::Transient(error))
 }

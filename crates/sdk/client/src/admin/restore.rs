@@ -18,17 +18,19 @@ impl Admin {
     #[doc(hidden)]
     pub async fn restore_step(&self, request: v1::RestoreRequest) -> Result<v1::RestoreResponse> {
         let mut target = Target::Any;
-        if let Some(Step::Partition(it)) = &request.step
-            && it.batches.len() > REDIRECTED_BYTES_MAX
+        if let Some(Step::Partition(step)) = &request.step
+            && step.batches.len() > REDIRECTED_BYTES_MAX
         {
-            let empty =
-                v1::RestorePartition { batches: <_>::default(), checkpoint: None, ..it.clone() };
+            // The same step without its data follows the redirects to the leader.
+            let empty_step =
+                v1::RestorePartition { batches: <_>::default(), checkpoint: None, ..step.clone() };
             let probe =
-                v1::RestoreRequest { step: Some(Step::Partition(empty)), ..request.clone() };
+                v1::RestoreRequest { step: Some(Step::Partition(empty_step)), ..request.clone() };
             let (_, address) = Box::pin(self.shared.call_on(Target::Any, "restore", probe)).await?;
             target = self.shared.view.load().node_at(&address).map_or(Target::Any, Target::Node);
         }
 
-        Ok(Box::pin(self.shared.call_on(target, "restore", request)).await?.0)
+        let (response, _) = Box::pin(self.shared.call_on(target, "restore", request)).await?;
+        Ok(response)
     }
 }

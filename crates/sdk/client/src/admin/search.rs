@@ -134,7 +134,7 @@ impl Search {
         self.request.from_offset = page.next_offset;
         self.request.end_offset = Some(page.end_offset);
         Ok(Some(SearchPage {
-            events: page.events.into_iter().map(|event| self.event(event)).collect(),
+            events: page.events.into_iter().map(|event| self.event_from_proto(event)).collect(),
             offsets: page.next_offset.saturating_sub(page.start_offset),
             offsets_left: page.end_offset.saturating_sub(page.next_offset),
             records_read: page.records_read,
@@ -142,8 +142,7 @@ impl Search {
         }))
     }
 
-    fn event(&self, event: v1::FoundEvent) -> FoundEvent {
-        let header = |(key, value): (String, String)| RecordHeader::new(key, Some(value.into()));
+    fn event_from_proto(&self, event: v1::FoundEvent) -> FoundEvent {
         FoundEvent {
             record: Record {
                 topic: Arc::clone(&self.partition.topic),
@@ -152,7 +151,11 @@ impl Search {
                 timestamp: TimestampMs::new(event.timestamp_ms),
                 key: None,
                 value: None,
-                headers: event.headers.into_iter().map(header).collect(),
+                headers: event
+                    .headers
+                    .into_iter()
+                    .map(|(key, value)| RecordHeader::new(key, Some(value.into())))
+                    .collect(),
             },
             id: event.id,
             correlation_id: event.correlation_id,

@@ -24,7 +24,7 @@ impl Admin {
         let (from, metadata) = refresh::from_any_node(&self.shared, Vec::new()).await?;
         self.shared.view.merge(&metadata, &from)?;
 
-        let mut silent: Vec<u64> = metadata.nodes.iter().map(|node| node.node_id).collect();
+        let mut silent_nodes: Vec<u64> = metadata.nodes.iter().map(|node| node.node_id).collect();
         let nodes: Vec<NodeId> = self.shared.view.load().live_nodes().collect();
         let calls = nodes.into_iter().map(|node| {
             let call = self.shared.once(Target::Only(node), request.clone());
@@ -32,16 +32,20 @@ impl Admin {
         });
 
         let mut responses = Vec::new();
-        let mut last = None;
+        let mut last_error = None;
         for (node, result) in futures::future::join_all(calls).await {
+            let Ok(result) = result else {
+                // The call timed out.
+                self.shared.view.mark_node_unresponsive(node);
+                continue;
+            };
             match result {
-                Ok(Ok((response, _))) => {
-                    silent.retain(|it| *it != node.get());
+                Ok((response, _)) => {
+                    silent_nodes.retain(|it| *it != node.get());
                     responses.push(response);
                 }
-                Ok(Err(error)) if error.is_unavailable() => last = Some(error),
-                Ok(Err(error)) => return Err(error),
-                Err(_) => self.shared.view.node_failed(node),
+                Err(error) if error.is_unavailable() => last_error = Some(error),
+                Err(error) => return Err(error),
             }
         }
 
@@ -49,8 +53,8 @@ impl Admin {
             let action = "summarize the cluster".to_owned();
             let effect = Effect::None;
             let timeout = TimeoutError { action, waited: wait, attempts: 1, effect, last: None };
-            return Err(last.unwrap_or_else(|| Error::timeout(timeout)));
+            return Err(last_error.unwrap_or_else(|| Error::timeout(timeout)));
         }
-        Ok((responses, silent))
+        Ok((responses, silent_nodes))
     }
 }

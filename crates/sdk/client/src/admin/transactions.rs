@@ -2,6 +2,7 @@
 
 use quipu_proto::v1;
 
+use super::groups::Coverage;
 use super::{Admin, Transaction};
 use crate::Result;
 
@@ -13,15 +14,17 @@ impl Admin {
     /// As for [`Self::list_groups`].
     pub async fn list_transactions(&self) -> Result<Vec<Transaction>> {
         let responses = self
-            .query_coordinators(v1::ListTransactionsRequest {}, |it| {
-                [&it.shards, &it.coordinator_shards]
+            .query_coordinators(v1::ListTransactionsRequest {}, |response| Coverage {
+                covered_shards: &response.shards,
+                required_shards: &response.coordinator_shards,
             })
             .await?;
-        let mut all: Vec<_> = responses.into_iter().flat_map(|it| it.transactions).collect();
+        let mut transactions: Vec<_> =
+            responses.into_iter().flat_map(|it| it.transactions).collect();
         // A deposed coordinator may still list an earlier transaction of the same id.
-        all.sort_by(|a, b| a.id.cmp(&b.id).then(b.number.cmp(&a.number)));
-        all.dedup_by(|later, first| later.id == first.id);
-        Ok(all)
+        transactions.sort_by(|a, b| a.id.cmp(&b.id).then(b.number.cmp(&a.number)));
+        transactions.dedup_by(|later, first| later.id == first.id);
+        Ok(transactions)
     }
 
     /// Aborts the open transaction of a transactional id, as its timeout would. Readers that it

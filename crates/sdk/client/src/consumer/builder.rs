@@ -94,6 +94,7 @@ impl ConsumerBuilder {
         self
     }
 
+    /// Like [`Self::with`], for an option that a subscription to a queue must reject.
     fn for_group(mut self, option: &'static str, change: impl FnOnce(&mut Config)) -> Self {
         self.config.group_option = Some(option);
         self.with(change)
@@ -198,8 +199,8 @@ impl ConsumerBuilder {
 
     /// How many handlers [`Consumer::run`] or a `quipu_worker::Worker` calls concurrently. The
     /// default is 1.
-    pub fn concurrency(self, lanes: usize) -> Self {
-        self.with(|it| it.concurrency = lanes)
+    pub fn concurrency(self, handlers: usize) -> Self {
+        self.with(|it| it.concurrency = handlers)
     }
 
     /// For workers: see `Config::is_worker`.
@@ -271,9 +272,9 @@ impl ConsumerBuilder {
         let config = Arc::new(config);
         let table = Arc::new(Table::new(config.concurrency, config.is_worker));
         let watcher = Watcher { table: table.clone(), config: config.clone() };
-        let fetcher = Fetcher::new(client.clone(), table.plan.clone(), config.reading);
-        let fetcher = fetcher.observed_by(Arc::new(watcher));
-        let fetching = spawn_owned(fetcher.run(table.output.clone()));
+        let fetcher = Fetcher::new(client.clone(), table.plan.clone(), config.reading)
+            .observed_by(Arc::new(watcher));
+        let fetch_task = spawn_owned(fetcher.run(table.output.clone()));
 
         let member_id = format!("{:016x}{:016x}", backoff::random(), backoff::random());
         let parts = member::Parts {
@@ -282,7 +283,7 @@ impl ConsumerBuilder {
             origin,
             member_id: member_id.clone(),
         };
-        let (member, handle) = Member::new(parts, table.clone(), fetching);
+        let (member, handle) = Member::new(parts, table.clone(), fetch_task);
         spawn_detached(member.run());
 
         let member::Handle { commands, state, joined } = handle;

@@ -1,6 +1,7 @@
 //! Consumer settings and their validation.
 
 use std::fmt;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -116,17 +117,8 @@ impl Config {
     /// expressions.
     pub(super) fn validate(&self) -> Result<()> {
         self.reading.validate()?;
-        let bounds = [
-            ("session_timeout", self.session_timeout, 6, 1_800),
-            ("processing_timeout", self.processing_timeout, 1, 86_400),
-        ];
-        for (name, value, min, max) in bounds {
-            if !(Duration::from_secs(min)..=Duration::from_secs(max)).contains(&value) {
-                let seconds = value.as_secs_f64();
-                let text = format!("{name} is {seconds} s; it must be {min} s to {max} s");
-                return Err(Error::invalid(text));
-            }
-        }
+        check_seconds("session_timeout", self.session_timeout, 6..=1_800)?;
+        check_seconds("processing_timeout", self.processing_timeout, 1..=86_400)?;
 
         if self.group.is_empty() && self.queue.is_none() {
             return Err(Error::invalid("a subscription needs a group: call group()"));
@@ -142,12 +134,17 @@ impl Config {
 
     pub(super) fn queue_subscription(&self) -> Result<Option<QueueSubscription>> {
         let Some(name) = self.queue.clone() else { return Ok(None) };
-        let (StartAt::Position(start), None) = (self.start, self.group_option) else {
-            let option = self.group_option.unwrap_or("StartAt::None");
-            return Err(Error::invalid(format!(
+        let only_for_groups = |option: &str| {
+            Error::invalid(format!(
                 "{option} applies only to groups, but the subscription is for queue {name:?}: \
                  remove it, or remove queue()"
-            )));
+            ))
+        };
+        if let Some(option) = self.group_option {
+            return Err(only_for_groups(option));
+        }
+        let StartAt::Position(start) = self.start else {
+            return Err(only_for_groups("StartAt::None"));
         };
 
         self.validate()?;
@@ -196,4 +193,13 @@ impl Config {
             listener(change);
         }
     }
+}
+
+fn check_seconds(name: &str, value: Duration, allowed_seconds: RangeInclusive<u64>) -> Result<()> {
+    let (min, max) = allowed_seconds.into_inner();
+    if (Duration::from_secs(min)..=Duration::from_secs(max)).contains(&value) {
+        return Ok(());
+    }
+    let seconds = value.as_secs_f64();
+    Err(Error::invalid(format!("{name} is {seconds} s; it must be {min} s to {max} s")))
 }

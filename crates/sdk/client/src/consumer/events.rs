@@ -120,17 +120,17 @@ pub enum ConsumerEvent {
 }
 
 impl ConsumerEvent {
-    pub(super) fn undecodable(found: &Undecodable) -> Self {
-        let Corrupt { topic, partition, offset, reason, .. } = &*found.corrupt;
+    pub(super) fn undecodable(undecodable: &Undecodable) -> Self {
+        let Corrupt { topic, partition, offset, reason, .. } = &*undecodable.corrupt;
         Self::Undecodable {
             partition: TopicPartition::new(topic.clone(), *partition),
             offset: *offset,
-            next: found.next,
+            next: undecodable.next,
             reason: reason.as_str().into(),
         }
     }
 
-    pub(super) fn of(reason: &OffsetOutOfRange) -> Self {
+    pub(super) fn out_of_range(reason: &OffsetOutOfRange) -> Self {
         let partition = TopicPartition::new(reason.topic.clone(), reason.partition);
         let position = reason.offset;
         if reason.is_below_start() {

@@ -20,8 +20,8 @@ pub(super) struct Lease {
 
 impl Lease {
     pub(super) fn set_end(&self, end: Option<Instant>) {
-        let before = std::mem::replace(&mut *self.end.lock(), end);
-        if before != end {
+        let previous_end = std::mem::replace(&mut *self.end.lock(), end);
+        if previous_end != end {
             self.consumer.wake();
         }
     }

@@ -32,12 +32,12 @@ mod origin;
 mod session;
 mod stand_in;
 
-pub(super) use assignment::held;
+pub(super) use assignment::held_to_proto;
 use closing::Closing;
 use committing::Committing;
-use origin::Found;
+use origin::LookupResult;
 pub(super) use origin::Origin;
-use session::Session;
+use session::{Outage, Session};
 
 const COMMANDS_MAX: usize = 16;
 const EVENTS_MAX: usize = 64;
@@ -75,7 +75,20 @@ pub(super) struct Handle {
 }
 
 /// The results of looking up the start positions of partitions. `None` means not found yet.
-type LookupResults = Vec<(NewlyAssigned, Option<Found>)>;
+type LookupResults = Vec<(NewlyAssigned, Option<LookupResult>)>;
+
+/// The caller that waits for the first successful join.
+struct JoinWaiter {
+    reply: oneshot::Sender<Result<()>>,
+    deadline: Instant,
+}
+
+/// Whether the membership task continues after a step.
+#[derive(Clone, Copy, Debug)]
+enum Progress {
+    Running,
+    Finished,
+}
 
 pub(super) struct Member {
     client: Arc<Shared>,
@@ -85,12 +98,12 @@ pub(super) struct Member {
     member_id: String,
     commands: mpsc::Receiver<Command>,
     state: watch::Sender<ConsumerState>,
-    /// The caller that waits for the first successful join, and its deadline.
-    joined: Option<(oneshot::Sender<Result<()>>, Instant)>,
+    join_waiter: Option<JoinWaiter>,
     session: Session,
     /// The group's coordinator, if known.
     coordinator: Option<NodeId>,
-    starting: FuturesUnordered<BoxFuture<'static, LookupResults>>,
+    /// The lookups of the start positions of newly assigned partitions.
+    lookups: FuturesUnordered<BoxFuture<'static, LookupResults>>,
     committing: Committing,
     /// Whether the member left after a processing timeout. It rejoins on `Command::Rejoin`.
     is_stuck: bool,
@@ -100,54 +113,57 @@ pub(super) struct Member {
     next_tick: Instant,
     stall: StallWarning,
     /// The fetcher task, which stops with this task.
-    _fetching: Task,
+    _fetch_task: Task,
 }
 
 impl Member {
-    pub(super) fn new(parts: Parts, table: Arc<Table>, fetching: Task) -> (Self, Handle) {
+    pub(super) fn new(parts: Parts, table: Arc<Table>, fetch_task: Task) -> (Self, Handle) {
         let Parts { client, config, origin, member_id } = parts;
         let now = Instant::now();
-        let (commands, received) = mpsc::channel(COMMANDS_MAX);
-        let (state, watched) = watch::channel(ConsumerState::Joining);
-        let (joined, accepted) = oneshot::channel();
+        let (commands, command_receiver) = mpsc::channel(COMMANDS_MAX);
+        let (state, state_receiver) = watch::channel(ConsumerState::Joining);
+        let (join_sender, join_receiver) = oneshot::channel();
 
         let member = Self {
             session: Session::new(now),
-            joined: Some((joined, now + client.settings.request_timeout)),
+            join_waiter: Some(JoinWaiter {
+                reply: join_sender,
+                deadline: now + client.settings.request_timeout,
+            }),
             client,
             config,
             origin: Arc::new(origin),
             table,
             member_id,
-            commands: received,
+            commands: command_receiver,
             state,
             coordinator: None,
-            starting: FuturesUnordered::new(),
+            lookups: FuturesUnordered::new(),
             committing: Committing::new(now),
             is_stuck: false,
             losses: 0,
             closing: None,
             next_tick: now,
             stall: StallWarning::default(),
-            _fetching: fetching,
+            _fetch_task: fetch_task,
         };
-        (member, Handle { commands, state: watched, joined: accepted })
+        (member, Handle { commands, state: state_receiver, joined: join_receiver })
     }
 
     /// Runs until the consumer is closed or dropped, or can no longer be a member.
     pub(super) async fn run(mut self) {
-        let end = loop {
+        let result = loop {
             let now = Instant::now();
             match self.step(now) {
-                Ok(false) => {}
-                Ok(true) => break Ok(()),
+                Ok(Progress::Running) => {}
+                Ok(Progress::Finished) => break Ok(()),
                 Err(error) => break Err(error),
             }
 
             self.table.lease.set_end(self.session.lease_end(self.config.session_timeout));
-            self.show();
+            self.publish_state();
 
-            let wake = self.wake(now);
+            let wake_at = self.next_wake(now);
             let table = self.table.clone();
             tokio::select! {
                 biased;
@@ -156,25 +172,27 @@ impl Member {
                         break Err(error);
                     }
                 }
-                command = self.commands.recv(), if !self.is_dropped() => self.on_command(command),
-                Some(looked) = self.starting.next(), if !self.starting.is_empty() => {
-                    self.on_positions_found(looked);
+                command = self.commands.recv(), if self.closing.is_none() => {
+                    self.on_command(command);
+                }
+                Some(results) = self.lookups.next(), if !self.lookups.is_empty() => {
+                    self.on_positions_found(results);
                 }
                 done = self.committing.done() => self.on_committed(done),
-                () = table.touched.notified() => {}
-                () = tokio::time::sleep_until(wake) => {}
+                () = table.wake_member.notified() => {}
+                () = tokio::time::sleep_until(wake_at) => {}
             }
         };
-        self.end(end);
+        self.end(result);
     }
 
-    /// Does whatever is due. Returns true when the member has finished.
-    fn step(&mut self, now: Instant) -> Result<bool> {
-        self.check_session(now);
+    /// Does whatever is due.
+    fn step(&mut self, now: Instant) -> Result<Progress> {
+        self.expire_session_if_due(now);
         if now >= self.next_tick {
             self.next_tick = now + TICK;
-            self.check_processing(now);
-            self.warn(now);
+            self.leave_if_stuck(now);
+            self.warn_if_stalled(now);
             self.check_joined(now)?;
             self.client.channels.check_not_replaced()?;
         }
@@ -188,21 +206,21 @@ impl Member {
         if !self.is_stuck {
             self.keep_session(now);
         }
-        Ok(false)
+        Ok(Progress::Running)
     }
 
-    fn wake(&self, now: Instant) -> Instant {
-        let mut wake = self.next_tick;
+    fn next_wake(&self, now: Instant) -> Instant {
+        let mut wake_at = self.next_tick;
         if let Some(at) = self.next_commit(now) {
-            wake = wake.min(at);
+            wake_at = wake_at.min(at);
         }
         if !self.is_stuck && self.closing.is_none() {
-            wake = wake.min(self.session.wake(self.config.session_timeout));
+            wake_at = wake_at.min(self.session.next_wake(self.config.session_timeout));
         }
         if let Some(until) = self.table.next_release().filter(|until| *until > now) {
-            wake = wake.min(until);
+            wake_at = wake_at.min(until);
         }
-        wake.max(now + Duration::from_millis(1))
+        wake_at.max(now + Duration::from_millis(1))
     }
 
     fn on_command(&mut self, command: Option<Command>) {
@@ -212,17 +230,17 @@ impl Member {
                 self.is_stuck = false;
                 self.session.retry_at(now);
             }
-            Some(Command::Positions(result)) => {
+            Some(Command::Positions(reply)) => {
                 let commits = self.table.commits(now);
-                // The step may have been dropped.
-                let _ = result.send((self.request(&commits), commits));
+                // The future of `Pipe::step` may have been dropped.
+                let _ = reply.send((self.commit_request(&commits), commits));
             }
             Some(Command::Rewind(done)) => {
-                let lost = self.table.lose_all(&AckError::AssignmentLost);
-                self.starting.clear();
-                self.config.notify_rebalance(super::Rebalance::Lost(lost));
-                self.follow(None);
-                // The step may have been dropped.
+                let lost_partitions = self.table.lose_all(&AckError::AssignmentLost);
+                self.lookups.clear();
+                self.config.notify_rebalance(super::Rebalance::Lost(lost_partitions));
+                self.apply_assignment();
+                // The future of `Pipe::step` may have been dropped.
                 let _ = done.send(());
             }
             Some(Command::Shutdown { deadline, done }) => {
@@ -234,56 +252,52 @@ impl Member {
         }
     }
 
-    fn is_dropped(&self) -> bool {
-        self.closing.is_some()
-    }
-
     /// Treats all partitions as lost, and rejoins the group as a new member.
-    fn drop_everything(&mut self, why: &AckError) {
-        let lost = self.table.lose_all(why);
-        self.starting.clear();
+    fn reset_membership(&mut self, why: &AckError) {
+        let lost_partitions = self.table.lose_all(why);
+        self.lookups.clear();
         self.committing.forget();
-        self.config.notify_rebalance(super::Rebalance::Lost(lost));
+        self.config.notify_rebalance(super::Rebalance::Lost(lost_partitions));
         self.session.start_over();
     }
 
-    /// Like [`Self::drop_everything`], for a membership that has ended against the member's will.
-    /// Events are repeated after that, so it reports the cause.
+    /// Like [`Self::reset_membership`], for a membership that ended without a request to leave.
+    /// Events are then delivered again, so it logs the cause.
     fn lose_membership(&mut self, why: &AckError, cause: &str) {
         self.losses += 1;
-        let paused = self.session.take_pause(Instant::now());
-        let blocked = if paused.is_zero() {
+        let pause = self.session.take_pause(Instant::now());
+        let hint = if pause.is_zero() {
             String::new()
         } else {
             format!(
                 "; the runtime was blocked or suspended for {} s: run blocking work in \
                  tokio::task::spawn_blocking",
-                paused.as_secs()
+                pause.as_secs()
             )
         };
         tracing::warn!(
             group = %self.config.group, times = self.losses,
             "lost the membership, so events that are not committed are delivered again: \
-             {cause}{blocked}"
+             {cause}{hint}"
         );
 
-        // `check_processing` does not see a message that was acknowledged before this task could
+        // `leave_if_stuck` does not see a message that was acknowledged before this task could
         // run again. A worker counts the loss as a crash instead.
-        let is_overdue = paused >= self.config.processing_timeout && !self.config.is_worker;
-        let first = self.table.first_uncommitted();
-        self.drop_everything(why);
-        if is_overdue && let Some((name, offset)) = first {
-            self.table.output.interrupt(self.overdue(name, offset));
+        let is_overdue = pause >= self.config.processing_timeout && !self.config.is_worker;
+        let first_uncommitted = self.table.first_uncommitted();
+        self.reset_membership(why);
+        if is_overdue && let Some((name, offset)) = first_uncommitted {
+            self.table.output.interrupt(self.processing_timeout_error(name, offset));
         }
     }
 
-    fn overdue(&self, name: TopicPartition, offset: u64) -> Error {
+    fn processing_timeout_error(&self, name: TopicPartition, offset: u64) -> Error {
         let TopicPartition { topic, partition } = name;
         let limit = self.config.processing_timeout;
         Error::ProcessingTimeout(Arc::new(ProcessingTimeout { topic, partition, offset, limit }))
     }
 
-    fn check_session(&mut self, now: Instant) {
+    fn expire_session_if_due(&mut self, now: Instant) {
         self.session.note_running(now);
         if self.session.is_expired(now, self.config.session_timeout) {
             let cause = "no heartbeat response within the session timeout";
@@ -294,11 +308,16 @@ impl Member {
     }
 
     /// Warns if the coordinator has been unreachable for a long time.
-    fn warn(&mut self, now: Instant) {
-        let broken = self.session.broken().filter(|_| !self.is_stuck);
-        let (since, cause) = broken.unwrap_or_else(|| (now, Arc::default()));
-        let stalled = now.saturating_duration_since(since);
-        if self.stall.is_due(stalled) {
+    fn warn_if_stalled(&mut self, now: Instant) {
+        // A member that has left after a processing timeout does not try to reach it.
+        let outage = if self.is_stuck { None } else { self.session.outage() };
+        let Some(Outage { since, cause, .. }) = outage else {
+            self.stall = StallWarning::default();
+            return;
+        };
+
+        let stalled = now.saturating_duration_since(*since);
+        if self.stall.claim_warning(stalled) {
             let group = &self.config.group;
             let seconds = stalled.as_secs();
             tracing::warn!(%group, "could not reach the coordinator for {seconds} s; still retrying: {cause}");
@@ -307,28 +326,29 @@ impl Member {
 
     /// Ends the membership if a message stays unacknowledged for too long. A worker cancels the
     /// handler instead.
-    fn check_processing(&mut self, now: Instant) {
+    fn leave_if_stuck(&mut self, now: Instant) {
         let limit = self.config.processing_timeout;
         if self.is_stuck || self.closing.is_some() || self.config.is_worker {
             return;
         }
-        let Some((name, offset, since)) = self.table.oldest() else { return };
+        let Some((name, offset, since)) = self.table.oldest_unacked() else { return };
         if now.saturating_duration_since(since) < limit {
             return;
         }
 
-        let error = self.overdue(name, offset);
+        let error = self.processing_timeout_error(name, offset);
         tracing::warn!(group = %self.config.group, %error, "leaving the group");
         self.leave(v1::Leaving::Stuck);
         self.session.retire();
-        self.drop_everything(&AckError::Expired);
+        self.reset_membership(&AckError::Expired);
         self.is_stuck = true;
         self.table.output.interrupt(error);
     }
 
-    fn check_joined(&mut self, now: Instant) -> Result<()> {
-        let Some((waits, until)) = &self.joined else { return Ok(()) };
-        if waits.is_closed() || now < *until {
+    /// Fails if the caller has waited too long for the first join.
+    fn check_joined(&self, now: Instant) -> Result<()> {
+        let Some(waiter) = &self.join_waiter else { return Ok(()) };
+        if waiter.reply.is_closed() || now < waiter.deadline {
             return Ok(());
         }
 
@@ -343,46 +363,54 @@ impl Member {
     }
 
     /// Publishes the consumer's current state.
-    fn show(&self) {
+    fn publish_state(&self) {
         let state = if self.is_stuck {
             ConsumerState::Rejoining
-        } else if self.session.epoch() == 0 {
-            if self.joined.is_some() { ConsumerState::Joining } else { ConsumerState::Rejoining }
-        } else if let Some((since, why)) = self.session.broken() {
-            ConsumerState::Reconnecting { since: since.into_std(), why }
+        } else if !self.session.is_member() {
+            if self.join_waiter.is_some() {
+                ConsumerState::Joining
+            } else {
+                ConsumerState::Rejoining
+            }
+        } else if let Some(outage) = self.session.outage() {
+            ConsumerState::Reconnecting {
+                since: outage.since.into_std(),
+                why: outage.cause.clone(),
+            }
         } else if self.table.next_release().is_some() {
             ConsumerState::Revoking
         } else {
             ConsumerState::Stable { epoch: self.session.epoch() }
         };
 
-        self.state.send_if_modified(|shown| {
-            let is_new = *shown != state;
-            *shown = state;
+        self.state.send_if_modified(|current| {
+            let is_new = *current != state;
+            *current = state;
             is_new
         });
     }
 
-    fn end(mut self, end: Result<()>) {
-        let why = AckError::Failed(match &end {
+    fn end(mut self, result: Result<()>) {
+        let why = AckError::Failed(match &result {
             Ok(()) => Error::Closed,
             Err(error) => error.clone(),
         });
-        let lost = self.table.lose_all(&why);
+        let lost_partitions = self.table.lose_all(&why);
         self.table.lease.set_end(None);
         if self.closing.is_none() {
-            self.config.notify_rebalance(super::Rebalance::Lost(lost));
+            self.config.notify_rebalance(super::Rebalance::Lost(lost_partitions));
         }
 
         self.warn_if_still_member();
         self.state.send_replace(ConsumerState::Closed);
-        if let Some((waits, _)) = self.joined.take() {
+        if let Some(waiter) = self.join_waiter.take() {
             // The caller may have stopped waiting.
-            let _ = waits.send(end.clone());
+            let _ = waiter.reply.send(result.clone());
         }
 
-        let result = self.closing.take().and_then(Closing::send_outcome);
-        drop(result);
-        self.table.output.end(end);
+        if let Some(closing) = self.closing.take() {
+            closing.send_outcome();
+        }
+        self.table.output.end(result);
     }
 }

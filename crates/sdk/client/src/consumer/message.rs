@@ -72,7 +72,7 @@ impl Message {
 
     /// Restarts the message's processing timeout, because it is still being processed.
     pub fn report_progress(&self) {
-        self.handle.set_since(Some(Instant::now()));
+        self.handle.set_processing_start(Some(Instant::now()));
     }
 
     /// Acknowledges the message, and resolves once a position that covers it is committed. This
@@ -146,8 +146,8 @@ impl Handle {
     /// Records that the message is about to be handled, and waits until the resulting crash note is
     /// stored. Returns false if the message no longer belongs to this member.
     pub async fn begin(&self, is_alone: bool) -> bool {
-        let noted = self.table.begin(self.id, &self.loss_reason, (self.offset, is_alone));
-        if let Ok(Some(stored)) = noted {
+        let note_result = self.table.begin(self.id, &self.loss_reason, self.offset, is_alone);
+        if let Ok(Some(stored)) = note_result {
             // Handle the message even if the crash note could not be stored.
             let _ = stored.await;
         }
@@ -174,14 +174,14 @@ impl Handle {
     }
 
     /// Sets when processing of the message started. `None` means that it has not started.
-    pub(super) fn set_since(&self, since: Option<Instant>) {
-        self.table.set_since(self.id, &self.loss_reason, self.offset, since);
+    pub(super) fn set_processing_start(&self, since: Option<Instant>) {
+        self.table.set_processing_start(self.id, &self.loss_reason, self.offset, since);
     }
 }
 
 impl Drop for Handle {
     fn drop(&mut self) {
-        self.table.dropped(self.id, &self.loss_reason, self.offset);
+        self.table.record_drop(self.id, &self.loss_reason, self.offset);
     }
 }
 

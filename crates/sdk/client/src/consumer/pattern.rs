@@ -16,17 +16,19 @@ impl Pattern {
     pub(super) fn validate(&self) -> Result<()> {
         let is_foreign = |it: &char| !it.is_ascii_alphanumeric() && !"._-*".contains(*it);
         let problem = match self {
-            Self::Glob(glob) => glob.chars().find(is_foreign).map(|found| {
+            Self::Glob(glob) => {
+                let Some(character) = glob.chars().find(is_foreign) else { return Ok(()) };
                 format!(
-                    "pattern {glob:?} contains {found:?}, which no topic name does: the only \
+                    "pattern {glob:?} contains {character:?}, which no topic name does: the only \
                      wildcard is *, for any sequence of characters"
                 )
-            }),
-            Self::Regex(regex) => regex.ends_with(".>").then(|| {
+            }
+            Self::Regex(regex) if regex.ends_with(".>") => {
                 format!("regular expression {regex:?} matches no topic name: use a glob with *")
-            }),
+            }
+            Self::Regex(_) => return Ok(()),
         };
-        problem.map_or(Ok(()), |text| Err(Error::local(ErrorCode::InvalidSubscription, text)))
+        Err(Error::local(ErrorCode::InvalidSubscription, problem))
     }
 
     /// The equivalent regular expression. The dot is the only special character in a topic name.

@@ -13,7 +13,7 @@ use std::time::Duration;
 use quipu_types::ErrorCode;
 use tokio::sync::oneshot;
 
-use super::member::{Command, held};
+use super::member::{Command, held_to_proto};
 use super::{Consumer, ConsumerState, Handle, Message};
 use crate::error::{AckError, StepError};
 use crate::producer::PipeOutput;
@@ -88,26 +88,29 @@ impl Pipe {
             return Err(StepError::Closed(error.clone()));
         }
 
-        let messages = match Box::pin(self.take(max)).await {
+        let messages = match Box::pin(self.take_messages(max)).await {
             Ok(messages) => messages,
-            Err(error) => return Err(self.classify(error).await),
+            Err(error) => return Err(self.close_if_final(error).await),
         };
 
-        let split = |message: Message| (message.handle.clone(), message.into_record());
-        let (handles, records): (Vec<_>, Vec<_>) = messages.into_iter().map(split).unzip();
+        let (handles, records): (Vec<_>, Vec<_>) = messages
+            .into_iter()
+            .map(|message| (message.handle.clone(), message.into_record()))
+            .unzip();
         let mut output = self.transactor.output();
-        let handled = if records.is_empty() { Ok(()) } else { handler(records, &mut output).await };
-        let failure = match handled {
+        let handler_result =
+            if records.is_empty() { Ok(()) } else { handler(records, &mut output).await };
+        let failure = match handler_result {
             Ok(()) => match Box::pin(self.commit(&handles, output)).await {
                 Ok(()) => return Ok(handles.len()),
-                Err(error) => StepError::Failed(self.explain(error)),
+                Err(error) => StepError::Failed(self.explain_commit_error(error)),
             },
             Err(error) => StepError::Handler(error),
         };
 
         // Recover now, because the open transaction delays readers. Otherwise the next step does.
         match Box::pin(self.recover()).await {
-            Err(error) if is_fenced(&error) => Err(self.classify(error).await),
+            Err(error) if is_fenced(&error) => Err(self.close_if_final(error).await),
             Ok(()) | Err(_) => Err(failure),
         }
     }
@@ -119,29 +122,36 @@ impl Pipe {
     /// with this id starts.
     pub async fn shutdown(mut self) -> Result<()> {
         let is_open = self.is_in_doubt && self.closed_by.is_none();
-        let ended = if is_open { Box::pin(self.transactor.restart()).await } else { Ok(()) };
-        let left = self.consumer.close(Duration::ZERO).await;
-        ended.or_else(|error| if is_fenced(&error) { Ok(()) } else { Err(error) }).and(left)
+        let abort_result = if is_open { Box::pin(self.transactor.restart()).await } else { Ok(()) };
+        let leave_result = self.consumer.close(Duration::ZERO).await;
+        match abort_result {
+            Err(error) if !is_fenced(&error) => Err(error),
+            // If another producer has fenced this one, that has also ended the transaction.
+            Ok(()) | Err(_) => leave_result,
+        }
     }
 
     /// The messages of the next step.
-    async fn take(&mut self, max: usize) -> Result<Vec<Message>> {
+    async fn take_messages(&mut self, max: usize) -> Result<Vec<Message>> {
         if max == 0 {
             return Err(Error::invalid("a step must take at least 1 event, not 0"));
         }
 
         self.recover().await?;
-        let first = self.consumer.next_batch(1, FIRST_WAIT).await;
-        // A partition that has failed is read again only after the recovery.
-        let mut messages = first.inspect_err(|_| self.is_in_doubt = true)?.messages;
+        let first_batch = self.consumer.next_batch(1, FIRST_WAIT).await;
+        if first_batch.is_err() {
+            // A partition that has failed is read again only after the recovery.
+            self.is_in_doubt = true;
+        }
+        let mut messages = first_batch?.messages;
         if messages.is_empty() {
-            return if self.consumer.is_over { Err(Error::Closed) } else { Ok(messages) };
+            return if self.consumer.has_ended { Err(Error::Closed) } else { Ok(messages) };
         }
 
         self.is_in_doubt = true;
         match self.consumer.next_batch(max - 1, LINGER).await {
             Ok(more) => messages.extend(more),
-            Err(error) => self.consumer.stashed = Some(error),
+            Err(error) => self.consumer.pending_error = Some(error),
         }
         Ok(messages)
     }
@@ -153,21 +163,23 @@ impl Pipe {
         }
 
         let (request, commits) = self.request(Command::Positions).await?;
-        let is_covered = |handle: &Arc<Handle>| {
-            let found = commits.binary_search_by_key(&handle.id, |commit| commit.id);
-            found.is_ok_and(|at| commits[at].covers(&handle.loss_reason, handle.offset))
-        };
-        if !handles.iter().all(is_covered) {
-            return Err(AckError::AssignmentLost.into());
+        for handle in handles {
+            let is_covered = commits
+                .binary_search_by_key(&handle.id, |commit| commit.id)
+                .is_ok_and(|index| commits[index].covers(&handle.loss_reason, handle.offset));
+            if !is_covered {
+                return Err(AckError::AssignmentLost.into());
+            }
         }
 
         if !commits.is_empty() {
             self.is_in_doubt = true;
-            self.transactor.commit(held(&output.partitions()).partitions, output, request).await?;
+            let partitions = held_to_proto(&output.partitions()).partitions;
+            self.transactor.commit(partitions, output, request).await?;
             for commit in &commits {
-                self.consumer.table.committed(commit);
+                self.consumer.table.record_commit(commit);
             }
-            self.consumer.table.touched.notify_one();
+            self.consumer.table.wake_member.notify_one();
             self.is_in_doubt = false;
         }
         Ok(())
@@ -190,8 +202,9 @@ impl Pipe {
         result.await.map_err(|_| Error::Closed)
     }
 
-    /// A timeout and an operator's abort also raise the epoch, but the pipe is not fenced by them.
-    fn explain(&self, error: Error) -> Error {
+    /// Rewords `PRODUCER_FENCED` from a commit. A timeout and an operator's abort also raise the
+    /// producer epoch, and only the recovery shows whether another producer has the id.
+    fn explain_commit_error(&self, error: Error) -> Error {
         if !is_fenced(&error) {
             return error;
         }
@@ -201,7 +214,7 @@ impl Pipe {
     }
 
     /// Closes the pipe if an error of reading or recovering is final.
-    async fn classify(&mut self, mut error: Error) -> StepError {
+    async fn close_if_final(&mut self, mut error: Error) -> StepError {
         if is_fenced(&error) {
             let text = format!(
                 "another producer has started with the transactional id {:?}, so this one is fenced: \

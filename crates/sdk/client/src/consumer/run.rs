@@ -91,14 +91,14 @@ impl Consumer {
     }
 
     /// Runs `work` for each message until `stop` resolves or an error occurs. It then calls
-    /// `is_ending` and waits up to `timeout` for the work that is still running.
+    /// `on_ending` and waits up to `timeout` for the work that is still running.
     #[doc(hidden)]
     pub async fn work_until<E, F, T>(
         &mut self,
         work: impl Fn(Message) -> F,
         stop: impl Future<Output = T>,
         timeout: Duration,
-        is_ending: impl Fn(),
+        on_ending: impl Fn(),
     ) -> Result<(), RunError<E>>
     where
         F: Future<Output = Result<(), RunError<E>>>,
@@ -107,82 +107,84 @@ impl Consumer {
         let mut waiting = Waiting::default();
         let mut running = FuturesUnordered::new();
         let start = |key, message| {
-            let done = work(message);
-            async move { (key, done.await) }
+            let handling = work(message);
+            async move { (key, handling.await) }
         };
-        let mut end = None;
+        // The result of the run, once it is ending.
+        let mut outcome: Option<Result<(), RunError<E>>> = None;
         // The deadline for the handlers that are still running.
-        let mut until = None;
+        let mut deadline: Option<Instant> = None;
         let mut stop = std::pin::pin!(stop);
         let mut prune = tokio::time::interval(PRUNE_INTERVAL);
         prune.set_missed_tick_behavior(MissedTickBehavior::Delay);
 
         loop {
-            if end.is_some() {
-                is_ending();
-                let timeout = match &end {
-                    Some(Err(RunError::Consumer(Error::ProcessingTimeout(_)))) => LOST_WAIT,
-                    Some(Ok(()) | Err(_)) | None => timeout,
-                };
-                until.get_or_insert_with(|| Instant::now() + timeout);
-            }
-            if end.is_some() && running.is_empty() {
-                break;
+            if outcome.is_some() {
+                on_ending();
+                if running.is_empty() {
+                    break;
+                }
+                if deadline.is_none() {
+                    let are_messages_lost = matches!(
+                        outcome,
+                        Some(Err(RunError::Consumer(Error::ProcessingTimeout(_))))
+                    );
+                    let wait = if are_messages_lost { LOST_WAIT } else { timeout };
+                    deadline = Some(Instant::now() + wait);
+                }
             }
 
-            let has_begun_all = running.len() >= IN_PROGRESS_MAX * self.config.concurrency;
-            let has_room = end.is_none() && !has_begun_all && waiting.has_room();
+            let is_at_limit = running.len() >= IN_PROGRESS_MAX * self.config.concurrency;
+            let has_room = outcome.is_none() && !is_at_limit && waiting.has_room();
             // Take a message only if a permit is free. The exception is a member that holds no
             // partitions: hung handlers keep their permits, but the error that ended the membership
             // must still be read from the stream.
-            let takes = has_room
+            let may_take = has_room
                 && (table.handler_permits.available_permits() > 0 || table.holds_nothing());
 
-            let is_late = tokio::time::sleep_until(until.unwrap_or_else(Instant::now));
-            // After a pause of the process, no handler may start before the membership is confirmed.
+            let deadline_passed = tokio::time::sleep_until(deadline.unwrap_or_else(Instant::now));
             let is_running = !running.is_empty();
-            let finished = poll_fn(|context| {
+            // After a pause of the process, no handler may start before the membership is confirmed.
+            let next_finished = poll_fn(|context| {
                 ready!(table.lease.poll_unexpired(context));
                 running.poll_next_unpin(context)
             });
 
             tokio::select! {
                 biased;
-                _ = &mut stop, if end.is_none() => end = Some(Ok(())),
+                _ = &mut stop, if outcome.is_none() => outcome = Some(Ok(())),
                 // It precedes the branches that are always ready while there is a backlog.
-                _ = prune.tick(), if end.is_none() => waiting.forget_leaving(),
-                Some((key, result)) = finished, if is_running => {
-                    if let Err(error) = result {
-                        end = Some(match end.take() {
-                            Some(Err(earlier)) => Err(earlier),
-                            Some(Ok(())) | None => Err(error),
-                        });
+                _ = prune.tick(), if outcome.is_none() => waiting.forget_leaving(),
+                Some((key, result)) = next_finished, if is_running => {
+                    // The first error is the result of the run.
+                    if let Err(error) = result && !matches!(outcome, Some(Err(_))) {
+                        outcome = Some(Err(error));
                     }
-                    if end.is_none() && let Some(message) = waiting.next(key) {
+                    if outcome.is_none() && let Some(message) = waiting.next(key) {
                         running.push(start(key, message));
                     }
                     // A handler may have blocked the thread. Yield, so that heartbeats can run.
                     tokio::task::yield_now().await;
                 }
-                item = self.next(), if takes => match item {
+                item = self.next(), if may_take => match item {
                     Some(Ok(message)) => {
                         let key = key_of(&message);
                         if let Some(message) = waiting.admit(key, message) {
                             running.push(start(key, message));
                         }
                     }
-                    Some(Err(error)) => end = Some(Err(RunError::Consumer(error))),
-                    None => end = Some(Ok(())),
+                    Some(Err(error)) => outcome = Some(Err(RunError::Consumer(error))),
+                    None => outcome = Some(Ok(())),
                 },
                 // A permit became free: a handler finished, or its message is waiting for a retry.
-                turn = table.handler_permits.acquire(), if has_room && !takes => drop(turn),
-                () = is_late, if until.is_some() => {
+                permit = table.handler_permits.acquire(), if has_room && !may_take => drop(permit),
+                () = deadline_passed, if deadline.is_some() => {
                     tracing::warn!(handlers = running.len(), "dropping handlers that did not finish in time");
                     break;
                 }
             }
         }
-        end.unwrap_or(Ok(()))
+        outcome.unwrap_or(Ok(()))
     }
 }
 
@@ -195,14 +197,14 @@ where
     let topic = message.topic.clone();
     let partition = message.partition;
     let context = message.trace_context();
-    let _turn = handle.turn(false).await;
+    let _permit = handle.acquire_permits(1).await;
     // The next owner of the partition may have handled this message and later ones of its key.
     if handle.is_lost() {
         return Ok(());
     }
 
     // The processing timeout starts when the handler is called.
-    handle.set_since(Some(Instant::now()));
+    handle.set_processing_start(Some(Instant::now()));
     match handle.measure(context.scope(async { handler(message).await })).await {
         Ok(()) => {
             handle.ack_later();
@@ -219,11 +221,14 @@ impl Handle {
     /// Waits for a permit to handle this message, either concurrently with others or, with
     /// `is_alone`, while no other message is handled.
     pub async fn turn(&self, is_alone: bool) -> SemaphorePermit<'_> {
-        let handler_permits = if is_alone { self.table.concurrency } else { 1 };
-        let handler_permits = u32::try_from(handler_permits).unwrap_or(u32::MAX);
+        let permits = if is_alone { self.table.concurrency } else { 1 };
+        self.acquire_permits(u32::try_from(permits).unwrap_or(u32::MAX)).await
+    }
+
+    async fn acquire_permits(&self, permits: u32) -> SemaphorePermit<'_> {
         self.table
             .handler_permits
-            .acquire_many(handler_permits)
+            .acquire_many(permits)
             .await
             .expect("the semaphore is never closed")
     }
@@ -235,9 +240,9 @@ impl Handle {
 
     /// Awaits a call of the handler and records its duration.
     pub async fn measure<T>(&self, call: impl Future<Output = T>) -> T {
-        let begun = Instant::now();
+        let started_at = Instant::now();
         let result = call.await;
-        self.metrics.seconds.record(begun.elapsed().as_secs_f64());
+        self.metrics.seconds.record(started_at.elapsed().as_secs_f64());
         result
     }
 }
@@ -260,7 +265,7 @@ impl Waiting {
     /// Returns the message if it can be handled now. Its key is then busy until [`Self::next`].
     fn admit(&mut self, key: u64, message: Message) -> Option<Message> {
         // The message's processing timeout starts only when its handler is called.
-        message.handle.set_since(None);
+        message.handle.set_processing_start(None);
         match self.keys.entry(key) {
             Entry::Vacant(idle) => {
                 idle.insert(VecDeque::new());
@@ -296,9 +301,8 @@ impl Waiting {
         for messages in self.keys.values_mut() {
             messages.retain(|message| !message.handle.is_leaving());
         }
-        let left = self.keys.values().flatten();
-        (self.messages, self.bytes) =
-            left.fold((0, 0), |(count, bytes), it| (count + 1, bytes + bytes_of(it)));
+        self.messages = self.keys.values().map(VecDeque::len).sum();
+        self.bytes = self.keys.values().flatten().map(bytes_of).sum();
     }
 }
 

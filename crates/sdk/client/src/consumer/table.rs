@@ -47,7 +47,7 @@ pub(super) struct Table {
     pub(super) output: Arc<Output>,
     pub(super) lease: Lease,
     /// Wakes the membership task when a message was acknowledged or released.
-    pub(super) touched: Notify,
+    pub(super) wake_member: Notify,
     /// One permit for each handler that may run concurrently.
     pub(super) handler_permits: Semaphore,
     /// The total number of permits.
@@ -59,11 +59,11 @@ pub(super) struct Table {
 #[derive(Debug, Default)]
 struct State {
     owned: BTreeMap<PartitionId, Owned>,
-    generations: u64,
+    last_generation: u64,
     /// Whether a shutdown is waiting for all messages to be settled, that is, acknowledged or
     /// dropped.
     is_stopping: bool,
-    shown: ShownLag,
+    lag_gauges: LagGauges,
     /// The position of each partition when it was lost. Used only by a defect that the simulator
     /// injects on purpose.
     #[cfg(feature = "sim")]
@@ -73,11 +73,13 @@ struct State {
 /// The lag gauge of each topic. The gauges are set to zero on drop. Otherwise this member's stale
 /// value would still count in the summed lag of a topic that another member now reads.
 #[derive(Debug, Default)]
-struct ShownLag(BTreeMap<Arc<str>, Gauge>);
+struct LagGauges {
+    by_topic: BTreeMap<Arc<str>, Gauge>,
+}
 
-impl Drop for ShownLag {
+impl Drop for LagGauges {
     fn drop(&mut self) {
-        for gauge in self.0.values() {
+        for gauge in self.by_topic.values() {
             gauge.set(0.0);
         }
     }
@@ -132,12 +134,12 @@ impl Table {
             plan: Arc::new(Plan::changing()),
             output: Arc::new(Output::new()),
             lease: Lease::default(),
-            touched: Notify::new(),
+            wake_member: Notify::new(),
         }
     }
 
     /// Adds a newly assigned partition.
-    pub(super) fn take(
+    pub(super) fn acquire(
         &self,
         id: PartitionId,
         topic: Arc<str>,
@@ -166,16 +168,18 @@ impl Table {
     /// Starts reading at `start`, unless the partition was lost in the meantime.
     pub(super) fn start(
         &self,
-        taken: &NewlyAssigned,
+        partition: &NewlyAssigned,
         start: u64,
         committed: Option<u64>,
         crashes: Crashes,
     ) {
         let mut state = self.lock();
         #[cfg(feature = "sim")]
-        let start = state.lost_at.get(&taken.id).copied().unwrap_or(start);
-        let Some(owned) = state.owned.get_mut(&taken.id) else { return };
-        if !Arc::ptr_eq(&owned.loss_reason, &taken.loss_reason) || owned.phase != Phase::Starting {
+        let start = state.lost_at.get(&partition.id).copied().unwrap_or(start);
+        let Some(owned) = state.owned.get_mut(&partition.id) else { return };
+        if !Arc::ptr_eq(&owned.loss_reason, &partition.loss_reason)
+            || owned.phase != Phase::Starting
+        {
             return;
         }
 
@@ -183,20 +187,20 @@ impl Table {
         owned.committed = committed;
         owned.notes = Notes::starting(crashes, self.is_worker);
         owned.tracker = Tracker::new(start);
-        self.resume_reading(taken.id, &mut state);
+        self.resume_reading(partition.id, &mut state);
     }
 
     /// Starts releasing a partition. Returns its name, unless it was already being released.
-    pub(super) fn revoke(&self, id: PartitionId, until: Instant) -> Option<TopicPartition> {
+    pub(super) fn revoke(&self, id: PartitionId, deadline: Instant) -> Option<TopicPartition> {
         let mut state = self.lock();
         let owned = state.owned.get_mut(&id)?;
-        if matches!(owned.phase, Phase::Revoking(_)) {
+        if owned.is_revoking() {
             return None;
         }
 
-        let is_known = owned.phase != Phase::Starting;
-        owned.phase = Phase::Revoking(until);
-        if !is_known {
+        let was_starting = owned.phase == Phase::Starting;
+        owned.phase = Phase::Revoking(deadline);
+        if was_starting {
             // The partition's position is not known yet, so nothing may be committed for it. Mark
             // the placeholder position as already committed.
             owned.committed = Some(owned.tracker.position());
@@ -211,6 +215,7 @@ impl Table {
     pub(super) fn lose(&self, id: PartitionId, why: &AckError) -> Option<TopicPartition> {
         let mut state = self.lock();
         let owned = state.owned.remove(&id)?;
+        // A deliberate defect, which the simulator must detect.
         #[cfg(feature = "sim")]
         if quipu_failpoint::is_planted("plant.client.own-position") {
             state.lost_at.insert(id, owned.tracker.position());
@@ -219,13 +224,19 @@ impl Table {
 
         let name = owned.name(id);
         owned.metrics.lag.set(0.0);
-        owned.give_up(why);
+        owned.end_ownership(why);
         Some(name)
     }
 
     /// Drops all partitions.
     pub(super) fn lose_all(&self, why: &AckError) -> Vec<TopicPartition> {
-        self.ids().into_iter().filter_map(|id| self.lose(id, why)).collect()
+        let mut names = Vec::new();
+        for id in self.ids() {
+            if let Some(name) = self.lose(id, why) {
+                names.push(name);
+            }
+        }
+        names
     }
 
     /// Stops reading all partitions. Messages that were already delivered can still be
@@ -263,7 +274,7 @@ impl Table {
     }
 
     /// Revoked partitions whose messages are settled, or whose deadline has passed.
-    pub(super) fn settled(&self, now: Instant) -> Vec<PartitionId> {
+    pub(super) fn releasable_ids(&self, now: Instant) -> Vec<PartitionId> {
         let state = self.lock();
         state
             .owned
@@ -274,38 +285,34 @@ impl Table {
     }
 
     /// The deadline for releasing a revoked partition.
-    pub(super) fn release_of(&self, id: PartitionId) -> Option<Instant> {
-        match self.lock().owned.get(&id)?.phase {
-            Phase::Revoking(until) => Some(until),
-            Phase::Starting | Phase::Reading => None,
-        }
+    pub(super) fn release_deadline(&self, id: PartitionId) -> Option<Instant> {
+        self.lock().owned.get(&id)?.release_deadline()
     }
 
     /// The earliest deadline for releasing a revoked partition.
     pub(super) fn next_release(&self) -> Option<Instant> {
-        let state = self.lock();
-        let until = |owned: &Owned| match owned.phase {
-            Phase::Revoking(until) => Some(until),
-            Phase::Starting | Phase::Reading => None,
-        };
-        state.owned.values().filter_map(until).min()
+        self.lock().owned.values().filter_map(Owned::release_deadline).min()
     }
 
     /// Whether a partition is no longer this member's, or is being released.
     pub(super) fn is_leaving(&self, id: PartitionId, loss_reason: &LossReason) -> bool {
-        self.lock().of(id, loss_reason).map_or(true, |it| matches!(it.phase, Phase::Revoking(_)))
+        match self.lock().still_owned(id, loss_reason) {
+            Ok(owned) => owned.is_revoking(),
+            Err(_) => true,
+        }
     }
 
     /// Number of unacknowledged messages that the application holds.
-    pub(super) fn held(&self) -> usize {
-        self.lock().owned.values().map(|owned| owned.tracker.held()).sum()
+    pub(super) fn held_messages(&self) -> usize {
+        self.lock().owned.values().map(|owned| owned.tracker.held_messages()).sum()
     }
 
-    /// The message that has been unacknowledged for the longest time.
-    pub(super) fn oldest(&self) -> Option<(TopicPartition, u64, Instant)> {
+    /// The message that has been unacknowledged for the longest time: its partition, its offset, and
+    /// when its processing started.
+    pub(super) fn oldest_unacked(&self) -> Option<(TopicPartition, u64, Instant)> {
         let state = self.lock();
         let oldest = state.owned.iter().filter_map(|(id, owned)| {
-            let (offset, since) = owned.tracker.oldest()?;
+            let (offset, since) = owned.tracker.oldest_unacked()?;
             Some((owned.name(*id), offset, since))
         });
         oldest.min_by_key(|(.., since)| *since)
@@ -314,28 +321,34 @@ impl Table {
     /// All partitions with their positions.
     pub(super) fn positions(&self) -> BTreeMap<TopicPartition, u64> {
         let state = self.lock();
-        let known = state.owned.iter().filter(|(_, owned)| owned.phase != Phase::Starting);
-        known.map(|(id, owned)| (owned.name(*id), owned.tracker.position())).collect()
+        state
+            .owned
+            .iter()
+            .filter(|(_, owned)| owned.phase != Phase::Starting)
+            .map(|(id, owned)| (owned.name(*id), owned.tracker.position()))
+            .collect()
     }
 
     /// All partitions that this member holds and that are not revoked.
     pub(super) fn assignment(&self) -> Vec<TopicPartition> {
         let state = self.lock();
-        let kept = |owned: &Owned| !matches!(owned.phase, Phase::Revoking(_));
-        state.owned.iter().filter(|(_, it)| kept(it)).map(|(id, it)| it.name(*id)).collect()
+        state
+            .owned
+            .iter()
+            .filter(|(_, owned)| !owned.is_revoking())
+            .map(|(id, owned)| owned.name(*id))
+            .collect()
     }
 
     /// Records the current high watermark of a partition.
-    pub(super) fn at_end(&self, id: PartitionId, generation: u64, high_watermark: u64) {
-        let mut state = self.lock();
-        let owned = state.owned.get_mut(&id).filter(|owned| owned.generation == generation);
-        if let Some(owned) = owned {
+    pub(super) fn set_high_watermark(&self, id: PartitionId, generation: u64, high_watermark: u64) {
+        if let Some(owned) = self.lock().in_generation(id, generation) {
             owned.high_watermark = Some(high_watermark);
         }
     }
 
     /// Updates the lag gauge of each topic.
-    pub(super) fn show_lag(&self) {
+    pub(super) fn update_lag_gauges(&self) {
         let mut state = self.lock();
         let mut by_topic: BTreeMap<Arc<str>, (f64, Gauge)> = BTreeMap::new();
         for owned in state.owned.values() {
@@ -346,7 +359,7 @@ impl Table {
             *sum += f64::from(lag.unwrap_or(u32::MAX));
         }
 
-        for (topic, gauge) in &state.shown.0 {
+        for (topic, gauge) in &state.lag_gauges.by_topic {
             if !by_topic.contains_key(topic) {
                 gauge.set(0.0);
             }
@@ -354,7 +367,8 @@ impl Table {
         for (lag, gauge) in by_topic.values() {
             gauge.set(*lag);
         }
-        state.shown.0 = by_topic.into_iter().map(|(topic, (_, gauge))| (topic, gauge)).collect();
+        state.lag_gauges.by_topic =
+            by_topic.into_iter().map(|(topic, (_, gauge))| (topic, gauge)).collect();
     }
 
     /// Resumes reading after the last delivered message, in a new generation.
@@ -385,7 +399,7 @@ impl Table {
     }
 }
 
-fn complete_waiters(waiters: BTreeMap<u64, Vec<Waiter>>, why: &AckError) {
+fn fail_waiters(waiters: BTreeMap<u64, Vec<Waiter>>, why: &AckError) {
     for waiter in waiters.into_values().flatten() {
         // The caller may have stopped waiting.
         let _ = waiter.send(Err(why.clone()));
@@ -394,8 +408,8 @@ fn complete_waiters(waiters: BTreeMap<u64, Vec<Waiter>>, why: &AckError) {
 
 impl State {
     fn next_generation(&mut self) -> u64 {
-        self.generations += 1;
-        self.generations
+        self.last_generation += 1;
+        self.last_generation
     }
 }
 
@@ -404,32 +418,47 @@ impl Owned {
         TopicPartition { topic: self.topic.clone(), partition: id.index.get() }
     }
 
+    fn is_revoking(&self) -> bool {
+        matches!(self.phase, Phase::Revoking(_))
+    }
+
+    fn release_deadline(&self) -> Option<Instant> {
+        match self.phase {
+            Phase::Revoking(deadline) => Some(deadline),
+            Phase::Starting | Phase::Reading => None,
+        }
+    }
+
     /// Whether the partition is revoked, and either its messages are settled or its deadline has
     /// passed.
     fn is_releasable(&self, now: Instant) -> bool {
+        // A deliberate defect, which the simulator must detect.
         #[cfg(feature = "sim")]
         if quipu_failpoint::is_planted("plant.client.releases-early") {
-            return matches!(self.phase, Phase::Revoking(_));
+            return self.is_revoking();
         }
-        matches!(self.phase, Phase::Revoking(until) if self.tracker.held() == 0 || now >= until)
+        let Some(deadline) = self.release_deadline() else { return false };
+        self.tracker.held_messages() == 0 || now >= deadline
     }
 
     /// Makes all delivered messages impossible to acknowledge.
-    fn give_up(mut self, why: &AckError) {
+    fn end_ownership(mut self, why: &AckError) {
         // The `LossReason` is set only once, by the caller that removes the entry.
         let _ = self.loss_reason.set(why.clone());
         self.notes.complete_waiters(&Err(why.clone()));
-        self.refuse(u64::MAX, why);
+        self.fail_waiters_below(u64::MAX, why);
     }
 
     /// Fails the waiters for messages below `end`.
-    fn refuse(&mut self, end: u64, why: &AckError) {
+    fn fail_waiters_below(&mut self, end: u64, why: &AckError) {
         let later = self.waiters.split_off(&end);
-        complete_waiters(std::mem::replace(&mut self.waiters, later), why);
+        let earlier = std::mem::replace(&mut self.waiters, later);
+        fail_waiters(earlier, why);
     }
 
     /// Fails the waiters for messages above `offset`.
-    fn refuse_above(&mut self, offset: u64, why: &AckError) {
-        complete_waiters(self.waiters.split_off(&(offset + 1)), why);
+    fn fail_waiters_above(&mut self, offset: u64, why: &AckError) {
+        let later = self.waiters.split_off(&(offset + 1));
+        fail_waiters(later, why);
     }
 }

@@ -11,13 +11,13 @@ use tokio::time::Instant;
 /// A message that was delivered.
 #[derive(Clone, Copy, Debug)]
 struct HandedOut {
-    state: Waiting,
+    state: AckState,
     /// When its processing started. `None` while it is queued for a handler.
     since: Option<Instant>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Waiting {
+enum AckState {
     /// The application holds it.
     Held,
     /// The application dropped it, so it will never be acknowledged.
@@ -33,11 +33,11 @@ pub(crate) struct Tracker {
     start: u64,
     /// Every offset below this one was delivered or does not exist.
     next: u64,
-    /// Entries in state [`Waiting::Held`].
+    /// Entries in state [`AckState::Held`].
     held: usize,
-    /// Entries in state [`Waiting::Acked`].
+    /// Entries in state [`AckState::Acked`].
     acked: usize,
-    /// Entries in state [`Waiting::Dropped`].
+    /// Entries in state [`AckState::Dropped`].
     dropped: usize,
 }
 
@@ -53,6 +53,7 @@ impl Tracker {
 
     /// The offset to commit: nothing below it waits for an acknowledgement.
     pub(crate) fn position(&self) -> u64 {
+        // A deliberate defect, which the simulator must detect.
         #[cfg(feature = "sim")]
         if quipu_failpoint::is_planted("plant.client.commits-unhandled") {
             return self.next;
@@ -67,13 +68,13 @@ impl Tracker {
 
     /// Records the delivery of a message.
     pub(crate) fn hand_out(&mut self, offset: u64, now: Instant) {
-        let entry = HandedOut { state: Waiting::Held, since: Some(now) };
-        let before = self.handed_out.insert(offset, entry);
-        let state_before = before.map(|it| it.state);
-        if state_before == Some(Waiting::Dropped) {
+        let entry = HandedOut { state: AckState::Held, since: Some(now) };
+        let previous = self.handed_out.insert(offset, entry);
+        let state_before = previous.map(|entry| entry.state);
+        if state_before == Some(AckState::Dropped) {
             self.dropped -= 1;
         }
-        if state_before != Some(Waiting::Held) {
+        if state_before != Some(AckState::Held) {
             self.held += 1;
         }
         self.next = self.next.max(offset + 1);
@@ -87,19 +88,19 @@ impl Tracker {
     /// Records an acknowledgement. Returns whether it is new.
     pub(crate) fn ack(&mut self, offset: u64) -> bool {
         let Some(entry) = self.handed_out.get_mut(&offset) else { return false };
-        let is_new = entry.state != Waiting::Acked;
+        let is_new = entry.state != AckState::Acked;
         match entry.state {
-            Waiting::Held => self.held -= 1,
-            Waiting::Dropped => self.dropped -= 1,
-            Waiting::Acked => {}
+            AckState::Held => self.held -= 1,
+            AckState::Dropped => self.dropped -= 1,
+            AckState::Acked => {}
         }
         if is_new {
             self.acked += 1;
         }
-        entry.state = Waiting::Acked;
+        entry.state = AckState::Acked;
 
         while let Some(first) = self.handed_out.first_entry() {
-            if first.get().state != Waiting::Acked {
+            if first.get().state != AckState::Acked {
                 break;
             }
             first.remove();
@@ -116,11 +117,11 @@ impl Tracker {
 
     /// Records that the application dropped a message. An unacknowledged message stays
     /// unacknowledged, and its processing timeout runs even if processing had not started.
-    pub(crate) fn dropped(&mut self, offset: u64, now: Instant) {
+    pub(crate) fn record_drop(&mut self, offset: u64, now: Instant) {
         if let Some(entry) = self.handed_out.get_mut(&offset)
-            && entry.state == Waiting::Held
+            && entry.state == AckState::Held
         {
-            entry.state = Waiting::Dropped;
+            entry.state = AckState::Dropped;
             entry.since.get_or_insert(now);
             self.held -= 1;
             self.dropped += 1;
@@ -132,26 +133,31 @@ impl Tracker {
         if self.dropped == 0 {
             return None;
         }
-        let mut below = self.handed_out.range(..offset);
-        below.find(|(_, entry)| entry.state == Waiting::Dropped).map(|(dropped, _)| *dropped)
+        self.handed_out
+            .range(..offset)
+            .find(|(_, entry)| entry.state == AckState::Dropped)
+            .map(|(dropped, _)| *dropped)
     }
 
     /// Sets when processing of a message started. `None` means that it has not started.
-    pub(crate) fn set_since(&mut self, offset: u64, since: Option<Instant>) {
+    pub(crate) fn set_processing_start(&mut self, offset: u64, since: Option<Instant>) {
         if let Some(entry) = self.handed_out.get_mut(&offset) {
             entry.since = since;
         }
     }
 
     /// Number of unacknowledged messages that the application holds.
-    pub(crate) fn held(&self) -> usize {
+    pub(crate) fn held_messages(&self) -> usize {
         self.held
     }
 
     /// The message that has been unacknowledged for the longest time, and since when.
-    pub(crate) fn oldest(&self) -> Option<(u64, Instant)> {
-        let open = self.handed_out.iter().filter(|(_, entry)| entry.state != Waiting::Acked);
-        open.filter_map(|(offset, entry)| Some((*offset, entry.since?))).min_by_key(|(_, at)| *at)
+    pub(crate) fn oldest_unacked(&self) -> Option<(u64, Instant)> {
+        self.handed_out
+            .iter()
+            .filter(|(_, entry)| entry.state != AckState::Acked)
+            .filter_map(|(offset, entry)| Some((*offset, entry.since?)))
+            .min_by_key(|(_, at)| *at)
     }
 }
 
@@ -190,8 +196,8 @@ mod tests {
                 prop_assert!(tracker.position() >= last, "the position never decreases");
                 last = tracker.position();
             }
-            prop_assert_eq!(tracker.held(), open.len());
-            let above = tracker.handed_out.values().filter(|it| it.state == Waiting::Acked).count();
+            prop_assert_eq!(tracker.held_messages(), open.len());
+            let above = tracker.handed_out.values().filter(|it| it.state == AckState::Acked).count();
             prop_assert_eq!(tracker.acked_above(), above);
             prop_assert_eq!(tracker.next(), end);
         }
@@ -215,17 +221,17 @@ mod tests {
         let mut tracker = Tracker::new(0);
         tracker.hand_out(0, Instant::now());
         tracker.hand_out(1, Instant::now());
-        tracker.set_since(0, None);
+        tracker.set_processing_start(0, None);
         assert_eq!(
-            tracker.oldest().map(|(offset, _)| offset),
+            tracker.oldest_unacked().map(|(offset, _)| offset),
             Some(1),
             "processing of offset 0 has not started"
         );
-        tracker.dropped(0, Instant::now());
+        tracker.record_drop(0, Instant::now());
         tracker.ack(1);
-        tracker.dropped(1, Instant::now());
-        assert_eq!((tracker.position(), tracker.held()), (0, 0));
+        tracker.record_drop(1, Instant::now());
+        assert_eq!((tracker.position(), tracker.held_messages()), (0, 0));
         assert_eq!((tracker.dropped_below(0), tracker.dropped_below(1)), (None, Some(0)));
-        assert_eq!(tracker.oldest().map(|(offset, _)| offset), Some(0));
+        assert_eq!(tracker.oldest_unacked().map(|(offset, _)| offset), Some(0));
     }
 }

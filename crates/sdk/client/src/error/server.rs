@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use prost::Message;
 use quipu_proto::v1;
-use quipu_types::{Effect, ErrorCode, NodeId, OperationError, Retry};
+use quipu_types::{Effect, ErrorCode, NodeId, OperationError, ProducerId, Retry};
 
 use super::Error;
 
@@ -56,7 +56,7 @@ impl ServerError {
         Self {
             code: number.and_then(ErrorCode::from_number),
             effect,
-            retry: retry(error.retry),
+            retry: retry_from_proto(error.retry),
             code_text: error.code,
             name: error.name,
             message: error.message,
@@ -82,7 +82,10 @@ impl ServerError {
     /// The server error in the details of a gRPC status, if there is one.
     pub(crate) fn from_status(status: &tonic::Status, address: &str) -> Option<Self> {
         let error = v1::Error::decode(status.details()).ok()?;
-        error.code.starts_with("QP").then(|| Self::from_proto(error, address))
+        if !error.code.starts_with("QP") {
+            return None;
+        }
+        Some(Self::from_proto(error, address))
     }
 
     /// A numeric field by name.
@@ -93,7 +96,7 @@ impl ServerError {
 
 /// Converts the retry advice from the wire format. A redirect to a node takes precedence over a
 /// delay, because it makes a pause unnecessary.
-fn retry(retry: Option<v1::Retry>) -> Retry {
+fn retry_from_proto(retry: Option<v1::Retry>) -> Retry {
     match retry {
         Some(v1::Retry { node_id: Some(node), .. }) => Retry::At(NodeId::new(node)),
         Some(v1::Retry { after_ms: Some(ms), .. }) => {
@@ -127,6 +130,15 @@ impl Error {
         let Self::Server(error) = self else { return false };
         error.code == Some(ErrorCode::Throttled)
             && error.fields.get("quota").is_some_and(|quota| quota != "connections")
+    }
+
+    /// The producer id that the client may not use, if that is why a request was denied. The id
+    /// belongs to the principal that received it.
+    pub(crate) fn denied_producer_id(&self) -> Option<ProducerId> {
+        if !self.is_denied() {
+            return None;
+        }
+        self.number("producer").map(|id| ProducerId::new(id.cast_signed()))
     }
 
     /// A numeric field of a server error, by name.

@@ -26,11 +26,11 @@ pub(crate) struct OpenBatch {
     /// When its first record was added, relative to the producer's start.
     pub(crate) opened_at: Duration,
     /// Buffer bytes to release when the batch is stored or has failed.
-    pub(crate) reserved: usize,
-    pub(crate) settle: BatchResultSender,
+    pub(crate) reserved_bytes: usize,
+    pub(crate) result_sender: BatchResultSender,
     /// The span of the first record whose trace is being recorded.
     pub(crate) span: Option<SpanContext>,
-    awaited: BatchResultReceiver,
+    result_receiver: BatchResultReceiver,
 }
 
 /// The buffer of one partition.
@@ -53,7 +53,7 @@ struct State {
 #[derive(Debug)]
 pub(crate) struct RecordToAppend<'a> {
     pub(crate) record: &'a Record,
-    pub(crate) reserved: usize,
+    pub(crate) reserved_bytes: usize,
     pub(crate) now: Duration,
     pub(crate) batch_bytes: usize,
 }
@@ -63,12 +63,12 @@ pub(crate) struct RecordToAppend<'a> {
 pub(crate) struct AppendedRecord {
     pub(crate) delivery: Delivery,
     /// Whether the caller must notify the sender.
-    pub(crate) announce: bool,
+    pub(crate) must_announce: bool,
 }
 
 /// The oldest batch that waits in a buffer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Waiting {
+pub(crate) struct WaitingBatch {
     pub(crate) id: u64,
     pub(crate) opened_at: Duration,
     /// Whether the batch is sealed and can no longer grow.
@@ -82,29 +82,28 @@ impl Buffer {
 
     /// Adds a record to the open batch, or to a new batch if it does not fit. For a new batch,
     /// `register` receives the future for its result and returns its id.
-    pub(crate) fn join(
+    pub(crate) fn append(
         &self,
-        joining: &RecordToAppend<'_>,
+        new_record: &RecordToAppend<'_>,
         register: impl FnOnce(BatchResultReceiver) -> Result<u64>,
     ) -> Result<AppendedRecord> {
         let mut state = self.lock();
-        let is_full = state
-            .open
-            .as_ref()
-            .is_some_and(|open| open.builder.size_bytes_with(joining.record) > joining.batch_bytes);
+        let is_full = state.open.as_ref().is_some_and(|open| {
+            open.builder.size_bytes_with(new_record.record) > new_record.batch_bytes
+        });
         if is_full {
             self.seal(&mut state);
         }
 
         let is_new = state.open.is_none();
         let index = match &mut state.open {
-            Some(open) => open.push(joining)?,
+            Some(open) => open.push(new_record)?,
             None => {
                 // Register the batch only after the record was added, so that an empty batch is
                 // never awaited.
-                let mut open = OpenBatch::new(joining);
-                let index = open.push(joining)?;
-                open.id = register(open.awaited.clone())?;
+                let mut open = OpenBatch::new(new_record);
+                let index = open.push(new_record)?;
+                open.id = register(open.result_receiver.clone())?;
                 state.open = Some(open);
                 index
             }
@@ -112,23 +111,23 @@ impl Buffer {
 
         let open = state.open.as_ref().expect("an open batch was ensured above");
         let delivery = Delivery {
-            batch: open.awaited.clone(),
+            batch: open.result_receiver.clone(),
             index,
             topic: self.topic.name.clone(),
             partition: self.partition,
-            timestamp: joining.record.timestamp,
+            timestamp: new_record.record.timestamp,
         };
-        let announce = is_new && !state.is_announced;
-        state.is_announced |= announce;
-        Ok(AppendedRecord { delivery, announce })
+        let must_announce = is_new && !state.is_announced;
+        state.is_announced |= must_announce;
+        Ok(AppendedRecord { delivery, must_announce })
     }
 
-    /// Called by the sender to peek at the oldest batch.
-    pub(crate) fn waiting(&self) -> Option<Waiting> {
+    /// Called by the sender to peek at the oldest batch. The next new batch notifies it again.
+    pub(crate) fn poll_oldest(&self) -> Option<WaitingBatch> {
         let mut state = self.lock();
         state.is_announced = false;
         let is_sealed = !state.sealed.is_empty();
-        state.oldest().map(|oldest| Waiting {
+        state.oldest().map(|oldest| WaitingBatch {
             id: oldest.id,
             opened_at: oldest.opened_at,
             is_sealed,
@@ -158,7 +157,7 @@ impl Buffer {
     fn seal(&self, state: &mut State) {
         if let Some(open) = state.open.take() {
             state.sealed.push_back(open);
-            self.topic.batch_closed(self.partition);
+            self.topic.on_batch_closed(self.partition);
         }
     }
 
@@ -174,27 +173,31 @@ impl State {
 }
 
 impl OpenBatch {
-    fn new(joining: &RecordToAppend<'_>) -> Self {
-        let bytes = joining.reserved.max(BUILDER_BYTES).min(joining.batch_bytes);
-        let (settle, awaited) = cell();
+    fn new(new_record: &RecordToAppend<'_>) -> Self {
+        let bytes = new_record.reserved_bytes.max(BUILDER_BYTES).min(new_record.batch_bytes);
+        let (result_sender, result_receiver) = cell();
         Self {
+            // It is assigned when the batch is registered.
             id: 0,
-            builder: BatchBuilder::with_capacity(joining.record.timestamp, bytes),
-            opened_at: joining.now,
-            reserved: 0,
-            settle,
+            builder: BatchBuilder::with_capacity(new_record.record.timestamp, bytes),
+            opened_at: new_record.now,
+            reserved_bytes: 0,
+            result_sender,
             span: None,
-            awaited,
+            result_receiver,
         }
     }
 
     /// Adds a record and returns its index in the batch.
-    fn push(&mut self, joining: &RecordToAppend<'_>) -> Result<u64> {
+    fn push(&mut self, new_record: &RecordToAppend<'_>) -> Result<u64> {
         let index = u64::from(self.builder.record_count());
-        let pushed = self.builder.push(joining.record);
-        pushed.map_err(|error| Error::local(error.code(), error.to_string()))?;
-        self.reserved += joining.reserved;
-        self.span = self.span.or_else(|| trace::recorded(&joining.record.headers));
+        self.builder
+            .push(new_record.record)
+            .map_err(|error| Error::local(error.code(), error.to_string()))?;
+        self.reserved_bytes += new_record.reserved_bytes;
+        if self.span.is_none() {
+            self.span = trace::sampled_span(&new_record.record.headers);
+        }
         Ok(index)
     }
 }

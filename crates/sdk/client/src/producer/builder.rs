@@ -157,19 +157,19 @@ impl ProducerBuilder {
 
 impl Config {
     fn validate(&self) -> Result<()> {
-        let within = |name: &str, value: usize, least: usize, most: usize| {
-            if (least..=most).contains(&value) {
+        let check_range = |name: &str, value: usize, min: usize, max: usize| {
+            if (min..=max).contains(&value) {
                 return Ok(());
             }
-            Err(Error::invalid(format!("{name} is {value}; it must be {least} to {most}")))
+            Err(Error::invalid(format!("{name} is {value}; it must be {min} to {max}")))
         };
 
         let buffer_max = usize::try_from(u32::MAX).expect("u32 fits in usize");
-        within("max_in_flight", self.max_in_flight, 1, PRODUCER_BATCHES_KEPT)?;
-        within("batch_bytes", self.batch_bytes, 1, BATCH_BYTES_MAX)?;
-        let event = self.event_bytes_max.unwrap_or(1);
-        within("event_bytes_max", event, 1, BATCH_BYTES_MAX)?;
-        within("buffer_bytes", self.buffer_bytes, event, buffer_max)?;
+        check_range("max_in_flight", self.max_in_flight, 1, PRODUCER_BATCHES_KEPT)?;
+        check_range("batch_bytes", self.batch_bytes, 1, BATCH_BYTES_MAX)?;
+        let event_bytes = self.event_bytes_max.unwrap_or(1);
+        check_range("event_bytes_max", event_bytes, 1, BATCH_BYTES_MAX)?;
+        check_range("buffer_bytes", self.buffer_bytes, event_bytes, buffer_max)?;
 
         if self.delivery_timeout <= self.linger {
             let Self { delivery_timeout, linger, .. } = self;

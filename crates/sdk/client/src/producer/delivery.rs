@@ -37,11 +37,18 @@ impl BatchResult {
     fn of_record(&self, index: u64) -> Result<Stored> {
         let removed = self.removed.as_deref().unwrap_or_default();
         match removed.binary_search_by_key(&index, |(index, _)| *index) {
-            Ok(at) => Err(removed[at].1.clone()),
-            Err(removed_before) => self.outcome.clone().map(|stored| {
-                let index = index - removed_before as u64;
-                Stored { base_offset: stored.base_offset.map(|base| base + index), ..stored }
-            }),
+            Ok(position) => {
+                let (_, error) = &removed[position];
+                Err(error.clone())
+            }
+            Err(removed_before) => {
+                let stored = self.outcome.clone()?;
+                let stored_index = index - removed_before as u64;
+                Ok(Stored {
+                    base_offset: stored.base_offset.map(|base| base + stored_index),
+                    ..stored
+                })
+            }
         }
     }
 
@@ -59,13 +66,14 @@ pub(crate) type BatchResultSender = oneshot::Sender<BatchResult>;
 
 /// Creates both ends of a cell.
 pub(crate) fn cell() -> (BatchResultSender, BatchResultReceiver) {
-    let (settle, awaited) = oneshot::channel();
-    (settle, awaited.shared())
+    let (sender, receiver) = oneshot::channel();
+    (sender, receiver.shared())
 }
 
-/// Awaits the first failure of a cell. If the sender ended without a result, the effect is unknown.
-pub(crate) async fn batch_result(awaited: BatchResultReceiver) -> Result<()> {
-    let result = awaited.await.map_err(|_| abandoned())?;
+/// Awaits the result of a batch, and returns its first error. If the sender ended without a result,
+/// the effect is unknown.
+pub(crate) async fn batch_result(receiver: BatchResultReceiver) -> Result<()> {
+    let result = receiver.await.map_err(|_| abandoned())?;
     result.first_error().cloned().map_or(Ok(()), Err)
 }
 
@@ -147,8 +155,8 @@ impl Future for Delivery {
     type Output = Result<Receipt>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        self.batch.poll_unpin(context).map(|told| {
-            let stored = told.map_err(|_| abandoned())?.of_record(self.index)?;
+        self.batch.poll_unpin(context).map(|result| {
+            let stored = result.map_err(|_| abandoned())?.of_record(self.index)?;
             Ok(self.receipt(stored))
         })
     }

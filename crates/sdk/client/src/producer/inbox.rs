@@ -18,10 +18,10 @@ use crate::{Error, Result};
 /// The interface between callers and the sender. Its locks are held only briefly.
 #[derive(Debug)]
 pub(crate) struct Inbox {
-    begun: Instant,
+    started_at: Instant,
     /// Bytes that are free in the buffer.
-    room: Semaphore,
-    next_batch: AtomicU64,
+    free_bytes: Semaphore,
+    next_batch_id: AtomicU64,
     topics: Mutex<HashMap<Arc<str>, Arc<TopicState>>>,
     /// The batches that are not settled (stored or failed) yet. A flush waits for them.
     outstanding: Mutex<BTreeMap<u64, BatchResultReceiver>>,
@@ -33,8 +33,8 @@ pub(crate) struct Inbox {
     is_closed: AtomicBool,
     /// Whether the sender task has ended.
     is_abandoned: AtomicBool,
-    /// Set once the deadline of `close` has passed. Nothing more is delivered then.
-    given_up: Mutex<Option<Duration>>,
+    /// The timeout of `close`, once it has expired. Nothing more is delivered then.
+    expired_close_timeout: Mutex<Option<Duration>>,
     last_error: Mutex<Option<Error>>,
     /// Whether the producer stops at the first failure.
     stops_at_failure: bool,
@@ -45,9 +45,9 @@ pub(crate) struct Inbox {
 impl Inbox {
     pub(crate) fn new(buffer_bytes: usize, stops_at_failure: bool) -> Self {
         Self {
-            begun: Instant::now(),
-            room: Semaphore::new(buffer_bytes),
-            next_batch: AtomicU64::new(0),
+            started_at: Instant::now(),
+            free_bytes: Semaphore::new(buffer_bytes),
+            next_batch_id: AtomicU64::new(0),
             topics: Mutex::default(),
             outstanding: Mutex::default(),
             announced: Mutex::default(),
@@ -55,7 +55,7 @@ impl Inbox {
             flush_below: AtomicU64::new(0),
             is_closed: AtomicBool::new(false),
             is_abandoned: AtomicBool::new(false),
-            given_up: Mutex::default(),
+            expired_close_timeout: Mutex::default(),
             last_error: Mutex::default(),
             stops_at_failure,
             stopped_by: OnceLock::new(),
@@ -64,12 +64,12 @@ impl Inbox {
 
     /// Time since the producer was created. All its deadlines use this time base.
     pub(crate) fn now(&self) -> Duration {
-        self.begun.elapsed()
+        self.started_at.elapsed()
     }
 
     /// Converts a time from [`Self::now`] to an instant.
     pub(crate) fn instant(&self, at: Duration) -> Instant {
-        self.begun + at
+        self.started_at + at
     }
 
     /// Whether the producer accepts no more records.
@@ -77,10 +77,8 @@ impl Inbox {
         self.is_closed() || self.is_abandoned.load(Ordering::Acquire)
     }
 
-    // --- callers ---
-
     pub(crate) fn try_reserve(&self, bytes: usize) -> bool {
-        match self.room.try_acquire_many(permits(bytes)) {
+        match self.free_bytes.try_acquire_many(permits(bytes)) {
             Ok(permit) => {
                 permit.forget();
                 true
@@ -90,93 +88,93 @@ impl Inbox {
     }
 
     pub(crate) async fn reserve(&self, bytes: usize) -> Result<()> {
-        let permit = self.room.acquire_many(permits(bytes)).await.map_err(|_| Error::Closed)?;
+        let permit =
+            self.free_bytes.acquire_many(permits(bytes)).await.map_err(|_| Error::Closed)?;
         permit.forget();
         Ok(())
     }
 
     pub(crate) fn release(&self, bytes: usize) {
-        self.room.add_permits(bytes);
+        self.free_bytes.add_permits(bytes);
     }
 
-    /// The state of a topic, created or updated from `known`.
-    pub(crate) fn topic(&self, known: Arc<Topic>, service: &str) -> Arc<TopicState> {
+    /// The state of a topic, created or updated from `metadata`.
+    pub(crate) fn topic(&self, metadata: Arc<Topic>, service: &str) -> Arc<TopicState> {
         let mut topics = self.topics.lock();
-        let name = known.name.clone();
-        let next = match topics.get(&name) {
-            Some(state) if Arc::ptr_eq(state.known(), &known) => return state.clone(),
-            Some(state) if state.known().id == known.id => state.renewed(known),
-            Some(_) | None => TopicState::new(known, service),
+        let name = metadata.name.clone();
+        let new_state = match topics.get(&name) {
+            Some(state) if Arc::ptr_eq(state.metadata(), &metadata) => return state.clone(),
+            Some(state) if state.metadata().id == metadata.id => state.with_metadata(metadata),
+            _ => TopicState::new(metadata, service),
         };
-        let next = Arc::new(next);
-        topics.insert(name, next.clone());
-        next
+        let state = Arc::new(new_state);
+        topics.insert(name, state.clone());
+        state
     }
 
     /// Adds a record, and wakes the sender if necessary.
-    pub(crate) fn join(
+    pub(crate) fn append(
         &self,
         buffer: &Arc<Buffer>,
-        joining: &RecordToAppend<'_>,
+        new_record: &RecordToAppend<'_>,
     ) -> Result<Delivery> {
-        let joined = buffer.join(joining, |awaited| {
+        let appended = buffer.append(new_record, |receiver| {
             let mut outstanding = self.outstanding.lock();
             // Check for a close under the lock, because the sender exits as soon as it sees that
             // the producer is closed and no batch is outstanding.
             if self.is_closed() {
                 return Err(Error::Closed);
             }
-            let id = self.next_batch.fetch_add(1, Ordering::Relaxed);
-            outstanding.insert(id, awaited);
+            let id = self.next_batch_id.fetch_add(1, Ordering::Relaxed);
+            outstanding.insert(id, receiver);
             Ok(id)
         })?;
 
-        if joined.announce {
+        if appended.must_announce {
             self.announced.lock().push(buffer.clone());
             self.wake.notify_one();
+            // If the sender has ended meanwhile, nothing else would fail this batch.
             if self.is_abandoned.load(Ordering::Acquire) {
-                self.forget(self.take_announced());
+                self.drop_batches(self.take_announced());
             }
         }
-        Ok(joined.delivery)
+        Ok(appended.delivery)
     }
 
     /// Waits for all current batches.
     pub(crate) async fn flush(&self) -> Result<()> {
-        let open: Vec<BatchResultReceiver> = {
+        let receivers: Vec<BatchResultReceiver> = {
             let outstanding = self.outstanding.lock();
-            let below = self.next_batch.load(Ordering::Relaxed);
-            self.flush_below.fetch_max(below, Ordering::AcqRel);
+            let next_id = self.next_batch_id.load(Ordering::Relaxed);
+            self.flush_below.fetch_max(next_id, Ordering::AcqRel);
             outstanding.values().cloned().collect()
         };
         self.wake.notify_one();
 
-        let mut first = Ok(());
-        for awaited in open {
-            let told = batch_result(awaited).await;
-            first = first.and(told);
+        let mut outcome = Ok(());
+        for receiver in receivers {
+            let result = batch_result(receiver).await;
+            outcome = outcome.and(result);
         }
-        first
+        outcome
     }
 
     /// Stops accepting records.
     pub(crate) fn close(&self) {
         self.is_closed.store(true, Ordering::Release);
-        self.room.close();
+        self.free_bytes.close();
         self.wake.notify_one();
     }
 
     /// Abandons the batches that were not delivered within `deadline`.
     pub(crate) fn give_up(&self, deadline: Duration) {
-        *self.given_up.lock() = Some(deadline);
+        *self.expired_close_timeout.lock() = Some(deadline);
         self.wake.notify_one();
     }
 
     pub(crate) fn last_error(&self) -> Option<Error> {
         self.last_error.lock().clone()
     }
-
-    // --- the sender ---
 
     pub(crate) async fn woken(&self) {
         self.wake.notified().await;
@@ -194,21 +192,21 @@ impl Inbox {
         self.is_closed.load(Ordering::Acquire)
     }
 
-    pub(crate) fn given_up(&self) -> Option<Duration> {
-        *self.given_up.lock()
+    pub(crate) fn expired_close_timeout(&self) -> Option<Duration> {
+        *self.expired_close_timeout.lock()
     }
 
     /// Called when the sender ends. Fails every caller that waits for a batch, and returns the
     /// number of records that were still buffered.
-    pub(crate) fn abandon(&self, known: impl Iterator<Item = Arc<Buffer>>) -> u64 {
+    pub(crate) fn abandon(&self, buffers: impl Iterator<Item = Arc<Buffer>>) -> u64 {
         self.close();
         self.is_abandoned.store(true, Ordering::Release);
-        self.forget(known.chain(self.take_announced()))
+        self.drop_batches(buffers.chain(self.take_announced()))
     }
 
     /// Drops the buffered batches, and with them the channels that report to their records.
     /// Returns the number of these records.
-    fn forget(&self, buffers: impl IntoIterator<Item = Arc<Buffer>>) -> u64 {
+    fn drop_batches(&self, buffers: impl IntoIterator<Item = Arc<Buffer>>) -> u64 {
         let mut records = 0;
         for buffer in buffers {
             while let Some(batch) = buffer.take() {
@@ -225,16 +223,19 @@ impl Inbox {
     }
 
     /// Records that a batch is settled, and releases its buffer space.
-    pub(crate) fn settled(&self, batch: u64, reserved: usize) {
+    pub(crate) fn record_settled(&self, batch: u64, reserved_bytes: usize) {
         self.outstanding.lock().remove(&batch);
-        self.release(reserved);
+        self.release(reserved_bytes);
     }
 
     /// Records a failed batch. A producer that stops at the first failure is closed.
-    pub(crate) fn failed(&self, error: &Error) {
+    pub(crate) fn record_failure(&self, error: &Error) {
         *self.last_error.lock() = Some(error.clone());
-        if self.stops_at_failure && self.stopped_by.set(error.clone()).is_ok() {
-            self.close();
+        if self.stops_at_failure {
+            let is_first_failure = self.stopped_by.set(error.clone()).is_ok();
+            if is_first_failure {
+                self.close();
+            }
         }
     }
 

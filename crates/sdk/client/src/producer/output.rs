@@ -38,10 +38,8 @@ impl PipeOutput {
         let topic = self.producer.topic(&record.topic).await?;
         self.producer.handle.check(&topic, &record)?;
 
-        // An unknown partition may have just been added.
-        let refresh = |_: &_| self.producer.handle.client.want_refresh();
-        let index = topic.buffer_for(&record).inspect_err(refresh)?.partition;
-        self.partitions.insert(PartitionId::new(topic.known().id, PartitionIndex::new(index)));
+        let index = self.producer.handle.buffer_for(&topic, &record)?.partition;
+        self.partitions.insert(PartitionId::new(topic.metadata().id, PartitionIndex::new(index)));
         self.records.push((topic, record.partition(index)));
         Ok(())
     }
@@ -53,7 +51,7 @@ impl PipeOutput {
     /// Sends the records, and succeeds only if all of them are stored.
     pub(crate) async fn deliver(self) -> Result<()> {
         let Self { producer, records, .. } = self;
-        let delivered = async {
+        let delivering = async {
             let mut deliveries = Vec::with_capacity(records.len());
             for (topic, record) in records {
                 deliveries.push(producer.enqueue_to(topic, record).await?);
@@ -67,7 +65,7 @@ impl PipeOutput {
         };
 
         // The records after the first failure only report that the producer is closed.
-        delivered
+        delivering
             .await
             .map_err(|error| producer.handle.inbox.stopped_by().cloned().unwrap_or(error))
     }

@@ -60,6 +60,21 @@ struct Slot<B, R> {
     attempts: u32,
 }
 
+impl<B, R> Slot<B, R> {
+    /// The effect of the batch's attempts that have ended.
+    fn earlier_effect(&self) -> Effect {
+        if self.is_in_doubt { Effect::Unknown } else { Effect::None }
+    }
+
+    /// The effect of all its attempts, including one that is in flight.
+    fn effect(&self) -> Effect {
+        if self.in_flight.is_some() { Effect::Unknown } else { self.earlier_effect() }
+    }
+}
+
+/// A batch number that no batch reaches.
+const NO_BATCH: u64 = u64::MAX;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Identity {
     /// Batches carry no producer id, so retries may create duplicates.
@@ -138,8 +153,8 @@ impl<B, R: Copy + Eq> Queue<B, R> {
 
     /// Whether another batch could be sent if it were enqueued now.
     pub(crate) fn has_room(&self) -> bool {
-        let first = self.slots.front().map_or(self.next_number, |slot| slot.number);
-        self.next_number < first + self.window && !self.has_waiting()
+        let first_number = self.slots.front().map_or(self.next_number, |slot| slot.number);
+        self.next_number < first_number + self.window && !self.has_waiting()
     }
 
     pub(crate) fn records(&self) -> u64 {
@@ -180,16 +195,13 @@ impl<B, R: Copy + Eq> Queue<B, R> {
 
     /// The next batch to send on `route`, if one may be sent now.
     pub(crate) fn take_next(&mut self, route: R) -> Option<Sending<'_, B>> {
-        let first = self.slots.front()?.number;
-        let at = self.slots.iter().position(|slot| slot.in_flight.is_none())?;
-        let (before, from) = self.slots.as_slices();
-        let mut others = before.iter().chain(from).enumerate().filter(|(index, _)| *index != at);
-        let is_clear = others.all(|(index, slot)| match slot.in_flight {
-            Some(on) => index < at && on == route,
-            None => index > at,
-        });
-        let slot = self.slots.get_mut(at).expect("found above");
-        if !is_clear || slot.number >= first + self.window {
+        let first_number = self.slots.front()?.number;
+        let index = self.slots.iter().position(|slot| slot.in_flight.is_none())?;
+        // The batch must follow all earlier batches on the same stream, and no later batch.
+        let keeps_order = self.slots.range(..index).all(|slot| slot.in_flight == Some(route))
+            && self.slots.range(index..).all(|slot| slot.in_flight.is_none());
+        let slot = self.slots.get_mut(index).expect("found above");
+        if !keeps_order || slot.number >= first_number + self.window {
             return None;
         }
 
@@ -219,36 +231,33 @@ impl<B, R: Copy + Eq> Queue<B, R> {
         &mut self,
         number: u64,
         route: R,
-        verdict: AttemptResult<T>,
+        result: AttemptResult<T>,
     ) -> Option<Settled<B, T>> {
-        let at = self.slots.iter().position(|slot| slot.number == number)?;
-        let slot = &mut self.slots[at];
-        if slot.in_flight != Some(route) {
-            return None;
-        }
+        let index = self.find_in_flight(number, route)?;
+        let slot = &mut self.slots[index];
 
         slot.in_flight = None;
-        let settled = match verdict {
+        let settled = match result {
             AttemptResult::Stored(stored) => {
                 if slot.is_shortened {
-                    self.record_sequence_gap(at, Effect::None);
+                    self.record_sequence_gap(index, Effect::None);
                 }
-                Some(self.remove(at, Outcome::Stored(stored)))
+                Some(self.remove(index, Outcome::Stored(stored)))
             }
             AttemptResult::SequenceUsed(stored, _) if slot.is_in_doubt => {
-                Some(self.remove(at, Outcome::Stored(stored)))
+                Some(self.remove(index, Outcome::Stored(stored)))
             }
             AttemptResult::Again(effect) => {
                 slot.is_in_doubt |= effect == Effect::Unknown;
                 None
             }
             AttemptResult::Gap(error) | AttemptResult::SequenceUsed(_, error) => {
-                self.gap(at, error)
+                self.handle_gap(index, error)
             }
-            AttemptResult::Refused(error) => Some(self.refuse(at, error)),
+            AttemptResult::Refused(error) => Some(self.refuse(index, error)),
         };
 
-        self.resolve();
+        self.resolve_gap();
         settled
     }
 
@@ -263,24 +272,28 @@ impl<B, R: Copy + Eq> Queue<B, R> {
         route: R,
         remove: impl FnOnce(&mut B, Effect) -> Option<u32>,
     ) -> bool {
-        let is_rejected =
-            |slot: &Slot<B, R>| slot.number == number && slot.in_flight == Some(route);
-        let Some(at) = self.slots.iter().position(is_rejected) else { return false };
+        let Some(index) = self.find_in_flight(number, route) else { return false };
 
-        let slot = &mut self.slots[at];
-        let effect = if slot.is_in_doubt { Effect::Unknown } else { Effect::None };
+        let slot = &mut self.slots[index];
+        let effect = slot.earlier_effect();
         let Some(records) = remove(&mut slot.batch, effect) else { return false };
         slot.records = records;
         slot.is_shortened = true;
         if effect == Effect::None {
-            self.record_sequence_gap(at, effect);
+            self.record_sequence_gap(index, effect);
         }
         true
     }
 
+    /// The index of a batch, if it is in flight on `route`.
+    fn find_in_flight(&self, number: u64, route: R) -> Option<usize> {
+        self.slots.iter().position(|slot| slot.number == number && slot.in_flight == Some(route))
+    }
+
     /// Marks all batches in flight on a stream as failed without a response.
-    pub(crate) fn stream_lost(&mut self, route: R, effect: Effect) {
+    pub(crate) fn record_stream_loss(&mut self, route: R, effect: Effect) {
         for slot in self.slots.iter_mut().filter(|slot| slot.in_flight == Some(route)) {
+            // A deliberate defect, which the simulator must detect.
             #[cfg(feature = "sim")]
             if quipu_failpoint::is_planted("plant.client.sent-anew") {
                 slot.producer_fields = None;
@@ -288,20 +301,20 @@ impl<B, R: Copy + Eq> Queue<B, R> {
             slot.in_flight = None;
             slot.is_in_doubt |= effect == Effect::Unknown;
         }
-        self.resolve();
+        self.resolve_gap();
     }
 
     /// Removes the batches whose deadline has passed, including those in flight.
     pub(crate) fn expire<T>(&mut self, now: Duration) -> Vec<Settled<B, T>> {
         let mut expired = Vec::new();
-        while self.slots.front().is_some_and(|slot| slot.deadline <= now) {
-            let slot = &self.slots[0];
-            let is_unknown = slot.is_in_doubt || slot.in_flight.is_some();
-            let effect = if is_unknown { Effect::Unknown } else { Effect::None };
+        while let Some(slot) = self.slots.front()
+            && slot.deadline <= now
+        {
+            let effect = slot.effect();
             self.record_sequence_gap(0, effect);
             expired.push(self.remove(0, Outcome::Expired(effect)));
         }
-        self.resolve();
+        self.resolve_gap();
         expired
     }
 
@@ -313,12 +326,11 @@ impl<B, R: Copy + Eq> Queue<B, R> {
     ) -> Vec<Settled<B, T>> {
         let mut drained = Vec::new();
         while let Some(slot) = self.slots.front() {
-            let is_unknown = slot.is_in_doubt || slot.in_flight.is_some();
-            let effect = if is_unknown { Effect::Unknown } else { Effect::None };
+            let effect = slot.effect();
             self.record_sequence_gap(0, effect);
             drained.push(self.remove(0, outcome(effect)));
         }
-        self.resolve();
+        self.resolve_gap();
         drained
     }
 
@@ -329,9 +341,9 @@ impl<B, R: Copy + Eq> Queue<B, R> {
         outcome: impl Fn(Effect) -> Outcome<T>,
     ) -> Vec<Settled<B, T>> {
         let mut drained = Vec::new();
-        while let Some(at) = self.slots.iter().position(|slot| slot.in_flight.is_none()) {
-            let effect = if self.slots[at].is_in_doubt { Effect::Unknown } else { Effect::None };
-            drained.push(self.remove(at, outcome(effect)));
+        while let Some(index) = self.slots.iter().position(|slot| slot.in_flight.is_none()) {
+            let effect = self.slots[index].effect();
+            drained.push(self.remove(index, outcome(effect)));
         }
         drained
     }
@@ -340,57 +352,57 @@ impl<B, R: Copy + Eq> Queue<B, R> {
     /// error, and this one is retried. At the front of the queue, a retry with the same sequence
     /// cannot succeed: an earlier batch left a gap, or the server lost its state. The batch then
     /// gets a new epoch, or fails if it may already be stored.
-    fn gap<T>(&mut self, at: usize, error: Error) -> Option<Settled<B, T>> {
-        let slot = &self.slots[at];
+    fn handle_gap<T>(&mut self, index: usize, error: Error) -> Option<Settled<B, T>> {
+        let slot = &self.slots[index];
         if slot.producer_fields.is_none() {
-            return Some(self.refuse(at, error));
+            return Some(self.refuse(index, error));
         }
 
-        // A batch behind a known gap is certainly not stored. `resolve` gives it a new epoch.
+        // A batch behind a known gap is certainly not stored. `resolve_gap` gives it a new epoch.
         let is_dead =
             matches!(self.identity, Identity::Broken { dead_from, .. } if slot.number >= dead_from);
-        if at > 0 || is_dead {
+        if index > 0 || is_dead {
             return None;
         }
 
         if slot.is_in_doubt {
-            return Some(self.refuse(at, error));
+            return Some(self.refuse(index, error));
         }
         self.break_identity(slot.number, slot.number);
         None
     }
 
-    fn refuse<T>(&mut self, at: usize, error: Error) -> Settled<B, T> {
-        let is_in_doubt = self.slots[at].is_in_doubt;
+    fn refuse<T>(&mut self, index: usize, error: Error) -> Settled<B, T> {
+        let is_in_doubt = self.slots[index].is_in_doubt;
         let error = if is_in_doubt { error.with_unknown_effect() } else { error };
-        self.record_sequence_gap(at, error.effect());
-        self.remove(at, Outcome::Refused(error))
+        self.record_sequence_gap(index, error.effect());
+        self.remove(index, Outcome::Refused(error))
     }
 
-    /// Records the sequence gap left by the batch at `at`, which is shortened, or is being removed and
-    /// is not known to be stored.
-    fn record_sequence_gap(&mut self, at: usize, effect: Effect) {
-        let slot = &self.slots[at];
+    /// Records the sequence gap left by the batch at `index`, which is shortened, or is being removed
+    /// and is not known to be stored.
+    fn record_sequence_gap(&mut self, index: usize, effect: Effect) {
+        let slot = &self.slots[index];
         if slot.producer_fields.is_none() {
             return;
         }
-        let behind = slot.number + 1;
+        let next_number = slot.number + 1;
         match effect {
-            Effect::None => self.break_identity(behind, behind),
-            Effect::Unknown => self.break_identity(u64::MAX, behind),
+            Effect::None => self.break_identity(next_number, next_number),
+            Effect::Unknown => self.break_identity(NO_BATCH, next_number),
         }
     }
 
-    fn break_identity(&mut self, dead: u64, doubtful: u64) {
+    fn break_identity(&mut self, first_dead: u64, first_doubtful: u64) {
         self.identity = match self.identity {
             Identity::Off => Identity::Off,
             Identity::Needed => Identity::Needed,
             Identity::Active { .. } => {
-                Identity::Broken { dead_from: dead, doubtful_from: doubtful }
+                Identity::Broken { dead_from: first_dead, doubtful_from: first_doubtful }
             }
             Identity::Broken { dead_from, doubtful_from } => Identity::Broken {
-                dead_from: dead_from.min(dead),
-                doubtful_from: doubtful_from.min(doubtful),
+                dead_from: dead_from.min(first_dead),
+                doubtful_from: doubtful_from.min(first_doubtful),
             },
         };
     }
@@ -398,7 +410,7 @@ impl<B, R: Copy + Eq> Queue<B, R> {
     /// Once nothing is in flight, clears the producer fields of batches that cannot be stored under
     /// their current id and epoch. If one batch is certainly not stored, no later batch is stored
     /// either, because the missing sequence is never sent again.
-    fn resolve(&mut self) {
+    fn resolve_gap(&mut self) {
         let Identity::Broken { dead_from, doubtful_from } = self.identity else { return };
         if self.slots.iter().any(|slot| slot.in_flight.is_some()) {
             return;
@@ -409,20 +421,20 @@ impl<B, R: Copy + Eq> Queue<B, R> {
                 || slot.number >= dead_from
                 || (slot.number >= doubtful_from && !slot.is_in_doubt)
         };
-        let kept = self.slots.iter().position(is_lost).unwrap_or(self.slots.len());
-        for slot in self.slots.iter_mut().skip(kept) {
+        let kept_batches = self.slots.iter().position(is_lost).unwrap_or(self.slots.len());
+        for slot in self.slots.iter_mut().skip(kept_batches) {
             slot.producer_fields = None;
             slot.is_in_doubt = false;
             slot.is_shortened = false;
         }
 
-        if kept == 0 {
+        if kept_batches == 0 {
             self.identity = Identity::Needed;
         }
     }
 
-    fn remove<T>(&mut self, at: usize, outcome: Outcome<T>) -> Settled<B, T> {
-        let slot = self.slots.remove(at).expect("the index was found");
+    fn remove<T>(&mut self, index: usize, outcome: Outcome<T>) -> Settled<B, T> {
+        let slot = self.slots.remove(index).expect("the index was found");
         Settled { batch: slot.batch, attempts: slot.attempts, outcome }
     }
 }

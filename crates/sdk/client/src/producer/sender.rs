@@ -34,7 +34,7 @@ mod partition;
 use super::delivery::with_effect;
 use identity::Identities;
 use node::{Node, Pending};
-use partition::{Batch, Partition};
+use partition::{Batch, OutgoingBatch, Partition};
 
 /// Capacity of the channel that carries events from all streams to the sender.
 const EVENTS_MAX: usize = 256;
@@ -49,13 +49,19 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 const GRACE: Duration = Duration::from_secs(15);
 
 /// Identifies a partition by topic id, so that a re-created topic has different keys.
-type Key = (TopicId, u32);
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+struct Key {
+    topic_id: TopicId,
+    partition: u32,
+}
 
 /// Starts the task. It exits once the inbox is closed and all batches have completed.
 pub(super) fn start(client: Arc<Shared>, config: Config, inbox: Arc<Inbox>) {
     spawn_detached(Sender::new(client, config, inbox).run());
 }
 
+/// A `Duration` that denotes a time, such as `now`, counts from the start of the producer: see
+/// [`Inbox::now`].
 struct Sender {
     client: Arc<Shared>,
     config: Config,
@@ -70,7 +76,7 @@ struct Sender {
     /// The last time at which a batch was stored or nothing was outstanding.
     stored_at: Duration,
     stall: StallWarning,
-    next_request: u64,
+    last_request_id: u64,
     flushed_below: u64,
     events: mpsc::Receiver<LinkEvent<v1::ProduceResponse>>,
     event_sender: mpsc::Sender<LinkEvent<v1::ProduceResponse>>,
@@ -90,8 +96,8 @@ enum Step {
 impl Drop for Sender {
     /// Releases all waiting callers if the task panics or its runtime shuts down.
     fn drop(&mut self) {
-        let known = self.partitions.values().map(|partition| partition.buffer.clone());
-        let dropped = self.inbox.abandon(known);
+        let buffers = self.partitions.values().map(|partition| partition.buffer.clone());
+        let dropped = self.inbox.abandon(buffers);
         let unconfirmed: u64 = self.partitions.values().map(|it| it.queue.records()).sum();
         if dropped + unconfirmed > 0 {
             tracing::warn!(
@@ -118,7 +124,7 @@ impl Sender {
             next_tick: Duration::ZERO,
             stored_at: Duration::ZERO,
             stall: StallWarning::default(),
-            next_request: 0,
+            last_request_id: 0,
             flushed_below: 0,
             events,
             event_sender,
@@ -129,14 +135,14 @@ impl Sender {
         loop {
             self.poll_buffers();
             self.poll_timers();
-            if let Some(deadline) = self.inbox.given_up() {
+            if let Some(deadline) = self.inbox.expired_close_timeout() {
                 self.give_up(deadline);
             }
 
             while self.inbox.stopped_by().is_none()
                 && let Some(key) = self.next_ready()
             {
-                self.pump(key);
+                self.advance(key);
             }
             self.stop_after_failure();
             self.send_pending();
@@ -151,22 +157,24 @@ impl Sender {
     async fn wait(&mut self) {
         let now = self.inbox.now();
         let is_idle = self.inbox.is_settled();
-        let tick = match self.client.channels.topic_changes() {
-            _ if !is_idle => self.next_tick,
+        let tick_at = if !is_idle {
+            self.next_tick
+        } else if self.client.channels.topic_changes().is_some() {
             // A broker in this process cannot become unresponsive.
-            Some(_) => now + crate::clock::FOREVER,
-            None => now + UNRESPONSIVE_AFTER,
+            now + crate::clock::FOREVER
+        } else {
+            now + UNRESPONSIVE_AFTER
         };
-        let timer = self.timers.peek().map_or(tick, |Reverse((at, _))| (*at).min(tick));
+        let wake_at = self.timers.peek().map_or(tick_at, |Reverse((at, _))| (*at).min(tick_at));
         let inbox = self.inbox.clone();
 
         tokio::select! {
             biased;
             Some(event) = self.events.recv() => self.on_event(event),
             Some(init_result) = self.identities.init_result() => self.on_identity(init_result),
-            Ok(()) = self.view_changes.changed() => self.on_view(),
+            Ok(()) = self.view_changes.changed() => self.on_metadata_change(),
             () = inbox.woken() => {}
-            () = tokio::time::sleep_until(self.inbox.instant(timer)) => {}
+            () = tokio::time::sleep_until(self.inbox.instant(wake_at)) => {}
         }
 
         if is_idle {
@@ -180,7 +188,7 @@ impl Sender {
 
     fn poll_buffers(&mut self) {
         for buffer in self.inbox.take_announced() {
-            let key = (buffer.topic.id, buffer.partition);
+            let key = Key { topic_id: buffer.topic.id, partition: buffer.partition };
             let config = &self.config;
             self.partitions.entry(key).or_insert_with(|| Partition::new(buffer, config));
             self.ready.push_back(key);
@@ -206,27 +214,29 @@ impl Sender {
         if now >= self.next_tick {
             self.next_tick = now + TICK;
             self.expire_all(now);
-            self.check_unresponsive(now);
-            self.warn(now);
+            self.abandon_unresponsive(now);
+            self.warn_if_stalled(now);
         }
     }
 
     /// Warns about prolonged delivery failures.
-    fn warn(&mut self, now: Duration) {
+    fn warn_if_stalled(&mut self, now: Duration) {
         if self.inbox.is_settled() {
             self.stored_at = now;
         }
         // A batch that is still waiting for more records is not late.
-        if !self.stall.is_due(now.saturating_sub(self.stored_at + self.config.linger)) {
+        if !self.stall.claim_warning(now.saturating_sub(self.stored_at + self.config.linger)) {
             return;
         }
 
-        let failed = self.partitions.values().find_map(|partition| partition.last_error.clone());
-        let cause = failed.or_else(|| self.client.last_connect_error());
-        let cause =
-            cause.map_or_else(|| "no response received".to_owned(), |error| error.to_string());
-        let waited = (now - self.stored_at).as_secs();
-        tracing::warn!("nothing could be delivered for {waited} s; still retrying: {cause}");
+        let cause = self
+            .partitions
+            .values()
+            .find_map(|partition| partition.last_error.clone())
+            .or_else(|| self.client.last_connect_error())
+            .map_or_else(|| "no response received".to_owned(), |error| error.to_string());
+        let seconds = (now - self.stored_at).as_secs();
+        tracing::warn!("nothing could be delivered for {seconds} s; still retrying: {cause}");
     }
 
     /// The next partition to process: one that is marked ready, or else the one that has waited
@@ -236,11 +246,11 @@ impl Sender {
             return Some(key);
         }
         let now = self.inbox.now();
-        self.nodes.values_mut().find_map(|node| node.next_waiting(now))
+        self.nodes.values_mut().find_map(|node| node.pop_waiting(now))
     }
 
     /// Advances one partition until it has to wait.
-    fn pump(&mut self, key: Key) {
+    fn advance(&mut self, key: Key) {
         let now = self.inbox.now();
         loop {
             match self.step(key, now) {
@@ -264,15 +274,18 @@ impl Sender {
         if now < partition.attempts.not_before {
             return Step::At(partition.attempts.not_before);
         }
-        if partition.queue.needs_identity() && !self.identify(key, now) {
-            return Step::Wait;
+        if partition.queue.needs_identity() {
+            let has_identity = self.assign_identity(key);
+            if !has_identity {
+                return Step::Wait;
+            }
         }
 
-        let leader = match self.leader(key, now) {
+        let leader = match self.resolve_leader(key, now) {
             Ok(leader) => leader,
             Err(step) => return step,
         };
-        match self.route(leader, key, now) {
+        match self.open_route(leader, key, now) {
             Ok(route) => self.send(key, route),
             Err(step) => step,
         }
@@ -285,38 +298,43 @@ impl Sender {
             return Step::Wait;
         }
 
-        let Some(next) = partition.buffer.waiting() else { return Step::Wait };
-        let due = next.opened_at + self.config.linger;
-        let is_flushed = next.id < self.inbox.flush_below() || self.inbox.is_closed();
-        if now < due && !next.is_sealed && !is_flushed {
-            return Step::At(due);
+        let Some(oldest) = partition.buffer.poll_oldest() else { return Step::Wait };
+        let due_at = oldest.opened_at + self.config.linger;
+        let is_flushed = oldest.id < self.inbox.flush_below() || self.inbox.is_closed();
+        if now < due_at && !oldest.is_sealed && !is_flushed {
+            return Step::At(due_at);
         }
 
-        let leader = partition.leader.and_then(|leader| self.nodes.get_mut(&leader));
-        if leader.is_some_and(|node| !node.admits(key, next.opened_at, now)) {
-            return Step::Wait;
+        if let Some(leader) = partition.leader
+            && let Some(node) = self.nodes.get_mut(&leader)
+        {
+            let is_admitted = node.try_admit(key, oldest.opened_at, now);
+            if !is_admitted {
+                return Step::Wait;
+            }
         }
 
-        let Some(open) = partition.buffer.take() else { return Step::Wait };
-        let plain_bytes = open.builder.size_bytes();
-        let codec = partition.packing.codec(self.config.compression, plain_bytes);
-        match Batch::finish(open, codec) {
+        let Some(open_batch) = partition.buffer.take() else { return Step::Wait };
+        let plain_bytes = open_batch.builder.size_bytes();
+        let codec = partition.packing.choose_codec(self.config.compression, plain_bytes);
+        match Batch::finish(open_batch, codec) {
             Ok(batch) => {
-                partition.packing.learn(codec, plain_bytes, batch.bytes());
+                partition.packing.record_result(codec, plain_bytes, batch.bytes());
                 let deadline = batch.opened_at + self.config.delivery_timeout;
                 let records = batch.records();
                 partition.queue.push(batch, records, deadline);
             }
-            Err(failed) => {
-                let (batch, error) = *failed;
+            Err(failure) => {
+                let (batch, error) = *failure;
                 batch.settle(&self.inbox, &partition.buffer, Err(error));
             }
         }
         Step::Again
     }
 
-    /// The node to send to.
-    fn leader(&mut self, key: Key, now: Duration) -> Result<NodeId, Step> {
+    /// The node to send to, or else what the partition waits for. Fails the batches of a deleted
+    /// topic.
+    fn resolve_leader(&mut self, key: Key, now: Duration) -> Result<NodeId, Step> {
         let Some(partition) = self.partitions.get_mut(&key) else { return Err(Step::Wait) };
         if let Some(leader) = partition.leader {
             return Ok(leader);
@@ -325,30 +343,30 @@ impl Sender {
         let name = &partition.buffer.topic.name;
         // The topic was known when the record was enqueued, so if it is missing now, it has been
         // deleted.
-        let Some(known) = self.client.view.topic(name).filter(|topic| topic.id == key.0) else {
+        let Some(topic) = self.client.view.topic(name).filter(|topic| topic.id == key.topic_id)
+        else {
             let text = format!("topic {name:?} was deleted");
             let error = Error::local(ErrorCode::UnknownTopicId, text);
-            self.refuse_all(key, |effect| with_effect(error.clone(), effect));
+            self.fail_all(key, |effect| with_effect(error.clone(), effect));
             return Err(Step::Wait);
         };
 
-        let leader = known.leader(key.1);
-        if leader.is_none() {
-            let text = format!("no leader of {name}/{} is known", key.1);
+        let Some(leader) = topic.leader(key.partition) else {
+            let text = format!("no leader of {name}/{} is known", key.partition);
             let error = Error::local(ErrorCode::LeaderUnknown, text);
-            partition.failed(now, Duration::ZERO, error);
+            partition.record_failure(now, Duration::ZERO, error);
             self.client.want_refresh();
             return Err(Step::At(partition.attempts.not_before));
-        }
-        partition.leader = leader;
-        leader.ok_or(Step::Wait)
+        };
+        partition.leader = Some(leader);
+        Ok(leader)
     }
 
     /// Returns the stream to a node, opening one if necessary.
-    fn route(&mut self, leader: NodeId, key: Key, now: Duration) -> Result<LinkId, Step> {
+    fn open_route(&mut self, leader: NodeId, key: Key, now: Duration) -> Result<LinkId, Step> {
         let node = self.nodes.entry(leader).or_default();
         if node.link.id().is_some() && !node.has_room() {
-            node.awaits_room(key);
+            node.queue_for_retry(key);
             return Err(Step::Wait);
         }
         node.link.open(&self.client, leader, &self.event_sender, now).map_err(Step::At)
@@ -357,15 +375,17 @@ impl Sender {
     fn send(&mut self, key: Key, route: LinkId) -> Step {
         let is_transactional = self.config.transactional.is_some();
         let Some(partition) = self.partitions.get_mut(&key) else { return Step::Wait };
-        let Some((number, records, span)) = partition.take_next(route, is_transactional) else {
+        let Some(OutgoingBatch { number, records, span }) =
+            partition.take_next(route, is_transactional)
+        else {
             return Step::Wait;
         };
 
         let node =
             self.nodes.get_mut(&route.node).expect("the node was added when its route was opened");
         let batch = v1::ProduceBatch {
-            topic_id: key.0.to_bytes().to_vec().into(),
-            partition: key.1,
+            topic_id: key.topic_id.to_bytes().to_vec().into(),
+            partition: key.partition,
             records,
         };
         node.push(Pending { key, number, batch, span });
@@ -383,9 +403,9 @@ impl Sender {
 
         for node in self.nodes.values_mut() {
             node.send_pending(now, |batches, span| {
-                self.next_request += 1;
+                self.last_request_id += 1;
                 v1::ProduceRequest {
-                    request_id: self.next_request,
+                    request_id: self.last_request_id,
                     acks: acks.into(),
                     timeout_ms: u32::try_from(timeout.as_millis()).expect("at most 15 s"),
                     batches,
@@ -402,13 +422,13 @@ impl Sender {
 
     /// Handles a metadata change. Partitions that were waiting for a new leader and now have one
     /// retry immediately.
-    fn on_view(&mut self) {
+    fn on_metadata_change(&mut self) {
         for (key, partition) in &mut self.partitions {
             if partition.leader.is_some() || !partition.queue.has_waiting() {
                 continue;
             }
-            let leader = self.client.view.leader(&partition.buffer.topic.name, key.1);
-            if leader.is_some() && leader != partition.left {
+            let leader = self.client.view.leader(&partition.buffer.topic.name, key.partition);
+            if leader.is_some() && leader != partition.failed_leader {
                 partition.attempts.not_before = partition.attempts.not_before.min(self.inbox.now());
                 self.ready.push_back(*key);
             }

@@ -23,49 +23,49 @@ pub(crate) struct TopicInfo {
     pub(crate) metrics: Publishing,
     partitions: AtomicU32,
     /// Records without a key go to this partition until its batch is closed.
-    sticky: AtomicU32,
-    /// Whether events older than the topic's retention have been stored.
-    has_expired: AtomicBool,
+    sticky_partition: AtomicU32,
+    /// See [`Self::claim_expiry_warning`].
+    has_warned_of_expiry: AtomicBool,
 }
 
 /// One topic of one producer.
 #[derive(Debug)]
 pub(crate) struct TopicState {
-    known: Arc<Topic>,
+    metadata: Arc<Topic>,
     info: Arc<TopicInfo>,
     buffers: Vec<Arc<Buffer>>,
 }
 
 impl TopicState {
-    pub(crate) fn new(known: Arc<Topic>, service: &str) -> Self {
-        let partitions = known.partitions();
+    pub(crate) fn new(metadata: Arc<Topic>, service: &str) -> Self {
+        let partitions = metadata.partitions();
         let info = Arc::new(TopicInfo {
-            name: known.name.clone(),
-            id: known.id,
-            metrics: Publishing::new(service, &known.name),
+            name: metadata.name.clone(),
+            id: metadata.id,
+            metrics: Publishing::new(service, &metadata.name),
             partitions: AtomicU32::new(partitions),
-            sticky: AtomicU32::new(random_below(partitions.max(1))),
-            has_expired: AtomicBool::new(false),
+            sticky_partition: AtomicU32::new(random_below(partitions.max(1))),
+            has_warned_of_expiry: AtomicBool::new(false),
         });
         let buffers = (0..partitions).map(|index| Arc::new(Buffer::new(info.clone(), index)));
-        Self { known, buffers: buffers.collect(), info }
+        Self { metadata, buffers: buffers.collect(), info }
     }
 
     /// Returns the state for the same topic with changed settings or more partitions. Buffered
     /// records stay where they are. A partition always keeps the same buffer, because the sender
     /// drains that buffer in order. Stale metadata with fewer partitions therefore removes no
     /// buffers.
-    pub(crate) fn renewed(&self, known: Arc<Topic>) -> Self {
+    pub(crate) fn with_metadata(&self, metadata: Arc<Topic>) -> Self {
         let mut buffers = self.buffers.clone();
-        let added = self.partitions()..known.partitions();
-        buffers.extend(added.map(|index| Arc::new(Buffer::new(self.info.clone(), index))));
-        let renewed = Self { known, info: self.info.clone(), buffers };
+        let new_indexes = self.partitions()..metadata.partitions();
+        buffers.extend(new_indexes.map(|index| Arc::new(Buffer::new(self.info.clone(), index))));
+        let renewed = Self { metadata, info: self.info.clone(), buffers };
         renewed.info.partitions.store(renewed.partitions(), Ordering::Relaxed);
         renewed
     }
 
-    pub(crate) fn known(&self) -> &Arc<Topic> {
-        &self.known
+    pub(crate) fn metadata(&self) -> &Arc<Topic> {
+        &self.metadata
     }
 
     pub(crate) fn metrics(&self) -> &Publishing {
@@ -78,26 +78,26 @@ impl TopicState {
 
     /// Maximum size of a batch for this topic.
     pub(crate) fn batch_bytes_max(&self) -> usize {
-        self.known.batch_bytes_max
+        self.metadata.batch_bytes_max
     }
 
     /// Checks that the topic accepts the record.
     pub(crate) fn check(&self, record: &NewRecord) -> Result<()> {
         let name = &self.info.name;
-        if self.known.requires_keys && record.key.is_none() {
+        if self.metadata.requires_keys && record.key.is_none() {
             let text = format!("topic {name:?} is compacted: its records need a key");
             return Err(Error::local(ErrorCode::KeyRequired, text));
         }
 
         let Some(timestamp) = record.timestamp else { return Ok(()) };
-        if self.known.accepts_future_timestamps {
+        if self.metadata.accepts_future_timestamps {
             return Ok(());
         }
 
         // Allow an extra day, because the leader's clock is authoritative and the local clock may
         // be behind it.
-        let latest = clock::wall().get().saturating_add(DAY_MS + limits::TIMESTAMP_AHEAD_MS_MAX);
-        if timestamp.get() > latest {
+        let latest_ms = clock::wall().get().saturating_add(DAY_MS + limits::TIMESTAMP_AHEAD_MS_MAX);
+        if timestamp.get() > latest_ms {
             let text = format!(
                 "timestamp {timestamp} is more than a day in the future: topic {name:?} accepts \
                  milliseconds since 1970, at most one hour in the future"
@@ -114,7 +114,7 @@ impl TopicState {
         let partition = match (record.partition, &record.key) {
             (Some(partition), _) => partition,
             (None, Some(key)) if partitions > 0 => partition_for_key(key, partitions),
-            (None, _) => self.info.sticky.load(Ordering::Relaxed),
+            (None, _) => self.info.sticky_partition.load(Ordering::Relaxed),
         };
 
         let index = usize::try_from(partition).expect("u32 fits in usize");
@@ -130,15 +130,15 @@ impl TopicState {
 }
 
 impl TopicInfo {
-    /// Records that events older than the topic's retention were stored. Returns true only the
-    /// first time.
-    pub(crate) fn is_first_expired(&self) -> bool {
-        !self.has_expired.swap(true, Ordering::Relaxed)
+    /// Returns true only at the first call, whose caller warns that events older than the topic's
+    /// retention were stored.
+    pub(crate) fn claim_expiry_warning(&self) -> bool {
+        !self.has_warned_of_expiry.swap(true, Ordering::Relaxed)
     }
 
     /// Called when the batch of `partition` is closed. Records without a key then move to another
     /// partition.
-    pub(crate) fn batch_closed(&self, partition: u32) {
+    pub(crate) fn on_batch_closed(&self, partition: u32) {
         let partitions = self.partitions.load(Ordering::Relaxed);
         if partitions < 2 {
             return;
@@ -148,9 +148,13 @@ impl TopicInfo {
         let step = 1 + random_below(partitions - 1);
         let next = (u64::from(partition) + u64::from(step)) % u64::from(partitions);
         let next = u32::try_from(next).expect("below the number of partitions");
-        let relaxed = Ordering::Relaxed;
         // The exchange fails if `partition` was not the sticky partition.
-        let _ = self.sticky.compare_exchange(partition, next, relaxed, relaxed);
+        let _ = self.sticky_partition.compare_exchange(
+            partition,
+            next,
+            Ordering::Relaxed,
+            Ordering::Relaxed,
+        );
     }
 }
 
@@ -175,7 +179,7 @@ mod tests {
             requires_schemas: false,
             is_store: false,
             accepts_future_timestamps: false,
-            missed: 0,
+            unknown_reports: 0,
         };
         TopicState::new(Arc::new(topic), "test")
     }
@@ -190,9 +194,9 @@ mod tests {
         let record = NewRecord::new("fees", "x");
         let first = chosen(&state, &record);
         assert_eq!(chosen(&state, &record), first);
-        state.info.batch_closed((first + 1) % 4);
+        state.info.on_batch_closed((first + 1) % 4);
         assert_eq!(chosen(&state, &record), first, "another batch was closed");
-        state.info.batch_closed(first);
+        state.info.on_batch_closed(first);
         assert_ne!(chosen(&state, &record), first);
     }
 
@@ -210,8 +214,12 @@ mod tests {
     fn what_the_leader_would_refuse_does_not_get_into_a_batch() {
         let state = state(1);
         let with = |requires_keys, accepts_future_timestamps| {
-            let known = Topic::clone(&state.known);
-            state.renewed(Arc::new(Topic { requires_keys, accepts_future_timestamps, ..known }))
+            let metadata = Topic::clone(&state.metadata);
+            state.with_metadata(Arc::new(Topic {
+                requires_keys,
+                accepts_future_timestamps,
+                ..metadata
+            }))
         };
         let code = |state: &TopicState, record: &NewRecord| {
             state.check(record).err().and_then(|error| error.code())
@@ -232,8 +240,8 @@ mod tests {
         let state = state(1);
         let record = NewRecord::new("fees", "x").partition(0);
         let before = state.buffer_for(&record).unwrap().clone();
-        let known = Topic { leaders: vec![None; 3], ..Topic::clone(&state.known) };
-        let renewed = state.renewed(Arc::new(known));
+        let metadata = Topic { leaders: vec![None; 3], ..Topic::clone(&state.metadata) };
+        let renewed = state.with_metadata(Arc::new(metadata));
         assert!(Arc::ptr_eq(&before, renewed.buffer_for(&record).unwrap()));
         assert_eq!(chosen(&renewed, &record.partition(2)), 2);
     }
@@ -241,11 +249,12 @@ mod tests {
     #[test]
     fn keys_use_the_new_partition_count_and_stale_metadata_removes_no_buffer() {
         let state = state(2);
-        let known = |count| Topic { leaders: vec![None; count], ..Topic::clone(&state.known) };
-        let grown = state.renewed(Arc::new(known(9)));
+        let metadata =
+            |count| Topic { leaders: vec![None; count], ..Topic::clone(&state.metadata) };
+        let grown = state.with_metadata(Arc::new(metadata(9)));
         let record = NewRecord::new("fees", "x").partition(7);
         let buffer = grown.buffer_for(&record).unwrap().clone();
-        let older = grown.renewed(Arc::new(known(2)));
+        let older = grown.with_metadata(Arc::new(metadata(2)));
         assert!(Arc::ptr_eq(&buffer, older.buffer_for(&record).unwrap()));
         let keyed = NewRecord::new("fees", "x").key("T-1");
         for state in [&grown, &older] {

@@ -6,7 +6,7 @@ use quipu_proto::Rpc;
 use quipu_proto::v1::{self, Queue};
 use quipu_types::ErrorCode;
 
-use super::calls::{Queues, named};
+use super::calls::{Queues, find_queue};
 use crate::reader::bounds::{self, RequestedRange};
 use crate::{End, Result, Start, clock};
 
@@ -73,7 +73,8 @@ impl Queues {
         let NewQueue { topic, name, settings, start } = queue;
         let mut declared = Declared::default();
         for topic in self.shared.topics_of(&topic).await?.iter() {
-            // Offsets need every leader, and a service must be able to restart without one.
+            // Only a new queue needs start offsets. Finding them needs every leader, and a service
+            // must be able to restart while one is missing.
             let needs_offsets =
                 start != Start::Earliest && self.look_up(topic, &name).await?.queues.is_empty();
             let start = if needs_offsets { start } else { Start::Earliest };
@@ -81,13 +82,13 @@ impl Queues {
                 topic: topic.to_string(),
                 name: name.clone(),
                 settings: settings.clone(),
-                start_offsets: self.offsets(topic, start).await?,
+                start_offsets: self.start_offsets(topic, start).await?,
                 validate_only: self.validate_only,
                 timeout_ms: 0,
             };
 
-            let response = self.change("declare", &name, request).await?;
-            let queue = named(response.queue.as_slice(), topic, &name)?;
+            let response = self.send_change("declare", &name, request).await?;
+            let queue = find_queue(response.queue.as_slice(), topic, &name)?;
             declared = Declared { queue, is_new: response.is_new };
         }
         Ok(declared)
@@ -110,7 +111,8 @@ impl Queues {
             validate_only: self.validate_only,
             timeout_ms: 0,
         };
-        named(self.change("change", name, request).await?.queue.as_slice(), topic, name)
+        let response = self.send_change("change", name, request).await?;
+        find_queue(response.queue.as_slice(), topic, name)
     }
 
     /// Makes a queue deliver every record from `start` on, and no earlier one. All its locks end.
@@ -118,7 +120,7 @@ impl Queues {
     /// # Errors
     /// `UNKNOWN_QUEUE`; `OFFSET_OUT_OF_RANGE` for an offset beyond the end of a partition.
     pub async fn reset(&self, topic: &str, name: &str, start: Start) -> Result<Queue> {
-        self.reset_to(topic, name, self.offsets(topic, start).await?).await
+        self.reset_to(topic, name, self.start_offsets(topic, start).await?).await
     }
 
     /// Like [`Self::reset`], with an offset for each partition. An absent partition starts at its
@@ -139,7 +141,8 @@ impl Queues {
             validate_only: self.validate_only,
             timeout_ms: 0,
         };
-        named(self.change("reset", name, request).await?.queue.as_slice(), topic, name)
+        let response = self.send_change("reset", name, request).await?;
+        find_queue(response.queue.as_slice(), topic, name)
     }
 
     /// Deletes a queue. Its records stay in the topic.
@@ -153,7 +156,7 @@ impl Queues {
             validate_only: self.validate_only,
             timeout_ms: 0,
         };
-        self.change("delete", name, request).await.map(drop)
+        self.send_change("delete", name, request).await.map(drop)
     }
 
     /// The queues that the caller may see, optionally only those of a topic or an alias, and only
@@ -166,63 +169,71 @@ impl Queues {
         let name = name.unwrap_or_default();
         // The name is tried as a topic first, because looking up an alias needs a permission.
         let error = match self.look_up(topic, name).await {
-            Err(it) if it.is_not_found() || it.code() == Some(ErrorCode::InvalidAlias) => it,
+            Err(error) if error.is_not_found() || error.code() == Some(ErrorCode::InvalidAlias) => {
+                error
+            }
             result => return Ok(result?.queues),
         };
 
+        // If the name is not an alias either, the first error is the one to report.
+        let Ok(topics) = self.shared.topics_of(topic).await else { return Err(error) };
         let mut queues = Vec::new();
-        for topic in self.shared.topics_of(topic).await.or(Err(error))?.iter() {
+        for topic in topics.iter() {
             queues.extend(self.look_up(topic, name).await?.queues);
         }
         Ok(queues)
     }
 
-    /// One queue. For an alias, it is that of the last topic that has one.
+    /// One queue. For an alias, it is the queue of the last topic that has a queue with this name.
     ///
     /// # Errors
     /// `UNKNOWN_TOPIC`, `UNKNOWN_QUEUE`.
     pub async fn get(&self, topic: &str, name: &str) -> Result<Queue> {
-        named(&self.list(Some(topic), Some(name)).await?, topic, name)
+        find_queue(&self.list(Some(topic), Some(name)).await?, topic, name)
     }
 
     /// The queues with this name on a topic, or on the topics of an alias. A topic that was
     /// appended to the alias gets a queue with the settings of the one before it.
     pub(super) async fn resolve(&self, source: &str, name: &str) -> Result<Vec<Queue>> {
         let mut queues = Vec::new();
-        let mut appended = Vec::new();
+        // The queues for the topics after the last topic that has the queue.
+        let mut missing_queues = Vec::new();
         for topic in self.shared.topics_of(source).await?.iter() {
-            match self.cached(topic, name).await {
+            match self.cached_queue(topic, name).await {
                 Err(error) if error.code() == Some(ErrorCode::UnknownQueue) => {
-                    appended.push(NewQueue::new(&**topic, name));
+                    missing_queues.push(NewQueue::new(&**topic, name));
                 }
-                found => {
-                    queues.push(found?);
-                    appended.clear();
+                Err(error) => return Err(error),
+                Ok(queue) => {
+                    queues.push(queue);
+                    missing_queues.clear();
                 }
             }
         }
 
-        let settings = named(&queues, source, name)?.settings;
-        for new in appended {
-            queues.push(self.declare(NewQueue { settings: settings.clone(), ..new }).await?.queue);
+        let settings = find_queue(&queues, source, name)?.settings;
+        for new_queue in missing_queues {
+            let declared =
+                self.declare(NewQueue { settings: settings.clone(), ..new_queue }).await?;
+            queues.push(declared.queue);
         }
         Ok(queues)
     }
 
-    async fn change<Q: Rpc>(&self, verb: &str, name: &str, request: Q) -> Result<Q::Response> {
+    async fn send_change<Q: Rpc>(&self, verb: &str, name: &str, request: Q) -> Result<Q::Response> {
         let result = Box::pin(self.shared.call(format!("{verb} queue {name:?}"), request)).await;
         self.shared.queues.clear();
         result
     }
 
-    async fn offsets(&self, topic: &str, start: Start) -> Result<BTreeMap<u32, u64>> {
+    async fn start_offsets(&self, topic: &str, start: Start) -> Result<BTreeMap<u32, u64>> {
         if start == Start::Earliest {
             return Ok(BTreeMap::new());
         }
         let topic = self.shared.current_topic(topic).await?;
         let range = RequestedRange { start, end: End::Never, now: clock::wall() };
         let ranges = (0..topic.partitions()).map(|index| (index, range)).collect();
-        let found = bounds::find(&self.shared, &topic, ranges).await?;
-        Ok(found.into_iter().map(|(index, bounds)| (index, bounds.start)).collect())
+        let bounds_by_partition = bounds::find(&self.shared, &topic, ranges).await?;
+        Ok(bounds_by_partition.into_iter().map(|(index, bounds)| (index, bounds.start)).collect())
     }
 }

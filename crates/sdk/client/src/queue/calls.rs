@@ -7,9 +7,15 @@ use quipu_proto::v1;
 use quipu_types::queue::{QueueError, check_name};
 use quipu_types::{Effect, Retry};
 
+use crate::clock::FOREVER;
 pub(super) use crate::error::rejected;
 use crate::shared::Shared;
 use crate::{Error, Result};
+
+/// The `name` with which [`Queues::look_up`] returns all queues.
+pub(super) const ALL_QUEUES: &str = "";
+/// The bound on a caller's wait. It is far above the longest delay, and cannot overflow an instant.
+pub(super) const WAIT_MAX: Duration = FOREVER.saturating_mul(100);
 
 /// The queues of a cluster. Cheap to clone. Calls that have no timeout of their own are retried
 /// within [`crate::ClientBuilder::request_timeout`].
@@ -44,15 +50,19 @@ impl Queues {
     }
 
     /// A queue of a topic, as it was up to a few seconds ago.
-    pub(super) async fn cached(&self, topic: &str, name: &str) -> Result<v1::Queue> {
-        self.check(topic, name, |list| named(&list.queues, topic, name)).await
+    pub(super) async fn cached_queue(&self, topic: &str, name: &str) -> Result<v1::Queue> {
+        self.check(topic, name, |list| find_queue(&list.queues, topic, name)).await
     }
 }
 
-pub(super) fn named(queues: &[v1::Queue], topic: &str, name: &str) -> Result<v1::Queue> {
+/// The last queue with this name. `topic` is only for the error.
+pub(super) fn find_queue(queues: &[v1::Queue], topic: &str, name: &str) -> Result<v1::Queue> {
     check_name(name).map_err(rejected)?;
-    let found = queues.iter().rfind(|queue| queue.name == name).cloned();
-    found.ok_or_else(|| rejected(QueueError::unknown(topic, name)))
+    queues
+        .iter()
+        .rfind(|queue| queue.name == name)
+        .cloned()
+        .ok_or_else(|| rejected(QueueError::unknown(topic, name)))
 }
 
 pub(super) fn reference(queue: &v1::Queue) -> v1::QueueRef {

@@ -8,7 +8,7 @@ use futures::stream::FuturesUnordered;
 use quipu_proto::v1::{self, Queue, QueuePartition};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::calls::{Queues, is_permanent, named};
+use super::calls::{Queues, find_queue, is_permanent};
 use crate::call::Target;
 use crate::{Result, backoff};
 
@@ -38,13 +38,21 @@ impl QueueDescription {
         self.sum(|it| it.backlog + it.ready + it.locked + it.delayed + it.retrying + it.blocked)
     }
 
-    fn add(&mut self, part: QueuePartition) {
-        if let Ok(at) = self.unavailable.binary_search(&part.partition) {
-            self.unavailable.remove(at);
+    fn without_state(queue: &Queue) -> Self {
+        Self {
+            queue: queue.clone(),
+            partitions: Vec::new(),
+            unavailable: (0..queue.partitions).collect(),
         }
-        match self.partitions.binary_search_by_key(&part.partition, |it| it.partition) {
-            Ok(at) => self.partitions[at] = part,
-            Err(at) => self.partitions.insert(at, part),
+    }
+
+    fn add(&mut self, partition: QueuePartition) {
+        if let Ok(index) = self.unavailable.binary_search(&partition.partition) {
+            self.unavailable.remove(index);
+        }
+        match self.partitions.binary_search_by_key(&partition.partition, |it| it.partition) {
+            Ok(index) => self.partitions[index] = partition,
+            Err(index) => self.partitions.insert(index, partition),
         }
     }
 }
@@ -63,35 +71,35 @@ impl Queues {
     ) -> Result<Vec<QueueDescription>> {
         let mut queues = self.list(topic, name).await?;
         if let Some((topic, name)) = topic.zip(name) {
-            named(&queues, topic, name)?;
+            // Fail if the queue does not exist.
+            find_queue(&queues, topic, name)?;
         }
         // For a named queue, the nodes report the missing permission.
         queues.retain(|queue| name.is_some() || !queue.is_state_hidden);
 
-        let mut described = Vec::new();
+        let mut descriptions = Vec::new();
+        // One request covers all topics, or else one topic of an alias.
         for queues in queues.chunk_by(|a, b| topic.is_none() || a.topic == b.topic) {
             let request = v1::DescribeQueuesRequest {
-                topic: topic.map(|_| queues[0].topic.clone()).unwrap_or_default(),
+                topic: if topic.is_some() { queues[0].topic.clone() } else { String::new() },
                 name: name.unwrap_or_default().to_owned(),
                 timeout_ms: 0,
             };
-            described.extend(Box::pin(self.collect(queues, &request)).await?);
+            descriptions.extend(Box::pin(self.query_nodes(queues, &request)).await?);
         }
-        Ok(described)
+        Ok(descriptions)
     }
 
     /// Queries every node until each partition is described, or the time has passed.
-    async fn collect(
+    async fn query_nodes(
         &self,
         queues: &[Queue],
         request: &v1::DescribeQueuesRequest,
     ) -> Result<Vec<QueueDescription>> {
-        let empty = |queue: &Queue| QueueDescription {
-            queue: queue.clone(),
-            partitions: Vec::new(),
-            unavailable: (0..queue.partitions).collect(),
-        };
-        let mut found: BTreeMap<_, _> = queues.iter().map(|it| (it.queue_id, empty(it))).collect();
+        let mut descriptions: BTreeMap<_, _> = queues
+            .iter()
+            .map(|queue| (queue.queue_id, QueueDescription::without_state(queue)))
+            .collect();
 
         let query = |node, attempts| async move {
             if attempts > 0 {
@@ -103,23 +111,27 @@ impl Queues {
             self.shared.view.load().nodes.keys().map(|node| query(*node, 0)).collect();
         let deadline = Instant::now() + LEADERS_WAIT;
 
-        while found.values().any(|it| !it.unavailable.is_empty()) {
+        while descriptions.values().any(|it| !it.unavailable.is_empty()) {
             let Ok(Some((node, attempts, result))) = timeout_at(deadline, calls.next()).await
             else {
                 self.shared.want_refresh();
                 break;
             };
-            let response = match result {
+            match result {
+                Ok((response, _)) => {
+                    for partition in response.partitions {
+                        if let Some(description) = descriptions.get_mut(&partition.queue_id) {
+                            description.add(partition);
+                        }
+                    }
+                }
                 Err(error) if is_permanent(&error) => return Err(error),
-                result => result.unwrap_or_default().0,
-            };
-
-            for part in response.partitions {
-                found.entry(part.queue_id).and_modify(|queue| queue.add(part));
+                // The node is queried again. Until it responds, its partitions are unavailable.
+                Err(_) => {}
             }
             calls.push(query(node, attempts));
         }
 
-        Ok(queues.iter().filter_map(|it| found.remove(&it.queue_id)).collect())
+        Ok(queues.iter().filter_map(|it| descriptions.remove(&it.queue_id)).collect())
     }
 }

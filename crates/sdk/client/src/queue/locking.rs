@@ -42,7 +42,8 @@ pub struct Locked {
 pub(super) struct Offer {
     records: Arc<Mutex<Vec<Locked>>>,
     pub(super) has_more: bool,
-    _held: oneshot::Sender<()>,
+    /// Dropping it wakes the task that defers the remaining records.
+    _drop_signal: oneshot::Sender<()>,
 }
 
 impl Offer {
@@ -66,49 +67,67 @@ impl Queues {
         let partition = request.partition;
         let response = match self.shared.once_on(Class::Fetch, node, request).await {
             Ok(response) => response,
-            Err(error) => return drop(reply.send(Err(error))),
+            Err(error) => {
+                // The receiver may have been dropped.
+                let _ = reply.send(Err(error));
+                return;
+            }
         };
         self.shared.note_leader(&topic, partition, node);
 
         let queue_id = queue.queue_id;
-        let queue = queue.name.into();
-        let receipt = Receipt { topic, queue, queue_id, partition, offset: 0, lock: 0 };
+        let queue: Arc<str> = queue.name.into();
         let has_more = response.has_more;
-        let records = Arc::new(Mutex::new(decode(&receipt, response)));
+        let records = Arc::new(Mutex::new(decode(&topic, &queue, queue_id, partition, response)));
 
-        let (held, dropped) = oneshot::channel();
-        drop(reply.send(Ok(Offer { records: Arc::clone(&records), has_more, _held: held })));
-        let _ = tokio::time::timeout(OFFER_TIME, dropped).await;
+        let (drop_signal, offer_dropped) = oneshot::channel();
+        let offer = Offer { records: Arc::clone(&records), has_more, _drop_signal: drop_signal };
+        // Whether the offer is taken, dropped or times out, the records that remain are deferred.
+        let _ = reply.send(Ok(offer));
+        let _ = tokio::time::timeout(OFFER_TIME, offer_dropped).await;
 
-        let rest: Vec<_> =
+        let deferrals: Vec<_> =
             records.lock().drain(..).map(|it| it.receipt.defer(Duration::ZERO)).collect();
-        if let Some(error) = self.settle(&rest).await.into_iter().find_map(Result::err) {
-            let Receipt { topic, queue, .. } = receipt;
+        let results = self.settle(&deferrals).await;
+        if let Some(error) = results.into_iter().find_map(Result::err) {
             tracing::warn!(%topic, %queue, %error, "unused records stay locked until their lock ends");
         }
     }
 }
 
-fn decode(source: &Receipt, response: v1::ReceiveResponse) -> Vec<Locked> {
+fn decode(
+    topic: &Arc<str>,
+    queue: &Arc<str>,
+    queue_id: u64,
+    partition: u32,
+    response: v1::ReceiveResponse,
+) -> Vec<Locked> {
     let dead_letters = Arc::from(response.dead_letters);
-    let records = response.records.into_iter().map(|it| Locked {
+    let records = response.records.into_iter().map(|record| Locked {
         record: Record {
-            topic: Arc::clone(&source.topic),
-            partition: source.partition,
-            offset: it.offset,
-            timestamp: TimestampMs::new(it.timestamp_ms),
-            key: it.key,
-            value: it.value,
-            headers: it
+            topic: Arc::clone(topic),
+            partition,
+            offset: record.offset,
+            timestamp: TimestampMs::new(record.timestamp_ms),
+            key: record.key,
+            value: record.value,
+            headers: record
                 .headers
                 .into_iter()
-                .map(|it| RecordHeader::new(it.name, it.value))
+                .map(|header| RecordHeader::new(header.name, header.value))
                 .collect(),
         },
-        receipt: Receipt { offset: it.offset, lock: it.lock, ..source.clone() },
-        deliveries: it.deliveries,
-        is_exhausted: it.is_exhausted,
-        is_alone: it.is_alone,
+        receipt: Receipt {
+            topic: Arc::clone(topic),
+            queue: Arc::clone(queue),
+            queue_id,
+            partition,
+            offset: record.offset,
+            lock: record.lock,
+        },
+        deliveries: record.deliveries,
+        is_exhausted: record.is_exhausted,
+        is_alone: record.is_alone,
         lock_time: Duration::from_millis(response.lock_ms.into()),
         dead_letters: Arc::clone(&dead_letters),
     });

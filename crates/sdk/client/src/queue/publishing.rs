@@ -12,9 +12,10 @@ use quipu_types::{ErrorCode, Retry, TimestampMs, TopicId, print_duration};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::calls::{Queues, is_permanent, millis, named, reference, rejected};
+use super::calls::{
+    ALL_QUEUES, Queues, WAIT_MAX, find_queue, is_permanent, millis, reference, rejected,
+};
 use super::settle::fields;
-use crate::clock::FOREVER;
 use crate::record::{NewRecord, Receipt};
 use crate::stall::StallWarning;
 use crate::{Error, Result, backoff};
@@ -34,13 +35,13 @@ pub enum Due {
 impl Due {
     /// The delay and the due time in milliseconds, rounded up.
     fn resolve(self, now: TimestampMs) -> (u64, u64) {
-        let now = now.get().unsigned_abs();
+        let now_ms = now.get().unsigned_abs();
         match self {
-            // `now` is rounded down.
-            Self::After(delay) => (millis(delay), millis(delay).saturating_add(now + 1)),
+            // `now_ms` is rounded down, so one more millisecond keeps the record from being early.
+            Self::After(delay) => (millis(delay), millis(delay).saturating_add(now_ms + 1)),
             Self::At(time) => {
-                let due = time.duration_since(UNIX_EPOCH).map_or(0, millis);
-                (due.saturating_sub(now), due)
+                let due_ms = time.duration_since(UNIX_EPOCH).map_or(0, millis);
+                (due_ms.saturating_sub(now_ms), due_ms)
             }
         }
     }
@@ -90,14 +91,14 @@ impl FromStr for Ticket {
     type Err = Error;
 
     fn from_str(text: &str) -> Result<Self> {
-        let parsed = fields(text).and_then(|[topic, id, partition, offset]| {
+        let ticket = fields(text).and_then(|[topic, id, partition, offset]| {
             let partition = partition.parse().ok()?;
             let offset = offset.parse().ok()?;
             Some(Self { topic: topic.into(), topic_id: id.parse().ok()?, partition, offset })
         });
-        parsed.ok_or_else(|| {
-            let start = format!("{text:.64}");
-            let text = format!("{start:?} is not a ticket: pass that of a delayed event");
+        ticket.ok_or_else(|| {
+            let excerpt = format!("{text:.64}");
+            let text = format!("{excerpt:?} is not a ticket: pass that of a delayed event");
             Error::local(ErrorCode::Malformed, text)
         })
     }
@@ -139,23 +140,25 @@ impl Queues {
         let (delay_ms, due_ms) = due.into().resolve(self.shared.channels.now());
         let topic = &self.shared.written_topic(topic).await?.name;
         let check = |list: &v1::ListQueuesResponse| {
-            let text = if list.queues.is_empty() {
-                format!(
+            if list.queues.is_empty() {
+                let text = format!(
                     "topic {topic} has no queue, and only queues obey a delay: create one with \
                      `quipu queue create`"
-                )
-            } else if delay_ms > list.delay_max_ms {
-                let [delay, limit] = [delay_ms, list.delay_max_ms].map(print_duration);
-                format!(
+                );
+                return Err(Error::local(ErrorCode::InvalidDelay, text));
+            }
+            if delay_ms > list.delay_max_ms {
+                let delay = print_duration(delay_ms);
+                let limit = print_duration(list.delay_max_ms);
+                let text = format!(
                     "a delay of {delay} is too long for topic {topic}: the limit is {limit}, which \
                      is half of its retention-time and at most one year"
-                )
-            } else {
-                return Ok(RecordHeader::new(DUE_HEADER, Some(due_ms.to_string().into())));
-            };
-            Err(Error::local(ErrorCode::InvalidDelay, text))
+                );
+                return Err(Error::local(ErrorCode::InvalidDelay, text));
+            }
+            Ok(RecordHeader::new(DUE_HEADER, Some(due_ms.to_string().into())))
         };
-        self.check(topic, "", check).await
+        self.check(topic, ALL_QUEUES, check).await
     }
 
     /// The ticket of a delayed record that this client has just published.
@@ -183,6 +186,7 @@ impl Queues {
     /// `INVALID_DELAY` if it has no due time.
     pub async fn cancel(&self, ticket: &Ticket) -> Result<()> {
         let Ticket { topic, topic_id, partition, offset } = ticket.clone();
+        // The call finds the leader in the cached metadata, so the topic must be there.
         self.shared.topic(&topic).await?;
         let topic_id = topic_id.to_bytes().to_vec().into();
         let request = v1::CancelDelayedRequest { topic_id, partition, offset, timeout_ms: 0 };
@@ -201,7 +205,7 @@ impl Queues {
     ) -> Result<Queue> {
         let topic = &self.shared.written_topic(topic).await?.name;
         let check = |list: &v1::ListQueuesResponse| {
-            let queue = named(&list.queues, topic, name)?;
+            let queue = find_queue(&list.queues, topic, name)?;
             // A newer node may have other settings that this client cannot parse.
             let types = queue.settings.get("types").cloned().unwrap_or_default();
             let filter = QueueSettings::parse(&[("types".to_owned(), types.clone())].into());
@@ -232,7 +236,7 @@ impl Queues {
         let Some(offset) = receipt.offset else { return Handling::Unknown };
         let Receipt { topic, partition, .. } = receipt;
 
-        let deadline = Instant::now() + timeout.min(100 * FOREVER);
+        let deadline = Instant::now() + timeout.min(WAIT_MAX);
         let mut failures = 0_u32;
         let mut responded_at = Instant::now();
         let mut stall = StallWarning::default();
@@ -240,17 +244,20 @@ impl Queues {
 
         loop {
             let polling = Box::pin(self.poll_settled(&mut queue, receipt, offset, deadline));
-            match timeout_at(deadline + RESPONSE_WAIT, polling).await {
-                Ok(Ok(Handling::Pending)) if Instant::now() < deadline => {
+            let Ok(result) = timeout_at(deadline + RESPONSE_WAIT, polling).await else {
+                return Handling::Pending;
+            };
+            match result {
+                Ok(Handling::Pending) if Instant::now() < deadline => {
                     failures = 0;
                     responded_at = Instant::now();
                     stall = StallWarning::default();
                 }
-                Ok(Ok(handling)) => return handling,
-                Ok(Err(error)) => {
+                Ok(handling) => return handling,
+                Err(error) => {
                     let is_final =
                         is_permanent(&error) || self.shared.channels.check_not_replaced().is_err();
-                    if is_final || stall.is_due(responded_at.elapsed()) {
+                    if is_final || stall.claim_warning(responded_at.elapsed()) {
                         let queue = &queue.name;
                         tracing::warn!(%topic, partition, offset, queue, %error, "cannot check whether the event is handled");
                     }
@@ -258,12 +265,14 @@ impl Queues {
                     failures = failures.saturating_add(1);
                     let pause =
                         backoff::pause(failures, error.throttle_pause().unwrap_or_default());
-                    if is_final || Instant::now() + pause >= deadline + RESPONSE_WAIT {
-                        return if is_final { Handling::Unknown } else { Handling::Pending };
+                    if is_final {
+                        return Handling::Unknown;
+                    }
+                    if Instant::now() + pause >= deadline + RESPONSE_WAIT {
+                        return Handling::Pending;
                     }
                     sleep(pause).await;
                 }
-                Err(_) => return Handling::Pending,
             }
         }
     }
@@ -278,7 +287,7 @@ impl Queues {
         self.shared
             .call_leader("check a record of", (&queue.topic, partition), request)
             .await
-            .map(handling)
+            .map(handling_from_proto)
     }
 
     /// Makes one `WaitSettled` call, and follows redirects and changes of the queue's id.
@@ -289,14 +298,15 @@ impl Queues {
         offset: u64,
         deadline: Instant,
     ) -> Result<Handling> {
-        // An alias has changed since the queue was looked up.
+        // The topics differ if an alias has changed since the queue was looked up.
         if *queue.topic != **topic {
-            *queue = self.cached(topic, &queue.name).await?;
+            *queue = self.cached_queue(topic, &queue.name).await?;
         }
         loop {
             let leader = self.shared.topic(topic).await?.leader(partition);
-            let node = leader.or_else(|| self.shared.view.any_node(true));
-            let node = node.ok_or_else(|| Error::invalid("no node is known"))?;
+            let Some(node) = leader.or_else(|| self.shared.view.next_node()) else {
+                return Err(Error::invalid("no node is known"));
+            };
 
             let left_ms = millis(deadline.saturating_duration_since(Instant::now()));
             let wait_ms =
@@ -314,35 +324,36 @@ impl Queues {
                 () = self.shared.leader_changed(topic, partition, leader) => continue,
             };
             let error = match result {
-                Ok(response) => return Ok(handling(response)),
+                Ok(response) => return Ok(handling_from_proto(response)),
                 Err(error) => error,
             };
 
-            match error.retry() {
-                _ if error.is_not_found() => {
-                    self.shared.queues.clear();
-                    let current = self.cached(topic, &queue.name).await?;
-                    // In a new topic of the same name, the offset is that of another record.
-                    if current.topic_id == queue.topic_id && current.queue_id != queue.queue_id {
-                        *queue = current;
-                        continue;
-                    }
+            if error.is_not_found() {
+                self.shared.queues.clear();
+                let current = self.cached_queue(topic, &queue.name).await?;
+                // In a new topic of the same name, the offset is that of another record.
+                if current.topic_id == queue.topic_id && current.queue_id != queue.queue_id {
+                    *queue = current;
+                    continue;
                 }
-                Retry::At(node) => self.shared.note_leader(topic, partition, node),
-                Retry::After(_) | Retry::Never => self.shared.want_refresh(),
+            } else if let Retry::At(node) = error.retry() {
+                self.shared.note_leader(topic, partition, node);
+            } else {
+                self.shared.want_refresh();
             }
             return Err(error);
         }
     }
 }
 
-fn handling(response: v1::WaitSettledResponse) -> Handling {
+fn handling_from_proto(response: v1::WaitSettledResponse) -> Handling {
     v1::wait_settled_response::Handling::decode(response.handling).unwrap_or(Handling::Unknown)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::clock::FOREVER;
 
     #[test]
     fn a_due_time_is_rounded_up_and_does_not_overflow() {

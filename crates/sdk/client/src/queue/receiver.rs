@@ -21,7 +21,7 @@ use quipu_types::limits::{
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::calls::{Queues, is_permanent, reference};
+use super::calls::{Queues, WAIT_MAX, is_permanent, reference};
 use super::locking::{Locked, Offer};
 use crate::clock::FOREVER;
 use crate::leader::OVERDUE;
@@ -31,6 +31,8 @@ use crate::{ConnectionState, Error, IntoName, Result, backoff};
 
 /// How often a node with ready partitions is queried for further ones.
 const WAIT_INTERVAL: Duration = Duration::from_millis(100);
+/// The pause before the next `Wait` after a `Receive` without records.
+const EMPTY_RECEIVE_PAUSE: Duration = Duration::from_millis(10);
 /// How long the first `Receive` waits for the slower nodes. Otherwise, receivers that are used only
 /// once would drain the nearest node before any other.
 const FAIRNESS_WAIT: Duration = Duration::from_millis(50);
@@ -46,7 +48,7 @@ const FAILURES_EXPECTED: u32 = 6;
 pub struct Receiver {
     client: Queues,
     /// Pairs of a topic or an alias, and the name of a queue.
-    wanted: Vec<(Arc<str>, Arc<str>)>,
+    subscriptions: Vec<(Arc<str>, Arc<str>)>,
     /// The fields that all requests share.
     request: v1::ReceiveRequest,
     /// The topics of the aliases at the last lookup. `None` if another lookup is needed.
@@ -67,6 +69,7 @@ pub struct Receiver {
     locking: watch::Sender<()>,
     state: watch::Sender<ConnectionState>,
     stall: StallWarning,
+    /// See [`Self::unreached`].
     unreached: Option<Error>,
 }
 
@@ -97,10 +100,14 @@ struct Failure {
 }
 
 impl Failure {
-    fn add(slot: &mut Option<Self>, error: Error) -> &Self {
-        let (since, count) =
-            slot.take().map_or_else(|| (Instant::now(), 0), |it| (it.since, it.count));
-        slot.insert(Self { since, count: count.saturating_add(1), error })
+    /// The failures so far, followed by one more.
+    fn after(earlier: Option<Self>, error: Error) -> Self {
+        match earlier {
+            Some(Self { since, count, .. }) => {
+                Self { since, count: count.saturating_add(1), error }
+            }
+            None => Self { since: Instant::now(), count: 1, error },
+        }
     }
 
     fn pause(&self) -> Duration {
@@ -124,10 +131,11 @@ impl Queues {
         &self,
         queues: impl IntoIterator<Item = (impl IntoName, impl IntoName)>,
     ) -> Receiver {
-        let wanted = queues.into_iter().map(|(topic, name)| (topic.into_name(), name.into_name()));
+        let subscriptions =
+            queues.into_iter().map(|(topic, name)| (topic.into_name(), name.into_name()));
         let receiver = Receiver {
             client: self.clone().validate_only(false),
-            wanted: wanted.collect(),
+            subscriptions: subscriptions.collect(),
             request: v1::ReceiveRequest::default(),
             aliases: None,
             lookup: None,
@@ -162,6 +170,7 @@ impl Receiver {
     /// larger. Default and maximum: 8 MiB.
     #[must_use]
     pub fn max_bytes(mut self, bytes: u32) -> Self {
+        // In a request, 0 means the maximum.
         self.request.max_bytes = if bytes as usize > QUEUE_RECEIVE_BYTES_MAX { 0 } else { bytes };
         self
     }
@@ -193,7 +202,8 @@ impl Receiver {
     /// # Errors
     /// As [`Self::receive`].
     pub async fn ready(&mut self, wait: Duration) -> Result<bool> {
-        self.run(None, wait).await.map(|_| !self.ready.is_empty())
+        self.run(None, wait).await?;
+        Ok(!self.ready.is_empty())
     }
 
     /// Why the last call could not check some partitions, which may have ready records.
@@ -205,7 +215,7 @@ impl Receiver {
 
     /// Without `max`, it returns when it would start a `Receive`.
     async fn run(&mut self, max: Option<usize>, wait: Duration) -> Result<Vec<Locked>> {
-        if max == Some(0) || self.wanted.is_empty() {
+        if max == Some(0) || self.subscriptions.is_empty() {
             return Err(Error::invalid(
                 "receive needs a queue, and a maximum of at least 1 record",
             ));
@@ -214,25 +224,26 @@ impl Receiver {
             self.probe_again();
         }
 
-        let deadline = Instant::now() + wait.min(100 * FOREVER);
+        let deadline = Instant::now() + wait.min(WAIT_MAX);
         let mut changes = self.client.shared.view.changes();
         loop {
             self.client.shared.channels.check_not_replaced()?;
             self.start_lookup();
 
             let now = Instant::now();
-            let wait_at = self.start_waits(now, now >= deadline);
+            let only_probes = now >= deadline;
+            let wait_at = self.start_waits(now, only_probes);
             let receive_at = self.receive_at();
             let end_at = self.end_at(deadline);
-            let next = [wait_at, receive_at, end_at].into_iter().flatten().min();
-            let next = next.unwrap_or(now + FOREVER);
+            let wake_at =
+                [wait_at, receive_at, end_at].into_iter().flatten().min().unwrap_or(now + FOREVER);
 
             // Responses come first, so that no call is started or abandoned needlessly.
             let event = tokio::select! {
                 biased;
                 event = poll_fn(|context| self.poll_event(context)) => Some(event),
-                () = async {}, if next <= now => None,
-                () = sleep_until(next) => None,
+                () = async {}, if wake_at <= now => None,
+                () = sleep_until(wake_at) => None,
                 _ = changes.changed() => None,
             };
 
@@ -241,28 +252,30 @@ impl Receiver {
                 Some(Event::LookedUp(Err(error))) if Instant::now() >= deadline => {
                     return Err(error);
                 }
-                Some(Event::LookedUp(result)) => self.looked_up(result)?,
-                Some(Event::Waited(node, Ok(response))) => self.waited(node, &response.ready),
+                Some(Event::LookedUp(result)) => self.on_lookup(result)?,
+                Some(Event::Waited(node, Ok(response))) => self.on_ready(node, &response.ready),
                 Some(Event::Received(source, Ok(offer))) => {
-                    records = self.received(source, offer, max.unwrap_or(0))
+                    records = self.accept_offer(source, offer, max.unwrap_or(0))
                 }
                 Some(
                     Event::Waited(node, Err(error))
                     | Event::Received(Source { node, .. }, Err(error)),
                 ) => {
-                    self.failed(node, error)?;
+                    self.record_failure(node, error)?;
                 }
                 None if receive_at.is_some_and(|at| at <= now) => match max {
                     Some(max) => self.start_receive(max),
                     None => return Ok(records),
                 },
                 None if end_at.is_some_and(|at| at <= now) => {
-                    return self.check().map(|()| records);
+                    self.report_failures()?;
+                    return Ok(records);
                 }
                 None => {}
             }
 
-            drop(self.check());
+            // An outage is returned only at the end of the wait. Until then, the calls are retried.
+            drop(self.report_failures());
             if !records.is_empty() {
                 return Ok(records);
             }
@@ -274,6 +287,7 @@ impl Receiver {
     pub async fn close(self) {
         let locking = self.locking.clone();
         drop(self);
+        // After a timeout, the records return to their queue when their locks end.
         let _ = timeout(OTHERS_WAIT, locking.closed()).await;
     }
 
@@ -294,7 +308,9 @@ impl Receiver {
         for (&source, reply) in &mut self.receiving {
             if let Poll::Ready(result) = reply.poll_unpin(context) {
                 self.receiving.remove(&source);
-                self.current.take_if(|(current, _)| *current == source);
+                if self.current.is_some_and(|(current, _)| current == source) {
+                    self.current = None;
+                }
                 return Poll::Ready(Event::Received(source, result.unwrap_or(Err(Error::Closed))));
             }
         }
@@ -303,37 +319,38 @@ impl Receiver {
 
     fn start_lookup(&mut self) {
         let view = &self.client.shared.view;
-        let aliases = Some(self.wanted.iter().filter_map(|(name, _)| view.alias(name)).collect());
+        let aliases =
+            Some(self.subscriptions.iter().filter_map(|(name, _)| view.alias(name)).collect());
         if self.lookup.is_some() || self.aliases == aliases {
             return;
         }
 
         self.aliases = aliases;
         let client = self.client.clone();
-        let wanted = self.wanted.clone();
+        let subscriptions = self.subscriptions.clone();
         let pause = self.lookup_failure.as_ref().map(Failure::pause);
         self.lookup = Some(spawn_owned(async move {
             if let Some(pause) = pause {
                 sleep(pause).await;
             }
-            let lookups = wanted.iter().map(|(topic, name)| client.resolve(topic, name));
+            let lookups = subscriptions.iter().map(|(topic, name)| client.resolve(topic, name));
             try_join_all(lookups).await
         }));
     }
 
-    fn looked_up(&mut self, result: Result<Vec<Vec<Queue>>>) -> Result<()> {
+    fn on_lookup(&mut self, result: Result<Vec<Vec<Queue>>>) -> Result<()> {
         match result {
-            Ok(found) => {
-                let found =
-                    BTreeMap::from_iter(found.into_iter().flatten().map(|it| (it.queue_id, it)));
-                if !found.keys().eq(self.queues.keys()) {
+            Ok(lists) => {
+                let queues =
+                    BTreeMap::from_iter(lists.into_iter().flatten().map(|it| (it.queue_id, it)));
+                if !queues.keys().eq(self.queues.keys()) {
                     self.probe_again();
                 }
-                self.queues = found;
+                self.queues = queues;
                 self.lookup_failure = None;
             }
             Err(error) if error.is_unavailable() => {
-                _ = Failure::add(&mut self.lookup_failure, error)
+                self.lookup_failure = Some(Failure::after(self.lookup_failure.take(), error));
             }
             Err(error) => return Err(error),
         }
@@ -351,14 +368,21 @@ impl Receiver {
     fn start_waits(&mut self, now: Instant, only_probes: bool) -> Option<Instant> {
         let view = self.client.shared.view.load();
         self.nodes.retain(|id, _| view.nodes.contains_key(id));
-        let ids = view.nodes.keys().filter(|_| !self.queues.is_empty());
-        let pauses = ids.filter_map(|&id| {
+        if self.queues.is_empty() {
+            return None;
+        }
+
+        let mut next_at: Option<Instant> = None;
+        for &id in view.nodes.keys() {
             let node = self.nodes.entry(id).or_default();
             if node.wait.is_some() || (only_probes && node.is_probed) {
-                return None;
+                continue;
             }
-            if node.paused_until.is_some_and(|at| at > now) {
-                return node.paused_until;
+            if let Some(paused_until) = node.paused_until
+                && paused_until > now
+            {
+                next_at = Some(next_at.map_or(paused_until, |at| at.min(paused_until)));
+                continue;
             }
 
             let is_healthy = node.is_probed && node.failure.is_none();
@@ -368,30 +392,35 @@ impl Receiver {
             node.wait = Some(spawn_owned(async move {
                 shared.long_poll(id, wait_ms, v1::WaitReadyRequest { queues, wait_ms }).await
             }));
-            None
-        });
-        pauses.min()
+        }
+        next_at
     }
 
-    fn waited(&mut self, id: NodeId, ready: &[v1::ReadyPartition]) {
+    fn on_ready(&mut self, id: NodeId, ready: &[v1::ReadyPartition]) {
         let node = self.nodes.entry(id).or_default();
         let now = Instant::now();
         // With ready partitions, the next `Receive` shows whether the node has recovered.
         if ready.is_empty() {
             node.failure = None;
+            node.paused_until = None;
+        } else {
+            node.paused_until = Some(now + WAIT_INTERVAL);
         }
-        node.paused_until = (!ready.is_empty()).then_some(now + WAIT_INTERVAL);
-        let is_first = !std::mem::replace(&mut node.is_probed, true);
+        let is_first = !node.is_probed;
+        node.is_probed = true;
         self.responded_at.get_or_insert(now);
 
-        let mut added: BTreeSet<_> = ready
+        let mut new_sources: BTreeSet<_> = ready
             .iter()
             .map(|it| Source { node: id, queue_id: it.queue_id, partition: it.partition })
             .filter(|it| !self.receiving.contains_key(it))
             .collect();
-        self.ready.retain(|it| it.node != id || added.remove(it));
-        self.ready.extend(added);
+        // A partition that is still ready keeps its place and is taken out of `new_sources`. The
+        // node's other partitions are no longer ready.
+        self.ready.retain(|source| source.node != id || new_sources.remove(source));
+        self.ready.extend(new_sources);
         if is_first {
+            // Shuffle, so that receivers do not all start with the same partition.
             self.ready.make_contiguous().sort_by_cached_key(|_| backoff::random());
         }
     }
@@ -408,15 +437,20 @@ impl Receiver {
 
     /// When the next `Receive` can start.
     fn receive_at(&self) -> Option<Instant> {
-        self.ready.front()?;
+        if self.ready.is_empty() {
+            return None;
+        }
         let free_at = self.current.map_or(self.throttled_until, |(_, overdue_at)| overdue_at);
         self.probed_at(free_at, FAIRNESS_WAIT)
     }
 
     /// When the call can end without records.
     fn end_at(&self, deadline: Instant) -> Option<Instant> {
+        if self.lookup.is_some() {
+            return None;
+        }
         let earliest = if self.receiving.is_empty() { deadline } else { deadline + RECEIVE_WAIT };
-        self.probed_at(earliest, OTHERS_WAIT).filter(|_| self.lookup.is_none())
+        self.probed_at(earliest, OTHERS_WAIT)
     }
 
     fn start_receive(&mut self, max: usize) {
@@ -436,9 +470,9 @@ impl Receiver {
 
         let client = self.client.clone();
         let topic = queue.topic.as_str().into();
-        let (reply, replied) = oneshot::channel();
+        let (reply, reply_receiver) = oneshot::channel();
         let running = self.locking.subscribe();
-        self.receiving.insert(source, replied);
+        self.receiving.insert(source, reply_receiver);
         self.current = Some((source, Instant::now() + OVERDUE));
         spawn_detached(async move {
             client.lock(source.node, topic, request, reply).await;
@@ -446,7 +480,7 @@ impl Receiver {
         });
     }
 
-    fn received(&mut self, source: Source, offer: Offer, max: usize) -> Vec<Locked> {
+    fn accept_offer(&mut self, source: Source, offer: Offer, max: usize) -> Vec<Locked> {
         let has_more = offer.has_more;
         let records = offer.take(max);
 
@@ -456,13 +490,15 @@ impl Receiver {
             self.ready.push_back(source);
         } else if self.ready.iter().all(|it| it.node != source.node) {
             // The pause prevents a busy loop if the node keeps reporting the partition.
-            node.paused_until = records.is_empty().then(|| Instant::now() + WAIT_INTERVAL / 10);
+            node.paused_until =
+                if records.is_empty() { Some(Instant::now() + EMPTY_RECEIVE_PAUSE) } else { None };
         }
         records
     }
 
-    /// After an unknown outcome, records may be locked. They return when their lock ends.
-    fn failed(&mut self, id: NodeId, error: Error) -> Result<()> {
+    /// Records that a call to a node has failed, and returns the error if it is permanent. After an
+    /// unknown outcome, records may be locked. They return to their queue when their locks end.
+    fn record_failure(&mut self, id: NodeId, error: Error) -> Result<()> {
         let is_stale = error.is_not_found();
         if is_stale {
             self.client.shared.queues.clear();
@@ -478,56 +514,91 @@ impl Receiver {
         let node = self.nodes.entry(id).or_default();
         // A long poll would show only at its end that the node has recovered.
         node.wait = None;
-        let failure = Failure::add(&mut node.failure, error);
+        let failure = Failure::after(node.failure.take(), error);
         node.is_probed |= !is_stale || failure.count > FAILURES_EXPECTED;
         node.paused_until = Some(Instant::now() + failure.pause());
+        node.failure = Some(failure);
         Ok(())
     }
 
-    /// Logs failures that affect a partition, and fails if they affect all partitions.
-    fn check(&mut self) -> Result<()> {
+    /// For each leader of the queues' partitions, the failure that affects it, if any. The list is
+    /// empty if no node has failed.
+    fn leader_failures(&self) -> Vec<Option<&Failure>> {
+        let any_failure = self.nodes.values().find_map(|node| node.failure.as_ref());
+        if any_failure.is_none() {
+            return Vec::new();
+        }
+
+        // `None` stands for the leaders that are not known.
+        let mut leaders = BTreeSet::<Option<NodeId>>::new();
         let view = self.client.shared.view.load();
-        let any = self.nodes.values().find_map(|node| node.failure.as_ref());
-        let mut leaders = BTreeSet::new();
-        if any.is_some() {
-            for queue in self.queues.values() {
-                let topic = view.topics.get(queue.topic.as_str());
-                leaders.extend(topic.map_or(&[None][..], |topic| &topic.leaders));
+        for queue in self.queues.values() {
+            if let Some(topic) = view.topics.get(queue.topic.as_str()) {
+                leaders.extend(&topic.leaders);
+            } else {
+                leaders.insert(None);
             }
         }
 
         // A node without a majority still responds, but leads nothing.
-        let isolated = any.filter(|_| self.client.shared.view.is_isolated());
-        let of_node = |id: NodeId| self.nodes.get(&id)?.failure.as_ref().or(isolated);
-        let failures =
-            leaders.into_iter().map(|leader: Option<NodeId>| leader.map_or(any, of_node));
-        let failures = Vec::from_iter(failures.chain(self.lookup_failure.as_ref().map(Some)));
+        let is_isolated = self.client.shared.view.is_isolated();
+        leaders
+            .into_iter()
+            .map(|leader| {
+                let Some(id) = leader else { return any_failure };
+                let own_failure = self.nodes.get(&id)?.failure.as_ref();
+                if is_isolated { own_failure.or(any_failure) } else { own_failure }
+            })
+            .collect()
+    }
 
-        let oldest = failures.iter().flatten().min_by_key(|failure| failure.since);
-        let is_outage = |error: &&Error| error.is_unavailable() && error.throttle_pause().is_none();
-        self.unreached = oldest.map(|failure| &failure.error).filter(is_outage).cloned();
-        let stalled = oldest.map_or(Duration::ZERO, |failure| failure.since.elapsed());
-        if self.stall.is_due(stalled)
-            && let Some(Failure { error, .. }) = oldest
-        {
-            let queue = &self.wanted[0].1;
+    /// Updates the connection state, and logs failures that affect a partition. Fails if they affect
+    /// all partitions.
+    fn report_failures(&mut self) -> Result<()> {
+        let mut failures = self.leader_failures();
+        if let Some(failure) = &self.lookup_failure {
+            failures.push(Some(failure));
+        }
+        let affects_all = failures.iter().all(Option::is_some);
+        let Some(oldest) = failures.into_iter().flatten().min_by_key(|failure| failure.since)
+        else {
+            self.unreached = None;
+            self.stall = StallWarning::default();
+            self.publish_state(self.client_state());
+            return Ok(());
+        };
+
+        let stalled = oldest.since.elapsed();
+        let error = oldest.error.clone();
+        let is_throttled = error.throttle_pause().is_some();
+        self.unreached =
+            if error.is_unavailable() && !is_throttled { Some(error.clone()) } else { None };
+        if self.stall.claim_warning(stalled) {
+            let (_, queue) = &self.subscriptions[0];
             let seconds = stalled.as_secs();
             tracing::warn!(%queue, "could not receive for {seconds} s; still retrying: {error}");
         }
 
-        let outage = oldest.filter(|_| failures.iter().all(Option::is_some));
-        let is_lasting =
-            outage.is_some_and(|it| it.error.throttle_pause().is_none()) && stalled >= OTHERS_WAIT;
-        let state = if is_lasting {
-            ConnectionState::Reconnecting
+        if affects_all && !is_throttled && stalled >= OTHERS_WAIT {
+            self.publish_state(ConnectionState::Reconnecting);
         } else {
-            *self.client.shared.view.connection.borrow()
-        };
-        self.state.send_if_modified(|known| std::mem::replace(known, state) != state);
+            self.publish_state(self.client_state());
+        }
 
         // After a reset, nodes reject the old id. Only a lookup shows that the queue is missing.
-        let outage = outage.filter(|failure| !failure.error.is_not_found());
-        outage.map_or(Ok(()), |failure| Err(failure.error.clone()))
+        if affects_all && !error.is_not_found() { Err(error) } else { Ok(()) }
+    }
+
+    fn client_state(&self) -> ConnectionState {
+        *self.client.shared.view.connection.borrow()
+    }
+
+    fn publish_state(&self, state: ConnectionState) {
+        self.state.send_if_modified(|current| {
+            let has_changed = *current != state;
+            *current = state;
+            has_changed
+        });
     }
 }
 

@@ -51,7 +51,7 @@ impl Receipt {
     /// # Errors
     /// `INVALID_RECEIPT`.
     pub fn parse(queue: impl IntoName, text: &str) -> Result<Self> {
-        let parsed = fields(text).and_then(|[topic, queue_id, partition, offset, lock]| {
+        let receipt = fields(text).and_then(|[topic, queue_id, partition, offset, lock]| {
             Some(Self {
                 topic: topic.into(),
                 queue: queue.into_name(),
@@ -61,9 +61,9 @@ impl Receipt {
                 lock: lock.parse().ok()?,
             })
         });
-        parsed.ok_or_else(|| {
-            let start = format!("{text:.64}");
-            let text = format!("{start:?} is not a receipt: pass that of a received record");
+        receipt.ok_or_else(|| {
+            let excerpt = format!("{text:.64}");
+            let text = format!("{excerpt:?} is not a receipt: pass that of a received record");
             Error::local(ErrorCode::InvalidReceipt, text)
         })
     }
@@ -118,29 +118,20 @@ impl Queues {
     pub async fn settle(&self, settlements: &[Settlement]) -> Vec<Result<SettleOutcome>> {
         let mut results = Vec::new();
         let mut by_partition = BTreeMap::<_, Vec<_>>::new();
-        for (index, Settlement { receipt: it, pause, .. }) in settlements.iter().enumerate() {
-            let partition = (&it.topic, &it.queue, it.queue_id, it.partition);
-            // A node would reject the other verdicts of the request too.
+        for (index, Settlement { receipt, pause, .. }) in settlements.iter().enumerate() {
+            let partition = (&receipt.topic, &receipt.queue, receipt.queue_id, receipt.partition);
+            // An invalid pause fails here, because a node would reject the whole request for it.
             match checked_pause(pause.map_or(0, millis)) {
                 Ok(_) => by_partition.entry(partition).or_default().push(index),
                 Err(error) => results.push((index, Err(rejected(error)))),
             }
         }
 
-        let calls = by_partition.into_values().map(|indexes| async move {
-            let mut results = Vec::new();
-            for chunk in indexes.chunks(QUEUE_CALL_ITEMS_MAX) {
-                let chunk = Vec::from_iter(chunk.iter().map(|index| &settlements[*index]));
-                match self.settle_partition(&chunk).await {
-                    Ok(outcomes) => results.extend(outcomes.into_iter().map(Ok)),
-                    Err(error) => results.extend(vec![Err(error); chunk.len()]),
-                }
-            }
-            indexes.into_iter().zip(results)
-        });
-        let settled = join_all(calls).await;
+        let calls =
+            by_partition.into_values().map(|indexes| self.settle_in_chunks(settlements, indexes));
+        let partition_results = join_all(calls).await;
 
-        results.extend(settled.into_iter().flatten());
+        results.extend(partition_results.into_iter().flatten());
         results.sort_by_key(|(index, _)| *index);
         results.into_iter().map(|(_, result)| result).collect()
     }
@@ -154,14 +145,32 @@ impl Queues {
         self.settle(&[settlement]).await.remove(0)
     }
 
+    /// Applies the settlements at `indexes`, which are all for one partition, in as many calls as
+    /// necessary. Returns each index with its result.
+    async fn settle_in_chunks(
+        &self,
+        settlements: &[Settlement],
+        indexes: Vec<usize>,
+    ) -> Vec<(usize, Result<SettleOutcome>)> {
+        let mut results = Vec::new();
+        for chunk in indexes.chunks(QUEUE_CALL_ITEMS_MAX) {
+            let chunk = Vec::from_iter(chunk.iter().map(|index| &settlements[*index]));
+            match self.settle_partition(&chunk).await {
+                Ok(outcomes) => results.extend(outcomes.into_iter().map(Ok)),
+                Err(error) => results.extend(vec![Err(error); chunk.len()]),
+            }
+        }
+        indexes.into_iter().zip(results).collect()
+    }
+
     async fn settle_partition(&self, settlements: &[&Settlement]) -> Result<Vec<SettleOutcome>> {
         let Receipt { topic, queue, queue_id, partition, .. } = &settlements[0].receipt;
         let call = |id: TopicId| {
-            let settlements = settlements.iter().map(|it| v1::Settlement {
-                offset: it.receipt.offset,
-                lock: it.receipt.lock,
-                verdict: v1::settlement::Verdict::encode(it.verdict),
-                pause_ms: it.pause.map(millis),
+            let settlements = settlements.iter().map(|settlement| v1::Settlement {
+                offset: settlement.receipt.offset,
+                lock: settlement.receipt.lock,
+                verdict: v1::settlement::Verdict::encode(settlement.verdict),
+                pause_ms: settlement.pause.map(millis),
             });
             let topic_id = id.to_bytes().to_vec().into();
             let name = queue.to_string();
@@ -182,11 +191,16 @@ impl Queues {
             result => result?,
         };
 
-        let outcomes = response.outcomes.into_iter().map(v1::settle_response::Outcome::decode);
-        let outcomes: Option<Vec<_>> = outcomes.collect();
-        outcomes.filter(|it| it.len() == settlements.len()).ok_or_else(|| {
-            Error::stream_ended("settle records of", topic, "the response lacks an outcome")
-        })
+        let outcomes: Option<Vec<_>> =
+            response.outcomes.into_iter().map(v1::settle_response::Outcome::decode).collect();
+        match outcomes {
+            Some(outcomes) if outcomes.len() == settlements.len() => Ok(outcomes),
+            _ => Err(Error::stream_ended(
+                "settle records of",
+                topic,
+                "the response lacks an outcome",
+            )),
+        }
     }
 }
 

@@ -13,7 +13,7 @@ use crate::record::Record;
 use crate::{Error, Result};
 
 /// The readers of an alias that is read without an end.
-struct Following {
+struct AliasReaders {
     builder: ReaderBuilder,
     readers: StreamMap<Arc<str>, Reader>,
     changes: watch::Receiver<u64>,
@@ -36,9 +36,13 @@ impl ReaderBuilder {
         }
 
         let records = if self.end == End::Never && self.client.view.alias(&self.topic).is_some() {
-            let following =
-                Following { builder: self, readers: readers.into_iter().collect(), changes };
-            stream::unfold(following, |mut it| async move { Some((it.next().await?, it)) }).boxed()
+            let alias_readers =
+                AliasReaders { builder: self, readers: readers.into_iter().collect(), changes };
+            stream::unfold(alias_readers, |mut alias_readers| async move {
+                let item = alias_readers.next().await?;
+                Some((item, alias_readers))
+            })
+            .boxed()
         } else {
             let readers: Vec<Reader> = readers.into_iter().map(|(_, reader)| reader).collect();
             stream::iter(readers).flatten().boxed()
@@ -47,8 +51,9 @@ impl ReaderBuilder {
         let until_failure = stream::unfold(Some(records), |records| async move {
             let mut records = records?;
             let item = records.next().await?;
-            let goes_on = matches!(item, Ok(_) | Err(Error::Undecodable(_)));
-            Some((item, goes_on.then_some(records)))
+            let is_last = !matches!(item, Ok(_) | Err(Error::Undecodable(_)));
+            let rest = if is_last { None } else { Some(records) };
+            Some((item, rest))
         });
         Ok(until_failure.fuse().boxed())
     }
@@ -58,7 +63,7 @@ impl ReaderBuilder {
     }
 }
 
-impl Following {
+impl AliasReaders {
     async fn next(&mut self) -> Option<Result<Record>> {
         loop {
             tokio::select! {
@@ -66,21 +71,21 @@ impl Following {
                 Ok(()) = self.changes.changed() => {}
                 next = self.readers.next() => return next.map(|(_, record)| record),
             }
-            if let Err(error) = Box::pin(self.follow()).await {
+            if let Err(error) = Box::pin(self.follow_alias()).await {
                 return Some(Err(error));
             }
         }
     }
 
     /// Opens and closes readers to match the alias.
-    async fn follow(&mut self) -> Result<()> {
+    async fn follow_alias(&mut self) -> Result<()> {
         let Some(topics) = self.builder.client.view.alias(&self.builder.topic) else {
             return Ok(());
         };
 
-        let removed: Vec<_> =
+        let removed_topics: Vec<_> =
             self.readers.keys().filter(|it| !topics.contains(it)).cloned().collect();
-        for topic in removed {
+        for topic in removed_topics {
             self.readers.remove(&topic);
         }
 

@@ -10,7 +10,7 @@ use futures::stream::FuturesUnordered;
 use quipu_types::{Effect, NodeId, TimestampMs};
 use tokio::time::Instant;
 
-use crate::admin::offsets::{self, OffsetAt, Refused};
+use crate::admin::offsets::{self, LookupError, OffsetAt};
 use crate::cluster_view::Topic;
 use crate::error::TimeoutError;
 use crate::position::{End, Start};
@@ -20,7 +20,7 @@ use crate::{Error, Result, backoff};
 /// How long resolved partitions wait for the remaining ones.
 const OTHERS_WAIT: Duration = Duration::from_secs(1);
 /// Allowed clock skew between clients and nodes.
-const CLOCKS_DIFFER_MS: i64 = 60_000;
+const CLOCK_SKEW_MS: i64 = 60_000;
 
 /// The offset range to read from a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,7 +51,7 @@ struct PartitionOffsets {
 }
 
 /// Bounds by partition. An error here is permanent.
-type Found = BTreeMap<u32, Result<Bounds>>;
+type BoundsByPartition = BTreeMap<u32, Result<Bounds>>;
 
 /// Resolves the bounds of partitions of one topic. Each leader is queried independently, so a
 /// partition without a leader or an unresponsive node delays no other partition.
@@ -59,18 +59,18 @@ pub(crate) struct Search {
     client: Arc<Shared>,
     topic: Arc<Topic>,
     /// Partitions that are not yet resolved.
-    open: BTreeMap<u32, RequestedRange>,
+    unresolved: BTreeMap<u32, RequestedRange>,
     steps: FuturesUnordered<BoxFuture<'static, Step>>,
-    begun: Instant,
+    started_at: Instant,
     attempts: u32,
     last_error: Option<Error>,
 }
 
 enum Step {
-    /// Query these partitions. The number counts the previous attempts.
-    Ask(Vec<u32>, u32),
-    /// A leader's response, and the number of the attempt.
-    Answered(BTreeMap<u32, Result<Bounds, Refused>>, u32),
+    /// The pause before the next query for these partitions has ended.
+    Retry { partitions: Vec<u32>, attempts: u32 },
+    /// A query of one leader has ended.
+    Response { results: BTreeMap<u32, Result<Bounds, LookupError>>, attempts: u32 },
 }
 
 impl Search {
@@ -82,48 +82,48 @@ impl Search {
         let search = Self {
             client: Arc::clone(client),
             topic: Arc::clone(topic),
-            open: requested,
+            unresolved: requested,
             steps: FuturesUnordered::new(),
-            begun: Instant::now(),
+            started_at: Instant::now(),
             attempts: 0,
             last_error: None,
         };
-        search.ask(search.open.keys().copied().collect(), 0);
+        search.start_queries(search.unresolved.keys().copied().collect(), 0);
         search
     }
 
     /// Returns the next resolved bounds, or `None` once all are resolved. Cancel-safe.
-    pub(crate) async fn next(&mut self) -> Option<Found> {
+    pub(crate) async fn next(&mut self) -> Option<BoundsByPartition> {
         while let Some(step) = self.steps.next().await {
-            let (answers, attempts) = match step {
-                Step::Ask(partitions, attempts) => {
-                    self.ask(partitions, attempts);
+            let (results, attempts) = match step {
+                Step::Retry { partitions, attempts } => {
+                    self.start_queries(partitions, attempts);
                     continue;
                 }
-                Step::Answered(answers, attempts) => (answers, attempts),
+                Step::Response { results, attempts } => (results, attempts),
             };
             self.attempts = self.attempts.max(attempts);
 
-            let mut found = Found::new();
-            let mut again = Vec::new();
-            for (index, answer) in answers {
-                let answer = match answer {
+            let mut found = BoundsByPartition::new();
+            let mut retry_partitions = Vec::new();
+            for (index, result) in results {
+                let result = match result {
                     Ok(bounds) => Ok(bounds),
-                    Err(Refused::Permanent(error)) => Err(error),
-                    Err(Refused::Transient(error)) => {
+                    Err(LookupError::Permanent(error)) => Err(error),
+                    Err(LookupError::Transient(error)) => {
                         self.last_error = Some(error);
-                        again.push(index);
+                        retry_partitions.push(index);
                         continue;
                     }
                 };
-                self.open.remove(&index);
-                found.insert(index, answer);
+                self.unresolved.remove(&index);
+                found.insert(index, result);
             }
 
-            if !again.is_empty() {
+            if !retry_partitions.is_empty() {
                 self.steps.push(Box::pin(async move {
                     tokio::time::sleep(backoff::pause(attempts, Duration::ZERO)).await;
-                    Step::Ask(again, attempts)
+                    Step::Retry { partitions: retry_partitions, attempts }
                 }));
             }
             if !found.is_empty() {
@@ -138,59 +138,58 @@ impl Search {
     ///
     /// # Errors
     /// Fails if no partition is resolved within the client's request timeout.
-    pub(crate) async fn first(&mut self) -> Result<Found> {
+    pub(crate) async fn resolve_available(&mut self) -> Result<BoundsByPartition> {
         self.collect(OTHERS_WAIT).await
     }
 
     /// Returns the unresolved partitions for a later lookup. A start at the latest offset becomes a
     /// start by time, so that records written from now on are read.
-    pub(crate) fn rest(self) -> BTreeMap<u32, RequestedRange> {
-        let later = |requested: RequestedRange| match requested.start {
-            Start::Latest => RequestedRange { start: since(requested.now), ..requested },
-            Start::Earliest
-            | Start::Offset(_)
-            | Start::Last(_)
-            | Start::Timestamp(_)
-            | Start::Ago(_) => requested,
-        };
-        self.open.into_iter().map(|(index, requested)| (index, later(requested))).collect()
+    pub(crate) fn into_unresolved(mut self) -> BTreeMap<u32, RequestedRange> {
+        for range in self.unresolved.values_mut() {
+            if range.start == Start::Latest {
+                range.start = approximate_end_at(range.now);
+            }
+        }
+        self.unresolved
     }
 
     /// Collects bounds until all are resolved, or until `timeout` has elapsed and at least one is
     /// resolved.
-    async fn collect(&mut self, timeout: Duration) -> Result<Found> {
-        let mut found = Found::new();
-        while !self.open.is_empty() {
-            let whole = self.client.settings.request_timeout;
-            let timeout = if found.is_empty() { whole } else { timeout.min(whole) };
-            match tokio::time::timeout_at(self.begun + timeout, self.next()).await {
+    async fn collect(&mut self, timeout: Duration) -> Result<BoundsByPartition> {
+        let mut found = BoundsByPartition::new();
+        while !self.unresolved.is_empty() {
+            let request_timeout = self.client.settings.request_timeout;
+            let timeout =
+                if found.is_empty() { request_timeout } else { timeout.min(request_timeout) };
+            match tokio::time::timeout_at(self.started_at + timeout, self.next()).await {
                 Ok(more) => found.extend(more.into_iter().flatten()),
-                Err(_) if found.is_empty() => return Err(self.timed_out()),
+                Err(_) if found.is_empty() => return Err(self.timeout_error()),
                 Err(_) => break,
             }
         }
         Ok(found)
     }
 
-    fn timed_out(&self) -> Error {
-        let missing = self.open.keys().next().copied().unwrap_or_default();
+    fn timeout_error(&self) -> Error {
+        let first_unresolved = self.unresolved.keys().next().copied().unwrap_or_default();
         Error::timeout(TimeoutError {
-            action: format!("find offsets of {}/{missing}", self.topic.name),
-            waited: self.begun.elapsed(),
+            action: format!("find offsets of {}/{first_unresolved}", self.topic.name),
+            waited: self.started_at.elapsed(),
             attempts: self.attempts,
             effect: Effect::None,
             last: self.last_error.clone(),
         })
     }
 
-    fn ask(&self, partitions: Vec<u32>, attempts: u32) {
+    fn start_queries(&self, partitions: Vec<u32>, attempts: u32) {
         for (leader, partitions) in offsets::by_leader(&self.client, &self.topic, partitions) {
             let client = Arc::clone(&self.client);
             let topic = Arc::clone(&self.topic);
             let requested =
-                partitions.into_iter().map(|index| (index, self.open[&index])).collect();
+                partitions.into_iter().map(|index| (index, self.unresolved[&index])).collect();
             self.steps.push(Box::pin(async move {
-                Step::Answered(query_bounds(&client, &topic, leader, requested).await, attempts + 1)
+                let results = query_bounds(&client, &topic, leader, requested).await;
+                Step::Response { results, attempts: attempts + 1 }
             }));
         }
     }
@@ -199,8 +198,8 @@ impl Search {
 /// A start position that approximates the end of a partition at the time `now`, for when that end
 /// offset is not known. The position is one minute before `now`, to allow for clock skew: reading
 /// some extra events is better than skipping any.
-pub(crate) fn since(now: TimestampMs) -> Start {
-    Start::Timestamp(TimestampMs::new(now.get().saturating_sub(CLOCKS_DIFFER_MS)))
+pub(crate) fn approximate_end_at(now: TimestampMs) -> Start {
+    Start::Timestamp(TimestampMs::new(now.get().saturating_sub(CLOCK_SKEW_MS)))
 }
 
 /// Resolves the bounds of all the given partitions.
@@ -214,10 +213,11 @@ pub(crate) async fn find(
     requested: BTreeMap<u32, RequestedRange>,
 ) -> Result<BTreeMap<u32, Bounds>> {
     let mut search = Search::new(client, topic, requested);
-    let found = search.collect(client.settings.request_timeout).await?;
-    let found = found.into_iter().map(|(index, bounds)| Ok((index, bounds?)));
-    let found = found.collect::<Result<_>>()?;
-    if search.open.is_empty() { Ok(found) } else { Err(search.timed_out()) }
+    let mut found = BTreeMap::new();
+    for (index, bounds) in search.collect(client.settings.request_timeout).await? {
+        found.insert(index, bounds?);
+    }
+    if search.unresolved.is_empty() { Ok(found) } else { Err(search.timeout_error()) }
 }
 
 /// Queries one leader for all offsets that the bounds of its partitions depend on.
@@ -226,86 +226,110 @@ async fn query_bounds(
     topic: &Topic,
     leader: Option<NodeId>,
     requested: BTreeMap<u32, RequestedRange>,
-) -> BTreeMap<u32, Result<Bounds, Refused>> {
-    let mut known: BTreeMap<u32, Result<PartitionOffsets, Refused>> =
+) -> BTreeMap<u32, Result<Bounds, LookupError>> {
+    let mut offsets_by_partition: BTreeMap<u32, Result<PartitionOffsets, LookupError>> =
         requested.keys().map(|index| (*index, Ok(PartitionOffsets::default()))).collect();
 
-    for (question, learn) in OFFSET_QUERIES {
-        let open = requested.iter().filter(|(index, _)| known[index].is_ok());
-        let queries: Vec<_> =
-            open.filter_map(|(index, requested)| Some((*index, question(*requested)?))).collect();
+    for kind in OFFSET_QUERIES {
+        let mut queries = Vec::new();
+        for (index, range) in &requested {
+            if offsets_by_partition[index].is_ok()
+                && let Some(at) = range.query(kind)
+            {
+                queries.push((*index, at));
+            }
+        }
         if queries.is_empty() {
             continue;
         }
-        for (index, answer) in offsets::ask(client, topic, leader, &queries).await {
-            let Some(Ok(facts)) = known.get_mut(&index) else { continue };
-            match answer {
-                Ok(found) => learn(facts, found.map(|found| found.offset)),
-                Err(refused) => drop(known.insert(index, Err(refused))),
+        for (index, result) in offsets::query_leader(client, topic, leader, &queries).await {
+            let Some(Ok(offsets)) = offsets_by_partition.get_mut(&index) else { continue };
+            match result {
+                Ok(found) => offsets.set(kind, found.map(|found| found.offset)),
+                Err(error) => {
+                    offsets_by_partition.insert(index, Err(error));
+                }
             }
         }
     }
 
-    let bounds = |index: u32, facts: PartitionOffsets| {
+    let mut results = BTreeMap::new();
+    for (index, result) in offsets_by_partition {
         let RequestedRange { start, end, .. } = requested[&index];
-        Bounds { start: first(start, facts), end: after_last(end, facts) }
-    };
-    let known = known.into_iter();
-    known.map(|(index, facts)| (index, facts.map(|facts| bounds(index, facts)))).collect()
+        let bounds = result.map(|offsets| Bounds {
+            start: start_offset(start, offsets),
+            end: end_offset(end, offsets),
+        });
+        results.insert(index, bounds);
+    }
+    results
 }
 
-/// A function that builds an offset query if it is needed, and a function that stores the result.
-type OffsetQuery = (fn(RequestedRange) -> Option<OffsetAt>, fn(&mut PartitionOffsets, Option<u64>));
+/// A field of [`PartitionOffsets`].
+#[derive(Clone, Copy, Debug)]
+enum OffsetKind {
+    Latest,
+    Earliest,
+    StartAtTime,
+    EndAtTime,
+}
 
 /// The latest offset is queried first, so that records written between the queries are read instead
 /// of skipped.
-const OFFSET_QUERIES: [OffsetQuery; 4] = [
-    (RequestedRange::latest, |facts, found| facts.latest = found.unwrap_or(0)),
-    (RequestedRange::earliest, |facts, found| facts.earliest = found.unwrap_or(0)),
-    (
-        |it| it.start.timestamp(it.now).map(OffsetAt::Timestamp),
-        |facts, found| {
-            facts.start_at_time = found;
-        },
-    ),
-    (
-        |it| it.end.timestamp(it.now).map(OffsetAt::Timestamp),
-        |facts, found| {
-            facts.end_at_time = found;
-        },
-    ),
-];
+const OFFSET_QUERIES: [OffsetKind; 4] =
+    [OffsetKind::Latest, OffsetKind::Earliest, OffsetKind::StartAtTime, OffsetKind::EndAtTime];
+
+impl PartitionOffsets {
+    fn set(&mut self, kind: OffsetKind, offset: Option<u64>) {
+        match kind {
+            OffsetKind::Latest => self.latest = offset.unwrap_or(0),
+            OffsetKind::Earliest => self.earliest = offset.unwrap_or(0),
+            OffsetKind::StartAtTime => self.start_at_time = offset,
+            OffsetKind::EndAtTime => self.end_at_time = offset,
+        }
+    }
+}
 
 impl RequestedRange {
-    fn latest(self) -> Option<OffsetAt> {
-        let is_needed = matches!(self.start, Start::Latest | Start::Last(_))
+    /// The query for this kind of offset, if the range depends on it.
+    fn query(self, kind: OffsetKind) -> Option<OffsetAt> {
+        match kind {
+            OffsetKind::Latest if self.needs_latest() => Some(OffsetAt::Latest),
+            OffsetKind::Earliest if self.needs_earliest() => Some(OffsetAt::Earliest),
+            OffsetKind::Latest | OffsetKind::Earliest => None,
+            OffsetKind::StartAtTime => self.start.timestamp(self.now).map(OffsetAt::Timestamp),
+            OffsetKind::EndAtTime => self.end.timestamp(self.now).map(OffsetAt::Timestamp),
+        }
+    }
+
+    fn needs_latest(self) -> bool {
+        matches!(self.start, Start::Latest | Start::Last(_))
             || self.end == End::Latest
             || self.start.timestamp(self.now).is_some()
-            || self.end.timestamp(self.now).is_some();
-        is_needed.then_some(OffsetAt::Latest)
+            || self.end.timestamp(self.now).is_some()
     }
 
-    fn earliest(self) -> Option<OffsetAt> {
-        matches!(self.start, Start::Earliest | Start::Last(_)).then_some(OffsetAt::Earliest)
+    fn needs_earliest(self) -> bool {
+        matches!(self.start, Start::Earliest | Start::Last(_))
     }
 }
 
-fn first(start: Start, facts: PartitionOffsets) -> u64 {
+fn start_offset(start: Start, offsets: PartitionOffsets) -> u64 {
     match start {
-        Start::Earliest => facts.earliest,
-        Start::Latest => facts.latest,
+        Start::Earliest => offsets.earliest,
+        Start::Latest => offsets.latest,
         Start::Offset(offset) => offset,
-        Start::Last(count) => facts.latest.saturating_sub(count).max(facts.earliest),
-        Start::Timestamp(_) | Start::Ago(_) => facts.start_at_time.unwrap_or(facts.latest),
+        Start::Last(count) => offsets.latest.saturating_sub(count).max(offsets.earliest),
+        Start::Timestamp(_) | Start::Ago(_) => offsets.start_at_time.unwrap_or(offsets.latest),
     }
 }
 
-fn after_last(end: End, facts: PartitionOffsets) -> Option<u64> {
+fn end_offset(end: End, offsets: PartitionOffsets) -> Option<u64> {
     match end {
         End::Never => None,
-        End::Latest => Some(facts.latest),
+        End::Latest => Some(offsets.latest),
         End::Offset(offset) => Some(offset),
-        End::Timestamp(_) | End::Ago(_) => Some(facts.end_at_time.unwrap_or(facts.latest)),
+        End::Timestamp(_) | End::Ago(_) => Some(offsets.end_at_time.unwrap_or(offsets.latest)),
     }
 }
 
@@ -329,10 +353,10 @@ mod tests {
             (Start::Ago(Duration::from_secs(1)), 120),
         ];
         for (start, expected) in cases {
-            assert_eq!(first(start, FACTS), expected, "{start:?}");
+            assert_eq!(start_offset(start, FACTS), expected, "{start:?}");
         }
         let found = PartitionOffsets { start_at_time: Some(110), ..FACTS };
-        assert_eq!(first(Start::Timestamp(TimestampMs::new(9)), found), 110);
+        assert_eq!(start_offset(Start::Timestamp(TimestampMs::new(9)), found), 110);
     }
 
     #[test]
@@ -344,9 +368,9 @@ mod tests {
             (End::Ago(Duration::from_secs(1)), Some(120)),
         ];
         for (end, expected) in cases {
-            assert_eq!(after_last(end, FACTS), expected, "{end:?}");
+            assert_eq!(end_offset(end, FACTS), expected, "{end:?}");
         }
         let found = PartitionOffsets { end_at_time: Some(110), ..FACTS };
-        assert_eq!(after_last(End::Timestamp(TimestampMs::new(9)), found), Some(110));
+        assert_eq!(end_offset(End::Timestamp(TimestampMs::new(9)), found), Some(110));
     }
 }

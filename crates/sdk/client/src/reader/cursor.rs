@@ -28,9 +28,13 @@ impl Turns {
     /// Returns the current chunk to the output if its turn is over. Call it before each record.
     pub(crate) fn rotate(&mut self, current: &mut Option<Cursor>, output: &Output) {
         let now = Instant::now();
-        if current.is_some() && now < *self.ends_at.get_or_insert(now + TURN) {
-            return;
+        if current.is_some() {
+            let ends_at = *self.ends_at.get_or_insert(now + TURN);
+            if now < ends_at {
+                return;
+            }
         }
+
         self.ends_at = None;
         if let Some(cursor) = current.take_if(|it| output.has_other_than(it.chunk.id)) {
             output.postpone(cursor.into_rest());
@@ -62,7 +66,7 @@ pub struct Undecodable {
 
 impl Undecodable {
     /// Logs and counts the skipped events, so that they are never skipped silently.
-    pub(crate) fn skipped(&self, service: &str) {
+    pub(crate) fn report_skipped(&self, service: &str) {
         let Corrupt { topic, partition, offset, reason, .. } = &*self.corrupt;
         let events = self.next.saturating_sub(*offset);
         tracing::warn!(%topic, partition, offset, events, %reason, "skipping events that cannot be decoded");
@@ -93,12 +97,12 @@ impl Cursor {
             };
             match records.next() {
                 None => self.records = None,
-                Some(Err(error)) => return Err(self.undecodable(&error.to_string())),
+                Some(Err(error)) => return Err(self.skip_undecodable(&error.to_string())),
                 Some(Ok((offset, _))) if offset.get() < self.chunk.from => {}
                 Some(Ok((offset, _))) if self.chunk.end.is_some_and(|end| offset.get() >= end) => {
                     return Ok(None);
                 }
-                Some(Ok((offset, record))) => return Ok(Some(self.record(offset, record))),
+                Some(Ok((offset, record))) => return Ok(Some(self.hand_out(offset, record))),
             }
         }
     }
@@ -110,10 +114,10 @@ impl Cursor {
         }
         compression::records(batch, DECOMPRESSED_BYTES_MAX)
             .map(Some)
-            .map_err(|error| self.undecodable(&error.to_string()))
+            .map_err(|error| self.skip_undecodable(&error.to_string()))
     }
 
-    fn record(&mut self, offset: Offset, record: record::Record) -> Record {
+    fn hand_out(&mut self, offset: Offset, record: record::Record) -> Record {
         self.next = offset.get() + 1;
         Record {
             topic: self.chunk.topic.clone(),
@@ -127,7 +131,7 @@ impl Cursor {
     }
 
     /// Reports that the rest of the batch cannot be read. The next call continues after it.
-    fn undecodable(&mut self, reason: &str) -> Undecodable {
+    fn skip_undecodable(&mut self, reason: &str) -> Undecodable {
         self.records = None;
         let corrupt = Corrupt {
             topic: self.chunk.topic.clone(),

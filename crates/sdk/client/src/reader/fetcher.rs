@@ -25,7 +25,7 @@ use crate::{Error, Result};
 mod answer;
 mod partition;
 
-use partition::Partition;
+use partition::{Partition, Stall};
 
 const EVENTS_MAX: usize = 64;
 /// Maximum number of in-flight requests per node. More than one request is in flight only after
@@ -42,11 +42,12 @@ const STREAM_TIMEOUT: Duration = Duration::from_secs(15);
 /// Receives the information in fetch responses other than the records.
 pub(crate) trait Observer: Send + Sync {
     /// Reports the current high watermark of a partition.
-    fn at_end(&self, id: PartitionId, generation: u64, high_watermark: u64);
+    fn on_high_watermark(&self, id: PartitionId, generation: u64, high_watermark: u64);
     /// Reports that a position was out of range and that reading continues at another offset.
-    fn skipped(&self, reason: &OffsetOutOfRange);
+    fn on_out_of_range(&self, reason: &OffsetOutOfRange);
 }
 
+/// A `Duration` that denotes a time, such as `now`, counts from `started_at`.
 pub(crate) struct Fetcher {
     client: Arc<Shared>,
     plan: Arc<Plan>,
@@ -56,7 +57,7 @@ pub(crate) struct Fetcher {
     observer: Option<Arc<dyn Observer>>,
     /// If set, all partitions of this topic are read, including those added later.
     grows_with: Option<Arc<str>>,
-    begun: Instant,
+    started_at: Instant,
     partitions: BTreeMap<PartitionId, Partition>,
     nodes: HashMap<NodeId, Node>,
     next_tick: Duration,
@@ -70,13 +71,30 @@ pub(crate) struct Fetcher {
 #[derive(Debug, Default)]
 struct Node {
     link: NodeLink<Fetch>,
-    next_request: u64,
-    /// In-flight requests by id, each with its send time and its partitions and their generations.
-    unanswered: BTreeMap<u64, (Duration, Vec<RequestedPartition>)>,
+    last_request_id: u64,
+    /// The requests without a response, by id.
+    in_flight: BTreeMap<u64, InFlightRequest>,
+}
+
+#[derive(Debug)]
+struct InFlightRequest {
+    sent_at: Duration,
+    partitions: Vec<RequestedPartition>,
 }
 
 /// A partition and the generation in which it was requested.
-type RequestedPartition = (PartitionId, u64);
+#[derive(Clone, Copy, Debug)]
+struct RequestedPartition {
+    id: PartitionId,
+    generation: u64,
+}
+
+/// Where a partition is fetched from.
+enum Route {
+    Node(NodeId),
+    /// It cannot be fetched now, and is checked again at this time.
+    RetryAt(Duration),
+}
 
 impl Fetcher {
     pub(crate) fn new(client: Arc<Shared>, plan: Arc<Plan>, config: Config) -> Self {
@@ -90,7 +108,7 @@ impl Fetcher {
             config,
             observer: None,
             grows_with: None,
-            begun: Instant::now(),
+            started_at: Instant::now(),
             nodes: HashMap::new(),
             next_tick: Duration::ZERO,
             stall: StallWarning::default(),
@@ -111,65 +129,68 @@ impl Fetcher {
     /// Fetches until every partition of a fixed plan has reached its end, or until one cannot be
     /// read.
     pub(crate) async fn run(mut self, output: Arc<Output>) {
-        let end = self.fetch(&output).await;
-        output.end(end);
+        let result = self.fetch(&output).await;
+        output.end(result);
     }
 
     async fn fetch(&mut self, output: &Arc<Output>) -> Result<()> {
         loop {
-            self.follow();
-            let now = self.begun.elapsed();
+            self.apply_plan();
+            let now = self.started_at.elapsed();
             if now >= self.next_tick {
                 self.next_tick = now + TICK;
-                self.check_unresponsive(now);
-                self.on_view();
-                self.warn();
-                self.give_up(now)?;
+                self.abandon_unresponsive(now);
+                self.on_metadata_change();
+                self.warn_if_stalled();
+                self.check_deadlines(now)?;
                 self.client.channels.check_not_replaced()?;
             }
 
             if self.plan.is_fixed() && self.partitions.values().all(Partition::is_done) {
                 return Ok(());
             }
-            let next = self.request(now, output)?;
-            self.wait(next, output).await?;
+            let check_at = self.send_requests(now, output)?;
+            self.wait(check_at, output).await?;
         }
     }
 
     /// Applies the current version of the plan.
-    fn follow(&mut self) {
+    fn apply_plan(&mut self) {
         let version = self.plan.version();
         if self.version == version {
             return;
         }
         self.version = version;
 
-        let now = self.begun.elapsed();
-        let mut known = std::mem::take(&mut self.partitions);
-        for (id, wanted) in self.plan.read() {
-            let kept = known.remove(&id).filter(|it| it.generation == wanted.generation);
-            let partition = kept.unwrap_or_else(|| {
-                let mut partition = Partition::new(wanted);
-                if !partition.has_bounds {
-                    let text = "its offsets are not known: no leader has responded".to_owned();
-                    partition.record_failure(now, Error::local(ErrorCode::LeaderUnknown, text));
-                }
-                partition
-            });
+        let now = self.started_at.elapsed();
+        let mut old_partitions = std::mem::take(&mut self.partitions);
+        for (id, planned) in self.plan.read() {
+            if let Some(partition) = old_partitions.remove(&id)
+                && partition.generation == planned.generation
+            {
+                self.partitions.insert(id, partition);
+                continue;
+            }
+
+            let mut partition = Partition::new(planned);
+            if !partition.has_bounds {
+                let text = "its offsets are not known: no leader has responded".to_owned();
+                partition.record_failure(now, Error::local(ErrorCode::LeaderUnknown, text));
+            }
             self.partitions.insert(id, partition);
         }
     }
 
     /// Adds the topic's new partitions to the plan.
-    fn grow(&mut self) {
+    fn plan_new_partitions(&mut self) {
         let Some(topic) = self.grows_with.as_ref().and_then(|name| self.client.view.topic(name))
         else {
             return;
         };
 
         let ids = self.partitions.keys().filter(|id| id.topic == topic.id);
-        let Some(last) = ids.map(|id| id.index.get()).max() else { return };
-        for index in last + 1..topic.partitions() {
+        let Some(last_index) = ids.map(|id| id.index.get()).max() else { return };
+        for index in last_index + 1..topic.partitions() {
             let id = PartitionId::new(topic.id, PartitionIndex::new(index));
             let bounds = Some(Bounds { start: 0, end: None });
             self.plan
@@ -178,11 +199,11 @@ impl Fetcher {
     }
 
     async fn wait(&mut self, until: Duration, output: &Arc<Output>) -> Result<()> {
-        let until = self.begun + until.min(self.next_tick);
+        let until = self.started_at + until.min(self.next_tick);
         tokio::select! {
             biased;
             Some(event) = self.events.recv() => return self.on_event(event, output),
-            Ok(()) = self.view_changes.changed() => self.on_view(),
+            Ok(()) = self.view_changes.changed() => self.on_metadata_change(),
             () = self.plan.changed() => {}
             () = output.freed() => {}
             () = tokio::time::sleep_until(until) => {}
@@ -192,75 +213,84 @@ impl Fetcher {
 
     /// Sends requests for the partitions that have none in flight. Returns the time of the next
     /// check.
-    fn request(&mut self, now: Duration, output: &Output) -> Result<Duration> {
+    fn send_requests(&mut self, now: Duration, output: &Output) -> Result<Duration> {
         let mut check_at = self.next_tick;
-        if output.buffered() >= self.config.buffer_bytes {
+        if output.buffered_bytes() >= self.config.buffer_bytes {
             return Ok(check_at);
         }
 
-        // Half of the buffer is divided among the partitions, so that backlogs cannot fill it.
-        let half = self.config.buffer_bytes.div_ceil(2);
-        let share =
-            (output.buffered() >= half).then(|| half.div_ceil(self.partitions.len().max(1)));
-        let allowance = |id| share.map(|share| share.saturating_sub(output.buffered_of(id)));
+        // Once half of the buffer is used, each partition may use only its share of that half, so
+        // that the backlogs of a few partitions cannot fill the buffer.
+        let half_bytes = self.config.buffer_bytes.div_ceil(2);
+        let share_bytes = if output.buffered_bytes() >= half_bytes {
+            Some(half_bytes.div_ceil(self.partitions.len().max(1)))
+        } else {
+            None
+        };
+        let allowance = |id| {
+            share_bytes.map(|share_bytes| share_bytes.saturating_sub(output.buffered_bytes_of(id)))
+        };
 
         let mut by_node: BTreeMap<NodeId, Vec<PartitionId>> = BTreeMap::new();
-        let idle: Vec<PartitionId> = self
+        let idle_ids: Vec<PartitionId> = self
             .partitions
             .iter()
             .filter(|(_, it)| it.has_bounds && !it.is_in_flight && !it.is_done())
             .filter(|(id, _)| allowance(**id) != Some(0))
             .map(|(id, _)| *id)
             .collect();
-        for id in idle {
-            match self.leader(id, now)? {
-                Ok(leader) => by_node.entry(leader).or_default().push(id),
-                Err(at) => check_at = check_at.min(at),
+        for id in idle_ids {
+            match self.resolve_route(id, now)? {
+                Route::Node(leader) => by_node.entry(leader).or_default().push(id),
+                Route::RetryAt(at) => check_at = check_at.min(at),
             }
         }
 
         for (node, ids) in by_node {
-            if let Err(at) = self.ask(node, ids, allowance, now) {
+            if let Err(at) = self.send_request(node, ids, allowance, now) {
                 check_at = check_at.min(at);
             }
         }
         Ok(check_at)
     }
 
-    /// The node to fetch a partition from, or the time of the next check.
-    fn leader(&mut self, id: PartitionId, now: Duration) -> Result<Result<NodeId, Duration>> {
+    /// Finds the node to fetch a partition from. Fails if the topic of a fixed plan was deleted.
+    fn resolve_route(&mut self, id: PartitionId, now: Duration) -> Result<Route> {
         let partition = self.partitions.get_mut(&id).expect("the id is one of the keys");
         let topic = partition.topic.clone();
         if now < partition.not_before {
-            return Ok(Err(partition.not_before));
+            return Ok(Route::RetryAt(partition.not_before));
         }
 
         // The topic was known when reading started, so if it is missing it has been deleted.
-        let known = self.client.view.topic(&topic).filter(|known| known.id == id.topic);
-        let Some(known) = known else {
+        let metadata = self.client.view.topic(&topic).filter(|metadata| metadata.id == id.topic);
+        let Some(metadata) = metadata else {
             let text = format!("topic {topic:?} was deleted");
             let error = Error::local(ErrorCode::UnknownTopicId, text);
             if self.plan.is_fixed() {
                 return Err(error);
             }
-            partition.failed(now, Duration::ZERO, error);
-            return Ok(Err(partition.not_before));
+            partition.back_off(now, Duration::ZERO, error);
+            return Ok(Route::RetryAt(partition.not_before));
         };
 
         let index = id.index.get();
-        let leader = self.config.node.or(partition.leader).or_else(|| known.leader(index));
+        let leader = self.config.node.or(partition.leader).or_else(|| metadata.leader(index));
         partition.leader = leader;
-        Ok(leader.ok_or_else(|| {
-            let text = format!("no leader of {topic}/{index} is known");
-            let error = Error::local(ErrorCode::LeaderUnknown, text);
-            partition.failed(now, Duration::ZERO, error);
-            self.client.want_refresh();
-            partition.not_before
-        }))
+        if let Some(leader) = leader {
+            return Ok(Route::Node(leader));
+        }
+
+        let text = format!("no leader of {topic}/{index} is known");
+        let error = Error::local(ErrorCode::LeaderUnknown, text);
+        partition.back_off(now, Duration::ZERO, error);
+        self.client.want_refresh();
+        Ok(Route::RetryAt(partition.not_before))
     }
 
+    /// Sends one request to a node. During the backoff of its link, returns when that ends.
     /// `allowance` returns how many bytes a partition may fetch, if it has a limit of its own.
-    fn ask(
+    fn send_request(
         &mut self,
         to: NodeId,
         mut ids: Vec<PartitionId>,
@@ -269,23 +299,24 @@ impl Fetcher {
     ) -> Result<(), Duration> {
         let node = self.nodes.entry(to).or_default();
         node.link.open(&self.client, to, &self.event_sender, now)?;
-        if node.unanswered.len() >= REQUESTS_MAX {
+        if node.in_flight.len() >= REQUESTS_MAX {
             return Ok(());
         }
 
-        node.next_request += 1;
+        node.last_request_id += 1;
         // The server fills a response starting at the index derived from the request id. Put the
         // partition that has waited longest at that index.
         ids.sort_by_key(|id| self.partitions.get(id).map(|partition| partition.last_records_at));
-        let first = usize::try_from(node.next_request).unwrap_or(0) % ids.len();
-        ids.rotate_right(first);
+        let first_index = usize::try_from(node.last_request_id).unwrap_or(0) % ids.len();
+        ids.rotate_right(first_index);
 
-        let mut asked = Vec::with_capacity(ids.len());
+        let mut requested = Vec::with_capacity(ids.len());
         let mut positions = Vec::with_capacity(ids.len());
         for id in ids {
             let partition = self.partitions.get_mut(&id).expect("the id is one of the keys");
             partition.is_in_flight = true;
-            asked.push((id, partition.generation));
+            requested.push(RequestedPartition { id, generation: partition.generation });
+            // 0 means that only the limit of the whole response applies.
             let bytes = allowance(id).map_or(0, |bytes| bytes.min(self.config.fetch_bytes));
             positions.push(v1::FetchPosition {
                 topic_id: id.topic.to_bytes().to_vec().into(),
@@ -297,29 +328,34 @@ impl Fetcher {
         }
 
         let request = v1::FetchRequest {
-            request_id: node.next_request,
+            request_id: node.last_request_id,
             max_wait_ms: u32::try_from(self.config.max_wait.as_millis()).unwrap_or(u32::MAX),
             min_bytes: 1,
             max_bytes: u32::try_from(self.config.fetch_bytes).expect("validated"),
             positions,
         };
-        node.unanswered.insert(node.next_request, (now, asked));
+        node.in_flight
+            .insert(node.last_request_id, InFlightRequest { sent_at: now, partitions: requested });
         node.link.send(request);
         Ok(())
     }
 
     /// Warns about the partition that has been unreadable for the longest time.
-    fn warn(&mut self) {
-        let failing = self.partitions.iter().filter_map(|(id, it)| Some((id, it, it.stall()?)));
-        let longest = failing.max_by_key(|(_, _, (stalled, _))| *stalled);
-        let stalled = longest.map_or(Duration::ZERO, |(_, _, (stalled, _))| stalled);
+    fn warn_if_stalled(&mut self) {
+        let longest_stall = self
+            .partitions
+            .iter()
+            .filter_map(|(id, partition)| Some((id, partition, partition.stall()?)))
+            .max_by_key(|(_, _, stall)| stall.duration);
+        let Some((id, partition, Stall { duration, cause })) = longest_stall else {
+            self.stall = StallWarning::default();
+            return;
+        };
 
-        if self.stall.is_due(stalled)
-            && let Some((id, partition, (_, cause))) = longest
-        {
+        if self.stall.claim_warning(duration) {
             let topic = &partition.topic;
             let index = id.index;
-            let seconds = stalled.as_secs();
+            let seconds = duration.as_secs();
             tracing::warn!(
                 "could not read {topic}/{index} for {seconds} s; still retrying: {cause}"
             );
@@ -327,9 +363,9 @@ impl Fetcher {
     }
 
     /// Fails the reader if a partition has been unreadable for too long.
-    fn give_up(&self, now: Duration) -> Result<()> {
+    fn check_deadlines(&self, now: Duration) -> Result<()> {
         for (id, partition) in &self.partitions {
-            partition.check(now, self.config.give_up_after, || {
+            partition.check_deadline(now, self.config.give_up_after, || {
                 format!("read {}/{}", partition.topic, id.index)
             })?;
         }
@@ -337,13 +373,15 @@ impl Fetcher {
     }
 
     /// The partition, if it is still read in that generation.
-    fn current(&mut self, (id, generation): RequestedPartition) -> Option<&mut Partition> {
-        self.partitions.get_mut(&id).filter(|partition| partition.generation == generation)
+    fn current_partition(&mut self, requested: RequestedPartition) -> Option<&mut Partition> {
+        self.partitions
+            .get_mut(&requested.id)
+            .filter(|partition| partition.generation == requested.generation)
     }
 
     /// Handles a permanent error of a partition. With a fixed plan, the error ends all fetching.
     /// With a changing plan, it stops only that partition.
-    fn stop(&mut self, id: PartitionId, error: Error, output: &Output) -> Result<()> {
+    fn stop_partition(&mut self, id: PartitionId, error: Error, output: &Output) -> Result<()> {
         if self.plan.is_fixed() {
             return Err(error);
         }

@@ -29,7 +29,7 @@ pub(crate) struct Chunk {
     /// Address of the node that sent the batches.
     pub(crate) address: Arc<str>,
     /// Releases the buffer space once the chunk has been read.
-    pub(crate) room: Option<BufferReservation>,
+    pub(crate) reservation: Option<BufferReservation>,
 }
 
 /// A reservation of buffer space, released on drop.
@@ -44,14 +44,15 @@ pub(crate) struct BufferReservation {
 impl Drop for BufferReservation {
     fn drop(&mut self) {
         let Some(output) = self.output.upgrade() else { return };
-        output.buffered.fetch_sub(self.bytes, Ordering::AcqRel);
+        output.buffered_bytes.fetch_sub(self.bytes, Ordering::AcqRel);
 
         let mut shares = output.shares();
-        let left = shares.get(&self.id).map_or(0, |share| share.saturating_sub(self.bytes));
-        if left == 0 {
+        let remaining_bytes =
+            shares.get(&self.id).map_or(0, |share| share.saturating_sub(self.bytes));
+        if remaining_bytes == 0 {
             shares.remove(&self.id);
         } else {
-            shares.insert(self.id, left);
+            shares.insert(self.id, remaining_bytes);
         }
         drop(shares);
 
@@ -64,21 +65,25 @@ impl Drop for BufferReservation {
 pub(crate) struct Output {
     state: Mutex<State>,
     reader: AtomicWaker,
-    buffered: AtomicUsize,
-    /// [`Self::buffered`], broken down by partition.
+    buffered_bytes: AtomicUsize,
+    /// [`Self::buffered_bytes`], broken down by partition.
     shares: Mutex<BTreeMap<PartitionId, usize>>,
     freed: Notify,
 }
 
-/// The error that stopped one partition.
+/// An error that does not end the output.
 #[derive(Debug)]
 struct Failure {
-    id: PartitionId,
+    /// The partition that it stopped, if any.
+    id: Option<PartitionId>,
     error: Error,
 }
 
-fn partition_of(item: &Result<Chunk, Failure>) -> PartitionId {
-    item.as_ref().map_or_else(|failure| failure.id, |chunk| chunk.id)
+fn belongs_to(item: &Result<Chunk, Failure>, id: PartitionId) -> bool {
+    match item {
+        Ok(chunk) => chunk.id == id,
+        Err(failure) => failure.id == Some(id),
+    }
 }
 
 #[derive(Debug, Default)]
@@ -93,19 +98,19 @@ impl Output {
         Self {
             state: Mutex::default(),
             reader: AtomicWaker::new(),
-            buffered: AtomicUsize::new(0),
+            buffered_bytes: AtomicUsize::new(0),
             shares: Mutex::default(),
             freed: Notify::new(),
         }
     }
 
     /// Number of bytes fetched but not yet read.
-    pub(crate) fn buffered(&self) -> usize {
-        self.buffered.load(Ordering::Acquire)
+    pub(crate) fn buffered_bytes(&self) -> usize {
+        self.buffered_bytes.load(Ordering::Acquire)
     }
 
     /// Number of bytes of one partition fetched but not yet read.
-    pub(crate) fn buffered_of(&self, id: PartitionId) -> usize {
+    pub(crate) fn buffered_bytes_of(&self, id: PartitionId) -> usize {
         self.shares().get(&id).copied().unwrap_or(0)
     }
 
@@ -116,32 +121,31 @@ impl Output {
 
     pub(crate) fn put(self: &Arc<Self>, mut chunk: Chunk) {
         let bytes = chunk.batches.iter().map(|batch| batch.bytes().len()).sum();
-        self.buffered.fetch_add(bytes, Ordering::AcqRel);
+        self.buffered_bytes.fetch_add(bytes, Ordering::AcqRel);
         let id = chunk.id;
         *self.shares().entry(id).or_default() += bytes;
 
-        chunk.room = Some(BufferReservation { output: Arc::downgrade(self), id, bytes });
+        chunk.reservation = Some(BufferReservation { output: Arc::downgrade(self), id, bytes });
         self.lock().items.push_back(Ok(chunk));
         self.reader.wake();
     }
 
     /// Queues an error that stops one partition only.
     pub(crate) fn put_failure(&self, id: PartitionId, error: Error) {
-        self.lock().items.push_back(Err(Failure { id, error }));
+        self.lock().items.push_back(Err(Failure { id: Some(id), error }));
         self.reader.wake();
     }
 
     /// Queues an error that concerns no particular partition. It is returned before any buffered
     /// record.
     pub(crate) fn interrupt(&self, error: Error) {
-        let id = PartitionId::default();
-        self.lock().items.push_front(Err(Failure { id, error }));
+        self.lock().items.push_front(Err(Failure { id: None, error }));
         self.reader.wake();
     }
 
     /// Whether any item belongs to another partition than `id`.
     pub(super) fn has_other_than(&self, id: PartitionId) -> bool {
-        self.lock().items.iter().any(|item| partition_of(item) != id)
+        self.lock().items.iter().any(|item| !belongs_to(item, id))
     }
 
     /// Takes back the unread rest of a chunk, and moves its partition behind all others.
@@ -150,17 +154,17 @@ impl Output {
         let mut state = self.lock();
         state.items.push_front(Ok(rest));
         // The sort is stable, so each partition keeps its order.
-        state.items.make_contiguous().sort_by_key(|item| partition_of(item) == id);
+        state.items.make_contiguous().sort_by_key(|item| belongs_to(item, id));
     }
 
     /// Discards the buffered data of one partition.
     pub(crate) fn discard(&self, id: PartitionId) {
         let mut state = self.lock();
-        let (discarded, kept) = state.items.drain(..).partition(|item| partition_of(item) == id);
+        let (discarded, kept): (VecDeque<_>, VecDeque<_>) =
+            state.items.drain(..).partition(|item| belongs_to(item, id));
         state.items = kept;
         drop(state);
         // Drop the discarded chunks outside the lock. This releases their buffer space.
-        let discarded: VecDeque<Result<Chunk, Failure>> = discarded;
         drop(discarded);
     }
 
@@ -177,9 +181,13 @@ impl Output {
         if let Some(item) = state.items.pop_front() {
             return Poll::Ready(Some(item.map_err(|failure| failure.error)));
         }
-        match &mut state.end {
-            None => Poll::Pending,
-            Some(end) => Poll::Ready(std::mem::replace(end, Ok(())).err().map(Err)),
+
+        let Some(end) = state.end.take() else { return Poll::Pending };
+        // An error is returned only once.
+        state.end = Some(Ok(()));
+        match end {
+            Ok(()) => Poll::Ready(None),
+            Err(error) => Poll::Ready(Some(Err(error))),
         }
     }
 
@@ -209,7 +217,7 @@ mod tests {
             next: 0,
             end: None,
             address: "n1:1".into(),
-            room: None,
+            reservation: None,
         }
     }
 

@@ -27,7 +27,7 @@ pub(crate) struct PlannedPartition {
 /// All partitions to read.
 #[derive(Debug)]
 pub(crate) struct Plan {
-    wanted: Mutex<BTreeMap<PartitionId, PlannedPartition>>,
+    partitions: Mutex<BTreeMap<PartitionId, PlannedPartition>>,
     version: AtomicU64,
     changed: Notify,
     is_fixed: bool,
@@ -36,9 +36,9 @@ pub(crate) struct Plan {
 impl Plan {
     /// A plan with a fixed set of partitions. Reading ends when the last partition ends, or at the
     /// first error.
-    pub(crate) fn fixed(wanted: BTreeMap<PartitionId, PlannedPartition>) -> Self {
+    pub(crate) fn fixed(partitions: BTreeMap<PartitionId, PlannedPartition>) -> Self {
         Self {
-            wanted: Mutex::new(wanted),
+            partitions: Mutex::new(partitions),
             version: AtomicU64::new(1),
             changed: Notify::new(),
             is_fixed: true,
@@ -54,20 +54,21 @@ impl Plan {
         self.is_fixed
     }
 
-    pub(crate) fn set(&self, id: PartitionId, wanted: PlannedPartition) {
-        self.lock().insert(id, wanted);
-        self.touch();
+    pub(crate) fn set(&self, id: PartitionId, partition: PlannedPartition) {
+        self.lock().insert(id, partition);
+        self.mark_changed();
     }
 
     pub(crate) fn remove(&self, id: PartitionId) {
-        if self.lock().remove(&id).is_some() {
-            self.touch();
+        let was_planned = self.lock().remove(&id).is_some();
+        if was_planned {
+            self.mark_changed();
         }
     }
 
     pub(crate) fn clear(&self) {
         self.lock().clear();
-        self.touch();
+        self.mark_changed();
     }
 
     /// A counter that is incremented on every change.
@@ -84,12 +85,12 @@ impl Plan {
         self.changed.notified().await;
     }
 
-    fn touch(&self) {
+    fn mark_changed(&self) {
         self.version.fetch_add(1, Ordering::AcqRel);
         self.changed.notify_one();
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<PartitionId, PlannedPartition>> {
-        self.wanted.lock()
+        self.partitions.lock()
     }
 }

@@ -19,7 +19,7 @@ use crate::{Error, Result};
 const NEXT_AFTER: Duration = Duration::from_millis(250);
 
 /// An address and its response.
-type Answer = (String, Result<v1::MetadataResponse>);
+type AddressResult = (String, Result<v1::MetadataResponse>);
 
 /// The responses to one metadata request. The addresses are tried in order, and the responses are
 /// returned as they arrive.
@@ -29,29 +29,29 @@ pub(crate) struct HedgedMetadataRequest<'a> {
     names: Vec<String>,
     /// The addresses that have not been tried yet.
     addresses: VecDeque<String>,
-    asked: FuturesUnordered<BoxFuture<'a, Answer>>,
+    in_flight: FuturesUnordered<BoxFuture<'a, AddressResult>>,
 }
 
 impl<'a> HedgedMetadataRequest<'a> {
     pub(crate) fn new(client: &'a Shared, names: Vec<String>, addresses: Vec<String>) -> Self {
         let addresses = addresses.into();
-        Self { client, names, addresses, asked: FuturesUnordered::new() }
+        Self { client, names, addresses, in_flight: FuturesUnordered::new() }
     }
 
     /// Returns the next response or error, or `None` once every address has produced a result. A
     /// further call means that the previous result was not sufficient, so each call immediately
     /// sends the request to one more address.
-    pub(crate) async fn next(&mut self) -> Option<Answer> {
-        let mut last = self.ask_next();
+    pub(crate) async fn next(&mut self) -> Option<AddressResult> {
+        let mut last_address = self.send_to_next();
         loop {
             tokio::select! {
                 biased;
-                Some(answer) = self.asked.next() => return Some(answer),
+                Some(response) = self.in_flight.next() => return Some(response),
                 () = tokio::time::sleep(NEXT_AFTER), if !self.addresses.is_empty() => {
-                    if let Some(silent) = last {
-                        self.client.view.failed(&silent);
+                    if let Some(address) = last_address {
+                        self.client.view.mark_unresponsive(&address);
                     }
-                    last = self.ask_next();
+                    last_address = self.send_to_next();
                 }
                 else => return None,
             }
@@ -63,37 +63,43 @@ impl<'a> HedgedMetadataRequest<'a> {
     pub(crate) async fn first_good(
         mut self,
     ) -> Result<(String, v1::MetadataResponse), Vec<(String, Error)>> {
-        let mut failed = Vec::new();
-        let mut isolated = None;
-        let mut until = Instant::now() + FOREVER;
-        while let Ok(Some((address, answer))) = timeout_at(until, self.next()).await {
-            match answer {
-                Ok(answer) if answer.is_isolated => {
-                    until = until.min(Instant::now() + OTHERS_WAIT);
-                    isolated.get_or_insert((address, answer));
+        let mut failures = Vec::new();
+        let mut isolated_response = None;
+        let mut deadline = Instant::now() + FOREVER;
+        while let Ok(Some((address, response))) = timeout_at(deadline, self.next()).await {
+            match response {
+                Ok(response) if response.is_isolated => {
+                    deadline = deadline.min(Instant::now() + OTHERS_WAIT);
+                    isolated_response.get_or_insert((address, response));
                 }
-                Ok(answer) => {
-                    self.client.view.note_source(&address, false);
-                    return Ok((address, answer));
+                Ok(response) => {
+                    self.client.view.note_source(&address, response.is_isolated);
+                    return Ok((address, response));
                 }
-                Err(error) => failed.push((address, error)),
+                Err(error) => failures.push((address, error)),
             }
         }
 
-        isolated.ok_or(failed).inspect(|(address, _)| self.client.view.note_source(address, true))
+        let Some((address, response)) = isolated_response else { return Err(failures) };
+        self.client.view.note_source(&address, response.is_isolated);
+        Ok((address, response))
     }
 
-    fn ask_next(&mut self) -> Option<String> {
+    /// Sends the request to one more address, and returns that address.
+    fn send_to_next(&mut self) -> Option<String> {
         let address = self.addresses.pop_front()?;
         let client = self.client;
-        let asked = address.clone();
+        let target = address.clone();
         let request = v1::MetadataRequest { names: self.names.clone(), ..Default::default() };
-        self.asked.push(Box::pin(async move {
-            let answer = client.at(&asked, client.attempt_timeout(true), request).await;
+        self.in_flight.push(Box::pin(async move {
+            let mut result = client.once_at(&target, client.repeatable_timeout(), request).await;
             // An open channel reconnects by itself, possibly to another cluster.
-            let answer =
-                answer.and_then(|it| client.channels.check_id(&asked, &it.cluster_id).map(|()| it));
-            (asked, answer)
+            if let Ok(response) = &result
+                && let Err(error) = client.channels.check_id(&target, &response.cluster_id)
+            {
+                result = Err(error);
+            }
+            (target, result)
         }));
         Some(address)
     }

@@ -30,8 +30,7 @@ impl Schemas {
         for part in announcements.chunks(PER_REQUEST_MAX) {
             let announcements = part.iter().cloned().map(Into::into).collect();
             let request = v1::AnnounceRequest { announcements };
-            let sending = self.shared.call("announce event types", request);
-            match sending.await {
+            match self.shared.call("announce event types", request).await {
                 Err(error) if error.retry() != Retry::Never => return Err(error),
                 Err(error) => result = Err(error),
                 Ok(_) => {}
@@ -47,11 +46,12 @@ impl Schemas {
     pub async fn announcements(&self) -> Result<Vec<StoredAnnouncement>> {
         let response =
             self.shared.call("list announcements", v1::ListAnnouncementsRequest {}).await?;
-        let valid = response.announcements.into_iter().filter_map(|stored| {
+        // An announcement that this client cannot parse must not hide the others.
+        let announcements = response.announcements.into_iter().filter_map(|stored| {
             let announcement = stored.announcement?.try_into().ok()?;
             let last_day = TimestampMs::new(i64::from(stored.last_day) * DAY_MS);
             Some(StoredAnnouncement { announcement, last_day })
         });
-        Ok(valid.collect())
+        Ok(announcements.collect())
     }
 }

@@ -183,10 +183,10 @@ impl SchemaCheck {
 
 impl RegisteredSchema {
     pub(super) fn from_proto(schema: Option<v1::RegisteredSchema>) -> Result<Self> {
-        let v1::RegisteredSchema { id, guid, source, name } = present(schema)?;
-        let v1::SchemaSource { format, text, references } = present(source)?;
-        let source = SchemaSource { format: parsed(&format)?, text, references };
-        Ok(Self { id, guid: parsed(&guid)?, name, source })
+        let v1::RegisteredSchema { id, guid, source, name } = require_field(schema)?;
+        let v1::SchemaSource { format, text, references } = require_field(source)?;
+        let source = SchemaSource { format: parse_field(&format)?, text, references };
+        Ok(Self { id, guid: parse_field(&guid)?, name, source })
     }
 }
 
@@ -195,17 +195,17 @@ impl VersionedSchema {
         version: Option<SchemaVersion>,
         schema: Option<v1::RegisteredSchema>,
     ) -> Result<Self> {
-        Ok(Self { version: present(version)?, schema: RegisteredSchema::from_proto(schema)? })
+        Ok(Self { version: require_field(version)?, schema: RegisteredSchema::from_proto(schema)? })
     }
 }
 
 impl SubjectSummary {
     pub(super) fn from_proto(summary: v1::SubjectSummary) -> Result<Self> {
         Ok(Self {
-            latest: present(summary.latest)?,
-            format: parsed(&summary.format)?,
+            latest: require_field(summary.latest)?,
+            format: parse_field(&summary.format)?,
             versions: summary.versions,
-            effective: settings(summary.effective)?.or_defaults(),
+            effective: settings_from_proto(summary.effective)?.or_defaults(),
         })
     }
 }
@@ -215,25 +215,29 @@ impl DescribedSettings {
         own: Option<v1::SchemaSettings>,
         effective: Option<v1::SchemaSettings>,
     ) -> Result<Self> {
-        Ok(Self { own: settings(own)?, effective: settings(effective)?.or_defaults() })
+        Ok(Self {
+            own: settings_from_proto(own)?,
+            effective: settings_from_proto(effective)?.or_defaults(),
+        })
     }
 }
 
-fn settings(settings: Option<v1::SchemaSettings>) -> Result<SchemaSettings> {
-    let v1::SchemaSettings { compatibility, policy, mode, auto_register } = present(settings)?;
+fn settings_from_proto(settings: Option<v1::SchemaSettings>) -> Result<SchemaSettings> {
+    let v1::SchemaSettings { compatibility, policy, mode, auto_register } =
+        require_field(settings)?;
     Ok(SchemaSettings {
-        compatibility: compatibility.as_deref().map(parsed).transpose()?,
-        policy: policy.as_deref().map(parsed).transpose()?,
-        mode: mode.as_deref().map(parsed).transpose()?,
+        compatibility: compatibility.as_deref().map(parse_field).transpose()?,
+        policy: policy.as_deref().map(parse_field).transpose()?,
+        mode: mode.as_deref().map(parse_field).transpose()?,
         auto_register,
     })
 }
 
-fn present<T>(field: Option<T>) -> Result<T> {
+fn require_field<T>(field: Option<T>) -> Result<T> {
     field.ok_or_else(|| Error::invalid("the response of the schema registry is incomplete"))
 }
 
-pub(super) fn parsed<T: FromStr<Err = InvalidValue>>(text: &str) -> Result<T> {
+pub(super) fn parse_field<T: FromStr<Err = InvalidValue>>(text: &str) -> Result<T> {
     text.parse().map_err(|invalid| {
         Error::invalid(format!("the schema registry is newer than this client: {invalid}"))
     })

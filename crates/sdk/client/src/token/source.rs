@@ -14,6 +14,10 @@ use tonic::codegen::http::HeaderValue;
 
 /// A node accepts 16 KiB of headers, and the other headers of a call need less than 1 KiB.
 const TOKEN_BYTES_MAX: usize = 15 << 10;
+/// How an API token and a JWT start.
+const TOKEN_PREFIXES: [&str; 2] = ["qt_", "eyJ"];
+/// Some editors write it at the start of a file.
+const BYTE_ORDER_MARK: char = '\u{feff}';
 
 /// Where a client gets its token: an API token or a JWT.
 ///
@@ -93,30 +97,32 @@ impl TokenSource {
             match self {
                 Self::Text(token) => Ok(token.clone()),
                 Self::File(path) => read_file(path).await,
-                Self::Command(command) => run(command).await,
+                Self::Command(command) => run_command(command).await,
                 Self::Callback(TokenCallback(fetch)) => {
                     fetch().await.map_err(|error| format!("{name} failed: {error}"))
                 }
             }
         };
-        let read = tokio::time::timeout(timeout, reading).await;
-        let token =
-            read.map_err(|_| format!("{name} gave no token within {} s", timeout.as_secs()))??;
+        let Ok(result) = tokio::time::timeout(timeout, reading).await else {
+            return Err(format!("{name} gave no token within {} s", timeout.as_secs()));
+        };
+        let secret = result?;
 
-        let token = token.expose().trim_start_matches('\u{feff}').trim();
-        let value = HeaderValue::try_from(format!("Bearer {token}")).ok();
-        let value = value.filter(|_| (1..=TOKEN_BYTES_MAX).contains(&token.len()));
-        let mut value = value.ok_or_else(|| {
-            let is_output = matches!(self, Self::Command(_) | Self::Callback(_));
-            format!(
-                "{}{name} is empty, has more than one line or is longer than {} KiB: use a JWT or \
-                 the output of `quipu token create`",
-                if is_output { "the output of " } else { "" },
-                TOKEN_BYTES_MAX >> 10
-            )
-        })?;
-        value.set_sensitive(true);
-        Ok(value)
+        let token = secret.expose().trim_start_matches(BYTE_ORDER_MARK).trim();
+        if (1..=TOKEN_BYTES_MAX).contains(&token.len())
+            && let Ok(mut value) = HeaderValue::try_from(format!("Bearer {token}"))
+        {
+            value.set_sensitive(true);
+            return Ok(value);
+        }
+
+        let is_output = matches!(self, Self::Command(_) | Self::Callback(_));
+        Err(format!(
+            "{}{name} is empty, has more than one line or is longer than {} KiB: use a JWT or \
+             the output of `quipu token create`",
+            if is_output { "the output of " } else { "" },
+            TOKEN_BYTES_MAX >> 10
+        ))
     }
 }
 
@@ -129,16 +135,16 @@ async fn read_bounded(input: impl AsyncRead + Unpin) -> std::io::Result<Secret> 
 
 async fn read_file(path: &Path) -> Result<Secret, String> {
     let reading = async { read_bounded(tokio::fs::File::open(path).await?).await };
-    let read = reading.await;
+    let result = reading.await;
     // A runtime that shuts down cancels file operations, and drops this task next. A warning would
     // blame the file.
-    if read.is_err() && tokio::task::spawn_blocking(|| ()).await.is_err() {
+    if result.is_err() && is_runtime_shutting_down().await {
         return std::future::pending().await;
     }
 
-    read.map_err(|error| {
+    result.map_err(|error| {
         // The path is not shown if it looks like a token, because errors end up in logs.
-        if ["qt_", "eyJ"].iter().any(|start| path.to_string_lossy().starts_with(start)) {
+        if TOKEN_PREFIXES.iter().any(|start| path.to_string_lossy().starts_with(start)) {
             return "the path of the token file is itself a token: set QUIPU_TOKEN instead"
                 .to_owned();
         }
@@ -146,7 +152,12 @@ async fn read_file(path: &Path) -> Result<Secret, String> {
     })
 }
 
-async fn run(command: &str) -> Result<Secret, String> {
+/// A runtime that shuts down cancels every new blocking task.
+async fn is_runtime_shutting_down() -> bool {
+    tokio::task::spawn_blocking(|| ()).await.is_err()
+}
+
+async fn run_command(command: &str) -> Result<Secret, String> {
     let mut shell = tokio::process::Command::new("sh");
     shell.args(["-c", command]).stdin(Stdio::null()).stdout(Stdio::piped()).kill_on_drop(true);
     let running = async {

@@ -65,13 +65,13 @@ async fn expire(token: &Arc<CurrentToken>) -> Error {
 #[tokio::test(start_paused = true)]
 async fn a_source_is_read_whenever_half_of_the_remaining_lifetime_has_passed() {
     let (script, token) = Script::start().await;
-    let (renewal, begun) = (accept(&token, 3_600).await.unwrap(), Instant::now());
+    let (renewal, started_at) = (accept(&token, 3_600).await.unwrap(), Instant::now());
     let rotate = async {
         sleep(Duration::from_secs(2_880)).await;
         script.set("second");
     };
     tokio::join!(renewal.clone().ready(), renewal.ready(), rotate);
-    assert_eq!(begun.elapsed().as_secs(), 3_150);
+    assert_eq!(started_at.elapsed().as_secs(), 3_150);
     assert_eq!(script.calls(), 4, "two streams share each read");
     assert_eq!(token.header().await, "Bearer second");
 }
@@ -82,11 +82,11 @@ async fn a_source_that_hangs_or_fails_delays_no_call_for_long_and_is_retried() {
     accept(&token, 60).await;
     script.set("hang");
     sleep(Duration::from_secs(30)).await;
-    let begun = Instant::now();
+    let started_at = Instant::now();
     for _ in 0..10 {
         assert_eq!(token.header().await, "Bearer first");
     }
-    assert_eq!((begun.elapsed(), script.calls()), (WAIT_WITH_TOKEN, 2));
+    assert_eq!((started_at.elapsed(), script.calls()), (WAIT_WITH_TOKEN, 2));
     sleep(Duration::from_secs(10)).await;
     let error = expire(&token).await;
     assert!(error.to_string().contains("has not given a token for 10 s"), "{error}");

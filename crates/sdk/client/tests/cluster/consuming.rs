@@ -355,7 +355,7 @@ async fn groups_are_administered_from_outside() {
     admin.commit_offsets("sms", [("fees", 1, 4)]).await.unwrap();
     let stored = admin.fetch_offsets("sms").await.unwrap();
     assert_eq!(stored[&fees(1)].offset, 4);
-    admin.reset_offsets("sms", [("fees", 1, 9)], true).await.unwrap();
+    admin.fence_and_reset_offsets("sms", [("fees", 1, 9)]).await.unwrap();
     assert_eq!(cluster.lock().groups.calls, ["1 9 true"]);
     cluster.lock().groups.stale.insert(0);
     let error = admin.commit_offsets("sms", [("fees", 0, 4)]).await.unwrap_err();

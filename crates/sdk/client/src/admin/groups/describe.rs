@@ -3,7 +3,7 @@
 use quipu_proto::v1;
 use serde::Serialize;
 
-use crate::admin::Group;
+use crate::admin::{Group, non_empty};
 
 /// The full description of a group.
 ///
@@ -105,13 +105,13 @@ impl GroupDescription {
             assignor: group.assignor,
             last_change: group.last_change,
             changed_at_ms: group.changed_at_ms,
-            members: group.members.into_iter().map(member).collect(),
-            partitions: group.partitions.into_iter().map(partition).collect(),
+            members: group.members.into_iter().map(member_from_proto).collect(),
+            partitions: group.partitions.into_iter().map(partition_from_proto).collect(),
         }
     }
 }
 
-fn member(member: v1::GroupMember) -> GroupMember {
+fn member_from_proto(member: v1::GroupMember) -> GroupMember {
     GroupMember {
         member_id: member.member_id,
         instance_id: member.instance_id,
@@ -119,26 +119,29 @@ fn member(member: v1::GroupMember) -> GroupMember {
         host: member.host,
         topics: member.topics,
         patterns: member.patterns,
-        assigned: names(&member.assigned),
-        revoking: names(&member.revoking),
+        assigned: partition_names(&member.assigned),
+        revoking: partition_names(&member.revoking),
         is_connected: member.is_connected,
         silent_ms: member.silent_ms,
         expires_in_ms: member.expires_in_ms,
     }
 }
 
-fn names(topics: &[v1::TopicPartitions]) -> Vec<String> {
-    let of = |it: &v1::TopicPartitions| -> Vec<String> {
-        it.partitions.iter().map(|partition| format!("{}/{partition}", it.topic)).collect()
-    };
-    topics.iter().flat_map(of).collect()
+fn partition_names(topics: &[v1::TopicPartitions]) -> Vec<String> {
+    let mut names = Vec::new();
+    for v1::TopicPartitions { topic, partitions, .. } in topics {
+        for partition in partitions {
+            names.push(format!("{topic}/{partition}"));
+        }
+    }
+    names
 }
 
-fn partition(partition: v1::GroupPartition) -> GroupPartition {
+fn partition_from_proto(partition: v1::GroupPartition) -> GroupPartition {
     GroupPartition {
         topic: partition.topic,
         partition: partition.partition,
-        owner: Some(partition.owner).filter(|owner| !owner.is_empty()),
+        owner: non_empty(partition.owner),
         committed: partition.committed,
         committed_at_ms: partition.committed_at_ms,
         log_start: partition.log_start,

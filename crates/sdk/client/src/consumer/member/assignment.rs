@@ -22,10 +22,10 @@ pub(super) struct Assignment {
 }
 
 impl Assignment {
-    fn from_proto(assignment: v1::Assignment) -> Self {
+    pub(super) fn from_proto(assignment: v1::Assignment) -> Self {
         Self {
-            assigned: named(&assignment.assigned).collect(),
-            revoking: named(&assignment.revoking).map(|(id, _)| id).collect(),
+            assigned: with_topic_names(&assignment.assigned).collect(),
+            revoking: with_topic_names(&assignment.revoking).map(|(id, _)| id).collect(),
         }
     }
 }
@@ -33,81 +33,86 @@ impl Assignment {
 impl Member {
     /// Applies the coordinator's latest assignment. Held partitions that it does not list are lost,
     /// revoked partitions start to be released, and new partitions are acquired.
-    pub(super) fn follow(&mut self, news: Option<v1::Assignment>) {
-        if let Some(news) = news {
-            self.committing.assignment = Assignment::from_proto(news);
-        }
-
+    pub(super) fn apply_assignment(&mut self) {
         let assignment = &self.committing.assignment;
-        let held: BTreeSet<PartitionId> = self.table.ids().into_iter().collect();
-        let until = Instant::now() + self.config.revoke_grace();
+        let held_ids: BTreeSet<PartitionId> = self.table.ids().into_iter().collect();
+        let release_deadline = Instant::now() + self.config.revoke_grace();
         let mut lost = Vec::new();
         let mut revoked = Vec::new();
-        let mut taken = Vec::new();
+        let mut new_partitions = Vec::new();
 
-        for id in &held {
+        for id in &held_ids {
             if assignment.revoking.contains(id) {
-                revoked.extend(self.table.revoke(*id, until));
-            } else if !assignment.assigned.contains_key(id) {
-                lost.extend(self.table.lose(*id, &AckError::AssignmentLost));
+                if let Some(name) = self.table.revoke(*id, release_deadline) {
+                    revoked.push(name);
+                }
+                continue;
+            }
+            if assignment.assigned.contains_key(id) {
+                continue;
+            }
+            if let Some(name) = self.table.lose(*id, &AckError::AssignmentLost) {
+                lost.push(name);
             }
         }
 
         for (id, topic) in &assignment.assigned {
-            if !held.contains(id) {
+            if !held_ids.contains(id) {
                 let metrics = Consuming::new(&self.client.service, topic, &self.config.group);
-                taken.push(self.table.take(*id, topic.clone(), metrics));
+                new_partitions.push(self.table.acquire(*id, topic.clone(), metrics));
             }
         }
 
-        let name = |it: &NewlyAssigned| TopicPartition::new(it.topic.clone(), it.id.index.get());
-        let assigned: Vec<TopicPartition> = taken.iter().map(name).collect();
+        let assigned: Vec<TopicPartition> = new_partitions
+            .iter()
+            .map(|partition| TopicPartition::new(partition.topic.clone(), partition.id.index.get()))
+            .collect();
         self.config.notify_rebalance(Rebalance::Lost(lost));
         self.config.notify_rebalance(Rebalance::Revoked(revoked));
         self.config.notify_rebalance(Rebalance::Assigned(assigned));
 
         // Look up each topic separately, so that a deleted topic does not delay the others.
         let mut by_topic: BTreeMap<TopicId, Vec<NewlyAssigned>> = BTreeMap::new();
-        for taken in taken {
-            by_topic.entry(taken.id.topic).or_default().push(taken);
+        for partition in new_partitions {
+            by_topic.entry(partition.id.topic).or_default().push(partition);
         }
-        for taken in by_topic.into_values() {
-            self.look_up(taken);
+        for partitions in by_topic.into_values() {
+            self.look_up(partitions);
         }
     }
 
     /// Looks up where partitions of one topic start.
-    fn look_up(&self, taken: Vec<NewlyAssigned>) {
-        let looking = super::origin::look_up(
+    fn look_up(&self, partitions: Vec<NewlyAssigned>) {
+        let lookup = super::origin::look_up(
             self.client.clone(),
             self.config.clone(),
             self.origin.clone(),
             self.coordinator,
-            taken,
+            partitions,
         );
-        self.starting.push(Box::pin(looking));
+        self.lookups.push(Box::pin(lookup));
     }
 
     /// Starts reading the partitions whose positions were found, and continues the lookup for the
     /// rest.
-    pub(super) fn on_positions_found(&mut self, looked: LookupResults) {
-        let mut open = Vec::new();
-        for (taken, found) in looked {
-            match found {
+    pub(super) fn on_positions_found(&mut self, results: LookupResults) {
+        let mut unresolved = Vec::new();
+        for (partition, result) in results {
+            match result {
                 Some(Ok(start)) => {
                     // After a crash, a start that is not stored yet would resolve to a later offset.
                     if start.committed.is_none() && self.config.start != Start::Earliest.into() {
                         self.committing.end_interval();
                     }
-                    self.table.start(&taken, start.offset, start.committed, start.crashes);
+                    self.table.start(&partition, start.offset, start.committed, start.crashes);
                 }
-                Some(Err(error)) => self.table.output.put_failure(taken.id, error),
-                None => open.push(taken),
+                Some(Err(error)) => self.table.output.put_failure(partition.id, error),
+                None => unresolved.push(partition),
             }
         }
 
-        if !open.is_empty() {
-            self.look_up(open);
+        if !unresolved.is_empty() {
+            self.look_up(unresolved);
         }
     }
 
@@ -115,10 +120,10 @@ impl Member {
     /// positions are committed, or whose deadline has passed.
     pub(super) fn release_revoked(&mut self, now: Instant) {
         // A commit that cannot reach the coordinator must not hold a partition indefinitely.
-        let too_late = self.config.session_timeout / 4;
-        for id in self.table.settled(now) {
-            let until = self.table.release_of(id);
-            let is_late = until.is_some_and(|until| now >= until + too_late);
+        let commit_grace = self.config.session_timeout / 4;
+        for id in self.table.releasable_ids(now) {
+            let deadline = self.table.release_deadline(id);
+            let is_late = deadline.is_some_and(|deadline| now >= deadline + commit_grace);
             if is_late || !self.table.is_dirty(id, now) {
                 // The listener was already notified when the partition was revoked.
                 self.table.lose(id, &AckError::AssignmentLost);
@@ -128,7 +133,7 @@ impl Member {
 }
 
 /// The held partitions in the wire format.
-pub(in crate::consumer) fn held(ids: &[PartitionId]) -> v1::HeldPartitions {
+pub(in crate::consumer) fn held_to_proto(ids: &[PartitionId]) -> v1::HeldPartitions {
     let mut by_topic: BTreeMap<TopicId, Vec<u32>> = BTreeMap::new();
     for id in ids {
         by_topic.entry(id.topic).or_default().push(id.index.get());
@@ -142,7 +147,9 @@ pub(in crate::consumer) fn held(ids: &[PartitionId]) -> v1::HeldPartitions {
 }
 
 /// Partitions with the names of their topics.
-fn named(topics: &[v1::TopicPartitions]) -> impl Iterator<Item = (PartitionId, Arc<str>)> + '_ {
+fn with_topic_names(
+    topics: &[v1::TopicPartitions],
+) -> impl Iterator<Item = (PartitionId, Arc<str>)> + '_ {
     topics.iter().flat_map(|topic| {
         let name: Arc<str> = topic.topic.as_str().into();
         let id = TopicId::from_slice(&topic.topic_id);

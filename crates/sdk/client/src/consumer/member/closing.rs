@@ -7,7 +7,7 @@ use quipu_proto::v1;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::Member;
+use super::{Member, Progress};
 use crate::consumer::table::Dirty;
 use crate::error::{AckError, TimeoutError};
 use crate::{ConnectionState, Effect, Error, Result};
@@ -19,21 +19,21 @@ const LEAVE_WAIT: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
 pub(super) struct Closing {
-    begun: Instant,
+    started_at: Instant,
     deadline: Instant,
     /// `None` if the consumer was dropped, because then no caller is waiting.
     done: Option<oneshot::Sender<Result<()>>>,
     /// When the first attempt to leave began.
-    left: Option<Instant>,
+    leaving_since: Option<Instant>,
     outcome: Result<()>,
 }
 
 impl Closing {
     /// Sends the outcome to the waiting caller.
-    pub(super) fn send_outcome(self) -> Option<Result<()>> {
-        match self.done {
-            Some(done) => done.send(self.outcome).err(),
-            None => Some(self.outcome),
+    pub(super) fn send_outcome(self) {
+        if let Some(done) = self.done {
+            // The caller may have stopped waiting.
+            let _ = done.send(self.outcome);
         }
     }
 }
@@ -50,33 +50,34 @@ impl Member {
             // No further transaction will store a position, so there is nothing to wait for.
             self.table.lose_all(&AckError::AssignmentLost);
         }
-        self.starting.clear();
+        self.lookups.clear();
         let outcome = Ok(());
-        self.closing = Some(Closing { begun: now, deadline, done, left: None, outcome });
+        self.closing =
+            Some(Closing { started_at: now, deadline, done, leaving_since: None, outcome });
     }
 
     /// Whether no further acknowledgements are expected, so that uncommitted positions must be sent
     /// immediately.
     pub(super) fn is_last_commit(&self, now: Instant) -> bool {
         self.closing.as_ref().is_some_and(|closing| {
-            closing.left.is_none() && (now >= closing.deadline || self.table.held() == 0)
+            closing.leaving_since.is_none()
+                && (now >= closing.deadline || self.table.held_messages() == 0)
         })
     }
 
     /// Whether the member has begun to leave.
     pub(super) fn has_left(&self) -> bool {
-        self.closing.as_ref().is_some_and(|closing| closing.left.is_some())
+        self.closing.as_ref().is_some_and(|closing| closing.leaving_since.is_some())
     }
 
     /// Warns if the member has closed without leaving, because that delays the rest of the group.
     /// A member with an instance id keeps its partitions in any case.
     pub(super) fn warn_if_still_member(&self) {
-        if self.closing.is_none() || self.session.epoch() == 0 || !self.config.instance.is_empty() {
+        if self.closing.is_none() || !self.session.is_member() || !self.config.instance.is_empty() {
             return;
         }
 
-        let cause =
-            self.session.broken().map_or_else(|| "no response received".into(), |(_, why)| why);
+        let cause = self.session.outage().map_or("no response received", |outage| &*outage.cause);
         tracing::warn!(
             group = %self.config.group,
             "could not leave the group; other members get this member's partitions at the latest \
@@ -85,64 +86,66 @@ impl Member {
         );
     }
 
-    /// Advances the shutdown. Returns true when it is complete.
-    pub(super) fn close(&mut self, now: Instant) -> bool {
-        let Some(closing) = &self.closing else { return false };
-        let begun = closing.begun;
-        let deadline = closing.deadline;
-        let left = closing.left;
-        if let Some(left) = left {
-            let until = (left + LEAVE_WAIT).min(deadline.max(left) + GRACE);
-            return now >= until || !self.keep_leaving(now);
+    /// Advances the shutdown.
+    pub(super) fn close(&mut self, now: Instant) -> Progress {
+        let Some(Closing { started_at, deadline, leaving_since, .. }) = self.closing else {
+            return Progress::Running;
+        };
+        if let Some(leaving_since) = leaving_since {
+            let leave_deadline =
+                (leaving_since + LEAVE_WAIT).min(deadline.max(leaving_since) + GRACE);
+            if now >= leave_deadline {
+                return Progress::Finished;
+            }
+            return self.keep_leaving(now);
         }
 
-        let held = self.table.held();
-        if held > 0 && now < deadline {
+        let held_messages = self.table.held_messages();
+        if held_messages > 0 && now < deadline {
             self.keep_session(now);
-            return false;
+            return Progress::Running;
         }
 
         let is_clean = self.committing.is_idle() && self.table.dirty(now) == Dirty::Clean;
-        let is_member = self.session.epoch() != 0;
-        if is_member && !is_clean && now < deadline + GRACE {
+        if self.session.is_member() && !is_clean && now < deadline + GRACE {
             self.keep_session(now);
-            return false;
+            return Progress::Running;
         }
 
-        let is_complete = held == 0 && self.table.dirty(now) == Dirty::Clean;
+        let is_complete = held_messages == 0 && self.table.dirty(now) == Dirty::Clean;
         self.send_leave();
-        let last = self.session.last_error();
+        let last_error = self.session.last_error();
         if let Some(closing) = &mut self.closing {
-            closing.left = Some(now);
+            closing.leaving_since = Some(now);
             if !is_complete {
                 closing.outcome = Err(Error::timeout(TimeoutError {
                     action: format!(
-                        "close the member of group {:?} ({held} message(s) not settled)",
+                        "close the member of group {:?} ({held_messages} message(s) not settled)",
                         self.config.group
                     ),
-                    waited: now.saturating_duration_since(begun),
+                    waited: now.saturating_duration_since(started_at),
                     attempts: 1,
                     effect: Effect::Unknown,
-                    last,
+                    last: last_error,
                 }));
             }
         }
-        !self.keep_leaving(now)
+        self.keep_leaving(now)
     }
 
-    /// Repeats the leave request on a new stream if the last one failed. Returns false once the
+    /// Repeats the leave request on a new stream if the last one failed. It finishes once the
     /// member has left, or if no node responds.
-    fn keep_leaving(&mut self, now: Instant) -> bool {
-        self.check_stream(now);
+    fn keep_leaving(&mut self, now: Instant) -> Progress {
+        self.close_stream_if_silent(now);
         if !self.session.is_linked() {
             let is_down = *self.client.view.connection.borrow() != ConnectionState::Connected;
-            if self.session.epoch() == 0 || is_down {
-                return false;
+            if !self.session.is_member() || is_down {
+                return Progress::Finished;
             }
             self.connect(now);
             self.send_leave();
         }
-        true
+        Progress::Running
     }
 
     fn send_leave(&mut self) {

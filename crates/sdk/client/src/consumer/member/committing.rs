@@ -11,10 +11,12 @@ use tokio::time::Instant;
 
 use super::Member;
 use super::assignment::Assignment;
+use crate::backoff::IMMEDIATE_REDIRECTS_MAX;
 use crate::call::Target;
 use crate::consumer::Rebalance;
 use crate::consumer::table::{Commit, Dirty};
 use crate::error::AckError;
+use crate::position::NO_LEADER_EPOCH;
 use crate::shared::Shared;
 use crate::tasks::spawn_on;
 use crate::{Error, Result, backoff};
@@ -23,11 +25,15 @@ use crate::{Error, Result, backoff};
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A request's commits and its result.
-pub(super) type Done = (Vec<Commit>, Result<(v1::CommitOffsetsResponse, String)>);
+pub(super) struct FinishedCommit {
+    commits: Vec<Commit>,
+    /// The response, and the address that sent it.
+    result: Result<(v1::CommitOffsetsResponse, String)>,
+}
 
 pub(super) struct Committing {
-    in_flight: Option<BoxFuture<'static, Done>>,
-    next_regular: Instant,
+    in_flight: Option<BoxFuture<'static, FinishedCommit>>,
+    next_regular_at: Instant,
     not_before: Instant,
     failures: u32,
     /// The sequence number of the last commit attempt. An attempt that timed out may still reach
@@ -36,7 +42,7 @@ pub(super) struct Committing {
     sequence: u64,
     /// The node to send commits to after a redirect, if it differs from the node of the membership
     /// stream.
-    redirected: Option<NodeId>,
+    redirected_to: Option<NodeId>,
     pub(super) assignment: Assignment,
 }
 
@@ -44,17 +50,17 @@ impl Committing {
     pub(super) fn new(now: Instant) -> Self {
         Self {
             in_flight: None,
-            next_regular: now,
+            next_regular_at: now,
             not_before: now,
             failures: 0,
             sequence: 0,
-            redirected: None,
+            redirected_to: None,
             assignment: Assignment::default(),
         }
     }
 
     /// Resolves when the request in flight completes. Never resolves if there is none.
-    pub(super) async fn done(&mut self) -> Done {
+    pub(super) async fn done(&mut self) -> FinishedCommit {
         match &mut self.in_flight {
             Some(request) => {
                 let done = request.await;
@@ -73,7 +79,7 @@ impl Committing {
 
     /// Makes the next regular commit due immediately.
     pub(super) fn end_interval(&mut self) {
-        self.next_regular = Instant::now();
+        self.next_regular_at = Instant::now();
     }
 
     pub(super) fn is_idle(&self) -> bool {
@@ -88,9 +94,9 @@ impl Member {
             return;
         }
 
-        let is_regular = now >= self.committing.next_regular;
+        let is_regular = now >= self.committing.next_regular_at;
         if is_regular {
-            self.committing.next_regular = now + self.config.commit_interval;
+            self.committing.next_regular_at = now + self.config.commit_interval;
         }
         let is_due = match self.table.dirty(now) {
             Dirty::Clean => false,
@@ -98,33 +104,39 @@ impl Member {
             Dirty::Now => true,
         };
         if is_due {
-            let commits = self.table.commits(now);
-            #[cfg(feature = "sim")]
-            if quipu_failpoint::is_planted("plant.client.acked-before-commit") {
-                commits.iter().for_each(|commit| self.table.committed(commit));
-            }
-
-            self.committing.sequence += 1;
-            let request = self.request(&commits);
-            // After a failure, send to any node, which redirects to the current coordinator.
-            let known = self.coordinator.filter(|_| self.committing.failures == 0);
-            let target = self.committing.redirected.or(known);
-
-            let mut sending: BoxFuture<'static, Done> =
-                Box::pin(send(self.client.clone(), target, request, commits));
-            // Between handlers that block the thread, there is too little time for a whole call.
-            if let Some(runtime) = self.client.channels.background() {
-                let mut task = spawn_on(runtime, sending);
-                sending = Box::pin(async move {
-                    task.result().await.expect("the background runtime is never shut down")
-                });
-            }
-            self.committing.in_flight = Some(sending);
+            self.start_commit(now);
         }
     }
 
+    fn start_commit(&mut self, now: Instant) {
+        let commits = self.table.commits(now);
+        // A deliberate defect, which the simulator must detect.
+        #[cfg(feature = "sim")]
+        if quipu_failpoint::is_planted("plant.client.acked-before-commit") {
+            commits.iter().for_each(|commit| self.table.record_commit(commit));
+        }
+
+        self.committing.sequence += 1;
+        let request = self.commit_request(&commits);
+        // After a failure, send to any node, which redirects to the current coordinator.
+        let coordinator = if self.committing.failures == 0 { self.coordinator } else { None };
+        let target = self.committing.redirected_to.or(coordinator);
+
+        let mut sending: BoxFuture<'static, FinishedCommit> =
+            Box::pin(send(self.client.clone(), target, request, commits));
+        // Handlers that block this thread may leave it too little time for a whole call, so the call
+        // runs on the background thread.
+        if let Some(runtime) = self.client.channels.background() {
+            let mut task = spawn_on(runtime, sending);
+            sending = Box::pin(async move {
+                task.result().await.expect("the background runtime is never shut down")
+            });
+        }
+        self.committing.in_flight = Some(sending);
+    }
+
     fn may_commit(&self) -> bool {
-        self.committing.is_idle() && self.session.epoch() != 0 && !self.config.is_transactional
+        self.committing.is_idle() && self.session.is_member() && !self.config.is_transactional
     }
 
     /// The next time at which a commit may be due.
@@ -135,39 +147,39 @@ impl Member {
         let not_before = self.committing.not_before;
         match self.table.dirty(now) {
             Dirty::Clean => None,
-            Dirty::Later => Some(self.committing.next_regular.max(not_before)),
+            Dirty::Later => Some(self.committing.next_regular_at.max(not_before)),
             Dirty::Now => Some(not_before),
         }
     }
 
-    pub(super) fn request(&self, commits: &[Commit]) -> v1::CommitOffsetsRequest {
-        let offset = |commit: &Commit| v1::CommitOffset {
+    pub(super) fn commit_request(&self, commits: &[Commit]) -> v1::CommitOffsetsRequest {
+        let offsets = commits.iter().map(|commit| v1::CommitOffset {
             topic_id: commit.id.topic.to_bytes().to_vec().into(),
             partition: commit.id.index.get(),
             offset: commit.position,
-            leader_epoch: -1,
+            leader_epoch: NO_LEADER_EPOCH,
             metadata: commit.crashes.text(),
-        };
+        });
         v1::CommitOffsetsRequest {
             group: self.config.group.to_string(),
             member_id: self.member_id.clone(),
             epoch: self.session.epoch(),
-            offsets: commits.iter().map(offset).collect(),
+            offsets: offsets.collect(),
             timeout_ms: u32::try_from(ATTEMPT_TIMEOUT.as_millis()).unwrap_or(u32::MAX),
             sequence: self.committing.sequence,
             only_forward: false,
         }
     }
 
-    pub(super) fn on_committed(&mut self, (commits, result): Done) {
+    pub(super) fn on_committed(&mut self, FinishedCommit { commits, result }: FinishedCommit) {
         let now = Instant::now();
         let (response, from) = match result {
-            Ok(answered) => answered,
+            Ok((response, from)) => (response, from),
             Err(error) => return self.on_commit_failed(now, &commits, error),
         };
         self.committing.failures = 0;
 
-        let mut lost = Vec::new();
+        let mut lost_partitions = Vec::new();
         let mut results = response.results.into_iter();
         for commit in &commits {
             let Some(result) = results.next() else {
@@ -175,23 +187,25 @@ impl Member {
                 continue;
             };
             let Some(error) = result.error else {
-                self.table.committed(commit);
+                self.table.record_commit(commit);
                 continue;
             };
 
             let error = Error::from_proto(error, &from);
             match (error.code(), error.retry()) {
                 (Some(ErrorCode::StaleMemberEpoch | ErrorCode::UnknownMember), _) => {
-                    lost.extend(self.table.lose(commit.id, &AckError::AssignmentLost));
+                    if let Some(name) = self.table.lose(commit.id, &AckError::AssignmentLost) {
+                        lost_partitions.push(name);
+                    }
                 }
-                (_, Retry::Never) => self.table.refused(commit, &AckError::Failed(error)),
+                (_, Retry::Never) => self.table.record_rejection(commit, &AckError::Failed(error)),
                 (_, Retry::After(_) | Retry::At(_)) => {
                     self.committing.not_before = now + backoff::pause(1, Duration::ZERO);
                 }
             }
         }
 
-        self.config.notify_rebalance(Rebalance::Lost(lost));
+        self.config.notify_rebalance(Rebalance::Lost(lost_partitions));
     }
 
     fn on_commit_failed(&mut self, now: Instant, commits: &[Commit], error: Error) {
@@ -206,12 +220,13 @@ impl Member {
 
         let committing = &mut self.committing;
         committing.failures += 1;
-        committing.redirected = None;
+        committing.redirected_to = None;
         let pause = backoff::pause(committing.failures, Duration::ZERO);
         match error.retry() {
             Retry::At(node) => {
-                committing.not_before = if committing.failures < 3 { now } else { now + pause };
-                self.committing.redirected = self.known(node);
+                committing.not_before =
+                    if committing.failures <= IMMEDIATE_REDIRECTS_MAX { now } else { now + pause };
+                self.committing.redirected_to = self.node_if_known(node);
             }
             Retry::After(at_least) => {
                 committing.not_before = now + backoff::pause(committing.failures, at_least);
@@ -226,7 +241,7 @@ impl Member {
                 committing.not_before = now + self.config.commit_interval;
                 let why = AckError::Failed(error);
                 for commit in commits {
-                    self.table.refused(commit, &why);
+                    self.table.record_rejection(commit, &why);
                 }
             }
         }
@@ -238,9 +253,11 @@ async fn send(
     target: Option<NodeId>,
     request: v1::CommitOffsetsRequest,
     commits: Vec<Commit>,
-) -> Done {
-    let sent = client.once(target.map_or(Target::Any, Target::Node), request);
-    let silent = || Err(Error::stream_ended("call", "the coordinator", "no response received"));
-    let answered = tokio::time::timeout(ATTEMPT_TIMEOUT, sent).await;
-    (commits, answered.unwrap_or_else(|_| silent()))
+) -> FinishedCommit {
+    let call = client.once(target.map_or(Target::Any, Target::Node), request);
+    let result = match tokio::time::timeout(ATTEMPT_TIMEOUT, call).await {
+        Ok(result) => result,
+        Err(_) => Err(Error::stream_ended("call", "the coordinator", "no response received")),
+    };
+    FinishedCommit { commits, result }
 }

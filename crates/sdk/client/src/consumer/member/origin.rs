@@ -15,21 +15,24 @@ use crate::consumer::config::{Config, StartAt};
 use crate::consumer::table::Crashes;
 use crate::error::NoPosition;
 use crate::position::{End, Start};
-use crate::reader::bounds::{RequestedRange, Search, since};
+use crate::reader::bounds::{RequestedRange, Search, approximate_end_at};
 use crate::shared::Shared;
 use crate::stall::StallWarning;
 use crate::{Error, Result, backoff, clock, refresh};
+
+/// How long the coordinator may take to return the group's positions.
+const FETCH_OFFSETS_TIMEOUT_MS: u32 = 5_000;
 
 /// The state of the topics when the subscription began.
 #[derive(Debug)]
 pub(in crate::consumer) struct Origin {
     now: TimestampMs,
-    topics: BTreeMap<TopicId, Known>,
+    topics: BTreeMap<TopicId, KnownTopic>,
 }
 
 /// A topic that existed when the subscription began.
 #[derive(Debug, Default)]
-struct Known {
+struct KnownTopic {
     /// Its number of partitions, excluding those that are new to the group.
     partitions: u32,
     /// The end offsets of those partitions, if the start is `Latest`. Partitions whose leader did
@@ -48,7 +51,7 @@ pub(super) struct Beginning {
 }
 
 /// The lookup result for one partition.
-pub(super) type Found = Result<Beginning>;
+pub(super) type LookupResult = Result<Beginning>;
 
 impl Origin {
     /// Looks up the named topics, so that a topic that does not exist is reported to the caller as
@@ -56,73 +59,78 @@ impl Origin {
     pub(in crate::consumer) async fn find(client: &Arc<Shared>, config: &Config) -> Result<Self> {
         let mut origin = Self { now: clock::wall(), topics: BTreeMap::new() };
         // For each name, its topic or the topics of its alias.
-        let mut named = Vec::new();
+        let mut named_topics = Vec::new();
         for name in &config.topics {
             let mut topics = Vec::new();
             for name in client.topics_of(name).await?.iter() {
                 let topic = client.topic(name).await?;
-                origin.note(topic.id, topic.partitions());
+                origin.note_topic(topic.id, topic.partitions());
                 topics.push(topic);
             }
-            named.push(topics);
+            named_topics.push(topics);
         }
 
         // With `Earliest`, new partitions need no special treatment.
         if config.start != StartAt::Position(Start::Earliest) {
-            origin.note_known(client, config, &named).await?;
+            origin.note_existing_topics(client, config, &named_topics).await?;
         }
 
         if config.start == StartAt::Position(Start::Latest) {
-            for topic in named.into_iter().flatten() {
+            for topic in named_topics.into_iter().flatten() {
                 origin.note_ends(client, &topic).await?;
             }
-            // Any topic may be added to an alias later, and be written before it is assigned.
+            // Any topic may be added to an alias later, and be written before it is assigned. With
+            // an empty map of ends, `start_of` starts it at the time of the subscription.
             if config.topics.iter().any(|name| client.view.alias(name).is_some()) {
-                for known in origin.topics.values_mut() {
-                    known.ends.get_or_insert_default();
+                for known_topic in origin.topics.values_mut() {
+                    known_topic.ends.get_or_insert_default();
                 }
             }
         }
         Ok(origin)
     }
 
-    fn note(&mut self, topic: TopicId, partitions: u32) {
-        let known = self.topics.entry(topic).or_default();
-        known.partitions = known.partitions.max(partitions);
+    fn note_topic(&mut self, topic: TopicId, partitions: u32) {
+        let known_topic = self.topics.entry(topic).or_default();
+        known_topic.partitions = known_topic.partitions.max(partitions);
     }
 
     /// Records the topics that exist now. If the subscription has a pattern, all topics are
     /// recorded, so that a matching topic that is not recorded is known to have been created later.
-    async fn note_known(
+    async fn note_existing_topics(
         &mut self,
         client: &Shared,
         config: &Config,
-        named: &[Vec<Arc<Topic>>],
+        named_topics: &[Vec<Arc<Topic>>],
     ) -> Result<()> {
-        let names = named.iter().flatten().map(|topic| topic.name.to_string()).collect();
+        let names = named_topics.iter().flatten().map(|topic| topic.name.to_string()).collect();
         let all_topics = !config.patterns.is_empty();
         let request = v1::MetadataRequest { names, all_topics, ..Default::default() };
         let response = client.call("look up topics", request).await?;
 
-        let read = read_of(stored(client, config, None, &[]).await?.into_keys());
+        let read_counts =
+            partition_counts(fetch_positions(client, config, None, &[]).await?.into_keys());
         for topic in response.topics {
             let Some(id) = TopicId::from_slice(&topic.topic_id) else { continue };
-            self.note(id, u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX));
-            if let Some(read) = read.get(&id) {
-                self.forget_added(id, topic.partitions_first.max(*read));
+            self.note_topic(id, u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX));
+            if let Some(count) = read_counts.get(&id) {
+                self.mark_new_from(id, topic.partitions_first.max(*count));
             }
         }
 
         // While the group had no members, an alias may have been switched, or a matching topic
         // created. Unless the group is new, a topic without a position is therefore new to it if
         // the subscription does not name that topic itself.
-        let is_direct =
-            |topic: &&Arc<Topic>| config.topics.iter().any(|name| **name == *topic.name);
-        let direct = named.iter().flatten().filter(is_direct);
-        let direct: BTreeSet<TopicId> = direct.map(|topic| topic.id).collect();
-        for (id, known) in &mut self.topics {
-            if !read.is_empty() && !read.contains_key(id) && !direct.contains(id) {
-                known.partitions = 0;
+        let direct_ids: BTreeSet<TopicId> = named_topics
+            .iter()
+            .flatten()
+            .filter(|topic| config.topics.iter().any(|name| **name == *topic.name))
+            .map(|topic| topic.id)
+            .collect();
+        for (id, known_topic) in &mut self.topics {
+            if !read_counts.is_empty() && !read_counts.contains_key(id) && !direct_ids.contains(id)
+            {
+                known_topic.partitions = 0;
             }
         }
         Ok(())
@@ -130,19 +138,22 @@ impl Origin {
 
     /// Marks the partitions from index `first` on as new to the group, because they were added
     /// since the group last read the topic.
-    fn forget_added(&mut self, topic: TopicId, first: u32) {
-        if let Some(known) = self.topics.get_mut(&topic) {
-            known.partitions = known.partitions.min(first);
+    fn mark_new_from(&mut self, topic: TopicId, first: u32) {
+        if let Some(known_topic) = self.topics.get_mut(&topic) {
+            known_topic.partitions = known_topic.partitions.min(first);
         }
     }
 
     async fn note_ends(&mut self, client: &Arc<Shared>, topic: &Arc<Topic>) -> Result<()> {
-        let Some(known) = self.topics.get_mut(&topic.id) else { return Ok(()) };
+        let Some(known_topic) = self.topics.get_mut(&topic.id) else { return Ok(()) };
         let latest = RequestedRange { start: Start::Latest, end: End::Never, now: self.now };
-        let all = (0..known.partitions).map(|index| (index, latest)).collect();
-        let found = Search::new(client, topic, all).first().await?.into_iter();
-        let ends = found.map(|(index, found)| Ok((index, found?.start)));
-        known.ends = Some(ends.collect::<Result<_>>()?);
+        let ranges = (0..known_topic.partitions).map(|index| (index, latest)).collect();
+
+        let mut ends = BTreeMap::new();
+        for (index, bounds) in Search::new(client, topic, ranges).resolve_available().await? {
+            ends.insert(index, bounds?.start);
+        }
+        known_topic.ends = Some(ends);
         Ok(())
     }
 
@@ -150,30 +161,36 @@ impl Origin {
     /// not exist when the subscription began is read from its beginning, regardless of those
     /// settings. Returns `None` if there is no start position.
     fn start_of(&self, id: PartitionId, start: StartAt) -> Option<Start> {
-        let known = self.topics.get(&id.topic);
-        let known = known.filter(|known| id.index.get() < known.partitions);
-        let (Some(known), StartAt::Position(start)) = (known, start) else {
-            return known.is_none().then_some(Start::Earliest);
+        let index = id.index.get();
+        let Some(known_topic) =
+            self.topics.get(&id.topic).filter(|known_topic| index < known_topic.partitions)
+        else {
+            return Some(Start::Earliest);
         };
+        let StartAt::Position(start) = start else { return None };
 
-        let Some(ends) = known.ends.as_ref().filter(|_| start == Start::Latest) else {
-            return Some(start);
-        };
-        let end = ends.get(&id.index.get()).copied();
-        Some(end.map_or_else(|| since(self.now), Start::Offset))
+        if start == Start::Latest
+            && let Some(ends) = &known_topic.ends
+        {
+            return match ends.get(&index) {
+                Some(end) => Some(Start::Offset(*end)),
+                None => Some(approximate_end_at(self.now)),
+            };
+        }
+        Some(start)
     }
 }
 
 /// The number of partitions that each topic had when the group last read it. The group has a
 /// position in every partition that existed then. Partitions with a higher index are new to the
 /// group, and may have been added while it had no members.
-fn read_of(stored: impl Iterator<Item = PartitionId>) -> BTreeMap<TopicId, u32> {
-    let mut read: BTreeMap<TopicId, u32> = BTreeMap::new();
-    for partition in stored {
-        let count = read.entry(partition.topic).or_default();
+fn partition_counts(positions: impl Iterator<Item = PartitionId>) -> BTreeMap<TopicId, u32> {
+    let mut read_counts: BTreeMap<TopicId, u32> = BTreeMap::new();
+    for partition in positions {
+        let count = read_counts.entry(partition.topic).or_default();
         *count = (*count).max(partition.index.get().saturating_add(1));
     }
-    read
+    read_counts
 }
 
 /// Looks up the start positions of partitions of one topic, retrying indefinitely. Returns as soon
@@ -183,19 +200,19 @@ pub(super) async fn look_up(
     config: Arc<Config>,
     origin: Arc<Origin>,
     coordinator: Option<NodeId>,
-    mut taken: Vec<NewlyAssigned>,
+    mut partitions: Vec<NewlyAssigned>,
 ) -> LookupResults {
-    let begun = tokio::time::Instant::now();
+    let started_at = tokio::time::Instant::now();
     let mut stall = StallWarning::default();
     let mut attempts = 0;
     loop {
         attempts += 1;
-        taken.retain(|taken| taken.loss_reason.get().is_none());
+        partitions.retain(|partition| partition.loss_reason.get().is_none());
 
         // Send only the first attempt to the known coordinator. Retry on any node, which redirects
         // the request.
-        let target = coordinator.filter(|_| attempts == 1);
-        match attempt(&client, &config, &origin, target, &taken).await {
+        let target = if attempts == 1 { coordinator } else { None };
+        match try_look_up(&client, &config, &origin, target, &partitions).await {
             // Also retry errors that did not come from a server, such as a node that is not known
             // yet.
             Err(error)
@@ -203,22 +220,23 @@ pub(super) async fn look_up(
                     || error.is_not_found()
                     || error.code().is_none() =>
             {
-                if stall.is_due(begun.elapsed()) {
+                if stall.claim_warning(started_at.elapsed()) {
                     let group = &config.group;
-                    let seconds = begun.elapsed().as_secs();
+                    let seconds = started_at.elapsed().as_secs();
                     tracing::warn!(%group, "could not find the start positions for {seconds} s; still retrying: {error}");
                 }
                 tokio::time::sleep(backoff::pause(attempts, Duration::ZERO)).await;
             }
             Err(error) => {
-                return taken.into_iter().map(|it| (it, Some(Err(error.clone())))).collect();
+                return partitions.into_iter().map(|it| (it, Some(Err(error.clone())))).collect();
             }
-            Ok(mut found) => {
-                let found = |taken: NewlyAssigned| {
-                    let start = found.remove(&taken.id);
-                    (taken, start)
-                };
-                return taken.into_iter().map(found).collect();
+            Ok(mut starts) => {
+                let mut results = Vec::new();
+                for partition in partitions {
+                    let start = starts.remove(&partition.id);
+                    results.push((partition, start));
+                }
+                return results;
             }
         }
     }
@@ -227,106 +245,115 @@ pub(super) async fn look_up(
 /// Makes one attempt to find start positions, and may return only some of them. Partitions in which
 /// the group has a position do not wait for any leader, and no partition waits for another
 /// partition's leader.
-async fn attempt(
+async fn try_look_up(
     client: &Arc<Shared>,
     config: &Config,
     origin: &Origin,
     coordinator: Option<NodeId>,
-    taken: &[NewlyAssigned],
-) -> Result<BTreeMap<PartitionId, Found>> {
-    let ids: Vec<PartitionId> = taken.iter().map(|taken| taken.id).collect();
-    let mut stored = stored(client, config, coordinator, &ids).await?;
+    partitions: &[NewlyAssigned],
+) -> Result<BTreeMap<PartitionId, LookupResult>> {
+    let ids: Vec<PartitionId> = partitions.iter().map(|partition| partition.id).collect();
+    let mut positions = fetch_positions(client, config, coordinator, &ids).await?;
+    // A deliberate defect, which the simulator must detect.
     #[cfg(feature = "sim")]
     if quipu_failpoint::is_planted("plant.client.position-ignored") {
-        stored.clear();
+        positions.clear();
     }
 
-    let mut found = BTreeMap::new();
-    let Some(first) = taken.first() else { return Ok(found) };
+    let mut starts = BTreeMap::new();
+    let Some(first) = partitions.first() else { return Ok(starts) };
     // Look up the topic even if all positions are stored, because the fetcher finds leaders in the
     // view by the topic's name.
-    let topic = topic(client, first).await?;
+    let topic = look_up_topic(client, first).await?;
     refresh::aliases_until_listed(client, &config.topics, &topic.name).await;
 
-    let mut open = BTreeMap::new();
-    for taken in taken {
-        let id = taken.id;
-        if let Some((offset, crashes)) = stored.remove(&id) {
-            found.insert(id, Ok(Beginning { offset, committed: Some(offset), crashes }));
+    let mut ranges_to_search = BTreeMap::new();
+    for partition in partitions {
+        let id = partition.id;
+        if let Some(beginning) = positions.remove(&id) {
+            starts.insert(id, Ok(beginning));
         } else if let Some(start) = origin.start_of(id, config.start) {
-            open.insert(id.index.get(), RequestedRange { start, end: End::Never, now: origin.now });
+            ranges_to_search
+                .insert(id.index.get(), RequestedRange { start, end: End::Never, now: origin.now });
         } else {
             let error = NoPosition {
                 group: config.group.clone(),
-                topic: taken.topic.clone(),
+                topic: partition.topic.clone(),
                 partition: id.index.get(),
             };
-            found.insert(id, Err(Error::NoPosition(Arc::new(error))));
+            starts.insert(id, Err(Error::NoPosition(Arc::new(error))));
         }
     }
-    if !found.is_empty() {
-        return Ok(found);
+    if !starts.is_empty() {
+        return Ok(starts);
     }
 
-    let mut gone = None;
-    for (index, bounds) in Search::new(client, &topic, open).first().await? {
+    let mut not_found_error = None;
+    for (index, bounds) in Search::new(client, &topic, ranges_to_search).resolve_available().await?
+    {
         let id = PartitionId::new(topic.id, PartitionIndex::new(index));
         match bounds {
             // The topic may just be too new for the node that was queried.
-            Err(error) if error.is_not_found() => gone = Some(error),
-            Err(error) => drop(found.insert(id, Err(error))),
+            Err(error) if error.is_not_found() => not_found_error = Some(error),
+            Err(error) => {
+                starts.insert(id, Err(error));
+            }
             Ok(bounds) => {
                 let crashes = Crashes::default();
                 let beginning = Beginning { offset: bounds.start, committed: None, crashes };
-                found.insert(id, Ok(beginning));
+                starts.insert(id, Ok(beginning));
             }
         }
     }
 
-    match gone {
-        Some(error) if found.is_empty() => Err(error),
-        Some(_) | None => Ok(found),
+    if starts.is_empty()
+        && let Some(error) = not_found_error
+    {
+        return Err(error);
     }
+    Ok(starts)
 }
 
 /// The group's positions and crash notes in these partitions, or in all partitions if the list is
 /// empty.
-async fn stored(
+async fn fetch_positions(
     client: &Shared,
     config: &Config,
     coordinator: Option<NodeId>,
     ids: &[PartitionId],
-) -> Result<BTreeMap<PartitionId, (u64, Crashes)>> {
+) -> Result<BTreeMap<PartitionId, Beginning>> {
     let action = format!("read the positions of group {:?}", config.group);
     let request = v1::FetchOffsetsRequest {
         group: config.group.to_string(),
-        partitions: super::assignment::held(ids).partitions,
-        timeout_ms: 5_000,
+        partitions: super::assignment::held_to_proto(ids).partitions,
+        timeout_ms: FETCH_OFFSETS_TIMEOUT_MS,
     };
-    let asked = client.call_on(coordinator.map_or(Target::Any, Target::Node), action, request);
-    let offsets = asked.await?.0.offsets.into_iter();
-    let stored = offsets.filter_map(|stored| {
-        let topic = TopicId::from_slice(&stored.topic_id)?;
-        let id = PartitionId::new(topic, PartitionIndex::new(stored.partition));
-        Some((id, (stored.offset, Crashes::parse(&stored.metadata))))
-    });
-    Ok(stored.collect())
+    let target = coordinator.map_or(Target::Any, Target::Node);
+    let (response, _) = client.call_on(target, action, request).await?;
+
+    let mut positions = BTreeMap::new();
+    for v1::StoredOffset { topic_id, partition, offset, metadata, .. } in response.offsets {
+        let Some(topic) = TopicId::from_slice(&topic_id) else { continue };
+        let id = PartitionId::new(topic, PartitionIndex::new(partition));
+        let crashes = Crashes::parse(&metadata);
+        positions.insert(id, Beginning { offset, committed: Some(offset), crashes });
+    }
+    Ok(positions)
 }
 
 /// Looks up the topic, which must be in the cached metadata before it can be read. If the name now
 /// has a different id, the topic was deleted and recreated.
-async fn topic(client: &Shared, taken: &NewlyAssigned) -> Result<Arc<Topic>> {
-    let topic = client.topic(&taken.topic).await?;
-    if topic.id == taken.id.topic {
+async fn look_up_topic(client: &Shared, partition: &NewlyAssigned) -> Result<Arc<Topic>> {
+    let topic = client.topic(&partition.topic).await?;
+    if topic.id == partition.id.topic {
         return Ok(topic);
     }
 
-    client.view.forget_topic(&taken.topic);
-    let topic = client.topic(&taken.topic).await?;
-    let text = || format!("topic {:?} has another id now", taken.topic);
-    if topic.id == taken.id.topic {
-        Ok(topic)
-    } else {
-        Err(Error::local(ErrorCode::UnknownTopicId, text()))
+    client.view.forget_topic(&partition.topic);
+    let topic = client.topic(&partition.topic).await?;
+    if topic.id != partition.id.topic {
+        let text = format!("topic {:?} has another id now", partition.topic);
+        return Err(Error::local(ErrorCode::UnknownTopicId, text));
     }
+    Ok(topic)
 }

@@ -9,9 +9,10 @@ use quipu_types::{ErrorCode, NodeId, PartitionId, Retry};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use super::assignment::held;
+use super::assignment::{Assignment, held_to_proto};
 use super::stand_in::StandIn;
 use super::{EVENTS_MAX, Member};
+use crate::backoff::IMMEDIATE_REDIRECTS_MAX;
 use crate::error::AckError;
 use crate::link::{Join, Link, LinkEvent, LinkId};
 use crate::tasks::spawn_detached;
@@ -49,7 +50,7 @@ pub(super) struct Session {
     heartbeat_interval: Duration,
     /// The send times of heartbeats that have no response yet.
     unanswered: VecDeque<Instant>,
-    last_sent: Instant,
+    last_sent_at: Instant,
     /// The send time of the last heartbeat that got a response.
     last_acked_heartbeat: Instant,
     /// When this task last ran.
@@ -57,12 +58,22 @@ pub(super) struct Session {
     /// When this task resumed after its last long pause.
     resumed_at: Instant,
     /// The longest pause that no acknowledged heartbeat has followed yet.
-    paused: Duration,
-    reported: Vec<PartitionId>,
+    longest_pause: Duration,
+    /// The held partitions that were last sent to the coordinator.
+    reported_ids: Vec<PartitionId>,
+    /// The earliest time at which the next stream is opened.
     not_before: Instant,
     failures: u32,
-    /// Since when there has been no working stream, and why.
-    broken: Option<(Instant, Option<Error>, Arc<str>)>,
+    outage: Option<Outage>,
+}
+
+/// A period without a working stream.
+pub(super) struct Outage {
+    pub(super) since: Instant,
+    /// Why the last stream ended.
+    pub(super) cause: Arc<str>,
+    /// The error that ended it. `None` if the member itself closed the stream, or could open none.
+    error: Option<Error>,
 }
 
 impl Session {
@@ -78,15 +89,15 @@ impl Session {
             is_accepted: false,
             heartbeat_interval: HEARTBEAT_INTERVAL,
             unanswered: VecDeque::new(),
-            last_sent: now,
+            last_sent_at: now,
             last_acked_heartbeat: now,
             last_run_at: now,
             resumed_at: now,
-            paused: Duration::ZERO,
-            reported: Vec::new(),
+            longest_pause: Duration::ZERO,
+            reported_ids: Vec::new(),
             not_before: now,
             failures: 0,
-            broken: None,
+            outage: None,
         }
     }
 
@@ -94,16 +105,20 @@ impl Session {
         self.epoch
     }
 
+    pub(super) fn is_member(&self) -> bool {
+        self.epoch != 0
+    }
+
     pub(super) fn attempts(&self) -> u32 {
         self.failures
     }
 
     pub(super) fn last_error(&self) -> Option<Error> {
-        self.broken.as_ref().and_then(|(_, error, _)| error.clone())
+        self.outage.as_ref().and_then(|outage| outage.error.clone())
     }
 
-    pub(super) fn broken(&self) -> Option<(Instant, Arc<str>)> {
-        self.broken.as_ref().map(|(since, _, why)| (*since, why.clone()))
+    pub(super) fn outage(&self) -> Option<&Outage> {
+        self.outage.as_ref()
     }
 
     pub(super) fn is_linked(&self) -> bool {
@@ -113,7 +128,7 @@ impl Session {
     /// Ends the membership, so that the next stream joins as a new member.
     pub(super) fn start_over(&mut self) {
         self.epoch = 0;
-        self.reported.clear();
+        self.reported_ids.clear();
     }
 
     pub(super) fn retry_at(&mut self, at: Instant) {
@@ -128,7 +143,7 @@ impl Session {
         let gap = now.saturating_duration_since(self.last_run_at);
         if gap >= PAUSE_THRESHOLD {
             self.resumed_at = now;
-            self.paused = self.paused.max(gap);
+            self.longest_pause = self.longest_pause.max(gap);
         }
         self.last_run_at = now;
     }
@@ -136,38 +151,38 @@ impl Session {
     /// The length of the pause that may have ended the session, or zero.
     pub(super) fn take_pause(&mut self, now: Instant) -> Duration {
         self.note_running(now);
-        std::mem::take(&mut self.paused)
+        std::mem::take(&mut self.longest_pause)
     }
 
     /// Whether the coordinator may have removed this member from the group.
-    pub(super) fn is_expired(&self, now: Instant, timeout: Duration) -> bool {
-        self.epoch != 0 && now >= self.expiry(timeout)
+    pub(super) fn is_expired(&self, now: Instant, session_timeout: Duration) -> bool {
+        self.is_member() && now >= self.expiry(session_timeout)
     }
 
     /// The earliest time at which the coordinator can expire the session, if there is one. Unlike
     /// [`Self::expiry`], it is not extended after a pause.
-    pub(super) fn lease_end(&self, timeout: Duration) -> Option<Instant> {
-        (self.epoch != 0).then(|| self.last_acked_heartbeat + timeout)
+    pub(super) fn lease_end(&self, session_timeout: Duration) -> Option<Instant> {
+        if self.is_member() { Some(self.last_acked_heartbeat + session_timeout) } else { None }
     }
 
-    fn expiry(&self, timeout: Duration) -> Instant {
-        (self.last_acked_heartbeat + timeout).max(self.resumed_at + heartbeat_timeout(timeout))
+    fn expiry(&self, session_timeout: Duration) -> Instant {
+        (self.last_acked_heartbeat + session_timeout)
+            .max(self.resumed_at + heartbeat_timeout(session_timeout))
     }
 
     /// Whether a heartbeat has timed out.
-    fn is_unanswered(&self, now: Instant, timeout: Duration) -> bool {
-        let since = self.unanswered.front().map(|sent| self.resumed_at.max(*sent));
-        let limit = heartbeat_timeout(timeout);
-        let limit = if self.is_accepted { limit.min(SILENCE_MAX) } else { limit };
-        since.is_some_and(|since| now.saturating_duration_since(since) >= limit)
+    fn is_response_overdue(&self, now: Instant, session_timeout: Duration) -> bool {
+        let Some(sent_at) = self.unanswered.front() else { return false };
+        let waited = now.saturating_duration_since(self.resumed_at.max(*sent_at));
+        waited >= heartbeat_timeout(session_timeout) || (self.is_accepted && waited >= SILENCE_MAX)
     }
 
     /// Closes the stream and backs off before opening the next one.
-    pub(super) fn disconnect(&mut self, now: Instant, why: &str) {
-        self.fail(now, None, why.into());
+    pub(super) fn disconnect(&mut self, now: Instant, cause: &str) {
+        self.fail(now, None, cause.into());
     }
 
-    fn fail(&mut self, now: Instant, error: Option<Error>, why: Arc<str>) {
+    fn fail(&mut self, now: Instant, error: Option<Error>, cause: Arc<str>) {
         self.link = None;
         self.stand_in = None;
         self.is_accepted = false;
@@ -175,8 +190,8 @@ impl Session {
 
         self.failures += 1;
         self.not_before = now + backoff::pause(self.failures, Duration::ZERO);
-        let since = self.broken.as_ref().map_or(now, |(since, ..)| *since);
-        self.broken = Some((since, error, why));
+        let since = self.outage.as_ref().map_or(now, |outage| outage.since);
+        self.outage = Some(Outage { since, cause, error });
     }
 
     /// Sends nothing more on the stream, but lets its last request go out.
@@ -200,12 +215,13 @@ impl Session {
         }
     }
 
+    /// Queues a request on the stream. Returns false if there is no stream, or it is full or dead.
     pub(super) fn send(&mut self, request: v1::JoinRequest, now: Instant) -> bool {
         let Some(link) = &self.link else { return false };
         let is_sent = link.send(request).is_ok();
         if is_sent {
             self.unanswered.push_back(now);
-            self.last_sent = now;
+            self.last_sent_at = now;
             if let Some(stand_in) = &self.stand_in {
                 stand_in.note_sent(self.epoch);
             }
@@ -214,45 +230,52 @@ impl Session {
     }
 
     /// The next time at which an action is due.
-    pub(super) fn wake(&self, session_timeout: Duration) -> Instant {
-        let expiry = (self.epoch != 0).then(|| self.expiry(session_timeout));
-        let next = match self.link {
-            Some(_) => self.last_sent + self.heartbeat_interval,
+    pub(super) fn next_wake(&self, session_timeout: Duration) -> Instant {
+        let next_request_at = match self.link {
+            Some(_) => self.last_sent_at + self.heartbeat_interval,
             None => self.not_before,
         };
-        expiry.map_or(next, |expiry| expiry.min(next))
+        if self.is_member() {
+            next_request_at.min(self.expiry(session_timeout))
+        } else {
+            next_request_at
+        }
     }
 
-    fn is_of(&self, id: LinkId) -> bool {
+    fn is_current_link(&self, id: LinkId) -> bool {
         self.link.as_ref().is_some_and(|link| link.id == id)
     }
 
     /// Records a response. The first response of a stream carries the assignment. Any later
     /// response that carries an assignment is an unsolicited update, and does not acknowledge a
     /// heartbeat.
-    fn answered(&mut self, has_assignment: bool) {
-        let is_news = has_assignment && self.is_accepted;
-        let is_own = !is_news
-            && (has_assignment || !self.stand_in.as_ref().is_some_and(StandIn::takes_response));
-        if is_own && let Some(sent) = self.unanswered.pop_front() {
-            self.last_acked_heartbeat = self.last_acked_heartbeat.max(sent);
-            if sent >= self.resumed_at {
-                self.paused = Duration::ZERO;
+    fn record_response(&mut self, has_assignment: bool) {
+        let acknowledges_heartbeat = if has_assignment {
+            !self.is_accepted
+        } else if let Some(stand_in) = &self.stand_in {
+            !stand_in.claim_response()
+        } else {
+            true
+        };
+        if acknowledges_heartbeat && let Some(sent_at) = self.unanswered.pop_front() {
+            self.last_acked_heartbeat = self.last_acked_heartbeat.max(sent_at);
+            if sent_at >= self.resumed_at {
+                self.longest_pause = Duration::ZERO;
             }
         }
 
         self.is_accepted = true;
-        self.broken = None;
+        self.outage = None;
         self.failures = 0;
     }
 }
 
 impl Member {
     /// Closes a stream on which a request has timed out.
-    pub(super) fn check_stream(&mut self, now: Instant) {
-        if self.session.is_unanswered(now, self.config.session_timeout) {
+    pub(super) fn close_stream_if_silent(&mut self, now: Instant) {
+        if self.session.is_response_overdue(now, self.config.session_timeout) {
             if let Some(link) = &self.session.link {
-                self.client.view.node_failed(link.id.node);
+                self.client.view.mark_node_unresponsive(link.id.node);
             }
             self.session.disconnect(now, "the coordinator does not respond");
             self.coordinator = None;
@@ -261,23 +284,35 @@ impl Member {
 
     /// Opens a stream if there is none, and sends the heartbeats that are due.
     pub(super) fn keep_session(&mut self, now: Instant) {
-        self.check_stream(now);
+        self.close_stream_if_silent(now);
         if !self.session.is_linked() {
             self.connect(now);
             return;
         }
 
-        let held = self.table.ids();
-        let has_changed = self.session.is_accepted && held != self.session.reported;
-        if has_changed || now >= self.session.last_sent + self.session.heartbeat_interval {
+        let held_ids = self.table.ids();
+        let has_changed = self.session.is_accepted && held_ids != self.session.reported_ids;
+        if has_changed || now >= self.session.last_sent_at + self.session.heartbeat_interval {
             let request = v1::JoinRequest {
                 epoch: self.session.epoch,
-                held: has_changed.then(|| self::held(&held)),
+                held: if has_changed { Some(held_to_proto(&held_ids)) } else { None },
                 ..Default::default()
             };
-            if self.session.send(request, now) {
-                self.session.reported = held;
+            let is_sent = self.session.send(request, now);
+            if is_sent {
+                self.session.reported_ids = held_ids;
             }
+        }
+    }
+
+    /// The coordinator if it is known, or else a node that can redirect to it.
+    fn choose_node(&self) -> Option<NodeId> {
+        if self.coordinator.is_some() {
+            self.coordinator
+        } else if self.session.failures > 0 {
+            self.client.view.next_node()
+        } else {
+            self.client.view.any_node()
         }
     }
 
@@ -286,8 +321,7 @@ impl Member {
             return;
         }
 
-        let any = || self.client.view.any_node(self.session.failures > 0);
-        let Some(node) = self.coordinator.or_else(any) else {
+        let Some(node) = self.choose_node() else {
             self.client.want_refresh();
             self.session.disconnect(now, "no node is known");
             return;
@@ -297,30 +331,36 @@ impl Member {
         let id = LinkId { node, generation: self.session.generation };
         let events = self.session.event_sender.clone();
         let link = Link::open(self.client.clone(), id, events);
-        let background = self.client.channels.background().zip(link.queue());
-        self.session.stand_in =
-            background.map(|(runtime, queue)| StandIn::start(runtime, self.config.clone(), queue));
+        self.session.stand_in = if let Some(runtime) = self.client.channels.background()
+            && let Some(queue) = link.queue()
+        {
+            Some(StandIn::start(runtime, self.config.clone(), queue))
+        } else {
+            None
+        };
         self.session.link = Some(link);
         self.session.is_accepted = false;
 
-        let held = self.table.ids();
+        let held_ids = self.table.ids();
         let request = v1::JoinRequest {
             group: self.config.group.to_string(),
             member_id: self.member_id.clone(),
             epoch: self.session.epoch,
             subscription: Some(self.config.subscription(&self.client.service)),
-            held: Some(self::held(&held)),
+            held: Some(held_to_proto(&held_ids)),
             leaving: v1::Leaving::Unspecified.into(),
         };
         // The send cannot fail, because a new link's queue is empty.
         self.session.send(request, now);
-        self.session.reported = held;
+        self.session.reported_ids = held_ids;
     }
 
     pub(super) fn on_event(&mut self, event: LinkEvent<v1::JoinResponse>) -> Result<()> {
         let now = Instant::now();
         match event {
-            LinkEvent::Response { link, address, response } if self.session.is_of(link) => {
+            LinkEvent::Response { link, address, response }
+                if self.session.is_current_link(link) =>
+            {
                 match response.error {
                     Some(error) => self.on_refusal(now, Error::from_proto(error, &address)),
                     None => {
@@ -330,8 +370,11 @@ impl Member {
                     }
                 }
             }
-            LinkEvent::Down { link, error, is_orderly, .. } if self.session.is_of(link) => {
-                // A node that stops also ends its streams, but does not respond first.
+            LinkEvent::Down { link, error, is_orderly, .. }
+                if self.session.is_current_link(link) =>
+            {
+                // The coordinator confirms a leave by responding and then ending the stream. A node
+                // that stops also ends its streams, but does not respond first.
                 if is_orderly && self.has_left() && self.session.unanswered.is_empty() {
                     self.session.start_over();
                 }
@@ -339,7 +382,7 @@ impl Member {
             }
             // The next stream resumes the membership with its epoch, so the group does not change.
             LinkEvent::Expiring { link }
-                if self.session.is_of(link) && self.may_change_stream() =>
+                if self.session.is_current_link(link) && self.may_change_stream() =>
             {
                 self.session.retire();
                 self.connect(now);
@@ -354,28 +397,31 @@ impl Member {
 
     /// A member without an epoch cannot resume, and one that has left must not.
     fn may_change_stream(&self) -> bool {
-        self.session.epoch != 0 && !self.has_left()
+        self.session.is_member() && !self.has_left()
     }
 
     fn on_response(&mut self, response: v1::JoinResponse) {
+        self.session.record_response(response.assignment.is_some());
         if self.closing.is_some() {
-            self.session.answered(response.assignment.is_some());
             return;
         }
 
-        self.session.answered(response.assignment.is_some());
         self.session.epoch = response.epoch;
         if response.heartbeat_interval_ms > 0 {
             let interval = Duration::from_millis(u64::from(response.heartbeat_interval_ms));
             self.session.heartbeat_interval = interval.min(self.config.session_timeout / 3);
         }
 
-        if let Some((waits, _)) = self.joined.take() {
+        if let Some(waiter) = self.join_waiter.take() {
             // The caller of `ConsumerBuilder::join` may have stopped waiting.
-            let _ = waits.send(Ok(()));
+            let _ = waiter.reply.send(Ok(()));
         }
-        self.follow(response.assignment);
-        self.table.show_lag();
+
+        if let Some(assignment) = response.assignment {
+            self.committing.assignment = Assignment::from_proto(assignment);
+        }
+        self.apply_assignment();
+        self.table.update_lag_gauges();
     }
 
     /// Handles the end of a stream. A server may report a rejection in the stream's final status.
@@ -385,8 +431,8 @@ impl Member {
         }
 
         tracing::debug!(group = %self.config.group, %error, "the stream to the coordinator ended");
-        let why = error.to_string().into();
-        self.session.fail(now, Some(error), why);
+        let cause = error.to_string().into();
+        self.session.fail(now, Some(error), cause);
         if self.session.failures > 1 {
             self.coordinator = None;
         }
@@ -396,17 +442,17 @@ impl Member {
 
     /// Handles an error response, which is the last response of a stream.
     fn on_refusal(&mut self, now: Instant, error: Error) -> Result<()> {
-        let why: Arc<str> = error.to_string().into();
+        let cause: Arc<str> = error.to_string().into();
         let code = error.code();
         let is_fenced =
             matches!(code, Some(ErrorCode::UnknownMember | ErrorCode::StaleMemberEpoch));
-        if is_fenced && self.session.epoch != 0 {
+        if is_fenced && self.session.is_member() {
             if self.has_left() {
                 self.session.start_over();
             } else {
-                self.lose_membership(&AckError::AssignmentLost, &why);
+                self.lose_membership(&AckError::AssignmentLost, &cause);
             }
-            self.session.fail(now, Some(error), why);
+            self.session.fail(now, Some(error), cause);
             self.session.not_before = now;
             return Ok(());
         }
@@ -415,14 +461,14 @@ impl Member {
         match retry {
             Retry::Never if !is_fenced => return Err(error),
             Retry::At(node) => {
-                self.session.fail(now, Some(error), why);
-                self.coordinator = self.known(node);
-                if self.coordinator.is_some() && self.session.failures < 3 {
+                self.session.fail(now, Some(error), cause);
+                self.coordinator = self.node_if_known(node);
+                if self.coordinator.is_some() && self.session.failures <= IMMEDIATE_REDIRECTS_MAX {
                     self.session.not_before = now;
                 }
             }
             Retry::Never | Retry::After(_) => {
-                self.session.fail(now, Some(error), why);
+                self.session.fail(now, Some(error), cause);
                 self.coordinator = None;
                 if let Retry::After(pause) = retry {
                     self.session.not_before = now + backoff::pause(self.session.failures, pause);
@@ -434,12 +480,12 @@ impl Member {
 
     /// Returns `node` if its address is known. Otherwise requests a metadata refresh and returns
     /// `None`.
-    pub(super) fn known(&self, node: NodeId) -> Option<NodeId> {
-        let is_known = self.client.view.load().nodes.contains_key(&node);
-        if !is_known {
-            self.client.want_refresh();
+    pub(super) fn node_if_known(&self, node: NodeId) -> Option<NodeId> {
+        if self.client.view.load().nodes.contains_key(&node) {
+            return Some(node);
         }
-        is_known.then_some(node)
+        self.client.want_refresh();
+        None
     }
 
     /// Sends a leave request on the stream.
@@ -449,6 +495,7 @@ impl Member {
             leaving: leaving.into(),
             ..Default::default()
         };
+        // If the request is never sent, the coordinator removes the member when its session expires.
         self.session.send(request, Instant::now());
     }
 }
@@ -459,37 +506,40 @@ mod tests {
 
     #[tokio::test]
     async fn a_silent_coordinator_is_abandoned_before_the_next_one_stops_waiting() {
-        let begun = Instant::now();
+        let started_at = Instant::now();
         let timeout = Duration::from_secs(45);
-        let mut session = Session::new(begun);
-        session.unanswered.extend([begun, begun]);
-        assert!(!session.is_unanswered(begun + SILENCE_MAX, timeout), "a join may take longer");
-        session.answered(true);
-        assert!(session.is_unanswered(begun + SILENCE_MAX, timeout));
+        let mut session = Session::new(started_at);
+        session.unanswered.extend([started_at, started_at]);
+        assert!(
+            !session.is_response_overdue(started_at + SILENCE_MAX, timeout),
+            "a join may take longer"
+        );
+        session.record_response(true);
+        assert!(session.is_response_overdue(started_at + SILENCE_MAX, timeout));
     }
 
     /// Otherwise the member would detect a lost session too late.
     #[tokio::test]
     async fn an_unsolicited_assignment_does_not_acknowledge_a_heartbeat() {
-        let begun = Instant::now();
-        let at = |seconds| begun + Duration::from_secs(seconds);
-        let mut session = Session::new(begun);
+        let started_at = Instant::now();
+        let at = |seconds| started_at + Duration::from_secs(seconds);
+        let mut session = Session::new(started_at);
         session.unanswered.push_back(at(1));
-        session.answered(true);
+        session.record_response(true);
         assert_eq!(
             session.last_acked_heartbeat,
             at(1),
             "the first response of a stream carries the assignment"
         );
         session.unanswered.extend([at(2), at(3)]);
-        session.answered(true);
-        session.answered(false);
+        session.record_response(true);
+        session.record_response(false);
         assert_eq!(
             session.last_acked_heartbeat,
             at(2),
             "the heartbeat sent at 3 s has no response yet"
         );
-        session.answered(false);
+        session.record_response(false);
         assert_eq!((session.last_acked_heartbeat, session.unanswered.len()), (at(3), 0));
     }
 }

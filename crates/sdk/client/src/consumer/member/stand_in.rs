@@ -38,12 +38,14 @@ impl StandIn {
         self.epoch.send_replace(epoch);
     }
 
-    /// Counts a response as its own, if it is waiting for one. Such a response may be old, so it
-    /// must not acknowledge a later heartbeat of the member.
-    pub(super) fn takes_response(&self) -> bool {
+    /// Attributes a response to the stand-in if it is waiting for one, and returns whether it was.
+    /// Such a response may be old, so it must not acknowledge a later heartbeat of the member.
+    pub(super) fn claim_response(&self) -> bool {
         // Only this function decrements, so the count cannot reach zero in between.
         let is_waiting = self.unanswered.load(Ordering::Relaxed) > 0;
-        self.unanswered.fetch_sub(u32::from(is_waiting), Ordering::Relaxed);
+        if is_waiting {
+            self.unanswered.fetch_sub(1, Ordering::Relaxed);
+        }
         is_waiting
     }
 }
@@ -57,12 +59,15 @@ async fn run(
 ) {
     // The member itself sends a heartbeat at least three times per session timeout.
     let interval = config.session_timeout / 2;
-    let mut last_sent = Instant::now();
+    let mut member_sent_at = Instant::now();
     loop {
         match timeout(interval, epochs.changed()).await {
-            Ok(Ok(())) => last_sent = Instant::now(),
+            // The member has sent a request itself.
+            Ok(Ok(())) => member_sent_at = Instant::now(),
+            // The stand-in was dropped.
             Ok(Err(_)) => return,
-            Err(_) if last_sent.elapsed() < config.processing_timeout + interval => {
+            // The member has been silent for the whole interval.
+            Err(_) if member_sent_at.elapsed() < config.processing_timeout + interval => {
                 let Some(queue) = queue.upgrade() else { return };
                 if let Ok(slot) = queue.try_reserve() {
                     unanswered.fetch_add(1, Ordering::Relaxed);
@@ -79,7 +84,7 @@ async fn run(
                 if epochs.changed().await.is_err() {
                     return;
                 }
-                last_sent = Instant::now();
+                member_sent_at = Instant::now();
             }
         }
     }

@@ -48,14 +48,18 @@ impl Table {
     /// The positions that differ from the group's stored ones, as many as fit into one request.
     pub(in crate::consumer) fn commits(&self, now: Instant) -> Vec<Commit> {
         let state = self.lock();
-        let dirty = state.owned.iter().filter(|(_, owned)| owned.dirty(now) != Dirty::Clean);
-        let commit = |(id, owned): (&PartitionId, &Owned)| Commit {
-            id: *id,
-            position: owned.tracker.position(),
-            crashes: owned.crashes(now),
-            loss_reason: owned.loss_reason.clone(),
-        };
-        dirty.map(commit).take(REQUEST_PARTITIONS_MAX).collect()
+        state
+            .owned
+            .iter()
+            .filter(|(_, owned)| owned.dirty(now) != Dirty::Clean)
+            .take(REQUEST_PARTITIONS_MAX)
+            .map(|(id, owned)| Commit {
+                id: *id,
+                position: owned.tracker.position(),
+                crashes: owned.crashes(now),
+                loss_reason: owned.loss_reason.clone(),
+            })
+            .collect()
     }
 
     /// Whether a partition has a position that is not committed yet.
@@ -65,16 +69,20 @@ impl Table {
 
     /// The first delivered offset that the stored position does not cover, in any one partition.
     pub(in crate::consumer) fn first_uncommitted(&self) -> Option<(TopicPartition, u64)> {
-        self.lock().owned.iter().find_map(|(id, owned)| {
-            let first = owned.committed.unwrap_or_else(|| owned.tracker.start());
-            (first < owned.tracker.next()).then(|| (owned.name(*id), first))
-        })
+        let state = self.lock();
+        for (id, owned) in &state.owned {
+            let first_offset = owned.committed.unwrap_or_else(|| owned.tracker.start());
+            if first_offset < owned.tracker.next() {
+                return Some((owned.name(*id), first_offset));
+            }
+        }
+        None
     }
 
     /// Records that the group has stored this position.
-    pub(in crate::consumer) fn committed(&self, commit: &Commit) {
+    pub(in crate::consumer) fn record_commit(&self, commit: &Commit) {
         let mut state = self.lock();
-        let Ok(owned) = state.of(commit.id, &commit.loss_reason) else { return };
+        let Ok(owned) = state.still_owned(commit.id, &commit.loss_reason) else { return };
         owned.committed = Some(commit.position);
         owned.notes.stored.clone_from(&commit.crashes);
 
@@ -84,18 +92,18 @@ impl Table {
             owned.notes.complete_waiters(&Ok(()));
         }
 
-        let later = owned.waiters.split_off(&commit.position);
-        let done = std::mem::replace(&mut owned.waiters, later);
-        for waiter in done.into_values().flatten() {
+        let later_waiters = owned.waiters.split_off(&commit.position);
+        let covered_waiters = std::mem::replace(&mut owned.waiters, later_waiters);
+        for waiter in covered_waiters.into_values().flatten() {
             // The caller may have stopped waiting.
             let _ = waiter.send(Ok(()));
         }
     }
 
     /// Records that the group rejected this position with a permanent error.
-    pub(in crate::consumer) fn refused(&self, commit: &Commit, why: &AckError) {
-        if let Ok(owned) = self.lock().of(commit.id, &commit.loss_reason) {
-            owned.refuse(commit.position, why);
+    pub(in crate::consumer) fn record_rejection(&self, commit: &Commit, why: &AckError) {
+        if let Ok(owned) = self.lock().still_owned(commit.id, &commit.loss_reason) {
+            owned.fail_waiters_below(commit.position, why);
             owned.notes.complete_waiters(&Err(why.clone()));
         }
     }
@@ -104,29 +112,27 @@ impl Table {
 impl Owned {
     /// The crash notes to store with the position.
     pub(super) fn crashes(&self, now: Instant) -> Crashes {
-        self.notes.wanted(now, self.tracker.position(), self.is_releasable(now))
+        self.notes.to_store(now, self.tracker.position(), self.is_releasable(now))
     }
 
     fn dirty(&self, now: Instant) -> Dirty {
         let position = self.tracker.position();
         // The initial position is committed too. It is needed if the group restarts with a
         // different start setting, and to compute the group's lag while it has no members.
-        let has_moved = self.committed != Some(position)
+        let has_changed = self.committed != Some(position)
             || self.notes.stored != self.crashes(now)
             || self.notes.is_awaited();
 
-        match self.phase {
-            Phase::Starting => Dirty::Clean,
-            Phase::Reading | Phase::Revoking(_) if !has_moved => Dirty::Clean,
-            Phase::Revoking(_) if self.is_releasable(now) => Dirty::Now,
-            Phase::Reading | Phase::Revoking(_) => {
-                let awaited = self.waiters.first_key_value().map(|(offset, _)| *offset);
-                if awaited.is_some_and(|offset| offset < position) || self.notes.is_awaited() {
-                    Dirty::Now
-                } else {
-                    Dirty::Later
-                }
-            }
+        if self.phase == Phase::Starting || !has_changed {
+            return Dirty::Clean;
+        }
+
+        let is_ack_awaited =
+            self.waiters.first_key_value().is_some_and(|(offset, _)| *offset < position);
+        if self.is_releasable(now) || is_ack_awaited || self.notes.is_awaited() {
+            Dirty::Now
+        } else {
+            Dirty::Later
         }
     }
 }

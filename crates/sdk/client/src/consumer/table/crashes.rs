@@ -37,27 +37,27 @@ const NOTED_MAX: usize = 100;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::consumer) struct Crashes {
     /// Number of consecutive failed starts.
-    starts: u32,
+    failed_starts: u32,
     /// How often a process crashed while it handled an event in isolation, by offset.
-    ended: BTreeMap<u64, u32>,
+    by_offset: BTreeMap<u64, u32>,
 }
 
 impl Crashes {
     /// Parses the metadata stored with a position. Metadata written by other clients yields empty
     /// notes.
     pub(in crate::consumer) fn parse(text: &str) -> Self {
-        let value = |name: &str| {
+        let value_of = |name: &str| {
             let mut words = text.split(' ').filter_map(|word| word.split_once('='));
-            words.find(|(found, _)| *found == name).map_or("", |(_, value)| value)
+            words.find(|(key, _)| *key == name).map_or("", |(_, value)| value)
         };
-        let event = |text: &str| {
+        let parse_entry = |text: &str| {
             let (offset, times) = text.split_once(':')?;
             Some((offset.parse().ok()?, times.parse().ok()?))
         };
 
         Self {
-            starts: value("starts").parse().unwrap_or(0),
-            ended: value("ended").split(',').filter_map(event).collect(),
+            failed_starts: value_of("starts").parse().unwrap_or(0),
+            by_offset: value_of("ended").split(',').filter_map(parse_entry).collect(),
         }
     }
 
@@ -66,9 +66,14 @@ impl Crashes {
         if *self == Self::default() {
             return String::new();
         }
-        let last = self.ended.iter().skip(self.ended.len().saturating_sub(NOTED_MAX));
-        let ended: Vec<_> = last.map(|(offset, times)| format!("{offset}:{times}")).collect();
-        format!("starts={} ended={}", self.starts, ended.join(","))
+        let excess = self.by_offset.len().saturating_sub(NOTED_MAX);
+        let entries: Vec<_> = self
+            .by_offset
+            .iter()
+            .skip(excess)
+            .map(|(offset, times)| format!("{offset}:{times}"))
+            .collect();
+        format!("starts={} ended={}", self.failed_starts, entries.join(","))
     }
 }
 
@@ -79,14 +84,14 @@ pub(super) struct Notes {
     /// The notes that the group has stored.
     pub(super) stored: Crashes,
     /// The notes that were stored when this member acquired the partition.
-    found: Crashes,
+    inherited: Crashes,
     /// The earliest time at which this start can count as successful. `None` until the first event
     /// is started.
     steady_at: Option<Instant>,
     /// The offset of the last event whose handling began before `steady_at`.
-    last: u64,
+    last_early_offset: u64,
     /// The event that is being handled in isolation.
-    alone: Option<u64>,
+    isolated_offset: Option<u64>,
     waiters: Vec<Waiter>,
 }
 
@@ -94,45 +99,46 @@ impl Notes {
     /// The initial notes, given the stored ones. A consumer that is not a worker only clears the
     /// stored notes.
     pub(super) fn starting(stored: Crashes, is_worker: bool) -> Self {
-        let found = if is_worker { stored.clone() } else { Crashes::default() };
-        Self { stored, found, ..Self::default() }
+        let inherited = if is_worker { stored.clone() } else { Crashes::default() };
+        Self { stored, inherited, ..Self::default() }
     }
 
     /// Records a clean shutdown.
     pub(super) fn note_clean_shutdown(&mut self) {
-        self.found.starts = 0;
+        self.inherited.failed_starts = 0;
         self.steady_at = None;
-        self.alone = None;
+        self.isolated_offset = None;
     }
 
     fn begin(&mut self, offset: u64, is_alone: bool, now: Instant) {
-        let is_careful = self.found.starts >= ISOLATE_AFTER_STARTS;
-        let wait = if is_careful { STEADY_AFTER_ISOLATED } else { STEADY_AFTER };
-        if now < *self.steady_at.get_or_insert(now + wait) {
-            self.last = self.last.max(offset);
+        let is_isolating = self.inherited.failed_starts >= ISOLATE_AFTER_STARTS;
+        let wait = if is_isolating { STEADY_AFTER_ISOLATED } else { STEADY_AFTER };
+        let steady_at = *self.steady_at.get_or_insert(now + wait);
+        if now < steady_at {
+            self.last_early_offset = self.last_early_offset.max(offset);
         }
-        self.alone = is_alone.then_some(offset);
+        self.isolated_offset = is_alone.then_some(offset);
     }
 
     /// Whether this start counts as successful. Elapsed time is not enough: an event that is slow
     /// or waiting may still crash the process, and so may the events after it.
     fn is_steady(&self, now: Instant, position: u64) -> bool {
-        self.steady_at.is_some_and(|at| now >= at) && position > self.last
+        self.steady_at.is_some_and(|at| now >= at) && position > self.last_early_offset
     }
 
     /// The notes to store with the position. If the partition is being released, this start is not
     /// counted.
-    pub(super) fn wanted(&self, now: Instant, position: u64, is_being_released: bool) -> Crashes {
-        let Crashes { mut starts, mut ended } = self.found.clone();
+    pub(super) fn to_store(&self, now: Instant, position: u64, is_being_released: bool) -> Crashes {
+        let Crashes { mut failed_starts, mut by_offset } = self.inherited.clone();
         if self.is_steady(now, position) {
-            starts = 0;
+            failed_starts = 0;
         } else if self.steady_at.is_some() && !is_being_released {
-            starts = starts.saturating_add(1);
+            failed_starts = failed_starts.saturating_add(1);
         }
-        if !is_being_released && let Some(offset) = self.alone {
-            *ended.entry(offset).or_default() += 1;
+        if !is_being_released && let Some(offset) = self.isolated_offset {
+            *by_offset.entry(offset).or_default() += 1;
         }
-        Crashes { starts, ended: ended.split_off(&position) }
+        Crashes { failed_starts, by_offset: by_offset.split_off(&position) }
     }
 
     pub(super) fn is_awaited(&self) -> bool {
@@ -149,7 +155,7 @@ impl Notes {
 }
 
 /// A receiver that resolves once a note is stored, or `None` if it is already stored.
-type Noted = Result<Option<oneshot::Receiver<Result<(), AckError>>>, AckError>;
+type NoteResult = Result<Option<oneshot::Receiver<Result<(), AckError>>>, AckError>;
 
 impl Table {
     /// Whether an event must be handled in isolation. That is the case if a process has already
@@ -159,15 +165,17 @@ impl Table {
         &self,
         id: PartitionId,
         loss_reason: &LossReason,
-        at: u64,
+        offset: u64,
     ) -> bool {
-        let is_suspect = |owned: &mut Owned| {
-            let Owned { notes, tracker, .. } = owned;
-            notes.found.ended.contains_key(&at)
-                || notes.found.starts >= ISOLATE_AFTER_STARTS
-                    && !notes.is_steady(Instant::now(), tracker.position())
+        let mut state = self.lock();
+        let Ok(Owned { notes, tracker, .. }) = state.still_owned(id, loss_reason) else {
+            return false;
         };
-        self.lock().of(id, loss_reason).is_ok_and(is_suspect)
+        if notes.inherited.by_offset.contains_key(&offset) {
+            return true;
+        }
+        notes.inherited.failed_starts >= ISOLATE_AFTER_STARTS
+            && !notes.is_steady(Instant::now(), tracker.position())
     }
 
     /// How often a process crashed while it handled an event in isolation.
@@ -175,10 +183,11 @@ impl Table {
         &self,
         id: PartitionId,
         loss_reason: &LossReason,
-        at: u64,
+        offset: u64,
     ) -> u32 {
-        let times = |owned: &mut Owned| owned.notes.found.ended.get(&at).copied();
-        self.lock().of(id, loss_reason).ok().and_then(times).unwrap_or(0)
+        let mut state = self.lock();
+        let Ok(owned) = state.still_owned(id, loss_reason) else { return 0 };
+        owned.notes.inherited.by_offset.get(&offset).copied().unwrap_or(0)
     }
 
     /// Records that an event is about to be handled.
@@ -189,36 +198,37 @@ impl Table {
         &self,
         id: PartitionId,
         loss_reason: &LossReason,
-        (offset, is_alone): (u64, bool),
-    ) -> Noted {
-        self.note(id, loss_reason, |notes, now| notes.begin(offset, is_alone, now))
+        offset: u64,
+        is_alone: bool,
+    ) -> NoteResult {
+        self.update_notes(id, loss_reason, |notes, now| notes.begin(offset, is_alone, now))
     }
 
     /// Records that an event that was handled in isolation did not crash the process.
     ///
     /// # Errors
     /// As [`Self::begin`].
-    pub(in crate::consumer) fn end(&self, id: PartitionId, loss_reason: &LossReason) -> Noted {
-        self.note(id, loss_reason, |notes, _| notes.alone = None)
+    pub(in crate::consumer) fn end(&self, id: PartitionId, loss_reason: &LossReason) -> NoteResult {
+        self.update_notes(id, loss_reason, |notes, _| notes.isolated_offset = None)
     }
 
-    fn note(
+    fn update_notes(
         &self,
         id: PartitionId,
         loss_reason: &LossReason,
-        note: impl FnOnce(&mut Notes, Instant),
-    ) -> Noted {
+        change: impl FnOnce(&mut Notes, Instant),
+    ) -> NoteResult {
         let now = Instant::now();
         let mut state = self.lock();
-        let owned = state.of(id, loss_reason)?;
-        note(&mut owned.notes, now);
+        let owned = state.still_owned(id, loss_reason)?;
+        change(&mut owned.notes, now);
         if owned.notes.stored == owned.crashes(now) {
             return Ok(None);
         }
 
         let (waiter, stored) = oneshot::channel();
         owned.notes.waiters.push(waiter);
-        self.touched.notify_one();
+        self.wake_member.notify_one();
         Ok(Some(stored))
     }
 }
@@ -238,7 +248,7 @@ mod tests {
     fn events(note: &str) -> Vec<Handle> {
         let table = Arc::new(Table::new(4, true));
         let id = PartitionId::new(TopicId::from_bytes([7; 16]), PartitionIndex::new(0));
-        let taken = table.take(id, "fees".into(), Consuming::new("test", "fees", "sms"));
+        let taken = table.acquire(id, "fees".into(), Consuming::new("test", "fees", "sms"));
         table.start(&taken, 0, Some(0), Crashes::parse(note));
         let generation = table.lock().owned[&id].generation;
         let event = |offset| {
@@ -250,7 +260,7 @@ mod tests {
 
     fn begin(event: &Handle, is_alone: bool) {
         // Nothing is committed here.
-        let _ = event.table.begin(event.id, &event.loss_reason, (event.offset, is_alone)).unwrap();
+        let _ = event.table.begin(event.id, &event.loss_reason, event.offset, is_alone).unwrap();
     }
 
     fn end(event: &Handle) {
@@ -264,20 +274,20 @@ mod tests {
 
     #[test]
     fn notes_survive_a_round_trip_and_other_metadata_yields_no_notes() {
-        let ended = BTreeMap::from([(17, 2), (40, 5)]);
+        let by_offset = BTreeMap::from([(17, 2), (40, 5)]);
         for crashes in [
             Crashes::default(),
-            Crashes { starts: 1, ..Crashes::default() },
-            Crashes { starts: 0, ended: ended.clone() },
-            Crashes { starts: 4, ended },
+            Crashes { failed_starts: 1, ..Crashes::default() },
+            Crashes { failed_starts: 0, by_offset: by_offset.clone() },
+            Crashes { failed_starts: 4, by_offset },
         ] {
             assert_eq!(Crashes::parse(&crashes.text()), crashes);
         }
         for other in ["", "checkpoint 17", "starts=many", "{\"starts\":3}", "ended=1:x,:,5"] {
             assert_eq!(Crashes::parse(other), Crashes::default(), "{other}");
         }
-        let ended = (0..1_000).map(|offset| (u64::MAX - offset, u32::MAX)).collect();
-        let text = Crashes { starts: u32::MAX, ended }.text();
+        let by_offset = (0..1_000).map(|offset| (u64::MAX - offset, u32::MAX)).collect();
+        let text = Crashes { failed_starts: u32::MAX, by_offset }.text();
         assert!(text.len() <= quipu_types::limits::OFFSET_METADATA_BYTES_MAX, "{}", text.len());
     }
 

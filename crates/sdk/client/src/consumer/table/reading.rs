@@ -23,7 +23,7 @@ impl Table {
         from: u64,
     ) -> bool {
         let mut state = self.lock();
-        let Some(owned) = state.current(id, generation) else { return false };
+        let Some(owned) = state.in_generation(id, generation) else { return false };
         if from < owned.tracker.next() {
             owned.restart(from);
         }
@@ -38,7 +38,7 @@ impl Table {
         offset: u64,
     ) -> Option<(LossReason, Consuming)> {
         let mut state = self.lock();
-        let owned = state.current(id, generation)?;
+        let owned = state.in_generation(id, generation)?;
         owned.tracker.hand_out(offset, Instant::now());
         owned.metrics.consumed.increment(1);
         Some((owned.loss_reason.clone(), owned.metrics.clone()))
@@ -46,7 +46,7 @@ impl Table {
 
     /// Records that a whole chunk was delivered, so there are no other messages below `next`.
     pub(in crate::consumer) fn end_chunk(&self, id: PartitionId, generation: u64, next: u64) {
-        if let Some(owned) = self.lock().current(id, generation) {
+        if let Some(owned) = self.lock().in_generation(id, generation) {
             owned.tracker.skip_to(next);
         }
     }
@@ -60,7 +60,7 @@ impl Table {
     ) -> Result<oneshot::Receiver<Result<(), AckError>>, AckError> {
         let (waiter, committed) = oneshot::channel();
         let mut state = self.lock();
-        let owned = state.of(id, loss_reason)?;
+        let owned = state.still_owned(id, loss_reason)?;
 
         owned.tracker.ack(offset);
         if let Some(dropped) = owned.tracker.dropped_below(offset) {
@@ -81,7 +81,7 @@ impl Table {
         }
 
         self.bound_window(id, state);
-        self.touched.notify_one();
+        self.wake_member.notify_one();
         Ok(committed)
     }
 
@@ -94,8 +94,8 @@ impl Table {
         let above = owned.tracker.acked_above();
         if !owned.is_full && above >= ACKED_ABOVE_MAX {
             let name = owned.name(id);
-            let waits = owned.tracker.position();
-            tracing::warn!(topic = %name.topic, partition = name.partition, offset = waits,
+            let position = owned.tracker.position();
+            tracing::warn!(topic = %name.topic, partition = name.partition, offset = position,
                 "{above} messages are processed after one that is not: reading is paused until it \
                  is");
             owned.is_full = true;
@@ -115,17 +115,17 @@ impl Table {
     ) {
         let mut state = self.lock();
         let is_stopping = state.is_stopping;
-        let Ok(owned) = state.of(id, loss_reason) else { return };
+        let Ok(owned) = state.still_owned(id, loss_reason) else { return };
         owned.tracker.ack(offset);
-        let is_awaited = is_stopping || matches!(owned.phase, Phase::Revoking(_));
+        let is_awaited = is_stopping || owned.is_revoking();
         self.bound_window(id, state);
         if is_awaited {
-            self.touched.notify_one();
+            self.wake_member.notify_one();
         }
     }
 
     /// Records that the application dropped a message.
-    pub(in crate::consumer) fn dropped(
+    pub(in crate::consumer) fn record_drop(
         &self,
         id: PartitionId,
         loss_reason: &LossReason,
@@ -133,61 +133,67 @@ impl Table {
     ) {
         let mut state = self.lock();
         let is_stopping = state.is_stopping;
-        let Ok(owned) = state.of(id, loss_reason) else { return };
+        let Ok(owned) = state.still_owned(id, loss_reason) else { return };
 
-        owned.tracker.dropped(offset, Instant::now());
-        if owned.tracker.dropped_below(offset + 1) == Some(offset) {
-            owned.refuse_above(offset, &AckError::HeldBack { dropped: offset });
+        owned.tracker.record_drop(offset, Instant::now());
+        // The position cannot pass the first dropped message, so no later one will be committed.
+        let is_first_dropped = owned.tracker.dropped_below(offset + 1) == Some(offset);
+        if is_first_dropped {
+            owned.fail_waiters_above(offset, &AckError::HeldBack { dropped: offset });
         }
 
-        let is_awaited = is_stopping || matches!(owned.phase, Phase::Revoking(_));
+        let is_awaited = is_stopping || owned.is_revoking();
         drop(state);
         if is_awaited {
-            self.touched.notify_one();
+            self.wake_member.notify_one();
         }
     }
 
     /// Sets when processing of a message started. `None` means that it has not started.
-    pub(in crate::consumer) fn set_since(
+    pub(in crate::consumer) fn set_processing_start(
         &self,
         id: PartitionId,
         loss_reason: &LossReason,
         offset: u64,
         since: Option<Instant>,
     ) {
-        if let Ok(owned) = self.lock().of(id, loss_reason) {
-            owned.tracker.set_since(offset, since);
+        if let Ok(owned) = self.lock().still_owned(id, loss_reason) {
+            owned.tracker.set_processing_start(offset, since);
         }
     }
 
     /// The id of a partition that this member holds.
     pub(in crate::consumer) fn find(&self, name: &TopicPartition) -> Option<PartitionId> {
         let state = self.lock();
-        let mut owned = state.owned.iter();
-        owned.find(|(id, owned)| owned.name(**id) == *name).map(|(id, _)| *id)
+        state.owned.iter().find(|(id, owned)| owned.name(**id) == *name).map(|(id, _)| *id)
     }
 
-    /// Pauses or resumes delivery. Records that were fetched but not delivered are fetched again.
-    pub(in crate::consumer) fn set_paused(&self, id: PartitionId, is_paused: bool) {
+    /// Pauses delivery. Records that were fetched but not delivered are fetched again later.
+    pub(in crate::consumer) fn pause(&self, id: PartitionId) {
         let mut state = self.lock();
         let Some(owned) = state.owned.get_mut(&id) else { return };
-        if owned.is_paused == is_paused {
-            return;
-        }
-
-        owned.is_paused = is_paused;
-        if is_paused {
+        if !owned.is_paused {
+            owned.is_paused = true;
             self.stop_reading(id, state);
-        } else {
+        }
+    }
+
+    /// Resumes delivery after [`Self::pause`].
+    pub(in crate::consumer) fn resume(&self, id: PartitionId) {
+        let mut state = self.lock();
+        let Some(owned) = state.owned.get_mut(&id) else { return };
+        if owned.is_paused {
+            owned.is_paused = false;
             self.resume_reading(id, &mut state);
         }
     }
 
     /// Continues at `to`. Messages that were delivered earlier can no longer be acknowledged.
+    /// Returns false, and changes nothing, if the partition is revoked or not held.
     pub(in crate::consumer) fn seek(&self, id: PartitionId, to: u64) -> bool {
         let mut state = self.lock();
         let Some(owned) = state.owned.get_mut(&id) else { return false };
-        if matches!(owned.phase, Phase::Revoking(_)) {
+        if owned.is_revoking() {
             return false;
         }
 
@@ -201,13 +207,14 @@ impl Table {
 }
 
 impl State {
-    fn current(&mut self, id: PartitionId, generation: u64) -> Option<&mut Owned> {
+    /// The partition, if it is still read in this generation.
+    pub(super) fn in_generation(&mut self, id: PartitionId, generation: u64) -> Option<&mut Owned> {
         self.owned.get_mut(&id).filter(|owned| owned.generation == generation)
     }
 
     /// The partition, if it is still held under the same ownership as when the message was
     /// delivered.
-    pub(super) fn of(
+    pub(super) fn still_owned(
         &mut self,
         id: PartitionId,
         loss_reason: &LossReason,
@@ -215,9 +222,10 @@ impl State {
         if let Some(why) = loss_reason.get() {
             return Err(why.clone());
         }
-        let owned =
-            self.owned.get_mut(&id).filter(|owned| Arc::ptr_eq(&owned.loss_reason, loss_reason));
-        owned.ok_or(AckError::AssignmentLost)
+        self.owned
+            .get_mut(&id)
+            .filter(|owned| Arc::ptr_eq(&owned.loss_reason, loss_reason))
+            .ok_or(AckError::AssignmentLost)
     }
 }
 
@@ -227,7 +235,7 @@ impl Owned {
         let why = AckError::AssignmentLost;
         // The `LossReason` is set only once, by the caller that replaces it.
         let _ = self.loss_reason.set(why.clone());
-        self.refuse(u64::MAX, &why);
+        self.fail_waiters_below(u64::MAX, &why);
         self.loss_reason = LossReason::default();
         self.tracker = Tracker::new(to);
         self.is_full = false;

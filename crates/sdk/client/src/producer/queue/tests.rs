@@ -72,7 +72,7 @@ fn a_used_sequence_counts_as_stored_only_if_an_earlier_attempt_may_be() {
     let mut queue = queue();
     queue.push(0, 1, FAR);
     send(&mut queue);
-    queue.stream_lost(0, Effect::Unknown);
+    queue.record_stream_loss(0, Effect::Unknown);
     send(&mut queue);
     let settled = queue.record_result(0, 0, AttemptResult::SequenceUsed((), gap()));
     assert!(matches!(settled, Some(Settled { outcome: Outcome::Stored(()), .. })));
@@ -90,7 +90,7 @@ fn a_refused_batch_makes_those_behind_it_take_a_new_id() {
     let settled =
         queue.record_result::<()>(0, 0, AttemptResult::Refused(refusal())).expect("settled");
     assert!(matches!(settled.outcome, Outcome::Refused(error) if error.effect() == Effect::None));
-    queue.stream_lost(0, Effect::Unknown);
+    queue.record_stream_loss(0, Effect::Unknown);
     assert!(queue.needs_identity(), "the two later batches cannot have been stored");
     assert_eq!(send(&mut queue), []);
     queue.set_identity(ProducerId::new(8), EPOCH);
@@ -125,7 +125,7 @@ fn a_batch_in_doubt_never_changes_its_id() {
     queue.push(0, 1, Duration::from_secs(1));
     queue.push(1, 1, FAR);
     send(&mut queue);
-    queue.stream_lost(0, Effect::Unknown);
+    queue.record_stream_loss(0, Effect::Unknown);
     queue.expire::<()>(Duration::from_secs(1));
     assert!(!queue.needs_identity());
     assert_eq!(send(&mut queue), [(1, 1)], "the batch keeps its old sequence");
@@ -140,7 +140,7 @@ fn responses_from_an_abandoned_stream_are_ignored() {
     let mut queue = queue();
     queue.push(0, 1, FAR);
     send(&mut queue);
-    queue.stream_lost(0, Effect::Unknown);
+    queue.record_stream_loss(0, Effect::Unknown);
     assert!(queue.record_result(0, 0, AttemptResult::Stored(())).is_none());
     assert!(queue.take_next(1).is_some());
     assert!(queue.record_result(0, 0, AttemptResult::Stored(())).is_none());
@@ -272,7 +272,7 @@ impl World {
             }
             Step::LoseStream => {
                 let route = self.route();
-                self.queue.stream_lost(route, Effect::Unknown);
+                self.queue.record_stream_loss(route, Effect::Unknown);
                 self.wires.push(Wire::default());
             }
             Step::Expire => {

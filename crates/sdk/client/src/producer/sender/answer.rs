@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use quipu_proto::v1;
-use quipu_types::{Effect, ErrorCode, NodeId, ProducerId, Retry, TimestampMs};
+use quipu_types::{Effect, ErrorCode, NodeId, Retry, TimestampMs};
 
 use super::super::delivery::Stored;
 use super::super::queue::AttemptResult;
 use super::invalid::InvalidRecords;
-use super::node::InFlightRequest;
+use super::node::{AffectedPartitions, InFlightRequest};
 use super::{GRACE, Key, Sender, UNRESPONSIVE_AFTER, with_effect};
 use crate::Error;
 use crate::link::{LinkEvent, LinkId, Produce, abandon};
@@ -23,7 +23,7 @@ impl Sender {
             LinkEvent::Response { link, address, response } => {
                 self.on_response(link, &address, response)
             }
-            LinkEvent::Down { link, error, has_sent, .. } => self.on_down(link, &error, has_sent),
+            LinkEvent::Down { link, error, effect, .. } => self.on_down(link, &error, effect),
             LinkEvent::Expiring { .. } => {}
         }
     }
@@ -33,34 +33,36 @@ impl Sender {
         if node.link.id() != Some(link) {
             return;
         }
-        let Some(unanswered) = node.unanswered.remove(&response.request_id) else { return };
+        let Some(request) = node.in_flight.remove(&response.request_id) else { return };
 
-        node.link.succeeded();
-        node.answered_at = self.inbox.now();
+        node.link.record_success();
+        node.responded_at = self.inbox.now();
 
-        let whole = response.error.map(|error| Error::from_proto(error, address));
+        let request_error = response.error.map(|error| Error::from_proto(error, address));
         let mut results = response.results.into_iter();
-        for (key, number) in unanswered.batches {
+        for (key, batch_number) in request.batches {
+            // A deliberate defect, which the simulator must detect.
             #[cfg(feature = "sim")]
             if quipu_failpoint::is_planted("plant.client.results-swapped") {
                 results.as_mut_slice().reverse();
             }
-            let result = match (&whole, results.next()) {
+            let result = match (&request_error, results.next()) {
                 (Some(error), _) => Err(error.clone()),
                 (None, Some(result)) => {
-                    if self.resend_valid(key, number, link, &result, address) {
+                    let is_resent = self.resend_valid(key, batch_number, link, &result, address);
+                    if is_resent {
                         continue;
                     }
                     if result.is_expired {
                         self.warn_of_expired(key);
                     }
-                    stored(result, address)
+                    stored_from_proto(result, address)
                 }
                 (None, None) => {
                     Err(Error::stream_ended("produce to", address, "a batch has no result"))
                 }
             };
-            self.settle(key, number, link, result);
+            self.on_batch_result(key, batch_number, link, result);
         }
     }
 
@@ -69,7 +71,7 @@ impl Sender {
     fn resend_valid(
         &mut self,
         key: Key,
-        number: u64,
+        batch_number: u64,
         link: LinkId,
         result: &v1::ProduceResult,
         address: &str,
@@ -79,15 +81,20 @@ impl Sender {
             return false;
         }
 
-        let stops = self.config.stops_at_failure;
-        let Some(invalid) = InvalidRecords::of(result, address, stops) else { return false };
+        let stops_at_failure = self.config.stops_at_failure;
+        let Some(invalid) = InvalidRecords::of(result, address, stops_at_failure) else {
+            return false;
+        };
         let Some(partition) = self.partitions.get_mut(&key) else { return false };
         let queue = &mut partition.queue;
-        if !queue.shorten(number, link, |batch, earlier| batch.shorten(&invalid, earlier)) {
+        let is_shortened = queue.shorten(batch_number, link, |batch, earlier_effect| {
+            batch.shorten(&invalid, earlier_effect)
+        });
+        if !is_shortened {
             return false;
         }
 
-        queue.record_result::<Stored>(number, link, AttemptResult::Again(Effect::None));
+        queue.record_result::<Stored>(batch_number, link, AttemptResult::Again(Effect::None));
         self.ready.push_back(key);
         true
     }
@@ -96,7 +103,7 @@ impl Sender {
     fn warn_of_expired(&self, key: Key) {
         let Some(partition) = self.partitions.get(&key) else { return };
         let topic = &partition.buffer.topic;
-        if topic.is_first_expired() {
+        if topic.claim_expiry_warning() {
             tracing::warn!(
                 "events for topic {:?} are older than its retention and will be deleted soon \
                  after they are stored; check the clock of this machine",
@@ -106,45 +113,51 @@ impl Sender {
     }
 
     /// Handles the result of one batch.
-    fn settle(&mut self, key: Key, number: u64, link: LinkId, result: Result<Stored, Error>) {
+    fn on_batch_result(
+        &mut self,
+        key: Key,
+        batch_number: u64,
+        link: LinkId,
+        result: Result<Stored, Error>,
+    ) {
         let now = self.inbox.now();
         let Some(partition) = self.partitions.get_mut(&key) else { return };
-        let verdict = match result {
+        let attempt_result = match result {
             Ok(stored) => {
-                partition.succeeded();
-                // The error is not the cause of a later stall. A transaction keeps it, because it
-                // fails with that error if an earlier batch has left a gap.
+                partition.record_success();
+                // The partition's last error must not be reported as the cause of a later stall. A
+                // transaction keeps that error, and fails with it if an earlier batch has left a gap.
                 if self.config.transactional.is_none() {
                     partition.last_error = None;
                 }
                 self.stored_at = now;
                 AttemptResult::Stored(stored)
             }
-            Err(error) => self.classify_error(key, now, error),
+            Err(error) => self.handle_error(key, now, error),
         };
 
-        let gone = match &verdict {
-            AttemptResult::Refused(error) if error.is_not_found() => Some(error.clone()),
-            AttemptResult::Refused(_)
-            | AttemptResult::Stored(_)
-            | AttemptResult::SequenceUsed(..)
-            | AttemptResult::Again(_)
-            | AttemptResult::Gap(_) => None,
+        // If the topic or the partition does not exist, its other batches fail too.
+        let not_found_error = if let AttemptResult::Refused(error) = &attempt_result
+            && error.is_not_found()
+        {
+            Some(error.clone())
+        } else {
+            None
         };
 
         let Some(partition) = self.partitions.get_mut(&key) else { return };
-        if let Some(settled) = partition.queue.record_result(number, link, verdict) {
+        if let Some(settled) = partition.queue.record_result(batch_number, link, attempt_result) {
             partition.settle(&self.inbox, settled, self.config.delivery_timeout);
         }
-        if let Some(error) = gone {
-            self.refuse_all(key, |effect| with_effect(error.clone(), effect));
+        if let Some(error) = not_found_error {
+            self.fail_all(key, |effect| with_effect(error.clone(), effect));
         }
         self.ready.push_back(key);
     }
 
-    /// Classifies an error for the batch, and updates the partition's state and the cached
-    /// metadata.
-    fn classify_error(&mut self, key: Key, now: Duration, error: Error) -> AttemptResult<Stored> {
+    /// Decides what an error means for its batch. It also updates the partition's producer id,
+    /// backoff and leader, and the cached metadata.
+    fn handle_error(&mut self, key: Key, now: Duration, error: Error) -> AttemptResult<Stored> {
         let partition = self.partitions.get_mut(&key).expect("looked up by the caller");
         let client = &self.client;
         let view = &client.view;
@@ -153,27 +166,31 @@ impl Sender {
         let code = error.code();
 
         if code == Some(ErrorCode::DuplicateSequence) {
-            partition.succeeded();
+            partition.record_success();
             let stored = Stored { base_offset: None, is_duplicate: true, log_append_time: None };
             return AttemptResult::SequenceUsed(stored, error);
         }
-        // The client now logs in as another principal than the one that received the producer id.
-        let may_be_foreign = error.is_denied() && self.config.transactional.is_none();
-        let foreign = if may_be_foreign { error.number("producer") } else { None };
-        if let Some(id) = foreign.map(|id| ProducerId::new(id.cast_signed())) {
-            partition.last_identity.take_if(|(last, _)| *last == id);
+
+        // A producer id is denied if the client now logs in as another principal. The partition
+        // then continues as after a sequence gap, with a new id.
+        let is_transactional = self.config.transactional.is_some();
+        let denied_id = if is_transactional { None } else { error.denied_producer_id() };
+        if let Some(id) = denied_id {
+            if partition.last_identity.is_some_and(|(last_id, _)| last_id == id) {
+                partition.last_identity = None;
+            }
             self.identities.forget(id);
         }
-        let is_gap = foreign.is_some()
+        let is_gap = denied_id.is_some()
             || matches!(code, Some(ErrorCode::OutOfOrderSequence | ErrorCode::UnknownProducer));
         if is_gap && effect == Effect::None {
-            partition.failed(now, Duration::ZERO, error.clone());
+            partition.record_failure(now, Duration::ZERO, error.clone());
             return AttemptResult::Gap(error);
         }
 
         let is_unknown_topic = error.is_not_found();
         if is_unknown_topic && partition.attempts.failures < UNKNOWN_TOPIC_ATTEMPTS {
-            partition.failed(now, Duration::ZERO, error);
+            partition.record_failure(now, Duration::ZERO, error);
             partition.forget_leader();
             client.want_refresh();
             return AttemptResult::Again(effect);
@@ -187,55 +204,49 @@ impl Sender {
                 AttemptResult::Refused(error)
             }
             Retry::At(leader) => {
-                view.set_leader(&name, key.1, leader);
-                partition.redirected(now, leader, error);
+                view.set_leader(&name, key.partition, leader);
+                partition.record_redirect(now, leader, error);
                 AttemptResult::Again(effect)
             }
             Retry::After(pause) => {
-                // Errors after which the leader may have changed. These are the routing errors and
-                // two others. A node with a full disk transfers its leaderships. A leader that
-                // cannot reach a quorum may have been replaced without knowing it.
-                let may_move = |code: ErrorCode| {
-                    code.is_routing()
-                        || matches!(code, ErrorCode::StorageFull | ErrorCode::NotEnoughReplicas)
-                };
-                if code.is_some_and(may_move) {
+                if code.is_some_and(may_change_leader) {
                     partition.forget_leader();
                     client.want_refresh();
                 }
                 if code == Some(ErrorCode::PartitionNotReady) {
-                    partition.awaits(now, pause, error);
+                    partition.record_not_ready(now, pause, error);
                 } else {
-                    partition.failed(now, pause, error);
+                    partition.record_failure(now, pause, error);
                 }
                 AttemptResult::Again(effect)
             }
         }
     }
 
-    /// Handles the end of a stream. Its in-flight batches return to their queues.
-    fn on_down(&mut self, link: LinkId, error: &Error, has_sent: bool) {
+    /// Handles the end of a stream. Its in-flight batches return to their queues, and `effect` says
+    /// whether they may have been stored.
+    fn on_down(&mut self, link: LinkId, error: &Error, effect: Effect) {
         let now = self.inbox.now();
         let Some(node) = self.nodes.get_mut(&link.node) else { return };
         if node.link.id() != Some(link) {
             return;
         }
 
-        let effect = if has_sent { Effect::Unknown } else { Effect::None };
-        let (sent, waiting) = node.close(now, error);
+        let AffectedPartitions { in_flight, waiting } = node.close(now, error);
         self.ready.extend(waiting);
 
-        for key in sent {
+        for key in in_flight {
             let Some(partition) = self.partitions.get_mut(&key) else { continue };
+            // A deliberate defect, which the simulator must detect.
             #[cfg(feature = "sim")]
             if quipu_failpoint::is_planted("plant.client.lost-without-effect") {
-                partition.queue.stream_lost(link, Effect::None);
+                partition.queue.record_stream_loss(link, Effect::None);
             }
-            partition.queue.stream_lost(link, effect);
+            partition.queue.record_stream_loss(link, effect);
             partition.last_error = Some(error.clone());
             self.ready.push_back(key);
             if error.is_denied() {
-                self.refuse_all(key, |effect| with_effect(error.clone(), effect));
+                self.fail_all(key, |effect| with_effect(error.clone(), effect));
             }
         }
 
@@ -250,25 +261,26 @@ impl Sender {
     /// Checks for streams whose server does not respond, because leadership may have moved or the
     /// server may hang. A server that responds slowly is not treated as unresponsive: retrying
     /// would only add to its load.
-    pub(super) fn check_unresponsive(&mut self, now: Duration) {
-        let answer_due = self.request_timeout() + GRACE;
-        let delivery_due = self.config.delivery_timeout + GRACE;
-        let mut given_up = Vec::new();
+    pub(super) fn abandon_unresponsive(&mut self, now: Duration) {
+        let silence_max = self.request_timeout() + GRACE;
+        let wait_max = self.config.delivery_timeout + GRACE;
+        let mut abandoned_links = Vec::new();
         for node in self.nodes.values() {
             let (Some(link), Some(oldest)) = (node.link.id(), node.oldest()) else { continue };
-            let silent = now.saturating_sub(oldest.sent_at.max(node.answered_at));
+            let silent_for = now.saturating_sub(oldest.sent_at.max(node.responded_at));
             let waited = now.saturating_sub(oldest.sent_at);
-            if silent >= UNRESPONSIVE_AFTER {
+            if silent_for >= UNRESPONSIVE_AFTER {
                 self.client.want_refresh();
             }
-            let is_deposed = silent >= UNRESPONSIVE_AFTER && self.is_deposed(link.node, oldest);
-            if is_deposed || silent >= answer_due || waited >= delivery_due {
-                given_up.push((link, waited));
+            let is_deposed = silent_for >= UNRESPONSIVE_AFTER && self.is_deposed(link.node, oldest);
+            if is_deposed || silent_for >= silence_max || waited >= wait_max {
+                abandoned_links.push((link, waited));
             }
         }
 
-        for (link, waited) in given_up {
-            self.on_down(link, &abandon::<Produce>(&self.client, link.node, waited), true);
+        for (link, waited) in abandoned_links {
+            let error = abandon::<Produce>(&self.client, link.node, waited);
+            self.on_down(link, &error, Effect::Unknown);
         }
     }
 
@@ -276,15 +288,21 @@ impl Sender {
     /// sent to this node.
     fn is_deposed(&self, node: NodeId, oldest: &InFlightRequest) -> bool {
         oldest.batches.iter().any(|(key, _)| {
-            let partition = self.partitions.get(key);
-            let name = partition.map(|partition| &partition.buffer.topic.name);
-            let leader = name.and_then(|name| self.client.view.leader(name, key.1));
+            let Some(partition) = self.partitions.get(key) else { return false };
+            let leader = self.client.view.leader(&partition.buffer.topic.name, key.partition);
             leader.is_some_and(|leader| leader != node)
         })
     }
 }
 
-fn stored(result: v1::ProduceResult, address: &str) -> Result<Stored, Error> {
+/// Whether the leader may have changed after this error. Besides the routing errors, there are two:
+/// a node with a full disk transfers its leaderships, and a leader that cannot reach a quorum may
+/// have been replaced without knowing it.
+fn may_change_leader(code: ErrorCode) -> bool {
+    code.is_routing() || matches!(code, ErrorCode::StorageFull | ErrorCode::NotEnoughReplicas)
+}
+
+fn stored_from_proto(result: v1::ProduceResult, address: &str) -> Result<Stored, Error> {
     match result.error {
         Some(error) => Err(Error::from_proto(error, address)),
         None => Ok(Stored {

@@ -26,7 +26,7 @@ pub(super) type InitProducerResult = Result<(ProducerId, ProducerEpoch), Error>;
 #[derive(Debug)]
 pub(super) struct Identities {
     current: Option<(ProducerId, ProducerEpoch)>,
-    is_asked: bool,
+    is_requested: bool,
     failures: u32,
     waiting: Vec<Key>,
     sender: mpsc::Sender<InitProducerResult>,
@@ -36,12 +36,21 @@ pub(super) struct Identities {
 impl Identities {
     pub(super) fn new() -> Self {
         let (sender, receiver) = mpsc::channel(1);
-        Self { current: None, is_asked: false, failures: 0, waiting: Vec::new(), sender, receiver }
+        Self {
+            current: None,
+            is_requested: false,
+            failures: 0,
+            waiting: Vec::new(),
+            sender,
+            receiver,
+        }
     }
 
     /// Gives this id to no further partition.
     pub(super) fn forget(&mut self, id: ProducerId) {
-        self.current.take_if(|(current, _)| *current == id);
+        if self.current.is_some_and(|(current_id, _)| current_id == id) {
+            self.current = None;
+        }
     }
 
     pub(super) async fn init_result(&mut self) -> Option<InitProducerResult> {
@@ -51,45 +60,51 @@ impl Identities {
 
 impl Sender {
     /// Gives the partition an id and epoch that it has not used. Returns false if it has to wait
-    /// for a new id.
-    pub(super) fn identify(&mut self, key: Key, _now: Duration) -> bool {
+    /// for a new id, or if its batches have failed instead.
+    pub(super) fn assign_identity(&mut self, key: Key) -> bool {
         let Some(partition) = self.partitions.get_mut(&key) else { return false };
         let is_transactional = self.config.transactional.is_some();
         // Only the coordinator raises the epoch of a transactional id, so a gap is a failure.
         if is_transactional && partition.last_identity.is_some() {
             let error = partition.last_error.clone().unwrap_or(Error::Closed);
-            self.refuse_all(key, |effect| with_effect(error.clone(), effect));
+            self.fail_all(key, |effect| with_effect(error.clone(), effect));
             return false;
         }
 
         let newest = self.config.transactional.or(self.identities.current);
-        if let Some((id, epoch)) = next(partition.last_identity, newest) {
+        if let Some((id, epoch)) = next_identity(partition.last_identity, newest) {
             partition.last_identity = Some((id, epoch));
             partition.queue.set_identity(id, epoch);
             return true;
         }
 
         self.identities.waiting.push(key);
-        if !self.identities.is_asked {
-            self.identities.is_asked = true;
-            let pause = match self.identities.failures {
-                0 => Duration::ZERO,
-                failures => backoff::pause(failures, Duration::ZERO),
-            };
-            let client = self.client.clone();
-            let sender = self.identities.sender.clone();
-            spawn_detached(async move {
-                tokio::time::sleep(pause).await;
-                // The send fails only if the producer has stopped, and then no id is needed.
-                let _ = sender.send(ask(&client).await).await;
-            });
+        if !self.identities.is_requested {
+            self.request_identity();
         }
         false
     }
 
+    /// Starts a call whose result goes to [`Self::on_identity`].
+    fn request_identity(&mut self) {
+        self.identities.is_requested = true;
+        let pause = match self.identities.failures {
+            0 => Duration::ZERO,
+            failures => backoff::pause(failures, Duration::ZERO),
+        };
+        let client = self.client.clone();
+        let sender = self.identities.sender.clone();
+        spawn_detached(async move {
+            tokio::time::sleep(pause).await;
+            let result = init_producer(&client).await;
+            // The send fails only if the producer has stopped, and then no id is needed.
+            let _ = sender.send(result).await;
+        });
+    }
+
     pub(super) fn on_identity(&mut self, init_result: InitProducerResult) {
         let identities = &mut self.identities;
-        identities.is_asked = false;
+        identities.is_requested = false;
         let waiting = std::mem::take(&mut identities.waiting);
         match init_result {
             Ok(identity) => {
@@ -103,7 +118,7 @@ impl Sender {
                         partition.last_error = Some(error.clone());
                     }
                     if error.is_denied() {
-                        self.refuse_all(*key, |effect| with_effect(error.clone(), effect));
+                        self.fail_all(*key, |effect| with_effect(error.clone(), effect));
                     }
                 }
             }
@@ -113,11 +128,12 @@ impl Sender {
 }
 
 /// The id and epoch that a partition uses after `last_identity`, or `None` if it needs a new id.
-fn next(
+fn next_identity(
     last_identity: Option<(ProducerId, ProducerEpoch)>,
     newest: Option<(ProducerId, ProducerEpoch)>,
 ) -> Option<(ProducerId, ProducerEpoch)> {
     let Some((id, epoch)) = last_identity else { return newest };
+    // A deliberate defect, which the simulator must detect.
     #[cfg(feature = "sim")]
     if quipu_failpoint::is_planted("plant.client.epoch-reused") {
         return last_identity;
@@ -128,15 +144,17 @@ fn next(
     }
 }
 
-async fn ask(client: &Shared) -> InitProducerResult {
+async fn init_producer(client: &Shared) -> InitProducerResult {
     // A single attempt: the sender retries on the next node after a backoff, and can report the
     // error in the meantime.
     let (response, from) = client.once(Target::Any, v1::InitProducerRequest {}).await?;
-    let epoch = i16::try_from(response.producer_epoch).ok();
-    match epoch.filter(|epoch| *epoch >= 0 && response.producer_id >= 0) {
-        Some(epoch) => Ok((ProducerId::new(response.producer_id), ProducerEpoch::new(epoch))),
-        None => Err(Error::stream_ended("call", &from, "the producer id is negative")),
+    if let Ok(epoch) = i16::try_from(response.producer_epoch)
+        && epoch >= 0
+        && response.producer_id >= 0
+    {
+        return Ok((ProducerId::new(response.producer_id), ProducerEpoch::new(epoch)));
     }
+    Err(Error::stream_ended("call", &from, "the producer id is negative"))
 }
 
 #[cfg(test)]
@@ -146,11 +164,15 @@ mod tests {
     #[test]
     fn an_id_serves_until_its_epochs_are_used_up() {
         let at = |id, epoch| Some((ProducerId::new(id), ProducerEpoch::new(epoch)));
-        assert_eq!(next(None, None), None);
-        assert_eq!(next(None, at(7, 0)), at(7, 0));
-        assert_eq!(next(at(7, 0), at(7, 0)), at(7, 1));
-        assert_eq!(next(at(7, 3), at(9, 0)), at(7, 4), "late batches of the old id stay fenced");
-        assert_eq!(next(at(7, i16::MAX), at(7, 0)), None, "a new id is needed");
-        assert_eq!(next(at(7, i16::MAX), at(9, 0)), at(9, 0));
+        assert_eq!(next_identity(None, None), None);
+        assert_eq!(next_identity(None, at(7, 0)), at(7, 0));
+        assert_eq!(next_identity(at(7, 0), at(7, 0)), at(7, 1));
+        assert_eq!(
+            next_identity(at(7, 3), at(9, 0)),
+            at(7, 4),
+            "late batches of the old id stay fenced"
+        );
+        assert_eq!(next_identity(at(7, i16::MAX), at(7, 0)), None, "a new id is needed");
+        assert_eq!(next_identity(at(7, i16::MAX), at(9, 0)), at(9, 0));
     }
 }

@@ -28,25 +28,32 @@ impl InvalidRecords {
         address: &str,
         stops_at_failure: bool,
     ) -> Option<Self> {
-        let whole = result.error.as_ref().filter(|_| !result.record_errors.is_empty())?;
-        let refusal = Error::from_proto(whole.clone(), address);
+        if result.record_errors.is_empty() {
+            return None;
+        }
+        let batch_error = result.error.as_ref()?;
+        let refusal = Error::from_proto(batch_error.clone(), address);
         if refusal.code() != Some(ErrorCode::InvalidRecord) || refusal.retry() != Retry::Never {
             return None;
         }
 
-        let error = |record: &v1::RecordError| {
+        let mut errors = BTreeMap::new();
+        for record in &result.record_errors {
             let message = record.message.clone();
             let fields = record.fields.clone();
-            let error = v1::Error { message, fields, ..whole.clone() };
-            (record.index, Error::from_proto(error, address))
-        };
-        Some(Self { errors: result.record_errors.iter().map(error).collect(), stops_at_failure })
+            let error = v1::Error { message, fields, ..batch_error.clone() };
+            errors.insert(record.index, Error::from_proto(error, address));
+        }
+        Some(Self { errors, stops_at_failure })
     }
 
     /// Why the record at `index` is not resent.
     fn error_of(&self, index: u32) -> Option<Error> {
-        let is_stopped = self.stops_at_failure && self.errors.range(..index).next().is_some();
-        self.errors.get(&index).cloned().or_else(|| is_stopped.then_some(Error::Closed))
+        if let Some(error) = self.errors.get(&index) {
+            return Some(error.clone());
+        }
+        let follows_invalid_record = self.errors.range(..index).next().is_some();
+        if self.stops_at_failure && follows_invalid_record { Some(Error::Closed) } else { None }
     }
 }
 
@@ -57,23 +64,33 @@ pub(super) struct Removed {
     records: BTreeMap<u64, (Error, Effect)>,
 }
 
+/// What is left of a batch without its invalid records.
+pub(super) struct Remainder {
+    /// `None` if no record is left.
+    pub(super) batch: Option<ValidatedBatch>,
+}
+
 impl Removed {
-    /// Removes the invalid records from `batch`. Returns the batch of the remaining records, if there
-    /// are any. Returns `None` and changes nothing if the server named no record of this batch.
+    /// Removes the invalid records from `batch`. Returns `None` and changes nothing if the server
+    /// named no record of this batch, or the batch cannot be rebuilt. The whole batch then fails
+    /// with the server's error.
     pub(super) fn remove(
         &mut self,
         batch: &ValidatedBatch,
         invalid: &InvalidRecords,
-        earlier: Effect,
-    ) -> Option<Option<ValidatedBatch>> {
+        earlier_effect: Effect,
+    ) -> Option<Remainder> {
         let records = compression::records(batch, BATCH_PLAIN_BYTES_MAX).ok()?;
-        let originals = (0_u64..).filter(|index| !self.records.contains_key(index));
+        let original_indexes = (0_u64..).filter(|index| !self.records.contains_key(index));
         let mut builder = BatchBuilder::new(batch.header().base_timestamp);
         let mut removed = Vec::new();
-        for ((record, index), original) in records.zip(0..).zip(originals) {
+        for ((record, index), original_index) in records.zip(0..).zip(original_indexes) {
             match invalid.error_of(index) {
-                Some(error) => removed.push((original, (error, earlier))),
-                None => builder.push(&record.ok()?.1).ok()?,
+                Some(error) => removed.push((original_index, (error, earlier_effect))),
+                None => {
+                    let (_, record) = record.ok()?;
+                    builder.push(&record).ok()?;
+                }
             }
         }
         if removed.is_empty() {
@@ -86,14 +103,18 @@ impl Removed {
             Some(compression::finish(builder, batch.codec()).ok()?)
         };
         self.records.extend(removed);
-        Some(rest)
+        Some(Remainder { batch: rest })
     }
 
     /// The error of each removed record. `is_exact` means that no earlier attempt was stored.
     pub(super) fn finish(self, is_exact: bool) -> Option<Arc<[(u64, Error)]>> {
-        let error = |(index, (error, effect))| {
-            (index, with_effect(error, if is_exact { Effect::None } else { effect }))
-        };
-        (!self.records.is_empty()).then(|| self.records.into_iter().map(error).collect())
+        if self.records.is_empty() {
+            return None;
+        }
+        let errors = self.records.into_iter().map(|(index, (error, effect))| {
+            let effect = if is_exact { Effect::None } else { effect };
+            (index, with_effect(error, effect))
+        });
+        Some(errors.collect())
     }
 }

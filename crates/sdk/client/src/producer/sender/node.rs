@@ -21,7 +21,7 @@ const BUSY_REQUESTS: usize = 4;
 /// A request that takes this long is assumed to be waiting for a shard without a quorum, because no
 /// flush takes that long. Such a request no longer counts towards `BUSY_REQUESTS`, so that it does
 /// not block requests for other shards.
-const STUCK: Duration = Duration::from_millis(500);
+const STUCK_AFTER: Duration = Duration::from_millis(500);
 
 /// A batch for the next request.
 #[derive(Debug)]
@@ -36,7 +36,16 @@ pub(super) struct Pending {
 #[derive(Debug)]
 pub(super) struct InFlightRequest {
     pub(super) sent_at: Duration,
+    /// Each batch's partition, and its number in that partition's queue.
     pub(super) batches: Vec<(Key, u64)>,
+}
+
+/// The partitions that the end of a stream affects.
+pub(super) struct AffectedPartitions {
+    /// They had batches in flight on the stream.
+    pub(super) in_flight: BTreeSet<Key>,
+    /// They were waiting to send on it.
+    pub(super) waiting: BTreeSet<Key>,
 }
 
 /// A request that is being filled.
@@ -52,11 +61,11 @@ pub(super) struct Node {
     pub(super) link: NodeLink<Produce>,
     /// Requests not yet sent. All except the last are full.
     pending: Vec<OpenRequest>,
-    pub(super) unanswered: BTreeMap<u64, InFlightRequest>,
+    pub(super) in_flight: BTreeMap<u64, InFlightRequest>,
     /// Partitions with a batch that is due, ordered by when the batch was opened. The oldest is
     /// sent first.
     waiting: BTreeSet<(Duration, Key)>,
-    pub(super) answered_at: Duration,
+    pub(super) responded_at: Duration,
 }
 
 impl OpenRequest {
@@ -68,26 +77,28 @@ impl OpenRequest {
 impl Node {
     /// Whether another batch fits within the limit on in-flight requests.
     pub(super) fn has_room(&self) -> bool {
-        self.unanswered.len() + self.requests_with_another() <= LINK_REQUESTS_MAX
+        self.in_flight.len() + self.requests_with_another() <= LINK_REQUESTS_MAX
     }
 
     /// Whether so much is in flight that sending another batch now would gain nothing. The batch
     /// then stays in the producer's buffer, where it can grow. Many partitions thus produce a few
     /// large batches instead of many small ones, and no batch is overtaken by a newer one.
     fn is_busy(&self, now: Duration) -> bool {
-        let latest = self.unanswered.values().rev().take(BUSY_REQUESTS);
-        let moving = latest.filter(|request| now < request.sent_at + STUCK).count();
-        moving + self.requests_with_another() > BUSY_REQUESTS || !self.has_room()
+        let latest_requests = self.in_flight.values().rev().take(BUSY_REQUESTS);
+        let active_requests =
+            latest_requests.filter(|request| now < request.sent_at + STUCK_AFTER).count();
+        active_requests + self.requests_with_another() > BUSY_REQUESTS || !self.has_room()
     }
 
     /// Number of requests that [`Self::send_pending`] will send if another batch is added.
     fn requests_with_another(&self) -> usize {
-        self.pending.len() + usize::from(self.pending.last().is_none_or(OpenRequest::is_full))
+        let needs_new_request = self.pending.last().is_none_or(OpenRequest::is_full);
+        self.pending.len() + usize::from(needs_new_request)
     }
 
     /// Whether a partition's batch, opened at `opened_at`, may be sent now. If not, the partition
-    /// is queued; see [`Self::next_waiting`].
-    pub(super) fn admits(&mut self, key: Key, opened_at: Duration, now: Duration) -> bool {
+    /// is queued; see [`Self::pop_waiting`].
+    pub(super) fn try_admit(&mut self, key: Key, opened_at: Duration, now: Duration) -> bool {
         let turn = (opened_at, key);
         let is_next = self.waiting.first().is_none_or(|first| turn <= *first);
         let is_admitted = is_next && !self.is_busy(now);
@@ -101,12 +112,12 @@ impl Node {
 
     /// Queues a partition that needs capacity on the stream for a retry. It goes to the front of
     /// the queue.
-    pub(super) fn awaits_room(&mut self, key: Key) {
+    pub(super) fn queue_for_retry(&mut self, key: Key) {
         self.waiting.insert((Duration::ZERO, key));
     }
 
     /// The next waiting partition, unless the node is busy.
-    pub(super) fn next_waiting(&mut self, now: Duration) -> Option<Key> {
+    pub(super) fn pop_waiting(&mut self, now: Duration) -> Option<Key> {
         if self.is_busy(now) { None } else { self.waiting.pop_first().map(|(_, key)| key) }
     }
 
@@ -115,41 +126,41 @@ impl Node {
         if self.pending.last().is_none_or(OpenRequest::is_full) {
             self.pending.push(OpenRequest::default());
         }
-        let filling = self.pending.last_mut().expect("an open request was ensured above");
-        filling.bytes += pending.batch.records.len();
-        filling.batches.push(pending);
+        let open_request = self.pending.last_mut().expect("an open request was ensured above");
+        open_request.bytes += pending.batch.records.len();
+        open_request.batches.push(pending);
     }
 
     /// Sends the pending requests on the stream.
     pub(super) fn send_pending(
         &mut self,
         now: Duration,
-        mut request: impl FnMut(Vec<v1::ProduceBatch>, Option<SpanContext>) -> v1::ProduceRequest,
+        mut build: impl FnMut(Vec<v1::ProduceBatch>, Option<SpanContext>) -> v1::ProduceRequest,
     ) {
-        for filled in self.pending.drain(..) {
-            let span = filled.batches.iter().find_map(|pending| pending.span);
-            let keys = filled.batches.iter().map(|pending| (pending.key, pending.number)).collect();
-            let batches = filled.batches.into_iter().map(|pending| pending.batch).collect();
-            let request = request(batches, span);
-            let unanswered = InFlightRequest { sent_at: now, batches: keys };
-            self.unanswered.insert(request.request_id, unanswered);
+        for open_request in self.pending.drain(..) {
+            let span = open_request.batches.iter().find_map(|pending| pending.span);
+            let keys =
+                open_request.batches.iter().map(|pending| (pending.key, pending.number)).collect();
+            let batches = open_request.batches.into_iter().map(|pending| pending.batch).collect();
+            let request = build(batches, span);
+            let in_flight = InFlightRequest { sent_at: now, batches: keys };
+            self.in_flight.insert(request.request_id, in_flight);
             self.link.send(request);
         }
     }
 
-    /// Discards the stream. Returns the partitions that have batches in flight on it and the
-    /// partitions that wait for it.
-    pub(super) fn close(&mut self, now: Duration, error: &Error) -> (BTreeSet<Key>, BTreeSet<Key>) {
-        self.link.failed(now, error);
-        let unanswered = std::mem::take(&mut self.unanswered);
-        let sent = unanswered.into_values().flat_map(|it| it.batches).map(|(key, _)| key);
+    /// Discards the stream.
+    pub(super) fn close(&mut self, now: Duration, error: &Error) -> AffectedPartitions {
+        self.link.close_and_back_off(now, error);
+        let in_flight = std::mem::take(&mut self.in_flight);
+        let keys_in_flight = in_flight.into_values().flat_map(|it| it.batches).map(|(key, _)| key);
         let waiting = std::mem::take(&mut self.waiting).into_iter().map(|(_, key)| key);
-        (sent.collect(), waiting.collect())
+        AffectedPartitions { in_flight: keys_in_flight.collect(), waiting: waiting.collect() }
     }
 
     /// The oldest in-flight request.
     pub(super) fn oldest(&self) -> Option<&InFlightRequest> {
-        self.unanswered.values().next()
+        self.in_flight.values().next()
     }
 }
 
@@ -162,7 +173,7 @@ mod tests {
     const NOW: Duration = Duration::from_secs(9);
 
     fn key(partition: u32) -> Key {
-        (quipu_types::TopicId::from_bytes([1; 16]), partition)
+        Key { topic_id: quipu_types::TopicId::from_bytes([1; 16]), partition }
     }
 
     /// A stream buffers a fixed number of requests. An additional request would be lost.
@@ -183,7 +194,7 @@ mod tests {
                 requests += 1;
                 v1::ProduceRequest { request_id: requests, batches, ..Default::default() }
             });
-            let made = node.unanswered.len();
+            let made = node.in_flight.len();
             assert!(made <= LINK_REQUESTS_MAX, "{made} requests of batches of {length} bytes");
             assert!(length < 60_000 || made == LINK_REQUESTS_MAX, "{made} of {length}");
         }
@@ -193,7 +204,7 @@ mod tests {
     fn busy() -> Node {
         let mut node = Node::default();
         for number in 0..4 {
-            assert!(node.admits(key(0), NOW, NOW), "{number} are in flight");
+            assert!(node.try_admit(key(0), NOW, NOW), "{number} are in flight");
             node.push(Pending {
                 key: key(0),
                 number,
@@ -214,15 +225,15 @@ mod tests {
     fn a_busy_node_takes_the_oldest_first() {
         let mut node = busy();
         for (partition, opened_at) in [(3, 3), (1, 1), (2, 2)] {
-            assert!(!node.admits(key(partition), Duration::from_secs(opened_at), NOW));
+            assert!(!node.try_admit(key(partition), Duration::from_secs(opened_at), NOW));
         }
-        assert_eq!(node.next_waiting(NOW), None, "no response has arrived");
-        node.unanswered.pop_first();
+        assert_eq!(node.pop_waiting(NOW), None, "no response has arrived");
+        node.in_flight.pop_first();
         assert!(
-            !node.admits(key(4), Duration::from_secs(4), NOW),
+            !node.try_admit(key(4), Duration::from_secs(4), NOW),
             "three older batches are waiting"
         );
-        let turns = [(); 5].map(|()| node.next_waiting(NOW).map(|(_, partition)| partition));
+        let turns = [(); 5].map(|()| node.pop_waiting(NOW).map(|key| key.partition));
         assert_eq!(turns, [Some(1), Some(2), Some(3), Some(4), None]);
     }
 
@@ -230,7 +241,7 @@ mod tests {
     #[test]
     fn stuck_requests_do_not_block_other_partitions() {
         let mut node = busy();
-        assert!(!node.admits(key(1), NOW, NOW));
-        assert_eq!(node.next_waiting(NOW + STUCK), Some(key(1)));
+        assert!(!node.try_admit(key(1), NOW, NOW));
+        assert_eq!(node.pop_waiting(NOW + STUCK_AFTER), Some(key(1)));
     }
 }

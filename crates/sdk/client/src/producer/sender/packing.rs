@@ -14,29 +14,34 @@ const UNCOMPRESSED_AFTER_MISS: u32 = 31;
 /// Tracks how well a partition's events compress.
 #[derive(Debug, Default)]
 pub(super) struct AdaptiveCompression {
-    plain_left: u32,
+    batches_to_skip: u32,
 }
 
 impl AdaptiveCompression {
     /// The codec for a batch of the given size.
-    pub(super) fn codec(&mut self, chosen: Option<Codec>, bytes: usize) -> Codec {
-        if let Some(codec) = chosen {
+    pub(super) fn choose_codec(&mut self, configured_codec: Option<Codec>, bytes: usize) -> Codec {
+        if let Some(codec) = configured_codec {
             return codec;
         }
         if bytes < BYTES_MIN {
             return Codec::None;
         }
-        if self.plain_left > 0 {
-            self.plain_left -= 1;
+        if self.batches_to_skip > 0 {
+            self.batches_to_skip -= 1;
             return Codec::None;
         }
         CODEC
     }
 
-    /// Records the result of compressing a batch with the codec from [`Self::codec`].
-    pub(super) fn learn(&mut self, codec: Codec, from_bytes: usize, to_bytes: usize) {
-        if codec != Codec::None && to_bytes > from_bytes - from_bytes / 8 {
-            self.plain_left = UNCOMPRESSED_AFTER_MISS;
+    /// Records the result of compressing a batch with the codec from [`Self::choose_codec`].
+    pub(super) fn record_result(
+        &mut self,
+        codec: Codec,
+        plain_bytes: usize,
+        compressed_bytes: usize,
+    ) {
+        if codec != Codec::None && compressed_bytes > plain_bytes - plain_bytes / 8 {
+            self.batches_to_skip = UNCOMPRESSED_AFTER_MISS;
         }
     }
 }
@@ -50,8 +55,8 @@ mod tests {
     /// The codecs chosen for `count` batches that each compress to `to` bytes.
     fn codecs(packing: &mut AdaptiveCompression, count: usize, to: usize) -> Vec<Codec> {
         let one = |_| {
-            let codec = packing.codec(None, BYTES);
-            packing.learn(codec, BYTES, if codec == Codec::None { BYTES } else { to });
+            let codec = packing.choose_codec(None, BYTES);
+            packing.record_result(codec, BYTES, if codec == Codec::None { BYTES } else { to });
             codec
         };
         (0..count).map(one).collect()
@@ -74,9 +79,9 @@ mod tests {
     #[test]
     fn small_batches_stay_uncompressed_unless_a_codec_is_configured() {
         let mut packing = AdaptiveCompression::default();
-        assert_eq!(packing.codec(None, BYTES_MIN - 1), Codec::None);
-        assert_eq!(packing.codec(Some(Codec::Zstd), 100), Codec::Zstd);
-        packing.learn(Codec::Lz4, BYTES, BYTES);
-        assert_eq!(packing.codec(Some(Codec::Zstd), BYTES), Codec::Zstd);
+        assert_eq!(packing.choose_codec(None, BYTES_MIN - 1), Codec::None);
+        assert_eq!(packing.choose_codec(Some(Codec::Zstd), 100), Codec::Zstd);
+        packing.record_result(Codec::Lz4, BYTES, BYTES);
+        assert_eq!(packing.choose_codec(Some(Codec::Zstd), BYTES), Codec::Zstd);
     }
 }

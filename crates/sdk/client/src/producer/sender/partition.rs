@@ -25,8 +25,8 @@ use crate::trace::SpanContext;
 #[derive(Debug)]
 pub(super) struct Batch {
     id: u64,
-    settle: BatchResultSender,
-    reserved: usize,
+    result_sender: BatchResultSender,
+    reserved_bytes: usize,
     records: u32,
     pub(super) opened_at: Duration,
     /// Span of the first record with a sampled trace.
@@ -49,14 +49,15 @@ impl Batch {
 
     /// An open batch that will never be sent.
     pub(super) fn unsent(open: OpenBatch) -> Self {
-        Self::split(open).1
+        let (_builder, batch) = Self::split(open);
+        batch
     }
 
     fn split(open: OpenBatch) -> (quipu_types::record::BatchBuilder, Self) {
         let batch = Self {
             id: open.id,
-            settle: open.settle,
-            reserved: open.reserved,
+            result_sender: open.result_sender,
+            reserved_bytes: open.reserved_bytes,
             records: open.builder.record_count(),
             opened_at: open.opened_at,
             span: open.span,
@@ -76,9 +77,13 @@ impl Batch {
     }
 
     /// Removes the invalid records, and returns the number of remaining records. Returns `None` if
-    /// there is nothing to resend. `earlier` is the effect of the batch's earlier attempts.
-    pub(super) fn shorten(&mut self, invalid: &InvalidRecords, earlier: Effect) -> Option<u32> {
-        let rest = self.removed.remove(self.bytes.as_ref()?, invalid, earlier)?;
+    /// there is nothing to resend. `earlier_effect` is the effect of the batch's earlier attempts.
+    pub(super) fn shorten(
+        &mut self,
+        invalid: &InvalidRecords,
+        earlier_effect: Effect,
+    ) -> Option<u32> {
+        let rest = self.removed.remove(self.bytes.as_ref()?, invalid, earlier_effect)?.batch;
         let records = rest.as_ref().map(ValidatedBatch::record_count);
         self.records = records.unwrap_or(0);
         self.bytes = rest;
@@ -89,29 +94,38 @@ impl Batch {
     pub(super) fn settle(self, inbox: &Inbox, buffer: &Buffer, outcome: Result<Stored, Error>) {
         let metrics = &buffer.topic.metrics;
         // An offset shows that this version of the batch was stored under its sequence, and therefore
-        // that no longer version was.
+        // that no earlier version, which still had the removed records, was stored.
         let is_exact = outcome.as_ref().is_ok_and(|stored| stored.base_offset.is_some())
             && self.bytes.is_some_and(|batch| batch.header().is_idempotent());
         let result = BatchResult { outcome, removed: self.removed.finish(is_exact) };
 
         if let Some(error) = result.first_error() {
-            inbox.failed(error);
+            inbox.record_failure(error);
         }
         for (_, error) in result.removed.as_deref().unwrap_or_default() {
-            metrics.failed(1, error.label());
+            metrics.record_failed(1, error.label());
         }
         match &result.outcome {
             Ok(_) => {
-                let took = inbox.now().saturating_sub(self.opened_at);
-                metrics.stored(u64::from(self.records), took);
+                let duration = inbox.now().saturating_sub(self.opened_at);
+                metrics.record_stored(u64::from(self.records), duration);
             }
-            Err(error) => metrics.failed(u64::from(self.records), error.label()),
+            Err(error) => metrics.record_failed(u64::from(self.records), error.label()),
         }
 
         // If no caller is waiting, the outcome appears only in the metrics.
-        let _ = self.settle.send(result);
-        inbox.settled(self.id, self.reserved);
+        let _ = self.result_sender.send(result);
+        inbox.record_settled(self.id, self.reserved_bytes);
     }
+}
+
+/// A batch as it goes into a request.
+pub(super) struct OutgoingBatch {
+    /// Its number in the partition's queue.
+    pub(super) number: u64,
+    /// Its bytes, with the producer fields set.
+    pub(super) records: Bytes,
+    pub(super) span: Option<SpanContext>,
 }
 
 /// A partition that records were enqueued for.
@@ -124,7 +138,7 @@ pub(super) struct Partition {
     pub(super) leader: Option<NodeId>,
     /// The leader at the last failure. Metadata that names the same node does not trigger an early
     /// retry.
-    pub(super) left: Option<NodeId>,
+    pub(super) failed_leader: Option<NodeId>,
     /// The producer id and epoch used last.
     pub(super) last_identity: Option<(ProducerId, ProducerEpoch)>,
     pub(super) attempts: Attempts,
@@ -138,7 +152,7 @@ impl Partition {
             buffer,
             queue: Queue::new(config.max_in_flight, config.is_idempotent),
             leader: None,
-            left: None,
+            failed_leader: None,
             last_identity: None,
             attempts: Attempts::default(),
             packing: AdaptiveCompression::default(),
@@ -151,12 +165,12 @@ impl Partition {
         format!("{}/{}", self.buffer.topic.name, self.buffer.partition)
     }
 
-    /// The next batch to send: its number, its bytes with the producer fields set, and its span.
+    /// The next batch to send on `route`, which then counts as in flight.
     pub(super) fn take_next(
         &mut self,
         route: LinkId,
         is_transactional: bool,
-    ) -> Option<(u64, Bytes, Option<SpanContext>)> {
+    ) -> Option<OutgoingBatch> {
         let sending = self.queue.take_next(route)?;
         let bytes = sending.batch.bytes.as_mut().expect("batches in the queue are finished");
         if let Some(fields) = sending.producer_fields {
@@ -174,27 +188,31 @@ impl Partition {
         if is_transactional && !bytes.header().is_transactional() {
             bytes.set_transactional();
         }
-        Some((sending.number, bytes.bytes().clone(), sending.batch.span))
+        Some(OutgoingBatch {
+            number: sending.number,
+            records: bytes.bytes().clone(),
+            span: sending.batch.span,
+        })
     }
 
-    /// Records a failed attempt; see [`Attempts::failed`].
-    pub(super) fn failed(&mut self, now: Duration, at_least: Duration, error: Error) {
-        self.attempts.failed(now, at_least);
+    /// Records a failed attempt; see [`Attempts::record_failure`].
+    pub(super) fn record_failure(&mut self, now: Duration, at_least: Duration, error: Error) {
+        self.attempts.record_failure(now, at_least);
         self.last_error = Some(error);
     }
 
-    /// Records a `PARTITION_NOT_READY` error; see [`Attempts::awaits`].
-    pub(super) fn awaits(&mut self, now: Duration, pause: Duration, error: Error) {
-        self.attempts.awaits(now, pause);
+    /// Records a `PARTITION_NOT_READY` error; see [`Attempts::record_not_ready`].
+    pub(super) fn record_not_ready(&mut self, now: Duration, pause: Duration, error: Error) {
+        self.attempts.record_not_ready(now, pause);
         self.last_error = Some(error);
     }
 
     /// Records a redirect to `leader`.
-    pub(super) fn redirected(&mut self, now: Duration, leader: NodeId, error: Error) {
+    pub(super) fn record_redirect(&mut self, now: Duration, leader: NodeId, error: Error) {
         // If `leader` is already the current leader, an earlier batch got the same redirect while
         // this batch was in flight. Count the redirect only once.
         if self.leader != Some(leader) {
-            self.attempts.follows(now);
+            self.attempts.record_redirect(now);
             self.last_error = Some(error);
             self.leader = Some(leader);
         }
@@ -202,11 +220,13 @@ impl Partition {
 
     /// Forgets the leader after a failure. The next attempt looks it up in the cached metadata.
     pub(super) fn forget_leader(&mut self) {
-        self.left = self.leader.take().or(self.left);
+        if let Some(leader) = self.leader.take() {
+            self.failed_leader = Some(leader);
+        }
     }
 
-    pub(super) fn succeeded(&mut self) {
-        self.left = None;
+    pub(super) fn record_success(&mut self) {
+        self.failed_leader = None;
         self.attempts = Attempts::default();
     }
 
@@ -214,17 +234,19 @@ impl Partition {
         &self,
         inbox: &Inbox,
         settled: Settled<Batch, Stored>,
-        delivery: Duration,
+        delivery_timeout: Duration,
     ) {
         let outcome = match settled.outcome {
             Outcome::Stored(stored) => Ok(stored),
             Outcome::Refused(error) => Err(error),
-            Outcome::Expired(effect) => Err(self.timed_out(effect, settled.attempts, delivery)),
+            Outcome::Expired(effect) => {
+                Err(self.timeout_error(effect, settled.attempts, delivery_timeout))
+            }
         };
         settled.batch.settle(inbox, &self.buffer, outcome);
     }
 
-    pub(super) fn timed_out(&self, effect: Effect, attempts: u32, waited: Duration) -> Error {
+    pub(super) fn timeout_error(&self, effect: Effect, attempts: u32, waited: Duration) -> Error {
         Error::timeout(TimeoutError {
             action: format!("deliver to {}", self.name()),
             waited,

@@ -53,40 +53,46 @@ impl Fetcher {
         if node.link.id() != Some(link) {
             return Ok(());
         }
-        let Some((_, asked)) = node.unanswered.remove(&response.request_id) else { return Ok(()) };
+        let Some(request) = node.in_flight.remove(&response.request_id) else { return Ok(()) };
 
-        node.link.succeeded();
-        for asked in &asked {
-            if let Some(partition) = self.current(*asked) {
+        node.link.record_success();
+        for requested in &request.partitions {
+            if let Some(partition) = self.current_partition(*requested) {
                 partition.is_in_flight = false;
             }
         }
 
         if let Some(error) = response.error {
             let error = Error::from_proto(error, address);
-            for asked in asked {
-                self.classify_error(asked, error.clone(), output)?;
+            for requested in request.partitions {
+                self.handle_error(requested, error.clone(), output)?;
             }
             return Ok(());
         }
 
-        let mut silent: BTreeMap<PartitionId, u64> = asked.into_iter().collect();
+        let mut omitted: BTreeMap<PartitionId, RequestedPartition> =
+            request.partitions.into_iter().map(|requested| (requested.id, requested)).collect();
         for fetched in response.partitions {
             let Some(topic) = TopicId::from_slice(&fetched.topic_id) else { continue };
             let id = PartitionId::new(topic, PartitionIndex::new(fetched.partition));
-            let Some(generation) = silent.remove(&id) else { continue };
-            let served = self.current((id, generation)).filter(|_| fetched.error.is_none());
-            match served.map(|it| it.check_history(id.index, link, fetched.previous_checksum)) {
-                Some(Err(error)) => self.stop(id, error, output)?,
-                Some(Ok(())) | None => {
-                    self.on_fetched((id, generation), fetched, address, output)?;
+            let Some(requested) = omitted.remove(&id) else { continue };
+
+            let history_check = match self.current_partition(requested) {
+                Some(partition) if fetched.error.is_none() => {
+                    partition.check_history(id.index, link, fetched.previous_checksum)
                 }
+                _ => Ok(()),
+            };
+            match history_check {
+                Ok(()) => self.on_fetched(requested, fetched, address, output)?,
+                Err(error) => self.stop_partition(id, error, output)?,
             }
         }
 
-        for asked in silent {
-            if let Some(partition) = self.current(asked) {
-                partition.succeeded();
+        // A partition that the response omits has no new records and no error.
+        for requested in omitted.into_values() {
+            if let Some(partition) = self.current_partition(requested) {
+                partition.record_success();
                 partition.checked_on = Some(link);
             }
         }
@@ -95,26 +101,26 @@ impl Fetcher {
 
     fn on_fetched(
         &mut self,
-        asked: RequestedPartition,
+        requested: RequestedPartition,
         mut fetched: v1::FetchedPartition,
         address: &Arc<str>,
         output: &Arc<Output>,
     ) -> Result<()> {
-        let (id, generation) = asked;
+        let RequestedPartition { id, generation } = requested;
         if let Some(error) = fetched.error.take() {
             let error = Error::from_proto(error, address);
             if error.code() == Some(ErrorCode::OffsetOutOfRange) {
-                return self.out_of_range(asked, &fetched, &error, output);
+                return self.handle_out_of_range(requested, &fetched, &error, output);
             }
-            return self.classify_error(asked, error, output);
+            return self.handle_error(requested, error, output);
         }
 
-        let now = self.begun.elapsed();
+        let now = self.started_at.elapsed();
         let observer = self.observer.clone();
-        let Some(partition) = self.current(asked) else { return Ok(()) };
-        partition.succeeded();
+        let Some(partition) = self.current_partition(requested) else { return Ok(()) };
+        partition.record_success();
         if let Some(observer) = observer {
-            observer.at_end(id, generation, fetched.high_watermark);
+            observer.on_high_watermark(id, generation, fetched.high_watermark);
         }
 
         if fetched.records.is_empty() {
@@ -123,7 +129,7 @@ impl Fetcher {
 
         let from = partition.position;
         let topic = partition.topic.clone();
-        let (batches, next) = match split(fetched.records, from) {
+        let (batches, next) = match split_batches(fetched.records, from) {
             Ok(found) => found,
             Err(reason) => {
                 let error = Error::Corrupt(Arc::new(Corrupt {
@@ -133,37 +139,47 @@ impl Fetcher {
                     address: address.to_string(),
                     reason,
                 }));
-                return self.stop(id, error, output);
+                return self.stop_partition(id, error, output);
             }
         };
 
         partition.position = next;
-        let last = batches.back().map(ValidatedBatch::header);
-        partition.previous_checksum = last.filter(|it| !it.has_gaps()).map(|it| it.crc);
+        let last_header = batches.back().map(ValidatedBatch::header);
+        partition.previous_checksum = last_header.filter(|it| !it.has_gaps()).map(|it| it.crc);
         partition.last_records_at = now;
         let end = partition.end;
         let address = address.clone();
-        output.put(Chunk { id, topic, generation, batches, from, next, end, address, room: None });
+        output.put(Chunk {
+            id,
+            topic,
+            generation,
+            batches,
+            from,
+            next,
+            end,
+            address,
+            reservation: None,
+        });
         Ok(())
     }
 
     /// Decides whether an error leads to a retry or stops the partition.
-    fn classify_error(
+    fn handle_error(
         &mut self,
-        asked: RequestedPartition,
+        requested: RequestedPartition,
         error: Error,
         output: &Output,
     ) -> Result<()> {
-        let now = self.begun.elapsed();
+        let now = self.started_at.elapsed();
         let client = self.client.clone();
         let view = &client.view;
         let is_fixed = self.plan.is_fixed();
-        let wants_node = self.config.node.is_some();
-        let Some(partition) = self.current(asked) else { return Ok(()) };
+        let is_pinned_to_node = self.config.node.is_some();
+        let Some(partition) = self.current_partition(requested) else { return Ok(()) };
 
         let may_retry = !is_fixed || partition.failures < UNKNOWN_TOPIC_ATTEMPTS;
         if error.is_not_found() && may_retry {
-            partition.failed(now, Duration::ZERO, error);
+            partition.back_off(now, Duration::ZERO, error);
             partition.forget_leader();
             client.want_refresh();
             return Ok(());
@@ -174,32 +190,34 @@ impl Fetcher {
                 if error.is_not_found() {
                     view.forget_topic(&partition.topic);
                 }
-                return self.stop(asked.0, error, output);
+                return self.stop_partition(requested.id, error, output);
             }
             // The caller requested this specific node, so do not follow the redirect.
-            Retry::At(_) if wants_node => return self.stop(asked.0, error, output),
+            Retry::At(_) if is_pinned_to_node => {
+                return self.stop_partition(requested.id, error, output);
+            }
             Retry::At(leader) => {
-                view.set_leader(&partition.topic, asked.0.index.get(), leader);
-                partition.redirected(now, leader, error);
+                view.set_leader(&partition.topic, requested.id.index.get(), leader);
+                partition.record_redirect(now, leader, error);
             }
             Retry::After(pause) => {
                 partition.forget_leader();
                 client.want_refresh();
-                partition.failed(now, pause, error);
+                partition.back_off(now, pause, error);
             }
         }
         Ok(())
     }
 
-    fn out_of_range(
+    fn handle_out_of_range(
         &mut self,
-        asked: RequestedPartition,
+        requested: RequestedPartition,
         fetched: &v1::FetchedPartition,
         error: &Error,
         output: &Output,
     ) -> Result<()> {
         let config = self.config;
-        let Some(partition) = self.current(asked) else { return Ok(()) };
+        let Some(partition) = self.current_partition(requested) else { return Ok(()) };
         let field = |name: &str, otherwise: u64| error.number(name).unwrap_or(otherwise);
         let out_of_range = OffsetOutOfRange {
             topic: partition.topic.clone(),
@@ -214,7 +232,7 @@ impl Fetcher {
         let goes_on_at = match policy {
             OutOfRange::Fail => {
                 let error = Error::OffsetOutOfRange(Arc::new(out_of_range));
-                return self.stop(asked.0, error, output);
+                return self.stop_partition(requested.id, error, output);
             }
             OutOfRange::Earliest => out_of_range.log_start,
             OutOfRange::Latest => out_of_range.high_watermark,
@@ -223,6 +241,7 @@ impl Fetcher {
         partition.position = goes_on_at;
         partition.previous_checksum = None;
         partition.checked_on = None;
+        // A deliberate defect, which the simulator must detect.
         #[cfg(feature = "sim")]
         if quipu_failpoint::is_planted("plant.client.skips-silently") {
             return Ok(());
@@ -233,23 +252,23 @@ impl Fetcher {
             metrics::skipped(&self.client.service, &out_of_range.topic, reason, events);
         }
         if let Some(observer) = &self.observer {
-            observer.skipped(&out_of_range);
+            observer.on_out_of_range(&out_of_range);
         }
         Ok(())
     }
 
     /// Handles the end of a stream. Its in-flight fetches are retried.
     fn on_down(&mut self, link: LinkId, error: &Error) {
-        let now = self.begun.elapsed();
+        let now = self.started_at.elapsed();
         let Some(node) = self.nodes.get_mut(&link.node) else { return };
         if node.link.id() != Some(link) {
             return;
         }
 
-        node.link.failed(now, error);
-        let unanswered = std::mem::take(&mut node.unanswered);
-        for asked in unanswered.into_values().flat_map(|(_, asked)| asked) {
-            let Some(partition) = self.current(asked) else { continue };
+        node.link.close_and_back_off(now, error);
+        let in_flight = std::mem::take(&mut node.in_flight);
+        for requested in in_flight.into_values().flat_map(|request| request.partitions) {
+            let Some(partition) = self.current_partition(requested) else { continue };
             partition.is_in_flight = false;
             partition.record_failure(now, error.clone());
         }
@@ -266,75 +285,76 @@ impl Fetcher {
     /// have received no records for a while switch to the leader that the metadata names, because
     /// an isolated node may still consider itself the leader. A request that is already in flight
     /// is awaited, and the next request goes to the new leader.
-    pub(super) fn on_view(&mut self) {
-        self.grow();
-        let now = self.begun.elapsed();
+    pub(super) fn on_metadata_change(&mut self) {
+        self.plan_new_partitions();
+        let now = self.started_at.elapsed();
         let view = self.client.view.load();
         for (id, partition) in &mut self.partitions {
-            let known = view.topics.get(&partition.topic);
-            let leader = known.and_then(|known| known.leader(id.index.get()));
-            match partition.leader {
-                None if leader.is_some() && leader != partition.left => {
-                    partition.not_before = partition.not_before.min(now);
-                }
-                Some(current)
-                    if leader.is_some_and(|leader| leader != current)
-                        && now.saturating_sub(partition.last_records_at) >= IDLE_LEADER_RECHECK =>
-                {
-                    partition.leader = leader;
-                }
-                None | Some(_) => {}
+            let Some(topic) = view.topics.get(&partition.topic) else { continue };
+            let Some(leader) = topic.leader(id.index.get()) else { continue };
+
+            let is_idle = now.saturating_sub(partition.last_records_at) >= IDLE_LEADER_RECHECK;
+            if partition.leader.is_none() && partition.failed_leader != Some(leader) {
+                partition.not_before = partition.not_before.min(now);
+            } else if partition.leader.is_some() && is_idle {
+                partition.leader = Some(leader);
             }
         }
     }
 
     /// Checks for streams whose server does not respond, because leadership may have moved or the
     /// server may hang.
-    pub(super) fn check_unresponsive(&mut self, now: Duration) {
-        let timeout = self.config.max_wait + UNRESPONSIVE_AFTER;
-        let silent: Vec<(LinkId, Duration, Vec<RequestedPartition>)> = self
-            .nodes
-            .values()
-            .filter_map(|node| {
-                let (since, indexes) = node.unanswered.values().next()?;
-                let waited = now.saturating_sub(*since);
-                let link = node.link.id()?;
-                (waited >= timeout).then(|| (link, waited, indexes.clone()))
-            })
-            .collect();
-
-        for (link, waited, indexes) in silent {
-            self.client.want_refresh();
-            let is_over = waited >= self.config.max_wait + STREAM_TIMEOUT;
-            if is_over || self.is_deposed(link.node, &indexes) {
-                self.on_down(link, &abandon::<Fetch>(&self.client, link.node, waited));
+    pub(super) fn abandon_unresponsive(&mut self, now: Duration) {
+        let mut abandoned_links = Vec::new();
+        for node in self.nodes.values() {
+            let Some(link) = node.link.id() else { continue };
+            let Some(oldest) = node.in_flight.values().next() else { continue };
+            let waited = now.saturating_sub(oldest.sent_at);
+            if waited < self.config.max_wait + UNRESPONSIVE_AFTER {
+                continue;
             }
+
+            self.client.want_refresh();
+            let has_timed_out = waited >= self.config.max_wait + STREAM_TIMEOUT;
+            if has_timed_out || self.is_deposed(link.node, &oldest.partitions) {
+                abandoned_links.push((link, waited));
+            }
+        }
+
+        for (link, waited) in abandoned_links {
+            let error = abandon::<Fetch>(&self.client, link.node, waited);
+            self.on_down(link, &error);
         }
     }
 
-    fn is_deposed(&self, node: NodeId, asked: &[RequestedPartition]) -> bool {
-        let leader = |id: &PartitionId| {
-            self.client.view.leader(&self.partitions.get(id)?.topic, id.index.get())
-        };
-        self.config.node.is_none()
-            && asked.iter().any(|(id, _)| leader(id).is_some_and(|leader| leader != node))
+    /// Whether, according to the current metadata, another node leads one of these partitions. That
+    /// does not matter if the caller has chosen the node.
+    fn is_deposed(&self, node: NodeId, partitions: &[RequestedPartition]) -> bool {
+        if self.config.node.is_some() {
+            return false;
+        }
+        partitions.iter().any(|RequestedPartition { id, .. }| {
+            let Some(partition) = self.partitions.get(id) else { return false };
+            let leader = self.client.view.leader(&partition.topic, id.index.get());
+            leader.is_some_and(|leader| leader != node)
+        })
     }
 }
 
 /// Validates the batches and checks that they are contiguous starting at `from`. Returns them and
 /// the offset after the last.
-fn split(mut records: Bytes, from: u64) -> Result<(VecDeque<ValidatedBatch>, u64), String> {
+fn split_batches(mut records: Bytes, from: u64) -> Result<(VecDeque<ValidatedBatch>, u64), String> {
     let mut batches = VecDeque::new();
     let mut next = from;
     while !records.is_empty() {
         let batch = ValidatedBatch::split_first(&mut records).map_err(|error| error.to_string())?;
         let base = batch.header().base_offset.get();
         let is_next = if batches.is_empty() { base <= next } else { base == next };
-        let after = base + u64::from(batch.record_count());
-        if !is_next || after <= next {
-            return Err(format!("a batch covers offsets {base} to {after}, expected {next}"));
+        let batch_end = base + u64::from(batch.record_count());
+        if !is_next || batch_end <= next {
+            return Err(format!("a batch covers offsets {base} to {batch_end}, expected {next}"));
         }
-        next = after;
+        next = batch_end;
         batches.push_back(batch);
     }
     Ok((batches, next))
@@ -363,10 +383,10 @@ mod tests {
         let joined = |parts: &[(u64, u32)]| -> Bytes {
             parts.iter().flat_map(|(base, records)| batch(*base, *records)).collect()
         };
-        let (batches, next) = split(joined(&[(10, 5), (15, 1)]), 12).unwrap();
+        let (batches, next) = split_batches(joined(&[(10, 5), (15, 1)]), 12).unwrap();
         assert_eq!((batches.len(), next), (2, 16));
         for (parts, from) in [(&[(13, 5)][..], 12), (&[(10, 2)], 12), (&[(10, 5), (16, 1)], 12)] {
-            let refused = split(joined(parts), from).unwrap_err();
+            let refused = split_batches(joined(parts), from).unwrap_err();
             assert!(refused.contains("expected"), "{refused}");
         }
     }
@@ -376,6 +396,6 @@ mod tests {
         let mut bytes = batch(0, 3);
         let last = bytes.len() - 1;
         bytes[last] ^= 1;
-        assert!(split(bytes.into(), 0).unwrap_err().contains("checksum"));
+        assert!(split_batches(bytes.into(), 0).unwrap_err().contains("checksum"));
     }
 }

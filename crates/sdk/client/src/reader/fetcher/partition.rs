@@ -6,6 +6,7 @@ use std::time::Duration;
 use quipu_types::{Effect, ErrorCode, NodeId, PartitionIndex};
 
 use super::super::plan::PlannedPartition;
+use crate::backoff::IMMEDIATE_REDIRECTS_MAX;
 use crate::error::TimeoutError;
 use crate::link::LinkId;
 use crate::{Error, Result, backoff};
@@ -34,7 +35,7 @@ pub(super) struct Partition {
     pub(super) leader: Option<NodeId>,
     /// The leader at the last failure. Metadata that names the same node does not trigger an early
     /// retry.
-    pub(super) left: Option<NodeId>,
+    pub(super) failed_leader: Option<NodeId>,
     /// When records were last received.
     pub(super) last_records_at: Duration,
     pub(super) not_before: Duration,
@@ -45,20 +46,26 @@ pub(super) struct Partition {
     last_error: Option<Error>,
 }
 
+/// How long reading has been failing, and the last error.
+pub(super) struct Stall<'a> {
+    pub(super) duration: Duration,
+    pub(super) cause: &'a Error,
+}
+
 impl Partition {
-    pub(super) fn new(wanted: PlannedPartition) -> Self {
+    pub(super) fn new(planned: PlannedPartition) -> Self {
         Self {
-            topic: wanted.topic,
-            generation: wanted.generation,
+            topic: planned.topic,
+            generation: planned.generation,
             is_parked: false,
-            position: wanted.bounds.map_or(0, |bounds| bounds.start),
+            position: planned.bounds.map_or(0, |bounds| bounds.start),
             previous_checksum: None,
             checked_on: None,
-            end: wanted.bounds.and_then(|bounds| bounds.end),
-            has_bounds: wanted.bounds.is_some(),
+            end: planned.bounds.and_then(|bounds| bounds.end),
+            has_bounds: planned.bounds.is_some(),
             is_in_flight: false,
             leader: None,
-            left: None,
+            failed_leader: None,
             last_records_at: Duration::ZERO,
             not_before: Duration::ZERO,
             failures: 0,
@@ -97,11 +104,13 @@ impl Partition {
 
     /// Forgets the leader after a failure. The next attempt looks it up in the cached metadata.
     pub(super) fn forget_leader(&mut self) {
-        self.left = self.leader.take().or(self.left);
+        if let Some(leader) = self.leader.take() {
+            self.failed_leader = Some(leader);
+        }
     }
 
-    pub(super) fn succeeded(&mut self) {
-        self.left = None;
+    pub(super) fn record_success(&mut self) {
+        self.failed_leader = None;
         self.failures = 0;
         self.not_before = Duration::ZERO;
         self.failing_since = None;
@@ -109,17 +118,17 @@ impl Partition {
     }
 
     /// Records a failure and backs off for at least the delay that the server requested.
-    pub(super) fn failed(&mut self, now: Duration, at_least: Duration, error: Error) {
+    pub(super) fn back_off(&mut self, now: Duration, at_least: Duration, error: Error) {
         self.record_failure(now, error);
         self.not_before = now + backoff::pause(self.failures, at_least);
     }
 
     /// Records a redirect to `leader`. The first redirects are followed immediately.
-    pub(super) fn redirected(&mut self, now: Duration, leader: NodeId, error: Error) {
-        if self.failures < 2 {
+    pub(super) fn record_redirect(&mut self, now: Duration, leader: NodeId, error: Error) {
+        if self.failures < IMMEDIATE_REDIRECTS_MAX {
             self.record_failure(now, error);
         } else {
-            self.failed(now, Duration::ZERO, error);
+            self.back_off(now, Duration::ZERO, error);
         }
         self.leader = Some(leader);
     }
@@ -132,23 +141,27 @@ impl Partition {
         self.last_error = Some(error);
     }
 
-    /// How long reading has been failing, and the last error. `None` if the last attempt succeeded
-    /// or the partition is no longer read. The time after the last failure does not count, because
-    /// the next attempt may be a long poll, or may wait for the application.
-    pub(super) fn stall(&self) -> Option<(Duration, &Error)> {
-        let since = self.failing_since.filter(|_| !self.is_done())?;
-        Some((self.last_failure_at.saturating_sub(since), self.last_error.as_ref()?))
+    /// `None` if the last attempt succeeded or the partition is no longer read. The time after the
+    /// last failure does not count, because the next attempt may be a long poll, or may wait for the
+    /// application.
+    pub(super) fn stall(&self) -> Option<Stall<'_>> {
+        if self.is_done() {
+            return None;
+        }
+        let duration = self.last_failure_at.saturating_sub(self.failing_since?);
+        Some(Stall { duration, cause: self.last_error.as_ref()? })
     }
 
     /// Fails once the partition has been unreadable for `timeout`.
-    pub(super) fn check(
+    pub(super) fn check_deadline(
         &self,
         now: Duration,
         timeout: Duration,
         action: impl FnOnce() -> String,
     ) -> Result<()> {
-        let waited = self.failing_since.map_or(Duration::ZERO, |since| now.saturating_sub(since));
-        if waited < timeout || self.failing_since.is_none() {
+        let Some(since) = self.failing_since else { return Ok(()) };
+        let waited = now.saturating_sub(since);
+        if waited < timeout {
             return Ok(());
         }
 

@@ -149,7 +149,7 @@ pub(super) async fn a_reset_with_a_fence_delivers_records_again(it: &Fixture) ->
     it.publish(0, &["a", "b"]).await?;
     let mut consumer = it.subscribe().join().await?;
     assert_eq!([process(&mut consumer).await?, process(&mut consumer).await?], ["a", "b"]);
-    it.client.admin().reset_offsets(&it.group, [(&it.topic, 0, 1)], true).await?;
+    it.client.admin().fence_and_reset_offsets(&it.group, [(&it.topic, 0, 1)]).await?;
     assert_eq!(process(&mut consumer).await?, "b");
     Ok(())
 }
@@ -162,7 +162,7 @@ pub(super) async fn the_positions_in_a_topic_are_deleted_unless_a_member_reads_i
     admin.create_topic(NewTopic::new(&old)).await?;
     assert_fails(admin.delete_offsets(group, &old).await, ErrorCode::UnknownGroup);
     assert_fails(admin.delete_offsets("quipu.dlq", &old).await, ErrorCode::InvalidGroup);
-    admin.reset_offsets(group, [(&it.topic, 0, 0), (&old, 0, 0)], false).await?;
+    admin.reset_offsets(group, [(&it.topic, 0, 0), (&old, 0, 0)]).await?;
     let member = it.subscribe().join().await?;
     assigned(&[&member], 1).await?;
     assert_fails(admin.delete_offsets(group, &it.topic).await, ErrorCode::GroupNotEmpty);
@@ -206,7 +206,7 @@ pub(super) async fn invalid_requests_about_groups_are_rejected_with_their_codes(
 
     let member = it.subscribe().join().await?;
     assert_fails(admin.commit_offsets(group, at(0, 0)).await, ErrorCode::GroupNotEmpty);
-    assert_fails(admin.reset_offsets(group, at(0, 0), false).await, ErrorCode::GroupNotEmpty);
+    assert_fails(admin.reset_offsets(group, at(0, 0)).await, ErrorCode::GroupNotEmpty);
     assert_fails(admin.delete_group(group).await, ErrorCode::GroupNotEmpty);
     member.shutdown(WAIT).await?;
     until("the deletion of the group", WAIT, || async { Ok(admin.delete_group(group).await?) })
