@@ -31,9 +31,12 @@ impl MemoryBroker {
     /// [`ClientBuilder::service`].
     #[must_use]
     pub fn client(&self, service: &str) -> Client {
-        let nodes = self.shared.read(|state| state.topics.metadata(v1::MetadataRequest::default()));
-        let client = self.client_builder().service(service).connect_with_metadata(&nodes);
-        client.expect("the builder has a transport and a valid address")
+        let metadata =
+            self.shared.read(|state| state.topics.metadata(v1::MetadataRequest::default()));
+        self.client_builder()
+            .service(service)
+            .connect_with_metadata(&metadata)
+            .expect("the builder has a transport and a valid address")
     }
 
     /// The number of produce requests received so far, for tests of batching.

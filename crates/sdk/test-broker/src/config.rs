@@ -31,7 +31,7 @@ const DEFAULTS: [(&str, &str); 18] = [
     ("compression", "producer"),
 ];
 /// The settings that a store gets unless the request has them.
-const OF_STORES: [(&str, &str); 4] = [
+const STORE_DEFAULTS: [(&str, &str); 4] = [
     ("min-acks", "quorum"),
     ("timestamp-type", "log-append"),
     ("retention-time", "unlimited"),
@@ -46,13 +46,13 @@ pub(crate) struct Config {
     pub(crate) timestamps: TimestampType,
     pub(crate) requires_keys: bool,
     pub(crate) is_store: bool,
-    given: BTreeMap<String, String>,
+    explicit_values: BTreeMap<String, String>,
 }
 
 impl Config {
     pub(crate) fn parse(mut settings: BTreeMap<String, String>) -> Result<Self> {
         if settings.get("streams").is_some_and(|it| it.trim() == "on") {
-            for (key, value) in OF_STORES {
+            for (key, value) in STORE_DEFAULTS {
                 settings.entry(key.to_owned()).or_insert_with(|| value.to_owned());
             }
         }
@@ -63,19 +63,21 @@ impl Config {
             timestamps: TimestampType::Create,
             requires_keys: false,
             is_store: false,
-            given: BTreeMap::new(),
+            explicit_values: BTreeMap::new(),
         };
         for (key, value) in settings {
-            let shown = config.set(&key, value.trim()).map_err(|rule| {
+            let canonical_value = config.set(&key, value.trim()).map_err(|rule| {
                 Refusal::new(ErrorCode::InvalidConfig, format!("{key} = {value:?}: {rule}"))
             })?;
-            config.given.insert(key, shown);
+            config.explicit_values.insert(key, canonical_value);
         }
 
         if config.is_store && config.requires_keys {
             return Err(Refusal::new(ErrorCode::InvalidConfig, "a store cannot be compacted"));
         }
-        if config.is_store && config.given.get("compression").is_some_and(|it| it != "producer") {
+        if config.is_store
+            && config.explicit_values.get("compression").is_some_and(|it| it != "producer")
+        {
             return Err(Refusal::new(ErrorCode::InvalidConfig, "a store cannot be compressed"));
         }
         Ok(config)
@@ -121,18 +123,19 @@ impl Config {
 
     /// The age at which a node would delete records.
     pub(crate) fn retention(&self) -> Option<Duration> {
-        let deletes = self.given.get("cleanup-policy").is_none_or(|it| it.contains("delete"));
+        let deletes =
+            self.explicit_values.get("cleanup-policy").is_none_or(|it| it.contains("delete"));
         if !deletes {
             return None;
         }
-        quipu_types::parse_duration(self.given.get("retention-time")?)
+        quipu_types::parse_duration(self.explicit_values.get("retention-time")?)
     }
 
     pub(crate) fn entries(&self) -> Vec<v1::ConfigEntry> {
         let entries = DEFAULTS.map(|(key, default)| v1::ConfigEntry {
             key: key.to_owned(),
-            value: self.given.get(key).map_or(default, String::as_str).to_owned(),
-            is_default: !self.given.contains_key(key),
+            value: self.explicit_values.get(key).map_or(default, String::as_str).to_owned(),
+            is_default: !self.explicit_values.contains_key(key),
             policy: None,
         });
         entries.into()

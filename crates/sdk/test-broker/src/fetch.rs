@@ -40,8 +40,15 @@ async fn long_poll(shared: &Shared, request: v1::FetchRequest) -> v1::FetchRespo
         let bytes: usize = partitions.iter().map(|it| it.records.len()).sum();
         let is_ready = bytes >= request.min_bytes.max(1) as usize
             || partitions.iter().any(|it| it.error.is_some());
-        if is_ready || timeout_at(deadline, changes.changed()).await.is_err() {
-            return v1::FetchResponse { request_id: request.request_id, partitions, error: None };
+        let response =
+            v1::FetchResponse { request_id: request.request_id, partitions, error: None };
+        if is_ready {
+            return response;
+        }
+
+        let has_timed_out = timeout_at(deadline, changes.changed()).await.is_err();
+        if has_timed_out {
+            return response;
         }
     }
 }
@@ -49,38 +56,41 @@ async fn long_poll(shared: &Shared, request: v1::FetchRequest) -> v1::FetchRespo
 fn read_all(topics: &Topics, request: &v1::FetchRequest) -> Vec<v1::FetchedPartition> {
     let bytes_max = match request.max_bytes as usize {
         0 => RESPONSE_BYTES_DEFAULT,
-        given => given.min(limits::FETCH_RESPONSE_BYTES_MAX),
+        max_bytes => max_bytes.min(limits::FETCH_RESPONSE_BYTES_MAX),
     };
 
     let mut bytes = 0;
-    let fetched = request.positions.iter().map(|position| {
+    let mut partitions = Vec::new();
+    for position in &request.positions {
         let fetched = read(topics, position, bytes, bytes_max).unwrap_or_else(|refusal| {
             v1::FetchedPartition { error: Some(refusal.into()), ..Default::default() }
         });
         bytes += fetched.records.len();
         let topic_id = position.topic_id.clone();
         let partition = position.partition;
-        v1::FetchedPartition { topic_id, partition, ..fetched }
-    });
-    fetched.collect()
+        partitions.push(v1::FetchedPartition { topic_id, partition, ..fetched });
+    }
+    partitions
 }
 
-/// Reads one partition into a response that already has `used` of its `bytes_max` bytes.
+/// Reads one partition into a response that already has `used_bytes` of its `bytes_max` bytes.
 fn read(
     topics: &Topics,
     position: &v1::FetchPosition,
-    used: usize,
+    used_bytes: usize,
     bytes_max: usize,
 ) -> Result<v1::FetchedPartition> {
     let partition = topics.partition(parse_partition(&position.topic_id, position.partition)?)?;
-    let own_max = if position.max_bytes == 0 { bytes_max } else { position.max_bytes as usize };
+    let partition_bytes_max =
+        if position.max_bytes == 0 { bytes_max } else { position.max_bytes as usize };
 
     let mut records = Vec::new();
     for batch in partition.read(position.offset)? {
         // A first batch is returned even if it is too large, or the reader could never pass it.
-        let size = records.len() + batch.bytes().len();
-        let fits_partition = records.is_empty() || size <= own_max;
-        let fits_response = used + records.len() == 0 || used + size <= bytes_max;
+        let bytes_with_batch = records.len() + batch.bytes().len();
+        let fits_partition = records.is_empty() || bytes_with_batch <= partition_bytes_max;
+        let fits_response =
+            used_bytes + records.len() == 0 || used_bytes + bytes_with_batch <= bytes_max;
         if !(fits_partition && fits_response) {
             break;
         }
@@ -100,25 +110,34 @@ pub(crate) fn list_offsets(
     request: v1::ListOffsetsRequest,
 ) -> v1::ListOffsetsResponse {
     let answers = request.queries.into_iter().map(|query| {
-        let found = look_up(&state.topics, &query);
-        let (offset, timestamp_ms) = found.as_ref().copied().unwrap_or_default();
-        let v1::OffsetQuery { topic_id, partition, .. } = query;
-        let error = found.err().map(Into::into);
-        v1::OffsetAnswer { topic_id, partition, offset, timestamp_ms, error }
+        let result = look_up(&state.topics, &query).unwrap_or_else(|refusal| v1::OffsetAnswer {
+            error: Some(refusal.into()),
+            ..Default::default()
+        });
+        v1::OffsetAnswer { topic_id: query.topic_id, partition: query.partition, ..result }
     });
     v1::ListOffsetsResponse { answers: answers.collect() }
 }
 
 /// Returns the offset and, for a lookup by time, the record's timestamp.
-fn look_up(topics: &Topics, query: &v1::OffsetQuery) -> Result<(Option<u64>, Option<i64>)> {
+fn look_up(topics: &Topics, query: &v1::OffsetQuery) -> Result<v1::OffsetAnswer> {
     let partition = topics.partition(parse_partition(&query.topic_id, query.partition)?)?;
-    match query.at {
-        Some(At::Earliest(_)) => Ok((Some(partition.log_start()), None)),
-        Some(At::Latest(_)) => Ok((Some(partition.high_watermark()), None)),
-        Some(At::TimestampMs(ms)) => {
-            let found = partition.find(0, TimestampMs::new(ms));
-            Ok(found.map(|(offset, timestamp)| (offset, timestamp.get())).unzip())
+    let Some(at) = &query.at else {
+        return Err(Refusal::new(ErrorCode::Malformed, "the query names no offset and no time"));
+    };
+
+    let mut result = v1::OffsetAnswer::default();
+    match at {
+        At::Earliest(_) => result.offset = Some(partition.log_start()),
+        At::Latest(_) => result.offset = Some(partition.high_watermark()),
+        At::TimestampMs(ms) => {
+            if let Some((offset, timestamp)) =
+                partition.find(partition.log_start(), TimestampMs::new(*ms))
+            {
+                result.offset = Some(offset);
+                result.timestamp_ms = Some(timestamp.get());
+            }
         }
-        None => Err(Refusal::new(ErrorCode::Malformed, "the query names no offset and no time")),
     }
+    Ok(result)
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
-use quipu_group_state::{Assignment, Command, Confirmation, GroupEpoch, LeaveReason};
+use quipu_group_state::{Assignment, Command, Confirmation, GroupEpoch, Leave, LeaveReason};
 use quipu_proto::v1;
 use quipu_types::TopicId;
 use tokio::time::Instant;
@@ -27,12 +27,16 @@ pub(crate) fn serve(
     let stream = MemberStream { shared, requests, membership: None };
     let responses = stream::unfold(Some(stream), |stream| async move {
         let mut stream = stream?;
-        Some(match stream.next().await.transpose()? {
-            Ok(response) => (Ok(response), Some(stream)),
+        match stream.next().await {
+            Ok(Some(response)) => Some((Ok(response), Some(stream))),
+            Ok(None) => None,
+            // An error is the last response of the stream.
             Err(refusal) => {
-                (Ok(v1::JoinResponse { error: Some(refusal.into()), ..Default::default() }), None)
+                let response =
+                    v1::JoinResponse { error: Some(refusal.into()), ..Default::default() };
+                Some((Ok(response), None))
             }
-        })
+        }
     });
     responses.boxed()
 }
@@ -47,7 +51,7 @@ struct MemberStream {
 struct Membership {
     key: MemberKey,
     /// The session as this stream opened it.
-    opened: Session,
+    initial_session: Session,
     held: BTreeMap<TopicId, Vec<u32>>,
     last_sent: Option<Assignment>,
     has_left: bool,
@@ -67,7 +71,7 @@ impl MemberStream {
 
         let mut changes = shared.changes();
         loop {
-            if let Some(assignment) = shared.read(|state| membership.new_assignment(state))? {
+            if let Some(assignment) = shared.read(|state| membership.take_new_assignment(state))? {
                 return Ok(Some(membership.response(Some(assignment))));
             }
             tokio::select! {
@@ -97,31 +101,36 @@ impl Drop for MemberStream {
 
 impl Membership {
     fn open(state: &mut State, request: &v1::JoinRequest) -> Result<Self> {
-        let (key, opened) = state.members.open(&state.topics, request)?;
+        let (key, initial_session) = state.members.open(&state.topics, request)?;
         let mut membership =
-            Self { key, opened, held: BTreeMap::new(), last_sent: None, has_left: false };
+            Self { key, initial_session, held: BTreeMap::new(), last_sent: None, has_left: false };
         membership.heartbeat(state, request)?;
         Ok(membership)
     }
 
     /// The member's session, unless it has expired or another stream has taken it over.
     fn session<'a>(&self, state: &'a mut State) -> Option<&'a mut Session> {
-        state.members.sessions.get_mut(&self.key).filter(|it| it.stream == self.opened.stream)
+        state
+            .members
+            .sessions
+            .get_mut(&self.key)
+            .filter(|it| it.stream == self.initial_session.stream)
     }
 
     fn heartbeat(&mut self, state: &mut State, request: &v1::JoinRequest) -> Result<()> {
         let session = self.session(state).ok_or_else(|| unknown_member(&self.key))?;
         session.last_heartbeat = Instant::now();
 
-        let (reason, temporary) = match request.leaving() {
+        let reason = match request.leaving() {
             v1::Leaving::Unspecified => return self.confirm(state, request),
-            v1::Leaving::Now => (LeaveReason::Asked, false),
-            v1::Leaving::Temporarily => (LeaveReason::Asked, true),
-            v1::Leaving::Stuck => (LeaveReason::ProcessingTimeout, false),
+            v1::Leaving::Now | v1::Leaving::Temporarily => LeaveReason::Asked,
+            v1::Leaving::Stuck => LeaveReason::ProcessingTimeout,
         };
+        let temporary = request.leaving() == v1::Leaving::Temporarily;
+        let leave = Leave { member: self.key.member.clone(), reason, temporary, joined: None };
 
         self.has_left = true;
-        state.members.leave(&state.topics, &self.key, reason, temporary)
+        state.members.leave(&state.topics, &self.key.group, leave)
     }
 
     /// Releases the revoked partitions that the member no longer holds.
@@ -137,14 +146,14 @@ impl Membership {
             return Ok(());
         }
 
-        let (group, member) = self.key.clone();
+        let MemberKey { group, member } = self.key.clone();
         let epoch = GroupEpoch::new(request.epoch);
         let confirmations = vec![Confirmation { member, epoch, owned: self.held.clone() }];
         state.members.apply(Command::Confirm { group, confirmations }).map(drop)
     }
 
-    /// The member's assignment, if it differs from the last one that was sent.
-    fn new_assignment(&mut self, state: &State) -> Result<Option<v1::Assignment>> {
+    /// The member's assignment, if it differs from the last one sent. It then counts as sent.
+    fn take_new_assignment(&mut self, state: &State) -> Result<Option<v1::Assignment>> {
         let assignment = state.members.assignment(&self.key)?;
         if self.last_sent.as_ref() == Some(&assignment) {
             return Ok(None);
@@ -157,7 +166,7 @@ impl Membership {
     }
 
     fn response(&self, assignment: Option<v1::Assignment>) -> v1::JoinResponse {
-        let interval = (self.opened.timeout / 10).min(HEARTBEAT_INTERVAL_MAX);
+        let interval = (self.initial_session.timeout / 10).min(HEARTBEAT_INTERVAL_MAX);
         v1::JoinResponse {
             epoch: self.last_sent.as_ref().map_or(0, |sent| sent.epoch.get()),
             heartbeat_interval_ms: u32::try_from(interval.as_millis()).unwrap_or(u32::MAX),

@@ -10,10 +10,11 @@ use quipu_group_state::{
 use quipu_proto::v1;
 use quipu_types::{ErrorCode, LeaderEpoch, Offset, PartitionId, TimestampMs, dead_letters, limits};
 
-use crate::members::{group_name, member_id};
+use crate::members::{MemberKey, group_name, member_id};
+use crate::partition::Partition;
 use crate::refusal::{Refusal, Result};
 use crate::state::State;
-use crate::topics::{NODE, id_bytes, parse_partition};
+use crate::topics::{NODE, SHARD, id_bytes, parse_partition};
 
 /// Ignores `sequence`, because no request can be delayed between the client and this broker.
 pub(crate) fn commit(
@@ -43,17 +44,13 @@ pub(crate) fn commit(
     let outcome = state.members.apply(command)?;
     let Outcome::Committed { mut refused } = outcome else { unreachable!("a commit has results") };
 
-    let results =
-        request.offsets.into_iter().map(|v1::CommitOffset { topic_id, partition, .. }| {
-            let refusal =
-                parse_partition(&topic_id, partition).ok().and_then(|id| refused.remove(&id));
-            v1::CommitResult {
-                topic_id,
-                partition,
-                error: refusal.map(|it| Refusal::from(it).into()),
-            }
-        });
-    Ok(v1::CommitOffsetsResponse { results: results.collect(), error: None })
+    let mut results = Vec::new();
+    for v1::CommitOffset { topic_id, partition, .. } in request.offsets {
+        let id = parse_partition(&topic_id, partition)?;
+        let error = refused.remove(&id).map(|refusal| Refusal::from(refusal).into());
+        results.push(v1::CommitResult { topic_id, partition, error });
+    }
+    Ok(v1::CommitOffsetsResponse { results, error: None })
 }
 
 pub(crate) fn reset(
@@ -62,32 +59,36 @@ pub(crate) fn reset(
 ) -> Result<v1::ResetOffsetsResponse> {
     let group = group_name(&request.group)?;
     let offsets = parse_offsets(&request.offsets)?;
-    offsets.iter().try_for_each(|(id, _)| state.topics.partition(*id).map(drop))?;
+    for (id, _) in &offsets {
+        // Fail if the partition does not exist.
+        state.topics.partition(*id)?;
+    }
     state.members.apply(Command::Reset { group, offsets, fence: request.fence })?;
     Ok(v1::ResetOffsetsResponse::default())
 }
 
 fn parse_offsets(offsets: &[v1::CommitOffset]) -> Result<Vec<(PartitionId, NewOffset)>> {
-    let mut parsed = BTreeMap::new();
-    for given in offsets {
-        let id = parse_partition(&given.topic_id, given.partition)?;
-        let bytes = given.metadata.len();
+    let mut by_partition = BTreeMap::new();
+    for position in offsets {
+        let id = parse_partition(&position.topic_id, position.partition)?;
+        let bytes = position.metadata.len();
         let limit = limits::OFFSET_METADATA_BYTES_MAX;
         if bytes > limit {
             let reason = format!("metadata has {bytes} bytes; at most {limit} are allowed");
             return Err(invalid_commit(id, &reason));
         }
 
-        let new = NewOffset {
-            offset: Offset::new(given.offset),
-            leader_epoch: LeaderEpoch::new(given.leader_epoch),
-            metadata: given.metadata.clone(),
+        let new_offset = NewOffset {
+            offset: Offset::new(position.offset),
+            leader_epoch: LeaderEpoch::new(position.leader_epoch),
+            metadata: position.metadata.clone(),
         };
-        if parsed.insert(id, new).is_some() {
+        let previous = by_partition.insert(id, new_offset);
+        if previous.is_some() {
             return Err(invalid_commit(id, "the partition is listed twice"));
         }
     }
-    Ok(parsed.into_iter().collect())
+    Ok(by_partition.into_iter().collect())
 }
 
 fn invalid_commit(id: PartitionId, reason: &str) -> Refusal {
@@ -166,11 +167,11 @@ fn deletable_group(name: &str) -> Result<GroupName> {
 
 pub(crate) fn list_groups(state: &State) -> v1::ListGroupsResponse {
     let groups = &state.members.groups;
-    let groups = groups.names().filter_map(|name| Some(summary(name, groups.group(name)?)));
+    let summaries = groups.names().filter_map(|name| Some(summary(name, groups.group(name)?)));
     v1::ListGroupsResponse {
-        groups: groups.collect(),
-        shards: vec![1],
-        coordinator_shards: vec![1],
+        groups: summaries.collect(),
+        shards: vec![SHARD],
+        coordinator_shards: vec![SHARD],
         error: None,
     }
 }
@@ -180,11 +181,13 @@ pub(crate) fn describe(
     request: v1::DescribeGroupRequest,
 ) -> Result<v1::DescribeGroupResponse> {
     let name = group_name(&request.group)?;
-    let unknown = || quipu_group_state::Refusal::UnknownGroup { group: name.clone() };
-    let group = state.members.groups.group(&name).ok_or_else(unknown)?;
+    let Some(group) = state.members.groups.group(&name) else {
+        return Err(quipu_group_state::Refusal::UnknownGroup { group: name }.into());
+    };
 
-    let owned = group.owners().map(|(id, _)| id);
-    let read: BTreeSet<PartitionId> = owned.chain(group.offsets().map(|(id, _)| id)).collect();
+    let owned_ids = group.owners().map(|(id, _)| id);
+    let partition_ids: BTreeSet<PartitionId> =
+        owned_ids.chain(group.offsets().map(|(id, _)| id)).collect();
     Ok(v1::DescribeGroupResponse {
         summary: Some(summary(&name, group)),
         coordinator_node: NODE,
@@ -192,7 +195,10 @@ pub(crate) fn describe(
         last_change: group.last_change().to_owned(),
         changed_at_ms: group.changed_at().get(),
         members: group.members().map(|it| describe_member(state, &name, it)).collect(),
-        partitions: read.into_iter().map(|id| describe_partition(state, group, id)).collect(),
+        partitions: partition_ids
+            .into_iter()
+            .map(|id| describe_partition(state, group, id))
+            .collect(),
         error: None,
     })
 }
@@ -209,7 +215,7 @@ fn summary(name: &GroupName, group: &Group) -> v1::GroupSummary {
 }
 
 fn describe_member(state: &State, group: &GroupName, member: &Member) -> v1::GroupMember {
-    let key = (group.clone(), member.id().clone());
+    let key = MemberKey { group: group.clone(), member: member.id().clone() };
     let assignment = state.members.assignment(&key).unwrap_or_default();
     let session = state.members.sessions.get(&key);
     let ms = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
@@ -232,9 +238,6 @@ fn describe_partition(state: &State, group: &Group, id: PartitionId) -> v1::Grou
     let log = state.topics.partition(id).ok();
     let committed = group.offset(id);
     let position = committed.map_or(0, |it| it.offset.get());
-    let age_ms = |(_, written): (u64, TimestampMs)| {
-        u64::try_from(wall().get().saturating_sub(written.get())).unwrap_or(0)
-    };
 
     v1::GroupPartition {
         topic_id: id_bytes(id.topic),
@@ -246,6 +249,12 @@ fn describe_partition(state: &State, group: &Group, id: PartitionId) -> v1::Grou
         log_start: log.map(|log| log.log_start()),
         end: log.map(|log| log.high_watermark()),
         lag: log.map(|log| log.high_watermark().saturating_sub(position.max(log.log_start()))),
-        lag_ms: log.map(|log| log.find(position, TimestampMs::new(0)).map_or(0, age_ms)),
+        lag_ms: log.map(|log| lag_ms(log, position)),
     }
+}
+
+/// The age of the first record from `position` on, or 0 if there is none.
+fn lag_ms(log: &Partition, position: u64) -> u64 {
+    let Some((_, timestamp)) = log.find(position, TimestampMs::new(0)) else { return 0 };
+    u64::try_from(wall().get().saturating_sub(timestamp.get())).unwrap_or(0)
 }

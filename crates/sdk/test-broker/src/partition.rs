@@ -45,29 +45,31 @@ impl Partition {
     /// Appends a batch, unless its producer has sent it before.
     pub(crate) fn append(&mut self, batch: &ValidatedBatch) -> Result<Appended> {
         if let Some(header) = self.check_sequence(batch.header())? {
-            let stored = self.batches.get(self.batches_below(header.base_offset.get()));
-            let stored = stored.filter(|it| it.header().base_offset == header.base_offset);
+            let stored = self
+                .batches
+                .get(self.batches_below(header.base_offset.get()))
+                .filter(|it| it.header().base_offset == header.base_offset);
             if stored.is_some_and(|stored| !quipu_compression::is_retry_of(batch, stored)) {
-                let found = header.base_sequence;
-                let message = format!("sequence {found} is already stored with other records");
+                let sequence = header.base_sequence;
+                let message = format!("sequence {sequence} is already stored with other records");
                 let refusal = Refusal::new(ErrorCode::OutOfOrderSequence, message);
-                return Err(refusal.field("found", found).field("offset", header.base_offset));
+                return Err(refusal.field("found", sequence).field("offset", header.base_offset));
             }
             return Ok(Appended { header, is_duplicate: true });
         }
 
         let prefix = batch.stamped_prefix(Offset::new(self.high_watermark), LeaderEpoch::new(1));
-        let stored = [&prefix[..], &batch.bytes()[prefix.len()..]].concat();
-        let stored = ValidatedBatch::parse(stored.into()).expect("the checksum omits the prefix");
+        let bytes = [&prefix[..], &batch.bytes()[prefix.len()..]].concat();
+        let stored = ValidatedBatch::parse(bytes.into()).expect("the checksum omits the prefix");
         let header = *stored.header();
 
         if header.is_idempotent() {
-            let recent = self.producers.entry(header.producer_id).or_default();
-            recent.retain(|earlier| earlier.producer_epoch == header.producer_epoch);
-            if recent.len() == limits::PRODUCER_BATCHES_KEPT {
-                recent.pop_front();
+            let recent_headers = self.producers.entry(header.producer_id).or_default();
+            recent_headers.retain(|earlier| earlier.producer_epoch == header.producer_epoch);
+            if recent_headers.len() == limits::PRODUCER_BATCHES_KEPT {
+                recent_headers.pop_front();
             }
-            recent.push_back(header);
+            recent_headers.push_back(header);
         }
 
         self.high_watermark = header.end_offset().get();
@@ -78,45 +80,50 @@ impl Partition {
     /// Applies the rules of `quipu-partition`. Returns the header of the stored batch if `new` is a
     /// duplicate.
     fn check_sequence(&self, new: &BatchHeader) -> Result<Option<BatchHeader>> {
-        let found = new.base_sequence;
-        let first = Sequence::new(0);
-        let recent = self.producers.get(&new.producer_id);
-        let Some(last) = recent.and_then(VecDeque::back) else {
-            if new.is_idempotent() && found != first {
+        let sequence = new.base_sequence;
+        let first_sequence = Sequence::new(0);
+        let recent_headers = self.producers.get(&new.producer_id);
+        let Some(last) = recent_headers.and_then(VecDeque::back) else {
+            if new.is_idempotent() && sequence != first_sequence {
                 let message =
-                    format!("the producer is unknown, and its sequence is {found}, not 0");
+                    format!("the producer is unknown, and its sequence is {sequence}, not 0");
                 return Err(Refusal::new(ErrorCode::UnknownProducer, message));
             }
             return Ok(None);
         };
 
-        let current = last.producer_epoch;
-        if new.producer_epoch < current {
-            let message = format!("producer is fenced: its current epoch is {current}");
-            return Err(Refusal::new(ErrorCode::ProducerFenced, message).field("current", current));
+        let current_epoch = last.producer_epoch;
+        if new.producer_epoch < current_epoch {
+            let message = format!("producer is fenced: its current epoch is {current_epoch}");
+            return Err(
+                Refusal::new(ErrorCode::ProducerFenced, message).field("current", current_epoch)
+            );
         }
 
-        let end = |it: &BatchHeader| it.base_sequence.advance(it.record_count.unsigned_abs());
-        let is_same = |it: &&BatchHeader| it.base_sequence == found && end(it) == end(new);
-        let expected = if new.producer_epoch == current {
-            if let Some(stored) = recent.into_iter().flatten().find(is_same) {
+        let end_sequence =
+            |header: &BatchHeader| header.base_sequence.advance(header.record_count.unsigned_abs());
+        let has_same_sequences = |header: &&BatchHeader| {
+            header.base_sequence == sequence && end_sequence(header) == end_sequence(new)
+        };
+        let expected = if new.producer_epoch == current_epoch {
+            if let Some(stored) = recent_headers.into_iter().flatten().find(has_same_sequences) {
                 return Ok(Some(*stored));
             }
-            end(last)
+            end_sequence(last)
         } else {
-            first
+            first_sequence
         };
 
-        if found == expected {
+        if sequence == expected {
             return Ok(None);
         }
-        if found < expected && end(new) <= expected {
+        if sequence < expected && end_sequence(new) <= expected {
             let message = "batch was already appended, but its offset is no longer known";
             return Err(Refusal::new(ErrorCode::DuplicateSequence, message));
         }
-        let message = format!("sequence {found} is out of order, expected {expected}");
+        let message = format!("sequence {sequence} is out of order, expected {expected}");
         let refusal = Refusal::new(ErrorCode::OutOfOrderSequence, message);
-        Err(refusal.field("expected", expected).field("found", found))
+        Err(refusal.field("expected", expected).field("found", sequence))
     }
 
     /// The batch that contains `offset`, and all later batches.
@@ -130,29 +137,32 @@ impl Partition {
     /// The offset and the timestamp of the first record from `offset` on whose timestamp is at
     /// least `time`.
     pub(crate) fn find(&self, offset: u64, time: TimestampMs) -> Option<(u64, TimestampMs)> {
-        let found = self.records(Offset::new(offset)).find(|(_, record)| record.timestamp >= time);
-        found.map(|(at, record)| (at.get(), record.timestamp))
+        self.records(Offset::new(offset))
+            .find(|(_, record)| record.timestamp >= time)
+            .map(|(at, record)| (at.get(), record.timestamp))
     }
 
     /// The retained records from `offset` on.
     pub(crate) fn records(&self, offset: Offset) -> impl Iterator<Item = (Offset, Record)> {
         let offset = offset.get().max(self.log_start);
-        let records = self.batches[self.batches_below(offset)..].iter().flat_map(|it| {
-            let records = quipu_compression::records(it, limits::BATCH_PLAIN_BYTES_MAX);
+        let records = self.batches[self.batches_below(offset)..].iter().flat_map(|batch| {
+            let records = quipu_compression::records(batch, limits::BATCH_PLAIN_BYTES_MAX);
             records.expect("the batch was decompressed before it was stored").flatten()
         });
         records.skip_while(move |(at, _)| at.get() < offset)
     }
 
     pub(crate) fn record(&self, offset: Offset) -> Result<Record> {
-        let found = self.records(offset).next().filter(|(at, _)| *at == offset);
-        found.map(|(_, record)| record).ok_or_else(|| self.out_of_range(offset.get()))
+        match self.records(offset).next() {
+            Some((first_offset, record)) if first_offset == offset => Ok(record),
+            _ => Err(self.out_of_range(offset.get())),
+        }
     }
 
     /// The retained records of a stream.
     pub(crate) fn stream(&self, name: &str) -> &[(Offset, Record)] {
-        let all = self.streams.get(name).map_or(&[][..], Vec::as_slice);
-        &all[all.partition_point(|(offset, _)| offset.get() < self.log_start)..]
+        let records = self.streams.get(name).map_or(&[][..], Vec::as_slice);
+        &records[records.partition_point(|(offset, _)| offset.get() < self.log_start)..]
     }
 
     pub(crate) fn apply(&mut self, command: &Command) -> Reply {
@@ -181,7 +191,9 @@ impl Partition {
         let start = self.log_start;
         let end = self.high_watermark;
         let message = format!("offset {offset} is outside of {start} to {end}");
-        let refusal = Refusal::new(ErrorCode::OffsetOutOfRange, message).field("offset", offset);
-        refusal.field("log_start", start).field("high_watermark", end)
+        Refusal::new(ErrorCode::OffsetOutOfRange, message)
+            .field("offset", offset)
+            .field("log_start", start)
+            .field("high_watermark", end)
     }
 }

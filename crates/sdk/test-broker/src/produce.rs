@@ -21,42 +21,50 @@ pub(crate) fn serve(
     shared: Arc<Shared>,
     requests: Streaming<v1::ProduceRequest>,
 ) -> BoxStream<'static, std::result::Result<v1::ProduceResponse, Status>> {
-    let respond = move |request| {
-        shared.change(|state| {
-            state.produce_requests += 1;
-            run(&mut state.topics, request)
+    requests
+        .map_ok(move |request| {
+            shared.change(|state| {
+                state.produce_requests += 1;
+                append_all(&mut state.topics, request)
+            })
         })
-    };
-    requests.map_ok(respond).boxed()
+        .boxed()
 }
 
-fn run(topics: &mut Topics, request: v1::ProduceRequest) -> v1::ProduceResponse {
-    let given = request.acks();
-    let acks = if given == v1::Acks::Unspecified { v1::Acks::Quorum } else { given };
-    let results = request.batches.into_iter().map(|batch| {
+fn append_all(topics: &mut Topics, request: v1::ProduceRequest) -> v1::ProduceResponse {
+    let requested_acks = request.acks();
+    let acks =
+        if requested_acks == v1::Acks::Unspecified { v1::Acks::Quorum } else { requested_acks };
+
+    let mut results = Vec::new();
+    for batch in request.batches {
         let result = append(topics, &batch, acks).unwrap_or_else(|refusal| v1::ProduceResult {
             error: Some(refusal.into()),
             ..Default::default()
         });
-        v1::ProduceResult { topic_id: batch.topic_id, partition: batch.partition, ..result }
-    });
-    v1::ProduceResponse { request_id: request.request_id, results: results.collect(), error: None }
+        results.push(v1::ProduceResult {
+            topic_id: batch.topic_id,
+            partition: batch.partition,
+            ..result
+        });
+    }
+    v1::ProduceResponse { request_id: request.request_id, results, error: None }
 }
 
 fn append(
     topics: &mut Topics,
-    sent: &v1::ProduceBatch,
+    wire_batch: &v1::ProduceBatch,
     acks: v1::Acks,
 ) -> Result<v1::ProduceResult> {
-    let batch = ValidatedBatch::parse(sent.records.clone()).map_err(invalid)?;
-    let topic = topics.get_mut(parse_id(&sent.topic_id)?)?;
+    let batch = ValidatedBatch::parse(wire_batch.records.clone()).map_err(invalid)?;
+    let topic = topics.get_mut(parse_id(&wire_batch.topic_id)?)?;
     check_limits(&batch, &topic.config, acks)?;
     let batch = check_records(batch, &topic.config)?;
     if topic.config.is_store && !is_redriven(&batch) {
         return Err(StreamError::StreamsOnly { topic: topic.name.to_string() }.into());
     }
 
-    let partition = topic.partition_mut(sent.partition)?;
+    let partition = topic.partition_mut(wire_batch.partition)?;
     let Appended { header, is_duplicate } = partition.append(&batch)?;
     let has_leader_time = header.timestamp_type() == TimestampType::LogAppend;
     Ok(v1::ProduceResult {
@@ -79,15 +87,15 @@ pub(crate) fn check_limits(batch: &ValidatedBatch, config: &Config, acks: v1::Ac
         return Err(Refusal::new(ErrorCode::InvalidAcks, message.to_lowercase()));
     }
 
-    let actual = batch.bytes().len();
+    let batch_bytes = batch.bytes().len();
     let limit = config.batch_bytes_max;
     if dead_letters::is_above_limit(batch, limit) {
         let message = format!(
-            "batch of {actual} bytes is above the limit of {limit}; store the blob elsewhere and \
-             send a reference"
+            "batch of {batch_bytes} bytes is above the limit of {limit}; store the blob \
+             elsewhere and send a reference"
         );
         let refusal = Refusal::new(ErrorCode::RecordTooLarge, message);
-        return Err(refusal.field("actual", actual).field("limit", limit));
+        return Err(refusal.field("actual", batch_bytes).field("limit", limit));
     }
     Ok(())
 }
@@ -98,18 +106,19 @@ fn check_records(batch: ValidatedBatch, config: &Config) -> Result<ValidatedBatc
     let has_leader_time = config.timestamps == TimestampType::LogAppend;
     match batch.check_from_producer(now, limits::TIMESTAMP_AHEAD_MS_MAX.unsigned_abs()) {
         Err(InvalidBatch::FutureTimestamp { .. }) if has_leader_time => {}
-        checked => checked.map_err(invalid)?,
+        result => result.map_err(invalid)?,
     }
 
     let codec = batch.codec();
     let section = batch.section();
     let plain = quipu_compression::decompress(codec, &section, limits::BATCH_PLAIN_BYTES_MAX)
         .map_err(|error| Refusal::new(error.code(), error))?;
-    let inspected = batch.inspect(&plain, config.timestamps);
-    let inspected = inspected.map_err(|error| Refusal::new(error.code(), error))?;
+    let inspection = batch
+        .inspect(&plain, config.timestamps)
+        .map_err(|error| Refusal::new(error.code(), error))?;
 
     if config.requires_keys
-        && let Some(index) = inspected.first_without_key
+        && let Some(index) = inspection.first_without_key
     {
         let message = format!(
             "record {index} of the batch has no key, but the topic is compacted: set a key"

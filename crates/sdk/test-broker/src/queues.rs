@@ -18,39 +18,39 @@ const OLDEST_MAX: usize = 10;
 
 pub(crate) fn declare(
     state: &mut State,
-    it: v1::DeclareQueueRequest,
+    request: v1::DeclareQueueRequest,
 ) -> Result<v1::DeclareQueueResponse> {
-    let (id, starts) = new_start(state, &it.topic, it.start_offsets)?;
-    let declare = QueueChange::Declare { id, settings: it.settings, starts };
-    let queue = change(state, &it.topic, &it.name, &declare, it.validate_only)?;
+    let (id, starts) = new_start(state, &request.topic, request.start_offsets)?;
+    let declare = QueueChange::Declare { id, settings: request.settings, starts };
+    let queue = change(state, &request.topic, &request.name, &declare, request.validate_only)?;
     let is_new = queue.as_ref().is_some_and(|queue| queue.queue_id == id.get());
     Ok(v1::DeclareQueueResponse { queue, is_new, error: None })
 }
 
 pub(crate) fn alter(
     state: &mut State,
-    it: v1::AlterQueueRequest,
+    request: v1::AlterQueueRequest,
 ) -> Result<v1::AlterQueueResponse> {
-    let alter = QueueChange::Alter { settings: it.settings };
-    let queue = change(state, &it.topic, &it.name, &alter, it.validate_only)?;
+    let alter = QueueChange::Alter { settings: request.settings };
+    let queue = change(state, &request.topic, &request.name, &alter, request.validate_only)?;
     Ok(v1::AlterQueueResponse { queue, error: None })
 }
 
 pub(crate) fn reset(
     state: &mut State,
-    it: v1::ResetQueueRequest,
+    request: v1::ResetQueueRequest,
 ) -> Result<v1::ResetQueueResponse> {
-    let (id, starts) = new_start(state, &it.topic, it.start_offsets)?;
+    let (id, starts) = new_start(state, &request.topic, request.start_offsets)?;
     let reset = QueueChange::Reset { id, starts };
-    let queue = change(state, &it.topic, &it.name, &reset, it.validate_only)?;
+    let queue = change(state, &request.topic, &request.name, &reset, request.validate_only)?;
     Ok(v1::ResetQueueResponse { queue, error: None })
 }
 
 pub(crate) fn delete(
     state: &mut State,
-    it: v1::DeleteQueueRequest,
+    request: v1::DeleteQueueRequest,
 ) -> Result<v1::DeleteQueueResponse> {
-    change(state, &it.topic, &it.name, &QueueChange::Delete, it.validate_only)?;
+    change(state, &request.topic, &request.name, &QueueChange::Delete, request.validate_only)?;
     Ok(v1::DeleteQueueResponse::default())
 }
 
@@ -74,80 +74,106 @@ fn new_start(
 
 fn change(
     state: &mut State,
-    topic: &str,
+    topic_name: &str,
     name: &str,
     change: &QueueChange,
     validate_only: bool,
 ) -> Result<Option<v1::Queue>> {
-    let found = state.topics.named_mut(topic)?;
-    let partitions = found.partition_count();
-    let is_compacted = found.config.requires_keys;
+    let topic = state.topics.named_mut(topic_name)?;
+    let partitions = topic.partition_count();
+    let is_compacted = topic.config.requires_keys;
 
-    let mut queues = found.queues.clone();
-    change.apply(QueueTopic { name: topic, partitions, is_compacted }, &mut queues, name)?;
+    let mut queues = topic.queues.clone();
+    change.apply(QueueTopic { name: topic_name, partitions, is_compacted }, &mut queues, name)?;
 
-    let changed = queues.get(name).map(|queue| definition((found, name, queue)));
+    let changed_queue = queues.get(name).map(|queue| definition(NamedQueue { topic, name, queue }));
     if !validate_only {
-        found.queues = queues;
+        topic.queues = queues;
     }
-    Ok(changed)
+    Ok(changed_queue)
 }
 
-type Named<'a> = (&'a Topic, &'a str, &'a QueueRecord);
+/// A queue with its topic and its name.
+struct NamedQueue<'a> {
+    topic: &'a Topic,
+    name: &'a str,
+    queue: &'a QueueRecord,
+}
 
-fn definition((topic, name, queue): Named<'_>) -> v1::Queue {
+fn definition(NamedQueue { topic, name, queue }: NamedQueue<'_>) -> v1::Queue {
     v1::Queue::new(topic.name.as_str(), topic.id, topic.partition_count(), name, queue)
 }
 
 /// An empty `topic` or `name` selects all.
-fn select<'a>(state: &'a State, topic: &str, name: &str) -> Result<Vec<Named<'a>>> {
+fn select<'a>(state: &'a State, topic: &str, name: &str) -> Result<Vec<NamedQueue<'a>>> {
     let topics = if topic.is_empty() {
         state.topics.iter().collect()
     } else {
         vec![state.topics.named(topic)?]
     };
-    let of = |topic: &'a Topic| topic.queues.iter().map(move |(name, it)| (topic, &**name, &**it));
-    Ok(topics.into_iter().flat_map(of).filter(|it| name.is_empty() || it.1 == name).collect())
+
+    let mut queues = Vec::new();
+    for topic in topics {
+        for (queue_name, queue) in &topic.queues {
+            if name.is_empty() || queue_name == name {
+                queues.push(NamedQueue { topic, name: queue_name, queue });
+            }
+        }
+    }
+    Ok(queues)
 }
 
-pub(crate) fn list(state: &State, it: v1::ListQueuesRequest) -> Result<v1::ListQueuesResponse> {
-    let queues = select(state, &it.topic, &it.name)?.into_iter().map(definition).collect();
-    let retention = state.topics.named(&it.topic).ok().and_then(|topic| topic.config.retention());
+pub(crate) fn list(
+    state: &State,
+    request: v1::ListQueuesRequest,
+) -> Result<v1::ListQueuesResponse> {
+    let queues =
+        select(state, &request.topic, &request.name)?.into_iter().map(definition).collect();
+    let retention =
+        state.topics.named(&request.topic).ok().and_then(|topic| topic.config.retention());
     let delay_max_ms = queue::delay_max(retention).as_millis().try_into().expect("at most a year");
     Ok(v1::ListQueuesResponse { queues, delay_max_ms, error: None })
 }
 
 pub(crate) fn describe(
     state: &State,
-    it: v1::DescribeQueuesRequest,
+    request: v1::DescribeQueuesRequest,
 ) -> Result<v1::DescribeQueuesResponse> {
-    let oldest = if it.topic.is_empty() || it.name.is_empty() { 0 } else { OLDEST_MAX };
+    let entries_max =
+        if request.topic.is_empty() || request.name.is_empty() { 0 } else { OLDEST_MAX };
     let now = state.clock.now();
 
     let mut partitions = Vec::new();
-    for (topic, _, queue) in select(state, &it.topic, &it.name)? {
-        let indexed = (0..).zip(&topic.partitions);
-        partitions.extend(indexed.filter_map(|it| describe_partition(it, queue.id, now, oldest)));
+    for NamedQueue { topic, queue, .. } in select(state, &request.topic, &request.name)? {
+        for (index, partition) in (0..).zip(&topic.partitions) {
+            if let Some(description) =
+                describe_partition(index, partition, queue.id, now, entries_max)
+            {
+                partitions.push(description);
+            }
+        }
     }
     Ok(v1::DescribeQueuesResponse { partitions, error: None })
 }
 
 fn describe_partition(
-    (index, partition): (u32, &Partition),
+    index: u32,
+    partition: &Partition,
     id: QueueId,
     now: TimestampMs,
-    oldest: usize,
+    entries_max: usize,
 ) -> Option<v1::QueuePartition> {
     let end = Offset::new(partition.high_watermark());
     let summary = partition.queues.describe(id, now, end, usize::MAX)?;
-    let oldest = partition.queues.get(id)?.entries(now).take(oldest).map(|it| v1::QueueEntry {
-        offset: it.offset.get(),
-        state: it.state.name().to_owned(),
-        visible_at_ms: it.visible_at.get(),
-        deliveries: it.deliveries,
-        is_exhausted: it.is_exhausted,
-        holder: None,
-    });
+    let oldest =
+        partition.queues.get(id)?.entries(now).take(entries_max).map(|entry| v1::QueueEntry {
+            offset: entry.offset.get(),
+            state: entry.state.name().to_owned(),
+            visible_at_ms: entry.visible_at.get(),
+            deliveries: entry.deliveries,
+            is_exhausted: entry.is_exhausted,
+            holder: None,
+        });
 
     Some(v1::QueuePartition {
         queue_id: id.get(),

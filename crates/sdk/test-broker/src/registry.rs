@@ -27,17 +27,18 @@ impl Registry {
         let source = request.source.unwrap_or_default();
         Subject::new(&subject).map_err(|error| Refusal::new(ErrorCode::InvalidSubject, error))?;
 
-        if !self.schemas.contains(&source) {
-            self.schemas.push(source.clone());
-        }
-        let id = (1..).zip(&self.schemas).find(|(_, it)| **it == source).map_or(0, |(id, _)| id);
+        let id = self.intern(&source);
 
-        let of_subject = || self.versions.iter().filter(|it| it.subject == subject);
-        let known = of_subject().find(|it| it.id == id).cloned();
-        let next = of_subject().next_back().map_or(1, |latest| latest.version + 1);
-        let is_new = known.is_none();
-        let version =
-            known.unwrap_or(v1::SchemaVersion { subject, version: next, id, is_deleted: false });
+        let subject_versions = || self.versions.iter().filter(|it| it.subject == subject);
+        let existing_version = subject_versions().find(|it| it.id == id).cloned();
+        let next_version = subject_versions().next_back().map_or(1, |latest| latest.version + 1);
+        let is_new = existing_version.is_none();
+        let version = existing_version.unwrap_or(v1::SchemaVersion {
+            subject,
+            version: next_version,
+            id,
+            is_deleted: false,
+        });
         if is_new {
             self.versions.push(version.clone());
         }
@@ -45,6 +46,17 @@ impl Registry {
         let guid = SchemaGuid::from_bytes(u128::from(id).to_be_bytes()).to_string();
         let schema = Some(v1::RegisteredSchema { id, guid, source: Some(source), name: None });
         Ok(v1::RegisterSchemaResponse { version: Some(version), schema, is_new, error: None })
+    }
+
+    /// The id of a schema, which is added if it is new.
+    fn intern(&mut self, source: &v1::SchemaSource) -> u32 {
+        for (id, schema) in (1..).zip(&self.schemas) {
+            if schema == source {
+                return id;
+            }
+        }
+        self.schemas.push(source.clone());
+        u32::try_from(self.schemas.len()).expect("a test registers few schemas")
     }
 
     pub(crate) fn announce(
@@ -61,11 +73,14 @@ impl Registry {
     }
 
     pub(crate) fn announcements(&self) -> v1::ListAnnouncementsResponse {
-        let stored = |announcement: &Announcement| v1::StoredAnnouncement {
-            announcement: Some(announcement.clone().into()),
-            last_day: 0,
-        };
-        let announcements = self.announcements.iter().map(stored).collect();
+        let announcements = self
+            .announcements
+            .iter()
+            .map(|announcement| v1::StoredAnnouncement {
+                announcement: Some(announcement.clone().into()),
+                last_day: 0,
+            })
+            .collect();
         v1::ListAnnouncementsResponse { announcements }
     }
 }

@@ -37,8 +37,8 @@ pub(crate) fn call(shared: Arc<Shared>, request: HttpRequest) -> Responding {
         "Admin/DeleteTopic" => call.unary(|state, request| state.topics.delete(request)),
         "Admin/DeleteRecords" => call.unary(|state, request| Ok(state.topics.trim(request))),
         "Log/InitProducer" => call.unary(|state, _: v1::InitProducerRequest| {
-            state.producers += 1;
-            Ok(v1::InitProducerResponse { producer_id: state.producers, ..Default::default() })
+            state.producer_ids += 1;
+            Ok(v1::InitProducerResponse { producer_id: state.producer_ids, ..Default::default() })
         }),
         "Log/Produce" => call.streaming(produce::serve),
         "Log/Fetch" => call.streaming(fetch::serve),
@@ -59,11 +59,11 @@ pub(crate) fn call(shared: Arc<Shared>, request: HttpRequest) -> Responding {
         "Queues/Delete" => call.unary(queues::delete),
         "Queues/List" => call.unary(|state, request| queues::list(state, request)),
         "Queues/Describe" => call.unary(|state, request| queues::describe(state, request)),
-        "Queues/Wait" => call.waiting(queues::records::wait),
+        "Queues/Wait" => call.unary_async(queues::records::wait),
         "Queues/Receive" => call.unary(queues::records::receive),
         "Queues/Settle" => call.unary(queues::records::settle),
         "Queues/Cancel" => call.unary(queues::records::cancel),
-        "Queues/WaitSettled" => call.waiting(queues::records::wait_settled),
+        "Queues/WaitSettled" => call.unary_async(queues::records::wait_settled),
         "Streams/Append" => call.unary(streams::append),
         "Streams/Read" => call.unary(streams::read),
         "Streams/Delete" => call.unary(streams::delete),
@@ -94,10 +94,12 @@ impl Call {
         Q: Message + Default + 'static,
         A: Message + 'static,
     {
-        self.waiting(move |shared, it: Q| future::ready(shared.change(|state| run(state, it))))
+        self.unary_async(move |shared, request: Q| {
+            future::ready(shared.change(|state| run(state, request)))
+        })
     }
 
-    fn waiting<Q, A, F>(self, run: impl Fn(Arc<Shared>, Q) -> F + Send + 'static) -> Responding
+    fn unary_async<Q, A, F>(self, run: impl Fn(Arc<Shared>, Q) -> F + Send + 'static) -> Responding
     where
         Q: Message + Default + 'static,
         A: Message + 'static,

@@ -16,7 +16,7 @@ pub(crate) struct State {
     pub(crate) members: Members,
     pub(crate) registry: Registry,
     /// The number of producer ids that were allocated.
-    pub(crate) producers: i64,
+    pub(crate) producer_ids: i64,
     pub(crate) produce_requests: u64,
     /// The number of queue ids that were allocated.
     pub(crate) queue_ids: u64,
@@ -25,18 +25,21 @@ pub(crate) struct State {
 
 /// The time of queues: the system time at the broker's creation, plus tokio's time since then.
 #[derive(Debug)]
-pub(crate) struct Clock(TimestampMs, Instant);
+pub(crate) struct Clock {
+    wall_at_start: TimestampMs,
+    started_at: Instant,
+}
 
 impl Default for Clock {
     fn default() -> Self {
-        Self(wall(), Instant::now())
+        Self { wall_at_start: wall(), started_at: Instant::now() }
     }
 }
 
 impl Clock {
     pub(crate) fn now(&self) -> TimestampMs {
-        let elapsed_ms = self.1.elapsed().as_millis().try_into().unwrap_or(i64::MAX);
-        TimestampMs::new(self.0.get().saturating_add(elapsed_ms))
+        let elapsed_ms = self.started_at.elapsed().as_millis().try_into().unwrap_or(i64::MAX);
+        TimestampMs::new(self.wall_at_start.get().saturating_add(elapsed_ms))
     }
 }
 
@@ -59,12 +62,12 @@ impl Shared {
     pub(crate) fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
         let mut guard = self.lock();
         let state = &mut *guard;
-        state.members.expire(&state.topics);
+        state.members.expire_sessions(&state.topics);
 
         let version = state.topics.version();
         let result = change(state);
         if state.topics.version() != version {
-            state.members.follow(&state.topics);
+            state.members.follow_topics(&state.topics);
             self.topics_changed.send_replace(());
         }
         state.topics.admit(state.clock.now());

@@ -35,41 +35,47 @@ pub(crate) fn read(
 ) -> Result<v1::ReadStreamResponse> {
     let stream = request.stream.unwrap_or_default();
     let now = state.clock.now();
-    let events = store(state, &stream)?.partition_mut(stream.partition)?.stream(&stream.name);
+    let events = find_store(state, &stream)?.partition_mut(stream.partition)?.stream(&stream.name);
 
-    let first = head_at(events.first()).revision;
+    let first_revision = head_at(events.first()).revision;
     let head = head_at(events.last());
-    let wanted = head.to_read(&stream.name, request.from, request.max)?;
-    if *wanted.start() < first {
-        return Err(StreamError::Truncated { stream: stream.name, first }.into());
+    let revisions = head.to_read(&stream.name, request.from, request.max)?;
+    if *revisions.start() < first_revision {
+        return Err(StreamError::Truncated { stream: stream.name, first: first_revision }.into());
     }
 
-    let bytes_max = page_bytes_max(wanted.clone().count());
+    let bytes_max = page_bytes_max(revisions.clone().count());
     let mut page = Page { events: Vec::new(), head: head.revision, now };
     let mut bytes = 0;
-    for (_, event) in (first..).zip(events).filter(|(revision, _)| wanted.contains(revision)) {
-        bytes += event.1.value.as_ref().map_or(0, |value| value.len());
+    for (revision, (offset, record)) in (first_revision..).zip(events) {
+        if !revisions.contains(&revision) {
+            continue;
+        }
+        bytes += record.value.as_ref().map_or(0, |value| value.len());
         if bytes > bytes_max && !page.events.is_empty() {
             break;
         }
-        page.events.push(event.clone());
+        page.events.push((*offset, record.clone()));
     }
     Ok(page.into())
 }
 
 fn write(state: &mut State, stream: &v1::StreamRef, write: &Write) -> Result<Appended> {
     let now = state.clock.now();
-    let topic = store(state, stream)?;
+    let topic = find_store(state, stream)?;
     let events = topic.partition_mut(stream.partition)?.stream(&stream.name);
 
-    let find = |id| {
+    let find_event = |id| {
         events.iter().find_map(|(offset, record)| {
-            Entry::of(record).filter(|it| it.id == id).map(|it| (it.head.revision, *offset))
+            Entry::of(record)
+                .filter(|entry| entry.id == id)
+                .map(|entry| (entry.head.revision, *offset))
         })
     };
     let head = head_at(events.last());
-    if let Some(earlier) = write.decide(head, &Vec::from_iter(write.ids().map(find)))? {
-        return Ok(earlier);
+    let stored_ids = Vec::from_iter(write.ids().map(find_event));
+    if let Some(earlier_append) = write.decide(head, &stored_ids)? {
+        return Ok(earlier_append);
     }
 
     let batch = write.batch(head.revision, now)?.with_log_append_time(now);
@@ -77,12 +83,12 @@ fn write(state: &mut State, stream: &v1::StreamRef, write: &Write) -> Result<App
 
     let partition = topic.partition_mut(stream.partition)?;
     let offset = partition.append(&batch)?.header.base_offset;
-    let stored = Vec::from_iter(partition.records(offset));
-    partition.streams.entry(stream.name.clone()).or_default().extend(stored);
+    let records = Vec::from_iter(partition.records(offset));
+    partition.streams.entry(stream.name.clone()).or_default().extend(records);
     Ok(write.stored(head.revision, offset))
 }
 
-fn store<'a>(state: &'a mut State, stream: &v1::StreamRef) -> Result<&'a mut Topic> {
+fn find_store<'a>(state: &'a mut State, stream: &v1::StreamRef) -> Result<&'a mut Topic> {
     let topic = state.topics.get_mut(parse_id(&stream.topic_id)?)?;
     if !topic.config.is_store {
         return Err(StreamError::NotAStore { topic: topic.name.to_string() }.into());

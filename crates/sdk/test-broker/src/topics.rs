@@ -18,6 +18,8 @@ use crate::refusal::{Refusal, Result};
 
 /// The id of the only node.
 pub(crate) const NODE: u64 = 1;
+/// The id of the only shard.
+pub(crate) const SHARD: u32 = 1;
 /// The address of the only node. Errors show it, and nothing resolves it.
 pub(crate) const ADDRESS: &str = "memory:9192";
 
@@ -58,7 +60,7 @@ impl Topics {
 
     pub(crate) fn partition(&self, id: PartitionId) -> Result<&Partition> {
         let topic = self.get(id.topic)?;
-        Ok(&topic.partitions[topic.index(id.index.get())?])
+        Ok(&topic.partitions[topic.checked_index(id.index.get())?])
     }
 
     /// The name of a topic, or an empty string if it was deleted.
@@ -82,39 +84,49 @@ impl Topics {
 
     /// Lists sorted partitions by topic.
     pub(crate) fn by_topic(&self, partitions: &[PartitionId]) -> Vec<v1::TopicPartitions> {
-        let topics = partitions.chunk_by(|a, b| a.topic == b.topic);
-        let topics = topics.map(|ids| v1::TopicPartitions {
-            topic_id: id_bytes(ids[0].topic),
-            topic: self.name(ids[0].topic),
-            partitions: ids.iter().map(|id| id.index.get()).collect(),
-        });
-        topics.collect()
+        partitions
+            .chunk_by(|a, b| a.topic == b.topic)
+            .map(|ids| v1::TopicPartitions {
+                topic_id: id_bytes(ids[0].topic),
+                topic: self.name(ids[0].topic),
+                partitions: ids.iter().map(|id| id.index.get()).collect(),
+            })
+            .collect()
     }
 
     pub(crate) fn metadata(&self, request: v1::MetadataRequest) -> v1::MetadataResponse {
-        let all = self.iter().filter(|_| request.all_topics).map(Topic::metadata);
-        let named = request.names.into_iter().filter(|_| !request.all_topics).map(|name| {
-            self.named(&name).map(Topic::metadata).unwrap_or_else(|refusal| v1::TopicMetadata {
-                name,
-                error: Some(refusal.into()),
-                ..Default::default()
-            })
-        });
-        let by_id = request.topic_ids.into_iter().map(|topic_id| {
-            let topic = parse_id(&topic_id).and_then(|id| self.get(id));
-            topic.map(Topic::metadata).unwrap_or_else(|refusal| v1::TopicMetadata {
-                topic_id,
-                error: Some(refusal.into()),
-                ..Default::default()
-            })
-        });
+        let mut topics = Vec::new();
+        if request.all_topics {
+            topics.extend(self.iter().map(Topic::metadata));
+        } else {
+            for name in request.names {
+                topics.push(match self.named(&name) {
+                    Ok(topic) => topic.metadata(),
+                    Err(refusal) => v1::TopicMetadata {
+                        name,
+                        error: Some(refusal.into()),
+                        ..Default::default()
+                    },
+                });
+            }
+        }
+        for topic_id in request.topic_ids {
+            topics.push(match parse_id(&topic_id).and_then(|id| self.get(id)) {
+                Ok(topic) => topic.metadata(),
+                Err(refusal) => v1::TopicMetadata {
+                    topic_id,
+                    error: Some(refusal.into()),
+                    ..Default::default()
+                },
+            });
+        }
 
         let address = ADDRESS.to_owned();
         v1::MetadataResponse {
             cluster_id: "memory".to_owned(),
             controller_node: Some(NODE),
             nodes: vec![v1::Node { node_id: NODE, address, is_alive: true, ..Default::default() }],
-            topics: all.chain(named).chain(by_id).collect(),
+            topics,
             version: self.version,
             ..Default::default()
         }
@@ -128,14 +140,14 @@ impl Topics {
         let config = Config::parse(request.config)?;
         let partitions_first = match request.partitions {
             0 if config.is_store => quipu_types::stream::PARTITIONS_DEFAULT,
-            given => given.max(1),
+            count => count.max(1),
         };
         check_partitions(partitions_first, 1)?;
 
         let replication = request.replication;
-        let most = limits::REPLICATION_MAX;
-        if replication > most.into() {
-            let message = format!("a topic can have 1 to {most} replicas, not {replication}");
+        let max = limits::REPLICATION_MAX;
+        if replication > max.into() {
+            let message = format!("a topic can have 1 to {max} replicas, not {replication}");
             return Err(Refusal::new(ErrorCode::InvalidReplication, message));
         }
         if self.by_name.contains_key(&name) {
@@ -160,14 +172,19 @@ impl Topics {
         &self,
         request: v1::DescribeTopicsRequest,
     ) -> v1::DescribeTopicsResponse {
-        let is_all = request.names.is_empty();
-        let all = self.iter().filter(|_| is_all).map(Topic::description);
-        let named = request.names.into_iter().map(|name| {
-            self.named(&name).map(Topic::description).unwrap_or_else(|refusal| {
-                v1::TopicDescription { name, error: Some(refusal.into()), ..Default::default() }
-            })
-        });
-        v1::DescribeTopicsResponse { topics: all.chain(named).collect() }
+        let mut topics = Vec::new();
+        if request.names.is_empty() {
+            topics.extend(self.iter().map(Topic::description));
+        }
+        for name in request.names {
+            topics.push(match self.named(&name) {
+                Ok(topic) => topic.description(),
+                Err(refusal) => {
+                    v1::TopicDescription { name, error: Some(refusal.into()), ..Default::default() }
+                }
+            });
+        }
+        v1::DescribeTopicsResponse { topics }
     }
 
     pub(crate) fn grow(
@@ -175,10 +192,10 @@ impl Topics {
         request: v1::AddPartitionsRequest,
     ) -> Result<v1::AddPartitionsResponse> {
         let topic = self.named_mut(&request.name)?;
-        let before = topic.partition_count();
+        let partitions_before = topic.partition_count();
         let total = request.total;
-        check_partitions(total, before)?;
-        if topic.config.is_store && total > before {
+        check_partitions(total, partitions_before)?;
+        if topic.config.is_store && total > partitions_before {
             let message = "the number of partitions of a store is fixed";
             return Err(Refusal::new(ErrorCode::InvalidPartitions, message));
         }
@@ -186,13 +203,13 @@ impl Topics {
         topic.partitions.resize_with(total as usize, Partition::default);
         let description = topic.description();
         if request.validate_only {
-            topic.partitions.truncate(before as usize);
+            topic.partitions.truncate(partitions_before as usize);
         }
         self.version += 1;
         Ok(v1::AddPartitionsResponse {
             topic: Some(description),
-            partitions_before: before,
-            is_changed: total > before,
+            partitions_before,
+            is_changed: total > partitions_before,
             error: None,
         })
     }
@@ -208,15 +225,26 @@ impl Topics {
     }
 
     pub(crate) fn trim(&mut self, request: v1::DeleteRecordsRequest) -> v1::DeleteRecordsResponse {
-        let results = request.targets.into_iter().map(|target| {
-            let v1::DeleteRecordsTarget { topic, partition, before_offset } = target;
-            let found = self.named_mut(&topic).and_then(|topic| topic.partition_mut(partition));
-            let trimmed = found.and_then(|partition| partition.trim(before_offset));
-            let log_start = trimmed.as_ref().copied().unwrap_or_default();
-            let error = trimmed.err().map(Into::into);
-            v1::DeleteRecordsResult { topic, partition, log_start, error }
-        });
-        v1::DeleteRecordsResponse { results: results.collect() }
+        let mut results = Vec::new();
+        for v1::DeleteRecordsTarget { topic, partition, before_offset } in request.targets {
+            results.push(match self.trim_partition(&topic, partition, before_offset) {
+                Ok(log_start) => {
+                    v1::DeleteRecordsResult { topic, partition, log_start, error: None }
+                }
+                Err(refusal) => v1::DeleteRecordsResult {
+                    topic,
+                    partition,
+                    error: Some(refusal.into()),
+                    ..Default::default()
+                },
+            });
+        }
+        v1::DeleteRecordsResponse { results }
+    }
+
+    /// Returns the new log start.
+    fn trim_partition(&mut self, topic: &str, partition: u32, before: Option<u64>) -> Result<u64> {
+        self.named_mut(topic)?.partition_mut(partition)?.trim(before)
     }
 }
 
@@ -226,7 +254,7 @@ impl Topic {
     }
 
     pub(crate) fn partition_mut(&mut self, index: u32) -> Result<&mut Partition> {
-        let index = self.index(index)?;
+        let index = self.checked_index(index)?;
         Ok(&mut self.partitions[index])
     }
 
@@ -253,7 +281,7 @@ impl Topic {
         }
     }
 
-    fn index(&self, index: u32) -> Result<usize> {
+    fn checked_index(&self, index: u32) -> Result<usize> {
         let name = self.name.as_str();
         let count = self.partition_count();
         if index < count {
@@ -284,17 +312,17 @@ impl Topic {
     }
 
     fn description(&self) -> v1::TopicDescription {
-        let partitions = (0..).zip(&self.partitions);
-        let partitions = partitions.map(|(index, partition)| v1::PartitionDescription {
-            index,
-            shard: 1,
-            leader_node: Some(NODE),
-            replica_nodes: vec![NODE],
-            log_start: Some(partition.log_start()),
-            high_watermark: Some(partition.high_watermark()),
-            size_bytes: Some(partition.size_bytes()),
-            moving_to_shard: None,
-        });
+        let partitions =
+            (0..).zip(&self.partitions).map(|(index, partition)| v1::PartitionDescription {
+                index,
+                shard: SHARD,
+                leader_node: Some(NODE),
+                replica_nodes: vec![NODE],
+                log_start: Some(partition.log_start()),
+                high_watermark: Some(partition.high_watermark()),
+                size_bytes: Some(partition.size_bytes()),
+                moving_to_shard: None,
+            });
         v1::TopicDescription {
             name: self.name.to_string(),
             topic_id: id_bytes(self.id),
@@ -332,19 +360,20 @@ fn parse_name(name: &str) -> Result<TopicName> {
     })
 }
 
-fn check_partitions(total: u32, least: u32) -> Result<()> {
-    let most = limits::TOPIC_PARTITIONS_MAX;
-    if (least..=most).contains(&total) {
+fn check_partitions(total: u32, min: u32) -> Result<()> {
+    let max = limits::TOPIC_PARTITIONS_MAX;
+    if (min..=max).contains(&total) {
         return Ok(());
     }
-    let message = format!("the topic can have {least} to {most} partitions, not {total}");
+    let message = format!("the topic can have {min} to {max} partitions, not {total}");
     Err(Refusal::new(ErrorCode::InvalidPartitions, message))
 }
 
 fn unknown_name(name: &str) -> Refusal {
-    parse_name(name).err().unwrap_or_else(|| {
-        Refusal::new(ErrorCode::UnknownTopic, format!("topic {name:?} does not exist"))
-    })
+    match parse_name(name) {
+        Ok(_) => Refusal::new(ErrorCode::UnknownTopic, format!("topic {name:?} does not exist")),
+        Err(refusal) => refusal,
+    }
 }
 
 fn unknown_id(id: TopicId) -> Refusal {

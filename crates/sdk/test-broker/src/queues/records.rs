@@ -24,17 +24,18 @@ fn find(state: &State, queue: &v1::QueueRef) -> Result<(TopicId, Arc<QueueRecord
 
 pub(crate) async fn wait(
     shared: Arc<Shared>,
-    it: v1::WaitReadyRequest,
+    request: v1::WaitReadyRequest,
 ) -> Result<v1::WaitReadyResponse> {
-    let deadline = Instant::now() + Duration::from_millis(it.wait_ms.into());
+    let deadline = Instant::now() + Duration::from_millis(request.wait_ms.into());
     let mut changes = shared.changes();
     loop {
-        let (ready, next) = shared.read(|state| ready(state, &it.queues))?;
-        let left = deadline.saturating_duration_since(Instant::now());
-        if !ready.is_empty() || left.is_zero() {
+        let (ready, next_ready_in) = shared.read(|state| ready(state, &request.queues))?;
+        let time_left = deadline.saturating_duration_since(Instant::now());
+        if !ready.is_empty() || time_left.is_zero() {
             return Ok(v1::WaitReadyResponse { ready, error: None });
         }
-        let _ = tokio::time::timeout(left.min(next), changes.changed()).await;
+        // The queues are checked again after a change and after a timeout.
+        let _ = tokio::time::timeout(time_left.min(next_ready_in), changes.changed()).await;
     }
 }
 
@@ -42,7 +43,7 @@ pub(crate) async fn wait(
 fn ready(state: &State, queues: &[v1::QueueRef]) -> Result<(Vec<v1::ReadyPartition>, Duration)> {
     let now = state.clock.now();
     let mut ready = Vec::new();
-    let mut next = i64::MAX;
+    let mut next_ready_ms = i64::MAX;
     for queue in queues {
         let (topic, record) = find(state, queue)?;
         for (partition, log) in (0..).zip(&state.topics.get(topic)?.partitions) {
@@ -50,46 +51,55 @@ fn ready(state: &State, queues: &[v1::QueueRef]) -> Result<(Vec<v1::ReadyPartiti
             if entries.ready(now, 1) > 0 {
                 ready.push(v1::ReadyPartition { queue_id: queue.queue_id, partition });
             }
-            next = entries.next_ready_at(now).map_or(next, |at| next.min(at.get()));
+            if let Some(ready_at) = entries.next_ready_at(now) {
+                next_ready_ms = next_ready_ms.min(ready_at.get());
+            }
         }
     }
-    Ok((ready, Duration::from_millis(next.abs_diff(now.get()))))
+    Ok((ready, Duration::from_millis(next_ready_ms.abs_diff(now.get()))))
 }
 
-pub(crate) fn receive(state: &mut State, it: v1::ReceiveRequest) -> Result<v1::ReceiveResponse> {
-    let (topic, queue) = find(state, &it.queue.unwrap_or_default())?;
+pub(crate) fn receive(
+    state: &mut State,
+    request: v1::ReceiveRequest,
+) -> Result<v1::ReceiveResponse> {
+    let (topic, queue) = find(state, &request.queue.unwrap_or_default())?;
     let now = state.clock.now();
-    let partition = state.topics.get_mut(topic)?.partition_mut(it.partition)?;
+    let partition = state.topics.get_mut(topic)?.partition_mut(request.partition)?;
 
     let limit = u32::try_from(QUEUE_RECEIVE_BYTES_MAX).expect("8 MiB");
     let command = Command::Receive {
         queue: queue.id,
         now,
         rules: Rules::from(&queue.settings),
-        records_max: it.max_records,
-        bytes_max: if it.max_bytes == 0 { limit } else { it.max_bytes },
+        records_max: request.max_records,
+        bytes_max: if request.max_bytes == 0 { limit } else { request.max_bytes },
     };
     let Reply::Received(deliveries) = partition.apply(&command) else {
         unreachable!("every change gives the partitions their queues");
     };
 
+    // Consecutive offsets are read together, so that a batch is not decoded for each of its records.
     let runs = deliveries.chunk_by(|a, b| a.offset.plus(1) == b.offset);
     let records = runs.flat_map(|run| run.iter().zip(partition.records(run[0].offset)));
     Ok(v1::ReceiveResponse {
         records: records.map(|(delivery, (_, record))| locked(delivery, record)).collect(),
         lock_ms: queue.settings.lock.as_millis().try_into().expect("at most 12 hours"),
         dead_letters: queue.settings.dead_letters.clone(),
-        has_more: partition.queues.get(queue.id).is_some_and(|it| it.ready(now, 1) > 0),
+        has_more: partition.queues.get(queue.id).is_some_and(|entries| entries.ready(now, 1) > 0),
         error: None,
     })
 }
 
 fn locked(delivery: &Delivery, record: Record) -> v1::LockedRecord {
-    let headers = record.headers.iter().map(|it| (it.key().to_owned(), it.value().cloned()));
+    let headers = record.headers.iter().map(|header| v1::RecordHeader {
+        name: header.key().to_owned(),
+        value: header.value().cloned(),
+    });
     v1::LockedRecord {
         offset: delivery.offset.get(),
         timestamp_ms: record.timestamp.get(),
-        headers: headers.map(|(name, value)| v1::RecordHeader { name, value }).collect(),
+        headers: headers.collect(),
         key: record.key,
         value: record.value,
         lock: delivery.lock,
@@ -99,12 +109,12 @@ fn locked(delivery: &Delivery, record: Record) -> v1::LockedRecord {
     }
 }
 
-pub(crate) fn settle(state: &mut State, it: v1::SettleRequest) -> Result<v1::SettleResponse> {
-    let (topic, queue) = find(state, &it.queue.unwrap_or_default())?;
+pub(crate) fn settle(state: &mut State, request: v1::SettleRequest) -> Result<v1::SettleResponse> {
+    let (topic, queue) = find(state, &request.queue.unwrap_or_default())?;
     let now = state.clock.now();
 
     let mut settlements = Vec::new();
-    for v1::Settlement { offset, lock, verdict, pause_ms } in it.settlements {
+    for v1::Settlement { offset, lock, verdict, pause_ms } in request.settlements {
         let verdict = v1::settlement::Verdict::decode(verdict)
             .ok_or_else(|| Refusal::new(ErrorCode::Malformed, "a settlement has no verdict"))?;
         settlements.push(Settlement { offset: Offset::new(offset), lock, verdict, pause_ms });
@@ -112,7 +122,7 @@ pub(crate) fn settle(state: &mut State, it: v1::SettleRequest) -> Result<v1::Set
 
     let rules = Rules::from(&queue.settings);
     let command = Command::Settle { queue: queue.id, now, rules, settlements };
-    let partition = state.topics.get_mut(topic)?.partition_mut(it.partition)?;
+    let partition = state.topics.get_mut(topic)?.partition_mut(request.partition)?;
     let Reply::Settled(outcomes) = partition.apply(&command) else {
         unreachable!("every change gives the partitions their queues");
     };
@@ -123,49 +133,63 @@ pub(crate) fn settle(state: &mut State, it: v1::SettleRequest) -> Result<v1::Set
 
 pub(crate) fn cancel(
     state: &mut State,
-    it: v1::CancelDelayedRequest,
+    request: v1::CancelDelayedRequest,
 ) -> Result<v1::CancelDelayedResponse> {
-    let id = parse_partition(&it.topic_id, it.partition)?;
-    let offset = Offset::new(it.offset);
+    let id = parse_partition(&request.topic_id, request.partition)?;
+    let offset = Offset::new(request.offset);
     let record = state.topics.partition(id)?.record(offset)?;
 
-    let refused = |code, why| Refusal::new(code, format!("cannot cancel offset {offset}: {why}"));
+    let refusal = |code, why| Refusal::new(code, format!("cannot cancel offset {offset}: {why}"));
     let due = quipu_delivery::due(&record)
-        .ok_or_else(|| refused(ErrorCode::InvalidDelay, "the record has no due time"))?;
+        .ok_or_else(|| refusal(ErrorCode::InvalidDelay, "the record has no due time"))?;
 
     let topic = state.topics.get_mut(id.topic)?;
-    let queues = topic.queues.iter();
-    let queues = queues.filter(|(name, it)| quipu_delivery::delivers(&record, name, &it.settings));
-    let command = Command::Cancel { queues: queues.map(|(_, it)| it.id).collect(), offset, due };
-    let partition = topic.partition_mut(it.partition)?;
+    let queues = topic
+        .queues
+        .iter()
+        .filter(|(name, queue)| quipu_delivery::delivers(&record, name, &queue.settings))
+        .map(|(_, queue)| queue.id)
+        .collect();
+    let command = Command::Cancel { queues, offset, due };
+    let partition = topic.partition_mut(request.partition)?;
 
-    let reply = if due > state.clock.now() { Some(partition.apply(&command)) } else { None };
-    match reply {
-        Some(Reply::Done) => Ok(v1::CancelDelayedResponse::default()),
-        Some(Reply::Full) => Err(refused(ErrorCode::QueueFull, "the queues are full")),
-        _ => Err(refused(ErrorCode::TooLate, "the record is already due")),
+    if due > state.clock.now() {
+        let reply = partition.apply(&command);
+        if matches!(reply, Reply::Done) {
+            return Ok(v1::CancelDelayedResponse::default());
+        }
+        if matches!(reply, Reply::Full) {
+            return Err(refusal(ErrorCode::QueueFull, "the queues are full"));
+        }
     }
+    Err(refusal(ErrorCode::TooLate, "the record is already due"))
 }
 
 pub(crate) async fn wait_settled(
     shared: Arc<Shared>,
-    it: v1::WaitSettledRequest,
+    request: v1::WaitSettledRequest,
 ) -> Result<v1::WaitSettledResponse> {
-    let deadline = Instant::now() + Duration::from_millis(it.wait_ms.into());
-    let queue = it.queue.unwrap_or_default();
+    let deadline = Instant::now() + Duration::from_millis(request.wait_ms.into());
+    let queue = request.queue.unwrap_or_default();
     let mut changes = shared.changes();
-    let index = PartitionIndex::new(it.partition);
-    let offset = Offset::new(it.offset);
+    let index = PartitionIndex::new(request.partition);
+    let offset = Offset::new(request.offset);
 
-    loop {
+    let handling = loop {
         let handling = shared.read(|state| -> Result<_> {
             let (topic, queue) = find(state, &queue)?;
             let queues = &state.topics.partition(PartitionId::new(topic, index))?.queues;
             Ok(queues.get(queue.id).map_or(Handling::Pending, |queue| queue.handling(offset)))
         })?;
-        if handling != Handling::Pending || timeout_at(deadline, changes.changed()).await.is_err() {
-            let handling = v1::wait_settled_response::Handling::encode(handling);
-            return Ok(v1::WaitSettledResponse { handling, error: None });
+        if handling != Handling::Pending {
+            break handling;
         }
-    }
+
+        let has_timed_out = timeout_at(deadline, changes.changed()).await.is_err();
+        if has_timed_out {
+            break Handling::Pending;
+        }
+    };
+    let handling = v1::wait_settled_response::Handling::encode(handling);
+    Ok(v1::WaitSettledResponse { handling, error: None })
 }
