@@ -25,12 +25,14 @@ mod snapshots;
 
 pub use fold::Fold;
 pub use replay::Replay;
-use snapshots::{Encoded, Snapshot, Snapshots};
+use snapshots::{Encoded, LastSnapshot, Snapshot, Snapshots};
 
 /// A snapshot is saved at every multiple of this revision.
 const SNAPSHOT_INTERVAL: u64 = 100;
 /// The pause before each retry of a change that had a conflict.
 const CONFLICT_PAUSES_MS: [u64; 5] = [0, 10, 40, 160, 640];
+/// The limit with which a read returns as many events as a page can have.
+const FULL_PAGE: u32 = 0;
 
 /// The state of an entity, computed from its events. The default is the state before the first
 /// event. See [`Bus::aggregates`].
@@ -74,18 +76,19 @@ struct Folding<A> {
     /// The id of the last event.
     event_id: String,
     /// The head of the stream of snapshots.
-    snapshots: u64,
+    snapshots_head: u64,
     /// The snapshot that is to be saved.
-    unsaved: Option<Encoded>,
+    unsaved_snapshot: Option<Encoded>,
 }
 
 impl<A: Aggregate> Folding<A> {
-    /// Counts an event that was applied, of a stream that ends at `head`.
+    /// Counts an event that was applied. Takes a snapshot at the last multiple of the interval up
+    /// to `head`, the stream's last revision.
     fn advance(&mut self, event_id: &str, head: u64) {
         self.loaded.revision += 1;
         event_id.clone_into(&mut self.event_id);
         if self.loaded.revision == head - head % SNAPSHOT_INTERVAL {
-            self.unsaved = Some(self.snapshot());
+            self.unsaved_snapshot = Some(self.snapshot());
         }
     }
 
@@ -94,12 +97,12 @@ impl<A: Aggregate> Folding<A> {
         let tag = A::SNAPSHOT.to_owned();
         let event_id = self.event_id.clone();
         let json = serde_json::to_vec(&Snapshot { tag, revision, event_id, state });
-        let expected = options::count(state);
+        let some_count = options::count(state);
 
         Box::new(move || {
             let json = json?;
             let parsed: Snapshot<A> = serde_json::from_slice(&json)?;
-            if expected? != options::count(&parsed.state)? {
+            if some_count? != options::count(&parsed.state)? {
                 return Err(serde::ser::Error::custom(
                     "JSON would change the state: avoid NaN, infinity and `Some(None)`",
                 ));
@@ -145,7 +148,7 @@ impl<A: Aggregate> Aggregates<A> {
     /// `STREAM_DELETED`. A failure of snapshots is only logged.
     pub async fn load(&self, id: &str) -> Result<Loaded<A>, BusError> {
         let mut folding = Box::pin(self.read(id)).await?;
-        self.save_due(id, &mut folding);
+        self.save_due_snapshot(id, &mut folding);
         Ok(folding.loaded)
     }
 
@@ -164,7 +167,7 @@ impl<A: Aggregate> Aggregates<A> {
         let mut pauses = CONFLICT_PAUSES_MS.into_iter().map(Duration::from_millis);
         loop {
             let mut folding = Box::pin(self.read(id)).await?;
-            self.save_due(id, &mut folding);
+            self.save_due_snapshot(id, &mut folding);
             let events =
                 self.encode(decide(&folding.loaded.state).map_err(ChangeError::Rejected)?)?;
             if events.is_empty() {
@@ -173,22 +176,25 @@ impl<A: Aggregate> Aggregates<A> {
 
             // This precedes the append, so that an event at which the fold panics is not stored.
             let revision = folding.loaded.revision;
+            let new_head = revision + events.len() as u64;
             for Outgoing { event_type, envelope, data, .. } in &events {
-                let state = Some(&mut folding.loaded.state);
-                let applied = self.fold.apply(state, event_type.name, event_type.version, data);
-                applied.map_err(|reason| self.not_accepted(event_type.name, reason))?;
-                folding.advance(envelope.id.as_str(), revision + events.len() as u64);
+                self.fold
+                    .apply(&mut folding.loaded.state, event_type.name, event_type.version, data)
+                    .map_err(|reason| self.not_accepted(event_type.name, reason))?;
+                folding.advance(envelope.id.as_str(), new_head);
             }
 
-            let written = Box::pin(self.write(id, Expected::Revision(revision), events)).await;
-            let Err(error) = written else {
-                self.save_due(id, &mut folding);
+            let result = Box::pin(self.write(id, Expected::Revision(revision), events)).await;
+            let Err(error) = result else {
+                self.save_due_snapshot(id, &mut folding);
                 return Ok(folding.loaded);
             };
 
             let is_conflict = error.actual_revision().is_some();
-            let pause = if is_conflict { pauses.next() } else { None };
-            let pause = pause.ok_or(error)?;
+            if !is_conflict {
+                return Err(error.into());
+            }
+            let pause = pauses.next().ok_or(error)?;
             tokio::time::sleep(with_jitter(pause)).await;
         }
     }
@@ -207,8 +213,9 @@ impl<A: Aggregate> Aggregates<A> {
     ) -> Result<Appended, BusError> {
         let events = self.encode(events)?;
         for Outgoing { event_type, data, .. } in &events {
-            let parsed = self.fold.apply(None, event_type.name, event_type.version, data);
-            parsed.map_err(|reason| self.not_accepted(event_type.name, reason))?;
+            self.fold
+                .check(event_type.name, event_type.version, data)
+                .map_err(|reason| self.not_accepted(event_type.name, reason))?;
         }
         Box::pin(self.write(id, expected, events)).await
     }
@@ -248,24 +255,25 @@ impl<A: Aggregate> Aggregates<A> {
         loop {
             for record in &page.events {
                 let revision = folding.loaded.revision + 1;
-                let failed = |reason| {
+                let fold_error = |reason| {
                     let store = self.store.to_string();
                     let id = id.to_owned();
                     BusError::Fold { store, id, revision, reason }
                 };
 
-                let event = AnyEvent::read(record, None).map_err(|it| failed(it.to_string()))?;
-                let state = Some(&mut folding.loaded.state);
+                let event =
+                    AnyEvent::read(record, None).map_err(|it| fold_error(it.to_string()))?;
                 let meta = event.meta();
-                let applied = self.fold.apply(state, &meta.event_type, meta.version, event.data());
-                applied.map_err(failed)?;
+                self.fold
+                    .apply(&mut folding.loaded.state, &meta.event_type, meta.version, event.data())
+                    .map_err(fold_error)?;
                 folding.advance(record.header_text(ID_HEADER).unwrap_or_default(), page.head);
             }
 
             if folding.loaded.revision >= page.head {
                 return Ok(folding);
             }
-            page = self.page(id, folding.loaded.revision + 1).await?;
+            page = self.read_page(id, folding.loaded.revision + 1).await?;
             // Retention has removed the whole stream since the last page.
             if page.head <= folding.loaded.revision {
                 (folding, page) = self.start(id).await?;
@@ -275,44 +283,50 @@ impl<A: Aggregate> Aggregates<A> {
 
     /// The state from which a load starts, and the first events after it.
     async fn start(&self, id: &str) -> Result<(Folding<A>, Page), BusError> {
-        let (snapshots, last) = self.snapshots.last::<A>(id, A::SNAPSHOT).await;
-        if let Some(Snapshot { revision, event_id, state, .. }) = last {
+        let LastSnapshot { head: snapshots_head, snapshot } =
+            self.snapshots.last::<A>(id, A::SNAPSHOT).await;
+        if let Some(Snapshot { revision, event_id, state, .. }) = snapshot {
             // The id differs if the stream was written again since the snapshot.
-            let mut page = self.page(id, revision).await?;
-            let first = page.events.first().map(|it| (it.revision(), it.header_text(ID_HEADER)));
-            if first == Some((Some(revision), Some(event_id.as_str()))) {
+            let mut page = self.read_page(id, revision).await?;
+            let has_same_event = page.events.first().is_some_and(|event| {
+                event.revision() == Some(revision)
+                    && event.header_text(ID_HEADER) == Some(event_id.as_str())
+            });
+            if has_same_event {
                 page.events.remove(0);
                 let loaded = Loaded { state, revision };
-                return Ok((Folding { loaded, event_id, snapshots, unsaved: None }, page));
+                let folding = Folding { loaded, event_id, snapshots_head, unsaved_snapshot: None };
+                return Ok((folding, page));
             }
         }
-        Ok((Folding { snapshots, ..Folding::default() }, self.page(id, 1).await?))
+        Ok((Folding { snapshots_head, ..Folding::default() }, self.read_page(id, 1).await?))
     }
 
-    async fn page(&self, id: &str, from: u64) -> Result<Page, BusError> {
-        Ok(self.bus.client().streams().read(&self.store, id, from, 0).await?)
+    async fn read_page(&self, id: &str, from: u64) -> Result<Page, BusError> {
+        Ok(self.bus.client().streams().read(&self.store, id, from, FULL_PAGE).await?)
     }
 
-    fn save_due(&self, id: &str, folding: &mut Folding<A>) {
-        if let Some(snapshot) = folding.unsaved.take() {
-            self.snapshots.save_later(id, folding.snapshots, snapshot);
+    fn save_due_snapshot(&self, id: &str, folding: &mut Folding<A>) {
+        if let Some(snapshot) = folding.unsaved_snapshot.take() {
+            self.snapshots.save_later(id, folding.snapshots_head, snapshot);
         }
     }
 
     fn encode(&self, events: impl Reply) -> Result<Vec<Outgoing>, BusError> {
-        let mut encoded = Replies(Vec::new());
-        events.add_to(&mut encoded)?;
-        for Outgoing { event_type, envelope, .. } in &mut encoded.0 {
+        let mut replies = Replies(Vec::new());
+        events.add_to(&mut replies)?;
+        for Outgoing { event_type, envelope, .. } in &mut replies.0 {
             if event_type.topic != A::STORE {
                 let reason = format!("its topic is {:?}: make it the store", event_type.topic);
                 return Err(self.not_accepted(event_type.name, reason));
             }
 
-            envelope.tenant =
-                self.tenant.clone().map(Into::into).or_else(|| envelope.tenant.take());
+            if let Some(tenant) = &self.tenant {
+                envelope.tenant = Some(tenant.clone().into());
+            }
             envelope.user = self.user.clone().map(Into::into);
         }
-        Ok(encoded.0)
+        Ok(replies.0)
     }
 
     async fn write(
@@ -326,7 +340,8 @@ impl<A: Aggregate> Aggregates<A> {
         let mut records = Vec::with_capacity(events.len());
         for mut event in events {
             event.key.get_or_insert_with(|| id.to_owned().into());
-            records.push(self.bus.record_of(event).await?.1);
+            let (_id, record) = self.bus.prepare_record(event).await?;
+            records.push(record);
         }
 
         Ok(self.bus.client().streams().append(&self.store, id, expected, records).await?)

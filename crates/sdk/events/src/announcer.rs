@@ -18,6 +18,13 @@ const INTERVAL: Duration = Duration::from_hours(24);
 /// Pause after an attempt that failed because the cluster was unavailable.
 const RETRY_PAUSE: Duration = Duration::from_mins(1);
 
+/// What a service does with an event type.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Role {
+    Publisher,
+    Handler,
+}
+
 /// The announcements of a bus. Its task starts with the first one, and ends when this is dropped.
 #[derive(Debug, Default)]
 pub(crate) struct Announcer {
@@ -28,13 +35,7 @@ pub(crate) struct Announcer {
 impl Announcer {
     /// Announces a type in `topic`, in the background, now and once a day. Call it within a tokio
     /// runtime.
-    pub(crate) fn add(
-        &self,
-        client: &Client,
-        topic: &str,
-        event_type: &EventType,
-        is_handler: bool,
-    ) {
+    pub(crate) fn add(&self, client: &Client, topic: &str, event_type: &EventType, role: Role) {
         // An invalid topic is reported when it is used.
         let Ok(topic) = TopicName::new(topic) else { return };
         let announcement = Announcement {
@@ -42,11 +43,11 @@ impl Announcer {
             event_type: event_type.name.to_owned(),
             version: event_type.version,
             is_command: event_type.kind == Kind::Command,
-            is_handler,
+            is_handler: role == Role::Handler,
             service: client.service().to_owned(),
         };
 
-        self.announcements.send_if_modified(|all| all.insert(announcement));
+        self.announcements.send_if_modified(|announcements| announcements.insert(announcement));
         self.task
             .get_or_init(|| spawn_owned(repeat(client.schemas(), self.announcements.subscribe())));
     }
@@ -55,15 +56,18 @@ impl Announcer {
 /// A failure is only logged, because a service works without its announcements.
 async fn repeat(schemas: Schemas, mut announcements: watch::Receiver<BTreeSet<Announcement>>) {
     loop {
-        let all: Vec<_> = announcements.borrow_and_update().iter().cloned().collect();
-        let pause = match Box::pin(schemas.announce(&all)).await {
+        let current: Vec<_> = announcements.borrow_and_update().iter().cloned().collect();
+        let pause = match Box::pin(schemas.announce(&current)).await {
             Ok(()) => INTERVAL,
             Err(error) => {
                 tracing::debug!(%error, "the event types are not announced");
                 if error.retry() == Retry::Never { INTERVAL } else { RETRY_PAUSE }
             }
         };
-        if let Ok(Err(_)) = tokio::time::timeout(pause, announcements.changed()).await {
+
+        if let Ok(Err(_announcer_dropped)) =
+            tokio::time::timeout(pause, announcements.changed()).await
+        {
             return;
         }
     }

@@ -47,7 +47,7 @@ const BUFFER_BYTES: usize = 512 << 20;
 #[derive(Clone, Debug)]
 pub struct BatchPublisher {
     bus: Bus,
-    events: usize,
+    events_max: usize,
     interval: Duration,
     /// Its linger is the interval, so this type needs no timer. An error means invalid settings.
     producer: Result<Producer, Error>,
@@ -62,7 +62,7 @@ struct Batch {
     opened_at: Option<Instant>,
     bytes: usize,
     /// The number of events that were stored or have failed since the publisher was created.
-    settled: u64,
+    settled_count: u64,
     failed: Vec<FailedEvent>,
 }
 
@@ -88,16 +88,26 @@ impl Bus {
     #[must_use]
     pub fn batch(&self, events: usize, interval: Duration) -> BatchPublisher {
         let producer = if (1..=EVENTS_MAX).contains(&events) && interval <= INTERVAL_MAX {
-            let builder = self.client().producer().linger(interval);
-            let builder = builder.batch_bytes(BATCH_BYTES_MAX).buffer_bytes(BUFFER_BYTES);
-            builder.delivery_timeout(interval + DELIVERY_TIMEOUT).build()
+            self.client()
+                .producer()
+                .linger(interval)
+                .batch_bytes(BATCH_BYTES_MAX)
+                .buffer_bytes(BUFFER_BYTES)
+                .delivery_timeout(interval + DELIVERY_TIMEOUT)
+                .build()
         } else {
             Err(Error::invalid(format!(
                 "a batch has {events} events and an interval of {interval:?}; it must have 1 to \
                  {EVENTS_MAX} events and an interval of at most {INTERVAL_MAX:?}"
             )))
         };
-        BatchPublisher { bus: self.clone(), events, interval, producer, batch: Arc::default() }
+        BatchPublisher {
+            bus: self.clone(),
+            events_max: events,
+            interval,
+            producer,
+            batch: Arc::default(),
+        }
     }
 }
 
@@ -154,11 +164,12 @@ impl BatchPublisher {
         if self.is_full(&batch) || handled::is_in_handler() {
             batch.send(producer).await;
         }
-        batch.take_failures().map(|()| id)
+        batch.take_failures()?;
+        Ok(id)
     }
 
     fn is_full(&self, batch: &Batch) -> bool {
-        batch.deliveries.len() >= self.events || batch.bytes >= HELD_BYTES_MAX
+        batch.deliveries.len() >= self.events_max || batch.bytes >= HELD_BYTES_MAX
     }
 }
 
@@ -171,10 +182,10 @@ impl Batch {
         while let Some(delivery) = self.deliveries.front_mut() {
             if let Err(error) = (&mut delivery.record).await {
                 let id = delivery.id.clone();
-                self.failed.push(FailedEvent { id, index: self.settled, error });
+                self.failed.push(FailedEvent { id, index: self.settled_count, error });
             }
             self.deliveries.pop_front();
-            self.settled += 1;
+            self.settled_count += 1;
         }
 
         self.opened_at = None;

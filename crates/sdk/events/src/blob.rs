@@ -26,22 +26,37 @@ pub struct Blob {
     pub sha256: String,
 }
 
-/// The data is not that of the [`Blob`]. The message omits the URL, which may contain a signature.
+/// The data does not match the [`Blob`]. The message omits the URL, which may contain a signature.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the data has {} bytes and the SHA-256 hash {}, but the event states {} and {:.64}: it is \
      incomplete or was replaced", found.bytes, found.sha256, expected.bytes, expected.sha256
 )]
 pub struct BlobMismatch {
-    expected: Blob,
-    found: Blob,
+    expected: Fingerprint,
+    found: Fingerprint,
+}
+
+/// The size and the hash of data.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Fingerprint {
+    bytes: u64,
+    sha256: String,
+}
+
+impl Fingerprint {
+    fn of(data: &[u8]) -> Self {
+        let sha256 =
+            digest(&SHA256, data).as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
+        Self { bytes: data.len() as u64, sha256 }
+    }
 }
 
 impl Blob {
     /// Describes the data that is stored at `url`.
     pub fn of(url: impl Into<String>, data: &[u8]) -> Self {
-        let sha256 = digest(&SHA256, data).as_ref().iter().map(|it| format!("{it:02x}")).collect();
-        Self { url: url.into(), bytes: data.len() as u64, sha256 }
+        let Fingerprint { bytes, sha256 } = Fingerprint::of(data);
+        Self { url: url.into(), bytes, sha256 }
     }
 
     /// Checks downloaded data.
@@ -49,10 +64,11 @@ impl Blob {
     /// # Errors
     /// If its size or its hash differs.
     pub fn verify(&self, data: &[u8]) -> Result<(), BlobMismatch> {
-        let found = Self::of("", data);
+        let found = Fingerprint::of(data);
         if found.bytes == self.bytes && found.sha256.eq_ignore_ascii_case(&self.sha256) {
             return Ok(());
         }
-        Err(BlobMismatch { expected: Self { url: String::new(), ..self.clone() }, found })
+        let expected = Fingerprint { bytes: self.bytes, sha256: self.sha256.clone() };
+        Err(BlobMismatch { expected, found })
     }
 }

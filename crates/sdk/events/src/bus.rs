@@ -105,8 +105,9 @@ impl Bus {
     /// # Errors
     /// As [`ClientBuilder::connect`]. Invalid addresses and rejected credentials are not retried.
     pub async fn from_env(service: &str) -> Result<Self, BusError> {
-        let servers = std::env::var_os(SERVERS_VARIABLE).filter(|servers| !servers.is_empty());
-        let servers = servers.unwrap_or_else(|| DEFAULT_SERVERS.into());
+        let servers = std::env::var_os(SERVERS_VARIABLE)
+            .filter(|servers| !servers.is_empty())
+            .unwrap_or_else(|| DEFAULT_SERVERS.into());
         Self::connect(Client::builder(&servers.to_string_lossy()).service(service)).await
     }
 
@@ -118,7 +119,8 @@ impl Bus {
                     tracing::warn!(%error, "waiting for the cluster; {SERVERS_VARIABLE} sets its addresses");
                     tokio::time::sleep(with_jitter(CONNECT_PAUSE)).await;
                 }
-                connected => return Ok(Self::new(connected?)),
+                Err(error) => return Err(error.into()),
+                Ok(client) => return Ok(Self::new(client)),
             }
         }
     }
@@ -205,7 +207,7 @@ impl Bus {
     /// [`BusError::MissingTopic`] if the service lacks the permission `create`, or
     /// [`Self::create_topics`] or a policy prevents the creation.
     pub async fn ensure_topic(&self, topic: &str) -> Result<(), BusError> {
-        self.ensure(topic, false).await
+        self.ensure_with(topic, || NewTopic::new(topic)).await
     }
 
     /// As [`Self::ensure_topic`], for a [`NewTopic::store`] with its settings. An existing topic is
@@ -217,29 +219,37 @@ impl Bus {
         Box::pin(self.ensure_with(&store.name, || store.clone())).await
     }
 
+    /// Ensures the topic of an event type, which may declare that the topic is a store.
     pub(crate) async fn ensure(&self, topic: &str, is_store: bool) -> Result<(), BusError> {
-        let new = || if is_store { NewTopic::store(topic) } else { NewTopic::new(topic) };
-        self.ensure_with(topic, new).await
+        let new_topic = || if is_store { NewTopic::store(topic) } else { NewTopic::new(topic) };
+        self.ensure_with(topic, new_topic).await
     }
 
-    async fn ensure_with(&self, topic: &str, new: impl Fn() -> NewTopic) -> Result<(), BusError> {
+    async fn ensure_with(
+        &self,
+        topic: &str,
+        new_topic: impl Fn() -> NewTopic,
+    ) -> Result<(), BusError> {
         let Err(error) = framework::topic(&self.client, topic).await else { return Ok(()) };
 
-        let reason = if error.code() != Some(ErrorCode::UnknownTopic) {
+        if error.code() != Some(ErrorCode::UnknownTopic) {
             return Err(error.into());
-        } else if !self.creates_topics {
+        }
+
+        let reason = if !self.creates_topics {
             "create_topics is off".to_owned()
         } else if framework::auto_create(&error) == Some(false) {
             "a policy sets auto-create=false for it".to_owned()
         } else {
-            match Box::pin(framework::create_missing(&self.client, new())).await {
+            match Box::pin(framework::create_missing(&self.client, new_topic())).await {
                 Err(error) if error.code() == Some(ErrorCode::Denied) => error.to_string(),
-                created => return Ok(created?),
+                Err(error) => return Err(error.into()),
+                Ok(()) => return Ok(()),
             }
         };
 
         let options =
-            new().config.iter().map(|(key, value)| format!(" -c {key}={value}")).collect();
+            new_topic().config.iter().map(|(key, value)| format!(" -c {key}={value}")).collect();
         Err(BusError::MissingTopic { topic: topic.to_owned(), reason, options })
     }
 
@@ -261,7 +271,7 @@ impl Bus {
         producer: &Producer,
         event: Outgoing,
     ) -> Result<Delivery, BusError> {
-        let (id, record) = self.record_of(event).await?;
+        let (id, record) = self.prepare_record(event).await?;
         if framework::topic(&self.client, &record.topic).await?.is_store {
             let text = format!(
                 "topic {} is a store, which accepts no batches: await each `bus.publish(…)`",
@@ -273,8 +283,8 @@ impl Bus {
         Ok(Delivery { id, record: producer.enqueue(record).await? })
     }
 
-    /// Returns the id and the record of an event, once its schema and its topic exist.
-    pub(crate) async fn record_of(
+    /// Registers an event's schema, ensures its topic, and returns its id and its record.
+    pub(crate) async fn prepare_record(
         &self,
         mut event: Outgoing,
     ) -> Result<(EventId, NewRecord), BusError> {
@@ -305,7 +315,7 @@ impl Publish {
     }
 
     /// Sets the id that this event shares with all events that follow from it, 1 to 256 bytes.
-    /// Default: that of the event being handled, or else this event's own id.
+    /// Default: the correlation id of the event being handled, or else this event's own id.
     pub fn correlation_id(self, id: impl Into<String>) -> Self {
         Self { event: self.event.map(|event| event.with_correlation_id(id.into())), ..self }
     }
@@ -325,7 +335,7 @@ impl Publish {
     /// As [`Self::enqueue`], but appends the event if its topic is a store.
     pub(crate) async fn submit(self) -> Result<Delivery, BusError> {
         let producer = self.bus.client.default_producer()?;
-        let (id, record) = self.bus.record_of(self.event?).await?;
+        let (id, record) = self.bus.prepare_record(self.event?).await?;
         Ok(Delivery { id, record: producer.submit(record).await? })
     }
 }

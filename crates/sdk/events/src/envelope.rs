@@ -15,7 +15,7 @@ mod id;
 mod structured;
 mod write;
 
-use attributes::{Attribute, Attributes, is_json, media_type};
+use attributes::{Attribute, Attributes, TypedAttributes, is_json, media_type};
 pub use id::EventId;
 pub(crate) use id::origin_of;
 pub(crate) use write::Envelope;
@@ -100,10 +100,11 @@ impl Meta {
         attributes: &Attributes<'_>,
         event_type: &str,
     ) -> Result<Self, EnvelopeError> {
-        let (version, time) = attributes.parse()?;
+        let TypedAttributes { version, time } = attributes.parse()?;
         let text = |attribute| attributes.get(attribute).map(str::to_owned);
-        let id = attributes.get(Attribute::Id);
-        let id = id.map_or_else(|| EventId::of_position(record), EventId::of_text);
+        let id = attributes
+            .get(Attribute::Id)
+            .map_or_else(|| EventId::of_position(record), EventId::of_text);
 
         Ok(Self {
             event_type: event_type.to_owned(),
@@ -145,7 +146,8 @@ impl AnyEvent {
     pub fn read(record: &Record, only_type_of_topic: Option<&str>) -> Result<Self, EnvelopeError> {
         let mut attributes = Attributes::of_headers(&record.headers)?;
         let value = record.value.clone().unwrap_or_default();
-        if let Some(format) = attributes.get(Attribute::ContentType).filter(|it| is_structured(it))
+        if let Some(format) = attributes.get(Attribute::ContentType)
+            && is_structured(format)
         {
             return Self::read_structured(record, format, &value);
         }
@@ -222,7 +224,9 @@ impl AnyEvent {
             return Err(DecodeError::OtherType { name: E::NAME, found: quoted(event_type) });
         }
 
-        if let Some(other) = content_type.as_deref().filter(|it| !is_json(it)) {
+        if let Some(other) = content_type.as_deref()
+            && !is_json(other)
+        {
             return Err(DecodeError::ContentType { name: E::NAME, found: quoted(other) });
         }
         E::decode(*version, &self.data)

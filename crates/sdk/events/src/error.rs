@@ -196,7 +196,7 @@ pub enum BusError {
         options: String,
     },
     /// The schema of a type cannot be registered or looked up. No event was sent.
-    #[error("cannot register the schema of subject {subject:?}: {error}{}", cure(.error))]
+    #[error("cannot register the schema of subject {subject:?}: {error}{}", schema_advice(.error))]
     Schema {
         /// The name of the type, followed by `.v2` in version 2, and so on.
         subject: String,
@@ -232,7 +232,7 @@ pub enum BusError {
 }
 
 /// What the author of an event type can do about a rejected schema.
-fn cure(error: &quipu_client::Error) -> &'static str {
+fn schema_advice(error: &quipu_client::Error) -> &'static str {
     if error.code() == Some(ErrorCode::IncompatibleSchema) {
         "\nif the change is intended, publish it as a new version: #[event(version = …, from = …)]"
     } else {
@@ -302,7 +302,7 @@ pub enum BatchError {
     #[error(transparent)]
     NotAdded(#[from] BusError),
     /// These events were added, but the cluster did not acknowledge them.
-    #[error("{} event(s) of a batch are not acknowledged: {}", .0.len(), Named(.0))]
+    #[error("{} event(s) of a batch are not acknowledged: {}", .0.len(), FailureSummary(.0))]
     NotStored(Vec<FailedEvent>),
 }
 
@@ -319,9 +319,9 @@ pub struct FailedEvent {
 }
 
 /// Formats the first failed events of a list, and the first cause.
-struct Named<'a>(&'a [FailedEvent]);
+struct FailureSummary<'a>(&'a [FailedEvent]);
 
-impl fmt::Display for Named<'_> {
+impl fmt::Display for FailureSummary<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for FailedEvent { id, index, .. } in self.0.iter().take(NAMED_EVENTS_MAX) {
             write!(f, "event {index} ({id}), ")?;
@@ -329,7 +329,10 @@ impl fmt::Display for Named<'_> {
         if self.0.len() > NAMED_EVENTS_MAX {
             write!(f, "and {} more, ", self.0.len() - NAMED_EVENTS_MAX)?;
         }
-        self.0.first().map_or(Ok(()), |first| write!(f, "first cause: {}", first.error))
+        if let Some(first) = self.0.first() {
+            write!(f, "first cause: {}", first.error)?;
+        }
+        Ok(())
     }
 }
 
@@ -373,6 +376,9 @@ pub(crate) fn shorten(text: &str, chars_max: usize) -> String {
     if count <= chars_max {
         return text.to_owned();
     }
-    let kept = (chars_max - 1) / 2;
-    text.chars().take(kept).chain(['…']).chain(text.chars().skip(count - kept)).collect()
+
+    let chars_per_side = (chars_max - 1) / 2;
+    let start = text.chars().take(chars_per_side);
+    let end = text.chars().skip(count - chars_per_side);
+    start.chain(['…']).chain(end).collect()
 }

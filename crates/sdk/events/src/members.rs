@@ -17,28 +17,30 @@ pub(crate) struct Member {
     group: String,
     /// The names of the types that it handles, by topic.
     types: BTreeMap<&'static str, BTreeSet<&'static str>>,
-    /// Set when it has stopped, with the message of its error if it has failed.
-    pub(crate) end: OnceLock<Option<String>>,
+    /// Set when the service has stopped. An error is stored as its message.
+    pub(crate) result: OnceLock<Result<(), String>>,
 }
 
 impl Member {
-    pub(crate) fn new(group: &str, handled: impl Iterator<Item = EventType>) -> Arc<Self> {
+    pub(crate) fn new(group: &str, handled_types: impl Iterator<Item = EventType>) -> Arc<Self> {
         let mut types = BTreeMap::<_, BTreeSet<_>>::new();
-        for event_type in handled {
+        for event_type in handled_types {
             types.entry(event_type.topic).or_default().insert(event_type.name);
         }
-        Arc::new(Self { group: group.to_owned(), types, end: OnceLock::new() })
+        Arc::new(Self { group: group.to_owned(), types, result: OnceLock::new() })
     }
 
     /// A topic whose partitions the two would share, although they handle different types of it.
     fn conflict_with(&self, other: &Self) -> Option<&'static str> {
-        if self.group != other.group || other.end.get().is_some() {
+        if self.group != other.group || other.result.get().is_some() {
             return None;
         }
-        let mut topics = self.types.iter();
-        let found =
-            topics.find(|(topic, names)| other.types.get(*topic).is_some_and(|it| it != *names));
-        found.map(|(topic, _)| *topic)
+        for (topic, names) in &self.types {
+            if other.types.get(topic).is_some_and(|other_names| other_names != names) {
+                return Some(*topic);
+            }
+        }
+        None
     }
 }
 
@@ -56,9 +58,12 @@ impl Members {
     #[cfg(feature = "memory")]
     pub(crate) fn failures(&self) -> String {
         let members = self.0.lock();
-        let line = |member: Arc<Member>| {
-            Some(format!("group {}: {}\n", member.group, member.end.get()?.as_ref()?))
-        };
-        members.iter().filter_map(Weak::upgrade).filter_map(line).collect()
+        let mut lines = String::new();
+        for member in members.iter().filter_map(Weak::upgrade) {
+            if let Some(Err(error)) = member.result.get() {
+                lines += &format!("group {}: {error}\n", member.group);
+            }
+        }
+        lines
     }
 }

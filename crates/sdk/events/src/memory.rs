@@ -29,8 +29,8 @@ impl Streams {
         let mut streams = self.0.lock();
         let stream = streams.entry(TypeId::of::<E>()).or_insert_with(|| {
             // The stream gets a bus of its own, because it would keep the bus that owns it alive.
-            let own = Bus::new(bus.client().clone()).topic_prefix(&bus.prefix);
-            let stream = own.stream::<E>(Start::Earliest);
+            let stream_bus = Bus::new(bus.client().clone()).topic_prefix(&bus.prefix);
+            let stream = stream_bus.stream::<E>(Start::Earliest);
             Arc::new(tokio::sync::Mutex::new(stream))
         });
         Arc::clone(stream).downcast().expect("the key is the type of the stream's events")
@@ -63,12 +63,13 @@ impl Bus {
         let next = async { stream.lock().await.next().await };
         let name = E::NAME;
         let topic = self.prefixed(E::TOPIC);
-        if let Ok(Some(read)) = tokio::time::timeout(NEXT_WAIT, next).await {
-            return read.unwrap_or_else(|error| panic!("cannot read the next {name}: {error}"));
+        if let Ok(Some(result)) = tokio::time::timeout(NEXT_WAIT, next).await {
+            return result.unwrap_or_else(|error| panic!("cannot read the next {name}: {error}"));
         }
 
-        let report = Box::pin(report(self.client())).await;
-        let report = report.unwrap_or_else(|error| format!("the broker cannot be read: {error}"));
+        let report = Box::pin(report(self.client()))
+            .await
+            .unwrap_or_else(|error| format!("the broker cannot be read: {error}"));
         let failures = self.members.failures();
         panic!("no further {name} arrived in {topic} within {NEXT_WAIT:?}\n{failures}{report}")
     }
@@ -76,15 +77,22 @@ impl Bus {
 
 /// Describes what the broker holds, one fact per line.
 async fn report(client: &Client) -> quipu_client::Result<String> {
+    let mut lines = describe_topics(client).await?;
+    lines.extend(describe_readers(client).await?);
+    Ok(lines.join("\n"))
+}
+
+/// Describes each topic with its last events, or with its first open dead letters.
+async fn describe_topics(client: &Client) -> quipu_client::Result<Vec<String>> {
     let admin = client.admin();
     let dead_letters = DeadLetters::new(client);
-    let failed = dead_letters.topics().await?;
+    let letter_topics = dead_letters.topics().await?;
 
     let mut lines = Vec::new();
     for topic in admin.list_topics().await? {
         let name = &topic.name;
-        if let Some(failed) = failed.iter().find(|failed| failed.topic == *name) {
-            lines.push(format!("topic {name}: {} open dead letter(s)", failed.open));
+        if let Some(letter_topic) = letter_topics.iter().find(|it| it.topic == *name) {
+            lines.push(format!("topic {name}: {} open dead letter(s)", letter_topic.open));
             let mut open = dead_letters.open(name).await?;
             for _ in 0..LISTED_MAX {
                 let Some(letter) = open.next().await.transpose()? else { break };
@@ -101,15 +109,22 @@ async fn report(client: &Client) -> quipu_client::Result<String> {
             lines.push(format!("  {}", describe(&record?)));
         }
     }
+    Ok(lines)
+}
 
+/// Describes each queue and group.
+async fn describe_readers(client: &Client) -> quipu_client::Result<Vec<String>> {
+    let admin = client.admin();
     let mut groups = admin.list_groups().await?;
     groups.retain(|it| it.group != quipu_types::dead_letters::GROUP);
     let queues = client.queues().describe(None, None).await?;
-    for described in &queues {
-        let name = &described.queue.name;
-        let topic = &described.queue.topic;
-        let open = described.unsettled();
-        let delayed = described.sum(|it| it.delayed);
+
+    let mut lines = Vec::new();
+    for description in &queues {
+        let name = &description.queue.name;
+        let topic = &description.queue.topic;
+        let open = description.unsettled();
+        let delayed = description.sum(|it| it.delayed);
         lines
             .push(format!("queue {name} of {topic}: {open} unsettled event(s), {delayed} delayed"));
     }
@@ -124,15 +139,15 @@ async fn report(client: &Client) -> quipu_client::Result<String> {
         let members = group.members;
         lines.push(format!("group {name}: {members} member(s), {lag} unprocessed event(s)"));
     }
-    Ok(lines.join("\n"))
+    Ok(lines)
 }
 
 fn describe(record: &Record) -> String {
-    let what = match AnyEvent::read(record, None) {
+    let event_type = match AnyEvent::read(record, None) {
         Ok(event) => event.meta().event_type.clone(),
         Err(error) => format!("({error})"),
     };
-    format!("{}@{} {what}", record.partition, record.offset)
+    format!("{}@{} {event_type}", record.partition, record.offset)
 }
 
 #[cfg(test)]

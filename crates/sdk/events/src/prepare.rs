@@ -70,19 +70,22 @@ impl Bus {
         self.register(event_type).await.map(drop)
     }
 
-    /// Why the topic would reject all events of a type. `None` also if the topic cannot be
-    /// described, because publishing does not depend on that.
+    /// Why the topic would reject all events of a type. Returns `None` if it accepts them. An error
+    /// while describing the topic also gives `None`, because publishing may still work.
     async fn rejection_of(&self, event_type: &EventType) -> Option<String> {
-        let topic = framework::topic(self.client(), &self.prefixed(event_type.topic)).await.ok();
-        let topic = topic.filter(|topic| topic.requires_schemas)?;
+        let topic = framework::topic(self.client(), &self.prefixed(event_type.topic)).await.ok()?;
+        if !topic.requires_schemas {
+            return None;
+        }
         if (event_type.schema)().is_none() {
             return Some("it validates schemas, so the type needs #[event(schema)]".to_owned());
         }
 
         let config = self.client().admin().describe_topic(&topic.name).await.ok()?.config;
-        let listed = config.into_iter().find(|entry| entry.key == "event-types")?.value;
-        let is_accepted = listed.is_empty() || listed.split(',').any(|it| it == event_type.name);
-        (!is_accepted)
-            .then(|| format!("add the type to its setting event-types, which is {listed}"))
+        let listed_types = config.into_iter().find(|entry| entry.key == "event-types")?.value;
+        if listed_types.is_empty() || listed_types.split(',').any(|name| name == event_type.name) {
+            return None;
+        }
+        Some(format!("add the type to its setting event-types, which is {listed_types}"))
     }
 }

@@ -39,7 +39,8 @@ impl Publish {
         let queues = bus.client().queues();
         let topic = bus.prefixed(event.event_type.topic);
         event.headers.push(queues.due_header(&topic, due).await?);
-        Ok(queues.ticket(&bus.send(event).await?.receipt).await?)
+        let receipt = bus.send(event).await?.receipt;
+        Ok(queues.ticket(&receipt).await?)
     }
 
     /// Publishes the event, and then waits up to `timeout` until it has left `queue`. The event is
@@ -52,11 +53,12 @@ impl Publish {
         let mut event = self.event?;
         let queues = bus.client().queues();
         let topic = bus.prefixed(event.event_type.topic);
-        let found = Box::pin(queues.handler(&topic, queue, Some(event.event_type.name))).await?;
+        let handling_queue =
+            Box::pin(queues.handler(&topic, queue, Some(event.event_type.name))).await?;
 
         event.headers.push(RecordHeader::new(HANDLED_BY, Some(queue.to_owned().into())));
         let receipt = bus.send(event).await?.receipt;
-        Ok(Box::pin(queues.wait_settled(&found, &receipt, timeout)).await)
+        Ok(Box::pin(queues.wait_settled(&handling_queue, &receipt, timeout)).await)
     }
 }
 

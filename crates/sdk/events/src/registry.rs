@@ -6,14 +6,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use quipu_client::Client;
 use quipu_client::schemas::{
     Compatibility, CompatibilityPolicy, NewSchema, SchemaFormat, SchemaSource, Schemas, schema_uri,
 };
-use quipu_client::{Client, Error};
 use quipu_types::announcement::subject_of;
 use tokio::sync::OnceCell;
 
-use crate::announcer::Announcer;
+use crate::announcer::{Announcer, Role};
 use crate::error::BusError;
 use crate::event::EventType;
 
@@ -29,7 +29,7 @@ pub(crate) struct Registry {
 
 #[derive(Debug, Default)]
 struct Registration {
-    /// Events wait here for the first one, and continue in the order of their arrival.
+    /// Later events wait here while the first event registers, and continue in order of arrival.
     uri: OnceCell<SchemaUri>,
     /// The latest failure. The events that waited for it share it, instead of each waiting for a
     /// timeout of its own.
@@ -50,35 +50,36 @@ impl Registry {
             return Ok(uri.clone());
         }
 
-        let earlier = registration.failure.lock().clone();
+        let failure_before_wait = registration.failure.lock().clone();
         let attempt = async {
-            let latest = registration.failure.lock().clone();
-            let is_earlier =
-                |latest: &_| earlier.as_ref().is_some_and(|it| Arc::ptr_eq(it, latest));
-            if let Some(shared) = latest.filter(|latest| !is_earlier(latest)) {
-                return Err(BusError::clone(&shared));
+            // Share the failure of an attempt that ended while this call was waiting.
+            let latest_failure = registration.failure.lock().clone();
+            if let Some(latest) = latest_failure
+                && failure_before_wait.as_ref().is_none_or(|earlier| !Arc::ptr_eq(earlier, &latest))
+            {
+                return Err(BusError::clone(&latest));
             }
 
-            let registered = Box::pin(register(client.schemas(), event_type)).await;
-            match &registered {
-                Ok(_) => self.announcer.add(client, topic, event_type, false),
+            let result = Box::pin(register(client.schemas(), event_type)).await;
+            match &result {
+                Ok(_) => self.announcer.add(client, topic, event_type, Role::Publisher),
                 Err(error) => *registration.failure.lock() = Some(Arc::new(error.clone())),
             }
-            registered
+            result
         };
         registration.uri.get_or_try_init(|| attempt).await.cloned()
     }
 
     /// Announces the service as a handler of a type.
     pub(crate) fn add_handled(&self, client: &Client, topic: &str, event_type: &EventType) {
-        self.announcer.add(client, topic, event_type, true);
+        self.announcer.add(client, topic, event_type, Role::Handler);
     }
 }
 
 async fn register(schemas: Schemas, event_type: &EventType) -> Result<SchemaUri, BusError> {
     let Some(text) = (event_type.schema)() else { return Ok(None) };
     let subject = subject_of(event_type.name, event_type.version);
-    let new = NewSchema {
+    let schema = NewSchema {
         // New services replay old events, and old services read new ones. serde ignores fields that
         // it does not know.
         initial_compatibility: Some(Compatibility::FullTransitive),
@@ -87,7 +88,7 @@ async fn register(schemas: Schemas, event_type: &EventType) -> Result<SchemaUri,
         ..NewSchema::new(subject.as_str(), SchemaSource::new(SchemaFormat::Json, text))
     };
 
-    let failed = |error: Error| BusError::Schema { subject, error };
-    let registered = schemas.register(new).await.map_err(failed)?;
+    let registered =
+        schemas.register(schema).await.map_err(|error| BusError::Schema { subject, error })?;
     Ok(Some(schema_uri(registered.schema.id).into()))
 }

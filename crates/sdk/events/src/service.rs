@@ -209,9 +209,11 @@ impl Service {
     }
 
     /// The name of the group or queue.
-    fn reader(&self) -> String {
-        let default = || format!("{}{}-consumer", self.bus.prefix, self.bus.service_name());
-        self.queue.as_ref().or(self.group.as_ref()).cloned().unwrap_or_else(default)
+    fn reader_name(&self) -> String {
+        match self.queue.as_ref().or(self.group.as_ref()) {
+            Some(name) => name.clone(),
+            None => format!("{}{}-consumer", self.bus.prefix, self.bus.service_name()),
+        }
     }
 
     /// Subscribes to more topics. In a name, `*` matches any sequence of characters, as in the
@@ -320,7 +322,7 @@ impl fmt::Debug for Service {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let handlers: Vec<_> = self.routes.iter().map(|route| route.signature.name).collect();
         f.debug_struct("Service")
-            .field(if self.queue.is_some() { "queue" } else { "group" }, &self.reader())
+            .field(if self.queue.is_some() { "queue" } else { "group" }, &self.reader_name())
             .field("handlers", &handlers)
             .finish_non_exhaustive()
     }

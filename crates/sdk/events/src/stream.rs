@@ -85,11 +85,13 @@ impl<E: Event> EventStream<E> {
                         Ok(reader.open().await?)
                     }));
                 }
-                State::Opening(opening) => {
-                    let opened = ready!(opening.poll_unpin(context));
-                    self.state = State::Failed;
-                    self.state = State::Open(Box::new(opened.map_err(StreamError::Read)?));
-                }
+                State::Opening(opening) => match ready!(opening.poll_unpin(context)) {
+                    Ok(reader) => self.state = State::Open(Box::new(reader)),
+                    Err(error) => {
+                        self.state = State::Failed;
+                        return Poll::Ready(Some(Err(StreamError::Read(error))));
+                    }
+                },
                 State::Open(reader) => {
                     let Some(record) = ready!(reader.poll_next_unpin(context)) else { break };
                     let record = record.map_err(|error| StreamError::Read(error.into()))?;

@@ -71,12 +71,25 @@ struct Aggregation<E, T, F> {
     add: F,
     /// Created at the first poll, because it needs a runtime.
     checks: Option<Interval>,
-    /// The latest record time that had been read at some moment, and the partitions' end offsets
-    /// after that moment.
-    target: Option<(i64, BTreeMap<u32, u64>)>,
+    target: Option<Target>,
     has_ended: bool,
     /// Whether a late event was logged since the last window closed.
     has_logged_late: bool,
+}
+
+/// What an [`Aggregation`] handles next.
+enum Input<E> {
+    Event(E, Record),
+    End,
+    CheckDue,
+}
+
+/// Windows may close up to `time_ms` once the stream has read up to `end_offsets`.
+struct Target {
+    /// The latest record time that had been read when the end offsets were requested.
+    time_ms: i64,
+    /// By partition.
+    end_offsets: BTreeMap<u32, u64>,
 }
 
 impl<E: Event> EventStream<E> {
@@ -166,26 +179,20 @@ impl<E: Event, T: Default, F: FnMut(&mut T, E)> Aggregation<E, T, F> {
         });
 
         // Both arms are cancel-safe.
-        let event = tokio::select! {
+        let input = tokio::select! {
             biased;
-            _ = checks.tick(), if self.windows.has_due() => None,
-            event = poll_fn(|context| self.events.poll_event(context)) => Some(event.transpose()?),
+            _ = checks.tick(), if self.windows.has_due() => Input::CheckDue,
+            item = poll_fn(|context| self.events.poll_event(context)) => match item.transpose()? {
+                Some((event, record)) => Input::Event(event, record),
+                None => Input::End,
+            },
         };
 
-        match event {
-            Some(Some((event, record))) => {
-                if let Some(value) = self.windows.admit(record.partition, record.timestamp.get()) {
-                    (self.add)(value, event);
-                } else if !std::mem::replace(&mut self.has_logged_late, true) {
-                    let Record { topic, partition, offset, timestamp, .. } = record;
-                    let timestamp_ms = timestamp.get();
-                    let latest_ms = self.windows.latest();
-                    tracing::warn!(%topic, partition, offset, timestamp_ms, latest_ms, "an event is too late for its window: check the clocks of the producers, or increase the grace period");
-                }
-            }
-            Some(None) => self.has_ended = true,
-            None => {
-                self.check().await?;
+        match input {
+            Input::Event(event, record) => self.aggregate(event, &record),
+            Input::End => self.has_ended = true,
+            Input::CheckDue => {
+                self.close_due_windows().await?;
                 // A check that times out would otherwise be followed immediately by the next, and
                 // the reader would not be polled during an outage.
                 if let Some(checks) = &mut self.checks {
@@ -196,21 +203,35 @@ impl<E: Event, T: Default, F: FnMut(&mut T, E)> Aggregation<E, T, F> {
         Ok(())
     }
 
-    async fn check(&mut self) -> Result<(), BusError> {
-        let (time, ends) = match self.target.take() {
+    /// Adds an event to its window, unless the event is late.
+    fn aggregate(&mut self, event: E, record: &Record) {
+        let Record { topic, partition, offset, timestamp, .. } = record;
+        let timestamp_ms = timestamp.get();
+        if let Some(value) = self.windows.admit(*partition, timestamp_ms) {
+            (self.add)(value, event);
+        } else if !self.has_logged_late {
+            self.has_logged_late = true;
+            let latest_ms = self.windows.latest_ms();
+            tracing::warn!(%topic, partition, offset, timestamp_ms, latest_ms, "an event is too late for its window: check the clocks of the producers, or increase the grace period");
+        }
+    }
+
+    /// Closes the windows that are due, if all partitions have been read far enough.
+    async fn close_due_windows(&mut self) -> Result<(), BusError> {
+        let target = match self.target.take() {
             Some(target) => target,
             None => match self.events.topic_ends().await {
-                Ok(ends) => (self.windows.latest(), ends),
+                Ok(end_offsets) => Target { time_ms: self.windows.latest_ms(), end_offsets },
                 // The reader decides when an outage is too long.
                 Err(error) if error.is_unavailable() => return Ok(()),
                 Err(error) => return Err(error.into()),
             },
         };
 
-        if self.events.has_read(&ends) {
-            self.windows.advance(time);
+        if self.events.has_read(&target.end_offsets) {
+            self.windows.advance(target.time_ms);
         } else {
-            self.target = Some((time, ends));
+            self.target = Some(target);
         }
         Ok(())
     }

@@ -7,6 +7,7 @@ use std::fmt;
 use crate::error::{DecodeError, QUOTED_CHARS_MAX, shorten};
 use crate::event::Event;
 
+/// Parses data of a version, and applies the event if a state is given.
 type Apply<A> = Box<dyn Fn(Option<&mut A>, u32, &[u8]) -> Result<(), DecodeError> + Send + Sync>;
 
 /// The function of each event type of an [`Aggregate`](crate::Aggregate).
@@ -37,20 +38,30 @@ impl<A> Fold<A> {
         self
     }
 
-    /// Parses an event, and applies it if there is a state.
+    /// Parses an event, and applies it to `state`.
     pub(super) fn apply(
         &self,
-        state: Option<&mut A>,
+        state: &mut A,
         name: &str,
         version: u32,
         data: &[u8],
     ) -> Result<(), String> {
-        let apply = self.0.get(name).ok_or_else(|| {
+        let apply = self.function_of(name)?;
+        apply(Some(state), version, data).map_err(|error| error.to_string())
+    }
+
+    /// Checks that [`Self::apply`] could parse an event.
+    pub(super) fn check(&self, name: &str, version: u32, data: &[u8]) -> Result<(), String> {
+        let apply = self.function_of(name)?;
+        apply(None, version, data).map_err(|error| error.to_string())
+    }
+
+    fn function_of(&self, name: &str) -> Result<&Apply<A>, String> {
+        self.0.get(name).ok_or_else(|| {
             let aggregate = type_name::<A>();
             let name = shorten(name, QUOTED_CHARS_MAX);
             format!("the fold of {aggregate} does not know the type {name:?}: add it to the fold")
-        })?;
-        apply(state, version, data).map_err(|error| error.to_string())
+        })
     }
 }
 

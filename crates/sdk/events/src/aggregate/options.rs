@@ -1,4 +1,5 @@
-//! Counts the `Some`s of a value. JSON loses those whose content it writes as `null`.
+//! Counts the `Some`s of a value. JSON loses each `Some` whose content it writes as `null`, so a
+//! count that changes in a round trip shows that a snapshot would change the state.
 
 use serde::ser::{self, Serialize, Serializer};
 use serde_json::{Error, Result};

@@ -22,14 +22,21 @@ pub struct Replay {
     range: ReaderBuilder,
     tenant: Option<String>,
     types: Option<BTreeSet<String>>,
-    /// `Some(None)` if the store could not be opened.
-    reader: Option<Option<Reader>>,
+    state: State,
+}
+
+#[derive(Debug)]
+enum State {
+    New,
+    Open(Box<Reader>),
+    /// The store could not be opened.
+    Failed,
 }
 
 impl Replay {
     pub(super) fn new(bus: Bus, store: &str, tenant: Option<String>) -> Self {
         let range = bus.client().replay(store);
-        Self { bus, store: NewTopic::store(store), range, tenant, types: None, reader: None }
+        Self { bus, store: NewTopic::store(store), range, tenant, types: None, state: State::New }
     }
 
     /// Where to start. Default: at the earliest event.
@@ -64,15 +71,18 @@ impl Replay {
     }
 
     async fn read(&mut self) -> Result<Option<AnyEvent>, StreamError> {
-        if self.reader.is_none() {
-            let opened = Box::pin(open(&self.bus, self.store.clone(), self.range.clone())).await;
-            self.reader = Some(None);
-            self.reader = Some(Some(opened?));
+        if matches!(self.state, State::New) {
+            match Box::pin(open(&self.bus, self.store.clone(), self.range.clone())).await {
+                Ok(reader) => self.state = State::Open(Box::new(reader)),
+                Err(error) => {
+                    self.state = State::Failed;
+                    return Err(error.into());
+                }
+            }
         }
+        let State::Open(reader) = &mut self.state else { return Ok(None) };
 
-        while let Some(Some(reader)) = &mut self.reader
-            && let Some(record) = reader.next().await.transpose().map_err(BusError::from)?
-        {
+        while let Some(record) = reader.next().await.transpose().map_err(BusError::from)? {
             if record.header(REDRIVE_COUNT).is_some() {
                 continue;
             }
@@ -83,9 +93,11 @@ impl Replay {
                 StreamError::Envelope { topic, partition, offset, error }
             })?;
 
-            if (self.tenant.is_none() || self.tenant == event.meta().tenant)
-                && self.types.as_ref().is_none_or(|it| it.contains(&event.meta().event_type))
-            {
+            let meta = event.meta();
+            let matches_tenant = self.tenant.is_none() || self.tenant == meta.tenant;
+            let matches_type =
+                self.types.as_ref().is_none_or(|types| types.contains(&meta.event_type));
+            if matches_tenant && matches_type {
                 return Ok(Some(event));
             }
         }

@@ -34,11 +34,20 @@ pub(super) struct Snapshot<S> {
 /// Returns the JSON of a snapshot if it can be parsed back. A load does not wait for that check.
 pub(super) type Encoded = Box<dyn FnOnce() -> serde_json::Result<Vec<u8>> + Send + Sync>;
 
+/// The end of an aggregate's stream of snapshots.
+pub(super) struct LastSnapshot<S> {
+    /// The stream's last revision. It is 0 if the stream is empty or cannot be read.
+    pub(super) head: u64,
+    /// `None` if there is no snapshot, or if it is invalid or has another tag.
+    pub(super) snapshot: Option<Snapshot<S>>,
+}
+
 pub(super) struct Snapshots {
     bus: Bus,
     store: String,
     /// The aggregates whose save is in progress, or has just failed.
     saving: Mutex<HashSet<String>>,
+    /// When a read last found the store missing or forbidden.
     unreadable_at: Mutex<Option<Instant>>,
 }
 
@@ -48,15 +57,11 @@ impl Snapshots {
         Self { bus, store, saving: Mutex::default(), unreadable_at: Mutex::default() }
     }
 
-    /// The head of an aggregate's stream of snapshots, and the last one if it is usable.
-    pub(super) async fn last<A: DeserializeOwned>(
-        &self,
-        id: &str,
-        tag: &str,
-    ) -> (u64, Option<Snapshot<A>>) {
+    /// Reads the last snapshot of an aggregate.
+    pub(super) async fn last<A: DeserializeOwned>(&self, id: &str, tag: &str) -> LastSnapshot<A> {
         let store = &self.store;
         if self.unreadable_at.lock().is_some_and(|at| at.elapsed() < PAUSE) {
-            return (0, None);
+            return LastSnapshot { head: 0, snapshot: None };
         }
 
         let page = match self.bus.client().streams().last(store, id).await {
@@ -68,21 +73,35 @@ impl Snapshots {
                 if !error.is_not_found() && error.code() != Some(ErrorCode::InvalidStream) {
                     tracing::warn!(store, id, %error, "cannot read the snapshot; folding all events");
                 }
-                return (0, None);
+                return LastSnapshot { head: 0, snapshot: None };
             }
         };
 
-        let has_other_tag = |value: &[u8]| {
-            serde_json::from_slice::<Snapshot<IgnoredAny>>(value).is_ok_and(|it| it.tag != tag)
-        };
-        let value = page.events.first().and_then(|it| it.value.as_deref());
-        let parsed = value.filter(|it| !has_other_tag(it)).map(serde_json::from_slice).transpose();
-        let snapshot = parsed.unwrap_or_else(|error| {
-            let error = shorten(&error.to_string(), REASON_CHARS_MAX);
-            tracing::warn!(store, id, error, "the snapshot is invalid; folding all events");
-            None
-        });
-        (page.head, snapshot)
+        let value = page.events.first().and_then(|event| event.value.as_deref());
+        LastSnapshot {
+            head: page.head,
+            snapshot: value.and_then(|value| self.parse(id, tag, value)),
+        }
+    }
+
+    /// Returns `None` if the snapshot has another tag, or is invalid.
+    fn parse<A: DeserializeOwned>(&self, id: &str, tag: &str, value: &[u8]) -> Option<Snapshot<A>> {
+        // The state under another tag may have other fields, which is no reason to warn.
+        if let Ok(outline) = serde_json::from_slice::<Snapshot<IgnoredAny>>(value)
+            && outline.tag != tag
+        {
+            return None;
+        }
+
+        match serde_json::from_slice(value) {
+            Ok(snapshot) => Some(snapshot),
+            Err(error) => {
+                let store = &self.store;
+                let error = shorten(&error.to_string(), REASON_CHARS_MAX);
+                tracing::warn!(store, id, error, "the snapshot is invalid; folding all events");
+                None
+            }
+        }
     }
 
     pub(super) async fn save(
@@ -109,11 +128,13 @@ impl Snapshots {
         let this = Arc::clone(self);
         let id = id.to_owned();
         let mut saving = self.saving.lock();
-        if saving.len() == SAVES_MAX || !saving.insert(id.clone()) {
+        if saving.len() == SAVES_MAX || saving.contains(&id) {
             return;
         }
+        saving.insert(id.clone());
 
         spawn_detached(async move {
+            // A conflict means that another process has just saved a snapshot.
             if let Err(error) = Box::pin(this.save(&id, Expected::Revision(head), snapshot)).await
                 && error.actual_revision().is_none()
             {

@@ -54,9 +54,11 @@ impl Attribute {
     }
 
     pub(super) const fn header(self) -> &'static str {
-        HEADERS[self as usize].1
+        let (_, header) = HEADERS[self as usize];
+        header
     }
 
+    /// The name in `CloudEvents`. Only the header `content-type` is not that name after `ce_`.
     pub(super) fn name(self) -> &'static str {
         self.header().strip_prefix("ce_").unwrap_or("datacontenttype")
     }
@@ -76,19 +78,25 @@ impl Attribute {
     fn check_length(self, actual: usize) -> Result<(), EnvelopeError> {
         let limit =
             if self == Self::CorrelationId { CORRELATION_BYTES_MAX } else { ATTRIBUTE_BYTES_MAX };
-        match actual {
-            0 => Err(EnvelopeError::Empty { attribute: self.name() }),
-            _ if actual > limit => {
-                Err(EnvelopeError::TooLong { attribute: self.name(), actual, limit })
-            }
-            _ => Ok(()),
+        if actual == 0 {
+            return Err(EnvelopeError::Empty { attribute: self.name() });
         }
+        if actual > limit {
+            return Err(EnvelopeError::TooLong { attribute: self.name(), actual, limit });
+        }
+        Ok(())
     }
 }
 
 /// The attributes of one event. Each was given once, as text of an allowed length.
 #[derive(Debug, Default)]
 pub(super) struct Attributes<'a>([Option<Cow<'a, str>>; HEADERS.len()]);
+
+/// The values of the attributes that are not free text.
+pub(super) struct TypedAttributes {
+    pub(super) version: u32,
+    pub(super) time: Option<TimestampMs>,
+}
 
 impl<'a> Attributes<'a> {
     pub(super) fn of_headers(headers: &'a [RecordHeader]) -> Result<Self, EnvelopeError> {
@@ -99,7 +107,9 @@ impl<'a> Attributes<'a> {
         let mut attributes = Self::default();
         for header in headers {
             let key = header.key();
-            let Some((attribute, _)) = HEADERS.iter().find(|(_, it)| *it == key) else { continue };
+            let Some((attribute, _)) = HEADERS.iter().find(|(_, name)| *name == key) else {
+                continue;
+            };
             let value = header.value().map_or(&[][..], |value| &value[..]);
             let text = str::from_utf8(value)
                 .map_err(|_| attribute.invalid(&String::from_utf8_lossy(value), "UTF-8 text"))?;
@@ -124,22 +134,32 @@ impl<'a> Attributes<'a> {
         self.0[attribute as usize].as_deref()
     }
 
-    /// Checks the attributes that are not free text. Returns the event's version, and its time if
-    /// it has one.
-    pub(super) fn parse(&self) -> Result<(u32, Option<TimestampMs>), EnvelopeError> {
-        if let Some(other) = self.get(Attribute::SpecVersion).filter(|it| *it != SPEC_VERSION) {
-            return Err(Attribute::SpecVersion.invalid(other, SPEC_VERSION));
+    /// Checks and parses the attributes that are not free text.
+    pub(super) fn parse(&self) -> Result<TypedAttributes, EnvelopeError> {
+        if let Some(spec_version) = self.get(Attribute::SpecVersion)
+            && spec_version != SPEC_VERSION
+        {
+            return Err(Attribute::SpecVersion.invalid(spec_version, SPEC_VERSION));
         }
 
-        let version = self.get(Attribute::Version).map_or(Ok(1), |text| {
-            let version = text.parse::<u32>().ok().filter(|version| *version > 0);
-            version.ok_or_else(|| Attribute::Version.invalid(text, "a number from 1 to 4294967295"))
-        })?;
-        let time = self.get(Attribute::Time).map(|text| match text.parse::<jiff::Timestamp>() {
-            Ok(time) => Ok(TimestampMs::new(time.as_millisecond())),
-            Err(_) => Err(Attribute::Time.invalid(text, "a time such as 2026-01-01T00:00:00Z")),
-        });
-        Ok((version, time.transpose()?))
+        Ok(TypedAttributes {
+            version: self.get(Attribute::Version).map_or(Ok(1), parse_version)?,
+            time: self.get(Attribute::Time).map(parse_time).transpose()?,
+        })
+    }
+}
+
+fn parse_version(text: &str) -> Result<u32, EnvelopeError> {
+    match text.parse::<u32>() {
+        Ok(0) | Err(_) => Err(Attribute::Version.invalid(text, "a number from 1 to 4294967295")),
+        Ok(version) => Ok(version),
+    }
+}
+
+fn parse_time(text: &str) -> Result<TimestampMs, EnvelopeError> {
+    match text.parse::<jiff::Timestamp>() {
+        Ok(time) => Ok(TimestampMs::new(time.as_millisecond())),
+        Err(_) => Err(Attribute::Time.invalid(text, "a time such as 2026-01-01T00:00:00Z")),
     }
 }
 

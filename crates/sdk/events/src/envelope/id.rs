@@ -30,9 +30,12 @@ impl EventId {
     /// section 6.2), which saves a system call for random bytes per event.
     pub(crate) fn generate() -> Self {
         let now = wall();
-        let id = match LAST.get() {
-            Some((at, last)) if at == now => last + 1,
-            Some(_) | None => Uuid::now_v7().as_u128(),
+        let id = if let Some((generated_at, last_id)) = LAST.get()
+            && generated_at == now
+        {
+            last_id + 1
+        } else {
+            Uuid::now_v7().as_u128()
         };
         LAST.set(Some((now, id)));
         Self::of_uuid(Uuid::from_u128(id))
@@ -48,8 +51,10 @@ impl EventId {
     }
 
     pub(super) fn of_position(record: &Record) -> Self {
-        let own = || Self(origin(&record.topic, record.partition, record.offset).into());
-        origin_of(record).map_or_else(own, Self::of_text)
+        match origin_of(record) {
+            Some(first_position) => Self::of_text(first_position),
+            None => Self(origin(&record.topic, record.partition, record.offset).into()),
+        }
     }
 
     /// The id as text.
@@ -65,8 +70,8 @@ impl EventId {
 
 /// The position `topic/partition@offset` at which a redriven dead letter was first stored.
 pub(crate) fn origin_of(record: &Record) -> Option<&str> {
-    let origin = str::from_utf8(record.header(REDRIVE_ORIGIN)??).ok();
-    origin.filter(|origin| (1..=ATTRIBUTE_BYTES_MAX).contains(&origin.len()))
+    let value = record.header(REDRIVE_ORIGIN).flatten()?;
+    str::from_utf8(value).ok().filter(|origin| (1..=ATTRIBUTE_BYTES_MAX).contains(&origin.len()))
 }
 
 impl fmt::Display for EventId {

@@ -38,8 +38,11 @@ pub(super) fn read(value: &Bytes) -> Result<(Attributes<'static>, Bytes), Envelo
         (Some(_), Some(_)) => return Err(malformed("it has both data and data_base64; keep one")),
         (Some(data), None) => {
             let is_text = attributes.get(Attribute::ContentType).is_some_and(|it| !is_json(it));
-            let text = if is_text { text_of(data) } else { None };
-            text.map_or_else(|| value.slice_ref(data.get().as_bytes()), Bytes::from)
+            if is_text && let Some(text) = text_of(data) {
+                Bytes::from(text)
+            } else {
+                value.slice_ref(data.get().as_bytes())
+            }
         }
         (None, Some(encoded)) => {
             let decoded = text_of(encoded).and_then(|text| STANDARD.decode(text).ok());
@@ -83,18 +86,21 @@ pub(super) fn read_tagged(value: &Bytes) -> Option<Tagged> {
 
 impl<'a> Fields<'a> {
     fn add(&mut self, name: &str, value: &'a RawValue) -> Result<(), EnvelopeError> {
-        let (attribute, slot) = match (name, Attribute::named(name)) {
-            (_, Some(attribute)) => {
-                let number = || (attribute == Attribute::Version).then(|| value.get().to_owned());
-                let text = text_of(value).or_else(number);
-                let text = text.ok_or_else(|| attribute.invalid(value.get(), "a JSON string"))?;
-                return self.attributes.set(attribute, text.into());
-            }
-            ("data", None) => ("data", &mut self.data),
-            ("data_base64", None) => ("data_base64", &mut self.data_base64),
-            (_, None) => return Ok(()),
-        };
+        if let Some(attribute) = Attribute::named(name) {
+            let text = match text_of(value) {
+                Some(text) => text,
+                // The version may also be a JSON number.
+                None if attribute == Attribute::Version => value.get().to_owned(),
+                None => return Err(attribute.invalid(value.get(), "a JSON string")),
+            };
+            return self.attributes.set(attribute, text.into());
+        }
 
+        let (attribute, slot) = match name {
+            "data" => ("data", &mut self.data),
+            "data_base64" => ("data_base64", &mut self.data_base64),
+            _ => return Ok(()),
+        };
         match slot.replace(value) {
             Some(_) => Err(EnvelopeError::Repeated { attribute }),
             None => Ok(()),
@@ -122,6 +128,7 @@ impl<'a> Visitor<'a> for Fields<'a> {
     }
 }
 
+/// Returns `None` if the value is not a JSON string.
 fn text_of(value: &RawValue) -> Option<String> {
     serde_json::from_str(value.get()).ok()
 }

@@ -8,8 +8,10 @@ use super::id::EventId;
 use super::is_structured;
 use crate::error::EnvelopeError;
 
-/// The header that `CloudEvents` requires next to `ce_authid`, and its value for an end user.
-const AUTH_TYPE: (&str, &str) = ("ce_authtype", "app_user");
+/// The header that `CloudEvents` requires next to `ce_authid`.
+const AUTH_TYPE_HEADER: &str = "ce_authtype";
+/// The value of that header for an end user.
+const AUTH_TYPE_USER: &str = "app_user";
 /// The largest number of headers that an event gets, including those of its trace.
 const HEADERS_EXPECTED: usize = 14;
 
@@ -69,7 +71,7 @@ impl Envelope {
         }
         if let Some(user) = &self.user {
             headers.push(Attribute::User.with(user.clone())?);
-            headers.push(RecordHeader::new(AUTH_TYPE.0, Some(AUTH_TYPE.1.into())));
+            headers.push(RecordHeader::new(AUTH_TYPE_HEADER, Some(AUTH_TYPE_USER.into())));
         }
 
         if let Some(id) = &self.correlation_id {
@@ -94,19 +96,21 @@ pub fn add_envelope(
     source: &str,
     event_type: &str,
 ) -> Result<NewRecord, EnvelopeError> {
-    let own = std::mem::take(&mut record.headers);
+    let given_headers = std::mem::take(&mut record.headers);
     let mut envelope = Envelope::new(event_type.to_owned().into(), 1);
-    if let Some(id) = Attributes::of_headers(&own)?.get(Attribute::Id) {
+    if let Some(id) = Attributes::of_headers(&given_headers)?.get(Attribute::Id) {
         envelope.id = EventId::of_text(id);
     }
 
     let mut record = envelope.write(record, source)?;
-    record.headers.retain(|header| own.iter().all(|it| it.key() != header.key()));
-    record.headers.extend(own);
+    record.headers.retain(|header| given_headers.iter().all(|given| given.key() != header.key()));
+    record.headers.extend(given_headers);
 
     let attributes = Attributes::of_headers(&record.headers)?;
     attributes.parse()?;
-    if let Some(format) = attributes.get(Attribute::ContentType).filter(|it| is_structured(it)) {
+    if let Some(format) = attributes.get(Attribute::ContentType)
+        && is_structured(format)
+    {
         // A reader would ignore the headers, and take the type from the value.
         let expected = "the format of the data, because a structured event has its own type";
         return Err(Attribute::ContentType.invalid(format, expected));

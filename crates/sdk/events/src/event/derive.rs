@@ -61,8 +61,10 @@ pub fn upcast<Old: Event, E: Event + From<Old>>(
 
     let old = Old::decode(version, data)?;
     catch_unwind(AssertUnwindSafe(|| E::from(old))).map_err(|payload| {
-        let text = payload.downcast_ref::<&str>().copied();
-        let text = text.or_else(|| payload.downcast_ref::<String>().map(String::as_str));
+        let text = payload
+            .downcast_ref::<&str>()
+            .copied()
+            .or_else(|| payload.downcast_ref::<String>().map(String::as_str));
         let message = shorten(text.unwrap_or("no message"), REASON_CHARS_MAX);
         DecodeError::UpcastPanicked { name: E::NAME, from: Old::VERSION, to: E::VERSION, message }
     })

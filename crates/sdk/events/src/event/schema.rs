@@ -33,42 +33,63 @@ pub fn schema_of<E: Event + JsonSchema>(owner: Option<&str>) -> String {
     }
 
     let mut closed = open.clone();
-    if close(&mut closed, false) { closed.to_string() } else { open.to_string() }
+    match close(&mut closed, Coverage::Whole) {
+        Ok(()) => closed.to_string(),
+        Err(PartIsReference) => open.to_string(),
+    }
 }
 
-/// Closes the objects in a schema or a list of schemas. `is_part` means that another schema
-/// describes further fields of the same object. Returns `false` if such a part is a reference,
-/// whose target must not be closed. Only recursive types have references.
-fn close(schema: &mut Value, is_part: bool) -> bool {
-    if let Value::Array(schemas) = schema {
-        return schemas.iter_mut().all(|schema| close(schema, is_part));
-    }
-    let Value::Object(schema) = schema else { return true };
+/// How much of an object a schema describes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Coverage {
+    Whole,
+    /// Another schema describes further fields of the same object.
+    Part,
+}
 
+/// A reference describes part of an object, so its target must not be closed. Only recursive types
+/// have references.
+struct PartIsReference;
+
+/// Closes the objects in a schema or a list of schemas.
+fn close(schema: &mut Value, coverage: Coverage) -> Result<(), PartIsReference> {
+    if let Value::Array(schemas) = schema {
+        return schemas.iter_mut().try_for_each(|schema| close(schema, coverage));
+    }
+    let Value::Object(schema) = schema else { return Ok(()) };
+
+    let is_part = coverage == Coverage::Part;
     let count = |keywords: &[&str]| keywords.iter().filter(|it| schema.contains_key(**it)).count();
     let combinators = count(&COMBINATORS);
     let other_fields = count(&OTHER_FIELDS);
-    let names_fields = schema.get("properties").and_then(Value::as_object).map(|it| !it.is_empty());
+    let field_count = schema.get("properties").and_then(Value::as_object).map(Map::len);
     let has_parts = is_part
-        || names_fields == Some(true)
+        || field_count.is_some_and(|count| count > 0)
         || combinators + other_fields > 1
         || schema.get("allOf").and_then(Value::as_array).is_some_and(|all| all.len() > 1);
 
     if has_parts && schema.contains_key("$ref") {
-        return false;
+        return Err(PartIsReference);
     }
-    if names_fields.is_some() && !is_part && combinators + other_fields == 0 {
+    if field_count.is_some() && !is_part && combinators + other_fields == 0 {
         schema.insert("additionalProperties".to_owned(), false.into());
     }
 
-    schema.iter_mut().all(|(keyword, value)| match keyword.as_str() {
-        "properties" | "patternProperties" | "definitions" => {
-            value.as_object_mut().is_none_or(|named| named.values_mut().all(|it| close(it, false)))
+    let branch_coverage = if has_parts { Coverage::Part } else { Coverage::Whole };
+    for (keyword, value) in schema.iter_mut() {
+        match keyword.as_str() {
+            "properties" | "patternProperties" | "definitions" => {
+                let Some(named_schemas) = value.as_object_mut() else { continue };
+                for named_schema in named_schemas.values_mut() {
+                    close(named_schema, Coverage::Whole)?;
+                }
+            }
+            "items" | "additionalProperties" => close(value, Coverage::Whole)?,
+            keyword if COMBINATORS.contains(&keyword) => close(value, branch_coverage)?,
+            _ => {}
         }
-        "items" | "additionalProperties" => close(value, false),
-        keyword if COMBINATORS.contains(&keyword) => close(value, has_parts),
-        _ => true,
-    })
+    }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -167,8 +188,8 @@ mod tests {
     #[test]
     fn a_reference_that_describes_a_part_of_an_object_prevents_closing() {
         let mut whole = json!({"properties": {"next": {"$ref": "#"}}});
-        assert!(close(&mut whole, false));
+        assert!(close(&mut whole, Coverage::Whole).is_ok());
         let mut part = json!({"properties": {"tag": {}}, "allOf": [{"$ref": "#/definitions/A"}]});
-        assert!(!close(&mut part, false));
+        assert!(close(&mut part, Coverage::Whole).is_err());
     }
 }

@@ -120,6 +120,7 @@ impl Stopping {
     /// Whether the service is stopping.
     #[must_use]
     pub fn is_stopping(&self) -> bool {
+        // An error means that the service no longer exists.
         *self.0.borrow() || self.0.has_changed().is_err()
     }
 
@@ -133,10 +134,12 @@ impl Stopping {
 #[diagnostic::do_not_recommend]
 impl<T: Clone + Send + 'static> FromEvent for State<T> {
     fn from_event(call: &Call) -> Result<Self, Nack> {
-        let state = call.context.states.get(&TypeId::of::<T>());
-        // The check at startup does not see the states that an application's `FromEvent` uses.
-        let missing = || format!("no state of type {}: call Service::state", type_name::<T>());
-        let state = state.and_then(|state| state.downcast_ref::<T>()).ok_or_else(missing)?;
+        let entry = call.context.states.get(&TypeId::of::<T>());
+        let Some(state) = entry.and_then(|state| state.downcast_ref::<T>()) else {
+            // The check at startup does not see the states that an application's `FromEvent` uses.
+            let reason = format!("no state of type {}: call Service::state", type_name::<T>());
+            return Err(reason.into());
+        };
         Ok(Self(state.clone()))
     }
 

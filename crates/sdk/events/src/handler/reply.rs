@@ -140,12 +140,13 @@ impl Replies {
     /// Publishes the replies, and waits until all are stored.
     pub(super) async fn publish(self, call: &Call) -> Result<(), Nack> {
         let context = &call.context;
-        let handled = call.event.meta();
+        let cause = call.event.meta();
         let mut deliveries = Vec::with_capacity(self.0.len());
         for (position, mut reply) in (0..).zip(self.0) {
-            reply.envelope.id = handled.reply_id(&context.group, position, reply.event_type.name);
-            let enqueued = Box::pin(context.bus.send(reply).submit()).await;
-            deliveries.push(enqueued.map_err(not_published)?);
+            reply.envelope.id = cause.reply_id(&context.group, position, reply.event_type.name);
+            let delivery =
+                Box::pin(context.bus.send(reply).submit()).await.map_err(not_published)?;
+            deliveries.push(delivery);
         }
 
         for delivery in deliveries {
@@ -164,9 +165,13 @@ impl Meta {
         let event_type = event_type.as_bytes();
         let id = self.id.as_str();
         // In a store, different streams may have the same id.
-        match self.revision().and(self.key.as_deref()).map(String::from_utf8_lossy) {
-            Some(stream) => reply_id(position, event_type, [group, source, id, &*stream]),
-            None => reply_id(position, event_type, [group, source, id]),
+        if self.revision().is_some()
+            && let Some(key) = &self.key
+        {
+            let stream = String::from_utf8_lossy(key);
+            reply_id(position, event_type, [group, source, id, &*stream])
+        } else {
+            reply_id(position, event_type, [group, source, id])
         }
     }
 }
@@ -195,16 +200,16 @@ fn reply_id<const N: usize>(position: u64, event_type: &[u8], cause: [&str; N]) 
 
 /// What happens to a handled event whose reply has failed.
 pub fn not_published(error: BusError) -> Nack {
-    let why = format!("cannot publish the reply: {error}");
-    let is_deleted = matches!(&error, BusError::Client(error) if error.is_not_found());
-    let nack = if is_deleted {
+    let reason = format!("cannot publish the reply: {error}");
+    let is_topic_deleted = matches!(&error, BusError::Client(error) if error.is_not_found());
+    let nack = if is_topic_deleted {
         // The next attempt creates the topic again.
-        Nack::from(why)
+        Nack::from(reason)
     } else if error.retry() != Retry::Never || matches!(error, BusError::Client(Error::Closed)) {
         // An outage of the cluster is no reason to dead-letter the event.
-        Nack::defer(with_jitter(UNAVAILABLE_PAUSE), why)
+        Nack::defer(with_jitter(UNAVAILABLE_PAUSE), reason)
     } else {
-        Nack::dead_letter(why)
+        Nack::dead_letter(reason)
     };
     nack.with_error_type("reply-rejected")
 }

@@ -32,9 +32,12 @@ impl Service {
 
     /// The topics that are subscribed to by name.
     pub(super) fn named_topics(&self) -> BTreeSet<String> {
-        let of_types = self.routes.iter().filter_map(|route| Some(route.event_type?.topic));
-        let added = self.topics.iter().filter(|name| !name.contains('*')).cloned();
-        of_types.map(|topic| self.bus.prefixed(topic).into_owned()).chain(added).collect()
+        let handler_topics = self.routes.iter().filter_map(|route| Some(route.event_type?.topic));
+        let added_topics = self.topics.iter().filter(|name| !name.contains('*')).cloned();
+        handler_topics
+            .map(|topic| self.bus.prefixed(topic).into_owned())
+            .chain(added_topics)
+            .collect()
     }
 
     /// The topics that must exist: those that are subscribed to by name, and those of the replies.
@@ -83,23 +86,24 @@ impl Service {
         if self.unknown_types.is_some() && self.routes.iter().any(|it| it.event_type.is_none()) {
             let reason = "it has no effect, because the handler of AnyEvent takes every type: \
                           remove one of the two";
-            problems.push(setting("unknown_types", reason));
+            problems.push(invalid_setting("unknown_types", reason));
         }
         problems
     }
 
     fn state_problems(&self) -> Vec<StartProblem> {
         let mut problems = Vec::new();
-        let mut given = BTreeSet::new();
+        let mut given_states = BTreeSet::new();
         for (state, _) in &self.states {
-            if !given.insert(state.id) {
+            let is_new = given_states.insert(state.id);
+            if !is_new {
                 problems.push(StartProblem::TwoStates { state: state.name });
             }
         }
 
         let handlers = self.routes.iter().map(|route| &route.signature);
         for function in handlers.chain(self.layers.iter().map(|layer| &layer.signature)) {
-            for state in function.states.iter().filter(|state| !given.contains(&state.id)) {
+            for state in function.states.iter().filter(|state| !given_states.contains(&state.id)) {
                 problems
                     .push(StartProblem::MissingState { handler: function.name, state: state.name });
             }
@@ -116,7 +120,7 @@ impl Service {
                 } else {
                     error.to_string()
                 };
-                problems.push(setting("topics", reason));
+                problems.push(invalid_setting("topics", reason));
             }
         }
 
@@ -126,49 +130,56 @@ impl Service {
             let types = route.event_type.iter().chain(&route.reply_types);
             for error in types.filter_map(|it| TopicName::new(&self.bus.prefixed(it.topic)).err()) {
                 let handler = route.signature.name;
-                problems
-                    .push(setting("on", format!("an event of {handler} has no topic: {error}")));
+                let reason = format!("an event of {handler} has no topic: {error}");
+                problems.push(invalid_setting("on", reason));
             }
         }
 
-        let mut valid = self.named_topics().into_iter().filter(|it| TopicName::new(it).is_ok());
-        let default = format!("{{topic}}{}", dead_letters::TOPIC_SUFFIX);
-        let template = self.dead_letters.as_ref().unwrap_or(&default);
-        let invalid_template = valid.find_map(|topic| match dead_letter_topic(template, &topic) {
-            Ok(name) => TopicName::new(&name).err().map(|error| error.to_string()),
-            Err(error) => Some(error.to_string()),
-        });
-        if let Some(reason) = invalid_template {
-            problems.push(setting("dead_letters", reason));
+        if let Some(reason) = self.template_error() {
+            problems.push(invalid_setting("dead_letters", reason));
         }
         problems
     }
 
-    fn queue_problems(&self) -> Vec<StartProblem> {
-        let is_queue = self.queue.is_some();
-        let needs_queue = "it applies only to queues: remove it, or call Service::queue";
-        let conflicts = [
-            (!is_queue && self.lock.is_some(), "lock", needs_queue),
-            (!is_queue && self.types.is_some(), "types", needs_queue),
-            (
-                is_queue && self.group.is_some(),
-                "group",
-                "the service has a queue: remove one of them",
-            ),
-            (
-                is_queue && self.patterns().next().is_some(),
-                "topics",
-                "a queue cannot follow a pattern: name each topic, or use a group",
-            ),
-        ];
+    /// Why the template gives no valid dead-letter topic for one of the named topics.
+    fn template_error(&self) -> Option<String> {
+        let default = format!("{{topic}}{}", dead_letters::TOPIC_SUFFIX);
+        let template = self.dead_letters.as_ref().unwrap_or(&default);
+        // An invalid topic is reported as a problem of its own.
+        let mut valid_topics =
+            self.named_topics().into_iter().filter(|topic| TopicName::new(topic).is_ok());
+        valid_topics.find_map(|topic| match dead_letter_topic(template, &topic) {
+            Ok(name) => TopicName::new(&name).err().map(|error| error.to_string()),
+            Err(error) => Some(error.to_string()),
+        })
+    }
 
-        let found = conflicts.into_iter().filter(|(applies, ..)| *applies);
-        found.map(|(_, name, reason)| setting(name, reason)).collect()
+    fn queue_problems(&self) -> Vec<StartProblem> {
+        let mut problems = Vec::new();
+        if self.queue.is_some() {
+            if self.group.is_some() {
+                problems
+                    .push(invalid_setting("group", "the service has a queue: remove one of them"));
+            }
+            if self.patterns().next().is_some() {
+                let reason = "a queue cannot follow a pattern: name each topic, or use a group";
+                problems.push(invalid_setting("topics", reason));
+            }
+        } else {
+            let reason = "it applies only to queues: remove it, or call Service::queue";
+            if self.lock.is_some() {
+                problems.push(invalid_setting("lock", reason));
+            }
+            if self.types.is_some() {
+                problems.push(invalid_setting("types", reason));
+            }
+        }
+        problems
     }
 
     fn limit_problems(&self) -> Vec<StartProblem> {
         let Self { concurrency, timeout, grace, .. } = self;
-        let group = self.reader();
+        let group = self.reader_name();
         let kind = if self.queue.is_some() { "queue" } else { "group" };
 
         let mut problems = Vec::new();
@@ -176,29 +187,32 @@ impl Service {
             let bytes = group.len();
             let reason =
                 format!("the name has {bytes} bytes; it must have 1 to {GROUP_NAME_BYTES_MAX}");
-            problems.push(setting(kind, reason));
+            problems.push(invalid_setting(kind, reason));
         }
         if group == dead_letters::GROUP {
-            problems.push(setting(kind, format!("{group} is reserved for settling dead letters")));
+            let reason = format!("{group} is reserved for settling dead letters");
+            problems.push(invalid_setting(kind, reason));
         }
 
         if !(1..=CONCURRENCY_MAX).contains(concurrency) {
             let reason = format!("it is {concurrency}; it must be 1 to {CONCURRENCY_MAX}");
-            problems.push(setting("concurrency", reason));
+            problems.push(invalid_setting("concurrency", reason));
         }
         if !(TIMEOUT_MIN..=TIMEOUT_MAX).contains(timeout) {
-            problems.push(setting("timeout", format!("it is {timeout:?}; it must be 1 s to 24 h")));
+            let reason = format!("it is {timeout:?}; it must be 1 s to 24 h");
+            problems.push(invalid_setting("timeout", reason));
         }
         if self.metrics.is_some() && self.health.is_none() {
-            problems.push(setting("metrics", "it needs an address: call Service::health"));
+            problems.push(invalid_setting("metrics", "it needs an address: call Service::health"));
         }
         if *grace > TIMEOUT_MAX {
-            problems.push(setting("grace", format!("it is {grace:?}; it must be at most 24 h")));
+            let reason = format!("it is {grace:?}; it must be at most 24 h");
+            problems.push(invalid_setting("grace", reason));
         }
         problems
     }
 }
 
-fn setting(setting: &'static str, reason: impl Into<String>) -> StartProblem {
+fn invalid_setting(setting: &'static str, reason: impl Into<String>) -> StartProblem {
     StartProblem::Setting { setting, reason: reason.into() }
 }

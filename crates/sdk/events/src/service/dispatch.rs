@@ -61,7 +61,7 @@ impl Dispatcher {
         listed_types: BTreeSet<String>,
         stopping: watch::Sender<bool>,
     ) -> Self {
-        let group = service.reader();
+        let group = service.reader_name();
         let Service { bus, states, layers, topics: added_topics, unknown_types, .. } = service;
 
         let mut routes = BTreeMap::new();
@@ -98,7 +98,7 @@ impl Dispatcher {
     pub(super) async fn handle(self: Arc<Self>, attempt: Attempt) -> Result<(), Nack> {
         let types = self.types_of(&attempt.topic);
         let implied_type = match &*types {
-            [only] => Some(only.name),
+            [only_type] => Some(only_type.name),
             [] if self.fallback.is_some() => Some(&*attempt.topic),
             _ => None,
         };
@@ -107,8 +107,8 @@ impl Dispatcher {
 
         let meta = event.meta();
         let Some(route) = self.route_of(meta).or(self.fallback.as_ref()) else {
-            if let ([only], None) = (&*types, self.unknown_types) {
-                check_unambiguous(&attempt, meta, only)?;
+            if let ([only_type], None) = (&*types, self.unknown_types) {
+                check_unambiguous(&attempt, meta, only_type)?;
             }
             return self.handle_unknown(&attempt, meta);
         };
@@ -127,14 +127,14 @@ impl Dispatcher {
         let trace = meta.trace_context();
         let tenant = meta.tenant.clone();
         let call = Arc::new(Call { event, attempt, context: Arc::clone(&self.context) });
-        let called = async {
+        let handling = async {
             let mut next = route.prepare(&call)?;
             for layer in self.layers.iter().rev() {
                 next = layer.wrap(&call, next)?;
             }
             next.run().await
         };
-        trace.scope(handled::scope(tenant, called)).instrument(span).await
+        trace.scope(handled::scope(tenant, handling)).instrument(span).await
     }
 
     /// The handler of an event's type. Two topics may have unrelated types of the same name, so a
@@ -142,6 +142,7 @@ impl Dispatcher {
     fn route_of(&self, meta: &Meta) -> Option<&Route> {
         let types = self.types_of(&meta.topic);
         let is_listed = |name: &Arc<str>| self.added_topics.iter().any(|it| **it == **name);
+        // A topic without types of its own is read only because `Service::topics` matches it.
         let is_added = types.is_empty()
             || is_listed(&meta.topic)
             || aliases_of(self.context.bus.client(), &meta.topic).iter().any(is_listed);
@@ -151,10 +152,10 @@ impl Dispatcher {
 
     /// The types whose topic is `topic`, or an alias of it.
     fn types_of(&self, topic: &str) -> Cow<'_, [EventType]> {
-        let named = |name: &str| self.types.get(name).map_or(&[][..], Vec::as_slice);
-        let mut types = Cow::Borrowed(named(topic));
+        let types_in = |name: &str| self.types.get(name).map_or(&[][..], Vec::as_slice);
+        let mut types = Cow::Borrowed(types_in(topic));
         for alias in aliases_of(self.context.bus.client(), topic) {
-            types.to_mut().extend_from_slice(named(&alias));
+            types.to_mut().extend_from_slice(types_in(&alias));
         }
         types
     }
@@ -167,27 +168,21 @@ impl Dispatcher {
         let is_expected = has_commands
             || self.listed_types.contains(&meta.event_type)
             || attempt.header_text(HANDLED_BY) == Some(&self.context.group);
-        let is_expected = is_expected && meta.event_type != crate::envelope::STREAM_DELETED;
-        let default = if is_expected { UnknownTypes::DeadLetter } else { UnknownTypes::Skip };
+        let is_deletion = meta.event_type == crate::envelope::STREAM_DELETED;
+        let default =
+            if is_expected && !is_deletion { UnknownTypes::DeadLetter } else { UnknownTypes::Skip };
 
         match self.unknown_types.unwrap_or(default) {
             UnknownTypes::Skip => {
                 skipped(self.context.bus.service_name(), topic, SkipReason::UnknownType, 1);
-                let mut logged = self.logged_types.lock();
-                if logged.len() < LOGGED_TYPES_MAX && logged.insert(event_type.clone()) {
-                    if self.unknown_types.is_some() {
-                        tracing::info!(event_type, %topic, partition, offset, "skipping the events of a type that has no handler");
-                    } else {
-                        tracing::warn!(event_type, %topic, partition, offset, "skipping the events of a type that has no handler; if that is intended, set Service::unknown_types");
-                    }
-                }
+                self.log_first_skip(&event_type, meta);
                 Ok(())
             }
             UnknownTypes::DeadLetter => {
-                let why = format!(
+                let reason = format!(
                     "type {event_type:?} has no handler: add one, and then redrive the event"
                 );
-                Err(Nack::dead_letter(why).with_error_type("unknown-type"))
+                Err(Nack::dead_letter(reason).with_error_type("unknown-type"))
             }
             UnknownTypes::Fail => {
                 let topic = Arc::clone(topic);
@@ -201,21 +196,37 @@ impl Dispatcher {
             }
         }
     }
+
+    /// Logs a skipped event if it is the first of its type.
+    fn log_first_skip(&self, event_type: &str, meta: &Meta) {
+        let mut logged_types = self.logged_types.lock();
+        if logged_types.len() >= LOGGED_TYPES_MAX || logged_types.contains(event_type) {
+            return;
+        }
+        logged_types.insert(event_type.to_owned());
+
+        let Meta { topic, partition, offset, .. } = meta;
+        if self.unknown_types.is_some() {
+            tracing::info!(event_type, %topic, partition, offset, "skipping the events of a type that has no handler");
+        } else {
+            tracing::warn!(event_type, %topic, partition, offset, "skipping the events of a type that has no handler; if that is intended, set Service::unknown_types");
+        }
+    }
 }
 
 /// Fails if a record may be of the topic's only type, although its field `type` names another. That
 /// field may be ordinary data, so neither handling nor skipping the record is safe.
-fn check_unambiguous(attempt: &Attempt, meta: &Meta, only: &EventType) -> Result<(), Nack> {
+fn check_unambiguous(attempt: &Attempt, meta: &Meta, only_type: &EventType) -> Result<(), Nack> {
     let value = attempt.value.as_deref().unwrap_or_default();
-    if has_envelope(attempt) || !(only.parses)(meta.version, value) {
+    if has_envelope(attempt) || !(only_type.parses)(meta.version, value) {
         return Ok(());
     }
 
     let found = shorten(&meta.event_type, QUOTED_CHARS_MAX);
-    let name = only.name;
-    let why = format!(
+    let name = only_type.name;
+    let reason = format!(
         "the record has the fields of {name}, but its field \"type\" is {found:?}: publish it with \
          the header ce_type, or set Service::unknown_types if it is another type"
     );
-    Err(Nack::dead_letter(why).with_error_type("unknown-type"))
+    Err(Nack::dead_letter(reason).with_error_type("unknown-type"))
 }

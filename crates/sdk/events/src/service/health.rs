@@ -28,11 +28,11 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 pub(super) type Render = Arc<dyn Fn() -> String + Send + Sync>;
 
 pub(super) fn bind(address: &str) -> Result<TcpListener, StartProblem> {
-    let bound = std::net::TcpListener::bind(address).and_then(|listener| {
+    let listener = std::net::TcpListener::bind(address).and_then(|listener| {
         listener.set_nonblocking(true)?;
         TcpListener::from_std(listener)
     });
-    bound.map_err(|error| StartProblem::Setting {
+    listener.map_err(|error| StartProblem::Setting {
         setting: "health",
         reason: format!(
             "cannot listen on {address:?}: {error}; use a free address such as \"0.0.0.0:8080\""
@@ -78,7 +78,7 @@ fn response(request_line: &str, state: ServiceState, metrics: Option<Render>) ->
     let mut words = request_line.split([' ', '?']);
     let method = words.next();
     let path = words.next();
-    let (code, text) = match (method, path, metrics) {
+    let (status, text) = match (method, path, metrics) {
         (Some("GET" | "HEAD"), Some("/health/live"), _) => ("200 OK", "live".to_owned()),
         (Some("GET" | "HEAD"), Some("/health/ready"), _) => {
             let is_ready = state == ServiceState::Ready;
@@ -88,10 +88,11 @@ fn response(request_line: &str, state: ServiceState, metrics: Option<Render>) ->
         _ => ("404 Not Found", "use GET /health/live or GET /health/ready".to_owned()),
     };
 
+    let body = text + "\n";
     let head = format!(
-        "HTTP/1.1 {code}\r\ncontent-type: text/plain\r\ncontent-length: {}\r\n\
+        "HTTP/1.1 {status}\r\ncontent-type: text/plain\r\ncontent-length: {}\r\n\
          connection: close\r\n\r\n",
-        text.len() + 1
+        body.len()
     );
-    if method == Some("HEAD") { head } else { format!("{head}{text}\n") }
+    if method == Some("HEAD") { head } else { format!("{head}{body}") }
 }

@@ -33,8 +33,8 @@ pub struct Running {
 
 impl Running {
     pub(super) fn start(service: Service) -> Self {
-        let (phase, observed) = watch::channel(Phase::Starting);
-        let status = Status { phase: observed, stopping: watch::Sender::new(false) };
+        let (phase, phase_receiver) = watch::channel(Phase::Starting);
+        let status = Status { phase: phase_receiver, stopping: watch::Sender::new(false) };
 
         let mut problems = service.problems();
         let listener = match service.health.as_deref().map(health::bind).transpose() {
@@ -46,22 +46,24 @@ impl Running {
         };
         let health_address = listener.as_ref().and_then(|listener| listener.local_addr().ok());
 
-        let member =
-            Member::new(&service.reader(), service.routes.iter().filter_map(|it| it.event_type));
+        let member = Member::new(
+            &service.reader_name(),
+            service.routes.iter().filter_map(|it| it.event_type),
+        );
         if let Some(topic) = service.bus.members.add(&member) {
             let topic = service.bus.prefixed(topic).into_owned();
-            problems.push(StartProblem::SharedGroup { group: service.reader(), topic });
+            problems.push(StartProblem::SharedGroup { group: service.reader_name(), topic });
         }
 
-        let own_status = status.clone();
-        let own_member = Arc::downgrade(&member);
+        let task_status = status.clone();
+        let task_member = Arc::downgrade(&member);
         let task = async move {
-            let group = service.reader();
+            let group = service.reader_name();
             let metrics = service.metrics.clone();
             let result = if problems.is_empty() {
-                let probed = own_status.clone();
+                let probed = task_status.clone();
                 tokio::select! {
-                    result = run(service, &phase, &own_status.stopping) => result,
+                    result = run(service, &phase, &task_status.stopping) => result,
                     never = health::serve(listener, move || probed.state(), metrics) => match never {},
                 }
             } else {
@@ -73,8 +75,8 @@ impl Running {
                 Ok(()) => tracing::info!(group, "the service has stopped"),
                 Err(error) => tracing::error!(group, %error, "the service has failed"),
             }
-            if let Some(member) = own_member.upgrade() {
-                member.end.get_or_init(|| result.as_ref().err().map(ToString::to_string));
+            if let Some(member) = task_member.upgrade() {
+                member.result.get_or_init(|| result.clone().map_err(|error| error.to_string()));
             }
             phase.send_replace(Phase::Stopped(result));
         };
@@ -133,15 +135,15 @@ async fn run(
     let stop = Stopping::new(stopping);
     let mut working = Box::pin(async {
         prepare(&service).await?;
-        let listed = listed_types(&service).await?;
+        let listed_types = fetch_listed_types(&service).await?;
 
         let is_queue = service.queue.is_some();
         let worker = worker_of(&service);
-        let group = service.reader();
-        let dispatcher = Arc::new(Dispatcher::new(service, listed, stopping.clone()));
-        let shared = Arc::clone(&dispatcher);
-        let handler = move |attempt| Arc::clone(&shared).handle(attempt);
-        let joined = |membership| {
+        let group = service.reader_name();
+        let dispatcher = Arc::new(Dispatcher::new(service, listed_types, stopping.clone()));
+        let handler_dispatcher = Arc::clone(&dispatcher);
+        let handler = move |attempt| Arc::clone(&handler_dispatcher).handle(attempt);
+        let on_joined = |membership| {
             if is_queue {
                 tracing::info!(queue = group, "the service receives from its queue");
             } else {
@@ -150,10 +152,10 @@ async fn run(
             phase.send_replace(Phase::Joined(membership));
         };
 
-        let worked = worker.run_observed(handler, stop.wait(), stopping.clone(), joined).await;
+        let result = worker.run_observed(handler, stop.wait(), stopping.clone(), on_joined).await;
         match dispatcher.failure.get() {
             Some(failure) => Err(failure.clone()),
-            None => Ok(worked?),
+            None => Ok(result?),
         }
     });
 
@@ -168,18 +170,23 @@ async fn run(
 
 /// Ensures the topics and the schemas of the replies, and announces the types of the service.
 async fn prepare(service: &Service) -> Result<(), ServiceError> {
-    let ensured = join_all(service.used_topics().into_iter().map(|topic| async move {
-        let error = service.bus.ensure(&topic, service.needs_store(&topic)).await.err()?;
-        Some(StartProblem::Topic { topic, error })
+    let topic_checks = join_all(service.used_topics().into_iter().map(|topic| async move {
+        match service.bus.ensure(&topic, service.needs_store(&topic)).await {
+            Ok(()) => None,
+            Err(error) => Some(StartProblem::Topic { topic, error }),
+        }
     }));
-    let mut problems: Vec<_> = ensured.await.into_iter().flatten().collect();
+    let mut problems: Vec<_> = topic_checks.await.into_iter().flatten().collect();
 
-    let mut replies = BTreeSet::new();
+    let mut prepared_types = BTreeSet::new();
     for route in &service.routes {
         for reply in &route.reply_types {
-            if replies.insert(reply.id) {
-                let prepared = service.bus.prepare_schema(reply).await;
-                problems.extend(prepared.err().map(StartProblem::Schema));
+            let is_new = prepared_types.insert(reply.id);
+            if !is_new {
+                continue;
+            }
+            if let Err(error) = service.bus.prepare_schema(reply).await {
+                problems.push(StartProblem::Schema(error));
             }
         }
     }
@@ -188,39 +195,40 @@ async fn prepare(service: &Service) -> Result<(), ServiceError> {
         return Err(ServiceError::Start(problems));
     }
 
-    for handled in service.routes.iter().filter_map(|route| route.event_type) {
-        service.bus.announce_handler(&handled);
+    for event_type in service.routes.iter().filter_map(|route| route.event_type) {
+        service.bus.announce_handler(&event_type);
     }
     Ok(())
 }
 
 /// The types that the service's queues list in their setting `types`. Warns of each handler whose
 /// type is missing in such a list.
-async fn listed_types(service: &Service) -> Result<BTreeSet<String>, ServiceError> {
-    let mut listed = BTreeSet::new();
-    let Some(queue) = &service.queue else { return Ok(listed) };
+async fn fetch_listed_types(service: &Service) -> Result<BTreeSet<String>, ServiceError> {
+    let mut listed_types = BTreeSet::new();
+    let Some(queue) = &service.queue else { return Ok(listed_types) };
 
     let queues = service.bus.client().queues();
     for topic in service.named_topics() {
         let types = match Box::pin(queues.list(Some(&topic), Some(queue))).await?.pop() {
+            // The cluster has validated the settings of an existing queue.
             Some(existing) => QueueSettings::parse(&existing.settings).unwrap_or_default().types,
             None => service.types.iter().flatten().cloned().collect(),
         };
-        for handled in service.routes.iter().filter_map(|route| route.event_type) {
-            let is_excluded = !types.is_empty() && !types.contains(handled.name);
-            if is_excluded && service.bus.prefixed(handled.topic) == topic {
+        for event_type in service.routes.iter().filter_map(|route| route.event_type) {
+            let is_excluded = !types.is_empty() && !types.contains(event_type.name);
+            if is_excluded && service.bus.prefixed(event_type.topic) == topic {
                 tracing::warn!(
                     topic,
                     queue,
                     ?types,
                     "the queue does not deliver {}, so its handler is never called; use another queue for it",
-                    handled.name
+                    event_type.name
                 );
             }
         }
-        listed.extend(types);
+        listed_types.extend(types);
     }
-    Ok(listed)
+    Ok(listed_types)
 }
 
 fn worker_of(service: &Service) -> Worker {
@@ -237,7 +245,7 @@ fn worker_of(service: &Service) -> Worker {
 
     let mut worker = Worker::new(match &service.queue {
         Some(queue) => subscription.queue(queue),
-        None => subscription.group(service.reader()),
+        None => subscription.group(service.reader_name()),
     });
 
     // A queue is compared only with the settings that the application gave.

@@ -27,65 +27,71 @@ pub struct Window<T> {
 
 #[derive(Debug)]
 pub(super) struct OpenWindows<T> {
-    length: i64,
-    grace: i64,
+    length_ms: i64,
+    grace_ms: i64,
     open_max: usize,
     /// The windows by their number, which is any of their times divided by the length.
     open: BTreeMap<i64, Window<T>>,
     /// The windows with a lower number are closed.
     first_open: i64,
     /// The latest time of an aggregated event, per partition.
-    partitions: BTreeMap<u32, i64>,
+    partition_latest_ms: BTreeMap<u32, i64>,
     /// The latest time in any partition.
-    latest: i64,
+    latest_ms: i64,
 }
 
 impl<T: Default> OpenWindows<T> {
     /// Returns `None` if `length` is below one millisecond.
     pub(super) fn new(length: Duration, grace: Duration) -> Option<Self> {
         let ms = |time: Duration| i64::try_from(time.as_millis()).unwrap_or(i64::MAX);
-        (ms(length) > 0).then(|| Self {
-            length: ms(length),
-            grace: ms(grace),
+        let length_ms = ms(length);
+        if length_ms == 0 {
+            return None;
+        }
+
+        Some(Self {
+            length_ms,
+            grace_ms: ms(grace),
             open_max: OPEN_MAX,
             open: BTreeMap::new(),
             first_open: i64::MIN,
-            partitions: BTreeMap::new(),
-            latest: i64::MIN,
+            partition_latest_ms: BTreeMap::new(),
+            latest_ms: i64::MIN,
         })
     }
 
     /// Counts an event. Returns the value of its window, or `None` if the event is late.
     pub(super) fn admit(&mut self, partition: u32, time: i64) -> Option<&mut T> {
-        let number = time.div_euclid(self.length);
-        let before = self.partitions.get(&partition).copied().unwrap_or(i64::MIN);
-        if number < self.first_open.max(self.first_open_at(before)) {
+        let number = time.div_euclid(self.length_ms);
+        let partition_ms = self.partition_latest_ms.get(&partition).copied().unwrap_or(i64::MIN);
+        if number < self.first_open.max(self.first_open_at(partition_ms)) {
             // The partition's own time selects the window, so that a replay counts the same. The
             // window of the latest event is always open, so the range is not empty.
-            let current = before.div_euclid(self.length).max(self.first_open);
-            self.open.range_mut(current..).next()?.1.late += 1;
+            let current = partition_ms.div_euclid(self.length_ms).max(self.first_open);
+            let (_, window) = self.open.range_mut(current..).next()?;
+            window.late += 1;
             return None;
         }
 
-        self.partitions.insert(partition, before.max(time));
-        self.latest = self.latest.max(time);
+        self.partition_latest_ms.insert(partition, partition_ms.max(time));
+        self.latest_ms = self.latest_ms.max(time);
 
-        let into = time.rem_euclid(self.length);
-        let start = TimestampMs::new(time.saturating_sub(into));
-        let end = TimestampMs::new(time.saturating_add(self.length - into));
+        let ms_into_window = time.rem_euclid(self.length_ms);
+        let start = TimestampMs::new(time.saturating_sub(ms_into_window));
+        let end = TimestampMs::new(time.saturating_add(self.length_ms - ms_into_window));
         let window =
             self.open.entry(number).or_insert_with(|| Window { start, end, ..Window::default() });
         window.count += 1;
         Some(&mut window.value)
     }
 
-    pub(super) const fn latest(&self) -> i64 {
-        self.latest
+    pub(super) const fn latest_ms(&self) -> i64 {
+        self.latest_ms
     }
 
     /// Whether advancing to the latest time would close a window.
     pub(super) fn has_due(&self) -> bool {
-        self.open.keys().next().is_some_and(|oldest| *oldest < self.first_open_at(self.latest))
+        self.open.keys().next().is_some_and(|oldest| *oldest < self.first_open_at(self.latest_ms))
     }
 
     /// Closes the windows whose grace period has ended at `time`.
@@ -111,7 +117,7 @@ impl<T: Default> OpenWindows<T> {
 
     /// The number of the first window whose grace period has not ended at `time`.
     fn first_open_at(&self, time: i64) -> i64 {
-        time.saturating_sub(self.grace).div_euclid(self.length)
+        time.saturating_sub(self.grace_ms).div_euclid(self.length_ms)
     }
 }
 
@@ -168,7 +174,7 @@ mod tests {
         let mut windows = windows(0);
         admit(&mut windows, &[(0, 1), (0, 20)]);
         assert!(windows.has_due() && windows.pop_closed().is_none());
-        windows.advance(windows.latest());
+        windows.advance(windows.latest_ms());
         assert_eq!(windows.pop_closed().map(|window| window.end.get()), Some(10));
         assert!(!windows.has_due() && windows.pop_closed().is_none());
         admit(&mut windows, &[(1, 2), (1, 15)]);
