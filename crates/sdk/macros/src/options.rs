@@ -48,15 +48,15 @@ impl Options {
             owner: None,
         };
 
-        let mut given = Vec::new();
+        let mut given_arguments = Vec::new();
         for attribute in input.attrs.iter().filter(|it| it.path().is_ident("event")) {
             attribute.parse_nested_meta(|meta| {
                 let argument = meta.path.to_token_stream().to_string();
-                if given.contains(&argument) {
+                if given_arguments.contains(&argument) {
                     return Err(meta.error(format!("`{argument}` is given twice: remove one")));
                 }
                 options.set(&argument, &meta)?;
-                given.push(argument);
+                given_arguments.push(argument);
                 Ok(())
             })?;
         }
@@ -81,19 +81,24 @@ impl Options {
 
     fn set(&mut self, argument: &str, meta: &ParseNestedMeta<'_>) -> Result<()> {
         match argument {
-            "topic" => self.topic = topic(&value(meta, "write `topic = \"court.case.filed\"`")?)?,
-            "name" => {
-                let name = value(meta, "write `name = \"case.filed\"`")?;
-                self.name = bounded(&name, "the event name", NAME_BYTES_MAX)?;
+            "topic" => {
+                self.topic =
+                    topic_name(&parse_value(meta, "write `topic = \"court.case.filed\"`")?)?
             }
-            "key" => self.key = Some(value(meta, "write `key = case_id`, without quotes")?),
+            "name" => {
+                let name = parse_value(meta, "write `name = \"case.filed\"`")?;
+                self.name = bounded_text(&name, "the event name", NAME_BYTES_MAX)?;
+            }
+            "key" => self.key = Some(parse_value(meta, "write `key = case_id`, without quotes")?),
             "version" => {
                 let usage = "write `version = 2`, with a number from 1 to 4294967295";
-                let number: LitInt = value(meta, usage)?;
+                let number: LitInt = parse_value(meta, usage)?;
                 let version = number.base10_parse::<u32>().ok().filter(|version| *version > 0);
                 self.version = version.ok_or_else(|| Error::new_spanned(&number, usage))?;
             }
-            "from" => self.from = Some(value(meta, "write `from = CaseFiledV1`, without quotes")?),
+            "from" => {
+                self.from = Some(parse_value(meta, "write `from = CaseFiledV1`, without quotes")?)
+            }
             "command" if meta.input.peek(Token![=]) => {
                 return Err(meta.error("write `command`, without a value"));
             }
@@ -104,12 +109,12 @@ impl Options {
             "store" => self.is_in_store = true,
             "schema" if meta.input.peek(Token![=]) => {
                 let usage = "write `schema`, or `schema = \"case_filed.json\"`";
-                self.schema = Some(Schema::File(value(meta, usage)?));
+                self.schema = Some(Schema::File(parse_value(meta, usage)?));
             }
             "schema" => self.schema = Some(Schema::Derived),
             "owner" => {
-                let owner = value(meta, "write `owner = \"court-team\"`")?;
-                bounded(&owner, "the owner", NAME_BYTES_MAX)?;
+                let owner = parse_value(meta, "write `owner = \"court-team\"`")?;
+                bounded_text(&owner, "the owner", NAME_BYTES_MAX)?;
                 self.owner = Some(owner);
             }
             _ => {
@@ -124,11 +129,11 @@ impl Options {
 }
 
 /// Parses `= value`. Any error is replaced with `usage`.
-fn value<T: Parse>(meta: &ParseNestedMeta<'_>, usage: &str) -> Result<T> {
+fn parse_value<T: Parse>(meta: &ParseNestedMeta<'_>, usage: &str) -> Result<T> {
     meta.value().and_then(|input| input.parse()).map_err(|error| Error::new(error.span(), usage))
 }
 
-fn bounded(literal: &LitStr, what: &str, bytes_max: usize) -> Result<String> {
+fn bounded_text(literal: &LitStr, what: &str, bytes_max: usize) -> Result<String> {
     let text = literal.value();
     if (1..=bytes_max).contains(&text.len()) {
         return Ok(text);
@@ -137,16 +142,18 @@ fn bounded(literal: &LitStr, what: &str, bytes_max: usize) -> Result<String> {
     Err(Error::new_spanned(literal, why))
 }
 
-fn topic(literal: &LitStr) -> Result<String> {
-    let name = bounded(literal, "the topic name", TOPIC_BYTES_MAX)?;
+fn topic_name(literal: &LitStr) -> Result<String> {
+    let name = bounded_text(literal, "the topic name", TOPIC_BYTES_MAX)?;
     let is_allowed = |c: &char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
-    let why = match name.chars().find(|c| !is_allowed(c)) {
-        Some(found) => format!("topic name {name:?} has {found:?}: use only A-Z a-z 0-9 . _ -"),
-        // The remaining names that `TopicName` reserves are rejected at run time.
-        None if matches!(name.as_str(), "." | ".." | "__audit") || name.starts_with("__quipu") => {
-            format!("topic name {name:?} is reserved: choose another")
-        }
-        None => return Ok(name),
-    };
-    Err(Error::new_spanned(literal, why))
+    if let Some(found) = name.chars().find(|c| !is_allowed(c)) {
+        let why = format!("topic name {name:?} has {found:?}: use only A-Z a-z 0-9 . _ -");
+        return Err(Error::new_spanned(literal, why));
+    }
+
+    // The remaining names that `TopicName` reserves are rejected at run time.
+    if matches!(name.as_str(), "." | ".." | "__audit") || name.starts_with("__quipu") {
+        let why = format!("topic name {name:?} is reserved: choose another");
+        return Err(Error::new_spanned(literal, why));
+    }
+    Ok(name)
 }
