@@ -12,7 +12,7 @@ use parking_lot::{Mutex, MutexGuard};
 use quipu_client::{Client, IntoName};
 use tokio::time::Instant;
 
-use crate::metrics::BreakerMetrics;
+use crate::metrics::{BreakerMetrics, BreakerState};
 
 /// The retry delay when a half-open breaker already has its maximum number of trial calls.
 const TRIAL_WAIT: Duration = Duration::from_millis(500);
@@ -120,7 +120,7 @@ struct Inner {
 struct Circuit {
     state: State,
     /// Number of state changes. The result of a call that started in an earlier state is ignored.
-    changes: u64,
+    generation: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -142,8 +142,8 @@ enum Outcome {
 /// A call in progress. If it is dropped before its result is known, it is not counted.
 struct Permit<'a> {
     inner: &'a Inner,
-    changes: u64,
-    is_over: bool,
+    generation: u64,
+    is_settled: bool,
 }
 
 impl BreakerBuilder {
@@ -188,7 +188,7 @@ impl BreakerBuilder {
     #[must_use]
     pub fn build(self) -> Breaker {
         let metrics = BreakerMetrics::new(&self.service, &self.name);
-        let circuit = Circuit { state: State::Closed { failures: 0 }, changes: 0 };
+        let circuit = Circuit { state: State::Closed { failures: 0 }, generation: 0 };
         let Self { name, thresholds, .. } = self;
         Breaker {
             inner: Arc::new(Inner { name, thresholds, circuit: Mutex::new(circuit), metrics }),
@@ -215,13 +215,13 @@ impl Breaker {
     ) -> Result<T, CallError<E>> {
         let permit = self.inner.permit().map_err(CallError::Open)?;
         let result = match self.inner.thresholds.call_timeout {
-            Some(limit) => {
-                tokio::time::timeout(limit, call).await.map_err(|_| CallError::TimedOut(limit))
-            }
-            None => Ok(call.await),
+            Some(limit) => match tokio::time::timeout(limit, call).await {
+                Ok(result) => result.map_err(CallError::Failed),
+                Err(_) => Err(CallError::TimedOut(limit)),
+            },
+            None => call.await.map_err(CallError::Failed),
         };
-        let result = result.and_then(|result| result.map_err(CallError::Failed));
-        permit.settle(result.is_ok());
+        permit.settle(if result.is_ok() { Outcome::Succeeded } else { Outcome::Failed });
         result
     }
 
@@ -242,46 +242,48 @@ impl fmt::Debug for Breaker {
 impl Inner {
     fn permit(&self) -> Result<Permit<'_>, BreakerOpen> {
         let now = Instant::now();
-        let refused = |retry_after| Err(BreakerOpen::new(Arc::clone(&self.name), retry_after));
+        let reject = |retry_after| Err(BreakerOpen::new(Arc::clone(&self.name), retry_after));
         let mut circuit = self.lock();
         match circuit.state {
             State::Closed { .. } => {}
-            State::Open { until } if now < until => return refused(until - now),
+            State::Open { until } if now < until => return reject(until - now),
             State::Open { .. } => {
-                self.change(&mut circuit, State::HalfOpen { trials: 1, successes: 0 });
+                self.transition(&mut circuit, State::HalfOpen { trials: 1, successes: 0 });
             }
             State::HalfOpen { trials, .. } if trials >= self.thresholds.trials => {
-                return refused(TRIAL_WAIT);
+                return reject(TRIAL_WAIT);
             }
             State::HalfOpen { trials, successes } => {
                 circuit.state = State::HalfOpen { trials: trials + 1, successes };
             }
         }
 
-        Ok(Permit { inner: self, changes: circuit.changes, is_over: false })
+        Ok(Permit { inner: self, generation: circuit.generation, is_settled: false })
     }
 
     /// Records the result of a call.
-    fn settle(&self, changes: u64, outcome: Outcome) {
+    fn settle(&self, generation: u64, outcome: Outcome) {
         let mut circuit = self.lock();
-        if circuit.changes != changes {
+        if circuit.generation != generation {
             return;
         }
 
-        let Thresholds { failures: most, successes: enough, timeout, .. } = self.thresholds;
-        let open = || State::Open { until: Instant::now() + timeout };
+        let thresholds = self.thresholds;
         match (circuit.state, outcome) {
             (State::Closed { .. }, Outcome::Succeeded) => {
                 circuit.state = State::Closed { failures: 0 }
             }
-            (State::Closed { failures }, Outcome::Failed) if failures + 1 < most => {
+            (State::Closed { failures }, Outcome::Failed) if failures + 1 < thresholds.failures => {
                 circuit.state = State::Closed { failures: failures + 1 };
             }
             (State::Closed { .. } | State::HalfOpen { .. }, Outcome::Failed) => {
-                self.change(&mut circuit, open());
+                let until = Instant::now() + thresholds.timeout;
+                self.transition(&mut circuit, State::Open { until });
             }
-            (State::HalfOpen { successes, .. }, Outcome::Succeeded) if successes + 1 >= enough => {
-                self.change(&mut circuit, State::Closed { failures: 0 });
+            (State::HalfOpen { successes, .. }, Outcome::Succeeded)
+                if successes + 1 >= thresholds.successes =>
+            {
+                self.transition(&mut circuit, State::Closed { failures: 0 });
             }
             (State::HalfOpen { trials, successes }, Outcome::Succeeded) => {
                 circuit.state = State::HalfOpen { trials: trials - 1, successes: successes + 1 };
@@ -293,14 +295,14 @@ impl Inner {
         }
     }
 
-    fn change(&self, circuit: &mut Circuit, state: State) {
+    fn transition(&self, circuit: &mut Circuit, state: State) {
         tracing::info!(breaker = &*self.name, from = ?circuit.state, to = ?state, "circuit breaker");
         circuit.state = state;
-        circuit.changes += 1;
-        self.metrics.state(match state {
-            State::Closed { .. } => 0,
-            State::Open { .. } => 1,
-            State::HalfOpen { .. } => 2,
+        circuit.generation += 1;
+        self.metrics.set_state(match state {
+            State::Closed { .. } => BreakerState::Closed,
+            State::Open { .. } => BreakerState::Open,
+            State::HalfOpen { .. } => BreakerState::HalfOpen,
         });
     }
 
@@ -310,18 +312,21 @@ impl Inner {
 }
 
 impl Permit<'_> {
-    fn settle(mut self, is_done: bool) {
-        self.is_over = true;
-        self.inner.metrics.called(is_done);
-        let outcome = if is_done { Outcome::Succeeded } else { Outcome::Failed };
-        self.inner.settle(self.changes, outcome);
+    fn settle(mut self, outcome: Outcome) {
+        self.is_settled = true;
+        match outcome {
+            Outcome::Succeeded => self.inner.metrics.count_success(),
+            Outcome::Failed => self.inner.metrics.count_failure(),
+            Outcome::Dropped => {}
+        }
+        self.inner.settle(self.generation, outcome);
     }
 }
 
 impl Drop for Permit<'_> {
     fn drop(&mut self) {
-        if !self.is_over {
-            self.inner.settle(self.changes, Outcome::Dropped);
+        if !self.is_settled {
+            self.inner.settle(self.generation, Outcome::Dropped);
         }
     }
 }
@@ -397,12 +402,12 @@ mod tests {
         let mut permits = permits.into_iter();
         drop(permits.next());
         assert!(call(&breaker, true).await.is_ok(), "dropping a trial call frees its slot");
-        permits.next().unwrap().settle(false);
+        permits.next().unwrap().settle(Outcome::Failed);
         assert!(
             matches!(call(&breaker, true).await, Err(CallError::Open(_))),
             "a failed trial call opens the breaker again"
         );
-        permits.next().unwrap().settle(true);
+        permits.next().unwrap().settle(Outcome::Succeeded);
         assert!(
             matches!(call(&breaker, true).await, Err(CallError::Open(_))),
             "a success that arrives after the breaker reopened is ignored"

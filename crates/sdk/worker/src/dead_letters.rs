@@ -33,6 +33,10 @@ pub(crate) use writer::{FailureDetails, RENEWALS_PER_LOCK};
 
 /// Number of open dead letters that are copied to the end of their partition at a time.
 const MOVED_AT_ONCE: usize = 1_000;
+/// A limit that every batch exceeds, so that a reader fetches or buffers as little as it can.
+const ONE_BATCH_BYTES: usize = 1;
+/// The size of a fetch in the search for offsets without a record.
+const GAP_FETCH_BYTES: usize = 64 << 10;
 
 /// Lists, redrives and discards dead letters. Create one with [`DeadLetters::new`].
 ///
@@ -106,6 +110,13 @@ pub struct OpenLetters {
     settled: BTreeMap<u32, Settled>,
 }
 
+/// The result of publishing the events of dead letters.
+struct Republished<'a> {
+    /// The dead letters whose events are stored.
+    letters: Vec<&'a DeadLetter>,
+    first_error: Option<Error>,
+}
+
 impl DeadLetters {
     /// Creates a handle to the dead letters of the client's cluster. Dead letters are events that
     /// services failed to process.
@@ -117,7 +128,8 @@ impl DeadLetters {
     /// Allows redriving the dead letters that name one of these topics as their source. Any writer of
     /// a dead-letter topic can forge that name, so by default only `T` is accepted in `T.dlq`, and
     /// no source in a topic with another name. Every consumer of `T` can write to `T.dlq`, so if the
-    /// cluster enforces access rules, `T` must by default also still have the same event.
+    /// cluster enforces access rules, a dead letter is by default redriven only if `T` still has an
+    /// identical event at the offset that the dead letter names.
     #[must_use]
     pub fn sources(self, topics: impl IntoIterator<Item = impl Into<String>>) -> Self {
         Self { sources: topics.into_iter().map(Into::into).collect(), ..self }
@@ -131,16 +143,17 @@ impl DeadLetters {
     pub async fn topics(&self) -> Result<Vec<DeadLetterTopic>> {
         let admin = self.client.admin();
         let mut topics: BTreeMap<Arc<str>, BTreeMap<u32, Settled>> = BTreeMap::new();
-        for (name, stored) in stored(&admin).await? {
-            topics.entry(name.topic).or_default().insert(name.partition, settled_by(&stored));
+        for (name, position) in fetch_positions(&admin).await? {
+            topics.entry(name.topic).or_default().insert(name.partition, settled_by(&position));
         }
 
-        let mut found = Vec::new();
+        let mut letter_topics = Vec::new();
         for (topic, settled) in topics {
-            let partitions = match Box::pin(bounds(&admin, &topic)).await {
+            let partitions = match Box::pin(retained_offsets(&admin, &topic)).await {
                 // The topic was just deleted.
                 Err(error) if error.is_not_found() => continue,
-                partitions => partitions?,
+                Err(error) => return Err(error),
+                Ok(partitions) => partitions,
             };
 
             let mut open = 0;
@@ -150,9 +163,9 @@ impl DeadLetters {
                 open += settled.count_open(start, end);
                 kept += end.saturating_sub(start);
             }
-            found.push(DeadLetterTopic { topic: topic.to_string(), open, kept });
+            letter_topics.push(DeadLetterTopic { topic: topic.to_string(), open, kept });
         }
-        Ok(found)
+        Ok(letter_topics)
     }
 
     /// The unsettled dead letters of a topic, oldest first within each partition.
@@ -160,7 +173,7 @@ impl DeadLetters {
     /// # Errors
     /// `UNKNOWN_TOPIC`.
     pub async fn open(&self, topic: &str) -> Result<OpenLetters> {
-        let settled = self.settled(topic).await?;
+        let settled = self.fetch_settled(topic).await?;
         let reader = self.client.replay(topic).open().await?;
         Ok(OpenLetters { reader, settled })
     }
@@ -199,56 +212,67 @@ impl DeadLetters {
         letters: &[DeadLetter],
         audience: Audience<'_>,
     ) -> Result<(), RedriveError> {
-        let none = |error| RedriveError { settled: 0, error };
-        letters.iter().try_for_each(|letter| letter.target(audience).map(drop)).map_err(none)?;
-        self.check_readers(letters, audience).await.map_err(none)?;
-        self.check_compacted(letters, audience).await.map_err(none)?;
-        self.check_may_settle().await.map_err(none)?;
-        self.with_settled(&letters.iter().collect::<Vec<_>>()).await.map_err(none)?;
+        let nothing_settled = |error| RedriveError { settled: 0, error };
+        self.check_redrive(letters, audience).await.map_err(nothing_settled)?;
 
-        let (sent, failed) = self.send(letters, audience).await.map_err(none)?;
-        self.settle(&sent).await.map_err(none)?;
-        failed.map_or(Ok(()), |error| Err(RedriveError { settled: sent.len(), error }))
+        let republished = self.republish(letters, audience).await.map_err(nothing_settled)?;
+        self.settle(&republished.letters).await.map_err(nothing_settled)?;
+        match republished.first_error {
+            Some(error) => Err(RedriveError { settled: republished.letters.len(), error }),
+            None => Ok(()),
+        }
+    }
+
+    /// Finds the errors of a redrive that are known before any event is sent.
+    async fn check_redrive(&self, letters: &[DeadLetter], audience: Audience<'_>) -> Result<()> {
+        for letter in letters {
+            letter.target(audience)?;
+        }
+        self.check_readers(letters, audience).await?;
+        self.check_compacted(letters, audience).await?;
+        self.check_may_settle().await?;
+        // This stores nothing. It fails for records that are not from a dead-letter topic.
+        self.state_after_settling(&letters.iter().collect::<Vec<_>>()).await?;
+        Ok(())
     }
 
     /// Whether the source that a dead letter names may be read and written on its behalf. Any writer
     /// of a dead-letter topic chooses that name, and must not reach another topic with it.
-    fn trusts(&self, letter: &DeadLetter) -> bool {
+    fn trusts_source(&self, letter: &DeadLetter) -> bool {
         letter.topic.as_deref().is_none_or(|source| {
             letter.record.topic.strip_suffix(TOPIC_SUFFIX) == Some(source)
                 || self.sources.contains(source)
         })
     }
 
-    /// Publishes the events of dead letters. Returns the dead letters whose events are stored, and
-    /// the first failure.
-    async fn send<'a>(
+    /// Publishes the events of dead letters. It sends no more after one that cannot be enqueued.
+    async fn republish<'a>(
         &self,
         letters: &'a [DeadLetter],
         audience: Audience<'_>,
-    ) -> Result<(Vec<&'a DeadLetter>, Option<Error>)> {
+    ) -> Result<Republished<'a>> {
         // A redriven event may exceed its topic's limit only in an uncompressed batch.
         let producer = self.client.producer().compression(Codec::None).build()?;
         let mut deliveries: Vec<(&DeadLetter, Delivery)> = Vec::new();
-        let mut failed = None;
+        let mut first_error = None;
         for letter in letters {
             match Box::pin(self.enqueue(&producer, letter, audience)).await {
                 Ok(delivery) => deliveries.push((letter, delivery)),
                 Err(error) => {
-                    failed = Some(error);
+                    first_error = Some(error);
                     break;
                 }
             }
         }
 
-        let mut sent = Vec::new();
+        let mut sent_letters = Vec::new();
         for (letter, delivery) in deliveries {
             match delivery.await {
-                Ok(_) => sent.push(letter),
-                Err(error) => failed = Some(failed.unwrap_or(error)),
+                Ok(_) => sent_letters.push(letter),
+                Err(error) => first_error = first_error.or(Some(error)),
             }
         }
-        Ok((sent, failed))
+        Ok(Republished { letters: sent_letters, first_error })
     }
 
     async fn enqueue(
@@ -260,8 +284,8 @@ impl DeadLetters {
         let Record { topic, partition, offset, .. } = &letter.record;
         let event = if letter.has_event() {
             letter.event(audience)?
-        } else if let Some(whole) = self.with_event(letter).await? {
-            whole.event(audience)?
+        } else if let Some(complete_letter) = self.with_event(letter).await? {
+            complete_letter.event(audience)?
         } else {
             return Err(Error::invalid(format!(
                 "{topic}/{partition}@{offset} has only the location of its event, which was too \
@@ -269,8 +293,8 @@ impl DeadLetters {
             )));
         };
 
-        let enqueued = producer.enqueue(event).await;
-        if let Err(Error::TooLarge(error)) = &enqueued {
+        let delivery = producer.enqueue(event).await;
+        if let Err(Error::TooLarge(error)) = &delivery {
             let text = format!(
                 "the event of {topic}/{partition}@{offset} has {} bytes with the headers of a \
                  redrive, and topic {:?} accepts {}: raise its max-batch-bytes, up to 8MiB",
@@ -278,7 +302,7 @@ impl DeadLetters {
             );
             return Err(Error::local(ErrorCode::RecordTooLarge, text));
         }
-        enqueued
+        delivery
     }
 
     /// Whether a redrive would find the dead letter's event. An event that was too large for its
@@ -288,19 +312,23 @@ impl DeadLetters {
     /// # Errors
     /// If that topic cannot be read.
     pub async fn finds_event(&self, letter: &DeadLetter) -> Result<bool> {
-        let is_looked_up = !letter.has_event() && self.trusts(letter);
-        Ok(letter.can_be_redriven()
-            && (!is_looked_up || Box::pin(self.with_event(letter)).await?.is_some()))
+        if !letter.can_be_redriven() {
+            return Ok(false);
+        }
+        if letter.has_event() || !self.trusts_source(letter) {
+            return Ok(true);
+        }
+        Ok(Box::pin(self.with_event(letter)).await?.is_some())
     }
 
     /// Reads the event of a dead letter that has only its location. Returns `None` if the event is
     /// no longer there.
     async fn with_event(&self, letter: &DeadLetter) -> Result<Option<DeadLetter>> {
-        Ok(self.original(letter).await?.and_then(|event| letter.with_event(&event)))
+        Ok(self.read_original(letter).await?.and_then(|event| letter.with_event(&event)))
     }
 
     /// The record at the location that a dead letter names, if there is one.
-    async fn original(&self, letter: &DeadLetter) -> Result<Option<Record>> {
+    async fn read_original(&self, letter: &DeadLetter) -> Result<Option<Record>> {
         let (Some(topic), Some(partition), Some(offset)) =
             (&letter.topic, letter.partition, letter.offset)
         else {
@@ -311,16 +339,18 @@ impl DeadLetters {
             if partition >= framework::topic(&self.client, topic).await?.partitions() {
                 return Ok(None);
             }
-            let replay = self.client.replay(topic).partitions([partition]).fetch_bytes(1);
+            let replay =
+                self.client.replay(topic).partitions([partition]).fetch_bytes(ONE_BATCH_BYTES);
             // With an offset as its end, the reader would wait in a topic that was created again.
-            let mut reader = replay.from(Start::Offset(offset)).buffer_bytes(1).open().await?;
+            let mut reader =
+                replay.from(Start::Offset(offset)).buffer_bytes(ONE_BATCH_BYTES).open().await?;
             let first = reader.next().await.transpose();
-            first.map(|record| record.filter(|it| it.offset == offset))
+            first.map(|first| first.filter(|record| record.offset == offset))
         };
         match event.await {
             Err(Error::OffsetOutOfRange(_) | Error::Undecodable(_)) => Ok(None),
             Err(error) if error.is_not_found() => Ok(None),
-            event => event,
+            result => result,
         }
     }
 
@@ -340,21 +370,25 @@ impl DeadLetters {
     /// As [`Self::open`] and [`Self::discard`].
     pub async fn settle_erased(&self, topics: &[String]) -> Result<()> {
         let admin = self.client.admin();
-        let known: BTreeSet<_> = stored(&admin).await?.into_keys().map(|it| it.topic).collect();
-        for topic in topics.iter().filter(|it| known.contains(it.as_str())) {
-            let before = self.settled(topic).await?;
-            for (index, Range { start, end }) in Box::pin(bounds(&admin, topic)).await? {
-                let place = TopicPartition::new(Arc::<str>::from(topic.as_str()), index);
-                let from = before.get(&index).map_or(0, Settled::first_open).max(start);
-                let gaps =
-                    if from < end { self.gaps(&place, from, end).await? } else { Vec::new() };
+        let letter_topics: BTreeSet<_> =
+            fetch_positions(&admin).await?.into_keys().map(|it| it.topic).collect();
+        for topic in topics.iter().filter(|it| letter_topics.contains(it.as_str())) {
+            let settled_before = self.fetch_settled(topic).await?;
+            for (index, Range { start, end }) in Box::pin(retained_offsets(&admin, topic)).await? {
+                let location = TopicPartition::new(Arc::<str>::from(topic.as_str()), index);
+                let from = settled_before.get(&index).map_or(0, Settled::first_open).max(start);
+                if from >= end {
+                    continue;
+                }
+                let gaps = self.find_gaps(&location, from, end).await?;
                 if gaps.is_empty() {
                     continue;
                 }
 
-                let settled = self.settled(topic).await?.remove(&index);
-                let settled = with_gaps(&settled.unwrap_or_default(), &gaps);
-                Box::pin(self.store(BTreeMap::from([(place, settled)]))).await?;
+                // Fetch the state again, because another client may have changed it meanwhile.
+                let current = self.fetch_settled(topic).await?.remove(&index).unwrap_or_default();
+                let settled = with_gaps(&current, &gaps);
+                Box::pin(self.store_settled(BTreeMap::from([(location, settled)]))).await?;
             }
         }
         Ok(())
@@ -362,9 +396,9 @@ impl DeadLetters {
 
     /// The offsets from `next` on that have no record, up to the first record at or after `last`, the
     /// first undecodable batch, or the end.
-    async fn gaps(
+    async fn find_gaps(
         &self,
-        place: &TopicPartition,
+        location: &TopicPartition,
         mut next: u64,
         last: u64,
     ) -> Result<Vec<Range<u64>>> {
@@ -373,8 +407,13 @@ impl DeadLetters {
             return Ok(gaps);
         }
 
-        let replay = self.client.replay(&place.topic).partitions([place.partition]);
-        let replay = replay.from(Start::Offset(next)).fetch_bytes(64 << 10).buffer_bytes(1);
+        let replay = self
+            .client
+            .replay(&location.topic)
+            .partitions([location.partition])
+            .from(Start::Offset(next))
+            .fetch_bytes(GAP_FETCH_BYTES)
+            .buffer_bytes(ONE_BATCH_BYTES);
         let mut reader = Box::pin(replay.open()).await?;
         let end = reader.ends().into_values().flatten().next().unwrap_or(0);
 
@@ -420,7 +459,8 @@ impl DeadLetters {
         Ok(())
     }
 
-    /// Commits no position. A caller that could send events but not settle them would duplicate them.
+    /// Tests the permission to settle, with an empty offset commit. A caller that could send events
+    /// but not settle their dead letters would duplicate the events.
     async fn check_may_settle(&self) -> Result<()> {
         self.client.admin().commit_offsets(GROUP, Vec::<(String, u32, u64)>::new()).await
     }
@@ -450,40 +490,36 @@ impl DeadLetters {
     }
 
     async fn settle(&self, letters: &[&DeadLetter]) -> Result<()> {
-        let mut partitions = self.with_settled(letters).await?;
+        let mut partitions = self.state_after_settling(letters).await?;
         // The markers and aborted records around the dead letters would otherwise count as open.
-        for (place, settled) in &mut partitions {
-            let records = letters.iter().map(|it| &it.record);
-            let own =
-                records.filter(|it| it.topic == place.topic && it.partition == place.partition);
-            let offsets = own.map(|it| it.offset);
-            let first = offsets.clone().min().unwrap_or(0);
-            let after = offsets.max().unwrap_or(0).saturating_add(1);
+        for (location, settled) in &mut partitions {
+            let Range { start: first, end } = offset_range(letters, location);
 
-            let open = settled.first_open();
+            let first_open = settled.first_open();
             let mut spans = Vec::new();
-            if open < first {
-                spans.push((open, open));
+            if first_open < first {
+                spans.push((first_open, first_open));
             }
-            spans.push((first, after));
+            spans.push((first, end));
 
             for (from, last) in spans {
-                // A failure must not leave redriven dead letters open.
-                let gaps = Box::pin(self.gaps(place, from, last)).await.unwrap_or_default();
+                // Ignore a failure, which must not leave redriven dead letters open. The gaps then
+                // only count as open.
+                let gaps = Box::pin(self.find_gaps(location, from, last)).await.unwrap_or_default();
                 *settled = with_gaps(settled, &gaps);
             }
         }
 
-        self.store(partitions).await
+        self.store_settled(partitions).await
     }
 
-    async fn store(&self, partitions: BTreeMap<TopicPartition, Settled>) -> Result<()> {
+    async fn store_settled(&self, partitions: BTreeMap<TopicPartition, Settled>) -> Result<()> {
         let mut positions = Vec::new();
-        for (place, mut settled) in partitions {
+        for (location, mut settled) in partitions {
             if settled.text().len() > OFFSET_METADATA_BYTES_MAX {
-                settled = self.move_open(&place, settled).await?;
+                settled = self.move_open(&location, settled).await?;
             }
-            positions.push((place, settled.first_open(), settled.text()));
+            positions.push((location, settled.first_open(), settled.text()));
         }
         framework::store_offsets(&self.client, GROUP, positions).await
     }
@@ -492,11 +528,11 @@ impl DeadLetters {
     ///
     /// # Errors
     /// [`Error::Invalid`] for records that are not from a dead-letter topic.
-    async fn with_settled(
+    async fn state_after_settling(
         &self,
         letters: &[&DeadLetter],
     ) -> Result<BTreeMap<TopicPartition, Settled>> {
-        let stored = stored(&self.client.admin()).await?;
+        let positions = fetch_positions(&self.client.admin()).await?;
         // Dead letters from other systems are in topics that are not registered as dead-letter
         // topics. Accept such a topic if any of the records names its source topic.
         let are_letters = letters.iter().any(|letter| letter.topic.is_some());
@@ -504,50 +540,59 @@ impl DeadLetters {
         let mut settled = BTreeMap::new();
         for DeadLetter { record, .. } in letters {
             let topic = &record.topic;
-            if !are_letters && stored.keys().all(|known| known.topic != *topic) {
+            if !are_letters && positions.keys().all(|known| known.topic != *topic) {
                 return Err(Error::invalid(format!("{topic} is not a dead-letter topic")));
             }
-            let place = TopicPartition::new(Arc::clone(topic), record.partition);
-            let known = || stored.get(&place).map(settled_by).unwrap_or_default();
-            settled.entry(place.clone()).or_insert_with(known).settle(record.offset);
+            let location = TopicPartition::new(Arc::clone(topic), record.partition);
+            settled
+                .entry(location.clone())
+                .or_insert_with(|| positions.get(&location).map(settled_by).unwrap_or_default())
+                .settle(record.offset);
         }
         Ok(settled)
     }
 
     /// Copies the open dead letters that are between settled ranges to the end of their partition.
     /// Everything up to the last settled dead letter then counts as settled.
-    async fn move_open(&self, place: &TopicPartition, settled: Settled) -> Result<Settled> {
-        let partition = place.partition;
+    async fn move_open(&self, location: &TopicPartition, settled: Settled) -> Result<Settled> {
+        let partition = location.partition;
         let end = settled.end();
-        let between = self.client.replay(&place.topic).partitions([partition]);
-        let between = between.from(Start::Offset(settled.first_open())).until(End::Offset(end));
+        let replay = self
+            .client
+            .replay(&location.topic)
+            .partitions([partition])
+            .from(Start::Offset(settled.first_open()))
+            .until(End::Offset(end));
         // Retention may have removed the first of these dead letters.
-        let reader = between.on_out_of_range(OutOfRange::Earliest).open().await?;
+        let reader = replay.on_out_of_range(OutOfRange::Earliest).open().await?;
         let mut open = OpenLetters { reader, settled: BTreeMap::from([(partition, settled)]) };
 
         let producer = producer(&self.client)?;
         loop {
-            let mut moved = Vec::new();
-            while moved.len() < MOVED_AT_ONCE
+            let mut deliveries = Vec::new();
+            while deliveries.len() < MOVED_AT_ONCE
                 && let Some(letter) = open.next().await
             {
                 let Record { topic, timestamp, key, value, headers, .. } = letter?.record;
                 let partition = Some(partition);
                 let timestamp = Some(timestamp);
                 let letter = NewRecord { topic, partition, key, value, headers, timestamp };
-                moved.push(producer.enqueue(letter).await?);
+                deliveries.push(producer.enqueue(letter).await?);
             }
-            if moved.is_empty() {
+            if deliveries.is_empty() {
                 return Ok(Settled::new(end, ""));
             }
-            futures::future::try_join_all(moved).await?;
+            futures::future::try_join_all(deliveries).await?;
         }
     }
 
-    async fn settled(&self, topic: &str) -> Result<BTreeMap<u32, Settled>> {
-        let stored = stored(&self.client.admin()).await?.into_iter();
-        let of_topic = stored.filter(|(name, _)| &*name.topic == topic);
-        Ok(of_topic.map(|(name, stored)| (name.partition, settled_by(&stored))).collect())
+    async fn fetch_settled(&self, topic: &str) -> Result<BTreeMap<u32, Settled>> {
+        let positions = fetch_positions(&self.client.admin()).await?;
+        Ok(positions
+            .into_iter()
+            .filter(|(name, _)| &*name.topic == topic)
+            .map(|(name, position)| (name.partition, settled_by(&position)))
+            .collect())
     }
 }
 
@@ -569,43 +614,57 @@ impl OpenLetters {
 }
 
 /// The stored settled state of all dead-letter topics.
-async fn stored(admin: &Admin) -> Result<BTreeMap<TopicPartition, GroupOffset>> {
+async fn fetch_positions(admin: &Admin) -> Result<BTreeMap<TopicPartition, GroupOffset>> {
     match admin.fetch_offsets(GROUP).await {
         Err(error) if error.is_not_found() => Ok(BTreeMap::new()),
-        stored => stored,
+        result => result,
     }
 }
 
 /// The offsets that each partition of a topic retains.
-async fn bounds(admin: &Admin, topic: &str) -> Result<BTreeMap<u32, Range<u64>>> {
+async fn retained_offsets(admin: &Admin, topic: &str) -> Result<BTreeMap<u32, Range<u64>>> {
     let mut topics = [admin.describe_topic(topic).await?];
     leaders::complete_topics(admin, &mut topics).await;
 
     let mut bounds = BTreeMap::new();
-    for it in &topics[0].partitions {
-        let (Some(start), Some(end)) = (it.log_start, it.high_watermark) else {
+    for partition in &topics[0].partitions {
+        let (Some(start), Some(end)) = (partition.log_start, partition.high_watermark) else {
             // A leader has no figures for a topic that was deleted meanwhile. Report that instead.
             admin.describe_topic(topic).await?;
             let text = format!(
                 "cannot count the dead letters of {topic}/{}, because no leader responds: run \
                  `quipu doctor`",
-                it.index
+                partition.index
             );
             return Err(Error::local(ErrorCode::LeaderUnknown, text));
         };
-        bounds.insert(it.index, start..end);
+        bounds.insert(partition.index, start..end);
     }
     Ok(bounds)
 }
 
-/// Settles whole ranges, because the gap after a restore can have billions of offsets.
-fn with_gaps(settled: &Settled, gaps: &[Range<u64>]) -> Settled {
-    let gaps = gaps.iter().map(|gap| format!("{}-{}", gap.start, gap.end - 1));
-    Settled::new(settled.first_open(), &Vec::from_iter(gaps.chain([settled.text()])).join(","))
+/// The range from the first to the last of these dead letters in one partition.
+fn offset_range(letters: &[&DeadLetter], location: &TopicPartition) -> Range<u64> {
+    let offsets = letters
+        .iter()
+        .map(|letter| &letter.record)
+        .filter(|record| record.topic == location.topic && record.partition == location.partition)
+        .map(|record| record.offset);
+    let first = offsets.clone().min().unwrap_or(0);
+    let last = offsets.max().unwrap_or(0);
+    first..last.saturating_add(1)
 }
 
-fn settled_by(stored: &GroupOffset) -> Settled {
-    Settled::new(stored.offset, &stored.metadata)
+/// Settles whole ranges, because the gap after a restore can have billions of offsets.
+fn with_gaps(settled: &Settled, gaps: &[Range<u64>]) -> Settled {
+    let mut ranges: Vec<_> =
+        gaps.iter().map(|gap| format!("{}-{}", gap.start, gap.end - 1)).collect();
+    ranges.push(settled.text());
+    Settled::new(settled.first_open(), &ranges.join(","))
+}
+
+fn settled_by(position: &GroupOffset) -> Settled {
+    Settled::new(position.offset, &position.metadata)
 }
 
 /// A producer with a buffer of its own.

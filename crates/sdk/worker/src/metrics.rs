@@ -9,6 +9,21 @@ const BREAKER_SUCCESSES: &str = "circuit_breaker_successes_total";
 const DEAD_LETTERS: &str = "dlq_messages_total";
 const DEAD_LETTER_RETRIES: &str = "dlq_retries_total";
 
+/// The values of the gauge of a breaker's state.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum BreakerState {
+    Closed = 0,
+    Open = 1,
+    HalfOpen = 2,
+}
+
+/// What became of an event that was redriven from a dead letter.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum RedriveOutcome {
+    Handled,
+    DeadLettered,
+}
+
 /// The metrics of a circuit breaker.
 #[derive(Clone, Debug)]
 pub(crate) struct BreakerMetrics {
@@ -27,31 +42,35 @@ impl BreakerMetrics {
         failures.increment(0);
         successes.increment(0);
         let state = gauge!(BREAKER_STATE, &labels);
-        state.set(0);
+        state.set(BreakerState::Closed as u8);
         Self { state, failures, successes }
     }
 
-    /// Sets the state gauge: 0 closed, 1 open, 2 half open.
-    pub(crate) fn state(&self, number: u8) {
-        self.state.set(number);
+    pub(crate) fn set_state(&self, state: BreakerState) {
+        self.state.set(state as u8);
     }
 
-    /// Counts a call that was attempted.
-    pub(crate) fn called(&self, is_done: bool) {
-        let counter = if is_done { &self.successes } else { &self.failures };
-        counter.increment(1);
+    pub(crate) fn count_success(&self) {
+        self.successes.increment(1);
+    }
+
+    pub(crate) fn count_failure(&self) {
+        self.failures.increment(1);
     }
 }
 
 /// Counts dead letters created from the events of one topic.
-pub(crate) fn dead_letters(service: &str, topic: &str, letters: u64) {
+pub(crate) fn count_dead_letters(service: &str, topic: &str, letters: u64) {
     let labels = [("service", service.to_owned()), ("topic", topic.to_owned())];
     counter!(DEAD_LETTERS, &labels).increment(letters);
 }
 
 /// Counts redriven dead letters, by whether they were eventually handled.
-pub(crate) fn dead_letter_retries(service: &str, is_done: bool, letters: u64) {
-    let result = if is_done { "ok" } else { "failed" };
+pub(crate) fn count_redrives(service: &str, outcome: RedriveOutcome, letters: u64) {
+    let result = match outcome {
+        RedriveOutcome::Handled => "ok",
+        RedriveOutcome::DeadLettered => "failed",
+    };
     let labels = [("service", service.to_owned()), ("result", result.to_owned())];
     counter!(DEAD_LETTER_RETRIES, &labels).increment(letters);
 }

@@ -9,7 +9,7 @@ use quipu_types::dead_letters::TOPIC_SUFFIX;
 use tokio::sync::watch;
 
 use crate::dead_letters::{DeadLetterWriter, topic_of};
-use crate::metrics;
+use crate::metrics::{self, RedriveOutcome};
 
 mod attempt;
 mod group;
@@ -98,7 +98,7 @@ const HANDLERS_WAIT: Duration = Duration::from_secs(20);
 pub struct Worker {
     builder: ConsumerBuilder,
     retries: Retries,
-    letters: Arc<str>,
+    letter_template: Arc<str>,
     handlers_wait: Duration,
     /// The settings that were given, in the form that a queue takes.
     settings: BTreeMap<String, String>,
@@ -107,13 +107,13 @@ pub struct Worker {
 impl Worker {
     /// Creates a worker, which processes events with retries and dead letters.
     pub fn new(builder: ConsumerBuilder) -> Self {
-        let letters = format!("{{topic}}{TOPIC_SUFFIX}").as_str().into();
+        let letter_template = format!("{{topic}}{TOPIC_SUFFIX}").as_str().into();
         let retries = Retries::default();
         let handlers_wait = HANDLERS_WAIT;
-        Self { builder, retries, letters, handlers_wait, settings: BTreeMap::new() }
+        Self { builder, retries, letter_template, handlers_wait, settings: BTreeMap::new() }
     }
 
-    fn set<const N: usize>(mut self, settings: [(&str, String); N]) -> Self {
+    fn with_settings<const N: usize>(mut self, settings: [(&str, String); N]) -> Self {
         self.settings.extend(settings.map(|(key, value)| (key.to_owned(), value)));
         self
     }
@@ -121,7 +121,7 @@ impl Worker {
     /// Sets the number of attempts per event and the pauses between them. See [`Retries`] for the
     /// defaults.
     pub fn retries(self, retries: Retries) -> Self {
-        Self { retries, ..self }.set(retries.settings())
+        Self { retries, ..self }.with_settings(retries.settings())
     }
 
     /// Sets the name template of the dead-letter topic. `{topic}` is the event's topic, `{1}` is
@@ -129,28 +129,28 @@ impl Worker {
     /// `healthtech.patient.events`, `{1}.dlq.{2}` gives `healthtech.dlq.patient`. Default:
     /// `{topic}.dlq`. The topic is created when it is first needed.
     pub fn dead_letters(self, topic: impl IntoName) -> Self {
-        let letters = topic.into_name();
-        let setting = ("dead-letters", letters.to_string());
-        Self { letters, ..self }.set([setting])
+        let letter_template = topic.into_name();
+        let setting = ("dead-letters", letter_template.to_string());
+        Self { letter_template, ..self }.with_settings([setting])
     }
 
     /// How long a queue waits before it delivers the events of a crashed worker again: 1 s to 12 h,
     /// by default 30 s. It does not limit a handler's time.
     pub fn lock(self, time: Duration) -> Self {
-        self.set([("lock", format!("{}ms", time.as_millis()))])
+        self.with_settings([("lock", format!("{}ms", time.as_millis()))])
     }
 
     /// Makes a queue deliver an event only after the earlier events of its key are settled. The
     /// worker does not start if the queue exists without this order.
     pub fn order_by_key(self) -> Self {
-        self.set([("order", "key".to_owned())])
+        self.with_settings([("order", "key".to_owned())])
     }
 
     /// Makes a queue deliver only events with one of these values of `ce_type`. The worker does not
     /// start if the queue exists with other types.
     pub fn types(self, names: impl IntoIterator<Item = impl Into<String>>) -> Self {
         let names: Vec<String> = names.into_iter().map(Into::into).collect();
-        self.set([("types", names.join(","))])
+        self.with_settings([("types", names.join(","))])
     }
 
     /// How long running handlers may continue after [`Self::run_until`] is stopped. Default: 20 s.
@@ -199,20 +199,20 @@ impl Worker {
     }
 
     /// [`Self::run_until`] for `quipu-events`. Sets `stopping` when no further event is started,
-    /// and passes the state of the membership to `joined`.
+    /// and passes the state of the membership to `on_joined`.
     #[doc(hidden)]
     pub async fn run_observed<F: Future<Output = Result<(), Nack>> + Send + 'static>(
         self,
         handler: impl Fn(Attempt) -> F + Send + Sync + 'static,
         stop: impl Future,
         stopping: watch::Sender<bool>,
-        joined: impl FnOnce(watch::Receiver<ConsumerState>),
+        on_joined: impl FnOnce(watch::Receiver<ConsumerState>),
     ) -> Result<()> {
-        let Self { builder, retries, letters, handlers_wait, settings } = self;
+        let Self { builder, retries, letter_template, handlers_wait, settings } = self;
         let subscription = builder.queue_subscription()?;
-        // A group always keeps the order by key.
-        let for_queues = ["lock", "types"].into_iter().find(|key| settings.contains_key(*key));
-        if let (None, Some(option)) = (&subscription, for_queues) {
+        // The setting `order` is accepted, because a group always keeps the order by key.
+        let queue_option = ["lock", "types"].into_iter().find(|key| settings.contains_key(*key));
+        if let (None, Some(option)) = (&subscription, queue_option) {
             return Err(Error::invalid(format!(
                 "{option}() applies only to queues: remove it, or subscribe with queue()"
             )));
@@ -222,21 +222,22 @@ impl Worker {
         metrics::describe();
         for topic in builder.topics() {
             // Report an invalid template before anything is read.
-            topic_of(&letters, topic)?;
-            metrics::dead_letters(client.service(), topic, 0);
+            topic_of(&letter_template, topic)?;
+            // Counting nothing creates the series, so that dashboards show 0.
+            metrics::count_dead_letters(client.service(), topic, 0);
         }
-        for is_done in [true, false] {
-            metrics::dead_letter_retries(client.service(), is_done, 0);
+        for outcome in [RedriveOutcome::Handled, RedriveOutcome::DeadLettered] {
+            metrics::count_redrives(client.service(), outcome, 0);
         }
 
-        let named = builder.topics().to_vec();
+        let named_topics = builder.topics().to_vec();
         let handler = Arc::new(handler);
         let writer = Arc::new(DeadLetterWriter::new(&client)?);
-        let work = |reader, processing_timeout| Work {
+        let new_work = |reader, processing_timeout| Work {
             handler,
             writer,
             reader,
-            named,
+            named_topics,
             stopping,
             processing_timeout,
         };
@@ -246,13 +247,14 @@ impl Worker {
                 Box::pin(queue::declare(&client, topic, &queue, &settings)).await?;
             }
             let work =
-                QueueWork::new(work(queue.name, queue.processing_timeout), queue.concurrency);
-            return Box::pin(work.run(stop, handlers_wait, joined)).await;
+                QueueWork::new(new_work(queue.name, queue.processing_timeout), queue.concurrency);
+            return Box::pin(work.run(stop, handlers_wait, on_joined)).await;
         }
 
         let consumer = Box::pin(builder.for_worker().join()).await?;
-        joined(consumer.state());
-        let work = work(consumer.group().into(), consumer.processing_timeout());
-        Box::pin(GroupWork { work, retries, letters }.run(consumer, stop, handlers_wait)).await
+        on_joined(consumer.state());
+        let work = new_work(consumer.group().into(), consumer.processing_timeout());
+        Box::pin(GroupWork { work, retries, letter_template }.run(consumer, stop, handlers_wait))
+            .await
     }
 }

@@ -332,9 +332,10 @@ async fn run<I>(
     match returned {
         Ok(Ok(output)) => Ok((Outcome::Succeeded(output), None)),
         Ok(Err(error)) => Ok(unknown(format!("the output is not JSON: {error}"))),
-        Err(nack) => {
-            let Some((is_final, pause)) = nack.as_failure() else { return Err(nack) };
-            Ok((Outcome::Failed { error: nack.to_string(), is_final }, pause))
+        Err(nack) if nack.is_failure() => {
+            let outcome = Outcome::Failed { error: nack.to_string(), is_final: nack.is_final() };
+            Ok((outcome, nack.retry_pause()))
         }
+        Err(deferral) => Err(deferral),
     }
 }

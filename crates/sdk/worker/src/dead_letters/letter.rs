@@ -38,9 +38,10 @@ const UNDECODABLE: &str = "quipu-undecodable";
 /// location.
 const TOO_LARGE: &str = "quipu-dlq-too-large";
 
-/// The headers in which other systems store the source topic of a dead letter: Spring's header,
-/// and `x-original-topic`.
-const FOREIGN_TOPICS: [&str; 2] = ["kafka_dlt-original-topic", "x-original-topic"];
+/// The header in which Spring stores the source topic of a dead letter. Ours have it too.
+const SPRING_TOPIC: &str = "kafka_dlt-original-topic";
+/// The headers in which other systems store the source topic of a dead letter.
+const FOREIGN_TOPICS: [&str; 2] = [SPRING_TOPIC, "x-original-topic"];
 
 /// An event that a service failed to process, with the reason. A field is `None` if the dead letter
 /// lacks the corresponding header, which happens if another system wrote the dead letter.
@@ -80,9 +81,11 @@ impl DeadLetter {
     #[must_use]
     pub fn read(record: Record) -> Self {
         let time = |key| number(&record, key).map(TimestampMs::new);
-        let foreign = || FOREIGN_TOPICS.into_iter().find_map(|key| record.header_text(key));
+        let topic = record
+            .header_text(TOPIC)
+            .or_else(|| FOREIGN_TOPICS.into_iter().find_map(|key| record.header_text(key)));
         Self {
-            topic: record.header_text(TOPIC).or_else(foreign).map(Arc::from),
+            topic: topic.map(Arc::from),
             partition: number(&record, PARTITION),
             offset: number(&record, OFFSET),
             timestamp: time(TIMESTAMP),
@@ -129,11 +132,11 @@ impl DeadLetter {
             return None;
         }
 
-        let mut whole = self.clone();
-        whole.record.value.clone_from(&event.value);
-        whole.record.headers.retain(|header| header.key() != TOO_LARGE);
-        whole.record.headers.extend(own_headers(event));
-        Some(whole)
+        let mut complete_letter = self.clone();
+        complete_letter.record.value.clone_from(&event.value);
+        complete_letter.record.headers.retain(|header| header.key() != TOO_LARGE);
+        complete_letter.record.headers.extend(own_headers(event));
+        Some(complete_letter)
     }
 
     /// Whether this dead letter is an unaltered copy of `event`.
@@ -220,7 +223,7 @@ pub(crate) fn placeholder(mut record: Record, undecodable: &Undecodable) -> Reco
 }
 
 /// Creates the dead letter of an event.
-pub(super) fn write(event: &Record, given: &FailureDetails<'_>, to: &str) -> NewRecord {
+pub(super) fn write(event: &Record, details: &FailureDetails<'_>, to: &str) -> NewRecord {
     let mut headers = own_headers(event);
     if redrives(event) > 0 {
         headers.push(header(REDRIVES, redrives(event)));
@@ -232,17 +235,20 @@ pub(super) fn write(event: &Record, given: &FailureDetails<'_>, to: &str) -> New
         header(OFFSET, event.offset),
         header(TIMESTAMP, event.happened_at().get()),
     ]);
-    headers.extend(given.reader.map(|reader| header(GROUP, reader)));
+    if let Some(reader) = details.reader {
+        headers.push(header(GROUP, reader));
+    }
     headers.extend([
-        header(SERVICE, given.service),
-        header(ATTEMPTS, given.attempts),
-        header(ERROR_TYPE, &given.failure.kind),
-        header(ERROR, &given.failure.text),
+        header(SERVICE, details.service),
+        header(ATTEMPTS, details.attempts),
+        header(ERROR_TYPE, &details.failure.kind),
+        header(ERROR, &details.failure.text),
     ]);
-    headers.extend(given.first_failed_at.map(|at| header(FIRST_FAILED, at.get())));
-    headers
-        .extend([header(FAILED, given.failed_at.get()), header(FOREIGN_TOPICS[0], &event.topic)]);
-    for (key, value) in &given.failure.metadata {
+    if let Some(first_failed_at) = details.first_failed_at {
+        headers.push(header(FIRST_FAILED, first_failed_at.get()));
+    }
+    headers.extend([header(FAILED, details.failed_at.get()), header(SPRING_TOPIC, &event.topic)]);
+    for (key, value) in &details.failure.metadata {
         headers.push(header(&format!("{METADATA}{key}"), value));
     }
 
@@ -253,29 +259,30 @@ pub(super) fn write(event: &Record, given: &FailureDetails<'_>, to: &str) -> New
         value: event.value.clone(),
         headers,
         // Retention counts from now.
-        timestamp: Some(given.failed_at),
+        timestamp: Some(details.failed_at),
     }
 }
 
 /// Creates a dead letter without the event's value and own headers.
 pub(super) fn write_location_only(
     event: &Record,
-    given: &FailureDetails<'_>,
+    details: &FailureDetails<'_>,
     to: &str,
 ) -> NewRecord {
-    let mut place = Record { value: None, ..event.clone() };
-    place.headers.retain(|header| [REDRIVES, REDRIVE_TIMESTAMP].contains(&header.key()));
-    let mut letter = write(&place, given, to);
+    let mut stripped_event = Record { value: None, ..event.clone() };
+    stripped_event.headers.retain(|header| [REDRIVES, REDRIVE_TIMESTAMP].contains(&header.key()));
+    let mut letter = write(&stripped_event, details, to);
     letter.headers.push(header(TOO_LARGE, content_bytes(event)));
     letter
 }
 
 /// The size of an event's value and headers.
 fn content_bytes(event: &Record) -> usize {
-    let header_bytes =
-        |it: &RecordHeader| it.key().len() + it.value().map_or(0, |value| value.len());
-    event.value.as_ref().map_or(0, |value| value.len())
-        + event.headers.iter().map(header_bytes).sum::<usize>()
+    let mut bytes = event.value.as_ref().map_or(0, |value| value.len());
+    for header in &event.headers {
+        bytes += header.key().len() + header.value().map_or(0, |value| value.len());
+    }
+    bytes
 }
 
 /// Whether a record is a dead letter.
@@ -290,13 +297,13 @@ pub(crate) fn redrives(record: &Record) -> u32 {
 
 /// Whether an event was redriven for a group other than `group`.
 pub fn is_for_others(record: &Record, group: &str) -> bool {
-    record.header_text(REDRIVE_GROUP).is_some_and(|meant| meant != group)
+    record.header_text(REDRIVE_GROUP).is_some_and(|addressee| addressee != group)
 }
 
 /// The headers that the event had when it was published, and [`REDRIVE_ORIGIN`]. Its due time is
 /// omitted, because it would delay the dead letter or the redriven event.
 fn own_headers(record: &Record) -> Vec<RecordHeader> {
-    let omitted = [REDRIVES, REDRIVE_GROUP, REDRIVE_TIMESTAMP, FOREIGN_TOPICS[0], DUE_HEADER];
+    let omitted = [REDRIVES, REDRIVE_GROUP, REDRIVE_TIMESTAMP, SPRING_TOPIC, DUE_HEADER];
     let is_own = |key: &str| !key.starts_with(PREFIX) && !omitted.contains(&key);
     record.headers.iter().filter(|header| is_own(header.key())).cloned().collect()
 }
@@ -335,7 +342,7 @@ mod tests {
         event: &Record,
     ) -> DeadLetter {
         let failure = Failure::new("io", "é".repeat(4_000)).metadata([("ward", "7")]).unwrap();
-        let given = FailureDetails {
+        let details = FailureDetails {
             reader: Some("sms"),
             service: "sms-service",
             attempts: 5,
@@ -344,7 +351,7 @@ mod tests {
             failed_at: TimestampMs::new(3_000),
         };
         let NewRecord { topic, key, value, headers, timestamp, .. } =
-            write(event, &given, "fees.dlq");
+            write(event, &details, "fees.dlq");
         let timestamp = timestamp.expect("a dead letter has a timestamp");
         DeadLetter::read(Record { topic, partition: 0, offset: 7, timestamp, key, value, headers })
     }

@@ -32,7 +32,8 @@ use super::{Audience, DeadLetter, DeadLetters};
 pub struct Readers<'a> {
     dead_letters: DeadLetters,
     audience: Audience<'a>,
-    known: BTreeMap<String, Option<GroupDescription>>,
+    /// The groups that were looked up, by name. `None` means that the group does not exist.
+    groups: BTreeMap<String, Option<GroupDescription>>,
     /// The settings of the queues with a name, by name and topic.
     queues: BTreeMap<String, BTreeMap<String, QueueSettings>>,
     /// Whether the cluster enforces access rules, once that is known.
@@ -81,7 +82,7 @@ impl<'a> Readers<'a> {
         Self {
             dead_letters,
             audience,
-            known: BTreeMap::new(),
+            groups: BTreeMap::new(),
             queues: BTreeMap::new(),
             is_enforced: None,
         }
@@ -96,7 +97,7 @@ impl<'a> Readers<'a> {
         let Some(topic) = &letter.topic else { return Ok(None) };
         // An event that was too large for its dead letter is read from the source.
         let uses_source = !matches!(self.audience, Audience::Topic(_)) || !letter.has_event();
-        if uses_source && !self.dead_letters.trusts(letter) {
+        if uses_source && !self.dead_letters.trusts_source(letter) {
             let stored_in = Arc::clone(&letter.record.topic);
             let topic = Arc::clone(topic);
             return Ok(Some(Unread::OtherSource { stored_in, topic }));
@@ -114,26 +115,29 @@ impl<'a> Readers<'a> {
             return Ok(None);
         }
 
-        if !self.known.contains_key(group) {
-            let described = match self.dead_letters.client.admin().describe_group(group).await {
+        if !self.groups.contains_key(group) {
+            let description = match self.dead_letters.client.admin().describe_group(group).await {
                 Err(error) if error.code() == Some(ErrorCode::UnknownGroup) => None,
-                described => Some(described?),
+                Err(error) => return Err(error),
+                Ok(description) => Some(description),
             };
-            self.known.insert(group.to_owned(), described);
+            self.groups.insert(group.to_owned(), description);
         }
 
-        let known = self.known.get(group).and_then(Option::as_ref);
-        let reads = known.filter(|it| it.partitions.iter().any(|it| it.topic == **topic));
+        let reading_group = self.groups[group].as_ref().filter(|description| {
+            description.partitions.iter().any(|partition| partition.topic == **topic)
+        });
         let group = group.to_owned();
-        Ok(match reads {
-            None => Some(Unread::NoGroup { group, topic: Arc::clone(topic) }),
-            // Only the event's own group must have members. A group that the caller names
-            // explicitly may be started later.
-            Some(reads) if reads.members.is_empty() && self.audience == Audience::OwnGroup => {
-                Some(Unread::NoMembers { group })
-            }
-            Some(_) => None,
-        })
+        let Some(description) = reading_group else {
+            return Ok(Some(Unread::NoGroup { group, topic: Arc::clone(topic) }));
+        };
+
+        // Only the event's own group must have members. A group that the caller names explicitly
+        // may be started later.
+        if description.members.is_empty() && self.audience == Audience::OwnGroup {
+            return Ok(Some(Unread::NoMembers { group }));
+        }
+        Ok(None)
     }
 
     /// Whether a queue would deliver the event. It needs no receiver now, because it keeps the event.
@@ -143,10 +147,13 @@ impl<'a> Readers<'a> {
                 Err(error) if error.code() == Some(ErrorCode::InvalidQueue) => Vec::new(),
                 found => found?,
             };
-            let found = found.into_iter().filter(|it| it.name == name);
-            let found =
-                found.map(|it| (it.topic, QueueSettings::parse(&it.settings).unwrap_or_default()));
-            self.queues.insert(name.to_owned(), found.collect());
+            let mut settings_by_topic = BTreeMap::new();
+            for queue in found.into_iter().filter(|queue| queue.name == name) {
+                // The cluster has validated the settings of an existing queue.
+                let settings = QueueSettings::parse(&queue.settings).unwrap_or_default();
+                settings_by_topic.insert(queue.topic, settings);
+            }
+            self.queues.insert(name.to_owned(), settings_by_topic);
         }
 
         let event_type = letter.record.header(TYPE_HEADER).flatten().map(|it| &it[..]);
@@ -165,7 +172,10 @@ impl<'a> Readers<'a> {
             });
         }
 
-        Ok(self.is_enforced == Some(true)
-            && !self.dead_letters.original(letter).await?.is_some_and(|it| letter.is_copy_of(&it)))
+        if self.is_enforced == Some(false) {
+            return Ok(false);
+        }
+        let original = self.dead_letters.read_original(letter).await?;
+        Ok(original.is_none_or(|event| !letter.is_copy_of(&event)))
     }
 }

@@ -13,7 +13,7 @@ use quipu_types::{ErrorCode, TimestampMs};
 use tokio::time::sleep;
 
 use super::failure::Failure;
-use super::{letter, producer, stored};
+use super::{fetch_positions, letter, producer};
 use crate::metrics;
 
 /// How often a lock is renewed within its time, so that it survives one late renewal.
@@ -42,9 +42,17 @@ pub struct DeadLetterWriter {
     pub(crate) client: Client,
     producer: Producer,
     /// Topics that exist and are registered as dead-letter topics.
-    ready: Mutex<BTreeSet<String>>,
-    /// The failures whose dead letters could not be stored, by queue id, partition and offset.
-    unstored: Mutex<BTreeMap<(u64, u32, u64), Failure>>,
+    prepared_topics: Mutex<BTreeSet<String>>,
+    /// The failures whose dead letters could not be stored.
+    unstored: Mutex<BTreeMap<QueueRecord, Failure>>,
+}
+
+/// Identifies a record of a queue.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct QueueRecord {
+    queue_id: u64,
+    partition: u32,
+    offset: u64,
 }
 
 impl DeadLetterWriter {
@@ -56,7 +64,7 @@ impl DeadLetterWriter {
         Ok(Self {
             producer: producer(client)?,
             client: client.clone(),
-            ready: Mutex::default(),
+            prepared_topics: Mutex::default(),
             unstored: Mutex::default(),
         })
     }
@@ -75,7 +83,8 @@ impl DeadLetterWriter {
         let Record { topic, partition, offset, .. } = record;
         let queues = self.client.queues();
         let queue = &*receipt.queue;
-        let key = (receipt.queue_id, *partition, *offset);
+        let key =
+            QueueRecord { queue_id: receipt.queue_id, partition: *partition, offset: *offset };
         let failure = self.unstored.lock().remove(&key).unwrap_or(failure);
 
         let settle = |settlement| Box::pin(queues.settle_one(settlement));
@@ -86,28 +95,31 @@ impl DeadLetterWriter {
                 let _ = settle(receipt.renew()).await;
             }
         };
-        let stored = tokio::select! {
-            stored = self.store(record, Some(queue), *deliveries, &failure, dead_letters) => stored,
+        let result = tokio::select! {
+            result = self.store(record, Some(queue), *deliveries, &failure, dead_letters) => result,
             never = renewing => never,
         };
 
-        let Err(error) = stored else {
+        let Err(error) = result else {
             return settle(receipt.ack()).await.inspect_err(|error| {
                 tracing::warn!(%topic, queue, partition, offset, %error, "cannot ack an event after its dead letter, which may be stored again");
             });
         };
 
         tracing::error!(%topic, queue, partition, offset, %error, failure = failure.text, "cannot store the dead letter; the event stays in its queue");
-        {
-            let mut unstored = self.unstored.lock();
-            if unstored.len() == UNSTORED_MAX {
-                unstored.pop_first();
-            }
-            unstored.insert(key, failure);
-        }
+        self.remember_unstored(key, failure);
         // If this fails too, the lock expires.
         let _ = settle(receipt.defer(UNSTORED_PAUSE)).await;
         Err(error)
+    }
+
+    /// Keeps a failure for the next delivery of its record.
+    fn remember_unstored(&self, key: QueueRecord, failure: Failure) {
+        let mut unstored = self.unstored.lock();
+        if unstored.len() == UNSTORED_MAX {
+            unstored.pop_first();
+        }
+        unstored.insert(key, failure);
     }
 
     /// Stores the dead letter of an event, unless the event is a dead letter itself. `template` names
@@ -126,7 +138,7 @@ impl DeadLetterWriter {
     ) -> Result<()> {
         let service = self.client.service();
         let failed_at = self.client.now();
-        let given = FailureDetails {
+        let details = FailureDetails {
             reader,
             service,
             attempts,
@@ -134,14 +146,14 @@ impl DeadLetterWriter {
             first_failed_at: (attempts <= 1).then_some(failed_at),
             failed_at,
         };
-        Box::pin(self.write(event, &given, template)).await
+        Box::pin(self.write(event, &details, template)).await
     }
 
     /// [`Self::store`], with all details.
     pub(crate) async fn write(
         &self,
         event: &Record,
-        given: &FailureDetails<'_>,
+        details: &FailureDetails<'_>,
         template: &str,
     ) -> Result<()> {
         if letter::is_letter(event) {
@@ -149,44 +161,51 @@ impl DeadLetterWriter {
         }
 
         let topic = &topic_of(template, &event.topic)?;
-        if !self.ready().contains(topic) {
+        if !self.prepared_topics.lock().contains(topic) {
             self.prepare(topic).await?;
-            self.ready().insert(topic.to_owned());
+            self.prepared_topics.lock().insert(topic.to_owned());
         }
 
-        let whole = letter::write(event, given, topic);
-        let has_too_many_headers = whole.headers.len() > RECORD_HEADERS_MAX;
-        let mut written = self.producer.publish(whole).await;
-        if has_too_many_headers || matches!(written, Err(Error::TooLarge(_))) {
+        let complete_letter = letter::write(event, details, topic);
+        let has_too_many_headers = complete_letter.headers.len() > RECORD_HEADERS_MAX;
+        let mut result = self.producer.publish(complete_letter).await;
+        if has_too_many_headers || matches!(result, Err(Error::TooLarge(_))) {
             // An event may already be at a limit, and a dead letter adds headers.
-            written = self.producer.publish(letter::write_location_only(event, given, topic)).await;
+            result =
+                self.producer.publish(letter::write_location_only(event, details, topic)).await;
         }
 
-        // After an error, prepare the topic again next time, because it may have been deleted.
-        written.map(|_| metrics::dead_letters(given.service, &event.topic, 1)).inspect_err(|_| {
-            self.ready().remove(topic);
-        })
+        if let Err(error) = result {
+            // Prepare the topic again next time, because it may have been deleted.
+            self.prepared_topics.lock().remove(topic);
+            return Err(error);
+        }
+        metrics::count_dead_letters(details.service, &event.topic, 1);
+        Ok(())
     }
 
+    /// Creates a topic if it is missing, and registers it as a dead-letter topic by storing a
+    /// position for each partition that has none.
     async fn prepare(&self, name: &str) -> Result<()> {
         let admin = self.client.admin();
-        let settings = topic_settings().into_iter();
-        let topic = settings.fold(NewTopic::new(name), |topic, (key, value)| topic.set(key, value));
-        match admin.create_topic(topic).await {
-            Err(error) if error.code() != Some(ErrorCode::TopicExists) => return Err(error),
-            _ => {}
+        let mut topic = NewTopic::new(name);
+        for (key, value) in topic_settings() {
+            topic = topic.set(key, value);
+        }
+        if let Err(error) = admin.create_topic(topic).await
+            && error.code() != Some(ErrorCode::TopicExists)
+        {
+            return Err(error);
         }
 
-        let known = stored(&admin).await?;
+        let positions = fetch_positions(&admin).await?;
         let partitions = framework::topic(&self.client, name).await?.partitions();
-        let places = (0..partitions).map(|index| TopicPartition::new(name, index));
-        let new = places.filter(|place| !known.contains_key(place));
-        let positions = new.map(|place| (place, 0, String::new())).collect();
-        framework::store_offsets(&self.client, GROUP, positions).await
-    }
-
-    fn ready(&self) -> parking_lot::MutexGuard<'_, BTreeSet<String>> {
-        self.ready.lock()
+        let new_positions = (0..partitions)
+            .map(|index| TopicPartition::new(name, index))
+            .filter(|partition| !positions.contains_key(partition))
+            .map(|partition| (partition, 0, String::new()))
+            .collect();
+        framework::store_offsets(&self.client, GROUP, new_positions).await
     }
 }
 

@@ -47,10 +47,10 @@ pub(super) struct Call {
     /// The group or queue.
     pub(super) reader: Arc<str>,
     /// The template for the dead-letter topic.
-    pub(super) letters: Arc<str>,
+    pub(super) letter_template: Arc<str>,
     /// The lock, in a queue.
     pub(super) receipt: Option<Receipt>,
-    pub(super) letter: Mutex<Option<ExplicitLetter>>,
+    pub(super) explicit_letter: Mutex<Option<ExplicitLetter>>,
 }
 
 /// The progress of [`Attempt::dead_letter`].
@@ -81,32 +81,37 @@ impl Attempt {
     /// `Bus::dead_letter` of `quipu-events`. `client` is used only if no worker made the attempt.
     #[doc(hidden)]
     pub async fn dead_letter(&self, client: &Client, failure: Failure) -> Result<()> {
-        let Some(Call { writer, reader, letters, receipt, letter, .. }) = self.call.as_deref()
+        let Some(Call { writer, reader, letter_template, receipt, explicit_letter, .. }) =
+            self.call.as_deref()
         else {
             let writer = DeadLetterWriter::new(client)?;
-            let letters = format!("{{topic}}{TOPIC_SUFFIX}");
-            return writer.store(self, None, self.number, &failure, &letters).await;
+            let letter_template = format!("{{topic}}{TOPIC_SUFFIX}");
+            return writer.store(self, None, self.number, &failure, &letter_template).await;
         };
 
-        let requested = ExplicitLetter::Requested(failure.clone());
-        if *letter.lock().get_or_insert(requested) == ExplicitLetter::Stored {
-            return Ok(());
-        }
-
-        // The mark comes first, so that no other handler gets a record that has a dead letter.
-        if let Some(receipt) = receipt
-            && writer.client.queues().settle_one(receipt.reject()).await?
-                != SettleOutcome::Exhausted
         {
-            let Record { topic, partition, offset, .. } = &self.record;
-            return Err(Error::invalid(format!(
-                "cannot dead-letter {topic}/{partition}@{offset}, because this attempt no longer \
-                 holds its lock in queue {reader:?}"
-            )));
+            let mut state = explicit_letter.lock();
+            match *state {
+                Some(ExplicitLetter::Stored) => return Ok(()),
+                Some(ExplicitLetter::Requested(_)) => {}
+                None => *state = Some(ExplicitLetter::Requested(failure.clone())),
+            }
         }
 
-        writer.store(self, Some(reader), self.number, &failure, letters).await?;
-        *letter.lock() = Some(ExplicitLetter::Stored);
+        // Reject the record first, so that no other handler gets a record that has a dead letter.
+        if let Some(receipt) = receipt {
+            let outcome = writer.client.queues().settle_one(receipt.reject()).await?;
+            if outcome != SettleOutcome::Exhausted {
+                let Record { topic, partition, offset, .. } = &self.record;
+                return Err(Error::invalid(format!(
+                    "cannot dead-letter {topic}/{partition}@{offset}, because this attempt no \
+                     longer holds its lock in queue {reader:?}"
+                )));
+            }
+        }
+
+        writer.store(self, Some(reader), self.number, &failure, letter_template).await?;
+        *explicit_letter.lock() = Some(ExplicitLetter::Stored);
         Ok(())
     }
 

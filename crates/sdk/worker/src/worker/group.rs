@@ -14,6 +14,7 @@ use super::nack::{Nack, NackAction};
 use super::retries::Retries;
 use super::work::{PAUSE_MAX, PAUSE_MIN, SHUTDOWN_WAIT, Work};
 use crate::dead_letters::{FailureDetails, is_for_others, is_letter, placeholder};
+use crate::metrics::RedriveOutcome;
 
 /// Pause before retrying a dead letter that could not be stored.
 const LETTER_PAUSE: Duration = Duration::from_secs(1);
@@ -25,7 +26,7 @@ pub(super) struct GroupWork<H> {
     pub(super) work: Work<H>,
     pub(super) retries: Retries,
     /// The template for the dead-letter topic.
-    pub(super) letters: Arc<str>,
+    pub(super) letter_template: Arc<str>,
 }
 
 /// The failure history of an event.
@@ -33,6 +34,14 @@ pub(super) struct GroupWork<H> {
 struct FailureHistory {
     failures: u32,
     first_failed_at: Option<TimestampMs>,
+}
+
+/// How the wait for a retry has ended.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum RetryWait {
+    Elapsed,
+    /// The worker is stopping, or the event's partition is leaving this member.
+    Interrupted,
 }
 
 impl<H, F> GroupWork<H>
@@ -47,17 +56,18 @@ where
         stop: impl Future,
         handlers_wait: Duration,
     ) -> Result<()> {
-        let is_ending = || {
+        let set_stopping = || {
             self.work.stopping.send_replace(true);
         };
-        let process = |message| self.process(message);
-        let worked = consumer.work_until(process, stop, handlers_wait, is_ending).await;
-        let ended = worked.map_err(|error| match error {
-            RunError::Consumer(error) | RunError::Handler { error, .. } => error,
-        });
+        let work_result = consumer
+            .work_until(|message| self.process(message), stop, handlers_wait, set_stopping)
+            .await
+            .map_err(|error| match error {
+                RunError::Consumer(error) | RunError::Handler { error, .. } => error,
+            });
 
-        let left = consumer.shutdown(SHUTDOWN_WAIT).await;
-        ended.and(left)
+        let shutdown_result = consumer.shutdown(SHUTDOWN_WAIT).await;
+        work_result.and(shutdown_result)
     }
 
     /// Calls the handler until the event is processed, dead-lettered, or left for the next start.
@@ -68,9 +78,10 @@ where
         if let Some(undecodable) = undecodable {
             let event = placeholder(event, &undecodable);
             let nack = Nack::dead_letter(Corrupt::clone(&undecodable.corrupt));
-            let given_up =
-                self.store_dead_letter(&handle, &event, &nack, &FailureHistory::default()).await;
-            return given_up.map_err(RunError::Consumer);
+            return self
+                .store_dead_letter(&handle, &event, &nack, &FailureHistory::default())
+                .await
+                .map_err(RunError::Consumer);
         }
 
         if let Some(reason) = self.skip_reason(&event) {
@@ -79,27 +90,35 @@ where
             return Ok(());
         }
 
-        let times = handle.crash_count();
+        let crashes = handle.crash_count();
         let mut history =
-            FailureHistory { failures: times, first_failed_at: (times > 0).then(wall) };
+            FailureHistory { failures: crashes, first_failed_at: (crashes > 0).then(wall) };
         loop {
             let is_alone = handle.is_suspect();
-            let Some(turn) = self.turn(&handle, is_alone).await else { return Ok(()) };
-            if !handle.begin(is_alone).await {
+            let Some(turn) = self.wait_for_turn(&handle, is_alone).await else { return Ok(()) };
+            let has_begun = handle.begin(is_alone).await;
+            if !has_begun {
                 // The partition's new owner handles the event.
                 return Ok(());
             }
 
-            let pause = self.attempt(&handle, &event, &mut history, turn, is_alone).await;
-            let Some(pause) = pause.map_err(RunError::Consumer)? else { return Ok(()) };
-            if !self.wait_for_retry(pause, &handle).await {
+            let next_pause = self
+                .attempt(&handle, &event, &mut history, turn, is_alone)
+                .await
+                .map_err(RunError::Consumer)?;
+            let Some(pause) = next_pause else { return Ok(()) };
+            if self.wait_for_retry(pause, &handle).await == RetryWait::Interrupted {
                 return Ok(());
             }
         }
     }
 
     /// Waits for a permit to handle the event. Returns `None` if the worker is stopping.
-    async fn turn<'a>(&self, handle: &'a Handle, is_alone: bool) -> Option<SemaphorePermit<'a>> {
+    async fn wait_for_turn<'a>(
+        &self,
+        handle: &'a Handle,
+        is_alone: bool,
+    ) -> Option<SemaphorePermit<'a>> {
         let mut stopping = self.work.stopping.subscribe();
         tokio::select! {
             biased;
@@ -118,22 +137,25 @@ where
         turn: SemaphorePermit<'_>,
         is_alone: bool,
     ) -> Result<Option<Duration>> {
-        let called = if self.retries.pause(history.failures).is_some() {
-            handle.measure(self.work.call(event, history.failures + 1, &self.letters, None)).await
+        let has_attempts_left = self.retries.pause(history.failures).is_some();
+        let result = if has_attempts_left {
+            handle
+                .measure(self.work.call(event, history.failures + 1, &self.letter_template, None))
+                .await
         } else {
-            let times = history.failures;
-            // Subtract one, because `judge` counts the `Nack` below as a further failure.
+            let crashes = history.failures;
+            // Subtract one, because `record_nack` counts the `Nack` below as a further failure.
             history.failures -= 1;
             Err(Nack::dead_letter(format!(
-                "the process exited, or lost its membership, {times} times while it handled this \
+                "the process exited, or lost its membership, {crashes} times while it handled this \
                  event in isolation"
             )))
         };
 
         // If the event is handled in isolation, keep its permits until its outcome is stored,
-        // because the next event may crash the process.
-        let alone = is_alone.then_some(turn);
-        let pause = match called {
+        // because the next event may crash the process. Otherwise release them now.
+        let _held_turn = is_alone.then_some(turn);
+        let pause = match result {
             Ok(()) => {
                 handle.ack_later();
                 None
@@ -142,7 +164,7 @@ where
                 if nack.is_failure() {
                     handle.count_error();
                 }
-                let pause = self.judge(event, &nack, history);
+                let pause = self.record_nack(event, &nack, history);
                 if pause.is_none() {
                     self.store_dead_letter(handle, event, &nack, history).await?;
                 }
@@ -150,7 +172,7 @@ where
             }
         };
 
-        if alone.is_some() {
+        if is_alone {
             handle.end().await;
         }
         Ok(pause)
@@ -161,25 +183,41 @@ where
         if is_for_others(event, &self.work.reader) {
             return Some(SkipReason::Redriven);
         }
-        let is_named = |name: &Arc<str>| self.work.named.iter().any(|named| **named == **name);
-        let aliases = || framework::aliases_of(&self.work.writer.client, &event.topic);
-        (is_letter(event) && !is_named(&event.topic) && !aliases().iter().any(is_named))
-            .then_some(SkipReason::DeadLetter)
+        if is_letter(event) && !self.is_subscribed_by_name(&event.topic) {
+            return Some(SkipReason::DeadLetter);
+        }
+        None
+    }
+
+    /// Whether the subscription names this topic or one of its aliases, and not only a pattern.
+    fn is_subscribed_by_name(&self, topic: &str) -> bool {
+        let is_named = |name: &str| self.work.named_topics.iter().any(|it| it == name);
+        is_named(topic)
+            || framework::aliases_of(&self.work.writer.client, topic)
+                .iter()
+                .any(|alias| is_named(alias))
     }
 
     /// Counts the failure, unless the event is only deferred, and returns the pause before the next
     /// attempt. `None` means that the event must be dead-lettered.
-    fn judge(&self, event: &Record, nack: &Nack, history: &mut FailureHistory) -> Option<Duration> {
-        if let NackAction::Defer(pause) | NackAction::Suspend(pause) = nack.verdict {
+    fn record_nack(
+        &self,
+        event: &Record,
+        nack: &Nack,
+        history: &mut FailureHistory,
+    ) -> Option<Duration> {
+        if let NackAction::Defer(pause) | NackAction::Suspend(pause) = nack.action {
             nack.log(event, history.failures + 1, Some(pause));
             return Some(pause);
         }
 
         history.failures += 1;
         history.first_failed_at.get_or_insert_with(wall);
-        let due = self.retries.pause(history.failures);
-        let pause = match nack.verdict {
-            NackAction::Retry(wanted) => due.map(|due| wanted.unwrap_or(due)),
+        let scheduled_pause = self.retries.pause(history.failures);
+        let pause = match nack.action {
+            NackAction::Retry(requested_pause) => {
+                scheduled_pause.map(|pause| requested_pause.unwrap_or(pause))
+            }
             NackAction::DeadLetter | NackAction::Defer(_) | NackAction::Suspend(_) => None,
         };
         nack.log(event, history.failures, pause);
@@ -194,9 +232,9 @@ where
         nack: &Nack,
         history: &FailureHistory,
     ) -> Result<()> {
-        self.work.count_redriven(event, false);
+        self.work.count_redriven(event, RedriveOutcome::DeadLettered);
         let failed_at = wall();
-        let given = FailureDetails {
+        let details = FailureDetails {
             reader: Some(&self.work.reader),
             service: self.work.service(),
             attempts: history.failures,
@@ -205,13 +243,15 @@ where
             failed_at,
         };
 
-        while let Err(error) = self.work.writer.write(event, &given, &self.letters).await {
+        while let Err(error) = self.work.writer.write(event, &details, &self.letter_template).await
+        {
             let Record { topic, partition, offset, .. } = event;
-            tracing::error!(%topic, partition, offset, letters = %self.letters, %error, "cannot store the dead letter; the event stays unprocessed");
+            tracing::error!(%topic, partition, offset, letters = %self.letter_template, %error, "cannot store the dead letter; the event stays unprocessed");
             if error.retry() == Retry::Never {
                 return Err(error);
             }
-            if !self.wait_for_retry(with_jitter(LETTER_PAUSE), handle).await {
+            let pause = with_jitter(LETTER_PAUSE);
+            if self.wait_for_retry(pause, handle).await == RetryWait::Interrupted {
                 return Ok(());
             }
         }
@@ -220,19 +260,18 @@ where
         Ok(())
     }
 
-    /// Waits for `pause`. Returns whether the event still belongs to this member and the worker is
-    /// not stopping.
-    async fn wait_for_retry(&self, pause: Duration, handle: &Handle) -> bool {
+    async fn wait_for_retry(&self, pause: Duration, handle: &Handle) -> RetryWait {
         let until = Instant::now() + pause.clamp(PAUSE_MIN, PAUSE_MAX);
         let mut stopping = self.work.stopping.subscribe();
         loop {
             let next_check = until.min(Instant::now() + OWNERSHIP_POLL_INTERVAL);
             let stopped = stopping.wait_for(|is_stopping| *is_stopping);
-            if tokio::time::timeout_at(next_check, stopped).await.is_ok() || handle.is_leaving() {
-                return false;
+            let is_stopping = tokio::time::timeout_at(next_check, stopped).await.is_ok();
+            if is_stopping || handle.is_leaving() {
+                return RetryWait::Interrupted;
             }
             if next_check == until {
-                return true;
+                return RetryWait::Elapsed;
             }
         }
     }

@@ -48,6 +48,14 @@ struct Partition {
     has_call: bool,
 }
 
+/// One request to a partition's leader.
+struct Call {
+    /// The verdicts, followed by the renewals.
+    settlements: Vec<Settlement>,
+    /// One for each verdict, in the same order.
+    responses: Vec<Response>,
+}
+
 impl Locks {
     pub(super) fn new(queues: Queues) -> Self {
         Self { queues, state: Mutex::default(), changed: Notify::new() }
@@ -56,7 +64,7 @@ impl Locks {
     /// Renews the lock until its next verdict.
     pub(super) fn hold(&self, Locked { receipt, lock_time, .. }: &Locked) {
         let mut state = self.state.lock();
-        let held = &mut state.of(receipt).held;
+        let held = &mut state.partition_of(receipt).held;
         held.insert((receipt.offset, receipt.lock), (receipt.clone(), *lock_time));
 
         let due = Instant::now() + *lock_time / RENEWALS_PER_LOCK;
@@ -73,25 +81,25 @@ impl Locks {
         settlement: Settlement,
         lock_time: Duration,
     ) -> Result<SettleOutcome> {
-        let until = Instant::now() + lock_time;
+        let deadline = Instant::now() + lock_time;
         loop {
             match self.enqueue(settlement.clone()).await.unwrap_or(Err(Error::Closed)) {
-                Err(error) if error.retry() != Retry::Never && Instant::now() < until => {
+                Err(error) if error.retry() != Retry::Never && Instant::now() < deadline => {
                     sleep(RESEND_PAUSE).await;
                 }
-                settled => return settled,
+                result => return result,
             }
         }
     }
 
     fn enqueue(&self, settlement: Settlement) -> oneshot::Receiver<Result<SettleOutcome>> {
-        let (response, responded) = oneshot::channel();
+        let (response, receiver) = oneshot::channel();
         let mut state = self.state.lock();
-        let partition = state.of(&settlement.receipt);
+        let partition = state.partition_of(&settlement.receipt);
         partition.held.remove(&(settlement.receipt.offset, settlement.receipt.lock));
         partition.verdicts.push((settlement, response));
         self.changed.notify_one();
-        responded
+        receiver
     }
 
     /// Sends verdicts and renewals until the future is dropped.
@@ -100,12 +108,14 @@ impl Locks {
         loop {
             let renew_at = {
                 let mut state = self.state.lock();
-                state.partitions.retain(|key, partition| {
-                    if let Some((settlements, responses)) = partition.next_call() {
-                        calls.push(self.send(*key, settlements, responses));
+                for (key, partition) in &mut state.partitions {
+                    if let Some(call) = partition.start_call() {
+                        calls.push(self.send(*key, call));
                     }
-                    partition.has_call || !partition.held.is_empty()
-                });
+                }
+                state
+                    .partitions
+                    .retain(|_, partition| partition.has_call || !partition.held.is_empty());
                 state.renew_at
             };
 
@@ -115,19 +125,15 @@ impl Locks {
                 }
                 () = self.changed.notified() => {}
                 () = sleep_until(renew_at.unwrap_or_else(Instant::now)), if renew_at.is_some() => {
-                    self.state.lock().renew();
+                    self.state.lock().mark_renewals_due();
                 }
             }
         }
     }
 
-    /// `responses` belong to the first settlements. The others are renewals.
-    async fn send(
-        &self,
-        key: PartitionKey,
-        settlements: Vec<Settlement>,
-        responses: Vec<Response>,
-    ) -> PartitionKey {
+    /// Returns `key` when the call has ended.
+    async fn send(&self, key: PartitionKey, call: Call) -> PartitionKey {
+        let Call { settlements, responses } = call;
         let outcomes = Box::pin(self.queues.settle(&settlements)).await;
         let Receipt { topic, queue, partition, .. } = &settlements[0].receipt;
         if let Some(error) = outcomes.iter().find_map(|outcome| outcome.as_ref().err()) {
@@ -150,11 +156,11 @@ impl Locks {
 }
 
 impl State {
-    fn of(&mut self, receipt: &Receipt) -> &mut Partition {
+    fn partition_of(&mut self, receipt: &Receipt) -> &mut Partition {
         self.partitions.entry((receipt.queue_id, receipt.partition)).or_default()
     }
 
-    fn renew(&mut self) {
+    fn mark_renewals_due(&mut self) {
         for partition in self.partitions.values_mut() {
             partition.is_renewal_due = true;
         }
@@ -166,15 +172,20 @@ impl State {
 
 impl Partition {
     /// Starts a call if there is something to send, and no call is in flight.
-    fn next_call(&mut self) -> Option<(Vec<Settlement>, Vec<Response>)> {
+    fn start_call(&mut self) -> Option<Call> {
         if self.has_call {
             return None;
         }
         let (mut settlements, responses): (Vec<_>, _) = self.verdicts.drain(..).unzip();
-        if std::mem::take(&mut self.is_renewal_due) {
+        if self.is_renewal_due {
+            self.is_renewal_due = false;
             settlements.extend(self.held.values().map(|(receipt, _)| receipt.renew()));
         }
-        self.has_call = !settlements.is_empty();
-        self.has_call.then_some((settlements, responses))
+        if settlements.is_empty() {
+            return None;
+        }
+
+        self.has_call = true;
+        Some(Call { settlements, responses })
     }
 }

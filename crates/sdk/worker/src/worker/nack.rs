@@ -35,7 +35,7 @@ type BoxError = Box<dyn StdError + Send + Sync>;
 /// ```
 #[derive(Debug)]
 pub struct Nack {
-    pub(super) verdict: NackAction,
+    pub(super) action: NackAction,
     pub(super) failure: Failure,
 }
 
@@ -55,20 +55,20 @@ impl Nack {
     /// Reports that the event can never be handled. It becomes a dead letter immediately.
     #[must_use]
     pub fn dead_letter<E: Into<BoxError>>(why: E) -> Self {
-        Self { verdict: NackAction::DeadLetter, failure: Failure::of(why).0 }
+        Self { action: NackAction::DeadLetter, failure: Diagnosis::of(why).failure }
     }
 
     /// Retries the event after `pause`, if it has attempts left.
     #[must_use]
     pub fn retry_after<E: Into<BoxError>>(pause: Duration, why: E) -> Self {
-        Self { verdict: NackAction::Retry(Some(pause)), failure: Failure::of(why).0 }
+        Self { action: NackAction::Retry(Some(pause)), failure: Diagnosis::of(why).failure }
     }
 
     /// Reports that the event is valid but cannot be handled yet. It is passed to the handler again
     /// after `pause`, and this attempt does not count.
     #[must_use]
     pub fn defer<E: Into<BoxError>>(pause: Duration, why: E) -> Self {
-        Self { verdict: NackAction::Defer(pause), failure: Failure::of(why).0 }
+        Self { action: NackAction::Defer(pause), failure: Diagnosis::of(why).failure }
     }
 
     /// Replaces the error type that is stored in the dead letter.
@@ -83,11 +83,13 @@ impl Nack {
     #[doc(hidden)]
     #[must_use]
     pub fn panicked(payload: &(dyn Any + Send)) -> Self {
-        let text = payload.downcast_ref::<&str>().map(|text| (*text).to_owned());
-        let text = text.or_else(|| payload.downcast_ref::<String>().cloned());
-        let text = text.unwrap_or_else(|| "no message".to_owned());
+        let text = payload
+            .downcast_ref::<&str>()
+            .map(|text| (*text).to_owned())
+            .or_else(|| payload.downcast_ref::<String>().cloned())
+            .unwrap_or_else(|| "no message".to_owned());
         let failure = Failure::new("panic", text);
-        Self { verdict: NackAction::Retry(None), failure }
+        Self { action: NackAction::Retry(None), failure }
     }
 
     pub(super) fn log(&self, event: &Record, attempt: u32, pause: Option<Duration>) {
@@ -100,20 +102,25 @@ impl Nack {
         }
     }
 
-    /// Unless the event is deferred: whether the failure is final, and the requested pause.
+    /// Whether the attempt counts as a failure. A deferral does not.
     #[doc(hidden)]
     #[must_use]
-    pub const fn as_failure(&self) -> Option<(bool, Option<Duration>)> {
-        match self.verdict {
-            NackAction::Retry(pause) => Some((false, pause)),
-            NackAction::DeadLetter => Some((true, None)),
-            NackAction::Defer(_) | NackAction::Suspend(_) => None,
-        }
+    pub const fn is_failure(&self) -> bool {
+        matches!(self.action, NackAction::Retry(_) | NackAction::DeadLetter)
     }
 
-    /// Whether the attempt counts as a failure.
-    pub(super) const fn is_failure(&self) -> bool {
-        self.as_failure().is_some()
+    /// Whether the handler has ruled out further attempts.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn is_final(&self) -> bool {
+        matches!(self.action, NackAction::DeadLetter)
+    }
+
+    /// The pause that was passed to [`Self::retry_after`].
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn retry_pause(&self) -> Option<Duration> {
+        if let NackAction::Retry(pause) = self.action { pause } else { None }
     }
 }
 
@@ -121,9 +128,9 @@ impl<E: Into<BoxError>> From<E> for Nack {
     /// Retries the event. If the cause is an open circuit breaker, defers the event until the
     /// breaker allows calls again.
     fn from(error: E) -> Self {
-        let (failure, open) = Failure::of(error);
-        let verdict = open.map_or(NackAction::Retry(None), NackAction::Suspend);
-        Self { verdict, failure }
+        let Diagnosis { failure, breaker_wait } = Diagnosis::of(error);
+        let action = breaker_wait.map_or(NackAction::Retry(None), NackAction::Suspend);
+        Self { action, failure }
     }
 }
 
@@ -159,13 +166,18 @@ impl fmt::Display for Nack {
     }
 }
 
-impl Failure {
-    /// Describes an error. If an open circuit breaker is among its causes, also returns the time
-    /// until the breaker allows a call.
-    fn of<E: Into<BoxError>>(error: E) -> (Self, Option<Duration>) {
+/// What an error and its causes mean for an event.
+struct Diagnosis {
+    failure: Failure,
+    /// If an open circuit breaker is among the causes, the time until it allows a call.
+    breaker_wait: Option<Duration>,
+}
+
+impl Diagnosis {
+    fn of<E: Into<BoxError>>(error: E) -> Self {
         let error = error.into();
         let mut text = error.to_string();
-        let mut open = None;
+        let mut breaker_wait = None;
         let mut cause: Option<&(dyn StdError + 'static)> = Some(&*error);
         while let Some(error) = cause {
             let message = error.to_string();
@@ -173,14 +185,19 @@ impl Failure {
             if !text.ends_with(&message) {
                 text = format!("{text}: {message}");
             }
-            open = open.or_else(|| error.downcast_ref().map(|Wait(pause)| *pause));
+            if breaker_wait.is_none()
+                && let Some(Wait(pause)) = error.downcast_ref::<Wait>()
+            {
+                breaker_wait = Some(*pause);
+            }
             cause = error.source();
         }
 
         // The names of these types would not describe the error.
         let untyped = [type_name::<&str>(), type_name::<String>(), type_name::<BoxError>()];
-        let kind = type_name::<E>();
-        (Self::new(if untyped.contains(&kind) { "failed" } else { kind }, text), open)
+        let name = type_name::<E>();
+        let error_type = if untyped.contains(&name) { "failed" } else { name };
+        Self { failure: Failure::new(error_type, text), breaker_wait }
     }
 }
 
@@ -197,7 +214,7 @@ mod tests {
     fn an_error_is_retried_and_reported_with_its_causes() {
         let nack = Nack::from(NotSent(std::io::Error::other("no route")));
         assert_eq!(
-            (nack.verdict, nack.to_string()),
+            (nack.action, nack.to_string()),
             (NackAction::Retry(None), "send the text: no route".into())
         );
         assert!(nack.failure.kind.ends_with("::NotSent"), "{nack:?}");
@@ -219,7 +236,7 @@ mod tests {
             Nack::from(anyhow::Error::from(open())),
             Nack::from(hidden),
         ] {
-            assert_eq!(nack.verdict, NackAction::Suspend(retry_after), "{nack}");
+            assert_eq!(nack.action, NackAction::Suspend(retry_after), "{nack}");
         }
         let text = "circuit breaker \"sms\" is open; it lets a call through in 7.0 s";
         assert_eq!(Nack::from(open()).to_string(), text);

@@ -23,6 +23,7 @@ use super::locks::Locks;
 use super::nack::{Nack, NackAction};
 use super::work::{PAUSE_MAX, PAUSE_MIN, SHUTDOWN_WAIT, Work};
 use crate::dead_letters::Failure;
+use crate::metrics::RedriveOutcome;
 
 /// Maximum number of records in progress for each unit of concurrency. At most one of them is in
 /// its handler, and the others wait until their verdict or their dead letter is stored.
@@ -43,9 +44,14 @@ pub(super) async fn declare(
     let new = NewQueue::new(topic, name.to_string()).start(*start);
     let declared = client.queues().declare(NewQueue { settings: settings.clone(), ..new }).await?;
 
-    let wanted = QueueSettings::parse(settings).map(|it| it.to_map()).unwrap_or_default();
-    for (key, wanted) in wanted.iter().filter(|(key, _)| settings.contains_key(*key)) {
-        if let Some(actual) = declared.queue.settings.get(key).filter(|it| *it != wanted) {
+    // Parsing gives each value the form in which the queue reports it. The declaration has already
+    // validated the settings.
+    let normalized = QueueSettings::parse(settings).map(|it| it.to_map()).unwrap_or_default();
+    for (key, wanted) in &normalized {
+        if settings.contains_key(key)
+            && let Some(actual) = declared.queue.settings.get(key)
+            && actual != wanted
+        {
             tracing::warn!(topic, queue = %name, "the queue keeps its {key} of {actual}; to use this program's, run `quipu queue set {name} --topic {topic} --{key} {wanted}`");
         }
     }
@@ -88,23 +94,27 @@ where
         &self,
         stop: impl Future,
         handlers_wait: Duration,
-        joined: impl FnOnce(watch::Receiver<ConsumerState>),
+        on_joined: impl FnOnce(watch::Receiver<ConsumerState>),
     ) -> Result<()> {
-        let Work { writer, named, reader, stopping, .. } = &self.work;
+        let Work { writer, named_topics, reader, stopping, .. } = &self.work;
         // Dashboards show 0 before the first record.
-        for topic in named {
+        for topic in named_topics {
             drop(self.metrics_of(&topic.as_str().into()));
         }
 
-        let queues: Vec<_> = named.iter().map(|it| (it.clone(), Arc::clone(reader))).collect();
+        let queues: Vec<_> =
+            named_topics.iter().map(|it| (it.clone(), Arc::clone(reader))).collect();
         let mut receiver = writer.client.queues().receiver(queues);
-        let reporting =
-            report(receiver.connection_state(), writer.client.connection_state(), joined);
+        let reporting = report_connection(
+            receiver.connection_state(),
+            writer.client.connection_state(),
+            on_joined,
+        );
 
         let working = async {
             let mut running = InProgress::new();
             let mut received = Vec::new();
-            let ended = tokio::select! {
+            let result = tokio::select! {
                 biased;
                 never = reporting => match never {},
                 _ = stop => Ok(()),
@@ -114,13 +124,13 @@ where
             stopping.send_replace(true);
             running.extend(received.into_iter().map(|locked| self.process(locked, None).boxed()));
             running.push(receiver.close().boxed());
-            ended.and(self.finish(running, handlers_wait).await)
+            result.and(self.finish(running, handlers_wait).await)
         };
 
         tokio::select! {
             biased;
             never = self.locks.run() => match never {},
-            ended = Box::pin(working) => ended,
+            result = Box::pin(working) => result,
         }
     }
 
@@ -139,7 +149,7 @@ where
             }
 
             let mut next = pin!(async {
-                let free = self.free_handlers().await;
+                let free = self.wait_for_free_handlers().await;
                 Box::pin(receiver.receive(free, Duration::MAX)).await
             });
             *received = tokio::select! {
@@ -151,7 +161,8 @@ where
                 self.locks.hold(locked);
             }
 
-            // Such a record may crash the process, so all other verdicts must be stored before it.
+            // A record that must be handled alone may crash the process, so all other verdicts must
+            // be stored before it starts.
             let is_alone = received.iter().filter(needs_handler).any(|locked| locked.is_alone);
             if is_alone {
                 drain(running).await;
@@ -166,10 +177,12 @@ where
     }
 
     /// Waits until records can be handled, and returns how many.
-    async fn free_handlers(&self) -> usize {
+    async fn wait_for_free_handlers(&self) -> usize {
+        // Wait for one free handler, and then briefly for more. The permits are not kept.
         drop(self.handlers.acquire().await);
-        let most = u32::try_from(self.concurrency - self.concurrency / 4).unwrap_or(u32::MAX);
-        drop(timeout(RECEIVE_LINGER, self.handlers.acquire_many(most)).await);
+        let three_quarters =
+            u32::try_from(self.concurrency - self.concurrency / 4).unwrap_or(u32::MAX);
+        drop(timeout(RECEIVE_LINGER, self.handlers.acquire_many(three_quarters)).await);
         while let Some(until) = self.suspended_until() {
             sleep_until(until).await;
         }
@@ -177,7 +190,8 @@ where
     }
 
     fn suspended_until(&self) -> Option<Instant> {
-        Some(*self.resume_at.lock()).filter(|until| *until > Instant::now())
+        let resume_at = *self.resume_at.lock();
+        if resume_at > Instant::now() { Some(resume_at) } else { None }
     }
 
     /// Handles one delivery and settles it. Without a free handler, the record is deferred.
@@ -189,13 +203,16 @@ where
         }
 
         let may_start = !*self.work.stopping.borrow() && self.suspended_until().is_none();
-        let (settlement, failure) = match handler.filter(|_| may_start) {
-            None => (receipt.defer(Duration::ZERO), None),
-            Some(_handler) => match self.call(&locked).await {
+        let (settlement, failure) = if may_start && handler.is_some() {
+            match self.call(&locked).await {
                 Ok(()) => (receipt.ack(), None),
-                Err(nack) => (self.judge(&locked, &nack), Some(nack.failure)),
-            },
+                Err(nack) => (self.record_nack(&locked, &nack), Some(nack.failure)),
+            }
+        } else {
+            (receipt.defer(Duration::ZERO), None)
         };
+        // The handler is free for another record while the verdict is stored.
+        drop(handler);
 
         let outcome = self.locks.settle(settlement, *lock_time).await;
         if let (Ok(SettleOutcome::Exhausted), Some(failure)) = (outcome, failure) {
@@ -206,28 +223,29 @@ where
     async fn call(&self, locked: &Locked) -> Result<(), Nack> {
         let Locked { record, receipt, deliveries, dead_letters, .. } = locked;
         let metrics = self.metrics_of(&record.topic);
-        let begun = Instant::now();
+        let started_at = Instant::now();
         metrics.consumed.increment(1);
 
         let mut aborting = self.aborting.subscribe();
-        let called = tokio::select! {
+        let result = tokio::select! {
             biased;
-            called = self.work.call(record, *deliveries, dead_letters, Some(receipt)) => called,
+            result = self.work.call(record, *deliveries, dead_letters, Some(receipt)) => result,
             _ = aborting.wait_for(|is_aborting| *is_aborting) => {
                 let why = "the worker stopped before the handler finished";
                 Err(Nack::retry_after(Duration::ZERO, why).with_error_type("aborted"))
             }
         };
 
-        metrics.seconds.record(begun.elapsed().as_secs_f64());
-        metrics.errors.increment(called.as_ref().is_err_and(Nack::is_failure).into());
-        called
+        metrics.seconds.record(started_at.elapsed().as_secs_f64());
+        let has_failed = result.as_ref().is_err_and(Nack::is_failure);
+        metrics.errors.increment(u64::from(has_failed));
+        result
     }
 
-    /// The verdict for a handler's error.
-    fn judge(&self, locked: &Locked, nack: &Nack) -> Settlement {
+    /// Logs a handler's error, and returns its verdict. An open breaker also suspends receiving.
+    fn record_nack(&self, locked: &Locked, nack: &Nack) -> Settlement {
         let bounded = |pause: Duration| pause.clamp(PAUSE_MIN, PAUSE_MAX);
-        let settlement = match nack.verdict {
+        let settlement = match nack.action {
             NackAction::Retry(pause) => {
                 Settlement { pause: pause.map(bounded), ..locked.receipt.nack() }
             }
@@ -245,17 +263,18 @@ where
 
     async fn dead_letter(&self, locked: &Locked, failure: Failure) {
         // The writer logs a failure, and the queue delivers the record again.
-        if Box::pin(self.work.writer.settle(locked, failure)).await.is_ok() {
-            self.work.count_redriven(&locked.record, false);
+        let result = Box::pin(self.work.writer.settle(locked, failure)).await;
+        if result.is_ok() {
+            self.work.count_redriven(&locked.record, RedriveOutcome::DeadLettered);
         }
     }
 
     /// Waits for the handlers, aborts those that are late, and waits for the last verdicts.
     async fn finish(&self, mut running: InProgress<'_>, handlers_wait: Duration) -> Result<()> {
-        let all = u32::try_from(self.concurrency).unwrap_or(u32::MAX);
+        let all_handlers = u32::try_from(self.concurrency).unwrap_or(u32::MAX);
         tokio::select! {
             () = drain(&mut running) => {}
-            _ = timeout(handlers_wait, self.handlers.acquire_many(all)) => {}
+            _ = timeout(handlers_wait, self.handlers.acquire_many(all_handlers)) => {}
         }
 
         self.aborting.send_replace(true);
@@ -271,26 +290,29 @@ where
     }
 
     fn metrics_of(&self, topic: &Arc<str>) -> Consuming {
-        let new = || Consuming::of_queue(self.work.service(), topic, &self.work.reader);
-        self.metrics.lock().entry(Arc::clone(topic)).or_insert_with(new).clone()
+        self.metrics
+            .lock()
+            .entry(Arc::clone(topic))
+            .or_insert_with(|| Consuming::of_queue(self.work.service(), topic, &self.work.reader))
+            .clone()
     }
 }
 
-/// Cancel-safe.
+/// Waits until no record is in progress. Cancel-safe.
 async fn drain(running: &mut InProgress<'_>) {
     while running.next().await.is_some() {}
 }
 
 /// Reports the connection of a receiver as the state that a group's member would have. The client's
 /// connection counts too, because the receiver notices no outage while all handlers are busy.
-async fn report(
+async fn report_connection(
     mut receiver: watch::Receiver<ConnectionState>,
     mut client: watch::Receiver<ConnectionState>,
-    joined: impl FnOnce(watch::Receiver<ConsumerState>),
+    on_joined: impl FnOnce(watch::Receiver<ConsumerState>),
 ) -> Infallible {
     let connected = ConsumerState::Stable { epoch: 0 };
     let state = watch::Sender::new(connected.clone());
-    joined(state.subscribe());
+    on_joined(state.subscribe());
     loop {
         tokio::select! {
             Ok(()) = receiver.changed() => {}

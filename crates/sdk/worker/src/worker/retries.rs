@@ -4,6 +4,9 @@ use std::time::Duration;
 
 use quipu_client::framework::with_jitter;
 
+/// How often the first pause is doubled at most, so that the factor cannot overflow.
+const DOUBLINGS_MAX: u32 = 20;
+
 /// The number of attempts per event and the pauses between them. The default is 5 attempts, with
 /// pauses of 1, 2, 4 and 8 seconds.
 ///
@@ -70,8 +73,13 @@ impl Retries {
     /// The pause after `failures` failures, multiplied by a random factor between 0.8 and 1.2.
     /// Returns `None` if no attempt is left.
     pub(super) fn pause(&self, failures: u32) -> Option<Duration> {
-        let doubled = self.first_pause.saturating_mul(1 << failures.saturating_sub(1).min(20));
-        (failures < self.attempts).then(|| with_jitter(doubled.min(self.longest_pause)))
+        if failures >= self.attempts {
+            return None;
+        }
+
+        let doublings = failures.saturating_sub(1).min(DOUBLINGS_MAX);
+        let pause = self.first_pause.saturating_mul(1 << doublings);
+        Some(with_jitter(pause.min(self.longest_pause)))
     }
 }
 

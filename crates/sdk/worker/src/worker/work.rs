@@ -13,7 +13,7 @@ use tracing::Instrument;
 use super::attempt::{Attempt, Call, ExplicitLetter};
 use super::nack::{Nack, NackAction};
 use crate::dead_letters::{DeadLetterWriter, redrives};
-use crate::metrics;
+use crate::metrics::{self, RedriveOutcome};
 
 /// Timeout for storing positions or verdicts after the handlers have finished or were aborted. The
 /// final commit and leaving a group may take another 4 s.
@@ -32,7 +32,7 @@ pub(super) struct Work<H> {
     /// The group or queue.
     pub(super) reader: Arc<str>,
     /// Topics and aliases that are subscribed by name.
-    pub(super) named: Vec<String>,
+    pub(super) named_topics: Vec<String>,
     /// Set when no further events may be started.
     pub(super) stopping: watch::Sender<bool>,
     pub(super) processing_timeout: Duration,
@@ -53,67 +53,74 @@ where
         &self,
         event: &Record,
         number: u32,
-        letters: &Arc<str>,
+        letter_template: &Arc<str>,
         receipt: Option<&Receipt>,
     ) -> Result<(), Nack> {
         let call = Arc::new(Call {
             progress: Notify::new(),
             writer: Arc::clone(&self.writer),
             reader: Arc::clone(&self.reader),
-            letters: Arc::clone(letters),
+            letter_template: Arc::clone(letter_template),
             receipt: receipt.cloned(),
-            letter: None.into(),
+            explicit_letter: None.into(),
         });
         let attempt = Attempt::of_worker(event.clone(), number, Arc::clone(&call));
-        let result = self.spawn(attempt, &call.progress).await;
+        let result = self.run_handler(attempt, &call.progress).await;
 
-        match call.letter.lock().clone() {
-            None => result.inspect(|()| self.count_redriven(event, true)),
+        match call.explicit_letter.lock().clone() {
+            None => {
+                if result.is_ok() {
+                    self.count_redriven(event, RedriveOutcome::Handled);
+                }
+                result
+            }
             Some(ExplicitLetter::Requested(failure)) => {
-                Err(Nack { verdict: NackAction::DeadLetter, failure })
+                Err(Nack { action: NackAction::DeadLetter, failure })
             }
             Some(ExplicitLetter::Stored) => {
-                self.count_redriven(event, false);
+                self.count_redriven(event, RedriveOutcome::DeadLettered);
                 Ok(())
             }
         }
     }
 
     /// Calls the handler in a task of its own.
-    async fn spawn(&self, attempt: Attempt, progress: &Notify) -> Result<(), Nack> {
+    async fn run_handler(&self, attempt: Attempt, progress: &Notify) -> Result<(), Nack> {
         let handler = Arc::clone(&self.handler);
         let context = TraceContext::of_headers(&attempt.headers);
-        let called = context.scope(async move { handler(attempt).await });
-        let mut task = spawn_owned(called.in_current_span());
+        let handling = context.scope(async move { handler(attempt).await });
+        let mut task = spawn_owned(handling.in_current_span());
 
-        let mut ended = loop {
+        let mut exit = loop {
             tokio::select! {
                 biased;
                 () = progress.notified() => {}
-                ended = timeout(self.processing_timeout, task.result()) => break ended,
+                exit = timeout(self.processing_timeout, task.result()) => break exit,
             }
         };
-        if ended.is_err() {
+        if exit.is_err() {
             task.abort();
-            ended = timeout(ABORT_WAIT, task.result()).await;
+            exit = timeout(ABORT_WAIT, task.result()).await;
         }
 
-        let limit = self.processing_timeout.as_secs_f64();
-        let late = format!("the handler did not finish within {limit} s");
-        match ended {
-            Ok(Ok(result)) => result,
-            Ok(Err(error)) => Err(match error.try_into_panic() {
-                Ok(payload) => Nack::panicked(&*payload),
-                Err(_) => late.into(),
-            }),
-            Err(_) => Err(Nack::dead_letter(late + ", and blocks its thread")),
+        let limit_seconds = self.processing_timeout.as_secs_f64();
+        let timeout_message = format!("the handler did not finish within {limit_seconds} s");
+        let Ok(task_result) = exit else {
+            return Err(Nack::dead_letter(timeout_message + ", and blocks its thread"));
+        };
+        match task_result {
+            Ok(handler_result) => handler_result,
+            Err(error) => match error.try_into_panic() {
+                Ok(payload) => Err(Nack::panicked(&*payload)),
+                Err(_aborted) => Err(timeout_message.into()),
+            },
         }
     }
 
     /// Counts the outcome of an event that was redriven from a dead letter.
-    pub(super) fn count_redriven(&self, event: &Record, is_done: bool) {
+    pub(super) fn count_redriven(&self, event: &Record, outcome: RedriveOutcome) {
         if redrives(event) > 0 {
-            metrics::dead_letter_retries(self.service(), is_done, 1);
+            metrics::count_redrives(self.service(), outcome, 1);
         }
     }
 }
