@@ -22,6 +22,8 @@ const TIMEOUT_MS_MAX: u64 = DAY_MS / 2;
 /// With their compensations, the actions of this many steps fit into a topic's 100 queues.
 const STEPS_MAX: usize = 40;
 const ATTEMPTS_MAX: u32 = 100;
+const DEFAULT_ATTEMPTS: u32 = 5;
+const DEFAULT_TIMEOUT_MS: u64 = 60_000;
 const NAME_BYTES_MAX: usize = 64;
 
 /// The steps of a flow.
@@ -87,9 +89,12 @@ impl TryFrom<String> for Millis {
     type Error = String;
 
     fn try_from(text: String) -> Result<Self, String> {
-        let ms = parse_duration_ms(&text).filter(|ms| (1..=TIMER_MS_MAX).contains(ms));
-        let invalid = || format!("\"{text:.64}\" is not a duration of 1ms to 365d, such as 30s");
-        ms.map(Self).ok_or_else(invalid)
+        if let Some(ms) = parse_duration_ms(&text)
+            && (1..=TIMER_MS_MAX).contains(&ms)
+        {
+            return Ok(Self(ms));
+        }
+        Err(format!("\"{text:.64}\" is not a duration of 1ms to 365d, such as 30s"))
     }
 }
 
@@ -114,15 +119,21 @@ impl Definition {
         }
 
         let mut ids = BTreeSet::new();
-        let steps = definition.steps.iter();
-        let steps = steps.flat_map(|it| [it].into_iter().chain(it.parallel.iter().flatten()));
+        let steps = definition
+            .steps
+            .iter()
+            .flat_map(|step| [step].into_iter().chain(step.parallel.iter().flatten()));
         for (index, step) in steps.enumerate() {
-            let repeated = "an earlier step has the same id: rename one of them";
-            let checked = if ids.insert(&step.id) { step.check() } else { Err(repeated.into()) };
-            checked.map_err(|why| {
+            let is_new_id = ids.insert(&step.id);
+            let result = if is_new_id {
+                step.check()
+            } else {
+                Err("an earlier step has the same id: rename one of them".to_owned())
+            };
+            if let Err(reason) = result {
                 let line = line_of_step(text, index).unwrap_or_default();
-                invalid(format!("{line}step {:.64}: {why}", step.id))
-            })?;
+                return Err(invalid(format!("{line}step {:.64}: {reason}", step.id)));
+            }
         }
         Ok(definition)
     }
@@ -147,8 +158,8 @@ impl Definition {
 
     /// The actions and compensations, and the timer.
     pub(crate) fn actions(&self) -> BTreeSet<&str> {
-        let named = self.leaves().flat_map(|step| [&step.action, &step.compensation]);
-        named.filter_map(Option::as_deref).chain([TIMER]).collect()
+        let names = self.leaves().flat_map(|step| [&step.action, &step.compensation]);
+        names.filter_map(Option::as_deref).chain([TIMER]).collect()
     }
 }
 
@@ -159,18 +170,22 @@ impl Step {
     }
 
     pub(crate) fn timeout_ms(&self) -> u64 {
-        self.timeout.map_or(60_000, |it| it.0)
+        self.timeout.map_or(DEFAULT_TIMEOUT_MS, |Millis(ms)| ms)
     }
 
     pub(crate) fn attempts(&self) -> u32 {
-        self.attempts.unwrap_or(5)
+        self.attempts.unwrap_or(DEFAULT_ATTEMPTS)
     }
 
     fn check(&self) -> Result<(), String> {
         check_name("step", &self.id)?;
-        self.signal.iter().try_for_each(|it| check_name("signal", it))?;
+        if let Some(signal) = &self.signal {
+            check_name("signal", signal)?;
+        }
         let actions = || self.action.iter().chain(&self.compensation);
-        actions().try_for_each(|it| check_name("action", it))?;
+        for action in actions() {
+            check_name("action", action)?;
+        }
         if let Some(condition) = &self.condition {
             condition.check_variables(&["input", "outputs"]).map_err(|it| it.to_string())?;
         }
@@ -213,29 +228,43 @@ fn line_of_step(text: &str, index: usize) -> Option<String> {
         steps: Option<Vec<Outline>>,
     }
 
-    let steps = from_yaml::<Outline>(text).ok()?.steps?;
-    let mut steps = steps.iter().flat_map(|it| [it].into_iter().chain(it.steps.iter().flatten()));
+    // Without an outline, the message only lacks its line.
+    let outer_steps = from_yaml::<Outline>(text).ok()?.steps?;
+    let mut steps =
+        outer_steps.iter().flat_map(|step| [step].into_iter().chain(step.steps.iter().flatten()));
     Some(format!("line {}: ", steps.nth(index)?.id.referenced.line()))
+}
+
+/// Whether a line has a condition that starts with `!`. YAML would read that negation as a tag, and
+/// drop it.
+fn has_unquoted_negation(line: &str) -> bool {
+    if line.trim().starts_with('#') {
+        return false;
+    }
+    line.split(['{', ','])
+        .filter_map(|field| field.trim_start_matches([' ', '-']).strip_prefix("if: "))
+        .any(|condition| condition.trim().starts_with('!'))
 }
 
 /// Parses YAML. An error is one line that starts with its location.
 pub(crate) fn from_yaml<T: DeserializeOwned>(text: &str) -> Result<T, String> {
-    // YAML reads the negation as a tag and drops it.
-    for (number, line) in (1..).zip(text.lines()).filter(|(_, it)| !it.trim().starts_with('#')) {
-        let fields = line.split(['{', ',']).map(|it| it.trim_start_matches([' ', '-']));
-        if fields.filter_map(|it| it.strip_prefix("if: ")).any(|it| it.trim().starts_with('!')) {
+    for (number, line) in (1..).zip(text.lines()) {
+        if has_unquoted_negation(line) {
             return Err(format!("line {number}: put a condition that starts with ! in quotes"));
         }
     }
 
     let text = quipu_client::framework::trim_yaml(text);
     serde_saphyr::from_str(text).map_err(|error| {
-        let reason =
+        let message =
             error.without_snippet().render_with_formatter(&serde_saphyr::UserMessageFormatter);
-        let reason = reason.lines().next().unwrap_or_default();
-        let Some(at) = error.location() else { return format!("{reason:.500}") };
-        let at = format!("line {}, column {}", at.line(), at.column());
-        format!("{at}: {:.500}", reason.strip_suffix(&format!(" at {at}")).unwrap_or(reason))
+        let reason = message.lines().next().unwrap_or_default();
+        let Some(location) = error.location() else { return format!("{reason:.500}") };
+        let position = format!("line {}, column {}", location.line(), location.column());
+        format!(
+            "{position}: {:.500}",
+            reason.strip_suffix(&format!(" at {position}")).unwrap_or(reason)
+        )
     })
 }
 

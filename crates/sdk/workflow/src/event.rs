@@ -14,6 +14,8 @@ use crate::definition::check_size;
 pub(crate) const TENANT_HEADER: &str = "ce_tenant";
 /// Well below the 128 levels that `serde_json` parses, so that every stored event can be read.
 const DEPTH_MAX: usize = 64;
+/// The length after which [`FlowEvent::detail`] is cut.
+const DETAIL_BYTES_MAX: usize = 200;
 
 /// The state of an instance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -74,8 +76,8 @@ impl FromStr for FlowState {
 
     fn from_str(text: &str) -> Result<Self> {
         Self::deserialize(json!(text.to_uppercase().replace('-', "_"))).map_err(|_| {
-            let all = Self::ALL.map(|it| it.to_string()).join(", ");
-            Error::invalid(format!("\"{text:.64}\" is not a state: use one of {all}"))
+            let states = Self::ALL.map(|it| it.to_string()).join(", ");
+            Error::invalid(format!("\"{text:.64}\" is not a state: use one of {states}"))
         })
     }
 }
@@ -177,6 +179,7 @@ impl FlowEvent {
         self.result().map(|(task, _)| task)
     }
 
+    /// If this is a result: the revision of its task, and what is then known about that task.
     pub(crate) const fn result(&self) -> Option<(u64, Known)> {
         match *self {
             Self::AttemptUnknown { task, is_presumed: true, .. } => Some((task, Known::Presumed)),
@@ -217,16 +220,18 @@ impl FlowEvent {
             | Self::FlowTerminated { reason: Some(error) } => error.clone(),
             _ => String::new(),
         };
-        shortened(text, 200).replace(char::is_control, " ")
+        shortened(text, DETAIL_BYTES_MAX).replace(char::is_control, " ")
     }
 }
 
-/// What is known about a task. A result is stored only if it is greater than those before it, so a
-/// report may be repeated, and a late one still counts.
+/// What is known about a task. A result is stored only if it is greater than the task's earlier
+/// results, so a report may be repeated, and a late one still counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Known {
     Nothing,
+    /// The task was delivered again, so its action is presumed to have run without a report.
     Presumed,
+    /// A worker has reported that the effect is unknown.
     Unknown,
     Failed,
     Succeeded,
@@ -270,23 +275,23 @@ pub(crate) fn decode<T: DeserializeOwned>(record: &Record) -> Result<T> {
 
 /// Checks the limits of an input, an output or a signal.
 pub(crate) fn check_data(what: &str, data: &Value) -> Result<(), String> {
-    fn check(data: &Value, depth: usize) -> Result<(), String> {
+    fn check_depth(data: &Value, depth: usize) -> Result<(), String> {
         if depth > DEPTH_MAX {
             return Err(format!("is nested more than {DEPTH_MAX} levels deep: flatten it"));
         }
         let fields = data.as_object().into_iter().flat_map(|it| it.values());
         let mut children = fields.chain(data.as_array().into_iter().flatten());
-        children.try_for_each(|it| check(it, depth + 1))
+        children.try_for_each(|it| check_depth(it, depth + 1))
     }
 
-    check(data, 0).map_err(|why| format!("{what} {why}"))?;
+    check_depth(data, 0).map_err(|why| format!("{what} {why}"))?;
     check_size(what, data.to_string().len())
         .map_err(|why| why + ": store it elsewhere and pass a reference")
 }
 
-pub(crate) fn shortened(mut text: String, bytes: usize) -> String {
-    if text.len() > bytes {
-        text.truncate(text.floor_char_boundary(bytes));
+pub(crate) fn shortened(mut text: String, bytes_max: usize) -> String {
+    if text.len() > bytes_max {
+        text.truncate(text.floor_char_boundary(bytes_max));
         text.push('…');
     }
     text

@@ -59,9 +59,10 @@ pub struct Applied {
 
 /// The versions of a flow.
 pub(crate) struct Versions {
+    /// The number of the latest version, or 0 if there is none.
     pub(crate) head: u64,
-    /// Those that this program can read, by number.
-    all: BTreeMap<u64, Definition>,
+    /// The versions that this program can read, by number.
+    readable: BTreeMap<u64, Definition>,
 }
 
 impl Flow {
@@ -126,14 +127,14 @@ impl Flow {
             return Err(invalid(format!("the definition is that of {other}, not of {flow:.64}")));
         }
 
-        Box::pin(self.create(NewTopic::store(self.store()))).await?;
-        Box::pin(self.create(NewTopic::store(&self.0.definitions).partitions(1))).await?;
+        Box::pin(self.ensure_store(NewTopic::store(self.store()))).await?;
+        Box::pin(self.ensure_store(NewTopic::store(&self.0.definitions).partitions(1))).await?;
 
         loop {
             let versions = Box::pin(self.versions()).await?;
-            Box::pin(self.declare(&definition, &versions)).await?;
+            Box::pin(self.declare_queues(&definition, &versions)).await?;
             let head = versions.head;
-            if versions.all.get(&head) == Some(&definition) {
+            if versions.readable.get(&head) == Some(&definition) {
                 return Ok(Applied { flow, version: head, is_new: false, warnings: Vec::new() });
             }
 
@@ -142,9 +143,11 @@ impl Flow {
             let streams = self.client().streams();
             match Box::pin(streams.append(&self.0.definitions, &flow, expected(head), events)).await
             {
+                // Another program has applied a version meanwhile.
                 Err(error) if error.actual_revision().is_some() => continue,
-                appended => appended?,
-            };
+                Err(error) => return Err(error),
+                Ok(_) => {}
+            }
 
             let warnings = versions.warnings(&definition);
             for warning in &warnings {
@@ -160,7 +163,7 @@ impl Flow {
     /// `UNKNOWN_FLOW`.
     pub async fn definition(&self) -> Result<(u64, Arc<Definition>)> {
         let (record, _) = self.latest().await?;
-        Ok((record.revision().unwrap_or(0), self.parsed(&record)?))
+        Ok((record.revision().unwrap_or(0), self.parse_cached(&record)?))
     }
 
     /// The actions and compensations of all versions.
@@ -180,6 +183,7 @@ impl Flow {
     pub async fn queues(&self, actions: &[String]) -> Result<Vec<(String, String)>> {
         let actions = BTreeSet::from_iter(actions.iter().map(String::as_str).chain([TIMER]));
         for action in &actions {
+            // If the lookup fails for another reason than a missing queue, declaring does no harm.
             if self.call(self.find_queue(action)).await.is_err() {
                 self.check_actions(&self.versions().await?, &actions)?;
                 self.call(self.client().queues().declare(self.new_queue(action))).await?;
@@ -193,21 +197,25 @@ impl Flow {
         versions: &Versions,
         actions: &BTreeSet<&str>,
     ) -> Result<()> {
-        let known = versions.actions();
+        let known_actions = versions.actions();
         let flow = self.name();
-        match actions.difference(&known).next() {
+        match actions.difference(&known_actions).next() {
             None => Ok(()),
-            Some(_) if versions.head == 0 => Err(self.unknown()),
+            Some(_) if versions.head == 0 => Err(self.unknown_flow_error()),
             Some(action) => Err(invalid(format!(
                 "no version of flow {flow} has the action \"{action:.64}\": apply the definition \
                  first, or use one of {}",
-                Vec::from_iter(known.iter().copied().filter(|it| *it != TIMER)).join(", ")
+                Vec::from_iter(known_actions.iter().copied().filter(|it| *it != TIMER)).join(", ")
             ))),
         }
     }
 
     pub(crate) fn client(&self) -> &Client {
         &self.0.client
+    }
+
+    pub(crate) fn queue_prefix(&self) -> &str {
+        &self.0.prefix
     }
 
     pub(crate) fn queue(&self, action: &str) -> String {
@@ -247,24 +255,28 @@ impl Flow {
         let call = Box::pin(call);
         async move {
             Self::check_name(self.name())?;
-            call.await.map_err(|error| if error.is_not_found() { self.unknown() } else { error })
+            call.await.map_err(
+                |error| if error.is_not_found() { self.unknown_flow_error() } else { error },
+            )
         }
     }
 
-    /// Waits before a retry. Fails if no retry can succeed.
-    pub(crate) async fn pause(&self, verb: &str, error: &Error) -> Result<()> {
+    /// Waits before a retry. Fails if the cluster was replaced, because no retry can then succeed.
+    pub(crate) async fn pause_before_retry(&self, verb: &str, error: &Error) -> Result<()> {
         tracing::warn!(flow = self.name(), %error, "cannot {verb}; retrying");
         let replaced = framework::cluster_replaced(self.client());
-        tokio::time::timeout(framework::with_jitter(OUTAGE_PAUSE), replaced)
-            .await
-            .map_or(Ok(()), Err)
+        match tokio::time::timeout(framework::with_jitter(OUTAGE_PAUSE), replaced).await {
+            Ok(replacement_error) => Err(replacement_error),
+            Err(_pause_elapsed) => Ok(()),
+        }
     }
 
     /// The event of the latest version, and the cluster's time.
     pub(crate) async fn latest(&self) -> Result<(Record, TimestampMs)> {
         let mut page =
             self.call(self.client().streams().last(&self.0.definitions, self.name())).await?;
-        Ok((page.events.pop().ok_or_else(|| self.unknown())?, page.now))
+        let record = page.events.pop().ok_or_else(|| self.unknown_flow_error())?;
+        Ok((record, page.now))
     }
 
     /// The version with this number, whose event has this id.
@@ -275,15 +287,17 @@ impl Flow {
 
         let store = &self.0.definitions;
         let page = self.call(self.client().streams().read(store, self.name(), version, 1)).await?;
-        let record = page.events.first().filter(|it| it.header_text(ID_HEADER) == Some(id));
-        let record = record.ok_or_else(|| {
-            let text = format!("the instance's version {version} was deleted from {store}");
-            Error::local(ErrorCode::HistoryTruncated, text)
-        })?;
-        self.parsed(record)
+        if let Some(record) = page.events.first()
+            && record.header_text(ID_HEADER) == Some(id)
+        {
+            return self.parse_cached(record);
+        }
+
+        let text = format!("the instance's version {version} was deleted from {store}");
+        Err(Error::local(ErrorCode::HistoryTruncated, text))
     }
 
-    pub(crate) fn parsed(&self, record: &Record) -> Result<Arc<Definition>> {
+    pub(crate) fn parse_cached(&self, record: &Record) -> Result<Arc<Definition>> {
         let id = record.header_text(ID_HEADER).unwrap_or_default();
         let mut cache = self.0.cache.lock();
         if !cache.contains_key(id) {
@@ -300,17 +314,26 @@ impl Flow {
         let page = self
             .call(self.client().streams().read_all(&self.0.definitions, self.name(), 1))
             .await?;
-        let all = page.events.iter().filter_map(|it| it.revision().zip(decode(it).ok()));
-        Ok(Versions { head: page.head, all: all.collect() })
+
+        let mut readable = BTreeMap::new();
+        for record in &page.events {
+            // An unreadable version must not block the others. Its instances report the error.
+            if let Some(version) = record.revision()
+                && let Ok(definition) = decode(record)
+            {
+                readable.insert(version, definition);
+            }
+        }
+        Ok(Versions { head: page.head, readable })
     }
 
-    fn unknown(&self) -> Error {
+    fn unknown_flow_error(&self) -> Error {
         let text = format!("flow {} not found: apply its definition first", self.name());
         Error::local(ErrorCode::UnknownFlow, text)
     }
 
-    /// Looks the store up first, so that an unchanged flow needs no permission `create`.
-    async fn create(&self, store: NewTopic) -> Result<()> {
+    /// Looks the store up first, so that an unchanged flow needs no permission `ensure_store`.
+    async fn ensure_store(&self, store: NewTopic) -> Result<()> {
         match framework::current_topic(self.client(), &store.name).await {
             Ok(topic) if topic.is_store => Ok(()),
             Ok(topic) => Err(invalid(format!(
@@ -325,12 +348,12 @@ impl Flow {
         }
     }
 
-    async fn declare(&self, definition: &Definition, versions: &Versions) -> Result<()> {
-        let known = versions.actions();
-        let is_complete = versions.head > 0 && versions.all.len() as u64 == versions.head;
+    async fn declare_queues(&self, definition: &Definition, versions: &Versions) -> Result<()> {
+        let known_actions = versions.actions();
+        let are_all_readable = versions.head > 0 && versions.readable.len() as u64 == versions.head;
         for action in definition.actions() {
             // An added action has no task yet, so its queue need not scan the store.
-            let is_added = is_complete && !known.contains(action);
+            let is_added = are_all_readable && !known_actions.contains(action);
             let start = if is_added { Start::Latest } else { Start::Earliest };
             let queue = self.new_queue(action).start(start);
             self.client().queues().declare(queue).await?;
@@ -341,15 +364,16 @@ impl Flow {
 
 impl Versions {
     pub(crate) fn actions(&self) -> BTreeSet<&str> {
-        self.all.values().flat_map(Definition::actions).collect()
+        self.readable.values().flat_map(Definition::actions).collect()
     }
 
     fn warnings(&self, next: &Definition) -> Vec<String> {
         let flow = &next.flow;
         let version = self.head + 1;
         let mut warnings = Vec::new();
-        let before = self.all.get(&self.head).map(Definition::actions).unwrap_or_default();
-        let removed = Vec::from_iter(&before - &next.actions()).join(", ");
+        let previous_actions =
+            self.readable.get(&self.head).map(Definition::actions).unwrap_or_default();
+        let removed = Vec::from_iter(&previous_actions - &next.actions()).join(", ");
         if !removed.is_empty() {
             warnings.push(format!(
                 "version {version} no longer has {removed}, but running instances keep their \
@@ -357,7 +381,7 @@ impl Versions {
                  no earlier version"
             ));
         }
-        if let Some((earlier, _)) = self.all.iter().rfind(|(_, it)| *it == next) {
+        if let Some((earlier, _)) = self.readable.iter().rfind(|(_, it)| *it == next) {
             warnings.push(format!(
                 "version {version} restores version {earlier}: unless this is a rollback, an \
                  outdated program has applied it, so apply the current definition again"
@@ -367,6 +391,7 @@ impl Versions {
     }
 }
 
+/// The condition of an append to a stream whose last revision is `head`.
 pub(crate) const fn expected(head: u64) -> Expected {
     if head == 0 { Expected::NoStream } else { Expected::Revision(head) }
 }

@@ -24,14 +24,26 @@ pub(crate) struct History {
     pub(crate) context: TraceContext,
     pub(crate) records: Vec<Record>,
     pub(crate) progress: Progress,
-    /// The time of the read, on the cluster's clock and on the local one.
-    pub(crate) read_at: (TimestampMs, Instant),
+    /// The time of the read on the cluster's clock.
+    pub(crate) read_time: TimestampMs,
+    /// The same moment on the local clock.
+    pub(crate) read_instant: Instant,
+}
+
+/// What a load does if the definition of the instance was deleted.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum MissingDefinition {
+    /// Fail, unless the instance is terminated.
+    Reject,
+    /// Use a definition without steps, which is enough to show or terminate the instance.
+    Accept,
 }
 
 impl History {
+    /// An estimate of the cluster's current time.
     pub(crate) fn now(&self) -> TimestampMs {
-        let elapsed_ms = self.read_at.1.elapsed().as_millis().try_into().unwrap_or(i64::MAX);
-        TimestampMs::new(self.read_at.0.get().saturating_add(elapsed_ms))
+        let elapsed_ms = self.read_instant.elapsed().as_millis().try_into().unwrap_or(i64::MAX);
+        TimestampMs::new(self.read_time.get().saturating_add(elapsed_ms))
     }
 
     pub(crate) fn record(&self, revision: u64) -> &Record {
@@ -39,21 +51,21 @@ impl History {
     }
 
     /// The revision of the event with this id.
-    pub(crate) fn find(&self, id: &str) -> Option<u64> {
+    pub(crate) fn revision_of(&self, id: &str) -> Option<u64> {
         self.records.iter().rfind(|it| it.header_text(ID_HEADER) == Some(id))?.revision()
     }
 }
 
 impl Flow {
     pub(crate) async fn load(&self, key: &str) -> Result<History> {
-        self.load_for(key, false).await
+        self.load_with(key, MissingDefinition::Reject).await
     }
 
-    /// An instance that is terminated, or is about to be, needs no definition.
-    pub(crate) async fn load_for(&self, key: &str, is_terminating: bool) -> Result<History> {
+    pub(crate) async fn load_with(&self, key: &str, missing: MissingDefinition) -> Result<History> {
         let page = self.call(self.client().streams().read_all(self.store(), key, 1)).await?;
         let records = page.events;
-        let read_at = (page.now, Instant::now());
+        let read_time = page.now;
+        let read_instant = Instant::now();
         let Some(Stored { event: FlowEvent::FlowStarted { definition, .. }, version, .. }) =
             records.first().map(decode).transpose()?
         else {
@@ -61,14 +73,14 @@ impl Flow {
             return Err(Error::local(ErrorCode::UnknownInstance, text));
         };
 
-        let found = self.version(version, &definition).await;
-        let code = found.as_ref().err().and_then(Error::code);
+        let lookup = self.version(version, &definition).await;
+        let code = lookup.as_ref().err().and_then(Error::code);
         let definition = if let Some(
             code @ (ErrorCode::HistoryTruncated | ErrorCode::UnknownFlow),
         ) = code
         {
             let Stored { state, .. } = decode(&records[records.len() - 1])?;
-            if !is_terminating && state != FlowState::Terminated {
+            if missing == MissingDefinition::Reject && state != FlowState::Terminated {
                 let id = self.id(key);
                 let store = self.store();
                 let text = format!(
@@ -80,7 +92,7 @@ impl Flow {
             }
             Arc::new(Definition::without_steps(self.name()))
         } else {
-            found?
+            lookup?
         };
 
         let mut progress = Progress::new(version, definition);
@@ -90,7 +102,15 @@ impl Flow {
 
         let tenant = records[0].header_text(TENANT_HEADER).map(str::to_owned);
         let context = records[0].trace_context();
-        Ok(History { key: key.to_owned(), tenant, context, records, progress, read_at })
+        Ok(History {
+            key: key.to_owned(),
+            tenant,
+            context,
+            records,
+            progress,
+            read_time,
+            read_instant,
+        })
     }
 
     /// Appends the events that `decide` emits, the first with `id`. After a conflict, it reads
@@ -103,18 +123,18 @@ impl Flow {
     ) -> Result<T> {
         loop {
             let mut decision = Decision::new(&history.progress, history.now());
-            let decided = decide(history, &mut decision)?;
+            let output = decide(history, &mut decision)?;
             if decision.events.is_empty() {
-                return Ok(decided);
+                return Ok(output);
             }
 
             let Err(error) = Box::pin(self.append(history, &decision, id)).await else {
                 metrics::count(self.name(), &history.progress, &decision);
-                Box::pin(self.withdraw(history, &decision)).await;
-                return Ok(decided);
+                Box::pin(self.cancel_obsolete_tasks(history, &decision)).await;
+                return Ok(output);
             };
 
-            // Only the first id is in use if a copy of this request was faster.
+            // `EVENT_ID_IN_USE` is a conflict too: a copy of this request has stored the first id.
             if !matches!(error.code(), Some(ErrorCode::StreamConflict | ErrorCode::EventIdInUse)) {
                 return Err(error);
             }
@@ -126,12 +146,14 @@ impl Flow {
         &self,
         history: &History,
         decision: &Decision,
-        mut id: Option<&str>,
+        first_id: Option<&str>,
     ) -> Result<()> {
         let mut records = Vec::new();
         for stored in &decision.events {
             let mut record = NewRecord::new(self.store(), json!(stored).to_string());
-            if let Some(id) = id.take() {
+            if records.is_empty()
+                && let Some(id) = first_id
+            {
                 record = record.header(ID_HEADER, id);
             }
             if let Some(tenant) = &history.tenant {
@@ -146,18 +168,17 @@ impl Flow {
 
         let streams = self.client().streams();
         let head = history.progress.revision;
-        self.call(streams.append(self.store(), &history.key, expected(head), records))
-            .await
-            .map(drop)
+        self.call(streams.append(self.store(), &history.key, expected(head), records)).await?;
+        Ok(())
     }
 
-    /// Cancels the delayed tasks that are no longer wanted. If that fails, a worker acks them when
+    /// Cancels the delayed tasks that are no longer awaited. If that fails, a worker acks them when
     /// they are due.
-    async fn withdraw(&self, history: &History, decision: &Decision) {
-        let wanted = decision.progress.wanted();
-        for task in history.progress.wanted() {
-            if !wanted.contains(&task)
-                && history.progress.tasks[&task].0.due > Some(decision.now)
+    async fn cancel_obsolete_tasks(&self, history: &History, decision: &Decision) {
+        let awaited = decision.progress.awaited_tasks();
+        for task in history.progress.awaited_tasks() {
+            if !awaited.contains(&task)
+                && history.progress.tasks[&task].scheduled.due > Some(decision.now)
                 && let Ok(store) = framework::topic(self.client(), self.store()).await
             {
                 let Record { topic, partition, offset, .. } = history.record(task).clone();

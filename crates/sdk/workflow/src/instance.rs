@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 use crate::definition::{DAY_MS, TIMER_MS_MAX};
 use crate::event::{FlowEvent, FlowState, ID_HEADER, Stored, decode};
 use crate::flow::Flow;
-use crate::history::History;
+use crate::history::{History, MissingDefinition};
 use crate::progress::{StepState, StepStatus};
 use crate::wait::{Wait, WaitReason};
 
@@ -100,15 +100,15 @@ impl Flow {
     /// has no steps, its `error` says why, and it can only be terminated.
     #[doc(hidden)]
     pub async fn get_even_if_undefined(&self, id: &str) -> Result<Instance> {
-        let found = Box::pin(self.get(id)).await;
-        let code = found.as_ref().err().and_then(Error::code);
+        let result = Box::pin(self.get(id)).await;
+        let code = result.as_ref().err().and_then(Error::code);
         if !matches!(code, Some(ErrorCode::HistoryTruncated | ErrorCode::UnknownFlow)) {
-            return found;
+            return result;
         }
 
-        let history = Box::pin(self.load_for(self.key(id), true)).await?;
+        let history = Box::pin(self.load_with(self.key(id), MissingDefinition::Accept)).await?;
         let mut instance = self.instance(history, Vec::new())?;
-        instance.error = found.err().map(|it| it.to_string());
+        instance.error = result.err().map(|it| it.to_string());
         instance.verbs.retain(|verb| *verb == "terminate");
         Ok(instance)
     }
@@ -123,20 +123,22 @@ impl Flow {
         let mut failure = self.0.failure.subscribe();
         let mut revision = 0;
         let mut changed_at = Instant::now();
-        let mut has_left = false;
+        // Set once the task's queue can no longer report progress, so that the history is polled.
+        let mut is_polling = false;
 
         loop {
             let history = match self.load(self.key(id)).await {
                 Err(error) if error.is_unavailable() => {
-                    self.pause("read an instance", &error).await?;
+                    self.pause_before_retry("read an instance", &error).await?;
                     continue;
                 }
-                loaded => loaded?,
+                Err(error) => return Err(error),
+                Ok(history) => history,
             };
             if revision != history.progress.revision {
                 revision = history.progress.revision;
                 changed_at = Instant::now();
-                has_left = false;
+                is_polling = false;
             }
 
             // A step has a task exactly while the instance is running or compensating.
@@ -151,37 +153,43 @@ impl Flow {
             }
 
             // A verb can end the instance without settling its task, so the wait is limited.
-            let longest = framework::long_poll(self.client()) / 6;
-            let pause = changed_at.elapsed().clamp(Duration::from_secs(1), longest);
-            let settled = Box::pin(self.settled(&history, task, longest));
+            let wait_max = framework::long_poll(self.client()) / 6;
+            let pause = changed_at.elapsed().clamp(Duration::from_secs(1), wait_max);
+            let settling = Box::pin(self.wait_settled(&history, task, wait_max));
             tokio::select! {
-                            is_settled = settled, if !has_left => has_left = is_settled,
-            () = sleep(pause), if has_left => {}
-                            _ = failure.wait_for(Option::is_some) => {}
-                        }
+                // The error of a missing queue is not reported, because polling works without it.
+                handling = settling, if !is_polling => {
+                    is_polling = !matches!(handling, Ok(Handling::Pending));
+                }
+                () = sleep(pause), if is_polling => {}
+                _ = failure.wait_for(Option::is_some) => {}
+            }
 
-            let failed = self.0.failure.borrow().clone();
-            if let Some(error) = failed {
+            let worker_error = self.0.failure.borrow().clone();
+            if let Some(error) = worker_error {
                 return Err(error);
             }
         }
     }
 
-    /// Waits up to `pause` for a task to leave its queue. Returns false if it is still there.
-    async fn settled(&self, history: &History, task: u64, pause: Duration) -> bool {
+    /// Waits up to `timeout` for a task to leave its queue.
+    async fn wait_settled(
+        &self,
+        history: &History,
+        task: u64,
+        timeout: Duration,
+    ) -> Result<Handling> {
         let Record { topic, partition, offset, timestamp, .. } = history.record(task).clone();
         let receipt =
             Receipt { topic, partition, offset: Some(offset), timestamp, is_duplicate: false };
         let queues = self.client().queues();
-        let action = &history.progress.tasks[&task].0.action;
-        match self.find_queue(action).await {
-            Ok(queue) => queues.wait_settled(&queue, &receipt, pause).await != Handling::Pending,
-            Err(_) => true,
-        }
+        let action = &history.progress.tasks[&task].scheduled.action;
+        let queue = self.find_queue(action).await?;
+        Ok(queues.wait_settled(&queue, &receipt, timeout).await)
     }
 
     fn instance(&self, history: History, waits: Vec<Wait>) -> Result<Instance> {
-        let History { key, tenant, context, records, progress, read_at } = history;
+        let History { key, tenant, context, records, progress, read_time, .. } = history;
         let mut history = Vec::new();
         for (revision, record) in (1..).zip(&records) {
             let Stored { event, state, .. } = decode(record)?;
@@ -191,8 +199,10 @@ impl Flow {
             history.push(Entry { revision, id, offset, time, state, event });
         }
 
-        let failed = progress.find(StepState::CompensationFailed).or(progress.failed_step);
-        let failed = failed.or_else(|| progress.find(StepState::Failed));
+        let failed_step = progress
+            .find_step(StepState::CompensationFailed)
+            .or(progress.failed_step)
+            .or_else(|| progress.find_step(StepState::Failed));
         Ok(Instance {
             id: self.id(&key),
             flow: self.name().to_owned(),
@@ -203,8 +213,8 @@ impl Flow {
             correlation_id: context.correlation_id().unwrap_or_default().to_owned(),
             started_at: history[0].time,
             updated_at: history[history.len() - 1].time,
-            now: read_at.0,
-            failed_step: failed.map(|it| progress.defined(it).id.clone()),
+            now: read_time,
+            failed_step: failed_step.map(|it| progress.step_definition(it).id.clone()),
             input: progress.input,
             error: progress.error,
             verbs: progress.state.verbs().to_vec(),

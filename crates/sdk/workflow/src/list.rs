@@ -15,11 +15,11 @@ const CANDIDATES_MAX: usize = 100_000;
 /// Which instances [`Flow::list`] returns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Filter {
-    /// Only those with an event from here on.
+    /// Only instances with an event from here on.
     pub since: Option<Start>,
-    /// Only those that are not [finished](FlowState::is_finished).
+    /// Only instances that are not [finished](FlowState::is_finished).
     pub is_unfinished: bool,
-    /// Only those in this state.
+    /// Only instances in this state.
     pub state: Option<FlowState>,
     /// At most this many. Default: 100.
     pub limit: usize,
@@ -77,82 +77,86 @@ impl Flow {
         let mut reader = self.client().replay(self.store()).from(filter.since.unwrap_or_default());
         if filter.is_unfinished && filter.since.is_none() {
             // Without the permission to describe the queues, the whole store gives the same result.
-            reader = reader.start_offsets(self.call(self.unsettled()).await.unwrap_or_default());
+            reader = reader.start_offsets(
+                self.call(self.oldest_unsettled_offsets()).await.unwrap_or_default(),
+            );
         }
         let mut reader = self.call(reader.open()).await?;
 
-        let mut found = HashMap::<String, Summary>::new();
+        let mut summaries = HashMap::<String, Summary>::new();
         let mut is_truncated = false;
         while let Some(record) = reader.next().await.transpose()? {
             let key =
                 String::from_utf8_lossy(record.key.as_deref().unwrap_or_default()).into_owned();
-            let (true, Ok(Common { state, version, step })) =
-                (record.is_stream_event(), decode(&record))
-            else {
+            // Records of other programs and unreadable events must not fail the listing.
+            let event = if record.is_stream_event() { decode(&record).ok() } else { None };
+            let Some(Common { state, version, step }) = event else {
                 // Only the deletion of a stream has no value.
                 if record.value.is_none() {
-                    found.remove(&key);
+                    summaries.remove(&key);
                 }
                 continue;
             };
 
-            let earlier = found.remove(&key);
+            let earlier = summaries.remove(&key);
             if filter.state.is_some_and(|it| it != state)
                 || (filter.is_unfinished && state.is_finished())
             {
                 continue;
             }
 
-            let step = step.or_else(|| earlier?.step).filter(|_| !state.is_finished());
+            let step = if state.is_finished() { None } else { step.or_else(|| earlier?.step) };
             let tenant = record.header_text(TENANT_HEADER).map(str::to_owned);
             let id = self.id(&key);
             let updated_at = record.timestamp;
             let summary =
                 Summary { id, key: key.clone(), state, version, tenant, step, updated_at };
-            found.insert(key, summary);
+            summaries.insert(key, summary);
 
-            if found.len() == CANDIDATES_MAX {
-                let kept = newest(found, CANDIDATES_MAX / 2).into_iter();
-                found = kept.map(|it| (it.key.clone(), it)).collect();
+            if summaries.len() == CANDIDATES_MAX {
+                let newer_half = newest(summaries, CANDIDATES_MAX / 2).into_iter();
+                summaries = newer_half.map(|it| (it.key.clone(), it)).collect();
                 is_truncated = true;
             }
         }
 
-        is_truncated |= found.len() > filter.limit;
-        Ok(Listing { instances: newest(found, filter.limit), is_truncated })
+        is_truncated |= summaries.len() > filter.limit;
+        Ok(Listing { instances: newest(summaries, filter.limit), is_truncated })
     }
 
-    /// For each partition, an offset at or below the tasks of all unfinished instances, or nothing.
-    async fn unsettled(&self) -> Result<BTreeMap<u32, u64>> {
-        if Box::pin(self.is_hidden(None)).await? {
+    /// For each partition, an offset at or below the tasks of all unfinished instances. The map is
+    /// empty if these offsets are not known.
+    async fn oldest_unsettled_offsets(&self) -> Result<BTreeMap<u32, u64>> {
+        if Box::pin(self.is_queue_hidden(None)).await? {
             return Ok(BTreeMap::new());
         }
 
         let queues = self.client().queues();
         let versions = self.versions().await?;
-        // If one of these was deleted, its instances are found only by reading everything.
+        // A deleted queue fails this call, because only reading everything finds its instances.
         let names = Vec::from_iter(versions.actions().into_iter().map(|it| self.queue(it)));
         let describing =
             Vec::from_iter(names.iter().map(|it| queues.describe(Some(self.store()), Some(it))));
 
-        let mut lowest = BTreeMap::new();
+        let mut start_offsets = BTreeMap::new();
         for queue in try_join_all(describing).await?.into_iter().flatten() {
             if !queue.unavailable.is_empty() {
                 return Ok(BTreeMap::new());
             }
-            for part in queue.partitions {
-                let offset = part.oldest.iter().map(|it| it.offset).fold(part.cursor, u64::min);
-                let known = lowest.entry(part.partition).or_insert(offset);
-                *known = offset.min(*known);
+            for partition in queue.partitions {
+                let offset =
+                    partition.oldest.iter().map(|it| it.offset).fold(partition.cursor, u64::min);
+                let start = start_offsets.entry(partition.partition).or_insert(offset);
+                *start = offset.min(*start);
             }
         }
-        Ok(lowest)
+        Ok(start_offsets)
     }
 }
 
-fn newest(found: HashMap<String, Summary>, count: usize) -> Vec<Summary> {
-    let mut all = Vec::from_iter(found.into_values());
-    all.sort_by(|a, b| (b.updated_at, &a.key).cmp(&(a.updated_at, &b.key)));
-    all.truncate(count);
-    all
+fn newest(summaries: HashMap<String, Summary>, count: usize) -> Vec<Summary> {
+    let mut sorted = Vec::from_iter(summaries.into_values());
+    sorted.sort_by(|a, b| (b.updated_at, &a.key).cmp(&(a.updated_at, &b.key)));
+    sorted.truncate(count);
+    sorted
 }

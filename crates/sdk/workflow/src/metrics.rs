@@ -29,7 +29,8 @@ pub(crate) fn register(flow: &str) {
 
 #[expect(clippy::wildcard_enum_match_arm, reason = "the other events end no compensation")]
 pub(crate) fn count(flow: &str, before: &Progress, decision: &Decision) {
-    let mut state = (before.revision > 0).then_some(before.state);
+    // An instance without events is in no state yet.
+    let mut state = if before.revision > 0 { Some(before.state) } else { None };
     for stored in &decision.events {
         let result = match stored.event {
             FlowEvent::StepCompensated { .. } => Some("ok"),
@@ -40,9 +41,13 @@ pub(crate) fn count(flow: &str, before: &Progress, decision: &Decision) {
         if let Some(result) = result {
             add(COMPENSATIONS, flow, "result", result, 1);
         }
-        if state.replace(stored.state) != Some(stored.state) || result == Some("failed") {
+
+        // The daily reminder repeats this event, so that a stuck instance counts again.
+        let is_stuck = matches!(stored.event, FlowEvent::CompensationFailed { .. });
+        if state != Some(stored.state) || is_stuck {
             add(TRANSITIONS, flow, "state", stored.state, 1);
         }
+        state = Some(stored.state);
     }
 
     for (old, new) in before.steps.iter().zip(&decision.progress.steps) {

@@ -79,9 +79,22 @@ pub(crate) struct StepProgress {
     /// The revision at which each round of undoing started.
     pub(crate) rounds: Vec<u64>,
     /// The revision of the last event that reports an effect to undo, or 0.
-    effect_at: u64,
+    effect_revision: u64,
     /// The effects that were reported before this revision are undone.
-    undone_at: u64,
+    undone_revision: u64,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct TaskProgress {
+    pub(crate) scheduled: Scheduled,
+    pub(crate) known: Known,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Signal {
+    name: String,
+    /// `None` once a step has consumed the signal.
+    data: Option<Value>,
 }
 
 #[derive(Clone, Debug)]
@@ -97,11 +110,11 @@ pub(crate) struct Progress {
     /// In the order of [`Definition::leaves`].
     pub(crate) steps: Vec<StepProgress>,
     /// By revision.
-    pub(crate) tasks: BTreeMap<u64, (Scheduled, Known)>,
+    pub(crate) tasks: BTreeMap<u64, TaskProgress>,
     /// The revision of the deadline or the reminder, if the state has one.
     timer: Option<u64>,
-    /// Each signal's name and, until a step consumes it, its data.
-    pub(crate) signals: Vec<(String, Option<Value>)>,
+    /// In the order of their arrival.
+    pub(crate) signals: Vec<Signal>,
 }
 
 impl Progress {
@@ -133,20 +146,20 @@ impl Progress {
         }
     }
 
-    pub(crate) fn index(&self, step: Option<&str>) -> Option<usize> {
+    pub(crate) fn step_index(&self, step: Option<&str>) -> Option<usize> {
         self.steps.iter().position(|it| Some(&*it.status.id) == step)
     }
 
-    pub(crate) fn defined(&self, index: usize) -> &Step {
+    pub(crate) fn step_definition(&self, index: usize) -> &Step {
         self.definition.leaves().nth(index).expect("each step is a leaf of the definition")
     }
 
-    pub(crate) fn find(&self, state: StepState) -> Option<usize> {
+    pub(crate) fn find_step(&self, state: StepState) -> Option<usize> {
         self.steps.iter().position(|it| it.status.state == state)
     }
 
-    /// The revisions of the tasks that the instance waits for. Those of steps are first.
-    pub(crate) fn wanted(&self) -> Vec<u64> {
+    /// The revisions of the tasks that the instance waits for. The timer of the instance is last.
+    pub(crate) fn awaited_tasks(&self) -> Vec<u64> {
         self.steps.iter().filter_map(|it| it.task).chain(self.timer).collect()
     }
 
@@ -154,17 +167,18 @@ impl Progress {
         self.steps.iter().filter_map(|it| Some((it.status.id.clone(), it.status.output.clone()?)))
     }
 
-    /// The oldest signal that a step can consume.
+    /// The index of the oldest signal that a step can consume.
     pub(crate) fn signal_for(&self, index: usize) -> Option<usize> {
-        let wanted = self.defined(index).signal.as_ref()?;
-        self.signals.iter().position(|(name, data)| name == wanted && data.is_some())
+        let name = self.step_definition(index).signal.as_ref()?;
+        self.signals.iter().position(|signal| signal.name == *name && signal.data.is_some())
     }
 
     /// The last step with an effect that is not undone.
     pub(crate) fn next_to_undo(&self) -> Option<usize> {
         (0..self.steps.len()).rfind(|&index| {
             let step = &self.steps[index];
-            step.effect_at > step.undone_at && self.defined(index).compensation.is_some()
+            step.effect_revision > step.undone_revision
+                && self.step_definition(index).compensation.is_some()
         })
     }
 
@@ -174,13 +188,16 @@ impl Progress {
         match event {
             FlowEvent::FlowStarted { input, .. } => self.input = input.clone(),
             FlowEvent::Task(task) => {
-                self.tasks.insert(self.revision, (task.clone(), Known::Nothing));
+                self.tasks.insert(
+                    self.revision,
+                    TaskProgress { scheduled: task.clone(), known: Known::Nothing },
+                );
                 if task.step.is_none() {
                     self.timer = Some(self.revision);
                 }
             }
             FlowEvent::SignalReceived { name, data } => {
-                self.signals.push((name.clone(), Some(data.clone())));
+                self.signals.push(Signal { name: name.clone(), data: Some(data.clone()) });
             }
             FlowEvent::CompensationStarted { error } => {
                 self.stop(FlowState::Compensating, error, time);
@@ -194,9 +211,9 @@ impl Progress {
             _ => {}
         }
 
-        if let Some(index) = self.index(event.step()) {
+        if let Some(index) = self.step_index(event.step()) {
             self.apply_to_step(index, event, time);
-            let is_stuck = self.find(StepState::CompensationFailed).is_some();
+            let is_stuck = self.find_step(StepState::CompensationFailed).is_some();
             match self.state {
                 FlowState::Compensating if is_stuck => self.enter(FlowState::CompensationFailed),
                 FlowState::CompensationFailed if !is_stuck => self.enter(FlowState::Compensating),
@@ -209,13 +226,13 @@ impl Progress {
     fn apply_to_step(&mut self, index: usize, event: &FlowEvent, time: TimestampMs) {
         let signal = self.signal_for(index);
         let mut round = 0;
-        if let Some((task, known)) = event.result()
-            && let Some(task) = self.tasks.get_mut(&task)
+        if let Some((revision, known)) = event.result()
+            && let Some(task) = self.tasks.get_mut(&revision)
         {
-            task.1 = known;
-            round = task.0.round;
-            if task.0.purpose == Purpose::Run {
-                self.note_effect(index, known);
+            task.known = known;
+            round = task.scheduled.round;
+            if task.scheduled.purpose == Purpose::Run {
+                self.record_effect(index, known);
             }
         }
 
@@ -229,7 +246,10 @@ impl Progress {
             }
             FlowEvent::StepSucceeded { output, .. } => step.succeed(output.clone(), time),
             FlowEvent::SignalConsumed { .. } => {
-                let data = signal.and_then(|it| self.signals[it].1.take());
+                let data = match signal {
+                    Some(signal) => self.signals[signal].data.take(),
+                    None => None,
+                };
                 step.succeed(data.unwrap_or_default(), time);
             }
             FlowEvent::StepFailed { error, .. } => {
@@ -239,7 +259,8 @@ impl Progress {
             FlowEvent::StepSkipped { .. } => step.end(StepState::Skipped, time),
             // A late result of an earlier round says nothing about the effects since then.
             FlowEvent::StepCompensated { .. } if round == step.rounds.len() => {
-                step.undone_at = step.undone_at.max(step.rounds.last().copied().unwrap_or(0));
+                step.undone_revision =
+                    step.undone_revision.max(step.rounds.last().copied().unwrap_or(0));
                 // A step without output has failed, and keeps its error.
                 if step.status.output.is_some() {
                     step.status.error = None;
@@ -249,14 +270,15 @@ impl Progress {
             FlowEvent::CompensationFailed { .. } => step.end(StepState::CompensationFailed, time),
             FlowEvent::CompensationRetried { .. } => step.status.state = StepState::Compensating,
             FlowEvent::CompensationSkipped { .. } => {
-                step.undone_at = self.revision;
+                step.undone_revision = self.revision;
                 step.end(StepState::CompensationSkipped, time);
             }
             _ => {}
         }
     }
 
-    fn note_effect(&mut self, index: usize, known: Known) {
+    /// Marks a step for undoing, if the flow's policy counts this result as an effect.
+    fn record_effect(&mut self, index: usize, known: Known) {
         let policy = self.definition.compensate_failed_step;
         let step = &mut self.steps[index];
         let needs_undo = match known {
@@ -267,16 +289,16 @@ impl Progress {
             }
         };
         if needs_undo {
-            step.effect_at = self.revision;
+            step.effect_revision = self.revision;
         }
     }
 
     /// Abandons the open tasks. A worker may be running them.
     fn stop(&mut self, state: FlowState, error: &str, time: TimestampMs) {
         self.error.get_or_insert_with(|| error.to_owned());
-        self.failed_step = self.failed_step.or_else(|| self.find(StepState::Failed));
+        self.failed_step = self.failed_step.or_else(|| self.find_step(StepState::Failed));
         while let Some(index) = self.steps.iter().position(|it| it.task.is_some()) {
-            self.note_effect(index, Known::Nothing);
+            self.record_effect(index, Known::Nothing);
             self.steps[index].end(StepState::Cancelled, time);
         }
         self.enter(state);

@@ -90,7 +90,8 @@ impl Rule {
         check_name("when", &self.when)?;
         if let Some(id) = &self.id {
             check_name("id", id)?;
-            if !earlier_ids.insert(id.clone()) {
+            let is_new = earlier_ids.insert(id.clone());
+            if !is_new {
                 return Err(format!("an earlier rule also has the id {id:?}: rename one"));
             }
         }
@@ -103,17 +104,22 @@ impl Rule {
         if self.then.is_empty() {
             return Err("`then` is empty: add a type, or remove the rule".to_owned());
         }
-        self.then.iter().try_for_each(|action| match action {
-            Action::Emit { event_type, topic } => {
-                check_name("emit", event_type)?;
-                TopicName::new(topic).map(drop).map_err(|it| format!("cannot {action}: {it}"))
+        for action in &self.then {
+            match action {
+                Action::Emit { event_type, topic } => {
+                    check_name("emit", event_type)?;
+                    TopicName::new(topic).map_err(|error| format!("cannot {action}: {error}"))?;
+                }
+                Action::Start { flow } => {
+                    Flow::check_name(flow).map_err(|error| error.to_string())?
+                }
             }
-            Action::Start { flow } => Flow::check_name(flow).map_err(|it| it.to_string()),
-        })
+        }
+        Ok(())
     }
 }
 
-/// Also rejects patterns and lists, which would never match.
+/// Checks the length of a name, and rejects patterns and lists, which would never match.
 fn check_name(field: &str, name: &str) -> Result<(), String> {
     if (1..=NAME_BYTES_MAX).contains(&name.len()) && !name.contains(['*', ',', '|', '\n']) {
         return Ok(());
@@ -125,8 +131,10 @@ fn check_name(field: &str, name: &str) -> Result<(), String> {
 
 /// An `if` without a value is an error, because the rule would otherwise always fire.
 fn condition<'de, D: Deserializer<'de>>(source: D) -> Result<Option<Condition>, D::Error> {
-    let given = Option::deserialize(source)?;
-    given.map(Some).ok_or_else(|| de::Error::custom("`if` is empty: add a condition, or remove it"))
+    match Option::<Condition>::deserialize(source)? {
+        Some(condition) => Ok(Some(condition)),
+        None => Err(de::Error::custom("`if` is empty: add a condition, or remove it")),
+    }
 }
 
 impl fmt::Display for Rules {

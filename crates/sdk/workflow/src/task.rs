@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 use serde::{Serialize, Serializer};
 use serde_json::Value;
 
-use crate::decide::Outcome;
+use crate::decide::{Disposition, Outcome};
 use crate::definition::{TIMER, invalid};
 use crate::event::{ID_HEADER, Scheduled};
 use crate::flow::Flow;
@@ -76,9 +76,9 @@ impl<I> Task<I> {
     /// # Errors
     /// If the output is missing or is not a `T`.
     pub fn output<T: DeserializeOwned>(&self, step: &str) -> Result<T> {
-        let found = self.outputs.iter().find(|(id, _)| id == step);
-        T::deserialize(found.map_or(&Value::Null, |(_, output)| output)).map_err(|error| {
-            Error::invalid(match found {
+        let entry = self.outputs.iter().find(|(id, _)| id == step);
+        T::deserialize(entry.map_or(&Value::Null, |(_, output)| output)).map_err(|error| {
+            Error::invalid(match entry {
                 Some(_) => format!("cannot read the output of step {step}: {error}"),
                 None => format!(
                     "no step {step} has succeeded in this instance of version {}",
@@ -110,17 +110,25 @@ impl Flow {
                 Ok(Some((history, task))) => {
                     return Ok(Some(self.task(&history, task, history.progress.input.clone())));
                 }
-                Ok(None) => return settle(receipt.ack()).await.map(|_| None),
+                Ok(None) => {
+                    settle(receipt.ack()).await?;
+                    return Ok(None);
+                }
                 Err(error) if !is_orphaned(&error) => {
-                    return settle(receipt.defer(UNREAD_PAUSE)).await.and(Err(error));
+                    settle(receipt.defer(UNREAD_PAUSE)).await?;
+                    return Err(error);
                 }
                 Err(error) => Nack::dead_letter(error).into(),
             }
         };
 
-        if locked.is_exhausted || settle(receipt.reject()).await? == SettleOutcome::Exhausted {
-            Box::pin(writer.settle(locked, failure)).await?;
+        if !locked.is_exhausted {
+            let outcome = settle(receipt.reject()).await?;
+            if outcome != SettleOutcome::Exhausted {
+                return Ok(None);
+            }
         }
+        Box::pin(writer.settle(locked, failure)).await?;
         Ok(None)
     }
 
@@ -139,18 +147,20 @@ impl Flow {
     ) -> Result<()> {
         let mut history = self.load(key).await?;
         let tasks = &history.progress.tasks;
-        let task =
-            history.find(task_id).filter(|it| tasks.get(it).is_some_and(|it| it.0.action != TIMER));
-        let task =
-            task.ok_or_else(|| invalid(format!("{} has no task \"{task_id:.64}\"", self.id(key))))?;
+        let task = history
+            .revision_of(task_id)
+            .filter(|revision| {
+                tasks.get(revision).is_some_and(|task| task.scheduled.action != TIMER)
+            })
+            .ok_or_else(|| invalid(format!("{} has no task \"{task_id:.64}\"", self.id(key))))?;
 
         let Record { partition, offset, .. } = *history.record(task);
         self.conclude(&mut history, task, &outcome, None).await?;
 
         // Any other record is a redriven copy, or a task that must not be lost by a caller's
         // mistake. Its next receiver finds out which.
-        let is_own = (partition, offset) == (receipt.partition, receipt.offset);
-        let settlement = if is_own { receipt.ack() } else { receipt.nack() };
+        let is_task_record = (partition, offset) == (receipt.partition, receipt.offset);
+        let settlement = if is_task_record { receipt.ack() } else { receipt.nack() };
         if let Err(error) = Box::pin(self.client().queues().settle_one(settlement)).await {
             tracing::debug!(%error, "the result is stored, and the next receiver acks the task");
         }
@@ -166,21 +176,30 @@ impl Flow {
         let key = String::from_utf8_lossy(record.key.as_deref().unwrap_or_default());
         let mut history = match self.load(&key).await {
             Err(error) if error.code() == Some(ErrorCode::StreamDeleted) => return Ok(None),
-            loaded => loaded?,
+            Err(error) => return Err(error),
+            Ok(history) => history,
         };
 
-        let task =
-            record.header_text(ID_HEADER).and_then(|id| history.find(id)).ok_or_else(|| {
+        let task = record
+            .header_text(ID_HEADER)
+            .and_then(|id| history.revision_of(id))
+            .ok_or_else(|| {
                 let text = format!("the task is not in the history of {}", self.id(&key));
                 Error::local(ErrorCode::HistoryTruncated, text)
             })?;
 
-        let must_run =
-            self.change(&mut history, None, |_, it| Ok(it.deliver(task, deliveries))).await?;
-        let step = history.progress.tasks.get(&task).and_then(|it| it.0.step.as_deref());
-        Ok((must_run && history.progress.index(step).is_some()).then_some((history, task)))
+        let disposition = self
+            .change(&mut history, None, |_, decision| Ok(decision.deliver(task, deliveries)))
+            .await?;
+        let step =
+            history.progress.tasks.get(&task).and_then(|task| task.scheduled.step.as_deref());
+        if disposition == Disposition::Ack || history.progress.step_index(step).is_none() {
+            return Ok(None);
+        }
+        Ok(Some((history, task)))
     }
 
+    /// Stores the result of a task, with the events that follow from it.
     pub(crate) async fn conclude(
         &self,
         history: &mut History,
@@ -188,22 +207,24 @@ impl Flow {
         outcome: &Outcome,
         pause: Option<Duration>,
     ) -> Result<()> {
-        let reporting = self.change(history, None, |_, decision| {
+        self.change(history, None, |_, decision| {
             decision.report(task, outcome.clone(), pause);
             Ok(())
-        });
-        reporting.await
+        })
+        .await
     }
 
     /// Describes a task that [`Self::begin`] has returned.
     pub(crate) fn task<I>(&self, history: &History, revision: u64, input: I) -> Task<I> {
         let progress = &history.progress;
-        let Scheduled { action, step, attempt, round, .. } = progress.tasks[&revision].0.clone();
-        let index = progress.index(step.as_deref()).expect("`begin` has checked it");
+        let Scheduled { action, step, attempt, round, .. } =
+            progress.tasks[&revision].scheduled.clone();
+        let index = progress.step_index(step.as_deref()).expect("`begin` has checked it");
         let status = &progress.steps[index].status;
         let id = |revision| history.record(revision).header_text(ID_HEADER).unwrap_or_default();
-        let of_step = format!("{}:{}", id(1), status.id);
-        let steps = (0..progress.steps.len()).map(|it| progress.defined(it));
+        // The id of the first event is unique to this instance, even if its key is used again.
+        let step_effect_key = format!("{}:{}", id(1), status.id);
+        let steps = (0..progress.steps.len()).map(|it| progress.step_definition(it));
 
         Task {
             id: id(revision).to_owned(),
@@ -213,18 +234,19 @@ impl Flow {
             step: status.id.clone(),
             action,
             attempt,
-            timeout_ms: progress.defined(index).timeout_ms(),
+            timeout_ms: progress.step_definition(index).timeout_ms(),
             tenant: history.tenant.clone(),
             correlation_id: history.context.correlation_id().unwrap_or_default().to_owned(),
             effect_key: if round == 0 {
-                of_step.clone()
+                step_effect_key.clone()
             } else {
-                format!("{of_step}:undo:{round}")
+                format!("{step_effect_key}:undo:{round}")
             },
             input,
             outputs: progress.outputs().collect(),
             signal_steps: steps.filter(|it| it.signal.is_some()).map(|it| it.id.clone()).collect(),
-            undo: (round > 0).then(|| Undo { effect_key: of_step, output: status.output.clone() }),
+            undo: (round > 0)
+                .then(|| Undo { effect_key: step_effect_key, output: status.output.clone() }),
         }
     }
 }

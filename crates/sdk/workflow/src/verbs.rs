@@ -12,7 +12,7 @@ use crate::decide::Verb;
 use crate::definition::invalid;
 use crate::event::{FlowEvent, FlowState, ID_HEADER, check_data, decode};
 use crate::flow::Flow;
-use crate::history::History;
+use crate::history::{History, MissingDefinition};
 use crate::progress::Progress;
 
 /// An instance to be started. Await it for the instance's id, `NAME/KEY`.
@@ -35,7 +35,7 @@ impl StartFlow {
         Self { key: Some(key.into()), ..self }
     }
 
-    /// Sets the tenant of the instance's events and tasks. Default: that of the event being handled.
+    /// Sets the tenant of the instance's events and tasks. Default: the handled event's tenant.
     pub fn tenant(self, tenant: impl Into<String>) -> Self {
         Self { tenant: Some(tenant.into()), ..self }
     }
@@ -46,40 +46,45 @@ impl StartFlow {
         let tenant = self.tenant;
         check_data("the input", &input).map_err(invalid)?;
 
-        let started = Uuid::now_v7().to_string();
-        let key = self.key.unwrap_or_else(|| started.clone());
+        let start_event_id = Uuid::now_v7().to_string();
+        let key = self.key.unwrap_or_else(|| start_event_id.clone());
         if flow.key(&key) != key {
-            let start = flow.id("");
+            let start = format!("{}/", flow.name());
             return Err(invalid(format!("a key must not start with {start}, because an id does")));
         }
 
         let id = flow.id(&key);
-        let (defined, now) = flow.latest().await?;
+        let (definition_event, now) = flow.latest().await?;
         let mut context = TraceContext::current();
         if context.correlation_id().is_none() {
-            context = context.with_correlation_id(&started);
+            context = context.with_correlation_id(&start_event_id);
         }
         let mut history = History {
             key,
             tenant: tenant.clone(),
             context,
             records: Vec::new(),
-            progress: Progress::new(defined.revision().unwrap_or(0), flow.parsed(&defined)?),
-            read_at: (now, Instant::now()),
+            progress: Progress::new(
+                definition_event.revision().unwrap_or(0),
+                flow.parse_cached(&definition_event)?,
+            ),
+            read_time: now,
+            read_instant: Instant::now(),
         };
 
-        let defined = defined.header_text(ID_HEADER).unwrap_or_default();
-        let starting = flow.change(&mut history, Some(&started), |history, decision| {
+        let definition_id = definition_event.header_text(ID_HEADER).unwrap_or_default();
+        // If the key is in use, the append has a conflict, and the history then has records.
+        flow.change(&mut history, Some(&start_event_id), |history, decision| {
             if history.records.is_empty() {
-                decision.start(defined.to_owned(), input.clone());
+                decision.start(definition_id.to_owned(), input.clone());
             } else if history.tenant != tenant || input != history.progress.input {
                 let what = if history.tenant == tenant { "input" } else { "tenant" };
                 let text = format!("{id} was started with another {what}: use another key");
                 return Err(Error::local(ErrorCode::InstanceExists, text));
             }
             Ok(id.clone())
-        });
-        starting.await
+        })
+        .await
     }
 }
 
@@ -106,23 +111,27 @@ impl Flow {
     /// `UNKNOWN_INSTANCE`; `WRONG_FLOW_STATE`; `INVALID_FLOW` for a signal that the instance's
     /// version does not have, or that exceeds a limit.
     pub async fn send(&self, id: &str, verb: Verb, request_id: Option<&str>) -> Result<FlowState> {
-        let mut history =
-            self.load_for(self.key(id), matches!(verb, Verb::Terminate { .. })).await?;
+        let missing = if matches!(verb, Verb::Terminate { .. }) {
+            MissingDefinition::Accept
+        } else {
+            MissingDefinition::Reject
+        };
+        let mut history = self.load_with(self.key(id), missing).await?;
         let id = self.id(&history.key);
-        let sending = self.change(&mut history, request_id, |history, decision| {
-            if let Some(revision) = request_id.and_then(|it| history.find(it)) {
+        self.change(&mut history, request_id, |history, decision| {
+            if let Some(revision) = request_id.and_then(|it| history.revision_of(it)) {
                 let stored: FlowEvent = decode(history.record(revision))?;
-                let (_, event) = verb.clone().event(stored.step().unwrap_or_default());
+                let event = verb.clone().into_event(stored.step());
                 if event != stored {
                     let text = format!("another request to {id} had the same id: use a new one");
                     return Err(Error::local(ErrorCode::EventIdInUse, text));
                 }
             } else {
-                decision.obey(&id, &verb)?;
+                decision.apply_verb(&id, &verb)?;
             }
             Ok(decision.progress.state)
-        });
-        sending.await
+        })
+        .await
     }
 
     /// [`Self::send`] with [`Verb::Signal`].
@@ -158,12 +167,15 @@ impl Flow {
 /// # Errors
 /// `INVALID_FLOW` if it has such an integer.
 pub fn check_integers(json: &[u8]) -> Result<()> {
-    let mut is_text = false;
+    let mut is_in_string = false;
     let mut is_escaped = false;
+    // Split at every byte that is in a string or cannot be part of a number.
     let words = json.split(|&byte| {
-        is_text ^= byte == b'"' && !is_escaped;
+        if byte == b'"' && !is_escaped {
+            is_in_string = !is_in_string;
+        }
         is_escaped = byte == b'\\' && !is_escaped;
-        is_text || !matches!(byte, b'0'..=b'9' | b'-' | b'+' | b'.' | b'e' | b'E')
+        is_in_string || !matches!(byte, b'0'..=b'9' | b'-' | b'+' | b'.' | b'e' | b'E')
     });
 
     for word in words.filter(|it| !it.is_empty()).map(String::from_utf8_lossy) {

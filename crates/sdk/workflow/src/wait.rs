@@ -66,12 +66,14 @@ impl fmt::Display for WaitReason {
 
 impl Flow {
     pub(crate) async fn waits(&self, history: &History) -> Vec<Wait> {
-        join_all(history.progress.wanted().into_iter().map(|it| self.wait(history, it))).await
+        join_all(history.progress.awaited_tasks().into_iter().map(|it| self.wait(history, it)))
+            .await
     }
 
     async fn wait(&self, history: &History, task: u64) -> Wait {
         let progress = &history.progress;
-        let Scheduled { action, purpose, step, attempt, due, .. } = progress.tasks[&task].0.clone();
+        let Scheduled { action, purpose, step, attempt, due, .. } =
+            progress.tasks[&task].scheduled.clone();
         let until = due.filter(|due| *due > history.now() && purpose != Purpose::Reminder);
         let (reason, message) = match purpose {
             Purpose::Reminder => {
@@ -79,9 +81,10 @@ impl Flow {
                 (WaitReason::Operator, text.to_owned())
             }
             _ if until.is_none() => {
-                let found = Box::pin(self.find_in_queue(&action, history.record(task))).await;
-                let unknown = |it| (WaitReason::Unknown, format!("cannot check the task: {it}"));
-                found.unwrap_or_else(unknown)
+                match Box::pin(self.find_in_queue(&action, history.record(task))).await {
+                    Ok(explanation) => explanation,
+                    Err(error) => (WaitReason::Unknown, format!("cannot check the task: {error}")),
+                }
             }
             Purpose::Run | Purpose::Undo => {
                 (WaitReason::NotDue, format!("attempt {attempt} of {action} is not due yet"))
@@ -89,8 +92,8 @@ impl Flow {
             Purpose::Sleep => (WaitReason::NotDue, "the step sleeps".to_owned()),
             Purpose::Deadline => (WaitReason::NotDue, "the deadline has not passed".to_owned()),
             Purpose::Signal => {
-                let index = progress.index(step.as_deref());
-                let name = index.and_then(|it| progress.defined(it).signal.as_deref());
+                let index = progress.step_index(step.as_deref());
+                let name = index.and_then(|it| progress.step_definition(it).signal.as_deref());
                 let text = format!("the signal {} has not arrived", name.unwrap_or_default());
                 (WaitReason::Signal, text)
             }
@@ -99,33 +102,34 @@ impl Flow {
     }
 
     /// Whether describing this queue, or any queue of the flow, would be denied and audited.
-    pub(crate) async fn is_hidden(&self, queue: Option<&str>) -> Result<bool> {
-        let all = self.client().queues().list(Some(self.store()), queue).await?;
-        let prefix = self.queue("");
-        Ok(all.iter().any(|it| it.is_state_hidden && it.name.starts_with(&prefix)))
+    pub(crate) async fn is_queue_hidden(&self, queue: Option<&str>) -> Result<bool> {
+        let queues = self.client().queues().list(Some(self.store()), queue).await?;
+        let prefix = self.queue_prefix();
+        Ok(queues.iter().any(|it| it.is_state_hidden && it.name.starts_with(prefix)))
     }
 
     async fn find_in_queue(&self, action: &str, task: &Record) -> Result<(WaitReason, String)> {
         let queues = self.client().queues();
         let store = self.store();
         let name = self.queue(action);
-        if self.is_hidden(Some(&name)).await? {
+        if self.is_queue_hidden(Some(&name)).await? {
             let text =
                 format!("{action} has no result yet; seeing why needs the permission join:{name}");
             return Ok((WaitReason::Unknown, text));
         }
 
-        let described = match queues.describe(Some(store), Some(&name)).await {
+        let description = match queues.describe(Some(store), Some(&name)).await {
             // A worker creates it again.
-            Err(error) if error.is_not_found() => return Ok(self.without_worker(action).await),
-            described => described?.remove(0),
+            Err(error) if error.is_not_found() => return Ok(self.explain_no_worker(action).await),
+            Err(error) => return Err(error),
+            Ok(mut descriptions) => descriptions.remove(0),
         };
-        if described.unavailable.contains(&task.partition) {
+        if description.unavailable.contains(&task.partition) {
             let text = format!("the leader of {store}/{} does not respond", task.partition);
             return Ok((WaitReason::Unknown, text));
         }
 
-        if queues.handling(&described.queue, task.partition, task.offset).await?
+        if queues.handling(&description.queue, task.partition, task.offset).await?
             != Handling::Pending
         {
             let text = format!(
@@ -135,13 +139,14 @@ impl Flow {
             return Ok((WaitReason::Lost, text));
         }
 
-        match with_worker(&described, action, task) {
-            Some(found) => Ok(found),
-            None => Ok(self.without_worker(action).await),
+        match explain_unsettled(&description, action, task) {
+            Some(explanation) => Ok(explanation),
+            None => Ok(self.explain_no_worker(action).await),
         }
     }
 
-    async fn without_worker(&self, action: &str) -> (WaitReason, String) {
+    async fn explain_no_worker(&self, action: &str) -> (WaitReason, String) {
+        // The definition only refines the advice, so a failure to read it is ignored.
         let text = match self.definition().await {
             Ok((version, latest)) if !latest.actions().contains(action) => format!(
                 "no worker polls for {action}, which version {version} no longer has, but this \
@@ -157,32 +162,34 @@ impl Flow {
 }
 
 /// Why an unsettled task waits, unless its queue has no worker.
-fn with_worker(
+fn explain_unsettled(
     queue: &QueueDescription,
     action: &str,
     task: &Record,
 ) -> Option<(WaitReason, String)> {
-    let part = queue.partitions.iter().find(|it| it.partition == task.partition)?;
-    let is_admitted = task.offset < part.cursor;
+    let partition = queue.partitions.iter().find(|it| it.partition == task.partition)?;
+    let is_admitted = task.offset < partition.cursor;
     // Only the oldest entries are listed, but the counts can leave a single possibility.
-    let entry = part.oldest.iter().find(|it| it.offset == task.offset);
-    let is =
-        |state: &str, others: u64| entry.map_or(is_admitted && others == 0, |it| it.state == state);
+    let entry = partition.oldest.iter().find(|it| it.offset == task.offset);
+    let has_state = |state: &str, count_in_other_states: u64| match entry {
+        Some(entry) => entry.state == state,
+        None => is_admitted && count_in_other_states == 0,
+    };
 
     let is_polled = queue.partitions.iter().any(|it| it.idle_ms.is_some_and(|ms| ms < IDLE_MS_MAX));
     let locked = queue.sum(|it| it.locked);
     let waiting = queue.sum(|it| it.ready + it.retrying);
 
-    Some(if is("locked", part.ready + part.retrying) {
+    Some(if has_state("locked", partition.ready + partition.retrying) {
         let holder = entry.and_then(|it| it.holder.as_deref()).unwrap_or("a worker");
         let text = format!(
             "{holder} is running {action}; if that worker has stopped, the task is delivered again \
              when its lock expires"
         );
         (WaitReason::Locked, text)
-    } else if is("retrying", part.ready + part.locked) {
+    } else if has_state("retrying", partition.ready + partition.locked) {
         (WaitReason::Deferred, format!("a worker has deferred {action}: see its log"))
-    } else if part.is_full && !is_admitted {
+    } else if partition.is_full && !is_admitted {
         let name = &queue.queue.name;
         (WaitReason::QueueFull, format!("queue {name} is full until earlier tasks or timers end"))
     } else if locked > 0 {

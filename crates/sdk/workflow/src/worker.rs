@@ -29,8 +29,12 @@ use crate::history::History;
 use crate::metrics;
 use crate::task::{Task, UNREAD_PAUSE, is_orphaned};
 
+/// The default of [`FlowWorker::concurrency`].
+const DEFAULT_CONCURRENCY: usize = 16;
+
 type States = [Box<dyn Any + Send + Sync>];
-type Called = BoxFuture<'static, Result<serde_json::Result<Value>, Nack>>;
+/// The outer error is the action's own. The inner error means that its output is not JSON.
+type ActionFuture = BoxFuture<'static, Result<serde_json::Result<Value>, Nack>>;
 type Handler = Arc<dyn Fn(Attempt) -> BoxFuture<'static, Result<(), Nack>> + Send + Sync>;
 /// Creates a handler from the states and the flow's latest version.
 type Bind = Box<dyn FnOnce(&States, u64) -> Result<Handler> + Send + Sync>;
@@ -46,7 +50,7 @@ pub trait Action<I, S>: Send + Sync + 'static {
     fn states(all: &States) -> Result<S>;
 
     #[doc(hidden)]
-    fn call(&self, task: Task<I>, states: S) -> Called;
+    fn call(&self, task: Task<I>, states: S) -> ActionFuture;
 }
 
 macro_rules! action {
@@ -60,9 +64,9 @@ macro_rules! action {
                 Ok(($(state::<$state>(_all)?,)*))
             }
 
-            fn call(&self, task: Task<I>, ($($name,)*): ($($state,)*)) -> Called {
-                let called = self(task, $(State($name)),*);
-                Box::pin(async move { called.await.map(serde_json::to_value) })
+            fn call(&self, task: Task<I>, ($($name,)*): ($($state,)*)) -> ActionFuture {
+                let running = self(task, $(State($name)),*);
+                Box::pin(async move { running.await.map(serde_json::to_value) })
             }
         }
     };
@@ -153,10 +157,12 @@ impl FlowWorker {
         let (stop, stopped) = oneshot::channel();
         flow.0.failure.send_replace(None);
         let task = spawn_owned(async move {
-            self.run_until(stopped).await.inspect_err(|error| {
+            let result = self.run_until(stopped).await;
+            if let Err(error) = &result {
                 tracing::error!(flow = flow.name(), %error, "the worker has stopped");
                 flow.0.failure.send_replace(Some(error.clone()));
-            })
+            }
+            result
         });
         Running { stop, task }
     }
@@ -178,32 +184,37 @@ impl FlowWorker {
         tokio::select! {
             biased;
             _ = stop => stopping.send_replace(true),
-            ended = &mut working => return ended,
+            result = &mut working => return result,
         };
         working.await
     }
 
     async fn work(self, stopping: &watch::Sender<bool>) -> Result<()> {
+        // `Flow::begin` handles a timer completely, so its action has nothing to do.
         let this = self.action(TIMER, |_: Task| async { Ok(()) });
         let Self { flow, states, actions, concurrency } = this;
 
         let stopped = || async { drop(stopping.subscribe().wait_for(|it| *it).await) };
         let versions = loop {
-            let read = tokio::select! {
-                read = flow.versions() => read,
+            let result = tokio::select! {
+                result = flow.versions() => result,
                 () = stopped() => return Ok(()),
             };
-            match read {
+            match result {
                 Err(error) if error.is_unavailable() => {
-                    flow.pause("start a worker", &error).await?
+                    flow.pause_before_retry("start a worker", &error).await?
                 }
-                read => break read?,
+                Err(error) => return Err(error),
+                Ok(versions) => break versions,
             }
         };
 
         let mut names = BTreeSet::new();
-        if let Some((name, _)) = actions.iter().find(|(name, _)| !names.insert(&**name)) {
-            return Err(invalid(format!("the worker has the action {name} twice: remove one")));
+        for (name, _) in &actions {
+            let is_new = names.insert(name.as_str());
+            if !is_new {
+                return Err(invalid(format!("the worker has the action {name} twice: remove one")));
+            }
         }
         flow.check_actions(&versions, &names)?;
         metrics::register(flow.name());
@@ -212,9 +223,12 @@ impl FlowWorker {
         for (name, bind) in actions {
             let flow = &flow;
             let handler = bind(&states, versions.head)?;
-            let queue = flow.client().subscribe([flow.store()]).queue(flow.queue(&name));
-            let queue =
-                queue.concurrency(concurrency).processing_timeout(Duration::from_millis(DAY_MS));
+            let queue = flow
+                .client()
+                .subscribe([flow.store()])
+                .queue(flow.queue(&name))
+                .concurrency(concurrency)
+                .processing_timeout(Duration::from_millis(DAY_MS));
             let worker = Worker::new(queue).types([task_type(&name)]).retries(Retries::unlimited());
 
             workers.push(async move {
@@ -223,9 +237,14 @@ impl FlowWorker {
                     match Box::pin(worker.clone().run_until(move |it| handler(it), stopped())).await
                     {
                         Err(error) if error.is_unavailable() && !*stopping.borrow() => {
-                            flow.pause("start a worker", &error).await?;
+                            flow.pause_before_retry("start a worker", &error).await?;
                         }
-                        ended => return ended.inspect_err(|_| _ = stopping.send_replace(true)),
+                        Err(error) => {
+                            // Stop the workers of the other actions too.
+                            stopping.send_replace(true);
+                            return Err(error);
+                        }
+                        Ok(()) => return Ok(()),
                     }
                 }
             });
@@ -238,7 +257,12 @@ impl FlowWorker {
 impl Flow {
     /// A worker without actions yet.
     pub fn worker(&self) -> FlowWorker {
-        FlowWorker { flow: self.clone(), states: Vec::new(), actions: Vec::new(), concurrency: 16 }
+        FlowWorker {
+            flow: self.clone(),
+            states: Vec::new(),
+            actions: Vec::new(),
+            concurrency: DEFAULT_CONCURRENCY,
+        }
     }
 
     /// Handles one delivery. `version` was the latest when the worker started.
@@ -246,7 +270,7 @@ impl Flow {
         &self,
         attempt: &Attempt,
         version: u64,
-        call: &impl Fn(Task<I>) -> Called,
+        call: &impl Fn(Task<I>) -> ActionFuture,
     ) -> Result<(), Nack> {
         let defer = |error: String| {
             let key = String::from_utf8_lossy(attempt.key.as_deref().unwrap_or_default());
@@ -263,7 +287,7 @@ impl Flow {
         let input = I::deserialize(&history.progress.input)
             .map_err(|error| format!("the input is not a {}: {error}", type_name::<I>()));
         let (outcome, pause) = match (input, history.progress.version) {
-            (Ok(input), _) => run(self.task(&history, revision, input), call).await?,
+            (Ok(input), _) => run_action(self.task(&history, revision, input), call).await?,
             // A deployment must not fail the instances that another release can run.
             (Err(error), other) if other != version => {
                 return defer(format!("{error}; it needs a worker for version {other}"));
@@ -273,7 +297,7 @@ impl Flow {
 
         if let Outcome::Failed { error, .. } | Outcome::Unknown { error } = &outcome {
             let instance = self.id(&history.key);
-            let task = &history.progress.tasks[&revision].0;
+            let task = &history.progress.tasks[&revision].scheduled;
             tracing::warn!(
                 instance,
                 action = task.action,
@@ -283,11 +307,11 @@ impl Flow {
             );
         }
 
-        Ok(self.keep(&mut history, revision, &outcome, pause).await?)
+        Ok(self.conclude_with_retries(&mut history, revision, &outcome, pause).await?)
     }
 
     /// Stores a result, and holds it through an outage, because it would otherwise become unknown.
-    async fn keep(
+    async fn conclude_with_retries(
         &self,
         history: &mut History,
         task: u64,
@@ -297,39 +321,39 @@ impl Flow {
         loop {
             match self.conclude(history, task, outcome, pause).await {
                 Err(error) if error.retry() != Retry::Never => {
-                    self.pause("store a result", &error).await?;
+                    self.pause_before_retry("store a result", &error).await?;
                 }
-                concluded => return concluded,
+                result => return result,
             }
         }
     }
 }
 
 /// Calls an action, and returns its outcome and the pause that it requests. An error defers the task.
-async fn run<I>(
+async fn run_action<I>(
     task: Task<I>,
-    call: &impl Fn(Task<I>) -> Called,
+    call: &impl Fn(Task<I>) -> ActionFuture,
 ) -> Result<(Outcome, Option<Duration>), Nack> {
     let span = tracing::info_span!("task", instance = task.instance, action = task.action);
     let tenant = task.tenant.clone();
     let limit_ms = task.timeout_ms;
-    let called = handled::scope(tenant, async { call(task).await }).instrument(span);
-    let called = AssertUnwindSafe(called).catch_unwind();
+    let in_scope = handled::scope(tenant, async { call(task).await }).instrument(span);
+    let running = AssertUnwindSafe(in_scope).catch_unwind();
 
     let unknown = |error: String| (Outcome::Unknown { error }, None);
-    let Ok(caught) = timeout(Duration::from_millis(limit_ms), called).await else {
+    let Ok(unwind_result) = timeout(Duration::from_millis(limit_ms), running).await else {
         let limit = print_duration(limit_ms);
         return Ok(unknown(format!("the action did not finish within {limit}")));
     };
-    let returned = match caught {
-        Ok(returned) => returned,
+    let action_result = match unwind_result {
+        Ok(action_result) => action_result,
         Err(payload) => {
             let nack = Nack::panicked(&*payload);
             return Ok(unknown(format!("the action panicked: {nack}")));
         }
     };
 
-    match returned {
+    match action_result {
         Ok(Ok(output)) => Ok((Outcome::Succeeded(output), None)),
         Ok(Err(error)) => Ok(unknown(format!("the output is not JSON: {error}"))),
         Err(nack) if nack.is_failure() => {

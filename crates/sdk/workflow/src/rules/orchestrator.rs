@@ -31,8 +31,8 @@ impl Orchestrator {
     #[must_use]
     pub fn new(bus: &Bus, group: &str, rules: Rules) -> Self {
         describe_metrics();
-        let none = Arc::new(RwLock::new(Arc::new(Rules(Vec::new()))));
-        let orchestrator = Self { bus: bus.clone(), group: group.into(), rules: none };
+        let no_rules = Arc::new(RwLock::new(Arc::new(Rules(Vec::new()))));
+        let orchestrator = Self { bus: bus.clone(), group: group.into(), rules: no_rules };
         orchestrator.replace(rules);
         orchestrator
     }
@@ -84,7 +84,10 @@ impl Orchestrator {
                     );
                 }
             }
-            Action::Start { flow } => drop(Flow::new(&self.bus, flow).definition().await?),
+            Action::Start { flow } => {
+                // This fails if the flow has no definition.
+                Flow::new(&self.bus, flow).definition().await?;
+            }
         }
         Ok(())
     }
@@ -102,7 +105,7 @@ impl Orchestrator {
     async fn handle(self, event: AnyEvent, attempt: Attempt) -> Result<(), Nack> {
         let rules = Arc::clone(&self.rules.read());
         let trigger = Trigger::new(&event, &attempt);
-        let mut done = BTreeSet::new();
+        let mut attempted_actions = BTreeSet::new();
         let mut failures = Vec::new();
         for rule in rules.0.iter().filter(|rule| rule.when == trigger.meta.event_type) {
             let name = rule.name();
@@ -111,7 +114,13 @@ impl Orchestrator {
                 Ok(false) => continue,
                 Err(reason) => failures.push(format!("rule {name}: {reason}")),
                 Ok(true) => {
-                    for action in rule.then.iter().filter(|action| done.insert(*action)) {
+                    for action in &rule.then {
+                        // An action runs once, even if several rules have it.
+                        let is_new = attempted_actions.insert(action);
+                        if !is_new {
+                            continue;
+                        }
+
                         let Err(error) = Box::pin(self.run(action, &trigger)).await else {
                             continue;
                         };
@@ -163,11 +172,13 @@ impl Orchestrator {
     }
 }
 
-/// The next attempt creates a deleted topic again.
 fn is_temporary(error: &BusError) -> bool {
-    let may_recover =
-        |it: &Error| matches!(it, Error::Closed) || it.code() == Some(ErrorCode::UnknownTopic);
-    error.retry() != Retry::Never || matches!(error, BusError::Client(it) if may_recover(it))
+    if error.retry() != Retry::Never {
+        return true;
+    }
+    let BusError::Client(error) = error else { return false };
+    // The next attempt creates a deleted topic again.
+    matches!(error, Error::Closed) || error.code() == Some(ErrorCode::UnknownTopic)
 }
 
 /// Registers the description of each metric.

@@ -34,15 +34,15 @@ struct Tag<'a> {
 impl<'a> Trigger<'a> {
     pub(super) fn new(event: &'a AnyEvent, record: &'a Record) -> Self {
         let meta = event.meta();
-        let whole = record.value.as_deref().unwrap_or_default();
+        let record_value = record.value.as_deref().unwrap_or_default();
         // A field `type` with another value is ordinary data.
-        let tag = serde_json::from_slice(whole).ok().filter(|tag: &Tag<'_>| {
-            let named = serde_json::from_str::<String>(tag.r#type.get());
-            tag.specversion.is_none() && named.is_ok_and(|it| it == meta.event_type)
+        let tag = serde_json::from_slice(record_value).ok().filter(|tag: &Tag<'_>| {
+            let type_name = serde_json::from_str::<String>(tag.r#type.get());
+            tag.specversion.is_none() && type_name.is_ok_and(|it| it == meta.event_type)
         });
         let hops = record.header_text(HOPS).and_then(|it| it.parse().ok()).unwrap_or(0);
 
-        let mut value = Cow::from(if tag.is_some() { whole } else { event.data() });
+        let mut value = Cow::from(if tag.is_some() { record_value } else { event.data() });
         if meta.event_type == STREAM_DELETED && value.is_empty() {
             let stream = meta.key.as_deref().map(String::from_utf8_lossy);
             value = json!({"stream": stream}).to_string().into_bytes().into();
@@ -69,7 +69,8 @@ impl<'a> Trigger<'a> {
     /// The input of a flow.
     pub(super) fn input(&self) -> Result<Value, Error> {
         let input = self.parse().map_err(Error::invalid)?;
-        crate::check_integers(self.data()).map(|()| input)
+        crate::check_integers(self.data())?;
+        Ok(input)
     }
 
     fn parse(&self) -> Result<Value, String> {
@@ -91,24 +92,27 @@ impl<'a> Trigger<'a> {
         source: &str,
     ) -> Result<NewRecord, BusError> {
         let mut value = self.value.to_vec();
-        if let Some(old) = self.tag.as_ref().map(|tag| tag.r#type.get()) {
-            // Encoding the whole value again would round its numbers.
-            let start = old.as_ptr().addr() - self.value.as_ptr().addr();
-            value.splice(start..start + old.len(), json!(event_type).to_string().into_bytes());
+        if let Some(old_type) = self.tag.as_ref().map(|tag| tag.r#type.get()) {
+            // Encoding the whole value again would round its numbers. The old type is a slice of
+            // the value, so their addresses give its position.
+            let start = old_type.as_ptr().addr() - self.value.as_ptr().addr();
+            value.splice(start..start + old_type.len(), json!(event_type).to_string().into_bytes());
         }
 
-        let content_type = self.meta.content_type.as_deref().or_else(|| {
-            serde_json::from_slice::<IgnoredAny>(&value).err().map(|_| "application/octet-stream")
-        });
+        let mut content_type = self.meta.content_type.as_deref();
+        if content_type.is_none() && serde_json::from_slice::<IgnoredAny>(&value).is_err() {
+            content_type = Some("application/octet-stream");
+        }
+
         let key = self.meta.key.clone().filter(|key| !key.is_empty());
         let mut record = NewRecord { key, ..NewRecord::new(topic, value) }
             .header("ce_id", self.meta.reply_id(group, 0, event_type).to_string())
             .header(HOPS, (self.hops + 1).to_string());
-        let optional = [("ce_tenant", self.meta.tenant.as_deref()), ("content-type", content_type)];
-        for (name, text) in optional {
-            if let Some(text) = text {
-                record = record.header(name, text.to_owned());
-            }
+        if let Some(tenant) = &self.meta.tenant {
+            record = record.header("ce_tenant", tenant.clone());
+        }
+        if let Some(content_type) = content_type {
+            record = record.header("content-type", content_type.to_owned());
         }
         Ok(add_envelope(record, source, event_type)?)
     }
