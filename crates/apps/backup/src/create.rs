@@ -9,7 +9,6 @@ mod tests;
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
-use std::ops::ControlFlow;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -64,6 +63,22 @@ struct Run<'a> {
     exclude: &'a [String],
 }
 
+/// The manifest or progress file from which a run starts.
+struct Base {
+    folder: Folder,
+    name: String,
+    manifest: Manifest,
+}
+
+/// The result of taking over the objects of an earlier run.
+enum Inheritance {
+    Done {
+        newest_backup: Option<TimestampMs>,
+    },
+    /// The file of that run changed or was deleted meanwhile, so a prune may delete its objects.
+    BaseChanged,
+}
+
 impl<'a> Run<'a> {
     fn new(repository: &'a Repository, exclude: &'a [String], observer: &'a dyn Observer) -> Self {
         let run = new_run_id();
@@ -79,7 +94,7 @@ impl<'a> Run<'a> {
     ) -> Result<Created> {
         let mut view = None;
         let outcome = tokio::select! {
-            outcome = Box::pin(self.attempts(source, &mut view)) => outcome,
+            outcome = Box::pin(self.back_up(source, &mut view)) => outcome,
             () = stop => Err(Error::Interrupted),
         };
 
@@ -102,39 +117,42 @@ impl<'a> Run<'a> {
         outcome
     }
 
+    /// Copies from a backup point, and from a new point whenever the last is lost.
+    ///
     /// Leaves the current view in `slot`, so that it is also released after an interruption.
-    async fn attempts<S: Source>(
+    async fn back_up<S: Source>(
         &mut self,
         source: &S,
         slot: &mut Option<S::View>,
     ) -> Result<Created> {
         let observer = self.copier.observer;
         // This precedes the backup point, so that no object comes from a later one.
-        let newest = loop {
-            if let ControlFlow::Continue(newest) = self.inherit().await? {
-                break newest;
+        let newest_backup = loop {
+            if let Inheritance::Done { newest_backup } = self.inherit().await? {
+                break newest_backup;
             }
             // A prune reads a progress file only once, so another base needs another file.
             let run = std::mem::replace(&mut self.copier.run, new_run_id());
             self.copier.repository.delete(Folder::Unfinished, &run).await?;
         };
 
-        let mut points = 0;
+        let mut point_count = 0;
         loop {
-            points += 1;
+            point_count += 1;
             let (point, view) = source.begin(observer).await?;
             let pause = point.pause;
             let view = &*slot.insert(view);
 
-            let copied = tokio::select! {
-                copied = Box::pin(self.copy(point, view)) => copied,
+            let result = tokio::select! {
+                result = Box::pin(self.copy(point, view)) => result,
                 Err(error) = periodically(|| self.save_progress()) => Err(error),
                 Err(error) = periodically(|| async { view.renew().await; Ok(()) }) => Err(error),
             };
-            match copied {
-                Ok(()) => return self.publish(newest, pause).await,
+            match result {
+                Ok(()) => return self.publish(newest_backup, pause).await,
                 Err(Error::Cluster(error))
-                    if error.code() == Some(ErrorCode::BackupPointLost) && points < POINTS_MAX =>
+                    if error.code() == Some(ErrorCode::BackupPointLost)
+                        && point_count < POINTS_MAX =>
                 {
                     observer.warn(&format!("continuing from a new backup point: {error}"));
                     view.abandon().await;
@@ -144,23 +162,37 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Takes over the intact objects of the newest run, and returns the time of the newest backup.
-    /// Returns `Break` if that run's file changed meanwhile, so that a prune may delete them.
-    async fn inherit(&self) -> Result<ControlFlow<(), Option<TimestampMs>>> {
+    /// Takes over the intact objects of the newest run.
+    async fn inherit(&self) -> Result<Inheritance> {
         let Copier { repository, manifest, .. } = &self.copier;
         let backups = repository.backups().await?;
-        let (file, base) = self.base(&backups).await?.unzip();
-        let empty =
-            || Manifest { version: VERSION, cluster_id: repository.cluster, ..<_>::default() };
-        *manifest.lock() = base.unwrap_or_else(empty);
+        let base_file = match self.find_base(&backups).await? {
+            Some(base) => {
+                *manifest.lock() = base.manifest;
+                Some((base.folder, base.name))
+            }
+            None => {
+                *manifest.lock() = Manifest {
+                    version: VERSION,
+                    cluster_id: repository.cluster,
+                    ..Manifest::default()
+                };
+                None
+            }
+        };
 
         // From here on, the progress file protects the objects.
         self.save_progress().await?;
-        if let Some((folder, name)) = file {
-            match repository.load(folder, &name).await {
-                Ok(again) if names(&again).is_superset(&names(&manifest.lock())) => {}
-                Err(error) if !error.is_not_found() => return Err(error),
-                Ok(_) | Err(_) => return Ok(ControlFlow::Break(())),
+        if let Some((folder, name)) = base_file {
+            let is_intact = match repository.load(folder, &name).await {
+                Ok(reloaded) => {
+                    object_names(&reloaded).is_superset(&object_names(&manifest.lock()))
+                }
+                Err(error) if error.is_not_found() => false,
+                Err(error) => return Err(error),
+            };
+            if !is_intact {
+                return Ok(Inheritance::BaseChanged);
             }
         }
 
@@ -170,23 +202,23 @@ impl<'a> Run<'a> {
                 partition.discard(|object| inventory.problem(id, object).is_some());
             }
         }
-        Ok(ControlFlow::Continue(backups.last().copied()))
+        Ok(Inheritance::Done { newest_backup: backups.last().copied() })
     }
 
     /// The newest readable manifest, or the last progress file if its backup point is later.
-    async fn base(&self, backups: &[TimestampMs]) -> Result<Option<((Folder, String), Manifest)>> {
+    async fn find_base(&self, backups: &[TimestampMs]) -> Result<Option<Base>> {
         let Copier { repository, observer, .. } = &self.copier;
         let mut runs = Vec::from_iter(repository.list(Folder::Unfinished).await?);
         runs.sort_by_key(|(_, entry)| entry.modified);
         let runs: Vec<_> = runs.into_iter().map(|(run, _)| run).collect();
         let backups = backups.iter().copied().map(backup_name).collect();
 
-        let mut found = Vec::new();
+        let mut candidates = Vec::new();
         for (folder, names) in [(Folder::Unfinished, runs), (Folder::Backups, backups)] {
             for name in names.into_iter().rev() {
                 match repository.load(folder, &name).await {
                     Ok(manifest) => {
-                        found.push(((folder, name), manifest));
+                        candidates.push(Base { folder, name, manifest });
                         break;
                     }
                     Err(error) if error.is_not_found() => {}
@@ -197,7 +229,7 @@ impl<'a> Run<'a> {
                 }
             }
         }
-        Ok(found.into_iter().max_by_key(|(_, manifest)| manifest.taken_at))
+        Ok(candidates.into_iter().max_by_key(|base| base.manifest.taken_at))
     }
 
     async fn copy(&self, mut point: Point, view: &impl View) -> Result<()> {
@@ -218,27 +250,36 @@ impl<'a> Run<'a> {
         self.copier.fill(view).await?;
 
         let inventory = repository.inventory().await?;
-        let damage = repository.damage_in(&manifest.lock(), &inventory).pop();
-        damage.map_or(Ok(()), |damage| Err(Error::Vanished { url: damage.url }))
+        if let Some(damage) = repository.damage_in(&manifest.lock(), &inventory).pop() {
+            return Err(Error::Vanished { url: damage.url });
+        }
+        Ok(())
     }
 
-    async fn publish(&self, newest: Option<TimestampMs>, pause: Duration) -> Result<Created> {
+    async fn publish(
+        &self,
+        newest_backup: Option<TimestampMs>,
+        pause: Duration,
+    ) -> Result<Created> {
         let Copier { repository, observer, manifest, run, uploaded } = &self.copier;
         let mut taken_at = manifest.lock().taken_at;
         // Restore and prune rely on the order of the times.
-        if let Some(newest) = newest.filter(|newest| *newest >= taken_at) {
+        if let Some(newest_backup) = newest_backup
+            && newest_backup >= taken_at
+        {
             observer.warn(&format!(
                 "the cluster's time is {}, but the previous backup is of {}, so this backup is \
                  dated after that; check the clocks",
                 time_text(taken_at),
-                time_text(newest)
+                time_text(newest_backup)
             ));
-            taken_at = TimestampMs::new(newest.get() + 1);
+            taken_at = TimestampMs::new(newest_backup.get() + 1);
             manifest.lock().taken_at = taken_at;
         }
 
         manifest.lock().check_complete().expect("every hole was filled");
         let name = backup_name(taken_at);
+        // The await is a separate statement, so that it does not hold the lock.
         let saving = repository.save(Folder::Backups, &name, &*manifest.lock());
         saving.await?;
 
@@ -256,16 +297,18 @@ impl<'a> Run<'a> {
 
     async fn save_progress(&self) -> Result<()> {
         let Copier { repository, manifest, run, .. } = &self.copier;
+        // The await is a separate statement, so that it does not hold the lock.
         let saving = repository.save(Folder::Unfinished, run, &*manifest.lock());
         saving.await
     }
 }
 
 fn new_run_id() -> String {
-    format!("{:016x}", uuid::Uuid::new_v4().as_u64_pair().1)
+    let (_, low_bits) = uuid::Uuid::new_v4().as_u64_pair();
+    format!("{low_bits:016x}")
 }
 
-fn names(manifest: &Manifest) -> BTreeSet<String> {
+fn object_names(manifest: &Manifest) -> BTreeSet<String> {
     manifest.objects().map(|(_, id, object)| object.name(id)).collect()
 }
 

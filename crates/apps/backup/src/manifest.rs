@@ -17,6 +17,9 @@ use serde::{Deserialize, Serialize};
 pub(crate) const VERSION: u32 = 1;
 /// The largest data object that a reader accepts.
 const OBJECT_BYTES_MAX: u64 = 64 << 20;
+/// The number of hexadecimal digits in the id of a run, and in a hash.
+const RUN_DIGITS: usize = 16;
+const SHA256_DIGITS: usize = 64;
 
 /// One backup. A progress file has the same form, but its objects may leave holes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -142,13 +145,18 @@ impl Manifest {
             version: u32,
         }
 
-        let manifest: Self =
-            serde_json::from_slice(json).map_err(|error| match serde_json::from_slice(json) {
-                Ok(Versioned { version }) if version != VERSION => {
-                    InvalidManifest::Version(version)
+        let manifest: Self = match serde_json::from_slice(json) {
+            Ok(manifest) => manifest,
+            Err(error) => {
+                // Another version may have other fields.
+                if let Ok(Versioned { version }) = serde_json::from_slice(json)
+                    && version != VERSION
+                {
+                    return Err(InvalidManifest::Version(version));
                 }
-                Ok(_) | Err(_) => InvalidManifest::Malformed(error.to_string()),
-            })?;
+                return Err(InvalidManifest::Malformed(error.to_string()));
+            }
+        };
         if manifest.version != VERSION {
             return Err(InvalidManifest::Version(manifest.version));
         }
@@ -156,8 +164,9 @@ impl Manifest {
         let mut ids = BTreeSet::new();
         let mut names = BTreeSet::new();
         for Topic { id, name, partitions, .. } in &manifest.topics {
-            let is_unique = ids.insert(id) && names.insert(name);
-            if !(is_unique && partitions.iter().all(Partition::is_valid)) {
+            let is_new_id = ids.insert(id);
+            let is_new_name = names.insert(name);
+            if !is_new_id || !is_new_name || !partitions.iter().all(Partition::is_valid) {
                 let why =
                     format!("topic {name} is listed twice, or has invalid offsets or objects");
                 return Err(InvalidManifest::Malformed(why));
@@ -235,17 +244,17 @@ impl Partition {
         let is_hex = |text: &str, digits| {
             text.len() == digits && text.bytes().all(|byte| byte.is_ascii_hexdigit())
         };
-        let is_valid = |it: &Object| {
-            it.start.max(self.log_start) < it.end
-                && it.end <= self.end
-                && it.bytes <= OBJECT_BYTES_MAX
-                && is_hex(&it.run, 16)
-                && is_hex(&it.sha256, 64)
+        let is_valid_object = |object: &Object| {
+            object.start.max(self.log_start) < object.end
+                && object.end <= self.end
+                && object.bytes <= OBJECT_BYTES_MAX
+                && is_hex(&object.run, RUN_DIGITS)
+                && is_hex(&object.sha256, SHA256_DIGITS)
         };
 
         self.log_start <= self.end
             && i64::try_from(self.end.get()).is_ok()
-            && self.objects.iter().all(is_valid)
+            && self.objects.iter().all(is_valid_object)
             && self.objects.is_sorted_by(|before, after| before.end <= after.start)
     }
 }
@@ -258,7 +267,9 @@ impl Object {
 
     /// The run in a name, or `None` if it is not the name of a data object.
     pub(crate) fn run_in(name: &str) -> Option<&str> {
-        name.strip_suffix(".log")?.rsplit_once('/')?.1.split('-').nth(2)
+        let (_folder, stem) = name.strip_suffix(".log")?.rsplit_once('/')?;
+        // The stem is `START-END-RUN-SHA256`.
+        stem.split('-').nth(2)
     }
 }
 

@@ -52,8 +52,9 @@ pub struct Prune<'a> {
     backups: Vec<TimestampMs>,
     /// The manifests and progress files to delete.
     expired: Vec<(Folder, String)>,
-    /// Those that were read, and whose objects and erasures were removed from the fields below.
-    read: BTreeSet<(Folder, String)>,
+    /// The manifests and progress files that need no further reading. They are expired, or the
+    /// objects and erasures that they need were removed from the fields below.
+    visited_files: BTreeSet<(Folder, String)>,
     unused: Inventory,
     erasures: BTreeSet<String>,
 }
@@ -62,11 +63,16 @@ impl Keep {
     /// The backups to delete, from a list that starts with the oldest.
     pub(crate) fn expired(&self, backups: &[TimestampMs], now: TimestampMs) -> Vec<TimestampMs> {
         let day = |time: TimestampMs| time.get().div_euclid(DAY_MS);
-        let is_kept = |time, next| {
+        let mut expired = Vec::new();
+        // The newest backup has no successor, so it is always kept.
+        for (&time, &next) in backups.iter().zip(backups.iter().skip(1)) {
             let is_daily = day(time) != day(next) && day(now) - day(time) < i64::from(self.daily);
-            is_daily || time > before(now, self.within)
-        };
-        backups.windows(2).filter(|pair| !is_kept(pair[0], pair[1])).map(|pair| pair[0]).collect()
+            let is_recent = time > before(now, self.within);
+            if !is_daily && !is_recent {
+                expired.push(time);
+            }
+        }
+        expired
     }
 }
 
@@ -88,19 +94,23 @@ impl<'a> Prune<'a> {
             }
         }
 
-        let old = keep.expired(&backups, now).into_iter();
-        let mut expired: Vec<_> = old.map(|time| (Folder::Backups, backup_name(time))).collect();
+        let mut expired: Vec<_> = keep
+            .expired(&backups, now)
+            .into_iter()
+            .map(|time| (Folder::Backups, backup_name(time)))
+            .collect();
         for (run, entry) in repository.list(Folder::Unfinished).await? {
             let is_superseded = backups.last().is_some_and(|newest| *newest > entry.modified);
-            let kept = if is_superseded { STOPPED_AFTER } else { PROGRESS_KEPT };
-            if entry.modified < before(now, kept) {
+            let age_max = if is_superseded { STOPPED_AFTER } else { PROGRESS_KEPT };
+            if entry.modified < before(now, age_max) {
                 expired.push((Folder::Unfinished, run));
             }
         }
 
         let erasures = repository.list(Folder::Erasures).await?.into_keys().collect();
-        let read = expired.iter().cloned().collect();
-        let mut prune = Self { repository, keep, now, backups, expired, read, unused, erasures };
+        let visited_files = expired.iter().cloned().collect();
+        let mut prune =
+            Self { repository, keep, now, backups, expired, visited_files, unused, erasures };
         prune.spare_used().await?;
         Ok(prune)
     }
@@ -108,13 +118,13 @@ impl<'a> Prune<'a> {
     /// What [`Self::run`] would delete.
     pub fn summary(&self) -> Pruned {
         let backups = self.keep.expired(&self.backups, self.now);
-        let old = self.old_objects();
+        let old_objects = self.old_objects();
         Pruned {
             backups_kept: self.backups.len() - backups.len(),
             backups,
-            objects: old.len(),
-            bytes: old.values().map(|entry| entry.bytes).sum(),
-            objects_in_grace: self.unused.data.len() - old.len(),
+            objects: old_objects.len(),
+            bytes: old_objects.values().map(|entry| entry.bytes).sum(),
+            objects_in_grace: self.unused.data.len() - old_objects.len(),
         }
     }
 
@@ -122,8 +132,9 @@ impl<'a> Prune<'a> {
     pub async fn run(mut self, observer: &dyn Observer) -> Result<Pruned> {
         let repository = self.repository;
         for file in &self.expired {
-            repository.delete(file.0, &file.1).await?;
-            self.read.remove(file);
+            let (folder, name) = file;
+            repository.delete(*folder, name).await?;
+            self.visited_files.remove(file);
         }
 
         // Since the plan, a run may have started from one of those files.
@@ -133,14 +144,14 @@ impl<'a> Prune<'a> {
         let erasures = self.erasures.iter().map(|name| (Folder::Erasures, name));
         let files: Vec<_> = objects.chain(marks).chain(erasures).collect();
 
-        let mut done = 0;
+        let mut deleted_files = 0;
         let total = files.len() as u64;
         let mut deletions = stream::iter(files)
             .map(|(folder, name)| repository.delete(folder, name))
             .buffer_unordered(CONCURRENT_DELETES);
         while deletions.try_next().await?.is_some() {
-            done += 1;
-            observer.progress(done, total);
+            deleted_files += 1;
+            observer.progress(deleted_files, total);
         }
 
         let folder = repository.cluster.to_string();
@@ -156,28 +167,32 @@ impl<'a> Prune<'a> {
     /// Reads manifests and progress files until a listing shows no new one.
     async fn spare_used(&mut self) -> Result<()> {
         loop {
-            let count = self.read.len();
+            let visited_before = self.visited_files.len();
             // A run writes its manifest before it deletes its progress file, hence this order.
             for folder in [Folder::Unfinished, Folder::Backups] {
                 for name in self.repository.list(folder).await?.into_keys() {
-                    if self.read.insert((folder, name.clone())) {
+                    let is_new = self.visited_files.insert((folder, name.clone()));
+                    if is_new {
                         self.spare(folder, &name).await?;
                     }
                 }
             }
-            if self.read.len() == count {
+            if self.visited_files.len() == visited_before {
                 return Ok(());
             }
         }
     }
 
+    /// Keeps the objects and erasures that one manifest or progress file needs.
     async fn spare(&mut self, folder: Folder, name: &str) -> Result<()> {
-        // This also spares files that no run has written.
+        // A progress file has the name of its run, and may not list that run's latest uploads yet,
+        // so spare all objects of the run. Also spare files that no run has written.
         self.unused.data.retain(|object, _| Object::run_in(object).is_some_and(|run| run != name));
 
         let manifest = match self.repository.load(folder, name).await {
             Err(error) if error.is_not_found() => return Ok(()),
-            loaded => loaded?,
+            Err(error) => return Err(error),
+            Ok(manifest) => manifest,
         };
 
         for (_, id, object) in manifest.objects() {
@@ -185,6 +200,8 @@ impl<'a> Prune<'a> {
             self.unused.data.remove(&name);
             self.unused.marks.remove(&name);
         }
+
+        // A restore needs every erasure that its backup does not include yet.
         let erased: BTreeSet<_> = manifest.erased.into_iter().map(erasure_name).collect();
         self.erasures.retain(|name| erased.contains(name));
         Ok(())

@@ -55,12 +55,13 @@ impl PartitionReader {
     pub async fn next(&mut self) -> Result<Option<ValidatedBatch>> {
         loop {
             if let Some(batch) = self.batches.find(|it| it.header().end_offset() > self.from) {
-                return Ok(Some(self.erased(batch)));
+                return Ok(Some(self.apply_erasures(batch)));
             }
 
             let batches = match self.objects.as_slice().first() {
                 Some(object) => read_object(&self.repository, self.id, object).await?,
                 None if self.markers.is_empty() => return Ok(None),
+                // This process has encoded the markers, so all of them are valid.
                 None => self.markers.drain(..).flat_map(ValidatedBatch::parse).collect(),
             };
             self.batches = batches.into_iter();
@@ -68,7 +69,7 @@ impl PartitionReader {
         }
     }
 
-    fn erased(&self, batch: ValidatedBatch) -> ValidatedBatch {
+    fn apply_erasures(&self, batch: ValidatedBatch) -> ValidatedBatch {
         if self.erasures.iter().all(|it| it.end(self.id) <= batch.header().base_offset) {
             return batch;
         }
@@ -87,8 +88,8 @@ pub(crate) async fn read_object(
     object: &Object,
 ) -> Result<Vec<ValidatedBatch>> {
     let path = repository.path(Folder::Data, &object.name(id));
-    let checked = match repository.objects.get(&path, object.bytes).await {
-        Ok(content) if sha256(&content).await == object.sha256 => batches(content, object),
+    let batches = match repository.objects.get(&path, object.bytes).await {
+        Ok(content) if sha256(&content).await == object.sha256 => parse_batches(content, object),
         Ok(_) => Err("its content does not match its SHA-256 hash".to_owned()),
         Err(error) if error.is_not_found() => Err(MISSING.to_owned()),
         Err(error) if error.kind() == ErrorKind::TooLarge => {
@@ -96,10 +97,10 @@ pub(crate) async fn read_object(
         }
         Err(error) => return Err(error.into()),
     };
-    checked.map_err(|why| Error::DamagedObject { url: repository.objects.url(&path), why })
+    batches.map_err(|why| Error::DamagedObject { url: repository.objects.url(&path), why })
 }
 
-fn batches(mut content: Bytes, object: &Object) -> Result<Vec<ValidatedBatch>, String> {
+fn parse_batches(mut content: Bytes, object: &Object) -> Result<Vec<ValidatedBatch>, String> {
     let mut batches = Vec::new();
     let mut next = object.start;
     while !content.is_empty() {

@@ -51,33 +51,37 @@ pub struct Repository {
 impl Repository {
     /// Every cluster that has a complete backup in a location.
     pub async fn all(objects: &Objects) -> Result<Vec<Self>> {
-        let mut all = Vec::new();
+        let mut repositories = Vec::new();
         for folder in objects.folders("").await? {
             let Ok(cluster) = folder.parse() else { continue };
             let repository = Self { objects: objects.clone(), cluster };
             if !repository.backups().await?.is_empty() {
-                all.push(repository);
+                repositories.push(repository);
             }
         }
-        Ok(all)
+        Ok(repositories)
     }
 
     /// Opens the backups of `cluster`, or of the only cluster in a location.
     pub async fn open(objects: Objects, cluster: Option<ClusterId>) -> Result<Self> {
-        let mut all = Self::all(&objects).await?;
-        let mut known = Vec::new();
-        for it in &all {
-            let newest = it.choose(None).await?;
-            known.push(format!("{} (last backup {})", it.cluster, time_text(newest)));
+        let mut repositories = Self::all(&objects).await?;
+        let mut descriptions = Vec::new();
+        for repository in &repositories {
+            let newest = repository.choose(None).await?;
+            descriptions.push(format!(
+                "{} (last backup {})",
+                repository.cluster,
+                time_text(newest)
+            ));
         }
 
         let location = objects.to_string();
-        let known = known.join(", ");
-        match (cluster, all.len()) {
+        let known = descriptions.join(", ");
+        match (cluster, repositories.len()) {
             (_, 0) => Err(Self::no_backup(&objects).await),
-            (None, 1) => Ok(all.remove(0)),
+            (None, 1) => Ok(repositories.remove(0)),
             (None, _) => Err(Error::SeveralClusters { location, known }),
-            (Some(id), _) => all
+            (Some(id), _) => repositories
                 .into_iter()
                 .find(|it| it.cluster == id)
                 .ok_or_else(|| Error::UnknownCluster { location, cluster: id.to_string(), known }),
@@ -87,10 +91,11 @@ impl Repository {
     /// The error for a location without backups. It names a folder of the location that has some.
     pub async fn no_backup(objects: &Objects) -> Error {
         let location = objects.to_string();
+        // The search only improves the message, so a folder that cannot be listed counts as empty.
         let folders = async |prefix: String| objects.folders(&prefix).await.unwrap_or_default();
         for folder in folders(String::new()).await.into_iter().take(SEARCHED_FOLDERS_MAX) {
-            let mut inner = folders(folder.clone()).await.into_iter();
-            if let Some(cluster) = inner.find(|it| it.parse::<ClusterId>().is_ok())
+            let mut subfolders = folders(folder.clone()).await.into_iter();
+            if let Some(cluster) = subfolders.find(|it| it.parse::<ClusterId>().is_ok())
                 && folders(format!("{folder}/{cluster}")).await.iter().any(|it| it == "backups")
             {
                 return Error::BackupInFolder { location, folder: objects.url(&folder) };
@@ -111,11 +116,16 @@ impl Repository {
     /// The newest backup at or before `at`, or the newest of all.
     pub async fn choose(&self, at: Option<TimestampMs>) -> Result<TimestampMs> {
         let backups = self.backups().await?;
-        let chosen = backups.iter().rfind(|time| at.is_none_or(|at| **time <= at));
-        chosen.copied().ok_or_else(|| match at.zip(backups.first()) {
-            Some((at, oldest)) => Error::TooEarly { at: time_text(at), oldest: time_text(*oldest) },
-            None => Error::NoBackup { location: self.objects.to_string() },
-        })
+        if let Some(backup) = backups.iter().rfind(|time| at.is_none_or(|at| **time <= at)) {
+            return Ok(*backup);
+        }
+
+        if let Some(at) = at
+            && let Some(oldest) = backups.first()
+        {
+            return Err(Error::TooEarly { at: time_text(at), oldest: time_text(*oldest) });
+        }
+        Err(Error::NoBackup { location: self.objects.to_string() })
     }
 
     /// Reads a manifest, and checks that its objects cover every partition.
@@ -132,11 +142,9 @@ impl Repository {
 
         let mut erasures = Vec::new();
         for name in saved.keys() {
-            let json = self.document(Folder::Erasures, name).await?;
-            let parsed =
-                json.and_then(|json| serde_json::from_slice(&json).map_err(|it| it.to_string()));
+            let file = self.read_document(Folder::Erasures, name).await?;
             let url = self.url(Folder::Erasures, name);
-            let erasure = parsed.map_err(|why| Error::DamagedErasure { url, why })?;
+            let erasure = parse_erasure(&file).map_err(|why| Error::DamagedErasure { url, why })?;
             erasures.push(with_earlier_topics(erasure, manifest));
         }
         Ok(erasures.into())
@@ -144,34 +152,41 @@ impl Repository {
 
     /// Reads a manifest or a progress file.
     pub(crate) async fn load(&self, folder: Folder, name: &str) -> Result<Manifest> {
-        let json = self.document(folder, name).await?.map_err(InvalidManifest::Malformed);
-        let checked = json.and_then(|json| Manifest::from_json(&json)).and_then(|manifest| {
-            let is_renamed = folder == Folder::Backups && backup_name(manifest.taken_at) != name;
-            if manifest.cluster_id != self.cluster || is_renamed {
-                return Err(InvalidManifest::Malformed(format!(
-                    "it was moved or renamed, and describes cluster {} at {}",
-                    manifest.cluster_id,
-                    time_text(manifest.taken_at)
-                )));
-            }
-            if folder == Folder::Backups {
-                manifest.check_complete()?;
-            }
-            Ok(manifest)
-        });
-
+        let file = self.read_document(folder, name).await?;
         let url = self.url(folder, name);
-        checked.map_err(|error| match error {
+        self.parse_manifest(folder, name, &file).map_err(|error| match error {
             InvalidManifest::Version(_) => Error::Unsupported { url, why: error.to_string() },
             InvalidManifest::Malformed(why) => Error::DamagedManifest { url, why },
         })
     }
 
-    /// The JSON text of a file, or the reason why it cannot be decompressed.
-    async fn document(&self, folder: Folder, name: &str) -> Result<Result<Bytes, String>> {
-        let stored = self.objects.get(&self.path(folder, name), DOCUMENT_BYTES_MAX as u64).await?;
-        let json = quipu_compression::decompress_file(&stored, DOCUMENT_BYTES_MAX);
-        Ok(json.map_err(|error| error.to_string()))
+    /// Parses a file, and checks that it belongs under this name.
+    fn parse_manifest(
+        &self,
+        folder: Folder,
+        name: &str,
+        file: &Bytes,
+    ) -> Result<Manifest, InvalidManifest> {
+        let json = decompress(file).map_err(InvalidManifest::Malformed)?;
+        let manifest = Manifest::from_json(&json)?;
+
+        let is_renamed = folder == Folder::Backups && backup_name(manifest.taken_at) != name;
+        if manifest.cluster_id != self.cluster || is_renamed {
+            return Err(InvalidManifest::Malformed(format!(
+                "it was moved or renamed, and describes cluster {} at {}",
+                manifest.cluster_id,
+                time_text(manifest.taken_at)
+            )));
+        }
+        if folder == Folder::Backups {
+            manifest.check_complete()?;
+        }
+        Ok(manifest)
+    }
+
+    /// Reads a file of compressed JSON.
+    async fn read_document(&self, folder: Folder, name: &str) -> Result<Bytes> {
+        Ok(self.objects.get(&self.path(folder, name), DOCUMENT_BYTES_MAX as u64).await?)
     }
 
     /// Encodes a document immediately, so that the caller need not hold a lock while it is written.
@@ -182,7 +197,7 @@ impl Repository {
         document: &T,
     ) -> impl Future<Output = Result<()>> + use<'_, T> {
         let json = serde_json::to_vec(document).expect("all keys of maps are strings");
-        let stored = match json.len() {
+        let content = match json.len() {
             ..=DOCUMENT_BYTES_MAX => {
                 quipu_compression::compress_file(&json).map_err(|error| error.to_string())
             }
@@ -195,8 +210,8 @@ impl Repository {
         let path = self.path(folder, name);
         let url = self.url(folder, name);
         async move {
-            let stored = stored.map_err(|why| Error::Unwritable { url, why })?;
-            Ok(self.objects.put(&path, stored).await?)
+            let content = content.map_err(|why| Error::Unwritable { url, why })?;
+            Ok(self.objects.put(&path, content).await?)
         }
     }
 
@@ -231,6 +246,14 @@ impl Repository {
     }
 }
 
+fn decompress(file: &Bytes) -> Result<Bytes, String> {
+    quipu_compression::decompress_file(file, DOCUMENT_BYTES_MAX).map_err(|error| error.to_string())
+}
+
+fn parse_erasure(file: &Bytes) -> Result<Erasure, String> {
+    serde_json::from_slice(&decompress(file)?).map_err(|error| error.to_string())
+}
+
 /// A topic that was restored after a backup has another id. An erasure in it also covers the topic
 /// of that name in the backup, or a second restore would bring the keys back.
 fn with_earlier_topics(mut erasure: Erasure, manifest: &Manifest) -> Erasure {
@@ -259,8 +282,10 @@ pub(crate) fn erasure_name(erasure: ErasureId) -> String {
     format!("{}-{}", erasure.id, erasure.started.get())
 }
 
+/// The inverse of [`backup_name`]. Returns `None` for any other name.
 fn time_in(name: &str) -> Option<TimestampMs> {
-    let (day, time) = name.split_once('T')?;
-    let time: Timestamp = format!("{day}T{}", time.replace('-', ":")).parse().ok()?;
-    Some(TimestampMs::new(time.as_millisecond())).filter(|time| backup_name(*time) == name)
+    let (day, time_of_day) = name.split_once('T')?;
+    let timestamp: Timestamp = format!("{day}T{}", time_of_day.replace('-', ":")).parse().ok()?;
+    let time = TimestampMs::new(timestamp.as_millisecond());
+    if backup_name(time) == name { Some(time) } else { None }
 }

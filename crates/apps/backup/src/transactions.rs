@@ -17,12 +17,12 @@ use crate::reader::PartitionReader;
 use crate::repository::{Folder, Repository, backup_name};
 
 impl Repository {
-    /// Commits the transactions that were decided so at the backup point, and aborts the others.
-    /// Their markers extend the partitions, in memory only. The result depends only on the manifest,
-    /// so every run of a restore sends the same bytes.
+    /// Commits the transactions whose commit was decided at the backup point, and aborts the
+    /// others. Their markers extend the partitions, in memory only. The result depends only on the
+    /// manifest, so every run of a restore sends the same bytes.
     pub fn end_transactions(&self, manifest: &mut Manifest) -> Result<()> {
         let Manifest { taken_at, committed_transactions: committed, topics, .. } = manifest;
-        let result = |key| {
+        let result_of = |key| {
             if committed.contains(&key) {
                 TransactionResult::Commit
             } else {
@@ -40,7 +40,7 @@ impl Repository {
 
             if !state.open_transactions().is_empty() {
                 partition.markers =
-                    state.end_transactions(result, partition.leader_epoch, *taken_at);
+                    state.end_transactions(result_of, partition.leader_epoch, *taken_at);
                 partition.end = partition.end.plus(partition.markers.len() as u64);
                 partition.checkpoint = state.encode();
             }
@@ -89,23 +89,34 @@ impl<'a> CommittedReader<'a> {
     /// The lookup cannot wait for a page, so it is repeated after each page that it lacks.
     async fn is_aborted(&mut self, batch: &BatchHeader) -> Result<bool> {
         loop {
-            let page = |at| self.pages.get(&at).cloned().ok_or(InvalidPage(at));
-            let at = match self.aborted.contains(batch, page) {
+            let page = |marker_offset| {
+                self.pages.get(&marker_offset).cloned().ok_or(InvalidPage(marker_offset))
+            };
+            let marker_offset = match self.aborted.contains(batch, page) {
                 Ok(is_aborted) => return Ok(is_aborted),
-                Err(InvalidPage(at)) if !self.pages.contains_key(&at) => at,
-                Err(error) => {
-                    let object = self.partition.objects.iter().find(|it| it.end > error.0);
+                Err(InvalidPage(marker_offset)) if !self.pages.contains_key(&marker_offset) => {
+                    marker_offset
+                }
+                Err(error @ InvalidPage(marker_offset)) => {
+                    let object =
+                        self.partition.objects.iter().find(|object| object.end > marker_offset);
                     let name = object.map(|it| it.name(self.id)).unwrap_or_default();
                     let url = self.repository.url(Folder::Data, &name);
                     return Err(Error::DamagedObject { url, why: error.to_string() });
                 }
             };
 
-            let mut reader =
-                PartitionReader::new(self.repository, self.id, self.partition, &Arc::default(), at);
+            let mut reader = PartitionReader::new(
+                self.repository,
+                self.id,
+                self.partition,
+                &Arc::default(),
+                marker_offset,
+            );
+            // A missing page becomes an empty page, which the next lookup reports as damage.
             let page = reader.next().await?.and_then(|marker| marker.page()).unwrap_or_default();
             // A slice would keep its whole object in memory.
-            self.pages.insert(at, Bytes::copy_from_slice(&page));
+            self.pages.insert(marker_offset, Bytes::copy_from_slice(&page));
         }
     }
 }

@@ -75,8 +75,10 @@ impl Inventory {
         if entry.bytes != object.bytes {
             return Some(format!("it has {} bytes instead of {}", entry.bytes, object.bytes));
         }
-        let is_marked = self.marks.contains_key(&name);
-        is_marked.then(|| "it failed the last `quipu backup verify --thorough`".to_owned())
+        if self.marks.contains_key(&name) {
+            return Some("it failed the last `quipu backup verify --thorough`".to_owned());
+        }
+        None
     }
 }
 
@@ -95,32 +97,35 @@ impl Repository {
     ) -> Result<Vec<Damage>> {
         let marks = self.list(Folder::Damaged).await?;
         let mut reads = stream::iter(manifest.objects())
-            .map(|it| async move { (it, read_object(self, it.1, it.2).await.map(drop)) })
+            .map(|(topic, id, object)| async move {
+                let outcome = read_object(self, id, object).await.map(drop);
+                ((topic, id, object), outcome)
+            })
             .buffered(CONCURRENT_READS);
 
-        let mut found = Vec::new();
-        let mut done = 0;
-        let total = manifest.bytes();
+        let mut damages = Vec::new();
+        let mut done_bytes = 0;
+        let total_bytes = manifest.bytes();
         while let Some(((topic, id, object), outcome)) = reads.next().await {
             let name = object.name(id);
             let mark = self.path(Folder::Damaged, &name);
-            let marked = match outcome {
+            let mark_result = match outcome {
                 Ok(()) if marks.contains_key(&name) => self.objects.delete(&mark).await,
                 Ok(()) => Ok(()),
                 Err(Error::DamagedObject { why, .. }) => {
-                    found.push(self.damage(topic, id, object, why));
+                    damages.push(self.damage(topic, id, object, why));
                     self.objects.put(&mark, Bytes::new()).await
                 }
                 Err(error) => return Err(error),
             };
-            if let Err(error) = marked {
+            if let Err(error) = mark_result {
                 observer.warn(&format!("the next backup will not know this result: {error}"));
             }
 
-            done += object.bytes;
-            observer.progress(done, total);
+            done_bytes += object.bytes;
+            observer.progress(done_bytes, total_bytes);
         }
-        Ok(found)
+        Ok(damages)
     }
 
     /// All backups, oldest first, each checked as by [`Self::verify`]. Progress is in backups.
@@ -151,10 +156,13 @@ impl Repository {
     }
 
     pub(crate) fn damage_in(&self, manifest: &Manifest, inventory: &Inventory) -> Vec<Damage> {
-        let found = manifest.objects().filter_map(|(topic, id, object)| {
-            Some(self.damage(topic, id, object, inventory.problem(id, object)?))
-        });
-        found.collect()
+        let mut damages = Vec::new();
+        for (topic, id, object) in manifest.objects() {
+            if let Some(problem) = inventory.problem(id, object) {
+                damages.push(self.damage(topic, id, object, problem));
+            }
+        }
+        damages
     }
 
     fn damage(&self, topic: &Topic, id: PartitionId, object: &Object, problem: String) -> Damage {

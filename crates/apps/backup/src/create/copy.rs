@@ -19,6 +19,8 @@ use crate::repository::{Folder, Repository};
 const CONCURRENT_PARTITIONS: usize = 4;
 const OBJECT_BYTES: usize = if cfg!(test) { 400 } else { 16 << 20 };
 const READ_BYTES: u32 = 1 << 20;
+/// A read returns at least one batch, so with this limit it returns as little as it can.
+const ONE_BATCH_BYTES: u32 = 1;
 
 pub(super) struct Copier<'a> {
     pub(super) repository: &'a Repository,
@@ -41,14 +43,15 @@ impl Copier<'_> {
     /// Fills all holes of the manifest.
     pub(super) async fn fill(&self, view: &impl View) -> Result<()> {
         let mut partitions = Vec::new();
-        let mut missing = 0;
+        let mut bytes_to_copy = 0;
         for (index, topic) in self.manifest.lock().topics.iter().enumerate() {
             for (id, partition) in topic.ids().zip(&topic.partitions) {
-                missing += missing_bytes(partition, view.bytes(id));
-                partitions.push((topic.tombstone_ms.is_none(), index, id));
+                bytes_to_copy += missing_bytes(partition, view.bytes(id));
+                let is_uncompacted = topic.tombstone_ms.is_none();
+                partitions.push((is_uncompacted, index, id));
             }
         }
-        self.report(|it| it.expected_bytes = it.bytes + missing);
+        self.update_progress(|it| it.expected_bytes = it.bytes + bytes_to_copy);
 
         // Compacted partitions are first, because an unfinished whole copy cannot be continued.
         partitions.sort_unstable();
@@ -69,20 +72,20 @@ impl Copier<'_> {
         if let Some(last) = last
             && !has_last_batch(view, id, &last).await?
         {
-            let again: u64 = partition().objects.iter().map(|it| it.bytes).sum();
-            self.report(|it| it.expected_bytes += again);
+            let discarded_bytes: u64 = partition().objects.iter().map(|it| it.bytes).sum();
+            self.update_progress(|it| it.expected_bytes += discarded_bytes);
             partition().discard(|_| true);
         }
 
-        let is_whole = partition().objects.is_empty();
-        if is_whole {
+        let is_whole_copy = partition().objects.is_empty();
+        if is_whole_copy {
             partition().copied_whole_at = None;
         }
 
         let log_start = partition().log_start;
         let holes = partition().holes();
         for range in holes {
-            let mut hole = Hole { id, range, log_start, read: VecDeque::new() };
+            let mut hole = Hole { id, range, log_start, buffered_batches: VecDeque::new() };
             let mut next = hole.next_object(view).await?;
             while let Some((object, content)) = next {
                 let upload = async {
@@ -91,12 +94,13 @@ impl Copier<'_> {
                     objects.insert(objects.partition_point(|it| it.end < object.end), object);
                     Ok::<_, Error>(())
                 };
-                let (uploaded, read) = tokio::join!(upload, hole.next_object(view));
-                next = uploaded.and(read)?;
+                let (upload_result, read_result) = tokio::join!(upload, hole.next_object(view));
+                upload_result?;
+                next = read_result?;
             }
         }
 
-        if is_whole {
+        if is_whole_copy {
             let taken_at = self.manifest.lock().taken_at;
             partition().copied_whole_at = Some(taken_at);
         }
@@ -107,34 +111,38 @@ impl Copier<'_> {
         let object = Object { run: self.run.clone(), sha256: sha256(&content).await, ..object };
         let path = self.repository.path(Folder::Data, &object.name(id));
         self.repository.objects.put(&path, content).await?;
-        self.report(|it| {
-            it.objects += 1;
-            it.bytes += object.bytes;
+        self.update_progress(|uploaded| {
+            uploaded.objects += 1;
+            uploaded.bytes += object.bytes;
         });
         Ok(object)
     }
 
-    fn report(&self, change: impl FnOnce(&mut Uploaded)) {
+    fn update_progress(&self, change: impl FnOnce(&mut Uploaded)) {
         let mut uploaded = self.uploaded.lock();
         change(&mut uploaded);
         self.observer.progress(uploaded.bytes, uploaded.expected_bytes.max(uploaded.bytes));
     }
 }
 
-fn missing_bytes(partition: &Partition, bytes: u64) -> u64 {
+/// Estimates the size of a partition's holes from their share of its offsets.
+fn missing_bytes(partition: &Partition, partition_bytes: u64) -> u64 {
     let count = |range: Range<Offset>| u128::from(range.end.get() - range.start.get());
-    let missing: u128 = partition.holes().into_iter().map(count).sum();
-    let share = u128::from(bytes) * missing / count(partition.log_start..partition.end).max(1);
-    u64::try_from(share).unwrap_or(bytes)
+    let missing_offsets: u128 = partition.holes().into_iter().map(count).sum();
+    let all_offsets = count(partition.log_start..partition.end).max(1);
+    u64::try_from(u128::from(partition_bytes) * missing_offsets / all_offsets)
+        .unwrap_or(partition_bytes)
 }
 
 /// Whether the cluster's log is still the one from which an object was copied.
 async fn has_last_batch(view: &impl View, id: PartitionId, object: &Object) -> Result<bool> {
-    let batches = view.read(id, Offset::new(object.end.get() - 1), 1).await?;
-    let batch = batches.into_iter().next().and_then(|bytes| ValidatedBatch::parse(bytes).ok());
-    Ok(batch.as_ref().map(last_header).is_some_and(|it| {
-        (it.leader_epoch, it.crc) == object.last_batch && it.end_offset() == object.end
-    }))
+    let batches = view.read(id, Offset::new(object.end.get() - 1), ONE_BATCH_BYTES).await?;
+    let Some(bytes) = batches.into_iter().next() else { return Ok(false) };
+    // An invalid batch makes the run copy the partition again, and that copy reports the error.
+    let Ok(batch) = ValidatedBatch::parse(bytes) else { return Ok(false) };
+
+    let header = last_header(&batch);
+    Ok((header.leader_epoch, header.crc) == object.last_batch && header.end_offset() == object.end)
 }
 
 /// The header that a read of the batch's last offset returns. A read cuts an empty batch.
@@ -149,7 +157,7 @@ struct Hole {
     range: Range<Offset>,
     log_start: Offset,
     /// The rest of the last response.
-    read: VecDeque<Bytes>,
+    buffered_batches: VecDeque<Bytes>,
 }
 
 impl Hole {
@@ -158,16 +166,18 @@ impl Hole {
         let mut object = None;
         let mut content = Vec::new();
         while !self.range.is_empty() {
-            if self.read.is_empty() {
-                self.read = view.read(self.id, self.range.start, READ_BYTES).await?.into();
+            if self.buffered_batches.is_empty() {
+                self.buffered_batches =
+                    view.read(self.id, self.range.start, READ_BYTES).await?.into();
             }
 
-            let size = content.len() + self.read.front().map_or(0, Bytes::len);
-            if object.is_some() && size > OBJECT_BYTES {
+            let bytes_with_next =
+                content.len() + self.buffered_batches.front().map_or(0, Bytes::len);
+            if object.is_some() && bytes_with_next > OBJECT_BYTES {
                 break;
             }
             // Growing by doubling would copy the content, and could exceed the size of an object.
-            if size > READ_BYTES as usize {
+            if bytes_with_next > READ_BYTES as usize {
                 content.reserve_exact(OBJECT_BYTES.saturating_sub(content.len()));
             }
 
@@ -177,8 +187,12 @@ impl Hole {
             let header = batch.header();
             let time = batch.header().max_timestamp;
             let start = header.base_offset;
-            let first = || Object { start, oldest: time, newest: time, ..Object::default() };
-            let object = object.get_or_insert_with(first);
+            let object = object.get_or_insert_with(|| Object {
+                start,
+                oldest: time,
+                newest: time,
+                ..Object::default()
+            });
             object.end = header.end_offset();
             object.bytes = content.len() as u64;
             object.oldest = object.oldest.min(time);
@@ -194,16 +208,16 @@ impl Hole {
         let invalid = |why: String| Error::InvalidResponse {
             what: format!("an invalid batch for offset {start} of partition {id}: {why}"),
         };
-        let batch = ValidatedBatch::parse(self.read.pop_front().unwrap_or_default())
+        let batch = ValidatedBatch::parse(self.buffered_batches.pop_front().unwrap_or_default())
             .map_err(|error| invalid(error.to_string()))?;
 
-        // Only the first batch of a log may start earlier. Compaction joins empty batches, so one
-        // of those can reach into the neighbouring objects.
-        let lowest = if start == self.log_start { Offset::ZERO } else { start };
-        let batch = batch.cut_to(lowest, end).unwrap_or(batch);
+        // Only the first batch of a log may start earlier. Compaction joins empty batches, so an
+        // empty batch can reach into the neighbouring objects.
+        let base_min = if start == self.log_start { Offset::ZERO } else { start };
+        let batch = batch.cut_to(base_min, end).unwrap_or(batch);
         let base = batch.header().base_offset;
         let next = batch.header().end_offset();
-        if !(lowest..=start).contains(&base) || next <= start || next > end {
+        if !(base_min..=start).contains(&base) || next <= start || next > end {
             return Err(invalid(format!("it has the offsets {base}..{next}")));
         }
 

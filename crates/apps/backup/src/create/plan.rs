@@ -28,51 +28,68 @@ pub(super) fn exclude(manifest: &mut Manifest, patterns: &[String], observer: &d
         for topic in topics {
             topic.is_excluded = true;
             for partition in &mut topic.partitions {
-                *partition = Partition { leader_epoch: partition.leader_epoch, ..<_>::default() };
+                *partition =
+                    Partition { leader_epoch: partition.leader_epoch, ..Partition::default() };
             }
         }
     }
 }
 
+/// Whether a name matches a pattern in which `*` is any text.
 pub(super) fn matches(pattern: &str, name: &str) -> bool {
-    let Some((first, rest)) = pattern.split_once('*') else { return pattern == name };
-    let (middle, last) = rest.rsplit_once('*').unwrap_or(("", rest));
-    let between = name.strip_prefix(first).and_then(|name| name.strip_suffix(last));
-    let rest = between
-        .and_then(|name| middle.split('*').try_fold(name, |name, it| Some(name.split_once(it)?.1)));
-    rest.is_some()
+    let Some((prefix, after_star)) = pattern.split_once('*') else { return pattern == name };
+    let (middle, suffix) = after_star.rsplit_once('*').unwrap_or(("", after_star));
+    let Some(mut rest) = name.strip_prefix(prefix).and_then(|name| name.strip_suffix(suffix))
+    else {
+        return false;
+    };
+
+    for literal in middle.split('*') {
+        let Some((_, after_literal)) = rest.split_once(literal) else { return false };
+        rest = after_literal;
+    }
+    true
 }
 
 /// Replaces a manifest with that of a later point, and keeps the objects that are still valid.
 pub(super) fn advance(manifest: &mut Manifest, point: Point, observer: &dyn Observer) {
     let Manifest { mut topics, mut erased, .. } = std::mem::replace(manifest, point.manifest);
-    let known = erased.last().map_or(0, |it| it.id);
+    let last_known = erased.last().map_or(0, |it| it.id);
     let forgotten = point.erasures.first().map_or(0, |it| it.id.saturating_sub(1));
-    if forgotten > known && !topics.is_empty() {
+    if forgotten > last_known && !topics.is_empty() {
         observer.warn(&format!(
             "the cluster no longer remembers the erasures {} to {forgotten}, so everything is \
              copied again; prune the earlier backups, because they would restore those keys",
-            known + 1
+            last_known + 1
         ));
         topics.clear();
     }
 
-    let is_new = |it: &&Erasure| it.is_complete() && erased.insert(ErasureId::from(*it));
-    let erasures: Vec<_> = point.erasures.iter().filter(is_new).collect();
+    let mut new_erasures = Vec::new();
+    for erasure in point.erasures.iter().filter(|erasure| erasure.is_complete()) {
+        let is_new = erased.insert(ErasureId::from(erasure));
+        if is_new {
+            new_erasures.push(erasure);
+        }
+    }
     manifest.erased = erased;
 
-    let mut earlier: BTreeMap<_, _> = topics.into_iter().map(|it| (it.id, it)).collect();
+    let mut earlier_topics: BTreeMap<_, _> = topics.into_iter().map(|it| (it.id, it)).collect();
     for topic in &mut manifest.topics {
-        let Some(earlier) = earlier.remove(&topic.id) else { continue };
+        let Some(earlier) = earlier_topics.remove(&topic.id) else { continue };
         let tombstone_ms = topic.tombstone_ms.into_iter().chain(earlier.tombstone_ms).min();
         let partitions = topic.ids().zip(&mut topic.partitions).zip(earlier.partitions);
-        // A log ends earlier than before if its disks were put back from a copy.
-        for ((id, partition), earlier) in partitions.filter(|((_, new), old)| old.end <= new.end) {
+        for ((id, partition), earlier) in partitions {
+            // A log ends earlier than before if its disks were put back from a copy.
+            if partition.end < earlier.end {
+                continue;
+            }
+
             partition.copied_whole_at = earlier.copied_whole_at;
             partition.objects = earlier.objects;
             partition.objects.retain(|object| object.end > partition.log_start);
 
-            let mut erasures = erasures.iter().filter(|it| it.end(id) > Offset::ZERO);
+            let mut erasures = new_erasures.iter().filter(|it| it.end(id) > Offset::ZERO);
             if let Some(tombstone_ms) = tombstone_ms {
                 let is_stale = may_miss_a_tombstone(partition, tombstone_ms, manifest.taken_at);
                 if is_stale || erasures.next().is_some() {
@@ -91,26 +108,27 @@ pub(super) fn advance(manifest: &mut Manifest, point: Point, observer: &dyn Obse
 /// Whether compaction may have removed a tombstone whose key is in the partition's objects. A
 /// restore would bring that key back.
 fn may_miss_a_tombstone(partition: &Partition, tombstone_ms: u64, now: TimestampMs) -> bool {
-    let age = |at: TimestampMs| u64::try_from(now.get().saturating_sub(at.get())).ok();
-    let age_max = WHOLE_COPY_AGE_MS_MAX.min(tombstone_ms / 2);
-    partition.copied_whole_at.and_then(age).is_none_or(|age| age >= age_max)
+    let Some(copied_at) = partition.copied_whole_at else { return true };
+    // The age is negative if the clock was set back.
+    let Ok(age_ms) = u64::try_from(now.get().saturating_sub(copied_at.get())) else { return true };
+    age_ms >= WHOLE_COPY_AGE_MS_MAX.min(tombstone_ms / 2)
 }
 
 fn discard_erased(partition: &mut Partition, id: PartitionId, erasure: &Erasure) {
     let log_start = partition.log_start;
     let range = erasure.range(id);
     // The nodes cannot report records that retention had deleted.
-    partition.discard(|it| {
-        it.start < log_start
-            || range.is_some_and(|(first, last)| first < it.end && it.start <= last)
+    partition.discard(|object| {
+        object.start < log_start
+            || range.is_some_and(|(first, last)| first < object.end && object.start <= last)
     });
 }
 
 fn discard_small(partition: &mut Partition) {
     let objects = &partition.objects;
-    let small = objects.iter().rev().take_while(|it| it.bytes < SMALL_BYTES).count();
-    if small >= SMALL_OBJECTS_MAX {
-        let start = objects[objects.len() - small].start;
+    let small_count = objects.iter().rev().take_while(|it| it.bytes < SMALL_BYTES).count();
+    if small_count >= SMALL_OBJECTS_MAX {
+        let start = objects[objects.len() - small_count].start;
         partition.discard(|it| it.start >= start);
     }
 }

@@ -22,7 +22,7 @@ use crate::manifest::{Manifest, Partition, Position, Schema, Topic, VERSION};
 pub(super) struct Point {
     /// Without objects and erasures.
     pub(super) manifest: Manifest,
-    /// Those that the cluster remembers, oldest first.
+    /// The erasures that the cluster remembers, oldest first.
     pub(super) erasures: Vec<Erasure>,
     pub(super) pause: Duration,
 }
@@ -53,18 +53,21 @@ impl Source for Client {
     type View = ClusterView;
 
     async fn begin(&self, observer: &dyn Observer) -> Result<(Point, ClusterView)> {
-        let retry = |error: &quipu_client::Error| observer.warn(&format!("retrying: {error}"));
-        let mut point = self.admin().begin_backup(retry).await?;
-        for it in point.topics.extract_if(.., |it| it.record.is_empty()) {
-            observer.warn(&format!("this backup omits topic {}, which is being restored", it.name));
+        let on_retry = |error: &quipu_client::Error| observer.warn(&format!("retrying: {error}"));
+        let mut point = self.admin().begin_backup(on_retry).await?;
+        for topic in point.topics.extract_if(.., |topic| topic.record.is_empty()) {
+            observer
+                .warn(&format!("this backup omits topic {}, which is being restored", topic.name));
         }
 
         let mut view = ClusterView { point, partitions: BTreeMap::new() };
-        let point = view.take_point();
-        if point.is_err() {
-            view.abandon().await;
+        match view.take_point() {
+            Ok(point) => Ok((point, view)),
+            Err(error) => {
+                view.abandon().await;
+                Err(error)
+            }
         }
-        Ok((point?, view))
     }
 }
 
@@ -72,12 +75,23 @@ impl ClusterView {
     fn take_point(&mut self) -> Result<Point> {
         let topics = self.take_topics()?;
         let point = &mut self.point;
-        let schema =
-            |v1::BackupSchema { id, guid, format, text, .. }| Schema { id, guid, format, text };
-        let key = |it: &v1::BackupTransaction| TransactionKey {
-            producer: ProducerId::new(it.producer_id),
-            number: it.number,
-        };
+        let schemas = take(&mut point.schemas)
+            .into_iter()
+            .map(|v1::BackupSchema { id, guid, format, text, .. }| Schema {
+                id,
+                guid,
+                format,
+                text,
+            })
+            .collect();
+        let committed_transactions = point
+            .committed
+            .iter()
+            .map(|transaction| TransactionKey {
+                producer: ProducerId::new(transaction.producer_id),
+                number: transaction.number,
+            })
+            .collect();
 
         let manifest = Manifest {
             version: VERSION,
@@ -86,59 +100,64 @@ impl ClusterView {
             taken_at: TimestampMs::new(point.taken_at_ms),
             settings: take(&mut point.settings),
             valid_tokens: take(&mut point.valid_tokens),
-            schemas: take(&mut point.schemas).into_iter().map(schema).collect(),
-            committed_transactions: point.committed.iter().map(key).collect(),
+            schemas,
+            committed_transactions,
             topics,
             ..Manifest::default()
         };
 
-        let erasures = point.erasures.iter().map(|json| serde_json::from_str(json));
-        let erasures = erasures.collect::<Result<_, _>>().map_err(|_| invalid("erasure"))?;
+        let mut erasures = Vec::new();
+        for json in &point.erasures {
+            erasures.push(serde_json::from_str(json).map_err(|_| invalid("erasure"))?);
+        }
         Ok(Point { manifest, erasures, pause: point.pause })
     }
 
     fn take_topics(&mut self) -> Result<Vec<Topic>> {
         let mut positions = BTreeMap::<_, Vec<_>>::new();
-        for it in take(&mut self.point.positions) {
-            positions.entry((topic_id(&it.topic_id)?, it.partition)).or_default().push(Position {
-                group: it.group,
-                offset: Offset::new(it.offset),
-                leader_epoch: LeaderEpoch::new(it.leader_epoch),
-                metadata: it.metadata,
-                committed_at: TimestampMs::new(it.committed_at_ms),
+        for position in take(&mut self.point.positions) {
+            let topic = topic_id(&position.topic_id)?;
+            positions.entry((topic, position.partition)).or_default().push(Position {
+                group: position.group,
+                offset: Offset::new(position.offset),
+                leader_epoch: LeaderEpoch::new(position.leader_epoch),
+                metadata: position.metadata,
+                committed_at: TimestampMs::new(position.committed_at_ms),
             });
         }
 
         let mut partitions = BTreeMap::<_, Vec<_>>::new();
-        for mut it in take(&mut self.point.partitions) {
-            let topic = topic_id(&it.topic_id)?;
+        for mut partition in take(&mut self.point.partitions) {
+            let topic = topic_id(&partition.topic_id)?;
             partitions.entry(topic).or_default().push(Partition {
-                log_start: Offset::new(it.log_start),
-                end: Offset::new(it.high_watermark),
-                leader_epoch: LeaderEpoch::new(it.leader_epoch),
-                checkpoint: take(&mut it.checkpoint),
-                positions: positions.remove(&(topic, it.partition)).unwrap_or_default(),
+                log_start: Offset::new(partition.log_start),
+                end: Offset::new(partition.high_watermark),
+                leader_epoch: LeaderEpoch::new(partition.leader_epoch),
+                checkpoint: take(&mut partition.checkpoint),
+                positions: positions.remove(&(topic, partition.partition)).unwrap_or_default(),
                 ..Partition::default()
             });
-            self.partitions.insert(PartitionId::new(topic, PartitionIndex::new(it.partition)), it);
+            let id = PartitionId::new(topic, PartitionIndex::new(partition.partition));
+            self.partitions.insert(id, partition);
         }
 
-        let topic = |it: v1::BackupTopic| {
-            let id = topic_id(&it.topic_id)?;
-            Ok(Topic {
+        let mut topics = Vec::new();
+        for topic in take(&mut self.point.topics) {
+            let id = topic_id(&topic.topic_id)?;
+            topics.push(Topic {
                 id,
-                name: it.name,
-                record: it.record,
-                replication: it.replication,
-                config: it.config,
-                queues: it.queues,
-                retention_ms: it.retention_ms,
-                tombstone_ms: it.was_compacted.then_some(it.tombstone_ms),
+                name: topic.name,
+                record: topic.record,
+                replication: topic.replication,
+                config: topic.config,
+                queues: topic.queues,
+                retention_ms: topic.retention_ms,
+                tombstone_ms: topic.was_compacted.then_some(topic.tombstone_ms),
                 is_excluded: false,
                 partitions: partitions.remove(&id).unwrap_or_default(),
-            })
-        };
-        take(&mut self.point.topics).into_iter().map(topic).collect()
+            });
+        }
+        Ok(topics)
     }
 }
 

@@ -130,7 +130,7 @@ async fn run_seed(seed: u64) {
     bench.prune(8).await.unwrap().run(&Silent).await.unwrap();
     bench.check().await;
     let stored = bench.repository.list(Folder::Data).await.unwrap().into_keys();
-    assert_eq!(stored.collect::<BTreeSet<_>>(), super::names(&bench.newest().await));
+    assert_eq!(stored.collect::<BTreeSet<_>>(), super::object_names(&bench.newest().await));
     for folder in [Folder::Unfinished, Folder::Erasures] {
         assert!(bench.repository.list(folder).await.unwrap().is_empty(), "{folder:?}");
     }

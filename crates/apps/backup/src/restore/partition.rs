@@ -41,7 +41,7 @@ impl<'a> Transfer<'a> {
     /// `topic_ids` are the new ids of the plan's topics. Returns the gap that all partitions have.
     ///
     /// The gap of a complete partition is final, so none is completed before all have their batches.
-    pub(super) async fn all(&self, topic_ids: &[Bytes]) -> Result<u32, RestoreError> {
+    pub(super) async fn run(&self, topic_ids: &[Bytes]) -> Result<u32, RestoreError> {
         let partitions = || {
             stream::iter(self.plan.topics.iter().zip(topic_ids).flat_map(|(topic, topic_id)| {
                 let partitions = topic.saved.ids().zip(&topic.saved.partitions);
@@ -53,9 +53,9 @@ impl<'a> Transfer<'a> {
         let gaps: Vec<_> = copies.buffer_unordered(CALLS_MAX).try_collect().await?;
         let gap = gaps.iter().copied().fold(self.plan.request.offset_gap, u32::max);
 
-        let ends =
+        let completions =
             partitions().map(|(topic_id, id, saved)| self.complete(topic_id, id, saved, gap));
-        run_stage(self.observer, "completing partitions", gaps.len(), ends).await?;
+        run_stage(self.observer, "completing partitions", gaps.len(), completions).await?;
         Ok(gap)
     }
 
@@ -74,29 +74,33 @@ impl<'a> Transfer<'a> {
             }))
         };
 
-        let found = if *is_resumed { send(Bytes::new()).await? } else { <_>::default() };
-        let gap = u32::try_from(found.end.saturating_sub(saved.end.get())).unwrap_or(u32::MAX);
-        if found.is_complete && gap < request.offset_gap {
+        // A request without batches only reports how far an earlier run has got.
+        let status =
+            if *is_resumed { send(Bytes::new()).await? } else { v1::RestoreResponse::default() };
+        let gap = u32::try_from(status.end.saturating_sub(saved.end.get())).unwrap_or(u32::MAX);
+        if status.is_complete && gap < request.offset_gap {
             return Err(RestoreError::GapIsFinal(gap));
         }
 
-        let from = Offset::new(found.end);
+        let from = Offset::new(status.end);
         let objects = || saved.objects.iter();
-        self.advance(objects().filter(|it| it.end <= from).map(|it| it.bytes).sum());
-        let mut left: u64 = objects().filter(|it| it.end > from).map(|it| it.bytes).sum();
-        let share = u32::try_from(left).unwrap_or(u32::MAX).min(LARGE_BYTES);
-        let _permit = self.budget.acquire_many(share).await.ok();
+        self.add_progress(objects().filter(|it| it.end <= from).map(|it| it.bytes).sum());
+        let mut remaining_bytes: u64 =
+            objects().filter(|it| it.end > from).map(|it| it.bytes).sum();
+        let budget_bytes = u32::try_from(remaining_bytes).unwrap_or(u32::MAX).min(LARGE_BYTES);
+        // The semaphore is never closed, so this cannot fail.
+        let _permit = self.budget.acquire_many(budget_bytes).await.ok();
 
         let mut reader = PartitionReader::new(repository, id, saved, erasures, from);
         let mut carried = None;
         let mut piece = next_piece(&mut reader, &mut carried).await?;
         while !piece.is_empty() {
-            let sent = left.min(piece.len() as u64);
+            let piece_bytes = remaining_bytes.min(piece.len() as u64);
             (_, piece) = futures::try_join!(send(piece), next_piece(&mut reader, &mut carried))?;
-            left -= sent;
-            self.advance(sent);
+            remaining_bytes -= piece_bytes;
+            self.add_progress(piece_bytes);
         }
-        self.advance(left);
+        self.add_progress(remaining_bytes);
         Ok(gap)
     }
 
@@ -109,19 +113,19 @@ impl<'a> Transfer<'a> {
     ) -> Result<()> {
         let checkpoint = Some(saved.checkpoint.clone());
         let end = saved.end.plus(offset_gap.into());
-        let last = v1::RestorePartition { checkpoint, offset_gap, ..step(topic_id, id, saved) };
-        let last = self.plan.steps.send(Step::Partition(last)).await?;
+        let request = v1::RestorePartition { checkpoint, offset_gap, ..step(topic_id, id, saved) };
+        let response = self.plan.steps.send(Step::Partition(request)).await?;
 
-        if !last.is_complete || last.end != end.get() {
-            let what = format!("the end {} for a partition that ends at {end}", last.end);
+        if !response.is_complete || response.end != end.get() {
+            let what = format!("the end {} for a partition that ends at {end}", response.end);
             return Err(Error::InvalidResponse { what });
         }
         Ok(())
     }
 
-    fn advance(&self, bytes: u64) {
-        let before = self.done_bytes.fetch_add(bytes, Ordering::Relaxed);
-        self.observer.progress(before + bytes, self.total_bytes);
+    fn add_progress(&self, bytes: u64) {
+        let bytes_before = self.done_bytes.fetch_add(bytes, Ordering::Relaxed);
+        self.observer.progress(bytes_before + bytes, self.total_bytes);
     }
 }
 
@@ -131,7 +135,7 @@ fn step(topic_id: &Bytes, id: PartitionId, saved: &Partition) -> v1::RestorePart
         partition: id.index.get(),
         log_start: saved.log_start.get(),
         leader_epoch: saved.leader_epoch.get(),
-        ..<_>::default()
+        ..v1::RestorePartition::default()
     }
 }
 

@@ -92,21 +92,25 @@ impl Plan {
         let steps_of = |backup| Steps::new(client.admin(), repository.cluster(), backup);
         let newest = repository.choose(request.at).await?;
         let backups = repository.backups().await?;
-        let marked = steps_of(newest).marked().await?;
+        let marked_topics = steps_of(newest).marked_topics().await?;
         let cluster = client.admin().describe_cluster().await?;
 
-        let mark = marked.iter().find(|it| match &request.scope {
-            Scope::Cluster => it.is_whole_cluster,
-            Scope::Topic { target, .. } => it.name == *target,
+        let mark = marked_topics.iter().find(|topic| match &request.scope {
+            Scope::Cluster => topic.is_whole_cluster,
+            Scope::Topic { target, .. } => topic.name == *target,
         });
-        let unfinished = mark.and_then(|mark| {
+        let unfinished_backup = mark.and_then(|mark| {
             backups.iter().copied().find(|it| mark.backup.starts_with(&steps_of(*it).backup))
         });
 
-        let last = unfinished.filter(|_| request.at.is_none()).unwrap_or(newest);
-        let mut manifest = select(&repository, &backups, last, &request.scope, observer).await?;
-        let own = manifest.topics.extract_if(.., |it| OWN_TOPICS.contains(&it.name.as_str()));
-        let omitted = own.map(|it| it.name).collect();
+        let last = if request.at.is_some() { newest } else { unfinished_backup.unwrap_or(newest) };
+        let mut manifest =
+            select_manifest(&repository, &backups, last, &request.scope, observer).await?;
+        let omitted = manifest
+            .topics
+            .extract_if(.., |topic| OWN_TOPICS.contains(&topic.name.as_str()))
+            .map(|it| it.name)
+            .collect();
 
         if manifest.format_level.get() > cluster.format_level {
             let backup = manifest.format_level.get();
@@ -119,12 +123,15 @@ impl Plan {
 
         repository.end_transactions(&mut manifest)?;
         let erasures = repository.later_erasures(&manifest).await?;
-        let applies =
-            |it: &&Erasure| manifest.topics.iter().any(|topic| it.topics.contains_key(&topic.id));
-        let steps =
-            steps_of(manifest.taken_at).with_erasures(erasures.iter().filter(applies).count());
+        let applied_count = erasures
+            .iter()
+            .filter(|erasure| {
+                manifest.topics.iter().any(|topic| erasure.topics.contains_key(&topic.id))
+            })
+            .count();
+        let steps = steps_of(manifest.taken_at).with_erasures(applied_count);
 
-        let is_resumed = unfinished == Some(manifest.taken_at);
+        let is_resumed = unfinished_backup == Some(manifest.taken_at);
         if is_resumed && mark.is_some_and(|it| it.backup != steps.backup) {
             return Err(RestoreError::ErasedMeanwhile { remedy: request.scope.how_to_abandon() });
         }
@@ -143,22 +150,39 @@ impl Plan {
             repository,
         };
 
-        let saved = stream::iter(std::mem::take(&mut plan.manifest.topics));
-        plan.topics = saved.map(|it| plan.preview(it)).buffered(CALLS_MAX).try_collect().await?;
-        plan.check_retention()?;
-        plan.warn_about_topics();
+        plan.plan_topics().await?;
+        plan.plan_scope(client, &backups, observer).await?;
+        Ok(plan)
+    }
 
-        match plan.request.scope {
-            Scope::Cluster => plan.use_newest_tokens(&backups).await?,
+    /// Moves the topics from the manifest to `topics`, with the settings that they would get.
+    async fn plan_topics(&mut self) -> Result<(), RestoreError> {
+        let saved_topics = stream::iter(std::mem::take(&mut self.manifest.topics));
+        self.topics =
+            saved_topics.map(|topic| self.preview(topic)).buffered(CALLS_MAX).try_collect().await?;
+        self.check_retention()?;
+        self.warn_about_topics();
+        Ok(())
+    }
+
+    /// The steps of planning that differ between a whole cluster and a single topic.
+    async fn plan_scope(
+        &mut self,
+        client: &Client,
+        backups: &[TimestampMs],
+        observer: &dyn Observer,
+    ) -> Result<(), RestoreError> {
+        match self.request.scope {
+            Scope::Cluster => self.use_newest_tokens(backups).await?,
             Scope::Topic { ignore_schemas, .. } => {
-                plan.check_schemas(client, ignore_schemas).await?;
-                plan.warn_about_erasures(client).await?;
-                if plan.request.at.is_none() {
-                    plan.warn_about_earlier_topic(&backups, observer).await;
+                self.check_schemas(client, ignore_schemas).await?;
+                self.warn_about_erasures(client).await?;
+                if self.request.at.is_none() {
+                    self.warn_about_earlier_topic(backups, observer).await;
                 }
             }
         }
-        Ok(plan)
+        Ok(())
     }
 
     pub fn bytes(&self) -> u64 {
@@ -188,51 +212,54 @@ impl Plan {
             expired_percent: 0,
         };
 
-        let previewed = match self.steps.preview(topic.step(scope)).await {
+        let preview = match self.steps.preview(topic.step(scope)).await {
             Err(Error::Cluster(error)) if error.code() == Some(ErrorCode::TopicExists) => {
                 return Err(RestoreError::TopicExists(topic.name));
             }
-            previewed => previewed?,
+            Err(error) => return Err(error.into()),
+            Ok(preview) => preview,
         };
-        topic.replication = previewed.replication;
+        topic.replication = preview.replication;
 
         // An empty cluster does not have the backup's policies yet.
-        let current_ms =
-            if *scope == Scope::Cluster { retention_ms } else { previewed.retention_ms };
-        if topic.choose_retention(current_ms, &self.request, self.now) {
+        let current_ms = if *scope == Scope::Cluster { retention_ms } else { preview.retention_ms };
+        topic.choose_retention(current_ms, &self.request, self.now);
+        if topic.retention_ms != current_ms {
+            // Check that the cluster accepts the raised retention.
             self.steps.preview(topic.step(scope)).await?;
         }
         Ok(topic)
     }
 
     pub(super) fn check_retention(&self) -> Result<(), RestoreError> {
-        match self.mostly_expired() {
-            Some(topics) if self.request.retention.is_none() => Err(RestoreError::Expired(topics)),
-            Some(_) | None => Ok(()),
+        if self.request.retention.is_none()
+            && let Some(topics) = self.mostly_expired()
+        {
+            return Err(RestoreError::Expired(topics));
         }
+        Ok(())
     }
 
     fn mostly_expired(&self) -> Option<String> {
-        self.names(|it| it.expired_percent > EXPIRED_PERCENT_MAX)
+        self.topic_list(|it| it.expired_percent > EXPIRED_PERCENT_MAX)
     }
 
-    fn names(&self, is_listed: impl Fn(&&PlannedTopic) -> bool) -> Option<String> {
+    /// A list of the matching topics for a message, or `None` if no topic matches.
+    fn topic_list(&self, is_listed: impl Fn(&&PlannedTopic) -> bool) -> Option<String> {
         let names = Vec::from_iter(self.topics.iter().filter(is_listed).map(|it| it.name.clone()));
-        (!names.is_empty()).then(|| abridged(names))
+        if names.is_empty() { None } else { Some(abridged(names)) }
     }
 
     fn warn_about_topics(&mut self) {
-        for (topics, what) in [
-            (self.mostly_expired(), "retention will delete most events of"),
-            (self.names(|it| it.saved.is_excluded), "the backup has only the settings of"),
-            (
-                self.names(|it| it.replication < it.saved.replication),
-                "the cluster has too few nodes for the replication of",
-            ),
-        ] {
-            if let Some(topics) = topics {
-                self.warnings.push(format!("{what} {topics}"));
-            }
+        if let Some(topics) = self.mostly_expired() {
+            self.warnings.push(format!("retention will delete most events of {topics}"));
+        }
+        if let Some(topics) = self.topic_list(|topic| topic.saved.is_excluded) {
+            self.warnings.push(format!("the backup has only the settings of {topics}"));
+        }
+        if let Some(topics) = self.topic_list(|topic| topic.replication < topic.saved.replication) {
+            self.warnings
+                .push(format!("the cluster has too few nodes for the replication of {topics}"));
         }
 
         if self.request.offset_gap == 0 && self.topics.iter().any(|it| it.name == it.saved.name) {
@@ -242,7 +269,8 @@ impl Plan {
         }
     }
 
-    /// Only a backup saves the keys of an erasure, so the others cannot be applied.
+    /// Only a backup saves the keys of an erasure, so an erasure that no backup has seen cannot be
+    /// applied.
     async fn warn_about_erasures(&mut self, client: &Client) -> Result<()> {
         let mut undone = Vec::new();
         let mut missed = Vec::new();
@@ -287,12 +315,12 @@ impl Plan {
             manifest.topic(&saved.name).map(|it| it.id)
         };
 
-        let older = &backups[..backups.partition_point(|it| *it < self.manifest.taken_at)];
-        if older.is_empty() || id_in(older[0]).await == Some(saved.id) {
+        let older_backups = &backups[..backups.partition_point(|it| *it < self.manifest.taken_at)];
+        if older_backups.is_empty() || id_in(older_backups[0]).await == Some(saved.id) {
             return;
         }
 
-        for (done, &backup) in (1..).zip(older.iter().rev()) {
+        for (done, &backup) in (1..).zip(older_backups.iter().rev()) {
             if id_in(backup).await.is_some_and(|id| id != saved.id) {
                 self.warnings.push(format!(
                     "an earlier topic {} was deleted; to restore that one, add --at {}",
@@ -301,7 +329,7 @@ impl Plan {
                 ));
                 return;
             }
-            observer.progress(done, older.len() as u64);
+            observer.progress(done, older_backups.len() as u64);
         }
     }
 
@@ -332,13 +360,15 @@ impl Plan {
         client: &Client,
         is_ignored: bool,
     ) -> Result<(), RestoreError> {
-        let differs = async |saved: &Schema| match client.schemas().by_id(saved.id).await {
-            Ok(own) if own.guid.to_string() == saved.guid => Ok(None),
+        let describe_mismatch = async |saved: &Schema| match client.schemas().by_id(saved.id).await
+        {
+            Ok(current) if current.guid.to_string() == saved.guid => Ok(None),
             Ok(_) => Ok(Some(format!("{} (different)", saved.id))),
             Err(error) if error.is_not_found() => Ok(Some(format!("{} (missing)", saved.id))),
             Err(error) => Err(error),
         };
-        let checks = stream::iter(&self.manifest.schemas).map(&differs).buffered(CALLS_MAX);
+        let checks =
+            stream::iter(&self.manifest.schemas).map(&describe_mismatch).buffered(CALLS_MAX);
         let ids = Vec::from_iter(checks.try_collect::<Vec<_>>().await?.into_iter().flatten());
 
         if ids.is_empty() {
@@ -359,39 +389,47 @@ impl PlannedTopic {
         self.retention_ms.map_or_else(|| "unlimited".to_owned(), print_duration)
     }
 
-    /// Returns whether the retention must be raised. Of a whole cluster, only the topics that would
-    /// lose events change.
+    /// Sets the retention from the request. Of a whole cluster, only the topics that would lose
+    /// events change.
     pub(super) fn choose_retention(
         &mut self,
         current_ms: Option<u64>,
         request: &Request,
         now: TimestampMs,
-    ) -> bool {
+    ) {
         let applies =
             request.scope != Scope::Cluster || expired_percent(&self.saved, current_ms, now) > 0;
-        let choice = request.retention.filter(|_| applies).unwrap_or(Retention::Unchanged);
-        self.retention_ms = choice.raise(current_ms);
+        self.retention_ms = if applies && let Some(choice) = request.retention {
+            choice.raise(current_ms)
+        } else {
+            current_ms
+        };
         self.expired_percent = expired_percent(&self.saved, self.retention_ms, now);
-        self.is_raised |= self.retention_ms != current_ms;
-        self.retention_ms != current_ms
+        if self.retention_ms != current_ms {
+            self.is_raised = true;
+        }
     }
 
     pub(super) fn step(&self, scope: &Scope) -> v1::RestoreTopic {
-        let retention = self.is_raised.then(|| ("retention-time".to_owned(), self.retention()));
         // The saved cluster had other batches at the offsets of the new markers.
-        let backup_point = |it: &Partition| it.end.get() - it.markers.len() as u64;
-        v1::RestoreTopic {
+        let backup_point =
+            |partition: &Partition| partition.end.get() - partition.markers.len() as u64;
+        let mut step = v1::RestoreTopic {
             record: self.saved.record.clone().into(),
             name: self.name.clone(),
             is_whole_cluster: *scope == Scope::Cluster,
-            config: retention.into_iter().collect(),
             ends: self.saved.partitions.iter().map(backup_point).collect(),
+            ..v1::RestoreTopic::default()
+        };
+        if self.is_raised {
+            step.config.insert("retention-time".to_owned(), self.retention());
         }
+        step
     }
 }
 
 /// The newest manifest up to `last` that has the topics of a scope, with only those topics.
-async fn select(
+async fn select_manifest(
     repository: &Repository,
     backups: &[TimestampMs],
     last: TimestampMs,
@@ -404,7 +442,11 @@ async fn select(
     if OWN_TOPICS.contains(&source.as_str()) {
         return Err(RestoreError::OwnTopic(source.clone()));
     }
-    for (done, backup) in (1..).zip(backups.iter().rev()).filter(|(_, it)| **it <= last) {
+
+    for (done, backup) in (1..).zip(backups.iter().rev()) {
+        if *backup > last {
+            continue;
+        }
         let mut manifest = repository.manifest(*backup).await?;
         manifest.topics.retain(|topic| topic.name == *source && !topic.is_excluded);
         if !manifest.topics.is_empty() {

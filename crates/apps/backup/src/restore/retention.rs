@@ -44,34 +44,37 @@ impl Retention {
 /// rate within each object.
 pub(super) fn expired_percent(topic: &Topic, retention_ms: Option<u64>, now: TimestampMs) -> u8 {
     let Some(retention_ms) = retention_ms else { return 0 };
-    let first_kept = now.get().saturating_sub_unsigned(retention_ms);
+    let first_kept_ms = now.get().saturating_sub_unsigned(retention_ms);
 
-    let mut expired = 0_u128;
-    let mut all = 0_u128;
+    let mut expired_bytes = 0_u128;
+    let mut retained_bytes = 0_u128;
     for partition in &topic.partitions {
         for object in &partition.objects {
             let oldest = object.oldest.get();
             let newest = object.newest.get();
-            let count = u128::from(object.end.get() - object.start.get());
-            let trimmed = u128::from(partition.log_start.get().saturating_sub(object.start.get()));
+            let offset_count = u128::from(object.end.get() - object.start.get());
+            let trimmed_offsets =
+                u128::from(partition.log_start.get().saturating_sub(object.start.get()));
 
-            let old = if newest < first_kept {
-                count
-            } else if oldest < first_kept {
-                (count * u128::from(first_kept.abs_diff(oldest)))
+            let expired_offsets = if newest < first_kept_ms {
+                offset_count
+            } else if oldest < first_kept_ms {
+                (offset_count * u128::from(first_kept_ms.abs_diff(oldest)))
                     .div_ceil(newest.abs_diff(oldest).into())
             } else {
                 0
             };
 
             // Counted in offsets, the gap of an earlier restore would outweigh all events.
-            let bytes = |offsets: u128| (offsets * u128::from(object.bytes)).div_ceil(count.max(1));
-            expired += bytes(old.saturating_sub(trimmed));
-            all += bytes(count - trimmed);
+            let bytes =
+                |offsets: u128| (offsets * u128::from(object.bytes)).div_ceil(offset_count.max(1));
+            expired_bytes += bytes(expired_offsets.saturating_sub(trimmed_offsets));
+            retained_bytes += bytes(offset_count - trimmed_offsets);
         }
     }
 
-    u8::try_from((100 * expired).div_ceil(all.max(1))).expect("a share is at most 100 percent")
+    u8::try_from((100 * expired_bytes).div_ceil(retained_bytes.max(1)))
+        .expect("a share is at most 100 percent")
 }
 
 #[cfg(test)]

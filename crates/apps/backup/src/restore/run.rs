@@ -22,16 +22,20 @@ impl Plan {
     /// served, and a new plan continues.
     pub async fn run(&mut self, observer: &dyn Observer) -> Result<(), RestoreError> {
         observer.progress(0, self.bytes());
-        let topics = stream::iter(&self.topics).map(|it| it.step(&self.request.scope));
-        let created = topics.map(|topic| self.steps.create(topic)).buffered(CALLS_MAX);
-        let topic_ids: Vec<_> = created.map_ok(|it| it.topic_id).try_collect().await?;
+        let topic_ids: Vec<_> = stream::iter(&self.topics)
+            .map(|topic| topic.step(&self.request.scope))
+            .map(|step| self.steps.create(step))
+            .buffered(CALLS_MAX)
+            .map_ok(|it| it.topic_id)
+            .try_collect()
+            .await?;
 
         if self.request.scope == Scope::Cluster {
             self.restore_settings(observer).await?;
             self.update_retention().await?;
         }
 
-        let gap = Transfer::new(self, observer).all(&topic_ids).await?;
+        let gap = Transfer::new(self, observer).run(&topic_ids).await?;
         self.request.offset_gap = gap;
         self.restore_positions(&topic_ids, observer).await?;
 
@@ -42,17 +46,19 @@ impl Plan {
     }
 
     async fn restore_settings(&mut self, observer: &dyn Observer) -> Result<()> {
-        let mut kept = Vec::new();
+        let mut kept_settings = Vec::new();
         for part in &self.manifest.settings {
             let part = part.clone().into();
             let valid_tokens = self.manifest.valid_tokens.clone();
             let step = Step::Settings(v1::RestoreSettings { part, valid_tokens });
-            kept.extend(self.steps.send(step).await?.kept);
+            kept_settings.extend(self.steps.send(step).await?.kept);
         }
 
-        if !kept.is_empty() {
-            let warning =
-                format!("the cluster keeps its own {}; the backup differs", abridged(kept));
+        if !kept_settings.is_empty() {
+            let warning = format!(
+                "the cluster keeps its own {}; the backup differs",
+                abridged(kept_settings)
+            );
             observer.warn(&warning);
             self.warnings.push(warning);
         }
@@ -61,12 +67,13 @@ impl Plan {
 
     /// A policy that the cluster already had can give a topic another retention than was planned.
     async fn update_retention(&mut self) -> Result<(), RestoreError> {
-        let marked = self.steps.marked().await?.into_iter();
-        let actual: BTreeMap<_, _> = marked.map(|it| (it.name, it.retention_ms)).collect();
+        let marked_topics = self.steps.marked_topics().await?.into_iter();
+        let retentions: BTreeMap<_, _> =
+            marked_topics.map(|it| (it.name, it.retention_ms)).collect();
         for topic in &mut self.topics {
-            if let Some(current_ms) = actual.get(&topic.name)
-                && topic.choose_retention(*current_ms, &self.request, self.now)
-            {
+            let Some(&current_ms) = retentions.get(&topic.name) else { continue };
+            topic.choose_retention(current_ms, &self.request, self.now);
+            if topic.retention_ms != current_ms {
                 self.steps.create(topic.step(&self.request.scope)).await?;
             }
         }
@@ -90,14 +97,14 @@ impl Plan {
         }
 
         let total = groups.len();
-        let restored = stream::iter(groups).map(|(group, all)| async move {
-            for offsets in all.chunks(POSITIONS_MAX) {
+        let calls = stream::iter(groups).map(|(group, positions)| async move {
+            for offsets in positions.chunks(POSITIONS_MAX) {
                 let group = group.to_owned();
                 let offsets = offsets.to_vec();
                 self.steps.send(Step::Positions(v1::RestorePositions { group, offsets })).await?;
             }
             Ok(())
         });
-        run_stage(observer, "restoring groups", total, restored).await
+        run_stage(observer, "restoring groups", total, calls).await
     }
 }

@@ -35,11 +35,11 @@ impl Steps {
     }
 
     pub(super) async fn send(&self, step: Step) -> Result<v1::RestoreResponse> {
-        self.call(step, false).await
+        Ok(self.admin.restore_step(self.request(step)).await?)
     }
 
     /// The topics that are being restored, from any backup.
-    pub(super) async fn marked(&self) -> Result<Vec<v1::RestoringTopic>> {
+    pub(super) async fn marked_topics(&self) -> Result<Vec<v1::RestoringTopic>> {
         Ok(self.send(Step::Status(v1::RestoreStatus {})).await?.topics)
     }
 
@@ -48,14 +48,17 @@ impl Steps {
     }
 
     pub(super) async fn preview(&self, topic: v1::RestoreTopic) -> Result<v1::RestoringTopic> {
-        topic_in(self.call(Step::Topic(topic), true).await?)
+        let request =
+            v1::RestoreRequest { validate_only: true, ..self.request(Step::Topic(topic)) };
+        topic_in(self.admin.restore_step(request).await?)
     }
 
-    async fn call(&self, step: Step, validate_only: bool) -> Result<v1::RestoreResponse> {
-        let backup = self.backup.clone();
-        let step = Some(step);
-        let request = v1::RestoreRequest { backup, timeout_ms: 0, validate_only, step };
-        Ok(self.admin.restore_step(request).await?)
+    fn request(&self, step: Step) -> v1::RestoreRequest {
+        v1::RestoreRequest {
+            backup: self.backup.clone(),
+            step: Some(step),
+            ..v1::RestoreRequest::default()
+        }
     }
 }
 
