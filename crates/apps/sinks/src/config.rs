@@ -15,6 +15,7 @@ use crate::error::Cause;
 pub const CONFIG_BYTES_MAX: usize = 64 << 10;
 const NAME_BYTES_MAX: usize = 64;
 const CONCURRENCY_MAX: usize = 256;
+const FILE_BYTES_MIN: usize = 1 << 10;
 
 /// The sinks of a file. Variables are expanded only when the sinks start.
 pub struct Config(pub(crate) Vec<(Subscription, Kind)>);
@@ -130,14 +131,16 @@ impl Config {
         }
 
         let mut names = BTreeSet::new();
-        let checked = sinks.into_iter().map(|Spanned { value, referenced, .. }| {
-            let place = format!("line {}: sink \"{:.80}\"", referenced.line(), value.name);
-            if !names.insert(value.name.clone()) {
-                return Err(format!("{place}: the name is used twice; give each sink its own"));
+        let mut definitions = Vec::new();
+        for Spanned { value: entry, referenced, .. } in sinks {
+            let location = format!("line {}: sink \"{:.80}\"", referenced.line(), entry.name);
+            let is_new = names.insert(entry.name.clone());
+            if !is_new {
+                return Err(format!("{location}: the name is used twice; give each sink its own"));
             }
-            value.check().map_err(|why| format!("{place}: {why}"))
-        });
-        checked.collect::<Result<_, _>>().map(Self)
+            definitions.push(entry.check().map_err(|reason| format!("{location}: {reason}"))?);
+        }
+        Ok(Self(definitions))
     }
 }
 
@@ -158,10 +161,10 @@ impl Entry {
         }
 
         let kind = match (webhook, file, elasticsearch, topic) {
-            (Some(it), None, None, None) => Kind::Webhook(it),
-            (None, Some(it), None, None) => Kind::File(it),
-            (None, None, Some(it), None) => Kind::Elasticsearch(it),
-            (None, None, None, Some(it)) => Kind::Topic(it),
+            (Some(config), None, None, None) => Kind::Webhook(config),
+            (None, Some(config), None, None) => Kind::File(config),
+            (None, None, Some(config), None) => Kind::Elasticsearch(config),
+            (None, None, None, Some(config)) => Kind::Topic(config),
             _ => return Err("give exactly one of webhook, file, elasticsearch and topic".into()),
         };
         if let Kind::Webhook(WebhookConfig { concurrency: Some(count), .. }) = &kind
@@ -184,10 +187,13 @@ impl Template {
         let mut parts = self.0.split("${");
         let mut text = parts.next().unwrap_or_default().to_owned();
         for part in parts {
-            let unclosed = || Cause::setting(key, "a ${ has no }; write a variable as ${NAME}");
-            let (name, rest) = part.split_once('}').ok_or_else(unclosed)?;
-            let unset = || Cause::setting(key, format!("set the environment variable {name}"));
-            let value = std::env::var(name).ok().filter(|it| !it.is_empty()).ok_or_else(unset)?;
+            let Some((name, rest)) = part.split_once('}') else {
+                return Err(Cause::setting(key, "a ${ has no }; write a variable as ${NAME}"));
+            };
+            let value = std::env::var(name).unwrap_or_default();
+            if value.is_empty() {
+                return Err(Cause::setting(key, format!("set the environment variable {name}")));
+            }
             // A value from a file or a Kubernetes Secret often ends in a line break.
             text.extend([value.trim_end(), rest]);
         }
@@ -218,10 +224,14 @@ impl TryFrom<String> for FileSize {
     type Error = String;
 
     fn try_from(text: String) -> Result<Self, String> {
-        let bytes = text.parse::<ByteCount>().ok().and_then(|it| usize::try_from(it.get()).ok());
-        let bytes = bytes.filter(|it| (1 << 10..=DECOMPRESSED_BYTES_MAX).contains(it));
-        let max = DECOMPRESSED_BYTES_MAX >> 20;
-        bytes.map(Self).ok_or_else(|| format!("{text:?} is not a size from 1KiB to {max}MiB"))
+        if let Ok(count) = text.parse::<ByteCount>()
+            && let Ok(bytes) = usize::try_from(count.get())
+            && (FILE_BYTES_MIN..=DECOMPRESSED_BYTES_MAX).contains(&bytes)
+        {
+            return Ok(Self(bytes));
+        }
+        let max_mib = DECOMPRESSED_BYTES_MAX >> 20;
+        Err(format!("{text:?} is not a size from 1KiB to {max_mib}MiB"))
     }
 }
 
@@ -234,9 +244,14 @@ impl TryFrom<String> for Sample {
     type Error = String;
 
     fn try_from(text: String) -> Result<Self, String> {
-        let percent = text.strip_suffix('%').and_then(|it| it.trim_end().parse::<f64>().ok());
-        let percent = percent.filter(|it| *it > 0.0 && *it <= 100.0);
-        percent.map(Self).ok_or_else(|| format!("{text:?} is not a sample such as 0.5% or 100%"))
+        if let Some(number) = text.strip_suffix('%')
+            && let Ok(percent) = number.trim_end().parse::<f64>()
+            && percent > 0.0
+            && percent <= 100.0
+        {
+            return Ok(Self(percent));
+        }
+        Err(format!("{text:?} is not a sample such as 0.5% or 100%"))
     }
 }
 

@@ -27,7 +27,17 @@ pub(crate) struct Elasticsearch {
 }
 
 /// An event with its two lines of a request.
-type Action<'r> = (&'r Record, String);
+struct Action<'r> {
+    event: &'r Record,
+    lines: String,
+}
+
+/// How the server has responded to a request.
+enum BulkResult {
+    /// One item for each action.
+    Items(Vec<Item>),
+    TooLarge,
+}
 
 /// Unlike in the record document, each field has one type, as the mapping of an index requires.
 #[derive(Serialize)]
@@ -90,7 +100,7 @@ impl Elasticsearch {
             let mut actions = Vec::new();
             for event in batch.iter().filter(|it| source.selects(it)) {
                 let schemas = source.decoder.try_resolve(event).await?;
-                actions.push((&**event, self.lines(event, &schemas)));
+                actions.push(Action { event, lines: self.lines(event, &schemas) });
             }
 
             self.deliver(source, actions).await?;
@@ -105,11 +115,9 @@ impl Elasticsearch {
         let decoded = schemas.value(event);
         let object =
             decoded.as_ref().filter(|it| it.form != Form::Text && it.text.starts_with('{'));
+        // A value that is not a valid JSON object is indexed as text.
         let value: Option<&RawValue> = object.and_then(|it| serde_json::from_str(&it.text).ok());
-        let header = |it: &RecordHeader| {
-            let value = it.value().map(|it| String::from_utf8_lossy(it));
-            format!("{}={}", it.key(), value.unwrap_or_default())
-        };
+        let value_text = if value.is_none() { decoded.as_ref().map(|it| &*it.text) } else { None };
 
         let document = Indexed {
             timestamp: time(event.happened_at()),
@@ -118,9 +126,9 @@ impl Elasticsearch {
             offset: event.offset,
             key: schemas.key(event).map(|it| it.text),
             value,
-            value_text: decoded.as_ref().filter(|_| value.is_none()).map(|it| &*it.text),
+            value_text,
             schema_error: decoded.as_ref().and_then(|it| it.schema_error.as_deref()),
-            headers: event.headers.iter().map(header).collect(),
+            headers: event.headers.iter().map(format_header).collect(),
             envelope: Envelope::of(event),
         };
         let document = serde_json::to_string(&document).expect("a document can be serialized");
@@ -133,19 +141,24 @@ impl Elasticsearch {
 
     /// Returns when each event is indexed or has a dead letter.
     async fn deliver(&self, source: &Source, actions: Vec<Action<'_>>) -> Result<()> {
+        if actions.is_empty() {
+            return Ok(());
+        }
+
+        // A stack, so the first half of a divided request is sent first.
         let mut requests = vec![actions];
         let mut pause = PAUSE_MIN;
-        while let Some(mut actions) = requests.pop().filter(|it| !it.is_empty()) {
+        while let Some(mut actions) = requests.pop() {
             let failure = match self.post(&actions).await {
-                Ok(Some(items)) => settle(source, &mut actions, items).await?,
-                Ok(None) if actions.len() > 1 => {
+                Ok(BulkResult::Items(items)) => settle(source, &mut actions, items).await?,
+                Ok(BulkResult::TooLarge) if actions.len() > 1 => {
                     let second_half = actions.split_off(actions.len() / 2);
                     requests.extend([second_half, actions]);
                     continue;
                 }
-                Ok(None) => {
+                Ok(BulkResult::TooLarge) => {
                     let why = "the server returned 413; increase its http.max_content_length";
-                    source.reject(actions[0].0, "too-large", why).await?;
+                    source.reject(actions[0].event, "too-large", why).await?;
                     None
                 }
                 Err(why) => Some(why),
@@ -159,29 +172,35 @@ impl Elasticsearch {
         Ok(())
     }
 
-    /// One item for each action, or `None` if the request is too large.
-    async fn post(&self, actions: &[Action<'_>]) -> Result<Option<Vec<Item>>, String> {
-        let body: String = actions.iter().map(|(_, lines)| lines.as_str()).collect();
-        let failed = |error| self.endpoint.describe_error(error);
+    async fn post(&self, actions: &[Action<'_>]) -> Result<BulkResult, String> {
+        let body: String = actions.iter().map(|action| action.lines.as_str()).collect();
+        let describe_error = |error| self.endpoint.describe_error(error);
         let request = self.endpoint.post("application/x-ndjson", body.into_bytes());
-        let response = request.send().await.map_err(failed)?;
+        let response = request.send().await.map_err(describe_error)?;
 
         if response.status() == StatusCode::PAYLOAD_TOO_LARGE {
-            return Ok(None);
+            return Ok(BulkResult::TooLarge);
         }
         if !response.status().is_success() {
             return Err(self.endpoint.describe_response(response).await);
         }
 
-        let body = http::read(response, RESPONSE_BYTES_MAX).await.map_err(failed)?;
+        let body = http::read(response, RESPONSE_BYTES_MAX).await.map_err(describe_error)?;
         match serde_json::from_slice(&body) {
-            Ok(BulkResponse { items }) if items.len() == actions.len() => Ok(Some(items)),
+            Ok(BulkResponse { items }) if items.len() == actions.len() => {
+                Ok(BulkResult::Items(items))
+            }
             Ok(_) | Err(_) => Err(format!(
                 "{} does not respond like the bulk API; check url",
                 self.endpoint.origin
             )),
         }
     }
+}
+
+fn format_header(header: &RecordHeader) -> String {
+    let value = header.value().map(|value| String::from_utf8_lossy(value));
+    format!("{}={}", header.key(), value.unwrap_or_default())
 }
 
 /// Keeps only the actions that must be retried, and returns the error of one of them.
@@ -191,16 +210,16 @@ async fn settle(
     items: Vec<Item>,
 ) -> Result<Option<String>> {
     let mut failure = None;
-    for ((event, lines), item) in std::mem::take(actions).into_iter().zip(items) {
+    for (Action { event, lines }, item) in std::mem::take(actions).into_iter().zip(items) {
         let Outcome { status, error: ItemError { kind, reason } } = item.index;
         let reason = reason.unwrap_or_default();
         match status {
-            200..300 => source.delivered(1),
+            200..300 => source.record_delivery(1),
             400 if !INDEX_ERRORS.contains(&&*kind) => source.reject(event, &kind, &reason).await?,
             _ => {
                 let topic = &event.topic;
                 failure = Some(format!("cannot index {topic}: {status} {kind}: {reason:.300}"));
-                actions.push((event, lines));
+                actions.push(Action { event, lines });
             }
         }
     }

@@ -15,7 +15,7 @@ use quipu_objects::Objects;
 use quipu_types::limits::DECOMPRESSED_BYTES_MAX;
 use tokio::time::{Instant, sleep};
 
-use crate::config::FileConfig;
+use crate::config::{FileConfig, FileSize, Period};
 use crate::error::Cause;
 use crate::source::{PAUSE_MAX, PAUSE_MIN, Source, next_batch};
 use folder::{AppendError, Folder};
@@ -37,7 +37,7 @@ pub(crate) struct Files {
 struct Partition {
     folder: Folder,
     /// All but the last are complete.
-    pending: VecDeque<Pending>,
+    pending: VecDeque<PendingFile>,
     blocked: Option<Blocked>,
 }
 
@@ -49,7 +49,7 @@ struct Blocked {
 }
 
 /// The content of a file that is not written yet.
-struct Pending {
+struct PendingFile {
     lines: Vec<u8>,
     handles: Vec<Arc<Handle>>,
     last_offset: u64,
@@ -60,15 +60,16 @@ impl Files {
     pub(crate) async fn open(config: &FileConfig) -> Result<Self, Cause> {
         Ok(Self {
             objects: Objects::open_or_create(&config.to.expand("to")?).await?,
-            roll_bytes: config.roll_size.map_or(DECOMPRESSED_BYTES_MAX, |it| it.0),
-            roll_time: config.roll_time.map_or(ROLL_TIME, |it| it.0),
+            roll_bytes: config.roll_size.map_or(DECOMPRESSED_BYTES_MAX, |FileSize(bytes)| bytes),
+            roll_time: config.roll_time.map_or(ROLL_TIME, |Period(time)| time),
             partitions: BTreeMap::new(),
         })
     }
 
     pub(crate) async fn run(mut self, source: &Source, consumer: &mut Consumer) -> Result<()> {
         while !source.stop.is_cancelled() {
-            if self.pending(true).map(Pending::memory).sum::<usize>() > MEMORY_BYTES_MAX {
+            let blocked_bytes: usize = self.blocked_files().map(PendingFile::memory_bytes).sum();
+            if blocked_bytes > MEMORY_BYTES_MAX {
                 sleep(PAUSE_MIN).await;
             } else {
                 for message in next_batch(consumer).await? {
@@ -76,21 +77,27 @@ impl Files {
                 }
             }
 
-            let pending = self.pending(false);
-            let count = pending.clone().count();
-            let total = pending.map(Pending::memory).sum();
-            let is_large = |it: &Pending| MEMORY_BYTES_MAX < total && it.memory() * count >= total;
-            let is_leaving = |it: &Pending| it.handles.first().is_some_and(|it| it.is_leaving());
+            let file_count = self.writable_files().count();
+            let total_bytes: usize = self.writable_files().map(PendingFile::memory_bytes).sum();
+            let is_memory_full = total_bytes > MEMORY_BYTES_MAX;
             let now = Instant::now();
-            self.write(source, consumer, |it| it.due <= now || is_large(it) || is_leaving(it))
-                .await?;
+            let is_due = |file: &PendingFile| {
+                let is_average_or_larger = file.memory_bytes() * file_count >= total_bytes;
+                file.due <= now
+                    || (is_memory_full && is_average_or_larger)
+                    || file.handles.first().is_some_and(|handle| handle.is_leaving())
+            };
+            self.write(source, consumer, is_due).await?;
         }
         self.write(source, consumer, |_| true).await
     }
 
-    fn pending(&self, is_blocked: bool) -> impl Iterator<Item = &Pending> + Clone {
-        let partitions = self.partitions.values();
-        partitions.filter(move |it| it.blocked.is_some() == is_blocked).flat_map(|it| &it.pending)
+    fn blocked_files(&self) -> impl Iterator<Item = &PendingFile> {
+        self.partitions.values().filter(|it| it.blocked.is_some()).flat_map(|it| &it.pending)
+    }
+
+    fn writable_files(&self) -> impl Iterator<Item = &PendingFile> {
+        self.partitions.values().filter(|it| it.blocked.is_none()).flat_map(|it| &it.pending)
     }
 
     async fn add(&mut self, source: &Source, message: Message) -> Result<()> {
@@ -117,15 +124,14 @@ impl Files {
             blocked: None,
         });
 
-        // Offsets repeat after a partition was lost and assigned again.
-        let is_complete = |it: &Pending| {
-            it.lines.len() + line.len() > self.roll_bytes || message.offset <= it.last_offset
-        };
-        let open = partition.pending.pop_back_if(|it| !is_complete(it));
-        let mut pending = open.unwrap_or_else(|| Pending {
+        // Offsets repeat after a partition was lost and assigned again, which starts a new file.
+        let open_file = partition.pending.pop_back_if(|file| {
+            file.lines.len() + line.len() <= self.roll_bytes && message.offset > file.last_offset
+        });
+        let mut pending = open_file.unwrap_or_else(|| PendingFile {
             lines: Vec::new(),
             handles: Vec::new(),
-            last_offset: 0,
+            last_offset: message.offset,
             due: Instant::now() + self.roll_time,
         });
 
@@ -140,7 +146,7 @@ impl Files {
         &mut self,
         source: &Source,
         consumer: &Consumer,
-        is_due: impl Fn(&Pending) -> bool,
+        is_due: impl Fn(&PendingFile) -> bool,
     ) -> Result<()> {
         let due = self.partitions.iter_mut().filter(|(_, it)| it.has_due(&is_due));
         stream::iter(due)
@@ -162,14 +168,19 @@ impl Files {
 }
 
 impl Partition {
-    fn has_due(&self, is_due: &impl Fn(&Pending) -> bool) -> bool {
+    fn has_due(&self, is_due: &impl Fn(&PendingFile) -> bool) -> bool {
         self.blocked.is_some() || self.pending.len() > 1 || self.pending.iter().any(is_due)
     }
 
-    async fn write(&mut self, source: &Source, is_due: &impl Fn(&Pending) -> bool) -> Result<()> {
+    async fn write(
+        &mut self,
+        source: &Source,
+        is_due: &impl Fn(&PendingFile) -> bool,
+    ) -> Result<()> {
         if let Some(Blocked { retry_at, .. }) = self.blocked {
             // The next owner reads these records again.
-            self.pending.retain(|it| it.handles.last().is_some_and(|it| !it.is_leaving()));
+            self.pending
+                .retain(|file| file.handles.last().is_some_and(|handle| !handle.is_leaving()));
             if !self.pending.is_empty() && Instant::now() < retry_at {
                 return Ok(());
             }
@@ -182,17 +193,17 @@ impl Partition {
             let mut pause = PAUSE_MIN;
             while let Err(error) = self.folder.append(lines.clone()).await {
                 if matches!(error, AppendError::Diverged { .. } | AppendError::Damaged(_)) {
-                    source.failed(error);
+                    source.record_failure(error);
                     let since = self.blocked.map_or_else(Instant::now, |it| it.since);
                     let retry_at = Instant::now() + since.elapsed().clamp(PAUSE_MIN, PAUSE_MAX);
                     self.blocked = Some(Blocked { since, retry_at });
-                    self.pending.push_front(Pending { lines: lines.into(), ..file });
+                    self.pending.push_front(PendingFile { lines: lines.into(), ..file });
                     return Ok(());
                 }
                 source.back_off(&mut pause, error).await?;
             }
 
-            source.delivered(file.handles.len());
+            source.record_delivery(file.handles.len());
             for handle in &file.handles {
                 handle.ack_later();
             }
@@ -202,8 +213,8 @@ impl Partition {
     }
 }
 
-impl Pending {
-    fn memory(&self) -> usize {
+impl PendingFile {
+    fn memory_bytes(&self) -> usize {
         self.lines.len() + self.handles.len() * HANDLE_BYTES
     }
 }

@@ -29,16 +29,18 @@ impl Endpoint {
         ca: Option<&Path>,
         timeout: Option<Period>,
     ) -> Result<Self, Cause> {
-        let url = Url::parse(&url.expand("url")?).ok();
-        let url = url.filter(|it| matches!(it.scheme(), "http" | "https")).ok_or_else(|| {
-            Cause::setting("url", "it must be https://HOST/PATH or http://HOST/PATH")
-        })?;
+        let url = Url::parse(&url.expand("url")?)
+            .ok()
+            .filter(|it| matches!(it.scheme(), "http" | "https"))
+            .ok_or_else(|| {
+                Cause::setting("url", "it must be https://HOST/PATH or http://HOST/PATH")
+            })?;
 
         let mut builder = Client::builder()
             .user_agent(concat!("quipu/", env!("CARGO_PKG_VERSION")))
             .default_headers(header_map(headers)?)
             .redirect(redirect::Policy::none())
-            .timeout(timeout.map_or(TIMEOUT, |it| it.0));
+            .timeout(timeout.map_or(TIMEOUT, |Period(time)| time));
         if let Some(path) = ca {
             builder = builder.tls_certs_only(certificates(path)?);
         } else if url.scheme() == "http" {
@@ -68,6 +70,7 @@ impl Endpoint {
             _ => "",
         };
 
+        // The status is enough for the message if the body cannot be read.
         let body = read(response, QUOTED_BYTES_MAX).await.unwrap_or_default();
         let body = String::from_utf8_lossy(&body).replace(char::is_control, " ");
         let colon = if body.trim().is_empty() { "" } else { ": " };
@@ -103,8 +106,8 @@ fn header_map(headers: &BTreeMap<String, Template>) -> Result<HeaderMap, Cause> 
 fn certificates(path: &Path) -> Result<Vec<Certificate>, Cause> {
     let invalid = |why: &str| Cause::setting("tls-ca", format!("{}: {why}", path.display()));
     let pem = std::fs::read(path).map_err(|error| invalid(&error.to_string()))?;
-    let found = Certificate::from_pem_bundle(&pem).ok().filter(|it| !it.is_empty());
-    found.ok_or_else(|| invalid("the file must contain certificates in PEM format"))
+    let bundle = Certificate::from_pem_bundle(&pem).ok().filter(|it| !it.is_empty());
+    bundle.ok_or_else(|| invalid("the file must contain certificates in PEM format"))
 }
 
 fn root_cause(error: reqwest::Error) -> String {

@@ -14,7 +14,7 @@ use crate::config::{Config, Kind};
 use crate::elasticsearch::Elasticsearch;
 use crate::error::{Cause, Error};
 use crate::file::Files;
-use crate::source::{PAUSE_MIN, Source, describe_metrics};
+use crate::source::{Membership, PAUSE_MIN, Source, describe_metrics};
 use crate::topic::Copier;
 use crate::webhook::Webhook;
 
@@ -41,21 +41,21 @@ impl Sinks {
 
     /// Ready while every sink is a member of its group.
     pub fn state(&self) -> ServiceState {
-        let is_member = self.sinks.iter().map(|(source, _)| source.is_member()).min().flatten();
+        let weakest = self.sinks.iter().map(|(source, _)| source.membership()).min();
         if self.stop.is_cancelled() {
             return ServiceState::Stopping;
         }
-        match is_member {
-            None => ServiceState::Starting,
-            Some(false) => ServiceState::Reconnecting,
-            Some(true) => ServiceState::Ready,
+        match weakest {
+            None | Some(Membership::NeverJoined) => ServiceState::Starting,
+            Some(Membership::Lost) => ServiceState::Reconnecting,
+            Some(Membership::Active) => ServiceState::Ready,
         }
     }
 
     /// Delivers events until `stop` resolves, a sink cannot start, or a cluster is replaced. In
     /// each case all sinks finish their current deliveries and commit.
     pub async fn run(&self, stop: impl Future) -> Result<(), Error> {
-        let all = join_all(self.sinks.iter().map(async |(source, kind)| {
+        let running = join_all(self.sinks.iter().map(async |(source, kind)| {
             let _stops_others = self.stop.clone().drop_guard();
             let overdue = async {
                 self.stop.cancelled().await;
@@ -76,7 +76,7 @@ impl Sinks {
             self.stop.run_until_cancelled(stop).await;
             self.stop.cancel();
         };
-        let (results, ()) = tokio::join!(all, stopping);
+        let (results, ()) = tokio::join!(running, stopping);
         results.into_iter().collect()
     }
 }
@@ -90,7 +90,10 @@ async fn supervise(source: &Arc<Source>, kind: &Kind) -> Result<(), Cause> {
         match deliver(source, kind).await {
             Err(Cause::Cluster(quipu_client::Error::Closed)) if source.stop.is_cancelled() => {}
             Err(cause @ Cause::TargetReplaced(_)) => return Err(cause),
-            Err(cause) if cause.is_temporary() || source.is_member().is_some() => {
+            Err(cause)
+                if cause.is_temporary() || source.membership() != Membership::NeverJoined =>
+            {
+                // This fails only at a stop, which also ends the loop.
                 _ = source.back_off(&mut pause, cause).await;
             }
             result => return result,
@@ -129,7 +132,8 @@ async fn in_group(
     work: impl AsyncFnOnce(&mut Consumer) -> Result<(), Cause>,
 ) -> Result<(), Cause> {
     let mut consumer = source.consumer().join().await?;
-    source.joined(consumer.state());
+    source.record_join(consumer.state());
     let result = work(&mut consumer).await;
-    result.and(consumer.shutdown(LEAVE_WAIT).await.map_err(Cause::from))
+    let shutdown_result = consumer.shutdown(LEAVE_WAIT).await.map_err(Cause::from);
+    result.and(shutdown_result)
 }

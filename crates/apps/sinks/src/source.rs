@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use quipu_client::framework::{aliases_of, with_jitter};
 use quipu_client::{
     Client, Consumer, ConsumerBuilder, ConsumerEvent, ConsumerState, Error, Message, Record,
-    RecordHeader, Result, Start,
+    Result, Start,
 };
 use quipu_events::AnyEvent;
 use quipu_insight::decode::Decoder;
@@ -52,10 +52,18 @@ pub(crate) struct Source {
     pub(crate) stop: CancellationToken,
     pub(crate) group: String,
     letters: DeadLetterWriter,
-    membership: Mutex<Option<watch::Receiver<ConsumerState>>>,
+    consumer_state: Mutex<Option<watch::Receiver<ConsumerState>>>,
     warning: Mutex<Option<Warning>>,
     events: Counter,
     failures: Counter,
+}
+
+/// Whether a sink is a member of its group, from the least ready to the most.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Membership {
+    NeverJoined,
+    Lost,
+    Active,
 }
 
 /// The last failure that was logged.
@@ -79,7 +87,7 @@ impl Source {
             decoder: Decoder::new(client),
             stop,
             letters: DeadLetterWriter::new(client)?,
-            membership: Mutex::default(),
+            consumer_state: Mutex::default(),
             warning: Mutex::default(),
             events: counter!(EVENTS, &labels),
             failures: counter!(FAILURES, &labels),
@@ -107,37 +115,47 @@ impl Source {
             .on_event(move |event| report_gap(&sink, &event))
     }
 
-    pub(crate) fn joined(&self, state: watch::Receiver<ConsumerState>) {
-        *self.membership.lock() = Some(state);
+    pub(crate) fn record_join(&self, state: watch::Receiver<ConsumerState>) {
+        *self.consumer_state.lock() = Some(state);
         let topics = self.subscription.topics.join(", ");
         tracing::info!("sink {}: reading {topics} as the group {}", self.name(), self.group);
     }
 
-    /// Whether the sink is a member of its group, or `None` if it has not joined yet.
-    pub(crate) fn is_member(&self) -> Option<bool> {
+    pub(crate) fn membership(&self) -> Membership {
         use ConsumerState::{Joining, Revoking, Stable};
-        let state = self.membership.lock().as_ref()?.borrow().clone();
-        Some(matches!(state, Joining | Stable { .. } | Revoking))
+        let consumer_state = self.consumer_state.lock();
+        let Some(state) = consumer_state.as_ref() else { return Membership::NeverJoined };
+        let is_member = matches!(*state.borrow(), Joining | Stable { .. } | Revoking);
+        if is_member { Membership::Active } else { Membership::Lost }
     }
 
     /// Whether to deliver an event, by the same rules as a `Worker`.
     pub(crate) fn selects(&self, event: &Record) -> bool {
-        let is_named = |name: &str| self.subscription.topics.iter().any(|it| it == name);
-        let has_alias = || aliases_of(&self.client, &event.topic).iter().any(|it| is_named(it));
-        !is_for_others(event, &self.group)
-            && (!is_letter(event) || is_named(&event.topic) || has_alias())
+        if is_for_others(event, &self.group) {
+            return false;
+        }
+        if !is_letter(event) {
+            return true;
+        }
+
+        // A dead letter is delivered only if the sink names its topic, and not through a pattern.
+        let is_named = |name: &str| self.subscription.topics.iter().any(|topic| topic == name);
+        is_named(&event.topic)
+            || aliases_of(&self.client, &event.topic).iter().any(|alias| is_named(alias))
     }
 
-    pub(crate) fn delivered(&self, events: usize) {
+    pub(crate) fn record_delivery(&self, events: usize) {
         self.events.increment(events as u64);
-        if let Some(it) = self.warning.lock().as_mut().filter(|it| events > 0 && !it.has_recovered)
+        if events > 0
+            && let Some(warning) = self.warning.lock().as_mut()
+            && !warning.has_recovered
         {
-            it.has_recovered = true;
+            warning.has_recovered = true;
             tracing::info!("sink {}: the target accepts events", self.name());
         }
     }
 
-    pub(crate) fn failed(&self, why: impl Display) {
+    pub(crate) fn record_failure(&self, why: impl Display) {
         self.failures.increment(1);
         let mut warning = self.warning.lock();
         if warning.as_ref().is_none_or(|it| it.at.elapsed() >= WARNING_INTERVAL) {
@@ -148,7 +166,7 @@ impl Source {
 
     /// Reports a failure, waits for `pause`, and doubles it. Returns [`Error::Closed`] at a stop.
     pub(crate) async fn back_off(&self, pause: &mut Duration, why: impl Display) -> Result<()> {
-        self.failed(why);
+        self.record_failure(why);
         let wait = sleep(with_jitter(*pause));
         *pause = PAUSE_MAX.min(*pause * 2);
         self.stop.run_until_cancelled(wait).await.ok_or(Error::Closed)
@@ -158,9 +176,10 @@ impl Source {
     pub(crate) async fn reject(&self, event: &Record, kind: &str, why: &str) -> Result<()> {
         let failure = Failure::new(kind, why);
         let template = &self.subscription.dead_letters;
-        let place = origin(&event.topic, event.partition, event.offset);
-        tracing::warn!("sink {}: storing a dead letter of {place}: {kind}", self.name());
-        self.letters.store(event, Some(&self.group), 1, &failure, template).await
+        let position = origin(&event.topic, event.partition, event.offset);
+        tracing::warn!("sink {}: storing a dead letter of {position}: {kind}", self.name());
+        let attempts = 1;
+        self.letters.store(event, Some(&self.group), attempts, &failure, template).await
     }
 }
 
@@ -188,12 +207,19 @@ pub(crate) async fn next_batch(consumer: &mut Consumer) -> Result<Vec<Message>> 
         && let Ok(next) = timeout_at(deadline, consumer.next()).await
     {
         let message = next.ok_or(Error::Closed)??;
-        let of_header = |it: &RecordHeader| it.key().len() + it.value().map_or(0, |it| it.len());
-        bytes += message.key.iter().chain(&message.value).map(|it| it.len()).sum::<usize>();
-        bytes += message.headers.iter().map(of_header).sum::<usize>();
+        bytes += content_bytes(&message);
         batch.push(message);
     }
     Ok(batch)
+}
+
+/// The size of a record's key, value and headers.
+fn content_bytes(record: &Record) -> usize {
+    let mut bytes: usize = record.key.iter().chain(&record.value).map(|part| part.len()).sum();
+    for header in &record.headers {
+        bytes += header.key().len() + header.value().map_or(0, |value| value.len());
+    }
+    bytes
 }
 
 /// The id by which a target recognises a repeated event.
@@ -202,8 +228,10 @@ pub(crate) async fn next_batch(consumer: &mut Consumer) -> Result<Vec<Message>> 
 /// An event without an id gets its position and its timestamp. The position alone is used again
 /// after a restore, and the target would then take a new event for a duplicate.
 pub(crate) fn event_id(record: &Record) -> String {
-    let own = origin(&record.topic, record.partition, record.offset);
-    let position = record.header_text(REDRIVE_ORIGIN).unwrap_or(&own);
+    let current_position = origin(&record.topic, record.partition, record.offset);
+    let position = record.header_text(REDRIVE_ORIGIN).unwrap_or(&current_position);
+    // The fallback type lets a record without a type be read. If the record has no id either, the
+    // event's id is its position.
     match AnyEvent::read(record, Some("untyped")) {
         Ok(event) if event.meta().id.as_str() != position => {
             let id = event.meta().id.as_str();
@@ -223,7 +251,7 @@ pub(crate) fn event_id(record: &Record) -> String {
 
 #[cfg(test)]
 mod tests {
-    use quipu_client::TimestampMs;
+    use quipu_client::{RecordHeader, TimestampMs};
 
     use super::*;
 

@@ -15,9 +15,9 @@ use crate::error::Cause;
 use crate::source::{PAUSE_MIN, Source, next_batch};
 
 /// The header with the position of a copy's original, such as `fees/3@17`.
-const HEADER: &str = "quipu-copy";
+const COPY_HEADER: &str = "quipu-copy";
 /// Headers that would make the readers of the target skip or misread a copy.
-const OMITTED: [&str; 4] = [REVISION_HEADER, DELETED_HEADER, REDRIVE_GROUP, REDRIVE_COUNT];
+const OMITTED_HEADERS: [&str; 4] = [REVISION_HEADER, DELETED_HEADER, REDRIVE_GROUP, REDRIVE_COUNT];
 /// A prime, so that a sample is independent of the keys' partitions.
 const BUCKETS: u32 = 1_000_003;
 
@@ -37,17 +37,18 @@ impl Copier {
             None => source.client.clone(),
         };
 
-        let unfit = |why| Cause::setting("to", format!("{to:?} is {why}; choose another topic"));
+        let invalid_target =
+            |why| Cause::setting("to", format!("{to:?} is {why}; choose another topic"));
         if client.cluster_id() == source.client.cluster_id()
             && source.subscription.topics.contains(to)
         {
-            return Err(unfit("also a source of the sink"));
+            return Err(invalid_target("also a source of the sink"));
         }
 
         let producer = client.producer().build()?;
         let partitions = producer.prepare(to).await?;
         if framework::topic(&client, to).await?.is_store {
-            return Err(unfit("a store, whose streams must not get copies"));
+            return Err(invalid_target("a store, whose streams must not get copies"));
         }
         Ok(Self { client, producer, target: to.as_str().into(), partitions, sample: *sample })
     }
@@ -62,7 +63,7 @@ impl Copier {
             // Any other error would start the sink again, with the new cluster as its target.
             biased;
             error = framework::cluster_replaced(&target) => Err(Cause::TargetReplaced(error)),
-            ended = Box::pin(self.copy_all(source, consumer)) => Ok(ended?),
+            result = Box::pin(self.copy_all(source, consumer)) => Ok(result?),
         }
     }
 
@@ -70,19 +71,18 @@ impl Copier {
         while !source.stop.is_cancelled() {
             let batch = next_batch(consumer).await?;
             let mut pause = PAUSE_MIN;
-            let (mut rest, others): (VecDeque<_>, _) =
+            let (mut pending, unselected): (VecDeque<_>, _) =
                 batch.into_iter().partition(|it| source.selects(it) && self.selects(it));
-            for message in &others {
+            for message in &unselected {
                 message.ack_later();
             }
 
-            while !rest.is_empty()
-                && let Err(error) = self.copy(source, &mut rest).await
-            {
+            while !pending.is_empty() {
+                let Err(error) = self.copy(source, &mut pending).await else { break };
                 let why = format!("cannot copy to {}: {error}", self.target);
                 source.back_off(&mut pause, why).await?;
                 // The next owner of a partition may already have copied later events.
-                rest.retain(|it| !it.handle.is_leaving());
+                pending.retain(|it| !it.handle.is_leaving());
             }
         }
         Ok(())
@@ -92,16 +92,17 @@ impl Copier {
         let offset = event.offset.to_be_bytes();
         let bucket = partition_for_key(event.key.as_deref().unwrap_or(&offset), BUCKETS);
         let percentile = 100.0 * f64::from(bucket) / f64::from(BUCKETS);
-        event.header(HEADER).is_none() && self.sample.is_none_or(|it| percentile < it.0)
+        event.header(COPY_HEADER).is_none()
+            && self.sample.is_none_or(|Sample(percent)| percentile < percent)
     }
 
-    /// Leaves in `rest` the first event that failed and all later ones, even if they are stored.
-    /// After the retry, the last copy of a key is therefore that of its last event.
-    async fn copy(&mut self, source: &Source, rest: &mut VecDeque<Message>) -> Result<()> {
+    /// Leaves in `pending` the first event that failed and all later ones, even if they are stored.
+    /// After the retry, the last copy of a key is therefore the copy of its last event.
+    async fn copy(&mut self, source: &Source, pending: &mut VecDeque<Message>) -> Result<()> {
         self.partitions = self.producer.prepare(&self.target).await?;
 
         let mut deliveries = Vec::new();
-        for event in &*rest {
+        for event in &*pending {
             match self.producer.enqueue(self.copy_of(event)).await {
                 Err(error) if !is_rejection(&error) => return Err(error),
                 delivery => deliveries.push(delivery),
@@ -109,14 +110,18 @@ impl Copier {
         }
 
         for delivery in deliveries {
-            match async { delivery?.await }.await {
-                Ok(_) => source.delivered(1),
+            let result = match delivery {
+                Ok(delivery) => delivery.await,
+                Err(rejection) => Err(rejection),
+            };
+            match result {
+                Ok(_) => source.record_delivery(1),
                 Err(error) if is_rejection(&error) => {
-                    source.reject(&rest[0], "rejected", &error.to_string()).await?;
+                    source.reject(&pending[0], "rejected", &error.to_string()).await?;
                 }
                 Err(error) => return Err(error),
             }
-            rest.pop_front().expect("each delivery has its event").ack_later();
+            pending.pop_front().expect("each delivery has its event").ack_later();
         }
         Ok(())
     }
@@ -125,11 +130,11 @@ impl Copier {
     fn copy_of(&self, event: &Record) -> NewRecord {
         let Record { topic, partition, offset, key, value, mut headers, .. } = event.clone();
         let origin = origin(&topic, partition, offset);
-        headers.retain(|header| !OMITTED.contains(&header.key()));
+        headers.retain(|header| !OMITTED_HEADERS.contains(&header.key()));
         // Records without a key keep their order only if they stay together.
-        let partition = key.is_none().then(|| partition % self.partitions);
+        let partition = if key.is_none() { Some(partition % self.partitions) } else { None };
         NewRecord { topic: self.target.clone(), partition, key, value, headers, timestamp: None }
-            .header(HEADER, origin)
+            .header(COPY_HEADER, origin)
     }
 }
 

@@ -32,8 +32,14 @@ pub(crate) struct Webhook {
     endpoint: Endpoint,
     keys: Vec<hmac::Key>,
     concurrency: usize,
-    /// The last failure and pause of each deferred event. The worker limits their number.
-    deferred: Mutex<HashMap<String, (Instant, Duration)>>,
+    /// By the position of each deferred event. The worker limits their number.
+    deferrals: Mutex<HashMap<String, Deferral>>,
+}
+
+/// The last failure of an event, and the pause after it.
+struct Deferral {
+    failed_at: Instant,
+    pause: Duration,
 }
 
 enum Outcome {
@@ -49,7 +55,7 @@ impl Webhook {
             endpoint: Endpoint::new(url, headers, tls_ca.as_deref(), *timeout)?,
             keys: keys(&secret.expand("secret")?)?,
             concurrency: concurrency.unwrap_or(CONCURRENCY),
-            deferred: Mutex::default(),
+            deferrals: Mutex::default(),
         })
     }
 
@@ -67,27 +73,30 @@ impl Webhook {
 
         let stop = source.stop.cancelled();
         let stopping = watch::Sender::new(false);
-        worker.run_observed(handler, stop, stopping, |state| source.joined(state)).await
+        worker.run_observed(handler, stop, stopping, |state| source.record_join(state)).await
     }
 
     async fn handle(&self, source: &Source, event: &Record) -> Result<(), Nack> {
-        let place = origin(&event.topic, event.partition, event.offset);
-        let last = self.deferred.lock().remove(&place);
+        let position = origin(&event.topic, event.partition, event.offset);
+        let last = self.deferrals.lock().remove(&position);
 
-        let failed = |why| Outcome::Failed { why, retry_after: Duration::ZERO };
-        match self.post(source, event).await.unwrap_or_else(failed) {
+        let outcome = match self.post(source, event).await {
+            Ok(outcome) => outcome,
+            Err(why) => Outcome::Failed { why, retry_after: Duration::ZERO },
+        };
+        match outcome {
             Outcome::Accepted => {
-                source.delivered(1);
+                source.record_delivery(1);
                 Ok(())
             }
             Outcome::Rejected(why) => Err(Nack::dead_letter(why).with_error_type("rejected")),
             Outcome::Failed { why, retry_after } => {
-                source.failed(format!("{place}: {why}"));
-                let pause = last.map_or(PAUSE_MIN, |(_, pause)| PAUSE_MAX.min(pause * 2));
-                let mut deferred = self.deferred.lock();
+                source.record_failure(format!("{position}: {why}"));
+                let pause = last.map_or(PAUSE_MIN, |last| PAUSE_MAX.min(last.pause * 2));
+                let mut deferrals = self.deferrals.lock();
                 // An event whose partition has moved to another process does not return.
-                deferred.retain(|_, (at, _)| at.elapsed() < 4 * PAUSE_MAX);
-                deferred.insert(place, (Instant::now(), pause));
+                deferrals.retain(|_, deferral| deferral.failed_at.elapsed() < 4 * PAUSE_MAX);
+                deferrals.insert(position, Deferral { failed_at: Instant::now(), pause });
                 Err(Nack::defer(with_jitter(pause).max(retry_after).min(PAUSE_MAX), why))
             }
         }
@@ -101,16 +110,16 @@ impl Webhook {
         let seconds = wall().get() / 1000;
         let signatures = sign(&self.keys, &id, seconds, &body);
 
-        let request = self.endpoint.post("application/json", body);
-        let request = request
+        let request = self
+            .endpoint
+            .post("application/json", body)
             .header("webhook-id", id)
             .header("webhook-timestamp", seconds)
             .header("webhook-signature", signatures);
         let response = request.send().await.map_err(|it| self.endpoint.describe_error(it))?;
 
         let status = response.status().as_u16();
-        let wait = response.headers().get("retry-after").and_then(|it| it.to_str().ok());
-        let retry_after = Duration::from_secs(wait.and_then(|it| it.parse().ok()).unwrap_or(0));
+        let retry_after = requested_pause(&response).unwrap_or_default();
         // Also after a success, because a connection is reused only if the body was read.
         let why = self.endpoint.describe_response(response).await;
         Ok(match status {
@@ -121,14 +130,23 @@ impl Webhook {
     }
 }
 
+/// The header `retry-after`, if it is a number of seconds.
+fn requested_pause(response: &reqwest::Response) -> Option<Duration> {
+    let seconds = response.headers().get("retry-after")?.to_str().ok()?.parse().ok()?;
+    Some(Duration::from_secs(seconds))
+}
+
+fn parse_key(secret: &str) -> Option<hmac::Key> {
+    let bytes = BASE64_STANDARD.decode(secret.strip_prefix("whsec_")?).ok()?;
+    if bytes.len() < SECRET_BYTES_MIN {
+        return None;
+    }
+    Some(hmac::Key::new(hmac::HMAC_SHA256, &bytes))
+}
+
 /// There are several secrets, separated by spaces, while one is being replaced.
 fn keys(secrets: &str) -> Result<Vec<hmac::Key>, Cause> {
-    let key = |secret: &str| {
-        let bytes = BASE64_STANDARD.decode(secret.strip_prefix("whsec_")?).ok()?;
-        (bytes.len() >= SECRET_BYTES_MIN).then(|| hmac::Key::new(hmac::HMAC_SHA256, &bytes))
-    };
-
-    let keys: Option<Vec<_>> = secrets.split_whitespace().map(key).collect();
+    let keys: Option<Vec<_>> = secrets.split_whitespace().map(parse_key).collect();
     keys.filter(|it| !it.is_empty()).ok_or_else(|| {
         let why = format!(
             "it must be whsec_ and at least {SECRET_BYTES_MIN} bytes in Base64; create one with \
@@ -139,9 +157,12 @@ fn keys(secrets: &str) -> Result<Vec<hmac::Key>, Cause> {
 }
 
 fn sign(keys: &[hmac::Key], id: &str, seconds: i64, body: &[u8]) -> String {
-    let signed = [format!("{id}.{seconds}.").as_bytes(), body].concat();
-    let signature = |key| format!("v1,{}", BASE64_STANDARD.encode(hmac::sign(key, &signed)));
-    keys.iter().map(signature).collect::<Vec<_>>().join(" ")
+    let content = [format!("{id}.{seconds}.").as_bytes(), body].concat();
+    let signatures: Vec<_> = keys
+        .iter()
+        .map(|key| format!("v1,{}", BASE64_STANDARD.encode(hmac::sign(key, &content))))
+        .collect();
+    signatures.join(" ")
 }
 
 #[cfg(test)]

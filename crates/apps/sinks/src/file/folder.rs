@@ -19,6 +19,8 @@ use serde_json::value::RawValue;
 const SUFFIX: &str = ".jsonl.zst";
 /// A temporary file of this age belongs to a writer that has crashed.
 const PARTIAL_AGE_MS: i64 = 3_600_000;
+/// The limit for reading a file. Compression can make data slightly larger.
+const COMPRESSED_BYTES_MAX: u64 = 2 * DECOMPRESSED_BYTES_MAX as u64;
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum AppendError {
@@ -60,37 +62,43 @@ impl Folder {
         Self { objects, path: format!("{}/partition={}", name.topic, name.partition), end: None }
     }
 
-    /// Stores those of the lines, in the order of their offsets, that no file contains yet.
+    /// Stores the lines that no file contains yet. They must be in the order of their offsets.
     pub(super) async fn append(&mut self, mut lines: Bytes) -> Result<(), AppendError> {
-        let mut taken = None;
+        let mut conflicting_start = None;
         while let Some((first, last)) = offsets(&lines) {
-            let start = match self.end.take().filter(|end| *end == first) {
-                Some(end) => end,
-                None => self.skip_stored(&mut lines, first).await?,
+            // The end is unknown from here until a write succeeds.
+            let known_end = self.end.take();
+            let start = if known_end == Some(first) {
+                first
+            } else {
+                self.skip_stored(&mut lines, first).await?
             };
             if lines.is_empty() {
                 break;
             }
 
             let name = self.name(start);
-            let plain = lines.clone();
-            if taken.replace(start) == Some(start) {
+            if conflicting_start == Some(start) {
+                // This name is in use, but reading the folder again did not advance past it.
                 return Err(AppendError::Damaged(self.objects.url(&name)));
             }
 
+            let plain = lines.clone();
             let content = run_blocking(move || compress(Codec::Zstd, &plain)).await??;
-            if self.objects.create(&name, content).await? {
+            let is_created = self.objects.create(&name, content).await?;
+            if is_created {
                 self.end = Some(last + 1);
                 break;
             }
+            conflicting_start = Some(start);
         }
         Ok(())
     }
 
     /// Removes the stored lines. If any remain, returns the offset in the name of the next file.
     async fn skip_stored(&self, lines: &mut Bytes, first: u64) -> Result<u64, AppendError> {
-        let old = TimestampMs::new(wall().get() - PARTIAL_AGE_MS);
-        self.objects.delete_partial(&self.path, old).await?;
+        let abandoned_before = TimestampMs::new(wall().get() - PARTIAL_AGE_MS);
+        self.objects.delete_partial(&self.path, abandoned_before).await?;
 
         let mut end = first;
         for start in self.starts_from(first).await? {
@@ -100,43 +108,55 @@ impl Folder {
 
             let name = self.name(start);
             let damaged = || AppendError::Damaged(self.objects.url(&name));
-            let file = self.objects.get(&name, 2 * DECOMPRESSED_BYTES_MAX as u64).await?;
-            let file = run_blocking(move || decompress(Codec::Zstd, &file, DECOMPRESSED_BYTES_MAX));
-            let file = file.await?.map_err(|_| damaged())?;
+            let compressed = self.objects.get(&name, COMPRESSED_BYTES_MAX).await?;
+            let file =
+                run_blocking(move || decompress(Codec::Zstd, &compressed, DECOMPRESSED_BYTES_MAX))
+                    .await?
+                    .map_err(|_| damaged())?;
             end = offsets(&file).and_then(|(_, last)| last.checked_add(1)).ok_or_else(damaged)?;
 
-            let mut stored = parse(&file).map(|(line, _)| line);
-            let mut skipped = 0;
+            let mut stored_lines = parse(&file).map(|(line, _)| line);
+            let mut skipped_bytes = 0;
             for (line, bytes) in parse(lines).take_while(|(line, _)| line.offset < end) {
                 let Line { offset, .. } = line;
-                if stored.find(|it| it.offset >= offset).is_none_or(|it| it != line) {
+                let stored_line = stored_lines.find(|it| it.offset >= offset);
+                if stored_line != Some(line) {
                     let folder = self.objects.url(&self.path);
                     return Err(AppendError::Diverged { folder, offset });
                 }
-                skipped += bytes;
+                skipped_bytes += bytes;
             }
-            lines.advance(skipped);
+            lines.advance(skipped_bytes);
         }
         Ok(end)
     }
 
     /// The offsets in the names of the file that may contain `offset`, and of all later files.
     async fn starts_from(&self, offset: u64) -> Result<Vec<u64>, AppendError> {
-        let mut before = None;
+        let mut containing_start = None;
         let mut starts = Vec::new();
         let mut entries = std::pin::pin!(self.objects.list(&self.path));
         while let Some(entry) = entries.try_next().await? {
-            let digits = entry.name.rsplit('/').next().and_then(|it| it.strip_suffix(SUFFIX));
-            let start = digits.and_then(|it| it.parse().ok());
-            match start.filter(|start| self.name(*start) == entry.name) {
-                Some(start) if start > offset => starts.push(start),
-                start => before = before.max(start),
+            let Some(start) = self.start_of(&entry.name) else { continue };
+            if start > offset {
+                starts.push(start);
+            } else {
+                containing_start = containing_start.max(Some(start));
             }
         }
 
-        starts.extend(before);
+        if let Some(start) = containing_start {
+            starts.push(start);
+        }
         starts.sort_unstable();
         Ok(starts)
+    }
+
+    /// The inverse of [`Self::name`]. Returns `None` for any other name.
+    fn start_of(&self, name: &str) -> Option<u64> {
+        let digits = name.rsplit('/').next()?.strip_suffix(SUFFIX)?;
+        let start = digits.parse().ok()?;
+        if self.name(start) == name { Some(start) } else { None }
     }
 
     fn name(&self, start: u64) -> String {
@@ -159,7 +179,9 @@ fn parse(lines: &[u8]) -> impl DoubleEndedIterator<Item = (Line<'_>, usize)> {
 
 /// The first and the last offset.
 fn offsets(lines: &[u8]) -> Option<(u64, u64)> {
-    Some((parse(lines).next()?.0.offset, parse(lines).next_back()?.0.offset))
+    let (first, _) = parse(lines).next()?;
+    let (last, _) = parse(lines).next_back()?;
+    Some((first.offset, last.offset))
 }
 
 #[cfg(test)]
