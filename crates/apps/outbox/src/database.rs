@@ -88,14 +88,10 @@ impl Database {
         let (base, query) = url.split_once('?').unwrap_or((url, ""));
         let mut parameters: Vec<&str> = query.split_terminator('&').collect();
         // The driver knows neither the files nor the modes that verify.
-        let [mode, ca, certificate, key] =
-            ["sslmode", "sslrootcert", "sslcert", "sslkey"].map(|name| {
-                let prefix = format!("{name}=");
-                let found = parameters.extract_if(.., |it| it.starts_with(&prefix)).last();
-                let value =
-                    found.map(|it| percent_decode_str(&it[prefix.len()..]).decode_utf8_lossy());
-                value.map(String::from).or_else(|| variable(name))
-            });
+        let mode = take_parameter(&mut parameters, "sslmode");
+        let ca = take_parameter(&mut parameters, "sslrootcert");
+        let certificate = take_parameter(&mut parameters, "sslcert");
+        let key = take_parameter(&mut parameters, "sslkey");
 
         let url = format!("{base}?{}", parameters.join("&"));
         let mut config: Config = url.parse().map_err(|error| invalid(&cause(&error)))?;
@@ -105,7 +101,9 @@ impl Database {
         }
 
         config.ssl_mode(mode).target_session_attrs(TargetSessionAttrs::ReadWrite);
-        if let (None, Some(password)) = (config.get_password(), variable("password")) {
+        if config.get_password().is_none()
+            && let Some(password) = environment_variable("password")
+        {
             config.password(password);
         }
         if config.get_application_name().is_none() {
@@ -127,12 +125,13 @@ impl Database {
     /// Connects with the current certificate files, and executes `settings`.
     pub(crate) async fn connect(&self, settings: &str) -> Result<Connection> {
         let tls = Connector(PostgresTls::load(&self.files, self.verification)?);
-        let (client, socket) = within(self.timeout, Box::pin(self.config.connect(tls))).await?;
+        let (client, socket) =
+            with_timeout(self.timeout, Box::pin(self.config.connect(tls))).await?;
         let mut driver = JoinSet::new();
         driver.spawn(socket);
 
         let settings = format!("SET statement_timeout = {}; {settings}", self.timeout.as_millis());
-        within(self.timeout, client.batch_execute(&settings)).await?;
+        with_timeout(self.timeout, client.batch_execute(&settings)).await?;
         Ok(Connection { client, timeout: self.timeout, _driver: driver })
     }
 }
@@ -144,12 +143,21 @@ impl Connection {
         sql: &str,
         values: &[(&(dyn ToSql + Sync), Type)],
     ) -> Result<Vec<Row>> {
-        within(self.timeout, self.client.query_typed(sql, values)).await
+        with_timeout(self.timeout, self.client.query_typed(sql, values)).await
     }
 }
 
+/// Removes a parameter from a URL's query. Returns its last value, or else its environment
+/// variable.
+fn take_parameter(parameters: &mut Vec<&str>, name: &str) -> Option<String> {
+    let prefix = format!("{name}=");
+    let last = parameters.extract_if(.., |parameter| parameter.starts_with(&prefix)).last();
+    let Some(parameter) = last else { return environment_variable(name) };
+    Some(percent_decode_str(&parameter[prefix.len()..]).decode_utf8_lossy().into_owned())
+}
+
 /// The environment variable that libpq reads for a parameter.
-fn variable(parameter: &str) -> Option<String> {
+fn environment_variable(parameter: &str) -> Option<String> {
     std::env::var(format!("PG{}", parameter.to_uppercase())).ok().filter(|it| !it.is_empty())
 }
 
@@ -174,12 +182,14 @@ fn tls_mode(
     }
 }
 
-async fn within<T>(
+async fn with_timeout<T>(
     timeout: Duration,
     call: impl Future<Output = std::result::Result<T, tokio_postgres::Error>>,
 ) -> Result<T> {
-    let silent = |_| DatabaseError::Connection(format!("no response for {timeout:?}"));
-    Ok(tokio::time::timeout(timeout, call).await.map_err(silent)??)
+    match tokio::time::timeout(timeout, call).await {
+        Ok(result) => Ok(result?),
+        Err(_) => Err(DatabaseError::Connection(format!("no response for {timeout:?}"))),
+    }
 }
 
 #[cfg(test)]

@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use tracing::{error, info, warn};
 
 use crate::database::{Database, Result};
-use crate::row::{self, Outcome};
+use crate::row::{self, Outcome, Rejection};
 use crate::table::{Head, PAGE_ROWS, Table};
 
 /// The pause between scans that find no backlog.
@@ -46,13 +46,18 @@ pub async fn run(
     database: &Database,
     stop: impl Future<Output = ()>,
 ) -> Result<()> {
-    let producer = client.producer().linger(Duration::ZERO).delivery_timeout(DELIVERY_TIMEOUT);
-    let producer = producer.buffer_bytes(2 * TOTAL_BYTES).build().expect("the settings are valid");
+    let producer = client
+        .producer()
+        .linger(Duration::ZERO)
+        .delivery_timeout(DELIVERY_TIMEOUT)
+        .buffer_bytes(2 * TOTAL_BYTES)
+        .build()
+        .expect("the settings are valid");
 
-    let mut first = Some(Table::open(database).await?);
+    let mut first_table = Some(Table::open(database).await?);
     let is_stopping = Cell::new(false);
     let mut session = async || {
-        let table = match first.take() {
+        let table = match first_table.take() {
             Some(table) => table,
             None => Table::open(database).await?,
         };
@@ -83,16 +88,19 @@ pub async fn run(
 
 /// Waits for the lock, or for the stop.
 async fn stand_by(table: &Table, is_stopping: &Cell<bool>) -> Result<()> {
-    let mut reminder = Instant::now();
+    let mut reminder = Timer::due_now(REMINDER);
     while !is_stopping.get() {
         if table.try_lock().await? {
             info!("this relay is active");
             break;
         }
-        if table.terminate_silent_holder().await? {
+
+        let has_terminated = table.terminate_silent_holder().await?;
+        if has_terminated {
             warn!("terminated the session of the active relay, which was silent");
-        } else if is_due(&mut reminder, REMINDER) {
-            match table.overdue().await? {
+        } else if reminder.is_due() {
+            reminder.restart();
+            match table.describe_overdue().await? {
                 Some(row) => warn!("standing by for another relay, but {row}"),
                 None => info!("standing by for another relay"),
             }
@@ -102,39 +110,50 @@ async fn stand_by(table: &Table, is_stopping: &Cell<bool>) -> Result<()> {
     Ok(())
 }
 
-/// Whether the time `next` has come. If so, it is set to the end of a new interval.
-fn is_due(next: &mut Instant, interval: Duration) -> bool {
-    let now = Instant::now();
-    let is_due = *next <= now;
-    if is_due {
-        *next = now + interval;
+/// Limits how often something is done.
+#[derive(Clone, Copy)]
+struct Timer {
+    due_at: Instant,
+    interval: Duration,
+}
+
+impl Timer {
+    fn due_now(interval: Duration) -> Self {
+        Self { due_at: Instant::now(), interval }
     }
-    is_due
+
+    fn is_due(&self) -> bool {
+        self.due_at <= Instant::now()
+    }
+
+    fn restart(&mut self) {
+        self.due_at = Instant::now() + self.interval;
+    }
 }
 
 /// The rows of one topic that are published together.
 struct Batch {
     numbers: Vec<i64>,
     bytes: usize,
-    started: Instant,
+    started_at: Instant,
 }
 
 /// A topic whose last batch failed. It is retried with one row at a time.
 struct Failing {
-    retry: Instant,
-    reminder: Instant,
+    retry_at: Instant,
+    reminder: Timer,
 }
 
 /// The state of the active relay during one session.
 struct Relay<'a> {
     table: Table,
     producer: &'a Producer,
-    /// The rows that are in flight or next. Forgetting one is harmless, because of the sweep.
+    /// The rows that are in flight or next, by number. The sweep finds a forgotten row again.
     heads: BTreeMap<i64, Head>,
     /// The highest number that was scanned.
-    newest: i64,
+    newest_scanned: i64,
     /// Where the sweep continues.
-    sweep: i64,
+    sweep_position: i64,
     in_flight: HashMap<String, Batch>,
     outcomes: FuturesUnordered<BoxFuture<'a, (String, Outcome)>>,
     failing: HashMap<String, Failing>,
@@ -142,42 +161,49 @@ struct Relay<'a> {
 
 impl<'a> Relay<'a> {
     fn new(table: Table, producer: &'a Producer) -> Self {
-        let heads = BTreeMap::new();
-        let in_flight = HashMap::new();
-        let outcomes = FuturesUnordered::new();
-        let failing = HashMap::new();
-        let newest = i64::MIN;
-        let sweep = i64::MIN;
-        Self { table, producer, heads, newest, sweep, in_flight, outcomes, failing }
+        Self {
+            table,
+            producer,
+            heads: BTreeMap::new(),
+            newest_scanned: i64::MIN,
+            sweep_position: i64::MIN,
+            in_flight: HashMap::new(),
+            outcomes: FuturesUnordered::new(),
+            failing: HashMap::new(),
+        }
     }
 
     async fn run(mut self, is_stopping: &Cell<bool>) -> Result<()> {
-        let started = Instant::now();
-        let mut scan = started;
-        let mut heartbeat = started;
-        let mut reminder = started;
+        let mut scan_at = Instant::now();
+        let mut heartbeat = Timer::due_now(PAUSE);
+        let mut reminder = Timer::due_now(REMINDER);
 
         while !is_stopping.get() {
-            // This statement also shows a standby that the relay is alive.
-            if is_due(&mut heartbeat, PAUSE)
-                && let Some(row) = self.table.overdue().await?
-                && is_due(&mut reminder, REMINDER)
-            {
-                warn!("{row}");
+            if heartbeat.is_due() {
+                heartbeat.restart();
+                // This statement also shows a standby that the relay is alive.
+                if let Some(row) = self.table.describe_overdue().await?
+                    && reminder.is_due()
+                {
+                    reminder.restart();
+                    warn!("{row}");
+                }
             }
 
             self.forget_stalled();
-            if self.heads.len() < PAGE_ROWS && scan <= Instant::now() {
-                let pause = if self.scan().await? { Duration::ZERO } else { POLL };
-                scan = Instant::now() + pause;
+            if self.heads.len() < PAGE_ROWS && scan_at <= Instant::now() {
+                let has_backlog = self.scan().await?;
+                let pause = if has_backlog { Duration::ZERO } else { POLL };
+                scan_at = Instant::now() + pause;
             }
             self.publish().await?;
 
-            let wake = if self.heads.len() < PAGE_ROWS { scan } else { Instant::now() + POLL };
+            let wake_at =
+                if self.heads.len() < PAGE_ROWS { scan_at } else { Instant::now() + POLL };
             let mut next = tokio::select! {
                 biased;
                 Some(outcome) = self.outcomes.next() => Some(outcome),
-                () = sleep_until(wake) => None,
+                () = sleep_until(wake_at) => None,
             };
             while let Some((topic, outcome)) = next {
                 self.settle(topic, outcome).await?;
@@ -194,11 +220,12 @@ impl<'a> Relay<'a> {
     /// Forgets the rows of slow and failing topics, so that the scans continue for other topics.
     fn forget_stalled(&mut self) {
         let now = Instant::now();
-        self.failing.retain(|_, topic| now < topic.retry + 2 * REMINDER);
+        self.failing.retain(|_, topic| now < topic.retry_at + 2 * REMINDER);
         self.heads.retain(|_, head| {
-            match (self.in_flight.get(&head.topic), self.failing.get(&head.topic)) {
-                (None, failing) => failing.is_none_or(|topic| topic.retry <= now),
-                (Some(batch), failing) => failing.is_none() && now < batch.started + PAUSE,
+            let failing = self.failing.get(&head.topic);
+            match self.in_flight.get(&head.topic) {
+                None => failing.is_none_or(|topic| topic.retry_at <= now),
+                Some(batch) => failing.is_none() && now < batch.started_at + PAUSE,
             }
         });
     }
@@ -206,24 +233,32 @@ impl<'a> Relay<'a> {
     /// Scans a page of the newest rows and a page of the older ones. Returns whether there is a
     /// backlog.
     async fn scan(&mut self) -> Result<bool> {
-        let border = self.newest.saturating_sub(OVERLAP);
-        let known = self.heads.len();
-        let old = self.table.scan(self.sweep, border).await?;
-        let new = self.table.scan(border, i64::MAX).await?;
+        let border = self.newest_scanned.saturating_sub(OVERLAP);
+        let heads_before = self.heads.len();
+        let old_page = self.table.scan(self.sweep_position, border).await?;
+        let new_page = self.table.scan(border, i64::MAX).await?;
 
-        self.sweep = old.last.filter(|_| old.is_full).unwrap_or(i64::MIN);
-        self.newest = self.newest.max(new.last.unwrap_or(i64::MIN));
-        self.heads.extend(old.heads.into_iter().chain(new.heads).map(|head| (head.n, head)));
+        // After its last page, the sweep starts again.
+        self.sweep_position =
+            if old_page.is_full { old_page.last.unwrap_or(i64::MIN) } else { i64::MIN };
+        if let Some(last) = new_page.last {
+            self.newest_scanned = self.newest_scanned.max(last);
+        }
+        self.heads
+            .extend(old_page.heads.into_iter().chain(new_page.heads).map(|head| (head.n, head)));
         self.forget_stalled();
-        Ok(new.is_full || old.is_full && self.heads.len() > known)
+
+        // A full page of blocked rows is no backlog.
+        let has_found_heads = self.heads.len() > heads_before;
+        Ok(new_page.is_full || (old_page.is_full && has_found_heads))
     }
 
     /// Starts a batch for each topic that has none in flight.
     async fn publish(&mut self) -> Result<()> {
-        let mut total: usize = self.in_flight.values().map(|batch| batch.bytes).sum();
+        let mut total_bytes: usize = self.in_flight.values().map(|batch| batch.bytes).sum();
         let mut batches = BTreeMap::new();
         for head in self.heads.values().filter(|it| !self.in_flight.contains_key(&it.topic)) {
-            if total >= TOTAL_BYTES {
+            if total_bytes >= TOTAL_BYTES {
                 break;
             }
 
@@ -233,14 +268,15 @@ impl<'a> Relay<'a> {
             if numbers.len() < rows_max && *bytes < TOPIC_BYTES {
                 numbers.push(head.n);
                 *bytes += head.bytes;
-                total += head.bytes;
+                total_bytes += head.bytes;
             }
         }
 
         for (topic, (numbers, bytes)) in batches {
             let rows = self.table.load(&topic, &numbers).await?;
             let producer = self.producer;
-            self.in_flight.insert(topic.clone(), Batch { numbers, bytes, started: Instant::now() });
+            self.in_flight
+                .insert(topic.clone(), Batch { numbers, bytes, started_at: Instant::now() });
             self.outcomes.push(Box::pin(async move {
                 let outcome = row::publish(producer, &topic, rows).await;
                 (topic, outcome)
@@ -251,17 +287,22 @@ impl<'a> Relay<'a> {
 
     /// Records the outcome of a topic's batch in the table.
     async fn settle(&mut self, topic: String, outcome: Outcome) -> Result<()> {
-        for n in self.in_flight.remove(&topic).into_iter().flat_map(|batch| batch.numbers) {
-            self.heads.remove(&n);
+        if let Some(batch) = self.in_flight.remove(&topic) {
+            for n in &batch.numbers {
+                self.heads.remove(n);
+            }
         }
 
         if !outcome.stored.is_empty() {
             // Newer rows are left to the scan, or busy keys could keep it from ever running.
-            let next = self.table.delete(&outcome.stored).await?.into_iter();
-            self.heads.extend(next.filter(|it| it.n <= self.newest).map(|head| (head.n, head)));
+            for head in self.table.delete(&outcome.stored).await? {
+                if head.n <= self.newest_scanned {
+                    self.heads.insert(head.n, head);
+                }
+            }
         }
 
-        if let [(n, reason), others @ ..] = &outcome.rejected[..] {
+        if let [Rejection { n, reason }, others @ ..] = &outcome.rejected[..] {
             self.table.reject(&outcome.rejected).await?;
             let others = others.len();
             error!(
@@ -274,13 +315,20 @@ impl<'a> Relay<'a> {
 
         if let Some(error) = outcome.failure {
             let now = Instant::now();
-            let mut reminder = self.failing.get(&topic).map_or(now, |it| it.reminder);
-            if is_due(&mut reminder, REMINDER) {
+            let mut reminder = self
+                .failing
+                .get(&topic)
+                .map_or_else(|| Timer::due_now(REMINDER), |failing| failing.reminder);
+            if reminder.is_due() {
+                reminder.restart();
                 warn!(topic, %error, "cannot publish; the topic's rows wait and are retried");
             }
-            self.failing.insert(topic, Failing { retry: now + PAUSE, reminder });
-        } else if self.failing.remove(&topic).is_some() && !outcome.stored.is_empty() {
-            info!(topic, "publishing again");
+            self.failing.insert(topic, Failing { retry_at: now + PAUSE, reminder });
+        } else {
+            let was_failing = self.failing.remove(&topic).is_some();
+            if was_failing && !outcome.stored.is_empty() {
+                info!(topic, "publishing again");
+            }
         }
         Ok(())
     }

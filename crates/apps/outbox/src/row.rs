@@ -20,34 +20,43 @@ const REJECTIONS: [ErrorCode; 8] = [
     ErrorCode::InvalidAppend,
     ErrorCode::StreamDeleted,
 ];
-/// Maximum number of concurrent appends to a store.
-const APPENDS_MAX: usize = 64;
+/// Maximum number of rows that are submitted concurrently. If the topic is an event store, each of
+/// them is a separate append.
+const SUBMISSIONS_MAX: usize = 64;
 
 /// The content of a row.
 pub(crate) struct Row {
+    /// The row's number, which is its primary key.
     pub(crate) n: i64,
     pub(crate) id: String,
     pub(crate) key: Option<String>,
     pub(crate) headers: String,
     pub(crate) created_at: String,
     pub(crate) payload_bytes: usize,
-    /// Also `None` if no topic could accept its size.
+    /// `None` if the column is null, or if the payload is too large for any topic and was not read.
     pub(crate) payload: Option<Bytes>,
+}
+
+/// A row that cannot be published because of its content.
+pub(crate) struct Rejection {
+    pub(crate) n: i64,
+    pub(crate) reason: String,
 }
 
 /// The result of publishing rows to one topic.
 #[derive(Default)]
 pub(crate) struct Outcome {
+    /// The numbers of the rows that the cluster has acknowledged.
     pub(crate) stored: Vec<i64>,
-    pub(crate) rejected: Vec<(i64, String)>,
+    pub(crate) rejected: Vec<Rejection>,
     /// Why the remaining rows must be retried.
     pub(crate) failure: Option<Error>,
 }
 
 impl Outcome {
-    fn fail(&mut self, n: i64, error: Error) {
+    fn record_error(&mut self, n: i64, error: Error) {
         if !error.is_unavailable() && error.code().is_some_and(|it| REJECTIONS.contains(&it)) {
-            self.rejected.push((n, error.to_string()));
+            self.rejected.push(Rejection { n, reason: error.to_string() });
         } else {
             self.failure = Some(error);
         }
@@ -61,36 +70,40 @@ pub(crate) async fn publish(producer: &Producer, topic: &str, rows: Vec<Row>) ->
 
     // The first row is sent alone, because it may have to look the topic up.
     let mut rows = rows.into_iter();
-    let mut count = 1;
+    let mut chunk_rows = 1;
     while !rows.as_slice().is_empty() && outcome.failure.is_none() {
-        let mut submitted = Vec::new();
-        for row in rows.by_ref().take(std::mem::replace(&mut count, APPENDS_MAX)) {
+        let mut submissions = Vec::new();
+        for row in rows.by_ref().take(chunk_rows) {
             let n = row.n;
             match row.into_record(topic) {
-                Ok(record) => submitted.push(producer.submit(record).map(move |it| (n, it))),
-                Err(reason) => outcome.rejected.push((n, reason)),
+                Ok(record) => {
+                    submissions.push(producer.submit(record).map(move |result| (n, result)))
+                }
+                Err(reason) => outcome.rejected.push(Rejection { n, reason }),
             }
         }
 
-        for (n, result) in join_all(submitted).await {
+        for (n, result) in join_all(submissions).await {
             match result {
                 Ok(delivery) => deliveries.push((n, delivery)),
-                Err(error) => outcome.fail(n, error),
+                Err(error) => outcome.record_error(n, error),
             }
         }
+        chunk_rows = SUBMISSIONS_MAX;
     }
 
     for (n, delivery) in deliveries {
         match delivery.await {
             Ok(_) => outcome.stored.push(n),
-            Err(error) => outcome.fail(n, error),
+            Err(error) => outcome.record_error(n, error),
         }
     }
     outcome
 }
 
-/// Whether a value is in the years 2001 to 2286 as milliseconds, which a time in another unit is not.
-fn is_time(value: &Value) -> bool {
+/// Whether a value, read as milliseconds since 1970, is in the years 2001 to 2286. A current time
+/// in seconds or microseconds is far outside that range.
+fn is_time_in_ms(value: &Value) -> bool {
     let ms = value.as_f64().or_else(|| value.as_str()?.trim().parse().ok());
     ms.is_some_and(|it| (1e12..1e13).contains(&it))
 }
@@ -107,7 +120,7 @@ impl Row {
         let Ok(Value::Object(mut headers)) = serde_json::from_str(&self.headers) else {
             return Err("the column headers must be a JSON object with strings as values".into());
         };
-        if headers.get(DUE_HEADER).is_some_and(|it| !it.is_null() && !is_time(it)) {
+        if headers.get(DUE_HEADER).is_some_and(|it| !it.is_null() && !is_time_in_ms(it)) {
             return Err(format!(
                 "the header {DUE_HEADER} must be in milliseconds since 1970: \
                  use extract(epoch FROM time) * 1000"
