@@ -37,7 +37,10 @@ fn is_remote(location: &str) -> bool {
 
 pub(crate) fn open(location: &str, path: &Path) -> Result<Arc<dyn ObjectStore>, Error> {
     if let Err(cause) = fs::read_dir(path) {
-        Error::of("open", location, &cause).unless_not_found()?;
+        let error = Error::of("open", location, &cause);
+        if !error.is_not_found() {
+            return Err(error);
+        }
         let why = "the directory does not exist; check the path, and that its volume is mounted";
         return Err(Error::new(ErrorKind::NoLocation, "open", location, why));
     }
@@ -50,35 +53,54 @@ pub(crate) fn open(location: &str, path: &Path) -> Result<Arc<dyn ObjectStore>, 
 /// Creates a directory durably. Only its owner and group have access, because it will hold events.
 pub(crate) fn create(path: &Path) -> io::Result<()> {
     let path = std::path::absolute(path)?;
-    let missing = path.ancestors().take_while(|it| !it.exists()).count();
-    if missing > 0 {
+    let missing_levels = path.ancestors().take_while(|it| !it.exists()).count();
+    if missing_levels > 0 {
         DirBuilder::new().recursive(true).mode(0o770).create(&path)?;
     }
-    path.ancestors().skip(1).take(missing).try_for_each(|parent| File::open(parent)?.sync_all())
+
+    // A new directory is durable once its parent is flushed.
+    for parent in path.ancestors().skip(1).take(missing_levels) {
+        File::open(parent)?.sync_all()?;
+    }
+    Ok(())
+}
+
+/// Deletes the temporary files in and below a folder that were last written before `before`.
+pub(crate) fn delete_partial(folder: &Path, before: TimestampMs) -> io::Result<()> {
+    ignore_missing(visit_folder(folder, before))
+}
+
+fn visit_folder(folder: &Path, before: TimestampMs) -> io::Result<()> {
+    for entry in fs::read_dir(folder)? {
+        ignore_missing(visit_entry(&entry?, before))?;
+    }
+    Ok(())
+}
+
+fn visit_entry(entry: &fs::DirEntry, before: TimestampMs) -> io::Result<()> {
+    if entry.file_type()?.is_dir() {
+        return visit_folder(&entry.path(), before);
+    }
+    if !entry.file_name().to_str().is_some_and(is_temporary) {
+        return Ok(());
+    }
+
+    let modified = TimestampMs::new(entry.metadata()?.mtime().saturating_mul(1000));
+    if modified < before {
+        fs::remove_file(entry.path())?;
+    }
+    Ok(())
 }
 
 /// `object_store` writes an object to `NAME#NUMBER`, and then renames it.
-pub(crate) fn delete_partial(folder: &Path, before: TimestampMs) -> io::Result<()> {
-    let visit = |entry: fs::DirEntry| {
-        if entry.file_type()?.is_dir() {
-            return delete_partial(&entry.path(), before);
-        }
+fn is_temporary(name: &str) -> bool {
+    name.split_once('#').is_some_and(|(_, number)| number.parse::<u32>().is_ok())
+}
 
-        let name = entry.file_name();
-        let parts = name.to_str().and_then(|name| name.split_once('#'));
-        if parts.is_some_and(|(_, number)| number.parse::<u32>().is_ok())
-            && TimestampMs::new(entry.metadata()?.mtime().saturating_mul(1000)) < before
-        {
-            fs::remove_file(entry.path())?;
-        }
-        Ok(())
-    };
-
-    // Another process may rename or delete a file at any time.
-    let unless_missing = |error: io::Error| {
-        if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) }
-    };
-    fs::read_dir(folder)
-        .and_then(|mut all| all.try_for_each(|entry| visit(entry?).or_else(unless_missing)))
-        .or_else(unless_missing)
+/// Another process may rename or delete a file at any time.
+fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        result => result,
+    }
 }

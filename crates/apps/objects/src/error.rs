@@ -58,39 +58,45 @@ impl Error {
     /// Classifies an error of the library or of the operating system.
     pub(crate) fn of(action: &str, url: &str, error: &Cause) -> Self {
         let chain = || std::iter::successors(Some(error), |&cause| cause.source());
-        let root = chain().last().unwrap_or(error).to_string();
+        let root_cause = chain().last().unwrap_or(error).to_string();
         // The library exposes an S3 error code only as part of the response's body.
-        let code = element(&root, "Code");
+        let code = element_text(&root_cause, "Code");
 
         let (kind, advice) = if chain().any(|cause| cause.is::<HttpError>()) {
             (ErrorKind::Unavailable, "check the network, AWS_ENDPOINT_URL and AWS_REGION")
         } else if let Some(cause) = chain().find_map(|cause| cause.downcast_ref::<io::Error>()) {
-            of_file(cause.kind())
+            classify_io(cause.kind())
         } else {
-            of_s3(code.or_else(|| implied_code(error.downcast_ref()?)).unwrap_or_default())
+            classify_s3(code.or_else(|| implied_code(error.downcast_ref()?)).unwrap_or_default())
         };
 
-        let cause = match code.zip(element(&root, "Message")) {
-            _ if kind == ErrorKind::NotFound => "it does not exist".to_owned(),
-            Some((code, message)) => format!("{} ({code})", message.trim_end_matches('.')),
-            None => root,
+        let full_cause = if kind == ErrorKind::NotFound {
+            "it does not exist".to_owned()
+        } else if let Some(code) = code
+            && let Some(message) = element_text(&root_cause, "Message")
+        {
+            format!("{} ({code})", message.trim_end_matches('.'))
+        } else {
+            root_cause
         };
         let cause: String =
-            cause.chars().filter(|it| !it.is_control()).take(CAUSE_CHARS_MAX).collect();
-        Self::new(kind, action, url, &cause).and(advice)
+            full_cause.chars().filter(|it| !it.is_control()).take(CAUSE_CHARS_MAX).collect();
+        Self::new(kind, action, url, &cause).with_advice(advice)
     }
 
-    pub(crate) fn and(self, advice: &str) -> Self {
+    pub(crate) fn with_advice(self, advice: &str) -> Self {
         Self { kind: self.kind, message: format!("{}; {advice}", self.message) }
     }
 
-    pub(crate) fn unless_not_found(self) -> Result<(), Self> {
+    pub(crate) fn ignore_not_found(self) -> Result<(), Self> {
         if self.is_not_found() { Ok(()) } else { Err(self) }
     }
 }
 
-fn element<'a>(xml: &'a str, name: &str) -> Option<&'a str> {
-    Some(xml.split_once(&format!("<{name}>"))?.1.split_once('<')?.0)
+fn element_text<'a>(xml: &'a str, name: &str) -> Option<&'a str> {
+    let (_, after_tag) = xml.split_once(&format!("<{name}>"))?;
+    let (text, _) = after_tag.split_once('<')?;
+    Some(text)
 }
 
 /// The code of a response without a body.
@@ -99,10 +105,14 @@ fn implied_code(error: &object_store::Error) -> Option<&'static str> {
     if matches!(error, NotFound { .. }) {
         return Some("NoSuchKey");
     }
-    matches!(error, PermissionDenied { .. } | Unauthenticated { .. }).then_some("AccessDenied")
+    if matches!(error, PermissionDenied { .. } | Unauthenticated { .. }) {
+        return Some("AccessDenied");
+    }
+    None
 }
 
-fn of_file(kind: io::ErrorKind) -> (ErrorKind, &'static str) {
+/// The kind and the advice for an error of the file system.
+fn classify_io(kind: io::ErrorKind) -> (ErrorKind, &'static str) {
     use io::ErrorKind::{PermissionDenied, QuotaExceeded, ReadOnlyFilesystem, StorageFull};
     if kind == io::ErrorKind::NotFound {
         (ErrorKind::NotFound, "check the path, and whether another program deletes files there")
@@ -115,7 +125,8 @@ fn of_file(kind: io::ErrorKind) -> (ErrorKind, &'static str) {
     }
 }
 
-fn of_s3(code: &str) -> (ErrorKind, &'static str) {
+/// The kind and the advice for an S3 error code, which is empty if the response has none.
+fn classify_s3(code: &str) -> (ErrorKind, &'static str) {
     match code {
         "NoSuchKey" => (ErrorKind::NotFound, "check that no rule of the bucket expires objects"),
         "NoSuchBucket" => (ErrorKind::NoLocation, "create the bucket, or correct its name"),

@@ -66,8 +66,10 @@ impl Objects {
 
     /// Writes an object, and replaces one of the same name.
     pub async fn put(&self, name: &str, content: Bytes) -> Result<(), Error> {
-        let written = self.store.put(&self.path(name)?, content.into()).await;
-        written.map(drop).map_err(|cause| self.error("write", name, &cause))
+        match self.store.put(&self.path(name)?, content.into()).await {
+            Ok(_) => Ok(()),
+            Err(cause) => Err(self.error("write", name, &cause)),
+        }
     }
 
     /// Writes an object if its name is free, and returns whether it was.
@@ -83,8 +85,8 @@ impl Objects {
 
     /// Reads an object, unless it is larger than `bytes_max`.
     pub async fn get(&self, name: &str, bytes_max: u64) -> Result<Bytes, Error> {
-        let failed = |cause: object_store::Error| self.error("read", name, &cause);
-        let object = self.store.get(&self.path(name)?).await.map_err(failed)?;
+        let read_error = |cause: object_store::Error| self.error("read", name, &cause);
+        let object = self.store.get(&self.path(name)?).await.map_err(read_error)?;
         if object.meta.size > bytes_max {
             let why = format!(
                 "it has {} bytes, but at most {bytes_max} are expected; check whether another \
@@ -94,14 +96,17 @@ impl Objects {
             return Err(Error::new(ErrorKind::TooLarge, "read", &self.url(name), &why));
         }
 
-        object.bytes().await.map_err(failed)
+        object.bytes().await.map_err(read_error)
     }
 
     /// The size and time of an object, if it exists.
     pub async fn head(&self, name: &str) -> Result<Option<Entry>, Error> {
         match self.store.head(&self.path(name)?).await {
             Ok(meta) => Ok(Some(meta.into())),
-            Err(cause) => self.error("read", name, &cause).unless_not_found().map(|()| None),
+            Err(cause) => {
+                self.error("read", name, &cause).ignore_not_found()?;
+                Ok(None)
+            }
         }
     }
 
@@ -126,8 +131,10 @@ impl Objects {
 
     /// Deletes an object, if it exists.
     pub async fn delete(&self, name: &str) -> Result<(), Error> {
-        let deleted = self.store.delete(&self.path(name)?).await;
-        deleted.or_else(|cause| self.error("delete", name, &cause).unless_not_found())
+        match self.store.delete(&self.path(name)?).await {
+            Ok(()) => Ok(()),
+            Err(cause) => self.error("delete", name, &cause).ignore_not_found(),
+        }
     }
 
     /// Deletes the temporary files below `prefix` that were last written before `before`. A process
@@ -137,7 +144,7 @@ impl Objects {
         let folder = root.join(String::from(self.path(prefix)?));
         tokio::task::spawn_blocking(move || directory::delete_partial(&folder, before))
             .await
-            .unwrap_or_else(|stopped| Err(stopped.into()))
+            .unwrap_or_else(|join_error| Err(join_error.into()))
             .map_err(|cause| Error::of("delete temporary files in", &self.url(prefix), &cause))
     }
 

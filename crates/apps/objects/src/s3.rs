@@ -20,7 +20,7 @@ pub(crate) async fn open(location: &str) -> Result<Arc<dyn ObjectStore>, Error> 
     let invalid = |why: String| Error::invalid(location, &why);
     let rest = location.trim_start_matches("s3://");
     let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
-    if !is_name(bucket) {
+    if !is_bucket_name(bucket) {
         let why = "a bucket's name has only letters, digits, `.`, `_` and `-`; set credentials \
                    with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, and a server with \
                    AWS_ENDPOINT_URL";
@@ -50,18 +50,17 @@ pub(crate) async fn open(location: &str) -> Result<Arc<dyn ObjectStore>, Error> 
         return Err(Error::new(ErrorKind::NoLocation, "open", location, why));
     }
 
+    if has_key {
+        return Err(error);
+    }
     // Without a key, the library queries the cloud's metadata service, and reports only that.
-    Err(if has_key {
-        error
-    } else {
-        error.and(
-            "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, unless this machine has a role; \
-             AWS profiles (AWS_PROFILE, ~/.aws) are not read",
-        )
-    })
+    Err(error.with_advice(
+        "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, unless this machine has a role; \
+         AWS profiles (AWS_PROFILE, ~/.aws) are not read",
+    ))
 }
 
-fn is_name(text: &str) -> bool {
+fn is_bucket_name(text: &str) -> bool {
     !text.is_empty() && text.chars().all(|it| it.is_ascii_alphanumeric() || "._-".contains(it))
 }
 
@@ -87,12 +86,13 @@ fn from_environment() -> Result<AmazonS3Builder, String> {
 
     let endpoint =
         [Key::S3Endpoint, Key::Endpoint].iter().find_map(|key| builder.get_config_value(key));
-    match endpoint {
+    let Some(url) = endpoint else { return Ok(builder) };
+    if url.starts_with("https://") {
+        Ok(builder)
+    } else if url.starts_with("http://") {
         // As with the AWS command line, such an address is enough to select plain HTTP.
-        Some(url) if url.starts_with("http://") => Ok(builder.with_allow_http(true)),
-        Some(url) if !url.starts_with("https://") => {
-            Err(format!("AWS_ENDPOINT_URL is {url:?}, but must start with https:// or http://"))
-        }
-        Some(_) | None => Ok(builder),
+        Ok(builder.with_allow_http(true))
+    } else {
+        Err(format!("AWS_ENDPOINT_URL is {url:?}, but must start with https:// or http://"))
     }
 }
