@@ -131,8 +131,8 @@ impl Row {
             headers.insert("ce_id".to_owned(), self.id.into());
         }
         let event_type = headers.get("ce_type").and_then(Value::as_str).map(str::to_owned);
-        if event_type.is_some() {
-            headers.entry("ce_time").or_insert_with(|| self.created_at.into());
+        if event_type.is_some() && headers.get("ce_time").is_none_or(Value::is_null) {
+            headers.insert("ce_time".to_owned(), self.created_at.into());
         }
 
         let key = self.key.map(Bytes::from);
@@ -151,5 +151,31 @@ impl Row {
 
         let Some(event_type) = event_type else { return Ok(record) };
         quipu_events::add_envelope(record, crate::SERVICE, &event_type).map_err(|it| it.to_string())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quipu_client::RecordHeader;
+
+    use super::*;
+
+    #[test]
+    fn a_typed_event_with_a_null_time_gets_the_time_of_its_row() {
+        let created_at = "2026-01-01T00:00:00Z";
+        let row = Row {
+            n: 1,
+            id: "fee-1".to_owned(),
+            key: None,
+            headers: r#"{"ce_type": "FeePaid", "ce_time": null}"#.to_owned(),
+            created_at: created_at.to_owned(),
+            payload_bytes: 0,
+            payload: None,
+        };
+
+        let record = row.into_record("fees").unwrap();
+
+        let time = RecordHeader::new("ce_time", Some(created_at.into()));
+        assert!(record.headers.contains(&time), "{:?}", record.headers);
     }
 }
