@@ -19,86 +19,90 @@ pub use issuers::{issuer, user_group};
 pub fn role(global: &Global, verb: RoleVerb) -> anyhow::Result<()> {
     with_admin(global, async |admin| match verb {
         RoleVerb::Set { name, allow, deny } => {
-            let done =
+            let message =
                 format!("role {name} has {} allow and {} deny rules", allow.len(), deny.len());
             let role = Role { name, allow, deny, is_built_in: false };
-            change(admin, AccessChange::SetRole(role), &done).await
+            apply_change(admin, AccessChange::SetRole(role), &message).await
         }
-        RoleVerb::List => list(
-            global,
-            &admin.list_access().await?.0,
-            &["role", "allow", "deny", "built in"],
-            |role| {
+        RoleVerb::List => {
+            let (roles, _) = admin.list_access().await?;
+            list(global, &roles, &["role", "allow", "deny", "built in"], |role| {
                 vec![
                     role.name.clone(),
                     role.allow.join(" "),
                     role.deny.join(" "),
-                    yes(role.is_built_in),
+                    yes_or_blank(role.is_built_in),
                 ]
-            },
-        ),
+            })
+        }
         RoleVerb::Delete(Deletion { name, yes }) => {
             confirm(&name, yes, "removes the role from all users and user groups")?;
-            let done = format!("role {name} is deleted");
-            change(admin, AccessChange::DeleteRole(name), &done).await
+            let message = format!("role {name} is deleted");
+            apply_change(admin, AccessChange::DeleteRole(name), &message).await
         }
     })
 }
 
 /// Runs `quipu user`.
 pub fn user(global: &Global, verb: UserVerb) -> anyhow::Result<()> {
-    with_admin(global, async |admin| {
-        let (done, requested) = match verb {
-            UserVerb::Set { name, roles: Roles { role: roles } } => {
-                let listed = if roles.is_empty() {
-                    "no role".to_owned()
-                } else {
-                    format!("the roles {}", roles.join(", "))
-                };
-
-                let user = User { name: name.clone(), roles, is_disabled: false };
-                let roles = user.roles.clone();
-                change(admin, AccessChange::SetUser(user), &format!("user {name} has {listed}"))
-                    .await?;
-                if governs_without_role(admin, &name, &roles).await.unwrap_or(false) {
-                    output::note(&format!(
-                        "{name} may still do everything, because it is in auth.admins"
-                    ));
-                }
-                return Ok(());
-            }
-            UserVerb::List => {
-                return list(
-                    global,
-                    &admin.list_access().await?.1,
-                    &["user", "roles", "disabled"],
-                    |user| vec![user.name.clone(), user.roles.join(" "), yes(user.is_disabled)],
-                );
-            }
-            UserVerb::Disable { name } => {
-                (format!("user {name} is disabled"), AccessChange::DisableUser(name))
-            }
-            UserVerb::Enable { name } => {
-                (format!("user {name} is enabled"), AccessChange::EnableUser(name))
-            }
-            UserVerb::Delete(Deletion { name, yes }) => {
-                confirm(&name, yes, "deletes the user and revokes its tokens")?;
-                (format!("user {name} is deleted"), AccessChange::DeleteUser(name))
-            }
-        };
-
-        let (AccessChange::DisableUser(name) | AccessChange::DeleteUser(name)) = requested.clone()
-        else {
-            return change(admin, requested, &done).await;
-        };
-
-        // The list comes first, because the caller may be the user that is locked out.
-        let mut left = descendants(admin, |it| it.creator.as_ref() == Some(&name)).await?;
-        left.retain(|it| it.user != name);
-        change(admin, requested, &done).await?;
-        warn_if_valid(&left);
-        Ok(())
+    with_admin(global, async |admin| match verb {
+        UserVerb::Set { name, roles: Roles { role: roles } } => {
+            set_user(admin, &name, &roles).await
+        }
+        UserVerb::List => {
+            let (_, users) = admin.list_access().await?;
+            list(global, &users, &["user", "roles", "disabled"], |user| {
+                vec![user.name.clone(), user.roles.join(" "), yes_or_blank(user.is_disabled)]
+            })
+        }
+        UserVerb::Disable { name } => {
+            let message = format!("user {name} is disabled");
+            lock_out(admin, &name, AccessChange::DisableUser(name.clone()), &message).await
+        }
+        UserVerb::Enable { name } => {
+            let message = format!("user {name} is enabled");
+            apply_change(admin, AccessChange::EnableUser(name), &message).await
+        }
+        UserVerb::Delete(Deletion { name, yes }) => {
+            confirm(&name, yes, "deletes the user and revokes its tokens")?;
+            let message = format!("user {name} is deleted");
+            lock_out(admin, &name, AccessChange::DeleteUser(name.clone()), &message).await
+        }
     })
+}
+
+async fn set_user(admin: &Admin, name: &str, roles: &[String]) -> anyhow::Result<()> {
+    let role_list = if roles.is_empty() {
+        "no role".to_owned()
+    } else {
+        format!("the roles {}", roles.join(", "))
+    };
+    let message = format!("user {name} has {role_list}");
+    let user = User { name: name.to_owned(), roles: roles.to_vec(), is_disabled: false };
+    apply_change(admin, AccessChange::SetUser(user), &message).await?;
+
+    // The user is already set, so a failure of this check must not fail the command.
+    if governs_without_role(admin, name, roles).await.unwrap_or(false) {
+        output::note(&format!("{name} may still do everything, because it is in auth.admins"));
+    }
+    Ok(())
+}
+
+/// Disables or deletes a user, and warns of the tokens that it has created for other users.
+async fn lock_out(
+    admin: &Admin,
+    user: &str,
+    change: AccessChange,
+    message: &str,
+) -> anyhow::Result<()> {
+    // The tokens are listed first, because the caller may be the user that is locked out.
+    let mut remaining_tokens =
+        descendants(admin, |token| token.creator.as_deref() == Some(user)).await?;
+    remaining_tokens.retain(|token| token.user != user);
+
+    apply_change(admin, change, message).await?;
+    warn_if_valid(&remaining_tokens);
+    Ok(())
 }
 
 /// The selected tokens, and all that were created through them.
@@ -117,8 +121,10 @@ async fn descendants(
 }
 
 /// Services may depend on the tokens that outlast their creator, so they are not revoked with it.
-fn warn_if_valid(left: &[Token]) {
-    for Token { id, user, .. } in left.iter().filter(|it| !it.is_revoked && !is_expired(it)) {
+fn warn_if_valid(remaining_tokens: &[Token]) {
+    for Token { id, user, .. } in
+        remaining_tokens.iter().filter(|it| !it.is_revoked && !is_expired(it))
+    {
         output::note(&format!(
             "warning: it leaves a token for {user}, which stays valid: quipu token revoke {id}"
         ));
@@ -126,8 +132,11 @@ fn warn_if_valid(left: &[Token]) {
 }
 
 fn created_by(token: &Token) -> String {
-    let by = token.creator.as_ref().or(token.parent.as_ref()).cloned().unwrap_or_default();
-    token.creator_token.as_ref().map(|id| format!("{by} with token {id}")).unwrap_or(by)
+    let creator = token.creator.as_ref().or(token.parent.as_ref()).cloned().unwrap_or_default();
+    match &token.creator_token {
+        Some(id) => format!("{creator} with token {id}"),
+        None => creator,
+    }
 }
 
 fn is_expired(token: &Token) -> bool {
@@ -173,10 +182,11 @@ pub fn token(global: &Global, verb: TokenVerb) -> anyhow::Result<()> {
         TokenVerb::Revoke { id } => {
             // Accept a whole token too, such as one that was found in a repository.
             let id = id.strip_prefix("qt_").and_then(|rest| rest.split('_').next()).unwrap_or(&id);
-            let left = descendants(admin, |it| it.creator_token.as_deref() == Some(id)).await?;
+            let remaining_tokens =
+                descendants(admin, |it| it.creator_token.as_deref() == Some(id)).await?;
             admin.revoke_token(id).await?;
             output::note(&format!("token {id} is revoked"));
-            warn_if_valid(&left);
+            warn_if_valid(&remaining_tokens);
             Ok(())
         }
     })
@@ -186,26 +196,26 @@ pub fn token(global: &Global, verb: TokenVerb) -> anyhow::Result<()> {
 pub fn access(global: &Global, verb: AccessVerb) -> anyhow::Result<()> {
     with_admin(global, async |admin| match verb {
         AccessVerb::Whoami => {
-            let me = admin.who_am_i().await?;
+            let caller = admin.who_am_i().await?;
             if global.output == Format::Json {
-                return output::json(&me);
+                return output::json(&caller);
             }
 
             let mut columns = vec![
-                ("principal", me.principal.clone()),
-                ("credential", me.credential.clone()),
-                ("expires", expiry(me.expires_ms)),
-                ("roles", me.roles.join(" ")),
-                ("auth.client", me.enforcement.clone()),
+                ("principal", caller.principal.clone()),
+                ("credential", caller.credential.clone()),
+                ("expires", expiry(caller.expires_ms)),
+                ("roles", caller.roles.join(" ")),
+                ("auth.client", caller.enforcement.clone()),
             ];
             let optional = [
-                ("user groups", me.groups.join(" ")),
-                ("tenant", me.tenant.clone().unwrap_or_default()),
-                ("scopes", me.scopes.join(" ")),
+                ("user groups", caller.groups.join(" ")),
+                ("tenant", caller.tenant.clone().unwrap_or_default()),
+                ("scopes", caller.scopes.join(" ")),
             ];
             columns.extend(optional.into_iter().filter(|(_, cell)| !cell.is_empty()));
             let (header, row): (Vec<&str>, Vec<String>) = columns.into_iter().unzip();
-            list(global, &[me], &header, |_| row.clone())
+            list(global, &[caller], &header, |_| row.clone())
         }
         AccessVerb::Login => {
             let (token, secret) = admin.login().await?;
@@ -223,7 +233,7 @@ pub fn access(global: &Global, verb: AccessVerb) -> anyhow::Result<()> {
             }
 
             warn_if_open(admin).await;
-            if verdict.is_allowed { Ok(()) } else { Err(Failure::with_code(DENIED, "")) }
+            if verdict.is_allowed { Ok(()) } else { Err(Failure::silent(DENIED)) }
         }
         AccessVerb::Denied { since } => {
             let now = TimestampMs::new(wall_ms());
@@ -246,16 +256,14 @@ pub fn access(global: &Global, verb: AccessVerb) -> anyhow::Result<()> {
                 global,
                 &denials,
                 &["principal", "permission", "address", "node", "count", "last"],
-                |it| {
-                    let node = it.node.to_string();
-                    let count = it.count.to_string();
+                |denial| {
                     vec![
-                        it.principal.clone(),
-                        it.permission.clone(),
-                        it.address.clone(),
-                        node,
-                        count,
-                        time(it.last_ms),
+                        denial.principal.clone(),
+                        denial.permission.clone(),
+                        denial.address.clone(),
+                        denial.node.to_string(),
+                        denial.count.to_string(),
+                        time(denial.last_ms),
                     ]
                 },
             )
@@ -285,9 +293,9 @@ fn with_admin(
     connect::block_on(async { run(&connect::client(global).await?.admin()).await })
 }
 
-async fn change(admin: &Admin, change: AccessChange, done: &str) -> anyhow::Result<()> {
+async fn apply_change(admin: &Admin, change: AccessChange, message: &str) -> anyhow::Result<()> {
     admin.change_access(vec![change]).await?;
-    output::note(done);
+    output::note(message);
     warn_if_open(admin).await;
     Ok(())
 }
@@ -299,24 +307,28 @@ async fn governs_without_role(admin: &Admin, user: &str, roles: &[String]) -> an
     if !admin.test_access(Some(user), GOVERN).await?.is_allowed {
         return Ok(false);
     }
-    let (all, _) = admin.list_access().await?;
-    let own = all.iter().filter(|role| roles.contains(&role.name));
-    Ok(!own.flat_map(|role| &role.allow).any(|rule| rule == GOVERN))
+    let (all_roles, _) = admin.list_access().await?;
+    let has_rule = all_roles
+        .iter()
+        .filter(|role| roles.contains(&role.name))
+        .flat_map(|role| &role.allow)
+        .any(|rule| rule == GOVERN);
+    Ok(!has_rule)
 }
 
 /// Points out that rules have no effect, so that a user does not rely on them.
 async fn warn_if_open(admin: &Admin) {
-    if let Ok(me) = admin.who_am_i().await
-        && me.enforcement != "require"
+    if let Ok(caller) = admin.who_am_i().await
+        && caller.enforcement != "require"
     {
         output::note(&format!(
             "note: rules are not enforced, because auth.client is {}",
-            me.enforcement
+            caller.enforcement
         ));
     }
 }
 
-fn yes(is_true: bool) -> String {
+fn yes_or_blank(is_true: bool) -> String {
     if is_true { "yes" } else { "" }.to_owned()
 }
 

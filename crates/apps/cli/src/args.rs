@@ -96,27 +96,27 @@ impl Invocation {
     ///
     /// # Errors
     /// A usage error, or the help text that was requested.
-    pub fn of<W>(words: impl IntoIterator<Item = W>) -> Result<Self, clap::Error>
+    pub fn of<W>(arguments: impl IntoIterator<Item = W>) -> Result<Self, clap::Error>
     where
         W: Into<OsString> + Clone,
     {
-        Self::with_version(env!("CARGO_PKG_VERSION"), words)
+        Self::with_version(env!("CARGO_PKG_VERSION"), arguments)
     }
 
     /// Like [`Self::of`], with the text that `--version` prints.
     pub fn with_version<W>(
         version: &'static str,
-        words: impl IntoIterator<Item = W>,
+        arguments: impl IntoIterator<Item = W>,
     ) -> Result<Self, clap::Error>
     where
         W: Into<OsString> + Clone,
     {
-        let words = Vec::from_iter(words);
+        let arguments = Vec::from_iter(arguments);
         let program = || help::program().version(version);
-        let matches = match program().try_get_matches_from(words.clone()) {
+        let matches = match program().try_get_matches_from(arguments.clone()) {
             // clap prints the help only if there is no argument, and counts a variable as one.
             Err(error) if error.kind() == ErrorKind::MissingSubcommand => {
-                program().mut_args(|arg| arg.env(None)).try_get_matches_from(words)
+                program().mut_args(|arg| arg.env(None)).try_get_matches_from(arguments)
             }
             parsed => parsed,
         }?;
@@ -125,7 +125,7 @@ impl Invocation {
         }
 
         let mut invocation = Self::from_arg_matches(&matches)?;
-        invocation.global.choose(&matches)?;
+        invocation.global.select_cluster(&matches)?;
         unused::reject(&matches, invocation.global.output)?;
         Ok(invocation)
     }
@@ -147,14 +147,14 @@ pub struct Global {
     pub output: Format,
     /// `--servers …` or `--context …`, if one was given on the command line.
     #[arg(skip)]
-    typed: Option<String>,
+    cluster_flag: Option<String>,
     /// TLS and login.
     #[command(flatten)]
     pub credentials: Credentials,
 }
 
 /// Subcommands that appear in hints and connect to a cluster.
-const HINTED: [&str; 10] = [
+const HINTED_COMMANDS: [&str; 10] = [
     "cluster",
     "dlq",
     "doctor",
@@ -170,14 +170,16 @@ const HINTED: [&str; 10] = [
 impl Global {
     /// Resolves `--servers` and `--context`, which both select a cluster. A flag on the command
     /// line takes precedence over an environment variable.
-    fn choose(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
-        let typed = |name| {
-            let is_typed = matches.value_source(name) == Some(ValueSource::CommandLine);
-            let value = matches.get_one::<String>(name).filter(|_| is_typed)?;
+    fn select_cluster(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        let explicit_flag = |name| {
+            if matches.value_source(name) != Some(ValueSource::CommandLine) {
+                return None;
+            }
+            let value = matches.get_one::<String>(name)?;
             Some(format!("--{name} {}", quoted(value)))
         };
 
-        self.typed = match (typed("servers"), typed("context")) {
+        self.cluster_flag = match (explicit_flag("servers"), explicit_flag("context")) {
             (Some(_), Some(_)) => {
                 let why = "--servers and --context both select a cluster: give only one";
                 return Err(Invocation::command().error(ErrorKind::ArgumentConflict, why));
@@ -195,10 +197,14 @@ impl Global {
     /// cluster when they are copied.
     #[must_use]
     pub fn hint(&self, text: &str) -> String {
-        let Some(typed) = &self.typed else { return text.to_owned() };
-        HINTED.iter().fold(text.to_owned(), |text, verb| {
-            text.replace(&format!("quipu {verb}"), &format!("quipu {typed} {verb}"))
-        })
+        let mut hint = text.to_owned();
+        if let Some(flag) = &self.cluster_flag {
+            for command in HINTED_COMMANDS {
+                hint =
+                    hint.replace(&format!("quipu {command}"), &format!("quipu {flag} {command}"));
+            }
+        }
+        hint
     }
 }
 
@@ -460,11 +466,11 @@ pub struct ServeCommand {
     /// Skip this entry of a shard's log if it cannot be decoded. Use this for a shard that stopped
     /// at such an entry; `quipu doctor` shows which entry it is. Pass the flag on every node that
     /// has a replica of the shard. May be repeated.
-    #[arg(long, value_name = "SHARD:INDEX", value_parser = skipped_entry)]
+    #[arg(long, value_name = "SHARD:INDEX", value_parser = parse_skipped_entry)]
     pub skip_entry: Vec<(ShardId, LogIndex)>,
 }
 
-fn skipped_entry(text: &str) -> Result<(ShardId, LogIndex), String> {
+fn parse_skipped_entry(text: &str) -> Result<(ShardId, LogIndex), String> {
     let (shard, index) = text.split_once(':').ok_or("expected SHARD:INDEX, such as 3:1234")?;
     let shard = shard.parse::<ShardId>().map_err(|error| format!("shard {shard:?}: {error}"))?;
     let index = index.parse::<u64>().map_err(|error| format!("index {index:?}: {error}"))?;

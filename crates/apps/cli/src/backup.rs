@@ -25,23 +25,24 @@ pub fn run(global: &Global, verb: BackupVerb) -> Result<()> {
     connect::block_on(Box::pin(async {
         match verb {
             BackupVerb::Create { location, exclude, keep } => {
-                create(global, &location, &exclude, rule(&keep)?).await
+                create(global, &location, &exclude, parse_keep(&keep)?).await
             }
             BackupVerb::Restore(args) => restore::run(global, args).await,
             BackupVerb::List(source) => list(global, &source).await,
             BackupVerb::Verify { source, at: time, thorough } => {
-                verify(global, &source, at(time.as_deref())?, thorough).await
+                verify(global, &source, parse_at(time.as_deref())?, thorough).await
             }
             BackupVerb::Prune { source, keep, dry_run } => {
-                let keep = rule(&keep)?.expect("the parser requires a rule");
+                let keep = parse_keep(&keep)?.expect("the parser requires a rule");
                 let repository = open(&source.location, source.cluster).await?;
-                let pruned = prune(&repository, keep, now(), dry_run).await?;
+                let mode = if dry_run { PruneMode::DryRun } else { PruneMode::Delete };
+                let pruned = prune(&repository, keep, now(), mode).await?;
                 match global.output {
-                    Format::Json => output::json(&pruned_document(&pruned, dry_run)),
+                    Format::Json => output::json(&pruned_document(&pruned, mode)),
                     Format::Raw => {
                         pruned.backups.iter().try_for_each(|it| output::line(&time(*it)))
                     }
-                    Format::Table => print_pruned(&pruned, dry_run),
+                    Format::Table => print_pruned(&pruned, mode),
                 }
             }
         }
@@ -53,7 +54,7 @@ pub(crate) async fn open(location: &str, cluster: Option<ClusterId>) -> Result<R
 }
 
 /// Parses `--at`.
-pub(crate) fn at(text: Option<&str>) -> Result<Option<TimestampMs>> {
+pub(crate) fn parse_at(text: Option<&str>) -> Result<Option<TimestampMs>> {
     text.map(|text| start_point::past("--at", text, now())).transpose()
 }
 
@@ -61,7 +62,7 @@ fn now() -> TimestampMs {
     TimestampMs::new(Clock::system().wall_ms())
 }
 
-fn rule(args: &KeepArgs) -> Result<Option<Keep>> {
+fn parse_keep(args: &KeepArgs) -> Result<Option<Keep>> {
     if args.keep.is_none() && args.keep_daily.is_none() {
         ensure!(args.grace.is_none(), Failure::usage("--grace needs --keep or --keep-daily"));
         return Ok(None);
@@ -96,7 +97,7 @@ async fn create(
         Format::Raw => output::line(&taken_at)?,
         Format::Table => output::lines(&format!(
             "created backup {taken_at}: {}\nuploaded {} in {}; writes paused for {pause_ms:.0} ms",
-            described(created.summary),
+            format_summary(created.summary),
             bytes(created.uploaded_bytes),
             counted(created.uploaded_objects, "object"),
         ))?,
@@ -113,15 +114,16 @@ async fn create(
         // the time is capped at the new backup's timestamp plus the time that has elapsed.
         let elapsed_ms = i64::try_from(clock.monotonic().as_millis())?;
         let latest = TimestampMs::new(created.taken_at.get().saturating_add(elapsed_ms));
-        let pruned = tokio::select! {
-            pruned = prune(&created.repository, keep, now().min(latest), false) => pruned,
+        let prune_time = now().min(latest);
+        let result = tokio::select! {
+            result = prune(&created.repository, keep, prune_time, PruneMode::Delete) => result,
             () = stop => Err(Error::Interrupted),
         };
         let pruned =
-            pruned.with_context(|| format!("backup {taken_at} is complete, but pruning failed"))?;
-        document["pruned"] = pruned_document(&pruned, false);
+            result.with_context(|| format!("backup {taken_at} is complete, but pruning failed"))?;
+        document["pruned"] = pruned_document(&pruned, PruneMode::Delete);
         if global.output == Format::Table {
-            print_pruned(&pruned, false)?;
+            print_pruned(&pruned, PruneMode::Delete)?;
         }
     }
     if global.output == Format::Json { output::json(&document) } else { Ok(()) }
@@ -137,15 +139,15 @@ async fn list(global: &Global, source: &BackupLocation) -> Result<()> {
     let mut backups = Vec::new();
     for repository in &repositories {
         let listed = bar.during(repository.listed(&bar)).await?;
-        backups.extend(listed.into_iter().map(|it| (repository, it)));
+        backups.extend(listed.into_iter().map(|backup| (repository, backup)));
     }
     drop(bar);
-    backups.sort_by_key(|(_, it)| it.taken_at);
+    backups.sort_by_key(|(_, backup)| backup.taken_at);
 
     if global.output == Format::Json {
-        let documents = backups.iter().map(|(repository, it)| {
-            let mut document = document(repository, it.taken_at, it.summary);
-            document["problem"] = it.problem.as_ref().map(Error::to_string).into();
+        let documents = backups.iter().map(|(repository, backup)| {
+            let mut document = document(repository, backup.taken_at, backup.summary);
+            document["problem"] = backup.problem.as_ref().map(Error::to_string).into();
             document
         });
         return output::json(&documents.collect::<Vec<_>>());
@@ -157,23 +159,24 @@ async fn list(global: &Global, source: &BackupLocation) -> Result<()> {
         return Ok(());
     }
 
-    let rows = backups.iter().map(|(repository, it)| {
-        let state = match it.problem {
+    let rows = backups.iter().map(|(repository, backup)| {
+        let state = match backup.problem {
             None => "complete",
             Some(Error::Unsupported { .. }) => "unsupported",
             Some(_) => "damaged",
         };
         vec![
-            time(it.taken_at),
+            time(backup.taken_at),
             repository.cluster().to_string(),
-            it.summary.topics.to_string(),
-            bytes(it.summary.bytes),
+            backup.summary.topics.to_string(),
+            bytes(backup.summary.bytes),
             state.to_owned(),
         ]
     });
     output::rows(global, &["backup", "cluster", "topics", "size", "state"], rows)?;
 
-    let problems = backups.iter().filter_map(|(_, it)| it.problem.as_ref().map(Error::to_string));
+    let problems =
+        backups.iter().filter_map(|(_, backup)| backup.problem.as_ref().map(Error::to_string));
     for problem in problems.collect::<BTreeSet<_>>() {
         output::note(&format!("warning: {problem}"));
     }
@@ -211,18 +214,22 @@ async fn verify(
         }
         Format::Raw => damage.iter().try_for_each(|it| output::line(&it.url))?,
         Format::Table if damage.is_empty() => {
-            let (state, more) = if thorough {
+            let (state, hint) = if thorough {
                 ("intact", "")
             } else {
                 ("complete", "; --thorough also checks the contents")
             };
-            output::line(&format!("backup {taken_at} is {state}: {}{more}", described(summary)))?;
+            output::line(&format!(
+                "backup {taken_at} is {state}: {}{hint}",
+                format_summary(summary)
+            ))?;
         }
         Format::Table => {
-            let row = |Damage { topic, partition, start, end, problem, url }| {
-                vec![format!("{topic}/{partition}"), format!("{start}..{end}"), problem, url]
-            };
-            let rows = damage.iter().cloned().map(row);
+            let rows = damage.iter().cloned().map(
+                |Damage { topic, partition, start, end, problem, url }| {
+                    vec![format!("{topic}/{partition}"), format!("{start}..{end}"), problem, url]
+                },
+            );
             output::table(&["partition", "offsets", "problem", "object"], rows)?;
         }
     }
@@ -236,24 +243,37 @@ async fn verify(
     Ok(())
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum PruneMode {
+    Delete,
+    DryRun,
+}
+
 async fn prune(
     repository: &Repository,
     keep: Keep,
     now: TimestampMs,
-    dry_run: bool,
+    mode: PruneMode,
 ) -> Result<Pruned, Error> {
     let bar = Bar::count("pruning");
     let plan = bar.during(Prune::plan(repository, keep, now)).await?;
-    if dry_run { Ok(plan.summary()) } else { bar.during(plan.run(&bar)).await }
+    match mode {
+        PruneMode::Delete => bar.during(plan.run(&bar)).await,
+        PruneMode::DryRun => Ok(plan.summary()),
+    }
 }
 
-fn print_pruned(pruned: &Pruned, dry_run: bool) -> Result<()> {
-    if dry_run {
-        let line = |it: &TimestampMs| output::line(&format!("would delete backup {}", time(*it)));
-        pruned.backups.iter().try_for_each(line)?;
+fn print_pruned(pruned: &Pruned, mode: PruneMode) -> Result<()> {
+    if mode == PruneMode::DryRun {
+        for taken_at in &pruned.backups {
+            output::line(&format!("would delete backup {}", time(*taken_at)))?;
+        }
     }
 
-    let (deleted, kept) = if dry_run { ("would delete", "keep") } else { ("deleted", "kept") };
+    let (deleted, kept) = match mode {
+        PruneMode::Delete => ("deleted", "kept"),
+        PruneMode::DryRun => ("would delete", "keep"),
+    };
     output::line(&format!(
         "{deleted} {} and {} ({}), and {kept} {}",
         counted(pruned.backups.len(), "backup"),
@@ -268,14 +288,14 @@ fn print_pruned(pruned: &Pruned, dry_run: bool) -> Result<()> {
     Ok(())
 }
 
-fn pruned_document(pruned: &Pruned, dry_run: bool) -> Value {
+fn pruned_document(pruned: &Pruned, mode: PruneMode) -> Value {
     json!({
         "backups": pruned.backups.iter().copied().map(time).collect::<Vec<_>>(),
         "backups_kept": pruned.backups_kept,
         "objects": pruned.objects,
         "bytes": pruned.bytes,
         "objects_in_grace": pruned.objects_in_grace,
-        "dry_run": dry_run,
+        "dry_run": mode == PruneMode::DryRun,
     })
 }
 
@@ -290,6 +310,6 @@ fn document(repository: &Repository, taken_at: TimestampMs, summary: Summary) ->
     })
 }
 
-fn described(Summary { topics, partitions, bytes: size, .. }: Summary) -> String {
+fn format_summary(Summary { topics, partitions, bytes: size, .. }: Summary) -> String {
     format!("{}, {}, {}", counted(topics, "topic"), counted(partitions, "partition"), bytes(size))
 }

@@ -22,10 +22,10 @@ use nodes::Counters;
 
 /// Runs the subcommand.
 pub fn run(global: &Global, args: BenchArgs) -> anyhow::Result<()> {
-    let load = parse(&args)?;
+    let load = parse_load(&args)?;
     connect::block_on(async {
         let client = connect::client(global).await?;
-        let topic = topic(&client, &args).await?;
+        let topic = choose_topic(&client, &args).await?;
         let addresses = nodes::addresses(args.node_metrics.as_deref())?;
 
         let outcome = measure(global, &load, &topic, &addresses).await;
@@ -37,7 +37,7 @@ pub fn run(global: &Global, args: BenchArgs) -> anyhow::Result<()> {
     })
 }
 
-fn parse(args: &BenchArgs) -> anyhow::Result<Load> {
+fn parse_load(args: &BenchArgs) -> anyhow::Result<Load> {
     let acks = match args.acks.as_str() {
         "leader" => Acks::Leader,
         "quorum" => Acks::Quorum,
@@ -62,7 +62,8 @@ fn parse(args: &BenchArgs) -> anyhow::Result<Load> {
     })
 }
 
-async fn topic(client: &Client, args: &BenchArgs) -> anyhow::Result<String> {
+/// The topic of `--topic`, or else a topic that is created for this run.
+async fn choose_topic(client: &Client, args: &BenchArgs) -> anyhow::Result<String> {
     if let Some(topic) = &args.topic {
         return Ok(topic.clone());
     }
@@ -92,21 +93,13 @@ async fn measure(
         clients.push(connect::client(global).await?);
     }
 
-    let at_boundaries = async |before: Option<Counters>| -> anyhow::Result<Option<Counters>> {
-        if addresses.is_empty() {
-            return Ok(None);
-        }
-        let now = nodes::read(addresses).await?;
-        Ok(Some(before.map_or(now, |before| now.since(before))))
-    };
-
     let reading = match &load.header {
         Some(header) => {
             Some(reading::Reading::open(connect::client(global).await?, topic, header).await?)
         }
         None => None,
     };
-    load::run(load, clients, reading, topic, at_boundaries).await
+    load::run(load, clients, reading, topic, addresses).await
 }
 
 fn report(
@@ -118,8 +111,8 @@ fn report(
 ) -> anyhow::Result<()> {
     let seconds = outcome.elapsed.as_secs_f64();
     let records_per_second = outcome.acked as f64 / seconds;
-    let bytes = outcome.acked as f64 * load.record_bytes as f64;
-    let quantile = |q: f64| outcome.latency_us.value_at_quantile(q) as f64 / 1000.0;
+    let payload_bytes = outcome.acked as f64 * load.record_bytes as f64;
+    let quantile_ms = |q: f64| outcome.latency_us.value_at_quantile(q) as f64 / 1000.0;
 
     let mut document = serde_json::json!({
         "partitions": args.partitions,
@@ -134,25 +127,25 @@ fn report(
         "acked": outcome.acked,
         "failed": outcome.failed,
         "records_per_second": records_per_second,
-        "mb_per_second": bytes / seconds / 1e6,
+        "mb_per_second": payload_bytes / seconds / 1e6,
         "latency_ms": {
             "counts_from": if load.rate == 0 { "enqueue (closed by the buffer)" } else { "intended send time" },
-            "p50": quantile(0.50), "p90": quantile(0.90), "p99": quantile(0.99),
-            "p999": quantile(0.999), "max": outcome.latency_us.max() as f64 / 1000.0,
+            "p50": quantile_ms(0.50), "p90": quantile_ms(0.90), "p99": quantile_ms(0.99),
+            "p999": quantile_ms(0.999), "max": outcome.latency_us.max() as f64 / 1000.0,
         },
         "generator_lag_p99_ms": outcome.lag_us.value_at_quantile(0.99) as f64 / 1000.0,
     });
 
     if let Some(latency_us) = &outcome.end_to_end_us {
-        let quantile = |q: f64| latency_us.value_at_quantile(q) as f64 / 1000.0;
+        let quantile_ms = |q: f64| latency_us.value_at_quantile(q) as f64 / 1000.0;
         document["end_to_end_ms"] = serde_json::json!({
             "read": latency_us.len(),
-            "p50": quantile(0.50), "p90": quantile(0.90), "p99": quantile(0.99),
-            "p999": quantile(0.999), "max": latency_us.max() as f64 / 1000.0,
+            "p50": quantile_ms(0.50), "p90": quantile_ms(0.90), "p99": quantile_ms(0.99),
+            "p999": quantile_ms(0.999), "max": latency_us.max() as f64 / 1000.0,
         });
     }
     if let Some(counters) = counters {
-        document["nodes"] = counters.document(bytes, seconds);
+        document["nodes"] = counters.document(payload_bytes, seconds);
     }
 
     if global.output == Format::Json {

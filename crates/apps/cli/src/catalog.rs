@@ -61,38 +61,41 @@ pub fn run(global: &Global, verb: CatalogVerb) -> anyhow::Result<()> {
 /// The latest version of each subject, by subject. Many subjects can share one large schema, so the
 /// texts are omitted after a total of [`REGISTRY_BYTES_MAX`].
 async fn latest_schemas(schemas: &Schemas) -> anyhow::Result<BTreeMap<String, VersionedSchema>> {
+    // The empty prefix selects all subjects.
     let subjects = schemas.subjects("").await?;
     let total = u64::try_from(subjects.len()).ok();
     let bar = ProgressBar::with_draw_target(total, ProgressDrawTarget::stderr());
 
-    let read = stream::iter(subjects).map(|subject| async move {
-        let schema = schemas.by_id(subject.latest.id).await?;
-        anyhow::Ok(VersionedSchema { version: subject.latest, schema })
-    });
-    let mut read = read.buffered(REQUESTS_MAX);
+    let mut responses = stream::iter(subjects)
+        .map(|subject| async move {
+            let schema = schemas.by_id(subject.latest.id).await?;
+            anyhow::Ok(VersionedSchema { version: subject.latest, schema })
+        })
+        .buffered(REQUESTS_MAX);
 
-    let mut found = BTreeMap::new();
-    let mut bytes = 0;
-    while let Some(mut latest) = read.next().await.transpose()? {
-        bytes += latest.schema.source.text.len();
-        if bytes > REGISTRY_BYTES_MAX {
+    let mut latest_by_subject = BTreeMap::new();
+    let mut text_bytes = 0;
+    while let Some(mut latest) = responses.next().await.transpose()? {
+        text_bytes += latest.schema.source.text.len();
+        if text_bytes > REGISTRY_BYTES_MAX {
             latest.schema.source.text = String::new();
         }
-        found.insert(latest.version.subject.clone(), latest);
+        latest_by_subject.insert(latest.version.subject.clone(), latest);
         bar.inc(1);
     }
     bar.finish_and_clear();
 
-    if bytes > REGISTRY_BYTES_MAX {
+    if text_bytes > REGISTRY_BYTES_MAX {
         output::note("the schemas have more than 64 MiB, so the texts of some are omitted");
     }
-    Ok(found)
+    Ok(latest_by_subject)
 }
 
 /// Writes a file, and returns its path.
 fn write(dir: &Path, name: &str, text: &str) -> anyhow::Result<String> {
     let path = dir.join(name);
-    let written = std::fs::create_dir_all(dir).and_then(|()| std::fs::write(&path, text));
-    written.with_context(|| format!("write {}", path.display()))?;
+    std::fs::create_dir_all(dir)
+        .and_then(|()| std::fs::write(&path, text))
+        .with_context(|| format!("write {}", path.display()))?;
     Ok(path.display().to_string())
 }

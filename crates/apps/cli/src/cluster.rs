@@ -30,9 +30,9 @@ pub fn run(global: &Global, verb: ClusterVerb) -> anyhow::Result<()> {
                 show_moves(global, &admin().await?.preview_rebalance().await?)
             }
             ClusterVerb::Rebalance { cancel: true, .. } => {
-                let dropped = admin().await?.cancel_moves().await?;
-                output::note(&format!("cancelled {} planned moves", dropped.len()));
-                show_moves(global, &dropped)
+                let cancelled_moves = admin().await?.cancel_moves().await?;
+                output::note(&format!("cancelled {} planned moves", cancelled_moves.len()));
+                show_moves(global, &cancelled_moves)
             }
             ClusterVerb::Rebalance { concurrency, no_wait, yes, .. } => {
                 let flags = RebalanceFlags { concurrency, no_wait, yes };
@@ -104,14 +104,14 @@ async fn info(global: &Global, admin: &Admin) -> anyhow::Result<()> {
         return output::json(&document);
     }
 
-    info_tables(&cluster, &builds)?;
+    print_info_tables(&cluster, &builds)?;
     if let Some(mismatch) = builds.mismatch() {
         output::note(&format!("warning: {mismatch}"));
     }
     Ok(())
 }
 
-fn info_tables(cluster: &ClusterDescription, builds: &Builds) -> anyhow::Result<()> {
+fn print_info_tables(cluster: &ClusterDescription, builds: &Builds) -> anyhow::Result<()> {
     output::line(&format!(
         "cluster {}   controller {}   {}, {}",
         cluster.cluster_id,
@@ -121,11 +121,11 @@ fn info_tables(cluster: &ClusterDescription, builds: &Builds) -> anyhow::Result<
     ))?;
 
     let nodes = cluster.nodes.iter().map(|node| {
-        let state = if node.is_alive { "alive" } else { "down" };
+        let liveness = if node.is_alive { "alive" } else { "down" };
         let state = if node.state == "active" {
-            state.to_owned()
+            liveness.to_owned()
         } else {
-            format!("{state}, {}", node.state)
+            format!("{liveness}, {}", node.state)
         };
         vec![
             node.node_id.to_string(),

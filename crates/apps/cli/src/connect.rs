@@ -41,8 +41,17 @@ impl Target {
     }
 }
 
-/// Finds the id and the client port of the node on this machine, from the node's settings.
-pub type OwnNode = fn(&ServeArgs) -> anyhow::Result<(Option<NodeId>, Target)>;
+/// The node on this machine.
+#[derive(Debug)]
+pub struct OwnNode {
+    /// `None` if its settings name no id.
+    pub id: Option<NodeId>,
+    /// Its client port.
+    pub target: Target,
+}
+
+/// Finds the node on this machine, from the node's settings.
+pub type FindOwnNode = fn(&ServeArgs) -> anyhow::Result<OwnNode>;
 
 /// The client's warnings about long waits, and the logs of the outbox relay, rules and sinks. The
 /// commands report skipped records themselves.
@@ -56,18 +65,19 @@ const SHOWN_WARNINGS: &str = "quipu_client::producer=warn,quipu_client::consumer
 ///
 /// # Errors
 /// If the runtime cannot be created, or the future fails.
-pub fn block_on<T>(part: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+pub fn block_on<T>(future: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
     // The client may retry for minutes, so print its warnings in the meantime. A node's canary does
     // not use this subscriber; it writes to the node's log.
     let filter = EnvFilter::try_from_default_env();
-    let told = tracing_subscriber::fmt()
+    let subscriber = tracing_subscriber::fmt()
         .with_env_filter(filter.unwrap_or_else(|_| EnvFilter::new(SHOWN_WARNINGS)))
         .with_writer(std::io::stderr)
         .with_ansi(std::io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none())
         .log_internal_errors(false)
         .without_time()
         .with_target(false);
-    let _ = told.try_init();
+    // This fails only if the process already has a subscriber, as after an earlier call.
+    let _ = subscriber.try_init();
 
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
@@ -75,7 +85,7 @@ pub fn block_on<T>(part: impl Future<Output = anyhow::Result<T>>) -> anyhow::Res
         .build()
         .context("start the runtime")?;
 
-    let outcome = runtime.block_on(part);
+    let outcome = runtime.block_on(future);
     // A DNS lookup cannot be cancelled, and must not delay the exit.
     runtime.shutdown_timeout(Duration::from_millis(100));
     outcome
@@ -92,9 +102,13 @@ pub(crate) async fn client(global: &Global) -> anyhow::Result<Client> {
 /// Like [`client`], for commands that change something by a relative time. If this machine's clock
 /// is wrong, the process then uses the cluster's time.
 pub(crate) async fn on_cluster_time(global: &Global) -> anyhow::Result<Client> {
-    client(global).await.inspect(use_cluster_time)
+    let client = client(global).await?;
+    use_cluster_time(&client);
+    Ok(client)
 }
 
+/// Corrects this process's time if it differs from the cluster's.
+///
 /// The difference is measured only once, so this does not suit a service.
 pub(crate) fn use_cluster_time(client: &Client) {
     let ahead_ms = framework::cluster_ahead_ms(client);
@@ -116,7 +130,7 @@ pub async fn to(target: &Target) -> anyhow::Result<Client> {
 ///
 /// # Errors
 /// The cluster's problems, or the reason why it cannot be queried.
-pub async fn healthy(target: &Target, nodes: &[u64]) -> anyhow::Result<()> {
+pub async fn check_healthy(target: &Target, nodes: &[u64]) -> anyhow::Result<()> {
     let client = to(target).await?;
     let removed = client.admin().describe_cluster().await?.removed_nodes;
     let nodes = || nodes.iter().copied().filter(|node| !removed.contains(node));
@@ -124,9 +138,9 @@ pub async fn healthy(target: &Target, nodes: &[u64]) -> anyhow::Result<()> {
     for node in nodes() {
         let cluster = client.admin().describe_cluster_at(NodeId::new(node)).await?;
         ensure!(cluster.is_healthy, "{}", sentences(&cluster.problems).join("; "));
-        let hears =
+        let is_alive =
             |other: &u64| cluster.nodes.iter().any(|it| it.node_id == *other && it.is_alive);
-        if let Some(other) = nodes().find(|other| !hears(other)) {
+        if let Some(other) = nodes().find(|other| !is_alive(other)) {
             bail!("node {node} does not see node {other} as alive yet");
         }
     }

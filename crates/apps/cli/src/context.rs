@@ -1,7 +1,7 @@
 //! `quipu context`: named clusters, and the one that commands use by default.
 
 use std::collections::BTreeMap;
-use std::net::{TcpStream, ToSocketAddrs};
+use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -28,6 +28,17 @@ struct Contexts {
     contexts: BTreeMap<String, Entry>,
 }
 
+impl Contexts {
+    /// Removes a context. If it was the current one, no context is current afterwards.
+    fn remove(&mut self, name: &str) -> Option<Entry> {
+        let entry = self.contexts.remove(name)?;
+        if self.current.as_deref() == Some(name) {
+            self.current = None;
+        }
+        Some(entry)
+    }
+}
+
 /// A context. It holds paths and commands, never a key or a token.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
@@ -52,10 +63,13 @@ impl Entry {
         Target { servers: self.servers, security, cluster_id: self.cluster_id }
     }
 
-    /// Whether every one of these addresses is a node of this context.
+    /// Whether all these addresses are nodes of this context, and do not rule out TLS.
     fn has_all(&self, wanted: &Bootstrap) -> bool {
-        let has = |own: Bootstrap| wanted.addresses().iter().all(|it| own.addresses().contains(it));
-        wanted.uses_tls() != Some(false) && self.servers.parse().is_ok_and(has)
+        if wanted.uses_tls() == Some(false) {
+            return false;
+        }
+        let Ok(saved) = self.servers.parse::<Bootstrap>() else { return false };
+        wanted.addresses().iter().all(|address| saved.addresses().contains(address))
     }
 }
 
@@ -76,9 +90,11 @@ fn security(
 
 /// A token that was given as `--token-file` must be neither printed nor saved in a context.
 fn reject_token_as_path(credentials: &Credentials) -> anyhow::Result<()> {
-    let path = credentials.token_file.as_ref().filter(|path| !path.exists());
-    let is_token = |text: &str| text.starts_with("qt_") || text.starts_with("eyJ");
-    if path.and_then(|path| path.to_str()).is_some_and(is_token) {
+    let Some(path) = &credentials.token_file else { return Ok(()) };
+    // API tokens start with `qt_`, and JWTs with `eyJ`.
+    let is_token =
+        path.to_str().is_some_and(|text| text.starts_with("qt_") || text.starts_with("eyJ"));
+    if is_token && !path.exists() {
         let text = "--token-file needs a path, not the token itself: write the token to a file, \
                     or set QUIPU_TOKEN";
         return Err(Failure::usage(text));
@@ -92,11 +108,12 @@ fn overlay(upper: Security, lower: Security) -> Security {
     let ca = upper.ca.clone().or_else(|| lower.ca.clone());
     let is_insecure = upper.is_insecure || lower.is_insecure;
     let has_login = upper.certificate.is_some() || upper.key.is_some() || upper.token.is_some();
-    Security { ca, is_insecure, ..if has_login { upper } else { lower } }
+    let login = if has_login { upper } else { lower };
+    Security { ca, is_insecure, ..login }
 }
 
 fn add(global: &Global, name: &str, servers: String) -> anyhow::Result<()> {
-    check(&servers)?;
+    parse_servers(&servers)?;
     reject_token_as_path(&global.credentials)?;
 
     let mut credentials = global.credentials.clone();
@@ -106,13 +123,13 @@ fn add(global: &Global, name: &str, servers: String) -> anyhow::Result<()> {
     }
 
     let uses_tls = credentials.tls_ca.is_some() || servers.starts_with("quipus://");
-    let credentials = Some(credentials).filter(|it| *it != Credentials::default());
+    let credentials = if credentials == Credentials::default() { None } else { Some(credentials) };
     let mut entry = Entry { servers, cluster_id: None, credentials };
     if uses_tls {
         let builder = entry
             .clone()
             .target()
-            .builder("quipu-cli")
+            .builder(crate::connect::SERVICE)
             .connect_timeout(PROBE_WAIT)
             .request_timeout(PROBE_WAIT);
         match crate::connect::block_on(async { Ok(builder.connect().await) })? {
@@ -136,7 +153,7 @@ pub fn run(global: &Global, verb: ContextVerb) -> anyhow::Result<()> {
         ContextVerb::Use { name } => {
             let mut contexts = load()?;
             if !contexts.contexts.contains_key(&name) {
-                return Err(unknown(&name));
+                return Err(unknown_context(&name));
             }
             contexts.current = Some(name);
             save(&contexts)
@@ -144,8 +161,7 @@ pub fn run(global: &Global, verb: ContextVerb) -> anyhow::Result<()> {
         ContextVerb::List => list(global),
         ContextVerb::Remove { name } => {
             let mut contexts = load()?;
-            contexts.contexts.remove(&name).ok_or_else(|| unknown(&name))?;
-            contexts.current.take_if(|current| *current == name);
+            contexts.remove(&name).ok_or_else(|| unknown_context(&name))?;
             save(&contexts)
         }
     }
@@ -165,31 +181,34 @@ pub fn remember(name: &str, entry: Entry) -> anyhow::Result<()> {
 pub fn offer(name: &str, entry: Entry) -> anyhow::Result<Option<String>> {
     let mut contexts = load()?;
     contexts.contexts.insert(name.to_owned(), entry);
-    let other = contexts.current.clone().filter(|current| current != name);
-    if other.is_none() {
+    let other_current = contexts.current.clone().filter(|current| current != name);
+    if other_current.is_none() {
         contexts.current = Some(name.to_owned());
     }
     save(&contexts)?;
-    Ok(other)
+    Ok(other_current)
 }
 
 /// Whether a context exists and its first address accepts connections.
 pub fn is_in_use(name: &str) -> bool {
-    let address = || {
-        let servers: Bootstrap = load().ok()?.contexts.get(name)?.servers.parse().ok()?;
-        servers.addresses().first()?.to_socket_addrs().ok()?.next()
-    };
-    address().is_some_and(|address| TcpStream::connect_timeout(&address, PROBE_WAIT).is_ok())
+    first_address(name)
+        .is_some_and(|address| TcpStream::connect_timeout(&address, PROBE_WAIT).is_ok())
+}
+
+/// `None` if the context cannot be read or resolved, so that no command could use it either.
+fn first_address(name: &str) -> Option<SocketAddr> {
+    let contexts = load().ok()?;
+    let servers: Bootstrap = contexts.contexts.get(name)?.servers.parse().ok()?;
+    servers.addresses().first()?.to_socket_addrs().ok()?.next()
 }
 
 /// Removes a context, if it exists.
 pub fn forget(name: &str) -> anyhow::Result<()> {
     let mut contexts = load()?;
-    if contexts.contexts.remove(name).is_none() {
-        return Ok(());
+    match contexts.remove(name) {
+        Some(_) => save(&contexts),
+        None => Ok(()),
     }
-    contexts.current.take_if(|current| *current == name);
-    save(&contexts)
 }
 
 /// The cluster that commands connect to: from the flag or environment variable, else from the
@@ -198,20 +217,16 @@ pub fn forget(name: &str) -> anyhow::Result<()> {
 /// addresses are its nodes.
 pub(crate) fn target(global: &Global) -> anyhow::Result<Target> {
     reject_token_as_path(&global.credentials)?;
-    let selected = || {
-        let contexts = load()?;
-        let name = global.context.as_ref().or(contexts.current.as_ref());
-        name.map(|name| contexts.contexts.get(name).cloned().ok_or_else(|| unknown(name)))
-            .transpose()
-    };
 
     let entry = match &global.servers {
-        None => selected()?.unwrap_or_else(|| Entry::local(DEFAULT_SERVERS, None)),
+        None => selected_entry(global)?.unwrap_or_else(|| Entry::local(DEFAULT_SERVERS, None)),
         Some(servers) => {
-            check(servers)?;
-            let is_same =
-                |entry: &Entry| servers.parse().is_ok_and(|wanted| entry.has_all(&wanted));
-            let saved = selected().ok().flatten().filter(is_same).unwrap_or_default();
+            let bootstrap = parse_servers(servers)?;
+            let saved = match selected_entry(global) {
+                Ok(Some(entry)) if entry.has_all(&bootstrap) => entry,
+                // `--servers` must also work if the contexts cannot be read.
+                _ => Entry::default(),
+            };
             let needs_scheme = saved.servers.starts_with("quipus://") && !servers.contains("://");
             Entry {
                 servers: if needs_scheme { format!("quipus://{servers}") } else { servers.clone() },
@@ -225,11 +240,19 @@ pub(crate) fn target(global: &Global) -> anyhow::Result<Target> {
     Ok(Target { security: overlay(given, saved.security), ..saved })
 }
 
-fn check(servers: &str) -> anyhow::Result<()> {
-    servers.parse::<Bootstrap>().map(drop).map_err(|error| Failure::usage(error.to_string()))
+/// The context of `--context`, or else the current one.
+fn selected_entry(global: &Global) -> anyhow::Result<Option<Entry>> {
+    let contexts = load()?;
+    let Some(name) = global.context.as_ref().or(contexts.current.as_ref()) else { return Ok(None) };
+    let entry = contexts.contexts.get(name).ok_or_else(|| unknown_context(name))?;
+    Ok(Some(entry.clone()))
 }
 
-fn unknown(name: &str) -> anyhow::Error {
+fn parse_servers(servers: &str) -> anyhow::Result<Bootstrap> {
+    servers.parse::<Bootstrap>().map_err(|error| Failure::usage(error.to_string()))
+}
+
+fn unknown_context(name: &str) -> anyhow::Error {
     let message = format!("no context {name:?}; `quipu context list` shows the saved contexts");
     Failure::with_code(NOT_FOUND, message)
 }

@@ -22,7 +22,7 @@ use readers::Readers;
 
 /// Number of dead letters that are settled (marked as handled, so that they no longer count as
 /// open) at a time. After an interruption, at most this many have been sent but are still open.
-const CHUNK: usize = 500;
+const CHUNK_SIZE: usize = 500;
 /// The number of redrives after which a dead letter is skipped unless `--again` is given. An event
 /// that has failed this often is unlikely to succeed on another attempt.
 const REDRIVES_MAX: u32 = 3;
@@ -33,16 +33,16 @@ const NAMED_MAX: usize = 20;
 pub fn run(global: &Global, verb: DlqVerb) -> anyhow::Result<()> {
     connect::block_on(async {
         let client = connect::client(global).await?;
-        let dead = DeadLetters::new(&client);
+        let dead_letters = DeadLetters::new(&client);
         let printer = Printer::new(global.output, Some(Decoder::new(&client)));
         match verb {
-            DlqVerb::List => list(global, &dead).await,
+            DlqVerb::List => list(global, &dead_letters).await,
             DlqVerb::Show(args) => {
-                show_each(global, &printer, &dead, &Selection::new(args)?).await.map(drop)
+                show_each(global, &printer, &dead_letters, &Selection::new(args)?).await.map(drop)
             }
             DlqVerb::Redrive { letters, sources, to_topic, group, for_all, again, dry_run } => {
-                let dead = dead.sources(sources);
-                let chosen = Selection {
+                let dead_letters = dead_letters.sources(sources);
+                let selection = Selection {
                     redrives_max: if again { u32::MAX } else { REDRIVES_MAX },
                     needs_event: true,
                     ..Selection::new(letters)?
@@ -53,20 +53,23 @@ pub fn run(global: &Global, verb: DlqVerb) -> anyhow::Result<()> {
                     (None, None) if for_all => Audience::AllGroups,
                     (None, None) => Audience::OwnGroup,
                 };
-                let readers = Readers::new(dead.readers(audience));
+                let readers = Readers::new(dead_letters.readers(audience));
                 if dry_run {
-                    return would_redrive(global, &printer, &dead, &chosen, readers).await;
+                    return preview_redrive(global, &printer, &dead_letters, &selection, readers)
+                        .await;
                 }
-                redrive(global, &dead, &chosen, audience, readers).await
+                redrive(global, &dead_letters, &selection, audience, readers).await
             }
             DlqVerb::Discard { letters, yes } => {
-                let chosen = Selection::new(letters)?;
-                confirm(&chosen.topic, yes, "settles dead letters that have not been handled")?;
-                let discard = async |letters: &[DeadLetter]| Ok(dead.discard(letters).await?);
-                let count = each_chunk(global, &dead, &chosen, CHUNK, discard).await?;
+                let selection = Selection::new(letters)?;
+                confirm(&selection.topic, yes, "settles dead letters that have not been handled")?;
+                let discard =
+                    async |letters: &[DeadLetter]| Ok(dead_letters.discard(letters).await?);
+                let count =
+                    for_each_chunk(global, &dead_letters, &selection, CHUNK_SIZE, discard).await?;
                 if count == 0 {
                     // Offsets without a record are otherwise settled only with their neighbours.
-                    dead.settle_erased(std::slice::from_ref(&chosen.topic)).await?;
+                    dead_letters.settle_erased(std::slice::from_ref(&selection.topic)).await?;
                 }
                 print_count(global, count, "discarded", &BTreeSet::new())
             }
@@ -74,32 +77,32 @@ pub fn run(global: &Global, verb: DlqVerb) -> anyhow::Result<()> {
     })
 }
 
-async fn list(global: &Global, dead: &DeadLetters) -> anyhow::Result<()> {
-    let topics = dead.topics().await?;
+async fn list(global: &Global, dead_letters: &DeadLetters) -> anyhow::Result<()> {
+    let topics = dead_letters.topics().await?;
     match global.output {
         Format::Json => output::json(&topics),
         Format::Raw => topics.iter().try_for_each(|topic| output::line(&topic.topic)),
-        Format::Table => {
-            let row = |topic: &quipu_worker::DeadLetterTopic| {
+        Format::Table => output::table(
+            &["topic", "open", "kept"],
+            topics.iter().map(|topic| {
                 vec![topic.topic.clone(), topic.open.to_string(), topic.kept.to_string()]
-            };
-            output::table(&["topic", "open", "kept"], topics.iter().map(row))
-        }
+            }),
+        ),
     }
 }
 
-async fn would_redrive(
+async fn preview_redrive(
     global: &Global,
     printer: &Printer,
-    dead: &DeadLetters,
-    chosen: &Selection,
+    dead_letters: &DeadLetters,
+    selection: &Selection,
     mut readers: Readers<'_>,
 ) -> anyhow::Result<()> {
     let show = async |letters: &[DeadLetter]| {
         show(global, printer, &readers.with_reader(letters).await?).await
     };
-    let count = each_chunk(global, dead, chosen, 1, show).await?;
-    let count = count - readers.waiting();
+    let selected_count = for_each_chunk(global, dead_letters, selection, 1, show).await?;
+    let count = selected_count - readers.open_count();
     output::note(&format!(
         "{count} dead letters would be sent again; nothing was changed (--dry-run)"
     ));
@@ -108,8 +111,8 @@ async fn would_redrive(
 
 async fn redrive(
     global: &Global,
-    dead: &DeadLetters,
-    chosen: &Selection,
+    dead_letters: &DeadLetters,
+    selection: &Selection,
     audience: Audience<'_>,
     mut readers: Readers<'_>,
 ) -> anyhow::Result<()> {
@@ -122,10 +125,10 @@ async fn redrive(
                 letter.topic.as_deref().map(str::to_owned)
             }
         }));
-        Ok(dead.redrive_for(&letters, audience).await?)
+        Ok(dead_letters.redrive_for(&letters, audience).await?)
     };
-    let count = each_chunk(global, dead, chosen, CHUNK, send).await?;
-    print_count(global, count - readers.waiting(), "redriven", &targets)?;
+    let count = for_each_chunk(global, dead_letters, selection, CHUNK_SIZE, send).await?;
+    print_count(global, count - readers.open_count(), "redriven", &targets)?;
     readers.fail_if_any_left()
 }
 
@@ -133,23 +136,23 @@ async fn redrive(
 async fn show_each(
     global: &Global,
     printer: &Printer,
-    dead: &DeadLetters,
-    chosen: &Selection,
+    dead_letters: &DeadLetters,
+    selection: &Selection,
 ) -> anyhow::Result<usize> {
-    let shown = async |letters: &[DeadLetter]| show(global, printer, letters).await;
-    each_chunk(global, dead, chosen, 1, shown).await
+    let print = async |letters: &[DeadLetter]| show(global, printer, letters).await;
+    for_each_chunk(global, dead_letters, selection, 1, print).await
 }
 
 /// Prints how many dead letters were settled, and the topics to which their events were sent.
 fn print_count(
     global: &Global,
     count: usize,
-    what: &str,
+    verb: &str,
     targets: &BTreeSet<String>,
 ) -> anyhow::Result<()> {
-    let counted = format!("{what} {}", output::counted(count, "dead letter"));
+    let counted = format!("{verb} {}", output::counted(count, "dead letter"));
     match global.output {
-        Format::Json => output::json(&serde_json::json!({ what: count, "targets": targets })),
+        Format::Json => output::json(&serde_json::json!({ verb: count, "targets": targets })),
         Format::Raw => output::line(&count.to_string()),
         Format::Table if targets.is_empty() => output::line(&counted),
         Format::Table => {
@@ -163,7 +166,7 @@ fn print_count(
 struct Selection {
     topic: String,
     /// The partitions and offsets of the selected dead letters. An empty list selects all.
-    places: Vec<(u32, u64)>,
+    locations: Vec<(u32, u64)>,
     error_type: Option<String>,
     count: usize,
     redrives_max: u32,
@@ -173,18 +176,13 @@ struct Selection {
 
 impl Selection {
     fn new(args: DeadLetterArgs) -> anyhow::Result<Self> {
-        let place = |text: &String| {
-            let (partition, offset) = text.split_once('@')?;
-            Some((partition.parse().ok()?, offset.parse().ok()?))
-        };
-        let places = args.letters.iter().map(|text| {
-            let wrong = || {
+        let locations = args.letters.iter().map(|text| {
+            parse_location(text).ok_or_else(|| {
                 Failure::usage(format!("--letter {text}: expected partition@offset, such as 0@17"))
-            };
-            place(text).ok_or_else(wrong)
+            })
         });
         Ok(Self {
-            places: places.collect::<anyhow::Result<_>>()?,
+            locations: locations.collect::<anyhow::Result<_>>()?,
             topic: args.topic,
             error_type: args.error_type,
             count: args.count.unwrap_or(usize::MAX),
@@ -193,30 +191,30 @@ impl Selection {
         })
     }
 
-    fn has(&self, letter: &DeadLetter) -> bool {
-        let place = (letter.record.partition, letter.record.offset);
-        let kind = letter.error_type.as_deref().unwrap_or_default();
-        (self.places.is_empty() || self.places.contains(&place))
-            && self.error_type.as_deref().is_none_or(|wanted| kind.contains(wanted))
+    fn includes(&self, letter: &DeadLetter) -> bool {
+        let location = (letter.record.partition, letter.record.offset);
+        let error_type = letter.error_type.as_deref().unwrap_or_default();
+        (self.locations.is_empty() || self.locations.contains(&location))
+            && self.error_type.as_deref().is_none_or(|wanted| error_type.contains(wanted))
     }
 }
 
 /// Passes the selected open dead letters to `act` in chunks, and returns how many there were.
-async fn each_chunk(
+async fn for_each_chunk(
     global: &Global,
-    dead: &DeadLetters,
-    chosen: &Selection,
-    size: usize,
+    dead_letters: &DeadLetters,
+    selection: &Selection,
+    chunk_size: usize,
     mut act: impl AsyncFnMut(&[DeadLetter]) -> anyhow::Result<()>,
 ) -> anyhow::Result<usize> {
-    let mut open = dead.open(&chosen.topic).await?;
-    let bar = bar(size);
+    let mut open = dead_letters.open(&selection.topic).await?;
+    let bar = progress_bar(chunk_size);
 
     let mut chunk = Vec::new();
     let mut count = 0;
-    let mut passed_over = 0;
+    let mut exhausted_count = 0;
     let mut without_event = Vec::new();
-    while count + chunk.len() < chosen.count {
+    while count + chunk.len() < selection.count {
         let letter = match open.next().await {
             None => break,
             Some(Err(error @ Error::Undecodable(_))) => {
@@ -226,68 +224,76 @@ async fn each_chunk(
             Some(letter) => letter?,
         };
 
-        if !chosen.has(&letter) {
+        if !selection.includes(&letter) {
             continue;
         }
-        if chosen.needs_event && !dead.finds_event(&letter).await? {
-            without_event.push(place(&letter));
+        if selection.needs_event && !dead_letters.finds_event(&letter).await? {
+            without_event.push(location(&letter));
             continue;
         }
-        if letter.redrives >= chosen.redrives_max {
-            passed_over += 1;
+        if letter.redrives >= selection.redrives_max {
+            exhausted_count += 1;
             continue;
         }
 
         chunk.push(letter);
-        if chunk.len() == size {
-            act(&chunk).await.map_err(|error| after(count, error))?;
-            count += chunk.drain(..).len();
+        if chunk.len() == chunk_size {
+            act(&chunk).await.map_err(|error| with_settled_count(count, error))?;
+            count += chunk.len();
+            chunk.clear();
             bar.set_position(u64::try_from(count)?);
         }
     }
     if !chunk.is_empty() {
-        act(&chunk).await.map_err(|error| after(count, error))?;
+        act(&chunk).await.map_err(|error| with_settled_count(count, error))?;
         count += chunk.len();
     }
     bar.finish_and_clear();
 
-    if passed_over > 0 {
+    if exhausted_count > 0 {
         output::note(&format!(
-            "{passed_over} dead letters were already redriven {REDRIVES_MAX} times and failed \
+            "{exhausted_count} dead letters were already redriven {REDRIVES_MAX} times and failed \
              each time: pass --again to send them once more"
         ));
     }
     if !without_event.is_empty() {
-        output::note(&global.hint(&without_events(&chosen.topic, &without_event)));
+        output::note(&global.hint(&missing_events_hint(&selection.topic, &without_event)));
     }
     Ok(count)
 }
 
 /// The hint for dead letters that contain no event.
-fn without_events(topic: &str, places: &[String]) -> String {
-    let named = places.iter().take(NAMED_MAX).map(|place| format!(" --letter {place}"));
+fn missing_events_hint(topic: &str, locations: &[String]) -> String {
+    let flags = locations.iter().take(NAMED_MAX).map(|location| format!(" --letter {location}"));
     format!(
         "{} dead letters have no event to send, only the location of an event that cannot be \
          decoded or was deleted. To settle {}: quipu dlq discard {topic}{}",
-        places.len(),
-        if places.len() > NAMED_MAX { "the first" } else { "them" },
-        named.collect::<String>()
+        locations.len(),
+        if locations.len() > NAMED_MAX { "the first" } else { "them" },
+        flags.collect::<String>()
     )
 }
 
 /// Formats a dead letter's location as `--letter` expects it: `0@17`.
-fn place(letter: &DeadLetter) -> String {
+fn location(letter: &DeadLetter) -> String {
     format!("{}@{}", letter.record.partition, letter.record.offset)
 }
 
+/// Parses the partition and the offset in `0@17`.
+fn parse_location(text: &str) -> Option<(u32, u64)> {
+    let (partition, offset) = text.split_once('@')?;
+    Some((partition.parse().ok()?, offset.parse().ok()?))
+}
+
 /// Adds to an error the number of dead letters that were settled before it.
-fn after(count: usize, error: anyhow::Error) -> anyhow::Error {
+fn with_settled_count(count: usize, error: anyhow::Error) -> anyhow::Error {
     let settled = error.downcast_ref::<RedriveError>().map_or(0, |failed| failed.settled);
     error.context(format!("after {} dead letters", count + settled))
 }
 
-fn bar(size: usize) -> ProgressBar {
-    if size == 1 || !std::io::stderr().is_terminal() {
+fn progress_bar(chunk_size: usize) -> ProgressBar {
+    // Chunks of one are for printing each dead letter, which a bar would disturb.
+    if chunk_size == 1 || !std::io::stderr().is_terminal() {
         return ProgressBar::hidden();
     }
     let style = ProgressStyle::with_template("{spinner} {pos} dead letters  {per_sec}  {elapsed}")
@@ -297,7 +303,7 @@ fn bar(size: usize) -> ProgressBar {
 
 /// The record is not part of `failure`, because a `Value` would round its numbers.
 #[derive(serde::Serialize)]
-struct Shown<'r> {
+struct LetterDocument<'r> {
     #[serde(flatten)]
     failure: serde_json::Value,
     record: Document<'r>,
@@ -321,9 +327,9 @@ async fn show_one(global: &Global, printer: &Printer, letter: &DeadLetter) -> an
     let metadata = std::collections::BTreeMap::from_iter(letter.metadata());
 
     match global.output {
-        Format::Json => output::line(&serde_json::to_string(&Shown {
+        Format::Json => output::line(&serde_json::to_string(&LetterDocument {
             failure: serde_json::json!({
-                "letter": place(letter),
+                "letter": location(letter),
                 "topic": letter.topic.as_deref(),
                 "partition": letter.partition,
                 "offset": letter.offset,
@@ -342,7 +348,7 @@ async fn show_one(global: &Global, printer: &Printer, letter: &DeadLetter) -> an
         Format::Raw => printer.show(&letter.record).await.map(drop),
         Format::Table => output::line(&format!(
             "{}  {source}  {}  group={} attempts={} error-type={}  {error}{}",
-            place(letter),
+            location(letter),
             optional(time(letter.failed_at)),
             letter.group.as_deref().unwrap_or("-"),
             optional(letter.attempts),

@@ -60,14 +60,17 @@ async fn examine(global: &Global, args: &DoctorArgs) -> anyhow::Result<Vec<Findi
     match (first, second) {
         (Ok(first), Ok(second)) => {
             let mut findings = cluster::findings(&first, &second);
-            let responding = second.views.nodes().into_iter();
-            let responding = responding.filter(|it| !second.views.silent.contains_key(&it.node_id));
+            let responding = second
+                .views
+                .nodes()
+                .into_iter()
+                .filter(|it| !second.views.silent.contains_key(&it.node_id));
             let builds = Builds::collect(&admin, responding).await;
             findings.extend(nodes::mixed_builds(&second.views, &builds));
             findings.extend(kafka::findings(&second.views).await);
-            let of_flows =
+            let flow_findings =
                 quipu_insight::doctor::flows::findings(&client, &second.queues, FLOWS_WAIT).await;
-            findings.extend(of_flows);
+            findings.extend(flow_findings);
             findings.sort_by_key(|it| it.severity);
             Ok(findings)
         }
@@ -79,6 +82,6 @@ async fn examine(global: &Global, args: &DoctorArgs) -> anyhow::Result<Vec<Findi
 }
 
 async fn connect(target: &connect::Target) -> quipu_client::Result<Client> {
-    let client = target.builder("quipu-doctor");
-    client.connect_timeout(NODE_WAIT).request_timeout(views::CLUSTER_WAIT).connect().await
+    let builder = target.builder("quipu-doctor");
+    builder.connect_timeout(NODE_WAIT).request_timeout(views::CLUSTER_WAIT).connect().await
 }

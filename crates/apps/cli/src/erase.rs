@@ -14,6 +14,7 @@ use crate::args::{EraseArgs, EraseVerb, Format, Global};
 use crate::confirm::confirm;
 use crate::exit::Failure;
 use crate::output::{counted, optional};
+use crate::waiting::Remaining;
 use crate::{connect, output, start_point, waiting};
 
 const FILE_BYTES_MAX: u64 = 4 << 20;
@@ -32,30 +33,36 @@ pub fn run(global: &Global, verb: EraseVerb) -> anyhow::Result<()> {
 
 async fn start(global: &Global, client: &Client, args: EraseArgs) -> anyhow::Result<()> {
     let admin = client.admin();
-    let keys = keys(&args)?;
+    let keys = read_keys(&args)?;
     let mut request =
         NewErasure { keys, topics: args.topics, ticket: args.ticket, validate_only: true };
-    let ErasureReceipt { keys, topics, .. } = admin.start_erasure(request.clone()).await?;
-    let mut keys = counted(keys, "key");
+    let ErasureReceipt { keys: key_count, topics, .. } =
+        admin.start_erasure(request.clone()).await?;
+    let mut keys_text = counted(key_count, "key");
 
     if !args.hex {
         let encoded = encoded_keys(client, &topics, &request.keys).await?;
         if !encoded.is_empty() {
-            keys = format!("{keys} and {}", counted(encoded.len(), "encoded form"));
+            keys_text = format!("{keys_text} and {}", counted(encoded.len(), "encoded form"));
             request.keys.extend(encoded);
-            admin.start_erasure(request.clone()).await.with_context(|| format!("erase {keys}"))?;
+            // This is still a dry run, which validates the longer list of keys.
+            admin
+                .start_erasure(request.clone())
+                .await
+                .with_context(|| format!("erase {keys_text}"))?;
         }
     }
 
     if args.dry_run {
         output::note(&format!(
-            "{keys} would be erased from these topics; nothing was changed (--dry-run)"
+            "{keys_text} would be erased from these topics; nothing was changed (--dry-run)"
         ));
         return output::list(global, &topics, &["topic"], |it| vec![it.clone()]);
     }
 
-    let what = format!("permanently removes all events of {keys} from {}", topics.join(", "));
-    confirm("erase", args.yes, &what)?;
+    let effect =
+        format!("permanently removes all events of {keys_text} from {}", topics.join(", "));
+    confirm("erase", args.yes, &effect)?;
     // A topic that starts to match a pattern meanwhile was not confirmed.
     let confirmed = NewErasure { topics, validate_only: false, ..request };
     let id = admin.start_erasure(confirmed).await?.id;
@@ -89,34 +96,39 @@ async fn encoded_keys(
     Ok(encoded)
 }
 
-fn keys(args: &EraseArgs) -> anyhow::Result<Vec<Bytes>> {
+fn read_keys(args: &EraseArgs) -> anyhow::Result<Vec<Bytes>> {
     let mut text = String::new();
     if let Some(path) = &args.keys_file {
-        let file = std::fs::File::open(path);
-        let read = file.and_then(|it| it.take(FILE_BYTES_MAX + 1).read_to_string(&mut text));
-        if read.with_context(|| format!("read {}", path.display()))? as u64 > FILE_BYTES_MAX {
+        let file_bytes = std::fs::File::open(path)
+            .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_string(&mut text))
+            .with_context(|| format!("read {}", path.display()))?;
+        if file_bytes as u64 > FILE_BYTES_MAX {
             return Err(Failure::usage(format!("{} exceeds 4 MiB: split it", path.display())));
         }
     }
 
     // Spreadsheets write a byte order mark, with which the first key would match nothing.
     let lines = text.trim_start_matches('\u{feff}').lines().filter(|it| !it.is_empty());
-    let parse = |(key, number): (&str, usize)| {
-        let bytes = if args.hex { from_hex(key) } else { Some(key.to_owned().into()) };
-        bytes.ok_or_else(|| {
-            Failure::usage(format!(
+    let mut keys = Vec::new();
+    for (number, key) in (1_usize..).zip(args.keys.iter().map(String::as_str).chain(lines)) {
+        if !args.hex {
+            keys.push(Bytes::from(key.to_owned()));
+        } else if let Some(bytes) = from_hex(key) {
+            keys.push(bytes);
+        } else {
+            return Err(Failure::usage(format!(
                 "key number {number} is not hexadecimal: use two digits for each byte"
-            ))
-        })
-    };
-    args.keys.iter().map(String::as_str).chain(lines).zip(1..).map(parse).collect()
+            )));
+        }
+    }
+    Ok(keys)
 }
 
 fn from_hex(text: &str) -> Option<Bytes> {
     let digit = |pair: &[u8], at: usize| char::from(*pair.get(at)?).to_digit(16);
     text.as_bytes()
         .chunks(2)
-        .map(|it| u8::try_from(digit(it, 0)? * 16 + digit(it, 1)?).ok())
+        .map(|pair| u8::try_from(digit(pair, 0)? * 16 + digit(pair, 1)?).ok())
         .collect()
 }
 
@@ -124,19 +136,16 @@ async fn show(global: &Global, client: &Client, id: u64, wait: bool) -> anyhow::
     let admin = client.admin();
     let mut receipt = admin.erasure(id).await?;
     if wait {
-        let left = |it: &ErasureReceipt| {
-            it.completed_ms.is_none().then(|| (it.waiting_for.len(), statuses(it).join("; ")))
-        };
-        waiting::wait_until_done(|| admin.erasure(id), left).await?;
+        waiting::wait_until_done(|| admin.erasure(id), remaining_nodes).await?;
         receipt = admin.erasure(id).await?;
 
-        let changed: Vec<_> = receipt
+        let changed_topics: Vec<_> = receipt
             .topics
             .iter()
             .filter(|topic| receipt.replicas.iter().any(|it| it.topic == **topic))
             .cloned()
             .collect();
-        if let Err(error) = DeadLetters::new(client).settle_erased(&changed).await {
+        if let Err(error) = DeadLetters::new(client).settle_erased(&changed_topics).await {
             output::note(&global.hint(&format!(
                 "warning: erased dead letters may still count as open ({error}); to settle them: \
                  quipu erase show {id} --wait"
@@ -168,6 +177,13 @@ async fn show(global: &Global, client: &Client, id: u64, wait: bool) -> anyhow::
     Ok(())
 }
 
+fn remaining_nodes(receipt: &ErasureReceipt) -> Option<Remaining> {
+    if receipt.completed_ms.is_some() {
+        return None;
+    }
+    Some(Remaining { count: receipt.waiting_for.len(), message: statuses(receipt).join("; ") })
+}
+
 fn statuses(receipt: &ErasureReceipt) -> Vec<String> {
     receipt.waiting_for.iter().map(|it| format!("node {}: {}", it.node, it.status)).collect()
 }
@@ -175,15 +191,15 @@ fn statuses(receipt: &ErasureReceipt) -> Vec<String> {
 fn list(global: &Global, receipts: &[ErasureReceipt]) -> anyhow::Result<()> {
     let time = |ms| start_point::time(TimestampMs::new(ms));
     let header = ["erasure", "started", "completed", "by", "ticket", "keys", "events"];
-    output::list(global, receipts, &header, |it| {
+    output::list(global, receipts, &header, |receipt| {
         vec![
-            it.id.to_string(),
-            time(it.started_ms),
-            it.completed_ms.map_or_else(|| "not yet".to_owned(), time),
-            it.requested_by.clone(),
-            optional(it.ticket.as_ref()),
-            it.keys.to_string(),
-            it.records.to_string(),
+            receipt.id.to_string(),
+            time(receipt.started_ms),
+            receipt.completed_ms.map_or_else(|| "not yet".to_owned(), time),
+            receipt.requested_by.clone(),
+            optional(receipt.ticket.as_ref()),
+            receipt.keys.to_string(),
+            receipt.records.to_string(),
         ]
     })
 }
@@ -192,14 +208,14 @@ fn print(global: &Global, receipt: &ErasureReceipt) -> anyhow::Result<()> {
     list(global, std::slice::from_ref(receipt))?;
     output::lines(&format!("\nTopics: {}\n", receipt.topics.join(", ")))?;
     if !receipt.replicas.is_empty() {
-        let rows = receipt.replicas.iter().map(|it| {
+        let rows = receipt.replicas.iter().map(|replica| {
             vec![
-                format!("{}/{}", it.topic, it.partition),
-                it.node.to_string(),
-                it.records.to_string(),
-                optional(it.first_offset),
-                optional(it.last_offset),
-                it.undecodable_batches.to_string(),
+                format!("{}/{}", replica.topic, replica.partition),
+                replica.node.to_string(),
+                replica.records.to_string(),
+                optional(replica.first_offset),
+                optional(replica.last_offset),
+                replica.undecodable_batches.to_string(),
             ]
         });
         output::table(&["partition", "node", "events", "first", "last", "undecodable"], rows)?;

@@ -8,12 +8,12 @@ use quipu_insight::document::hex;
 /// Replaces control characters with JSON's escapes, such as `\n` and `\u001b`. JSON on one line
 /// therefore keeps its value.
 pub(crate) fn escaped(text: &str) -> Cow<'_, str> {
-    except(text, &[])
+    escape_except(text, &[])
 }
 
 /// Like [`escaped`], but keeps line feeds and tabs.
 pub(crate) fn escaped_lines(text: &str) -> Cow<'_, str> {
-    except(text, &['\n', '\t'])
+    escape_except(text, &['\n', '\t'])
 }
 
 /// Bytes as escaped text, or as `(hex fffe)` if they are not UTF-8.
@@ -21,7 +21,7 @@ pub(crate) fn escaped_bytes(bytes: &[u8]) -> Cow<'_, str> {
     std::str::from_utf8(bytes).map_or_else(|_| format!("(hex {})", hex(bytes)).into(), escaped)
 }
 
-fn except<'a>(text: &'a str, kept: &[char]) -> Cow<'a, str> {
+fn escape_except<'a>(text: &'a str, kept: &[char]) -> Cow<'a, str> {
     let is_replaced = |it: char| is_control(it) && !kept.contains(&it);
     if !text.contains(is_replaced) {
         return text.into();
@@ -33,9 +33,9 @@ fn except<'a>(text: &'a str, kept: &[char]) -> Cow<'a, str> {
             _ if !is_replaced(character) => safe.push(character),
             '\n' | '\r' | '\t' => safe.extend(character.escape_default()),
             _ => {
-                let mut units = [0; 2];
-                let units = character.encode_utf16(&mut units).iter();
-                safe.extend(units.map(|unit| format!("\\u{unit:04x}")));
+                for unit in character.encode_utf16(&mut [0; 2]) {
+                    safe.push_str(&format!("\\u{unit:04x}"));
+                }
             }
         }
     }

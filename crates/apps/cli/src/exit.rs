@@ -40,6 +40,11 @@ impl Failure {
     pub fn with_code(code: u8, message: impl Into<String>) -> anyhow::Error {
         Self { code, message: message.into() }.into()
     }
+
+    /// A failure that only sets the exit code, because the command has already reported it.
+    pub fn silent(code: u8) -> anyhow::Error {
+        Self::with_code(code, "")
+    }
 }
 
 /// Prints the error and returns its exit code.
@@ -48,8 +53,9 @@ pub fn report(global: &Global, error: &anyhow::Error) -> ExitCode {
         return ExitCode::SUCCESS;
     }
 
-    // A failure without a message sets only the exit code.
-    if !error.downcast_ref().is_some_and(|failure: &Failure| failure.message.is_empty()) {
+    let is_silent =
+        error.downcast_ref::<Failure>().is_some_and(|failure| failure.message.is_empty());
+    if !is_silent {
         output::note(&global.hint(&format!("error: {error:#}")));
     }
     if let Some(quipu_client::Error::Connect(failed)) = error.downcast_ref()
@@ -95,8 +101,9 @@ fn known_code(cause: &(dyn std::error::Error + 'static)) -> Option<u8> {
         };
     }
 
-    let redriven = cause.downcast_ref::<quipu_worker::RedriveError>().map(|failed| &failed.error);
-    let error = cause.downcast_ref::<quipu_client::Error>().or(redriven)?;
+    let redrive_cause =
+        cause.downcast_ref::<quipu_worker::RedriveError>().map(|failed| &failed.error);
+    let error = cause.downcast_ref::<quipu_client::Error>().or(redrive_cause)?;
     Some(if error.is_denied() {
         DENIED
     } else if error.is_not_found() || error.code() == Some(ErrorCode::StreamDeleted) {

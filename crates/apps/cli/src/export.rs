@@ -58,8 +58,8 @@ async fn to_file(
     write: impl AsyncFnOnce(&mut dyn Write) -> anyhow::Result<Counts>,
 ) -> anyhow::Result<Counts> {
     let name = path.display();
-    let taken = format!("{name} already exists: remove it, or choose another name");
-    ensure!(!path.exists(), Failure::with_code(CONFLICT, taken));
+    let conflict = format!("{name} already exists: remove it, or choose another name");
+    ensure!(!path.exists(), Failure::with_code(CONFLICT, conflict));
     let mut file = File::create_new(path).with_context(|| format!("create {name}"))?;
 
     let outcome = tokio::select! {
@@ -67,9 +67,15 @@ async fn to_file(
         () = stop_signal() => Err(anyhow!("interrupted; {name} was not written")),
         outcome = write(&mut file) => outcome,
     };
-    outcome
-        .and_then(|counts| writer::written(file.sync_all()).map(|()| counts))
-        .inspect_err(|_| drop(std::fs::remove_file(path)))
+    let synced = outcome.and_then(|counts| {
+        writer::check_write(file.sync_all())?;
+        Ok(counts)
+    });
+    if synced.is_err() {
+        // The first error is the one to report, and an import rejects an incomplete file.
+        let _ = std::fs::remove_file(path);
+    }
+    synced
 }
 
 async fn from_cluster(
@@ -81,10 +87,10 @@ async fn from_cluster(
 ) -> anyhow::Result<Counts> {
     let client = connect::client(global).await?;
     let ends = client.reader(topic).from(Start::Latest).find_starts().await?;
-    crate::transaction::note_hidden(&client, topic).await;
+    crate::transaction::note_hidden_records(&client, topic).await;
     let mut writer = Writer::start(out, topic, u32::try_from(ends.len())?)?;
 
-    let find = async |key| match registered(&client, key).await {
+    let schema_if_permitted = async |key| match find_schema(&client, key).await {
         Err(error) if error.is_denied() => {
             output::note(&format!("note: a schema is not exported: {error}"));
             Ok(None)
@@ -93,22 +99,25 @@ async fn from_cluster(
     };
 
     // A reader would wait for an end offset that a partition has not reached.
-    let (short, long): (Vec<u32>, Vec<u32>) =
+    let (short_partitions, long_partitions): (Vec<u32>, Vec<u32>) =
         ends.keys().partition(|index| matches!(until, End::Offset(end) if end > ends[*index]));
-    for (partitions, until) in [(long, until), (short, End::Latest)] {
+    for (partitions, until) in [(long_partitions, until), (short_partitions, End::Latest)] {
         if partitions.is_empty() {
             continue;
         }
         let mut reader =
             client.replay(topic).partitions(partitions).from(from).until(until).open().await?;
         let starts = reader.positions();
-        let length = |(index, end): (u32, Option<u64>)| end?.checked_sub(*starts.get(&index)?);
-        writer.expect(reader.ends().into_iter().filter_map(length).sum());
+        for (index, end) in reader.ends() {
+            if let (Some(start), Some(end)) = (starts.get(&index), end) {
+                writer.expect_records(end.saturating_sub(*start));
+            }
+        }
 
         while let Some(record) = reader.next().await {
             match record {
-                Err(error @ Error::Undecodable(_)) => writer.skip(&error.to_string()),
-                record => writer.record(&record?, &find).await?,
+                Err(error @ Error::Undecodable(_)) => writer.skip_batch(&error.to_string()),
+                record => writer.write_record(&record?, &schema_if_permitted).await?,
             }
         }
     }
@@ -116,17 +125,17 @@ async fn from_cluster(
 }
 
 /// A schema of the cluster's registry.
-pub(crate) async fn registered(client: &Client, key: SchemaKey) -> Result<Option<Schema>, Error> {
+pub(crate) async fn find_schema(client: &Client, key: SchemaKey) -> Result<Option<Schema>, Error> {
     let registry = client.schemas().include_deleted(true);
     let found = match key {
         SchemaKey::Id(id) => registry.by_id(id).await,
         SchemaKey::Guid(guid) => registry.by_guid(SchemaGuid::from_bytes(guid)).await,
     };
     match found {
-        Ok(it) => {
-            let format = it.source.format.to_string();
-            let text = it.source.text;
-            Ok(Some(Schema { id: Some(it.id), guid: it.guid, format, text }))
+        Ok(schema) => {
+            let format = schema.source.format.to_string();
+            let text = schema.source.text;
+            Ok(Some(Schema { id: Some(schema.id), guid: schema.guid, format, text }))
         }
         Err(error) if error.is_not_found() => Ok(None),
         Err(error) => Err(error),

@@ -28,8 +28,8 @@ pub fn run(global: &Global, verb: FlowVerb) -> anyhow::Result<()> {
                 return apply(global, &file.or(named_file).unwrap_or_default(), dry_run).await;
             }
             FlowVerb::Start(args) => return start(global, args).await,
-            FlowVerb::Get(it) => {
-                return show(global, &flow_of(global, &it).await?.get(&it.id).await?);
+            FlowVerb::Get(instance) => {
+                return show(global, &flow_of(global, &instance).await?.get(&instance.id).await?);
             }
             FlowVerb::List(args) => return list(global, args).await,
             FlowVerb::Signal { instance, name, data, request_id } => {
@@ -59,14 +59,14 @@ pub fn run(global: &Global, verb: FlowVerb) -> anyhow::Result<()> {
     }))
 }
 
-async fn named(global: &Global, name: &str) -> anyhow::Result<Flow> {
+async fn connect_to_flow(global: &Global, name: &str) -> anyhow::Result<Flow> {
     Ok(Flow::new(&Bus::new(connect::client(global).await?), name))
 }
 
 async fn flow_of(global: &Global, InstanceId { id }: &InstanceId) -> anyhow::Result<Flow> {
     let why = format!("{id:?} is not an instance: expected FLOW/KEY, as in `quipu flow list FLOW`");
     let (name, _) = id.split_once('/').ok_or_else(|| Failure::usage(why))?;
-    named(global, name).await
+    connect_to_flow(global, name).await
 }
 
 async fn apply(global: &Global, file: &Path, is_dry_run: bool) -> anyhow::Result<()> {
@@ -77,7 +77,7 @@ async fn apply(global: &Global, file: &Path, is_dry_run: bool) -> anyhow::Result
         return Ok(());
     }
 
-    let applied = named(global, &name).await?.apply(&text).await?;
+    let applied = connect_to_flow(global, &name).await?.apply(&text).await?;
     for warning in &applied.warnings {
         output::note(&format!("warning: {warning}"));
     }
@@ -94,7 +94,7 @@ async fn apply(global: &Global, file: &Path, is_dry_run: bool) -> anyhow::Result
 
 async fn start(global: &Global, args: StartArgs) -> anyhow::Result<()> {
     let wait = args.wait.as_deref().map(start_point::duration).transpose()?;
-    let flow = named(global, &args.flow).await?;
+    let flow = connect_to_flow(global, &args.flow).await?;
     let mut start = flow.start(&args.input);
     if let Some(key) = args.key {
         start = start.key(key);
@@ -119,45 +119,54 @@ async fn start(global: &Global, args: StartArgs) -> anyhow::Result<()> {
     };
 
     // A closed output must not end the command, whose exit code would then mean "completed".
-    let shown = show(global, &instance);
+    let print_result = show(global, &instance);
     let state = instance.state;
     if matches!(state, FlowState::Running | FlowState::Compensating) {
         return Err(Failure::with_code(UNAVAILABLE, format!("{id} is still {state}")));
     }
-    let failure = Failure::with_code(FAILED, format!("{id} did not complete: it is {state}"));
-    if state == FlowState::Completed { shown } else { Err(failure) }
+    if state != FlowState::Completed {
+        return Err(Failure::with_code(FAILED, format!("{id} did not complete: it is {state}")));
+    }
+    print_result
+}
+
+async fn list_flows(global: &Global) -> anyhow::Result<()> {
+    let client = connect::client(global).await?;
+    let summaries = flows::list(&client, &queues::list(&client.queues(), None).await?).await?;
+    if summaries.iter().any(|it| it.state == queues::State::Unknown) {
+        output::note(
+            "queues are unknown without the permission join:flow.NAME.*, if they were deleted, or \
+             while a leader does not respond",
+        );
+    }
+    output::list(global, &summaries, &["flow", "tasks", "queues"], |summary| {
+        vec![
+            summary.flow.clone(),
+            optional(summary.tasks(|count| count.to_string())),
+            summary.state.word().to_owned(),
+        ]
+    })
 }
 
 async fn list(global: &Global, args: InstancesArgs) -> anyhow::Result<()> {
-    let Some(name) = args.flow else {
-        let client = connect::client(global).await?;
-        let all = flows::list(&client, &queues::list(&client.queues(), None).await?).await?;
-        if all.iter().any(|it| it.state == queues::State::Unknown) {
-            output::note(
-                "queues are unknown without the permission join:flow.NAME.*, if they were deleted, or while a leader does not respond",
-            );
-        }
-        return output::list(global, &all, &["flow", "tasks", "queues"], |it| {
-            vec![
-                it.flow.clone(),
-                optional(it.tasks(|it| it.to_string())),
-                it.state.word().to_owned(),
-            ]
-        });
-    };
+    let Some(name) = args.flow else { return list_flows(global).await };
 
     let since = start_point::since(args.since.as_deref().unwrap_or("all"), framework::wall())?
         .map(Start::Timestamp);
     let is_unfinished = args.unfinished || args.state.is_some_and(|it| !it.is_finished());
     let filter = Filter { since, is_unfinished, state: args.state, limit: args.count };
-    let listing = named(global, &name).await?.list(filter).await?;
+    let listing = connect_to_flow(global, &name).await?.list(filter).await?;
 
     let header = ["instance", "state", "step", "version", "tenant", "changed"];
-    output::list(global, &listing.instances, &header, |it| {
-        let [step, tenant] = [&it.step, &it.tenant].map(|it| optional(it.as_ref()));
-        let state = it.state.to_string();
-        let version = it.version.to_string();
-        vec![it.id.clone(), state, step, version, tenant, time(it.updated_at)]
+    output::list(global, &listing.instances, &header, |instance| {
+        vec![
+            instance.id.clone(),
+            instance.state.to_string(),
+            optional(instance.step.as_ref()),
+            instance.version.to_string(),
+            optional(instance.tenant.as_ref()),
+            time(instance.updated_at),
+        ]
     })?;
     if listing.is_truncated {
         output::note("there are more instances: raise -n, or narrow the list");
@@ -173,34 +182,36 @@ fn show(global: &Global, instance: &Instance) -> anyhow::Result<()> {
         Format::Table => output::line(&format!("{id}   {state}   version {version}"))?,
     }
 
-    let waits = instance.waits.iter().map(|it| {
-        let until = it.until.map(|it| format!(" (until {})", time(it))).unwrap_or_default();
-        let step =
-            flows::waiting_step(instance, it).map(|it| format!("{it}: ")).unwrap_or_default();
-        ("waits", Some(step + &global.hint(&it.message) + &until))
-    });
-    let facts = [("error", instance.error.clone())].into_iter().chain(waits).chain([
-        ("tenant", instance.tenant.clone()),
-        ("trace", Some(correlation_id.clone())),
-        ("input", Some(cut(&instance.input.to_string(), CELL_CHARS))),
-    ]);
-    for (name, text) in facts.filter_map(|(name, text)| Some((name, text?))) {
-        output::line(&format!("{name:<7}{text}"))?;
+    let print_field = |name: &str, text: &str| output::line(&format!("{name:<7}{text}"));
+    if let Some(error) = &instance.error {
+        print_field("error", error)?;
     }
+    for wait in &instance.waits {
+        let step =
+            flows::waiting_step(instance, wait).map(|step| format!("{step}: ")).unwrap_or_default();
+        let message = global.hint(&wait.message);
+        let until = wait.until.map(|end| format!(" (until {})", time(end))).unwrap_or_default();
+        print_field("waits", &format!("{step}{message}{until}"))?;
+    }
+    if let Some(tenant) = &instance.tenant {
+        print_field("tenant", tenant)?;
+    }
+    print_field("trace", correlation_id)?;
+    print_field("input", &cut(&instance.input.to_string(), CELL_CHARS))?;
 
-    let steps = instance.steps.iter().map(|it| {
-        let result = it.error.clone().or_else(|| it.output.as_ref().map(ToString::to_string));
+    let steps = instance.steps.iter().map(|step| {
+        let result = step.error.clone().or_else(|| step.output.as_ref().map(ToString::to_string));
         let result = cut(&optional(result), CELL_CHARS);
-        let attempts = match it.undo_attempts {
-            0 => it.attempts.to_string(),
-            undo => format!("{}, undo {undo}", it.attempts),
+        let attempts = match step.undo_attempts {
+            0 => step.attempts.to_string(),
+            undo => format!("{}, undo {undo}", step.attempts),
         };
-        vec![it.id.clone(), it.state.to_string(), attempts, result]
+        vec![step.id.clone(), step.state.to_string(), attempts, result]
     });
-    let history = instance.history.iter().map(|it| {
-        let step = optional(it.event.step());
-        let detail = cut(&it.event.detail(), CELL_CHARS);
-        vec![it.revision.to_string(), time(it.time), it.event.name(), step, detail]
+    let history = instance.history.iter().map(|entry| {
+        let step = optional(entry.event.step());
+        let detail = cut(&entry.event.detail(), CELL_CHARS);
+        vec![entry.revision.to_string(), time(entry.time), entry.event.name(), step, detail]
     });
 
     output::line("")?;

@@ -28,18 +28,20 @@ pub fn run(global: &Global, verb: GroupVerb) -> anyhow::Result<()> {
             }
             GroupVerb::Describe { group } => describe(global, &admin.describe_group(&group).await?),
             GroupVerb::Forget { group, topic, yes } => forget(&admin, &group, &topic, yes).await,
-            GroupVerb::Members { group } => members(global, &admin.describe_group(&group).await?),
+            GroupVerb::Members { group } => {
+                print_members(global, &admin.describe_group(&group).await?)
+            }
             GroupVerb::Lag { group, watch: None } => {
                 let group = in_full(&admin, &group).await?;
-                lag(global, &group)?;
+                print_lag(global, &group)?;
                 transaction::note_delays_of(&admin, &[group]).await;
                 Ok(())
             }
-            GroupVerb::Lag { group, watch: Some(every) } => {
-                let look = async || lag(global, &in_full(&admin, &group).await?);
-                top::repeat_every(&every, look).await
+            GroupVerb::Lag { group, watch: Some(interval) } => {
+                let refresh = async || print_lag(global, &in_full(&admin, &group).await?);
+                top::repeat_every(&interval, refresh).await
             }
-            GroupVerb::Stuck { group } => stuck(global, &admin, group).await,
+            GroupVerb::Stuck { group } => list_stuck(global, &admin, group).await,
             GroupVerb::Reset(args) => reset(global, &client, args).await,
             GroupVerb::Delete { group, yes } => {
                 confirm(&group, yes, "deletes the group and its positions")?;
@@ -99,16 +101,16 @@ fn describe(global: &Global, group: &GroupDescription) -> anyhow::Result<()> {
         escaped(&group.assignor),
         group.coordinator
     ));
-    let changed = start_point::time(TimestampMs::new(group.changed_at_ms));
+    let changed_at = start_point::time(TimestampMs::new(group.changed_at_ms));
     if !group.last_change.is_empty() {
-        output::note(&format!("last change: {} ({changed})", escaped(&group.last_change)));
+        output::note(&format!("last change: {} ({changed_at})", escaped(&group.last_change)));
     }
 
-    members(global, group)?;
-    lag(global, group)
+    print_members(global, group)?;
+    print_lag(global, group)
 }
 
-fn members(global: &Global, group: &GroupDescription) -> anyhow::Result<()> {
+fn print_members(global: &Global, group: &GroupDescription) -> anyhow::Result<()> {
     if global.output == Format::Json {
         return output::json(&group.members);
     }
@@ -122,11 +124,11 @@ fn members(global: &Global, group: &GroupDescription) -> anyhow::Result<()> {
             if member.is_connected { "yes" } else { "no" }.to_owned(),
             optional(member.silent_ms.map(duration)),
             optional(member.expires_in_ms.map(duration)),
-            shown(&member.assigned),
-            shown(&member.revoking),
+            format_partitions(&member.assigned),
+            format_partitions(&member.revoking),
         ]
     });
-    let head = [
+    let header = [
         "member",
         "instance",
         "service",
@@ -137,10 +139,10 @@ fn members(global: &Global, group: &GroupDescription) -> anyhow::Result<()> {
         "reads",
         "revoking",
     ];
-    output::rows(global, &head, rows)
+    output::rows(global, &header, rows)
 }
 
-fn lag(global: &Global, group: &GroupDescription) -> anyhow::Result<()> {
+fn print_lag(global: &Global, group: &GroupDescription) -> anyhow::Result<()> {
     if global.output == Format::Json {
         return output::json(&group.partitions);
     }
@@ -150,6 +152,7 @@ fn lag(global: &Global, group: &GroupDescription) -> anyhow::Result<()> {
         return output::line(&total.to_string());
     }
 
+    // A position in a deleted topic has an empty topic name.
     let (deleted, existing): (Vec<_>, Vec<_>) =
         group.partitions.iter().partition(|partition| partition.topic.is_empty());
     if !deleted.is_empty() {
@@ -172,9 +175,12 @@ fn lag(global: &Global, group: &GroupDescription) -> anyhow::Result<()> {
 
 /// Fails if the lag in a partition is unknown, because a total or a list without it looks complete.
 fn check_lags(groups: &[GroupDescription]) -> anyhow::Result<()> {
-    let partitions = groups.iter().flat_map(|group| &group.partitions);
-    let unknown: BTreeSet<String> =
-        partitions.filter(|it| it.lag.is_none() && !it.topic.is_empty()).map(name).collect();
+    let unknown: BTreeSet<String> = groups
+        .iter()
+        .flat_map(|group| &group.partitions)
+        .filter(|it| it.lag.is_none() && !it.topic.is_empty())
+        .map(name)
+        .collect();
     if unknown.is_empty() {
         return Ok(());
     }
@@ -187,7 +193,7 @@ fn check_lags(groups: &[GroupDescription]) -> anyhow::Result<()> {
 }
 
 /// Lists partitions with unread records, oldest first, and the reason why each is not being read.
-async fn stuck(global: &Global, admin: &Admin, group: Option<String>) -> anyhow::Result<()> {
+async fn list_stuck(global: &Global, admin: &Admin, group: Option<String>) -> anyhow::Result<()> {
     let names = match group {
         Some(group) => vec![group],
         None => {
@@ -197,30 +203,33 @@ async fn stuck(global: &Global, admin: &Admin, group: Option<String>) -> anyhow:
         }
     };
 
-    let mut found = Vec::new();
+    let mut stuck_partitions = Vec::new();
     let mut groups = Vec::new();
     for name in names {
         let group = admin.describe_group(&name).await?;
-        found.extend(group.partitions.iter().filter_map(|partition| why(&group, partition)));
+        stuck_partitions
+            .extend(group.partitions.iter().filter_map(|partition| why(&group, partition)));
         groups.push(group);
     }
 
     transaction::note_delays_of(admin, &groups).await;
-    found.sort_by_key(|stuck| std::cmp::Reverse(stuck.lag_ms));
-    print_stuck(global, found)?;
+    stuck_partitions.sort_by_key(|stuck| std::cmp::Reverse(stuck.lag_ms));
+    print_stuck(global, stuck_partitions)?;
     check_lags(&groups)
 }
 
-fn print_stuck(global: &Global, found: Vec<Stuck>) -> anyhow::Result<()> {
+fn print_stuck(global: &Global, stuck_partitions: Vec<Stuck>) -> anyhow::Result<()> {
     if global.output == Format::Json {
-        return output::json(&found);
+        return output::json(&stuck_partitions);
     }
     if global.output == Format::Raw {
-        let names = |stuck: &Stuck| format!("{} {}", stuck.group, stuck.partition);
-        return found.iter().try_for_each(|stuck| output::line(&names(stuck)));
+        for stuck in &stuck_partitions {
+            output::line(&format!("{} {}", stuck.group, stuck.partition))?;
+        }
+        return Ok(());
     }
 
-    let rows = found.into_iter().map(|stuck| {
+    let rows = stuck_partitions.into_iter().map(|stuck| {
         vec![
             stuck.group,
             stuck.partition,
@@ -233,7 +242,7 @@ fn print_stuck(global: &Global, found: Vec<Stuck>) -> anyhow::Result<()> {
             stuck.why,
         ]
     });
-    let head = [
+    let header = [
         "group",
         "partition",
         "oldest unacked",
@@ -244,7 +253,7 @@ fn print_stuck(global: &Global, found: Vec<Stuck>) -> anyhow::Result<()> {
         "host",
         "why",
     ];
-    output::table(&head, rows)
+    output::table(&header, rows)
 }
 
 /// The position change of one partition in a reset.
@@ -284,8 +293,11 @@ async fn reset(global: &Global, client: &Client, args: ResetArgs) -> anyhow::Res
 
     let mut moves = Vec::new();
     for topic in topics {
-        let after = positions(client, &topic, to, output::note).await?;
-        for (partition, after) in after.into_iter().filter(|(at, _)| args.takes(*at)) {
+        let new_positions = positions(client, &topic, to, output::note).await?;
+        for (partition, after) in new_positions {
+            if !args.selects_partition(partition) {
+                continue;
+            }
             let key = quipu_client::TopicPartition::new(topic.as_str(), partition);
             let before = stored.get(&key).map(|stored| stored.offset);
             moves.push(Move { topic: topic.clone(), partition, before, after });
@@ -293,18 +305,18 @@ async fn reset(global: &Global, client: &Client, args: ResetArgs) -> anyhow::Res
     }
     for wanted in &args.partitions {
         let message = format!("--partition {wanted}: none of the topics has this partition");
-        let exists = moves.iter().any(|one| one.partition == *wanted);
+        let exists = moves.iter().any(|change| change.partition == *wanted);
         ensure!(exists, Failure::with_code(NOT_FOUND, message));
     }
 
-    show(global, &moves)?;
+    print_moves(global, &moves)?;
     if args.dry_run {
         output::note("nothing was changed (--dry-run)");
         return Ok(());
     }
 
     confirm(&args.group, args.yes, "moves the group's positions")?;
-    let offsets = moves.into_iter().map(|one| (one.topic, one.partition, one.after));
+    let offsets = moves.into_iter().map(|change| (change.topic, change.partition, change.after));
     if args.fence {
         admin.fence_and_reset_offsets(&args.group, offsets).await?;
     } else {
@@ -339,15 +351,15 @@ async fn ensure_no_members(client: &Client, args: &ResetArgs) -> anyhow::Result<
     Ok(())
 }
 
-fn show(global: &Global, moves: &[Move]) -> anyhow::Result<()> {
+fn print_moves(global: &Global, moves: &[Move]) -> anyhow::Result<()> {
     if global.output == Format::Json {
         return output::json(&moves);
     }
-    let rows = moves.iter().map(|one| {
+    let rows = moves.iter().map(|change| {
         vec![
-            format!("{}/{}", one.topic, one.partition),
-            optional(one.before),
-            one.after.to_string(),
+            format!("{}/{}", change.topic, change.partition),
+            optional(change.before),
+            change.after.to_string(),
         ]
     });
     output::rows(global, &["partition", "before", "after"], rows)
@@ -358,7 +370,7 @@ fn or_dash(text: &str) -> String {
 }
 
 /// Formats the first few items of a list for a table cell.
-fn shown(partitions: &[String]) -> String {
+fn format_partitions(partitions: &[String]) -> String {
     const SHOWN: usize = 4;
     let more = partitions.len().saturating_sub(SHOWN);
     let first = partitions.iter().take(SHOWN).cloned().collect::<Vec<_>>().join(" ");

@@ -36,32 +36,33 @@ pub fn run(global: &Global, args: &ImportArgs) -> anyhow::Result<()> {
     let records = connect::block_on(Box::pin(async {
         let client = connect::client(global).await?;
         let target = Target::find(&client, args, partitions).await?;
-        let checked = check(&client, args, &target, pass(&file, "checking")?).await;
-        let records = checked.with_context(rejected)?;
+        let records = check(&client, args, &target, start_pass(&file, "checking")?)
+            .await
+            .with_context(rejected)?;
         if !args.dry_run {
             let producer = client.producer().build()?;
             let pending = VecDeque::new();
             let import = Import { producer, target, pending, next_line: args.from_line };
-            import.run(pass(&file, "importing")?).await?;
+            import.run(start_pass(&file, "importing")?).await?;
         }
         Ok(records)
     }))?;
 
-    let what = format!("{} into {}", output::counted(records, "record"), args.topic);
+    let summary = format!("{} into {}", output::counted(records, "record"), args.topic);
     match global.output {
         Format::Json => output::json(
             &serde_json::json!({ "topic": args.topic, "records": records, "dry_run": args.dry_run }),
         ),
         Format::Raw => output::line(&records.to_string()),
         Format::Table if args.dry_run => {
-            output::line(&format!("would import {what}; nothing was changed (--dry-run)"))
+            output::line(&format!("would import {summary}; nothing was changed (--dry-run)"))
         }
-        Format::Table => output::line(&format!("imported {what}")),
+        Format::Table => output::line(&format!("imported {summary}")),
     }
 }
 
 /// Reads the file from its start, with a progress bar.
-fn pass(mut file: &File, action: &'static str) -> anyhow::Result<Reader<impl BufRead>> {
+fn start_pass(mut file: &File, action: &'static str) -> anyhow::Result<Reader<impl BufRead>> {
     file.rewind()?;
     let style = ProgressStyle::with_template("{msg} {bar:30} {bytes}/{total_bytes}  {eta}")?;
     let bar = ProgressBar::new(file.metadata()?.len()).with_style(style).with_message(action);
@@ -77,13 +78,20 @@ async fn check(
 ) -> anyhow::Result<u64> {
     let mut records = 0;
     while let Some(item) = reader.read()? {
-        let checked = match item {
-            Item::Schema(_) if args.ignore_schemas => continue,
-            Item::Schema(schema) => target::check_schema(client, &schema).await,
-            Item::Record(_) if reader.line < args.from_line => continue,
-            Item::Record(draft) => target.check(draft).map(|()| records += 1),
-        };
-        checked.with_context(|| format!("line {}", reader.line))?;
+        let line = reader.line;
+        match item {
+            Item::Schema(_) if args.ignore_schemas => {}
+            Item::Schema(schema) => {
+                target::check_schema(client, &schema)
+                    .await
+                    .with_context(|| format!("line {line}"))?;
+            }
+            Item::Record(_) if line < args.from_line => {}
+            Item::Record(draft) => {
+                target.check(draft).with_context(|| format!("line {line}"))?;
+                records += 1;
+            }
+        }
     }
 
     let why = format!("--from-line {}: the file has {} lines", args.from_line, reader.line);
@@ -109,16 +117,16 @@ impl Import {
         };
         let Err(error) = outcome else { return Ok(()) };
 
-        let repeated = self.stored_beyond().await;
-        if self.next_line == 1 && repeated == 0 {
+        let repeated_count = self.close_and_count_stored().await;
+        if self.next_line == 1 && repeated_count == 0 {
             return Err(error.context("nothing was imported"));
         }
 
         let mut why = format!("{error:#}\nto continue, add --from-line {}", self.next_line);
-        if repeated > 0 {
+        if repeated_count > 0 {
             why += &format!(
                 "; up to {} will then be stored twice",
-                output::counted(repeated, "record")
+                output::counted(repeated_count, "record")
             );
         }
         Err(Failure::with_code(exit::code_of(&error), why))
@@ -127,6 +135,7 @@ impl Import {
     /// Cancel-safe: a record is in `pending` as soon as the producer has it.
     async fn publish(&mut self, mut reader: Reader<impl BufRead>) -> anyhow::Result<()> {
         while let Some(item) = reader.read()? {
+            // Lets Ctrl-C interrupt a run of lines that never waits.
             tokio::task::coop::consume_budget().await;
             let Item::Record(mut draft) = item else { continue };
             if reader.line < self.next_line {
@@ -134,22 +143,28 @@ impl Import {
             }
 
             if reader.partitions != self.target.partitions {
-                // To keep their order, the keyless records of a partition go to one partition.
-                let keyless = draft.partition.filter(|_| draft.key.is_none());
-                draft.partition = keyless.map(|index| index % self.target.partitions);
+                draft.partition = match draft.key {
+                    // The producer chooses the partition by the key.
+                    Some(_) => None,
+                    // To keep their order, the keyless records of a partition go to one partition.
+                    None => draft.partition.map(|index| index % self.target.partitions),
+                };
             }
 
-            let sent = self.producer.enqueue(draft.into_record(&self.target.name)).await;
             let line = reader.line;
-            self.pending.push_back((line, sent.with_context(|| format!("line {line}"))?));
-            self.settle(IN_FLIGHT_MAX - 1).await?;
+            let record = draft.into_record(&self.target.name);
+            let delivery =
+                self.producer.enqueue(record).await.with_context(|| format!("line {line}"))?;
+            self.pending.push_back((line, delivery));
+            self.wait_for_deliveries(IN_FLIGHT_MAX - 1).await?;
         }
-        self.settle(0).await
+        self.wait_for_deliveries(0).await
     }
 
-    /// Waits until at most `left` records are in flight. A record that has failed stays in `pending`.
-    async fn settle(&mut self, left: usize) -> anyhow::Result<()> {
-        while self.pending.len() > left {
+    /// Waits until at most `in_flight_max` records are in flight. A record that has failed stays
+    /// in `pending`.
+    async fn wait_for_deliveries(&mut self, in_flight_max: usize) -> anyhow::Result<()> {
+        while self.pending.len() > in_flight_max {
             let (line, delivery) = &self.pending[0];
             delivery.clone().await.with_context(|| format!("line {line}"))?;
             self.next_line = line + 1;
@@ -159,10 +174,10 @@ impl Import {
     }
 
     /// Closes the producer, and counts the records from `next_line` on that may be stored.
-    async fn stored_beyond(&mut self) -> usize {
+    async fn close_and_count_stored(&mut self) -> usize {
         // The deliveries report these errors again.
         let _ = self.producer.close(CLOSE_WAIT).await;
-        let _ = self.settle(0).await;
+        let _ = self.wait_for_deliveries(0).await;
 
         let mut count = 0;
         for (_, delivery) in self.pending.drain(..) {

@@ -1,7 +1,6 @@
 //! `quipu manual` and `quipu completion`: the command reference, the man pages and the completion
 //! scripts. All are generated from the command line's definition, so they cannot differ from it.
 
-use std::fmt::Write as _;
 use std::path::Path;
 
 use anyhow::Context as _;
@@ -45,19 +44,19 @@ fn write_pages(program: &Command, dir: &Path) -> anyhow::Result<()> {
     for command in descendants(program) {
         let man = Man::new(command.clone()).date("").source(SOURCE).manual("Quipu");
         let mut bytes = Vec::new();
-        let mut rest = Roff::new();
+        let mut extra_sections = Roff::new();
         if std::ptr::eq(command, program) {
             man.render_title(&mut bytes)?;
             man.render_name_section(&mut bytes)?;
             man.render_synopsis_section(&mut bytes)?;
             man.render_options_section(&mut bytes)?;
             man.render_extra_section(&mut bytes)?;
-            list_commands(program, &mut rest);
+            list_commands(program, &mut extra_sections);
         } else {
             man.render(&mut bytes)?;
         }
-        rest.control("SH", ["SEE ALSO"]).text([roman("quipu(1), quipu-connection(1)")]);
-        rest.to_writer(&mut bytes)?;
+        extra_sections.control("SH", ["SEE ALSO"]).text([roman("quipu(1), quipu-connection(1)")]);
+        extra_sections.to_writer(&mut bytes)?;
 
         let path = dir.join(man.get_filename());
         std::fs::write(&path, bytes).with_context(|| format!("write {}", path.display()))?;
@@ -98,40 +97,43 @@ fn reference(program: &Command) -> String {
     let mut page = String::from(INTRODUCTION);
     for (task, names) in TASKS {
         let links = Vec::from_iter(names.iter().map(|name| format!("[{name}](#quipu-{name})")));
-        put(&mut page, &format!("| {task} | {} |\n", links.join(", ")));
+        page.push_str(&format!("| {task} | {} |\n", links.join(", ")));
     }
 
     for (task, commands) in tasks(program) {
-        put(&mut page, &format!("\n## {task}\n"));
+        page.push_str(&format!("\n## {task}\n"));
         for command in commands {
-            section(&mut page, command, 3);
+            add_section(&mut page, command, 3);
         }
     }
     page
 }
 
 /// Renders a subcommand and its nested subcommands.
-fn section(page: &mut String, verb: &Command, depth: usize) {
+fn add_section(page: &mut String, verb: &Command, depth: usize) {
     let path = verb.get_bin_name().unwrap_or_else(|| verb.get_name());
-    let about = verb.get_long_about().or_else(|| verb.get_about());
-    let about = about.map(ToString::to_string).unwrap_or_default();
-    put(page, &format!("\n{} {path}\n\n{about}\n", "#".repeat(depth)));
+    let about = verb
+        .get_long_about()
+        .or_else(|| verb.get_about())
+        .map(ToString::to_string)
+        .unwrap_or_default();
+    page.push_str(&format!("\n{} {path}\n\n{about}\n", "#".repeat(depth)));
 
-    let own = || verb.get_arguments().filter(|it| is_shown(it));
+    let arguments = || verb.get_arguments().filter(|it| is_shown(it));
     if verb.get_subcommands().next().is_none() {
         let usage = verb.clone().render_usage().to_string();
-        put(page, &format!("\n```text\n{}\n```\n", usage.trim_start_matches("Usage: ")));
+        page.push_str(&format!("\n```text\n{}\n```\n", usage.trim_start_matches("Usage: ")));
     }
-    if own().next().is_some() {
+    if arguments().next().is_some() {
         page.push('\n');
-        table(page, own());
+        add_table(page, arguments());
     }
     if let Some(text) = verb.get_after_help() {
-        put(page, &format!("\n```text\n{}\n```\n", text.to_string().trim_end()));
+        page.push_str(&format!("\n```text\n{}\n```\n", text.to_string().trim_end()));
     }
 
-    for below in verbs(verb) {
-        section(page, below, depth + 1);
+    for subcommand in verbs(verb) {
+        add_section(page, subcommand, depth + 1);
     }
 }
 
@@ -139,8 +141,8 @@ fn is_shown(arg: &Arg) -> bool {
     !arg.is_hide_set() && !matches!(arg.get_id().as_str(), "help" | "output")
 }
 
-fn table<'a>(page: &mut String, args: impl Iterator<Item = &'a Arg>) {
-    put(page, "| Argument | Default | Meaning |\n|---|---|---|\n");
+fn add_table<'a>(page: &mut String, args: impl Iterator<Item = &'a Arg>) {
+    page.push_str("| Argument | Default | Meaning |\n|---|---|---|\n");
     for arg in args {
         let mut meaning = arg.get_help().map(ToString::to_string).unwrap_or_default();
         let values = arg.get_possible_values();
@@ -148,16 +150,18 @@ fn table<'a>(page: &mut String, args: impl Iterator<Item = &'a Arg>) {
             let names = Vec::from_iter(values.iter().map(|it| it.get_name()));
             meaning = format!("{} (one of {})", meaning.trim_end_matches('.'), names.join(", "));
         }
-        let row = format!("| `{}` | {} | {} |\n", name(arg), default(arg), meaning);
-        put(page, &row);
+        let row = format!("| `{}` | {} | {} |\n", name(arg), default_cell(arg), meaning);
+        page.push_str(&row);
     }
 }
 
 /// Formats an argument's name, such as `-n, --count <N>` or `<TOPIC>`.
 fn name(arg: &Arg) -> String {
-    let value = arg.get_value_names().and_then(|names| names.first());
-    let takes_value = arg.get_action().takes_values();
-    let value = value.filter(|_| takes_value).map(|name| format!("<{name}>"));
+    let value = if arg.get_action().takes_values() {
+        arg.get_value_names().and_then(|names| names.first()).map(|name| format!("<{name}>"))
+    } else {
+        None
+    };
     let short = arg.get_short().map(|it| format!("-{it}, ")).unwrap_or_default();
     match (arg.get_long(), value) {
         (Some(long), Some(value)) => format!("{short}--{long} {value}"),
@@ -167,20 +171,17 @@ fn name(arg: &Arg) -> String {
 }
 
 /// The argument's default value, or the environment variable that can supply it.
-fn default(arg: &Arg) -> String {
+fn default_cell(arg: &Arg) -> String {
     let values: Vec<_> = arg.get_default_values().iter().map(|it| it.to_string_lossy()).collect();
     let variable = arg.get_env().map(|it| format!("`${}`", it.to_string_lossy()));
-    let shown = if arg.get_action().takes_values() { values.join(",") } else { String::new() };
-    match (shown.as_str(), variable) {
+    let default_text =
+        if arg.get_action().takes_values() { values.join(",") } else { String::new() };
+    match (default_text.as_str(), variable) {
         ("", Some(variable)) => variable,
         ("", None) if arg.is_required_set() => "required".to_owned(),
         ("", None) => String::new(),
         (value, _) => format!("`{value}`"),
     }
-}
-
-fn put(page: &mut String, text: &str) {
-    page.write_str(text).expect("writing to a String cannot fail");
 }
 
 #[cfg(test)]

@@ -4,21 +4,21 @@ mod drain;
 mod health;
 mod log_level;
 
-use quipu_client::{Admin, ClusterDescription, NodeChange, NodeDescription, NodeId};
+use quipu_client::{Admin, ClusterDescription, NodeChange, NodeDescription, NodeId, ShardId};
 use serde::Serialize;
 
 use crate::args::{DecommissionArgs, Format, Global, NodeLeave, NodeVerb};
 use crate::confirm::confirm;
-use crate::connect::OwnNode;
+use crate::connect::FindOwnNode;
 use crate::{connect, output, waiting};
 
 /// Runs the subcommand.
-pub fn run(global: &Global, verb: NodeVerb, own_node: OwnNode) -> anyhow::Result<()> {
+pub fn run(global: &Global, verb: NodeVerb, find_own_node: FindOwnNode) -> anyhow::Result<()> {
     connect::block_on(async {
         match verb {
             NodeVerb::List => list(global, &admin(global).await?.describe_cluster().await?),
-            NodeVerb::Health(args) => health::run(global, args, own_node).await,
-            NodeVerb::Drain(args) => drain::run(global, args, own_node).await,
+            NodeVerb::Health(args) => health::run(global, args, find_own_node).await,
+            NodeVerb::Drain(args) => drain::run(global, args, find_own_node).await,
             NodeVerb::LogLevel(args) => log_level::run(global, args).await,
             NodeVerb::Undrain { node } => {
                 let admin = admin(global).await?;
@@ -51,9 +51,12 @@ async fn remove(admin: &Admin, leave: NodeLeave, change: NodeChange) -> anyhow::
         return Ok(());
     }
 
-    let stays = |it: &&NodeDescription| it.node_id != node && it.state != "decommissioning";
-    let others: Vec<&NodeDescription> = cluster.nodes.iter().filter(stays).collect();
-    match others.len() {
+    let remaining_nodes: Vec<&NodeDescription> = cluster
+        .nodes
+        .iter()
+        .filter(|it| it.node_id != node && it.state != "decommissioning")
+        .collect();
+    match remaining_nodes.len() {
         1 => output::note("warning: only one node would remain, so a disk failure would lose data"),
         2 => output::note(
             "warning: only two nodes would remain. Topics with two replicas accept writes only while \
@@ -64,19 +67,22 @@ async fn remove(admin: &Admin, leave: NodeLeave, change: NodeChange) -> anyhow::
     }
 
     confirm(&node.to_string(), yes, "removes the node from the cluster permanently")?;
-    let is_untrusted = matches!(change, NodeChange::Expel);
-    admin.change_node(NodeId::new(node), change).await.inspect_err(|_| {
-        if is_untrusted {
+    if let Err(error) = admin.change_node(NodeId::new(node), change).await {
+        if change == NodeChange::Expel {
             output::note(
                 "the node was not expelled. To cut it off now, run `quipu cert revoke` on its \
                  certificate and copy the list to every node",
             );
         }
-    })?;
+        return Err(error.into());
+    }
+    if no_wait {
+        return Ok(());
+    }
 
-    let alive = others.iter().filter(|other| other.is_alive);
-    let others: Vec<NodeId> = alive.map(|other| NodeId::new(other.node_id)).collect();
-    if no_wait { Ok(()) } else { waiting::for_removal(admin, node, &others).await }
+    let alive_nodes: Vec<NodeId> =
+        remaining_nodes.iter().filter(|it| it.is_alive).map(|it| NodeId::new(it.node_id)).collect();
+    waiting::for_removal(admin, node, &alive_nodes).await
 }
 
 /// A node's row in the listing.
@@ -97,25 +103,30 @@ struct Row<'a> {
 
 fn list(global: &Global, cluster: &ClusterDescription) -> anyhow::Result<()> {
     crate::cluster::warn_if_isolated(cluster);
-    let data = || cluster.shards.iter().filter(|shard| shard.shard != 0);
-    let rows = cluster.nodes.iter().map(|node| {
-        let id = node.node_id;
-        let holds = data().filter(|it| it.replicas.contains(&id) || it.leaving.contains(&id));
-        Row {
-            node_id: id,
-            is_alive: node.is_alive,
-            state: node.state,
-            drained_until_ms: node.drained_until_ms,
-            drained_until_restart: node.drained_until_restart,
-            is_controller: cluster.controller == Some(id),
-            replicas: holds.count(),
-            leads: data().filter(|shard| shard.leader == Some(id)).count(),
-            rack: &node.rack,
-            address: &node.address,
-            version: &node.version,
-        }
-    });
-    let rows: Vec<Row<'_>> = rows.collect();
+    let data_shards =
+        || cluster.shards.iter().filter(|shard| shard.shard != ShardId::METADATA.get());
+    let rows: Vec<Row<'_>> = cluster
+        .nodes
+        .iter()
+        .map(|node| {
+            let id = node.node_id;
+            let held_shards =
+                data_shards().filter(|it| it.replicas.contains(&id) || it.leaving.contains(&id));
+            Row {
+                node_id: id,
+                is_alive: node.is_alive,
+                state: node.state,
+                drained_until_ms: node.drained_until_ms,
+                drained_until_restart: node.drained_until_restart,
+                is_controller: cluster.controller == Some(id),
+                replicas: held_shards.count(),
+                leads: data_shards().filter(|shard| shard.leader == Some(id)).count(),
+                rack: &node.rack,
+                address: &node.address,
+                version: &node.version,
+            }
+        })
+        .collect();
 
     match global.output {
         Format::Json => output::json(&rows),
@@ -123,14 +134,14 @@ fn list(global: &Global, cluster: &ClusterDescription) -> anyhow::Result<()> {
         Format::Table => {
             let cells = rows.iter().map(|row| {
                 let alive_text = if row.is_alive { "yes" } else { "no" };
-                let controls = if row.is_controller { "yes" } else { "" };
+                let controller_text = if row.is_controller { "yes" } else { "" };
                 vec![
                     row.node_id.to_string(),
                     row.state.to_owned(),
                     alive_text.to_owned(),
                     row.replicas.to_string(),
                     row.leads.to_string(),
-                    controls.to_owned(),
+                    controller_text.to_owned(),
                     row.rack.to_owned(),
                     row.address.to_owned(),
                     row.version.to_owned(),

@@ -12,23 +12,23 @@ pub fn run(global: &Global, verb: OutboxVerb) -> anyhow::Result<()> {
     let OutboxVerb::Run { postgres, timeout } = verb else {
         return output::lines(SCHEMA.trim_end());
     };
-    let wait = start_point::duration(&timeout)?;
-    if !(3..=3600).contains(&wait.as_secs()) {
+    let timeout_duration = start_point::duration(&timeout)?;
+    if !(3..=3600).contains(&timeout_duration.as_secs()) {
         return Err(Failure::usage(format!("--timeout is {timeout}; it must be 3s to 1h")));
     }
 
-    let database = Database::new(&postgres, wait).map_err(failure)?;
+    let database = Database::new(&postgres, timeout_duration).map_err(with_exit_code)?;
     connect::block_on(Box::pin(async {
         let client = context::target(global)?.builder(SERVICE).connect().await?;
         let relaying = Box::pin(quipu_outbox::run(&client, &database, quipu_client::stop_signal()));
         tokio::select! {
-            ended = relaying => ended.map_err(failure),
+            outcome = relaying => outcome.map_err(with_exit_code),
             error = cluster_replaced(&client) => Err(error.into()),
         }
     }))
 }
 
-fn failure(error: DatabaseError) -> anyhow::Error {
+fn with_exit_code(error: DatabaseError) -> anyhow::Error {
     let code = match error {
         DatabaseError::Url(_) | DatabaseError::File(_) => exit::USAGE,
         DatabaseError::NoTable => exit::NOT_FOUND,

@@ -23,7 +23,7 @@ pub(crate) fn optional(value: Option<impl ToString>) -> String {
 /// # Errors
 /// If standard output has been closed.
 pub fn line(text: &str) -> anyhow::Result<()> {
-    written(writeln!(std::io::stdout().lock(), "{}", escaped(text)))
+    check_write(writeln!(std::io::stdout().lock(), "{}", escaped(text)))
 }
 
 /// Prints a text of several lines, such as a document.
@@ -31,7 +31,7 @@ pub fn line(text: &str) -> anyhow::Result<()> {
 /// # Errors
 /// If standard output has been closed.
 pub fn lines(text: &str) -> anyhow::Result<()> {
-    written(writeln!(std::io::stdout().lock(), "{}", escaped_lines(text)))
+    check_write(writeln!(std::io::stdout().lock(), "{}", escaped_lines(text)))
 }
 
 /// Prints rows as a table, or their first column with `-o raw`.
@@ -83,7 +83,7 @@ pub(crate) async fn reader_gone() {
 ///
 /// # Errors
 /// [`ReaderGone`] if standard output has been closed.
-pub fn written(outcome: std::io::Result<()>) -> anyhow::Result<()> {
+pub fn check_write(outcome: std::io::Result<()>) -> anyhow::Result<()> {
     outcome.map_err(|error| {
         if error.kind() == std::io::ErrorKind::BrokenPipe {
             ReaderGone.into()

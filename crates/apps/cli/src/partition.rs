@@ -12,10 +12,13 @@ use serde::Serialize;
 
 use crate::args::{Format, Global, PartitionVerb};
 use crate::exit::{Failure, NOT_FOUND};
+use crate::output::optional;
 use crate::{connect, output, waiting};
 
 /// How long a node may take to describe its replica.
 const REPLICA_WAIT: Duration = Duration::from_secs(4);
+/// The value of [`ReplicaDescription::role`] on a leader.
+const LEADER_ROLE: &str = "leader";
 
 /// Runs the subcommand.
 pub fn run(global: &Global, verb: PartitionVerb) -> anyhow::Result<()> {
@@ -23,14 +26,14 @@ pub fn run(global: &Global, verb: PartitionVerb) -> anyhow::Result<()> {
         let admin = connect::client(global).await?.admin();
         match verb {
             PartitionVerb::Move { topic, partitions, to, no_wait } => {
-                let to = ShardId::new(to);
-                let to: BTreeMap<u32, ShardId> =
-                    partitions.into_iter().map(|index| (index, to)).collect();
-                admin.move_partitions(&topic, &to).await?;
+                let shard = ShardId::new(to);
+                let targets: BTreeMap<u32, ShardId> =
+                    partitions.into_iter().map(|index| (index, shard)).collect();
+                admin.move_partitions(&topic, &targets).await?;
                 if no_wait { Ok(()) } else { waiting::for_partitions(&admin, &topic).await }
             }
             PartitionVerb::Describe { topic, partition } => {
-                show(global, &look(&admin, &topic, partition).await?)
+                show(global, &fetch_progress(&admin, &topic, partition).await?)
             }
         }
     })
@@ -54,7 +57,7 @@ struct Replica {
     /// The error, if the node did not respond.
     problem: Option<String>,
     #[serde(flatten)]
-    said: Option<ReplicaDescription>,
+    description: Option<ReplicaDescription>,
     /// Number of the shard's entries that the leader has and this replica has not applied.
     lag_entries: Option<u64>,
     /// Number of the partition's records that the leader has and this replica lacks.
@@ -91,90 +94,119 @@ impl Transfer {
     fn of(receipt: &SnapshotReceipt) -> Self {
         let SnapshotReceipt { bytes, records, records_missing, elapsed_ms } = *receipt;
         let records_total = records + records_missing;
-        let bytes_total = share(bytes, records_total, records);
-        let left = bytes_total.map(|total| total.saturating_sub(bytes));
+        let bytes_total = mul_div(bytes, records_total, records);
+        let remaining_bytes = bytes_total.map(|total| total.saturating_sub(bytes));
         Self {
             bytes_done: bytes,
             bytes_total,
             records_done: records,
             records_total,
-            bytes_per_second: share(bytes, 1_000, elapsed_ms),
-            eta_ms: left.and_then(|left| share(left, elapsed_ms, bytes)),
+            bytes_per_second: mul_div(bytes, 1_000, elapsed_ms),
+            eta_ms: remaining_bytes
+                .and_then(|remaining_bytes| mul_div(remaining_bytes, elapsed_ms, bytes)),
         }
     }
 }
 
-/// `value × times / parts`, or `None` if `parts` is zero.
-fn share(value: u64, times: u64, parts: u64) -> Option<u64> {
-    let whole = u128::from(value) * u128::from(times);
-    whole.checked_div(parts.into()).map(|share| u64::try_from(share).unwrap_or(u64::MAX))
+/// `value × factor / divisor`, or `None` if `divisor` is zero.
+fn mul_div(value: u64, factor: u64, divisor: u64) -> Option<u64> {
+    let product = u128::from(value) * u128::from(factor);
+    let quotient = product.checked_div(divisor.into())?;
+    Some(u64::try_from(quotient).unwrap_or(u64::MAX))
 }
 
-async fn look(admin: &Admin, topic: &str, index: u32) -> anyhow::Result<Progress> {
-    let described = admin.describe_topic(topic).await?;
-    let partition = described.partitions.into_iter().find(|it| it.index == index);
-    let unknown =
-        || Failure::with_code(NOT_FOUND, format!("topic {topic} has no partition {index}"));
-    let partition = partition.ok_or_else(unknown)?;
+/// A node's description of its replica, or why there is none.
+type Response = Result<ReplicaDescription, String>;
 
-    let asked = partition.replicas.iter().map(|node| async move {
-        let asking = admin.describe_replica(NodeId::new(*node), topic, index);
-        let said = match tokio::time::timeout(REPLICA_WAIT, asking).await {
-            Ok(said) => said.map_err(|error| error.to_string()),
+async fn fetch_progress(admin: &Admin, topic: &str, index: u32) -> anyhow::Result<Progress> {
+    let partitions = admin.describe_topic(topic).await?.partitions;
+    let Some(partition) = partitions.into_iter().find(|it| it.index == index) else {
+        let message = format!("topic {topic} has no partition {index}");
+        return Err(Failure::with_code(NOT_FOUND, message));
+    };
+
+    let requests = partition.replicas.iter().map(|node| async move {
+        let request = admin.describe_replica(NodeId::new(*node), topic, index);
+        let response = match tokio::time::timeout(REPLICA_WAIT, request).await {
+            Ok(response) => response.map_err(|error| error.to_string()),
             Err(_) => Err(format!("no response within {REPLICA_WAIT:?}; check that it is running")),
         };
-        (*node, said)
+        (*node, response)
     });
-    Ok(progress(topic, &partition, join_all(asked).await))
+    Ok(progress(topic, &partition, join_all(requests).await))
 }
 
 fn progress(
     topic: &str,
     partition: &PartitionDescription,
-    said: Vec<(u64, Result<ReplicaDescription, String>)>,
+    responses_by_node: Vec<(u64, Response)>,
 ) -> Progress {
-    let leads = |it: &&ReplicaDescription| it.role == "leader";
-    let leader = said.iter().filter_map(|(_, said)| said.as_ref().ok()).find(leads).cloned();
-    let replicas: Vec<Replica> =
-        said.into_iter().map(|(node, said)| replica(node, said, leader.as_ref())).collect();
-    let is_fine = |it: &Replica| matches!(it.state, State::Leads | State::InSync);
+    let leader = responses_by_node
+        .iter()
+        .filter_map(|(_, response)| response.as_ref().ok())
+        .find(|description| description.role == LEADER_ROLE)
+        .cloned();
+    let replicas: Vec<Replica> = responses_by_node
+        .into_iter()
+        .map(|(node, response)| replica(node, response, leader.as_ref()))
+        .collect();
+
     Progress {
         topic: topic.to_owned(),
         partition: partition.index,
         shard: partition.shard,
         leader: leader.map(|it| it.node_id).or(partition.leader),
-        is_in_sync: replicas.iter().all(is_fine),
+        is_in_sync: replicas.iter().all(|it| matches!(it.state, State::Leads | State::InSync)),
         replicas,
     }
 }
 
-fn replica(
-    node: u64,
-    said: Result<ReplicaDescription, String>,
-    leader: Option<&ReplicaDescription>,
-) -> Replica {
-    let (said, problem) = match said {
-        Ok(said) => (Some(said), None),
-        Err(problem) => (None, Some(problem)),
+fn replica(node: u64, response: Response, leader: Option<&ReplicaDescription>) -> Replica {
+    let description = match response {
+        Ok(description) => description,
+        Err(problem) => {
+            return Replica {
+                node,
+                state: State::Unreachable,
+                problem: Some(problem),
+                description: None,
+                lag_entries: None,
+                lag_records: None,
+                transfer: None,
+            };
+        }
     };
 
-    let lag = |of: fn(&ReplicaDescription) -> Option<u64>, here: Option<u64>| {
-        Some(of(leader?)?.saturating_sub(here.unwrap_or(0)))
-    };
-    let both = said.as_ref();
-    let lag_entries = both.and_then(|it| lag(|leader| leader.last_index, it.applied_index));
-    let lag_records = both.and_then(|it| lag(|leader| leader.high_watermark, it.high_watermark));
-    let transfer = both.and_then(|it| it.receiving.as_ref()).map(Transfer::of);
+    let lag_entries = leader.and_then(|leader| lag(leader.last_index, description.applied_index));
+    let lag_records =
+        leader.and_then(|leader| lag(leader.high_watermark, description.high_watermark));
+    let transfer = description.receiving.as_ref().map(Transfer::of);
 
-    let state = match (both, lag_entries) {
-        (None, _) => State::Unreachable,
-        (Some(said), _) if said.role == "leader" => State::Leads,
-        (Some(said), _) if said.receiving.is_some() => State::ReceivesSnapshot,
-        (Some(_), None) => State::Unknown,
-        (Some(_), Some(_)) if lag_records == Some(0) => State::InSync,
-        (Some(_), Some(_)) => State::Behind,
+    let state = if description.role == LEADER_ROLE {
+        State::Leads
+    } else if transfer.is_some() {
+        State::ReceivesSnapshot
+    } else if lag_entries.is_none() {
+        State::Unknown
+    } else if lag_records == Some(0) {
+        State::InSync
+    } else {
+        State::Behind
     };
-    Replica { node, state, problem, said, lag_entries, lag_records, transfer }
+    Replica {
+        node,
+        state,
+        problem: None,
+        description: Some(description),
+        lag_entries,
+        lag_records,
+        transfer,
+    }
+}
+
+/// How far a replica is behind the leader. A replica that reports no position has nothing yet.
+fn lag(leader_position: Option<u64>, replica_position: Option<u64>) -> Option<u64> {
+    Some(leader_position?.saturating_sub(replica_position.unwrap_or(0)))
 }
 
 fn show(global: &Global, progress: &Progress) -> anyhow::Result<()> {
@@ -187,17 +219,17 @@ fn show(global: &Global, progress: &Progress) -> anyhow::Result<()> {
         output::line(&format!("{topic}/{partition}   shard {shard}"))?;
     }
     let rows = progress.replicas.iter().map(|replica| {
-        let said = replica.said.as_ref();
+        let description = replica.description.as_ref();
         vec![
             replica.node.to_string(),
-            said.map_or_else(|| "-".to_owned(), |said| said.role.clone()),
+            optional(description.map(|it| &it.role)),
             state_name(replica.state).to_owned(),
-            number(said.and_then(|said| said.high_watermark)),
-            number(replica.lag_records),
-            number(said.and_then(|said| said.applied_index)),
-            number(replica.lag_entries),
-            said.map_or_else(|| "-".to_owned(), |said| HumanBytes(said.size_bytes).to_string()),
-            replica.transfer.as_ref().map_or_else(|| "-".to_owned(), sentence),
+            optional(description.and_then(|it| it.high_watermark)),
+            optional(replica.lag_records),
+            optional(description.and_then(|it| it.applied_index)),
+            optional(replica.lag_entries),
+            optional(description.map(|it| HumanBytes(it.size_bytes))),
+            optional(replica.transfer.as_ref().map(format_transfer)),
         ]
     });
     let header =
@@ -223,24 +255,25 @@ const fn state_name(state: State) -> &'static str {
     }
 }
 
-fn number(number: Option<u64>) -> String {
-    number.map_or_else(|| "-".to_owned(), |number| number.to_string())
-}
-
-fn sentence(transfer: &Transfer) -> String {
-    let done = HumanBytes(transfer.bytes_done);
-    let total = transfer.bytes_total.map(|total| format!(" of about {}", HumanBytes(total)));
-    let rate = transfer.bytes_per_second.map(|rate| format!(", {}/s", HumanBytes(rate)));
-    let eta = transfer.eta_ms.map(Duration::from_millis);
-    let eta = eta.map(|eta| format!(", {} to go", HumanDuration(eta)));
-    [Some(done.to_string()), total, rate, eta].into_iter().flatten().collect()
+fn format_transfer(transfer: &Transfer) -> String {
+    let mut text = HumanBytes(transfer.bytes_done).to_string();
+    if let Some(total) = transfer.bytes_total {
+        text += &format!(" of about {}", HumanBytes(total));
+    }
+    if let Some(rate) = transfer.bytes_per_second {
+        text += &format!(", {}/s", HumanBytes(rate));
+    }
+    if let Some(eta_ms) = transfer.eta_ms {
+        text += &format!(", {} to go", HumanDuration(Duration::from_millis(eta_ms)));
+    }
+    text
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn said(node_id: u64, role: &str, end: u64, applied: u64) -> ReplicaDescription {
+    fn description(node_id: u64, role: &str, end: u64, applied: u64) -> ReplicaDescription {
         ReplicaDescription {
             node_id,
             shard: 4,
@@ -275,13 +308,13 @@ mod tests {
         let behind = ReplicaDescription {
             receiving: Some(receipt),
             high_watermark: None,
-            ..said(3, "learner", 0, 7)
+            ..description(3, "learner", 0, 7)
         };
         let all = vec![
-            (1, Ok(said(1, "leader", 500, 90))),
-            (2, Ok(said(2, "follower", 500, 89))),
+            (1, Ok(description(1, "leader", 500, 90))),
+            (2, Ok(description(2, "follower", 500, 89))),
             (3, Ok(behind)),
-            (4, Ok(said(4, "follower", 400, 80))),
+            (4, Ok(description(4, "follower", 400, 80))),
             (5, Err("no answer".to_owned())),
         ];
         let progress = progress("fees", &partition(), all);
@@ -306,12 +339,16 @@ mod tests {
         assert_eq!(json["replicas"][2]["transfer"]["bytes_done"], 1_000);
         assert_eq!(json["replicas"][2]["state"], "receives-snapshot");
         assert_eq!(json["replicas"][1]["role"], "follower");
-        assert_eq!(sentence(&transfer), "1000 B of about 3.91 KiB, 1.95 KiB/s, 2 seconds to go");
+        assert_eq!(
+            format_transfer(&transfer),
+            "1000 B of about 3.91 KiB, 1.95 KiB/s, 2 seconds to go"
+        );
     }
 
     #[test]
     fn without_a_leader_no_replica_is_behind_and_a_new_transfer_has_no_estimate() {
-        let alone = progress("fees", &partition(), vec![(2, Ok(said(2, "candidate", 5, 5)))]);
+        let alone =
+            progress("fees", &partition(), vec![(2, Ok(description(2, "candidate", 5, 5)))]);
         assert_eq!((alone.replicas[0].state, alone.leader), (State::Unknown, Some(1)));
         let begun = SnapshotReceipt { bytes: 0, records: 0, records_missing: 9, elapsed_ms: 0 };
         let begun = Transfer::of(&begun);

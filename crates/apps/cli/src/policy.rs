@@ -3,9 +3,11 @@
 use quipu_client::Policy;
 
 use crate::args::{Format, Global, PolicyVerb};
-use crate::confirm::{confirm, confirm_or_warn};
-use crate::topic::pairs;
+use crate::confirm::{confirm, confirm_or_warn, warn_of_effect};
+use crate::topic::parse_config;
 use crate::{connect, output};
+
+const DRY_RUN: &str = "nothing was changed (--dry-run)";
 
 /// Runs the subcommand.
 pub fn run(global: &Global, verb: PolicyVerb) -> anyhow::Result<()> {
@@ -13,30 +15,32 @@ pub fn run(global: &Global, verb: PolicyVerb) -> anyhow::Result<()> {
         let admin = connect::client(global).await?.admin();
         match verb {
             PolicyVerb::Set { pattern, config, dry_run, yes } => {
-                let policy = Policy { config: pairs(&config)?, ..Policy::new(pattern) };
+                let policy = Policy { config: parse_config(&config)?, ..Policy::new(pattern) };
                 let count = if yes { 0 } else { admin.topics_shortened_by(policy.clone()).await? };
                 if count > 0 {
-                    let what = format!(
+                    let effect = format!(
                         "shortens the retention of {count} topic(s), which deletes events permanently"
                     );
-                    confirm_or_warn(&policy.pattern, dry_run, &what)?;
+                    confirm_or_warn(&policy.pattern, dry_run, &effect)?;
                 }
 
-                let set = if dry_run {
+                let stored_policy = if dry_run {
                     admin.preview_set_policy(policy).await?
                 } else {
                     admin.set_policy(policy).await?
                 };
-                if set.config.get("require-ticket").is_some_and(|value| value == "true")
-                    && admin.who_am_i().await.is_ok_and(|me| me.enforcement != "require")
+                if stored_policy.config.get("require-ticket").is_some_and(|value| value == "true")
+                    && admin.who_am_i().await.is_ok_and(|caller| caller.enforcement != "require")
                 {
                     output::note(
                         "note: require-ticket has no effect unless auth.client is require",
                     );
                 }
 
-                show(global, &[set])?;
-                nothing_changed(dry_run);
+                show(global, &[stored_policy])?;
+                if dry_run {
+                    output::note(DRY_RUN);
+                }
                 Ok(())
             }
             PolicyVerb::List => {
@@ -47,16 +51,16 @@ pub fn run(global: &Global, verb: PolicyVerb) -> anyhow::Result<()> {
                 }
             }
             PolicyVerb::Delete { pattern, yes, dry_run } => {
-                let what = "makes topics fall back to other policies or the defaults; a shorter \
-                            retention there deletes events permanently";
+                let effect = "makes topics fall back to other policies or the defaults; a shorter \
+                              retention there deletes events permanently";
                 if dry_run {
-                    confirm_or_warn(&pattern, true, what)?;
+                    warn_of_effect(effect);
                     show(global, &[admin.preview_delete_policy(&pattern).await?])?;
-                    nothing_changed(true);
+                    output::note(DRY_RUN);
                     return Ok(());
                 }
 
-                confirm(&pattern, yes, what)?;
+                confirm(&pattern, yes, effect)?;
                 let deleted = admin.delete_policy(&pattern).await?;
                 output::note(&format!(
                     "policy {} is deleted; {} topics had a setting from it",
@@ -66,12 +70,6 @@ pub fn run(global: &Global, verb: PolicyVerb) -> anyhow::Result<()> {
             }
         }
     })
-}
-
-fn nothing_changed(is_dry_run: bool) {
-    if is_dry_run {
-        output::note("nothing was changed (--dry-run)");
-    }
 }
 
 /// Prints one JSON object per policy, or a table with one row per setting.

@@ -31,7 +31,7 @@ mod lines;
 mod queued;
 
 use account::LineOutcomes;
-use lines::Lines;
+use lines::{Chunk, Lines};
 use queued::Delay;
 
 /// Maximum number of deliveries in flight when many events are published.
@@ -53,7 +53,7 @@ pub fn run(global: &Global, args: PubArgs) -> anyhow::Result<()> {
             connect::use_cluster_time(&client);
         }
         if args.create {
-            create(&client, &args.topic).await?;
+            create_topic(&client, &args.topic).await?;
         }
 
         let mut template = Template::new(&args)?;
@@ -75,32 +75,34 @@ pub fn run(global: &Global, args: PubArgs) -> anyhow::Result<()> {
             template.delay = Some(delay);
         }
 
-        let one = match value {
+        let single_record = match value {
             Some(value) => Some(template.record(value.as_bytes().to_vec())?),
-            None if args.tombstone => Some(template.with(template.key.clone(), None)?),
+            None if args.tombstone => Some(template.record_with(template.key.clone(), None)?),
             None => None,
         };
-        let producer = producer(&client, &args, one.is_some())?;
-        let published = match (one, &args.handled_by) {
+        let producer = build_producer(&client, &args, single_record.is_some())?;
+        let outcome = match (single_record, &args.handled_by) {
             (Some(record), Some(queue)) => {
                 let wait = crate::start_point::duration(&args.wait)?;
-                until_handled(global, &client, &producer, record, queue, wait).await
+                publish_until_handled(global, &client, &producer, record, queue, wait).await
             }
             (Some(record), None) => match producer.publish(record).await {
-                Ok(stored) => {
-                    template.note_duplicates(stored.is_duplicate.into());
-                    show(global, &stored, template.delay.as_ref())
+                Ok(receipt) => {
+                    if receipt.is_duplicate {
+                        template.note_duplicates(1);
+                    }
+                    show(global, &receipt, template.delay.as_ref())
                 }
                 Err(error) => Err(error.into()),
             },
-            (None, _) => many(global, &producer, &template, args.file.as_deref()).await,
+            (None, _) => publish_lines(global, &producer, &template, args.file.as_deref()).await,
         };
 
-        let is_missing = published.as_ref().is_err_and(|error| code_of(error) == NOT_FOUND);
+        let is_missing = outcome.as_ref().is_err_and(|error| code_of(error) == NOT_FOUND);
         if is_missing && topic.is_err() {
             output::note("to create a missing topic, use `quipu topic create` or pass --create");
         }
-        published?;
+        outcome?;
 
         if args.acks == "none" {
             output::note("no node has confirmed anything (--acks none)");
@@ -129,13 +131,17 @@ async fn check_permission(client: &Client, topic: &str) -> anyhow::Result<()> {
         Ok(verdict) if !verdict.is_allowed => {
             Err(Failure::with_code(DENIED, format!("denied: {}", verdict.reason)))
         }
+        // If the check fails, the producer still reports the denial.
         _ => Ok(()),
     }
 }
 
-/// Builds the producer. `is_alone` means that a single event is published, so the producer does not
-/// linger.
-fn producer(client: &Client, args: &PubArgs, is_alone: bool) -> anyhow::Result<Producer> {
+/// Builds the producer. For a single event, it does not linger.
+fn build_producer(
+    client: &Client,
+    args: &PubArgs,
+    is_single_event: bool,
+) -> anyhow::Result<Producer> {
     let acks = match args.acks.as_str() {
         "none" => Acks::None,
         "leader" => Acks::Leader,
@@ -145,12 +151,12 @@ fn producer(client: &Client, args: &PubArgs, is_alone: bool) -> anyhow::Result<P
         }
     };
 
-    let linger = if is_alone { Duration::ZERO } else { Duration::from_millis(5) };
-    let producer = match crate::start_point::codec(&args.compression)? {
-        Some(codec) => client.producer().compression(codec),
-        None => client.producer(),
-    };
-    Ok(producer
+    let linger = if is_single_event { Duration::ZERO } else { Duration::from_millis(5) };
+    let mut builder = client.producer();
+    if let Some(codec) = crate::start_point::codec(&args.compression)? {
+        builder = builder.compression(codec);
+    }
+    Ok(builder
         .acks(acks)
         .linger(linger)
         .delivery_timeout(crate::start_point::duration(&args.timeout)?)
@@ -160,7 +166,7 @@ fn producer(client: &Client, args: &PubArgs, is_alone: bool) -> anyhow::Result<P
         .build()?)
 }
 
-async fn create(client: &Client, name: &str) -> anyhow::Result<()> {
+async fn create_topic(client: &Client, name: &str) -> anyhow::Result<()> {
     match client.admin().create_topic(NewTopic::new(name)).await {
         Err(error) if error.code() != Some(ErrorCode::TopicExists) => Err(error.into()),
         _ => Ok(()),
@@ -190,19 +196,22 @@ impl Template {
             partition: args.partition,
             key_field: args.key_field.clone(),
             value_field: args.value_field.clone(),
-            headers: headers(&args.headers)?,
+            headers: parse_headers(&args.headers)?,
             event_type: args.event_type.clone(),
             ..Self::default()
         })
     }
 
     async fn choose_schemas(&mut self, client: &Client) -> anyhow::Result<()> {
-        let of_type =
-            self.event_type.clone().map(|it| RecordHeader::new("ce_type", Some(it.into())));
-        let headers = Vec::from_iter(of_type.into_iter().chain(self.headers.clone()));
+        let mut headers = Vec::new();
+        if let Some(event_type) = &self.event_type {
+            headers.push(RecordHeader::new("ce_type", Some(event_type.clone().into())));
+        }
+        headers.extend_from_slice(&self.headers);
+
         self.encoder = Encoder::choose(&Decoder::new(client), &self.topic, &headers, OPTIONAL_WAIT)
             .await
-            .map_err(failure)?;
+            .map_err(with_exit_code)?;
         if self.encoder.is_unconfirmed() {
             output::note(
                 "warning: the schema registry does not respond, so no schema is looked up",
@@ -230,10 +239,10 @@ impl Template {
             Some(field) => field_of("--value-field", field, &event)?,
             None => Some(event.into()),
         };
-        self.with(key, value)
+        self.record_with(key, value)
     }
 
-    fn with(&self, key: Option<Bytes>, value: Option<Bytes>) -> anyhow::Result<NewRecord> {
+    fn record_with(&self, key: Option<Bytes>, value: Option<Bytes>) -> anyhow::Result<NewRecord> {
         if key.is_none() && value.is_none() {
             let why = "an event without a value deletes its key, and this one has no key: pass --key \
                        or --key-field";
@@ -249,24 +258,26 @@ impl Template {
 
         let mut draft = Draft { partition, timestamp: None, key, value, headers };
         if let Some(event_type) = &self.event_type {
-            draft = typed(draft.into_record(&self.topic), event_type)?.into();
+            draft = with_envelope(draft.into_record(&self.topic), event_type)?.into();
         }
-        self.encoder.encode(&mut draft).map_err(failure)?;
+        self.encoder.encode(&mut draft).map_err(with_exit_code)?;
         Ok(draft.into_record(&self.topic))
     }
 }
 
-fn headers(flags: &[String]) -> anyhow::Result<Vec<RecordHeader>> {
-    let header = |flag: &String| {
-        let invalid = || Failure::usage(format!("-H {flag}: expected name=value"));
-        let (name, value) = flag.split_once('=').ok_or_else(invalid)?;
-        Ok(RecordHeader::new(name, Some(value.to_owned().into())))
-    };
-    flags.iter().map(header).collect()
+fn parse_headers(flags: &[String]) -> anyhow::Result<Vec<RecordHeader>> {
+    let mut headers = Vec::new();
+    for flag in flags {
+        let Some((name, value)) = flag.split_once('=') else {
+            return Err(Failure::usage(format!("-H {flag}: expected name=value")));
+        };
+        headers.push(RecordHeader::new(name, Some(value.to_owned().into())));
+    }
+    Ok(headers)
 }
 
 /// Adds the exit code, and the flag that helps.
-fn failure(error: EncodeError) -> anyhow::Error {
+fn with_exit_code(error: EncodeError) -> anyhow::Error {
     match error {
         EncodeError::Cluster(error) if error.is_denied() => anyhow::Error::from(error).context(
             "cannot look up the topic's schema; to name one, pass -H ce_dataschema=/schemas/ids/ID",
@@ -282,12 +293,12 @@ fn failure(error: EncodeError) -> anyhow::Error {
 }
 
 /// Adds the envelope. It declares the value to be JSON unless the user gave a content type.
-fn typed(record: NewRecord, event_type: &str) -> anyhow::Result<NewRecord> {
+fn with_envelope(record: NewRecord, event_type: &str) -> anyhow::Result<NewRecord> {
     if event_type.is_empty() {
         return Err(Failure::usage("--type is empty: name a type such as CaseFiled, or omit it"));
     }
     let has_content_type = record.headers.iter().any(|header| header.key() == "content-type");
-    if let Some(value) = record.value.as_deref().filter(|_| !has_content_type) {
+    if !has_content_type && let Some(value) = record.value.as_deref() {
         serde_json::from_slice::<&RawValue>(value).map_err(|error| {
             Failure::usage(format!(
                 "--type needs JSON events ({error}): correct the event, or name its format with -H \
@@ -325,7 +336,7 @@ fn field_of(flag: &str, field: &str, event: &[u8]) -> anyhow::Result<Option<Byte
     })
 }
 
-async fn until_handled(
+async fn publish_until_handled(
     global: &Global,
     client: &Client,
     producer: &Producer,
@@ -337,40 +348,43 @@ async fn until_handled(
     let event_type = header.and_then(|it| str::from_utf8(it.value()?).ok());
     let queue = client.queues().handler(&record.topic, name, event_type).await?;
     record.topic = queue.topic.as_str().into();
-    let stored = producer.publish(record.header(HANDLED_BY, name.to_owned())).await?;
+    let receipt = producer.publish(record.header(HANDLED_BY, name.to_owned())).await?;
 
     // A closed output must not end the command, whose exit code would then mean "handled".
-    let mut shown =
-        if global.output == Format::Json { Ok(()) } else { show(global, &stored, None) };
-    let handling = client.queues().wait_settled(&queue, &stored, wait).await;
+    let mut print_result =
+        if global.output == Format::Json { Ok(()) } else { show(global, &receipt, None) };
+    let handling = client.queues().wait_settled(&queue, &receipt, wait).await;
     if global.output == Format::Json {
-        let mut document = document(&stored);
+        let mut document = document(&receipt);
         document["handling"] = serde_json::to_value(handling)?;
-        shown = output::json(&document);
+        print_result = output::json(&document);
     }
 
     queued::check_handled(name, handling)?;
     output::note(&format!("queue {name} has handled the event"));
-    shown
+    print_result
 }
 
 fn show(global: &Global, receipt: &Receipt, delay: Option<&Delay>) -> anyhow::Result<()> {
-    let ticket = delay.and_then(|it| it.ticket(receipt)).map(|it| it.to_string());
-    let ticket = match (global.output, ticket) {
-        (Format::Json, None) => return output::json(&document(receipt)),
+    let ticket = delay.and_then(|delay| delay.ticket(receipt)).map(|ticket| ticket.to_string());
+    let offset =
+        receipt.offset.map_or_else(|| "not yet known".to_owned(), |offset| offset.to_string());
+    let position = format!("{}/{}@{offset}", receipt.topic, receipt.partition);
+
+    match (global.output, ticket) {
+        (Format::Json, None) => output::json(&document(receipt)),
         (Format::Json, Some(ticket)) => {
             let mut document = document(receipt);
             document["ticket"] = ticket.into();
-            return output::line(&document.to_string());
+            output::line(&document.to_string())
         }
-        (Format::Raw, Some(ticket)) => return output::line(&ticket),
-        (_, ticket) => ticket.map(|it| format!(" with the ticket {it}")).unwrap_or_default(),
-    };
-
-    let offset =
-        receipt.offset.map_or_else(|| "not yet known".to_owned(), |offset| offset.to_string());
-    let verb = if global.output == Format::Raw { "" } else { "published " };
-    output::line(&format!("{verb}{}/{}@{offset}{ticket}", receipt.topic, receipt.partition))
+        (Format::Raw, None) => output::line(&position),
+        (Format::Raw, Some(ticket)) => output::line(&ticket),
+        (Format::Table, None) => output::line(&format!("published {position}")),
+        (Format::Table, Some(ticket)) => {
+            output::line(&format!("published {position} with the ticket {ticket}"))
+        }
+    }
 }
 
 fn document(receipt: &Receipt) -> serde_json::Value {
@@ -382,50 +396,55 @@ fn document(receipt: &Receipt) -> serde_json::Value {
     })
 }
 
-async fn many(
+async fn publish_lines(
     global: &Global,
     producer: &Producer,
     template: &Template,
     file: Option<&Path>,
 ) -> anyhow::Result<()> {
     let mut lines = Lines::open(file)?;
-    let bar = progress(lines.bytes);
-    let mut shown = Ok(());
+    let bar = progress_bar(lines.bytes);
+    let mut print_result = Ok(());
     let mut duplicates = 0;
     let on_stored = &mut |receipt: &Receipt| {
         if receipt.is_duplicate {
             duplicates += 1;
         }
-        if template.delay.is_some() && shown.is_ok() {
-            shown = bar.suspend(|| show(global, receipt, template.delay.as_ref()));
+        if template.delay.is_some() && print_result.is_ok() {
+            print_result = bar.suspend(|| show(global, receipt, template.delay.as_ref()));
         }
     };
 
-    let mut sending =
-        Sending { producer, on_stored, waiting: VecDeque::new(), account: LineOutcomes::default() };
-    let end = tokio::select! {
-        end = sending.send(&mut lines, template, &bar) => end,
+    let mut sending = Sending {
+        producer,
+        on_stored,
+        in_flight: VecDeque::new(),
+        outcomes: LineOutcomes::default(),
+    };
+    let send_result = tokio::select! {
+        send_result = sending.send(&mut lines, template, &bar) => send_result,
         () = stop_signal() => Err(Failure::with_code(FAILED, "interrupted")),
     };
 
     // Regardless of why sending ended, wait for the lines that the producer has accepted, and count
     // them.
     tokio::select! {
-        () = sending.settle() => {}
-        () = stop_signal() => return Err(sending.abandoned()),
+        () = sending.wait_for_all() => {}
+        () = stop_signal() => return Err(sending.abandon()),
     }
     bar.finish_and_clear();
 
-    let Sending { mut account, .. } = { sending };
-    if let Err(why) = end {
-        account.end(why);
+    // The braces drop the rest of `sending`, which borrows `duplicates` and `print_result`.
+    let Sending { mut outcomes, .. } = { sending };
+    if let Err(why) = send_result {
+        outcomes.end(why);
     }
     template.note_duplicates(duplicates);
-    let last = account.last.as_ref().map(document);
-    let published = account.close()?;
+    let last = outcomes.last.as_ref().map(document);
+    let published = outcomes.close()?;
 
     if template.delay.is_some() {
-        return shown;
+        return print_result;
     }
     if global.output == Format::Json {
         return output::json(&serde_json::json!({ "published": published, "last": last }));
@@ -442,8 +461,8 @@ struct Sending<'a> {
     producer: &'a Producer,
     on_stored: &'a mut dyn FnMut(&Receipt),
     /// The deliveries of these lines, in line order, or the one append to a store.
-    waiting: VecDeque<Either<Delivery, BoxFuture<'a, quipu_client::Result<Receipt>>>>,
-    account: LineOutcomes,
+    in_flight: VecDeque<Either<Delivery, BoxFuture<'a, quipu_client::Result<Receipt>>>>,
+    outcomes: LineOutcomes,
 }
 
 impl Sending<'_> {
@@ -458,73 +477,78 @@ impl Sending<'_> {
         template: &Template,
         bar: &ProgressBar,
     ) -> anyhow::Result<()> {
-        while !self.account.is_over() {
+        while !self.outcomes.has_failure() {
             let chunk = tokio::select! {
                 biased;
-                () = self.oldest(), if !self.waiting.is_empty() => continue,
+                () = self.wait_for_oldest(), if !self.in_flight.is_empty() => continue,
                 chunk = lines.next() => chunk,
             };
             let Some(chunk) = chunk else { return Ok(()) };
-            let (chunk, bytes) = chunk?;
+            let Chunk { lines: events, input_bytes } = chunk?;
 
-            for line in chunk {
-                while self.waiting.len() >= DELIVERIES_IN_FLIGHT {
-                    self.oldest().await;
+            for line in events {
+                while self.in_flight.len() >= DELIVERIES_IN_FLIGHT {
+                    self.wait_for_oldest().await;
                 }
                 let record = template.record(line)?;
                 if !template.is_store {
-                    self.waiting.push_back(Either::Left(self.producer.enqueue(record).await?));
-                } else if !self.account.is_over() {
+                    self.in_flight.push_back(Either::Left(self.producer.enqueue(record).await?));
+                } else if !self.outcomes.has_failure() {
                     // The append is kept outside this future, so that its outcome is known after Ctrl-C.
-                    self.waiting.push_back(Either::Right(self.producer.publish(record).boxed()));
-                    self.oldest().await;
+                    self.in_flight.push_back(Either::Right(self.producer.publish(record).boxed()));
+                    self.wait_for_oldest().await;
                 }
             }
-            bar.inc(bytes);
+            bar.inc(input_bytes);
         }
         Ok(())
     }
 
     /// Waits for all accepted lines.
-    async fn settle(&mut self) {
+    async fn wait_for_all(&mut self) {
         // Ignore an error here, because one of the deliveries returns it too.
         let _ = self.producer.flush().await;
-        while !self.waiting.is_empty() {
-            self.oldest().await;
+        while !self.in_flight.is_empty() {
+            self.wait_for_oldest().await;
         }
     }
 
     /// Waits for the oldest line in flight, then collects the results that are already available.
-    async fn oldest(&mut self) {
-        let Some(oldest) = self.waiting.front_mut() else { return };
-        let mut outcome = Some(oldest.await);
-        while let Some(settled) = outcome {
-            self.waiting.pop_front();
-            self.account.add(settled.inspect(&mut *self.on_stored));
-            outcome = self.waiting.front_mut().and_then(FutureExt::now_or_never);
+    async fn wait_for_oldest(&mut self) {
+        let Some(oldest) = self.in_flight.front_mut() else { return };
+        let mut next = Some(oldest.await);
+        while let Some(outcome) = next {
+            self.in_flight.pop_front();
+            if let Ok(receipt) = &outcome {
+                (self.on_stored)(receipt);
+            }
+            self.outcomes.add(outcome);
+            next = self.in_flight.front_mut().and_then(FutureExt::now_or_never);
         }
     }
 
     /// The error for when the user stops waiting for the lines in flight.
-    fn abandoned(self) -> anyhow::Error {
-        let open = self.waiting.len();
-        let known = match self.account.close() {
+    fn abandon(self) -> anyhow::Error {
+        let unknown_count = self.in_flight.len();
+        let summary = match self.outcomes.close() {
             Ok(stored) => format!("{stored} lines are stored"),
             Err(error) => format!("{error:#}"),
         };
-        Failure::with_code(FAILED, format!("interrupted twice: {known}; {open} more may be stored"))
+        Failure::with_code(
+            FAILED,
+            format!("interrupted twice: {summary}; {unknown_count} more may be stored"),
+        )
     }
 }
 
-fn progress(bytes: Option<u64>) -> ProgressBar {
-    let Some(bytes) = bytes.filter(|_| std::io::stderr().is_terminal()) else {
+fn progress_bar(bytes: Option<u64>) -> ProgressBar {
+    if bytes.is_none() || !std::io::stderr().is_terminal() {
         return ProgressBar::hidden();
-    };
+    }
     let style =
         ProgressStyle::with_template("{bar:40} {bytes}/{total_bytes}  {bytes_per_sec}  {eta} left")
             .expect("the template is valid");
-    let bar = ProgressBar::with_draw_target(Some(bytes), ProgressDrawTarget::stderr());
-    bar.with_style(style)
+    ProgressBar::with_draw_target(bytes, ProgressDrawTarget::stderr()).with_style(style)
 }
 
 #[cfg(test)]

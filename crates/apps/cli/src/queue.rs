@@ -25,23 +25,28 @@ pub fn run(global: &Global, verb: QueueVerb) -> anyhow::Result<()> {
         let queues = client.queues();
         match verb {
             QueueVerb::Create { name, topic, from, order, types, settings, dry_run } => {
-                let types = (!types.is_empty()).then(|| types.join(","));
-                let settings = settings.with(&[("order", order), ("types", types)]);
+                let mut settings = settings.into_map();
+                if let Some(order) = order {
+                    settings.insert("order".to_owned(), order);
+                }
+                if !types.is_empty() {
+                    settings.insert("types".to_owned(), types.join(","));
+                }
                 let new = NewQueue { topic, name, settings, start: start_point::start(&from)? };
                 create(global, queues, new, dry_run).await
             }
             QueueVerb::Set { queue, settings, dry_run } => {
-                let settings = settings.with(&[]);
+                let settings = settings.into_map();
                 ensure!(!settings.is_empty(), Failure::usage("give a setting, such as --lock 1m"));
                 let topic = topic_of(&queues, &queue).await?;
                 let queues = queues.validate_only(dry_run);
                 show_settings(global, queues.alter(&topic, &queue.name, settings).await?, dry_run)
             }
             QueueVerb::List { topic } => {
-                let all = queues::list(&queues, topic.as_deref()).await?;
-                output::list(global, &all, &header(), row)?;
-                let behind = all.iter().filter(|it| it.total.backlog > 0);
-                let topics = Vec::from_iter(behind.map(|it| it.topic.as_str()));
+                let statuses = queues::list(&queues, topic.as_deref()).await?;
+                output::list(global, &statuses, &header(), row)?;
+                let with_backlog = statuses.iter().filter(|it| it.total.backlog > 0);
+                let topics = Vec::from_iter(with_backlog.map(|it| it.topic.as_str()));
                 transaction::note_delays(&client.admin(), &topics, &[]).await;
                 Ok(())
             }
@@ -73,9 +78,7 @@ pub fn run(global: &Global, verb: QueueVerb) -> anyhow::Result<()> {
             QueueVerb::Cancel { ticket } => {
                 let ticket = ticket_of(&client, &ticket).await?;
                 queues.cancel(&ticket).await?;
-                let topic = ticket.topic;
-                let partition = ticket.partition;
-                let offset = ticket.offset;
+                let Ticket { topic, partition, offset, .. } = ticket;
                 output::note(&format!("{topic}/{partition}@{offset} is cancelled"));
                 Ok(())
             }
@@ -110,7 +113,8 @@ async fn topic_of(queues: &Queues, queue: &QueueName) -> anyhow::Result<String> 
     }
 
     let found = queues.list(None, Some(name)).await?;
-    match &Vec::from_iter(found.into_iter().map(|it| it.topic))[..] {
+    let topics = Vec::from_iter(found.into_iter().map(|it| it.topic));
+    match topics.as_slice() {
         [topic] => Ok(topic.clone()),
         [] => Err(Failure::with_code(
             NOT_FOUND,
@@ -176,14 +180,16 @@ pub(crate) fn header() -> Vec<&'static str> {
 }
 
 pub(crate) fn row(queue: &Status) -> Vec<String> {
-    let names = [&*queue.queue, &queue.topic, queue.state.word()].map(str::to_owned);
-    let figures =
-        cells(&queue.total).map(|it| optional(queue.unavailable.is_empty().then_some(it)));
-    names.into_iter().chain(figures).collect()
+    let mut row = [&*queue.queue, &queue.topic, queue.state.word()].map(str::to_owned).to_vec();
+    for cell in cells(&queue.total) {
+        // The totals are unknown while a partition is unavailable.
+        row.push(if queue.unavailable.is_empty() { cell } else { "-".to_owned() });
+    }
+    row
 }
 
 fn cells(figures: &Figures) -> impl Iterator<Item = String> {
-    let wait = optional((figures.ready > 0).then(|| duration(figures.oldest_ready_ms)));
+    let wait = if figures.ready > 0 { duration(figures.oldest_ready_ms) } else { "-".to_owned() };
     figures.counts().map(|count| count.to_string()).into_iter().chain([wait])
 }
 
@@ -192,56 +198,68 @@ fn describe(global: &Global, queue: &Status) -> anyhow::Result<()> {
         Format::Json => output::json(queue)?,
         Format::Raw if queue.gap().is_some() => {}
         Format::Raw => output::line(&queue.total.unsettled.to_string())?,
-        Format::Table => tables(queue)?,
+        Format::Table => print_tables(queue)?,
     }
-    queue.gap().map_or(Ok(()), |gap| Err(Failure::with_code(UNAVAILABLE, gap)))
+    match queue.gap() {
+        Some(gap) => Err(Failure::with_code(UNAVAILABLE, gap)),
+        None => Ok(()),
+    }
 }
 
-fn tables(queue: &Status) -> anyhow::Result<()> {
-    let section = |header: &[&str], rows: Vec<Vec<String>>| {
-        if rows.is_empty() {
-            return Ok(());
-        }
-        output::line("")?;
-        output::table(header, rows)
-    };
+/// Prints a table after an empty line, unless it has no rows.
+fn print_section(header: &[&str], rows: Vec<Vec<String>>) -> anyhow::Result<()> {
+    if rows.is_empty() {
+        return Ok(());
+    }
+    output::line("")?;
+    output::table(header, rows)
+}
 
+fn print_tables(queue: &Status) -> anyhow::Result<()> {
     let state = queue.state.word();
     let unsettled = queue.unsettled();
     output::line(&format!(
         "queue {}   topic {}   {state}   {unsettled}",
         queue.queue, queue.topic
     ))?;
-    for it in findings(queue) {
-        output::note(&format!("{}: the queue {}; {}", it.severity.word(), it.what, it.advice));
+    for finding in findings(queue) {
+        output::note(&format!(
+            "{}: the queue {}; {}",
+            finding.severity.word(),
+            finding.what,
+            finding.advice
+        ));
     }
 
     let reasons =
         queue.reasons().map(|(state, count, why)| vec![state.into(), count.to_string(), why]);
-    section(&["state", "records", "why"], reasons.collect())?;
+    print_section(&["state", "records", "why"], reasons.collect())?;
 
-    let partitions = queue.partitions.iter().map(|it| {
-        [it.partition.to_string(), it.cursor.to_string()]
+    let partitions = queue.partitions.iter().map(|partition| {
+        [partition.partition.to_string(), partition.cursor.to_string()]
             .into_iter()
-            .chain(cells(&it.figures))
+            .chain(cells(&partition.figures))
             .collect()
     });
-    section(
+    print_section(
         &[&["partition", "cursor"][..], &Figures::COLUMNS, &["wait"]].concat(),
         partitions.collect(),
     )?;
 
-    let oldest = queue.oldest().into_iter().map(|(partition, it)| {
+    let oldest = queue.oldest().into_iter().map(|(partition, record)| {
         vec![
-            format!("{}/{partition}@{}", queue.topic, it.offset),
-            it.condition(),
-            it.deliveries.to_string(),
-            optional(it.until.as_ref()),
-            optional(it.holder.as_ref()),
+            format!("{}/{partition}@{}", queue.topic, record.offset),
+            record.condition(),
+            record.deliveries.to_string(),
+            optional(record.until.as_ref()),
+            optional(record.holder.as_ref()),
         ]
     });
-    section(&["oldest", "state", "deliveries", "until", "holder"], oldest.collect())?;
-    section(&["setting", "value"], queues::shown_settings(&queue.settings).map(Vec::from).collect())
+    print_section(&["oldest", "state", "deliveries", "until", "holder"], oldest.collect())?;
+    print_section(
+        &["setting", "value"],
+        queues::shown_settings(&queue.settings).map(Vec::from).collect(),
+    )
 }
 
 struct ResetFlags {
@@ -257,13 +275,13 @@ async fn reset(
     ResetFlags { is_dry_run, yes }: ResetFlags,
 ) -> anyhow::Result<()> {
     let moves = queue.preview_reset(client, to, output::note).await?;
-    output::list(global, &moves, &["partition", "start", "unsettled", "afterwards"], |it| {
-        let partition = format!("{}/{}", queue.topic, it.partition);
+    output::list(global, &moves, &["partition", "start", "unsettled", "afterwards"], |change| {
+        let partition = format!("{}/{}", queue.topic, change.partition);
         vec![
             partition,
-            it.start.to_string(),
-            optional(it.unsettled_before),
-            it.unsettled_after.to_string(),
+            change.start.to_string(),
+            optional(change.unsettled_before),
+            change.unsettled_after.to_string(),
         ]
     })?;
 

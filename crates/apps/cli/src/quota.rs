@@ -29,7 +29,8 @@ pub fn run(global: &Global, verb: QuotaVerb) -> anyhow::Result<()> {
                 let before = admin.list_quotas().await?;
                 admin.change_access(vec![AccessChange::SetQuota(quota.clone())]).await?;
                 show(global, std::slice::from_ref(&quota))?;
-                warn(&admin, &quota, before.iter().find(|it| it.target == quota.target)).await;
+                note_effects(&admin, &quota, before.iter().find(|it| it.target == quota.target))
+                    .await;
                 Ok(())
             }
             QuotaVerb::List => show(global, &admin.list_quotas().await?),
@@ -63,8 +64,10 @@ pub(crate) fn limits_of(quota: &Quota) -> BTreeMap<String, String> {
         (Limit::Requests, quota.requests_per_second),
         (Limit::Connections, quota.connections),
     ];
-    let set = limits.into_iter().filter_map(|(limit, value)| Some((limit, value?)));
-    set.map(|(limit, value)| (limit.name().to_owned(), limit.format(value))).collect()
+    limits
+        .into_iter()
+        .filter_map(|(limit, value)| Some((limit.name().to_owned(), limit.format(value?))))
+        .collect()
 }
 
 fn show(global: &Global, quotas: &[Quota]) -> anyhow::Result<()> {
@@ -76,8 +79,9 @@ fn show(global: &Global, quotas: &[Quota]) -> anyhow::Result<()> {
     })
 }
 
-/// Points out the effects of a new quota that its author may not expect.
-async fn warn(admin: &Admin, quota: &Quota, before: Option<&Quota>) {
+/// Points out the effects of a new quota that its author may not expect. The quota is already set,
+/// so a failed lookup only omits its note.
+async fn note_effects(admin: &Admin, quota: &Quota, before: Option<&Quota>) {
     let limits = limits_of(quota);
     for (name, value) in before.map(limits_of).unwrap_or_default() {
         if !limits.contains_key(&name) {
@@ -88,15 +92,18 @@ async fn warn(admin: &Admin, quota: &Quota, before: Option<&Quota>) {
     if quota.connections.is_some_and(|count| count < CLIENT_CONNECTIONS) {
         output::note(&format!("note: one client needs up to {CLIENT_CONNECTIONS} connections"));
     }
-    if let Some(user) = quota.target.strip_prefix("user:").filter(|name| !name.contains('/'))
-        && admin.list_access().await.is_ok_and(|(_, users)| users.iter().all(|it| it.name != user))
+    if let Some(user) = quota.target.strip_prefix("user:")
+        && !user.contains('/')
+        && let Ok((_, users)) = admin.list_access().await
+        && users.iter().all(|it| it.name != user)
     {
         output::note(&format!("note: there is no user {user}; that of a JWT is ISSUER/{user}"));
     }
 
-    match admin.who_am_i().await.as_ref().map(|me| me.enforcement.as_str()) {
-        Ok("off") => output::note("note: quotas are not enforced, because auth.client is off"),
-        Ok("accept") => output::note("note: clients without credentials have no quota"),
-        Ok(_) | Err(_) => {}
+    let Ok(caller) = admin.who_am_i().await else { return };
+    match caller.enforcement.as_str() {
+        "off" => output::note("note: quotas are not enforced, because auth.client is off"),
+        "accept" => output::note("note: clients without credentials have no quota"),
+        _ => {}
     }
 }

@@ -13,9 +13,9 @@ pub(crate) fn install() -> anyhow::Result<PrometheusHandle> {
 }
 
 /// Without this, histograms keep their samples until a scrape.
-pub(crate) async fn upkeep(page: &PrometheusHandle) -> Infallible {
+pub(crate) async fn upkeep(handle: &PrometheusHandle) -> Infallible {
     loop {
         tokio::time::sleep(UPKEEP_INTERVAL).await;
-        page.run_upkeep();
+        handle.run_upkeep();
     }
 }

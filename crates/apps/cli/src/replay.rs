@@ -46,7 +46,7 @@ async fn copy(
 
     let client = connect::on_cluster_time(global).await?;
     let mut extent = Extent::of(&client, &args.range.topic, &args.range.partitions).await?;
-    crate::transaction::note_hidden(&client, &args.range.topic).await;
+    crate::transaction::note_hidden_records(&client, &args.range.topic).await;
     // A relative start has moved since the first run, and may now be beyond the token.
     extent.narrow(if args.resume.is_some() { Start::Earliest } else { from }, until).await?;
     if let Some(token) = &args.resume {

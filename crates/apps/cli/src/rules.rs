@@ -27,21 +27,21 @@ pub fn run(global: &Global, verb: RulesVerb) -> anyhow::Result<()> {
     let RulesVerb::Run(args) = verb else { return output::lines(rules.to_string().trim_end()) };
 
     let start = start_point::start(&args.from)?;
-    let page = recorder::install()?;
+    let prometheus = recorder::install()?;
     connect::block_on(Box::pin(async {
         let bus = Bus::new(context::target(global)?.builder(&args.group).connect().await?);
         let orchestrator = Orchestrator::new(&bus, &args.group, rules);
         orchestrator.prepare().await;
         let mut service = orchestrator.service().topics(&args.topics).start_at(start);
         if let Some(address) = &args.metrics {
-            let page = page.clone();
-            service = service.health(address).metrics(move || page.render());
+            let prometheus = prometheus.clone();
+            service = service.health(address).metrics(move || prometheus.render());
         }
 
         tokio::select! {
-            result = service.run() => result.map_err(failure),
+            result = service.run() => result.map_err(with_exit_code),
             never = follow(&args.file, content, &orchestrator), if args.file.is_file() => match never {},
-            never = recorder::upkeep(&page) => match never {},
+            never = recorder::upkeep(&prometheus) => match never {},
         }
     }))
 }
@@ -60,7 +60,7 @@ fn parse(path: &Path, content: &Content) -> Result<Rules, String> {
 
 /// Applies each change of the file.
 async fn follow(path: &Path, first: Content, orchestrator: &Orchestrator) -> Infallible {
-    let mut content = changed(path, &first).await;
+    let mut content = wait_for_change(path, &first).await;
     loop {
         let apply = async {
             match parse(path, &content) {
@@ -76,7 +76,7 @@ async fn follow(path: &Path, first: Content, orchestrator: &Orchestrator) -> Inf
 
         // An unavailable cluster must not delay the next change.
         content = tokio::select! {
-            next = changed(path, &content) => next,
+            next = wait_for_change(path, &content) => next,
             never = apply => never,
         };
     }
@@ -84,7 +84,7 @@ async fn follow(path: &Path, first: Content, orchestrator: &Orchestrator) -> Inf
 
 /// Waits until two reads in a row have the same new content, because a partly written file may be
 /// valid.
-async fn changed(path: &Path, known: &Content) -> Content {
+async fn wait_for_change(path: &Path, known: &Content) -> Content {
     let mut previous = known.clone();
     loop {
         sleep(POLL_INTERVAL).await;
@@ -97,7 +97,7 @@ async fn changed(path: &Path, known: &Content) -> Content {
 }
 
 /// Names flags instead of the methods of a service, and keeps the exit code of a client's error.
-fn failure(error: ServiceError) -> anyhow::Error {
+fn with_exit_code(error: ServiceError) -> anyhow::Error {
     if let ServiceError::Client(error) = error {
         return error.into();
     }

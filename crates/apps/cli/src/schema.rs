@@ -55,8 +55,8 @@ async fn dispatch(global: &Global, verb: SchemaVerb) -> anyhow::Result<()> {
         }
         SchemaVerb::Delete { subject, at, permanent, yes } => {
             let versions = at.map_or_else(|| "all versions".into(), |at| format!("version {at}"));
-            let how = if permanent { "permanently deletes" } else { "deletes" };
-            confirm(&subject, yes, &format!("{how} {versions} of {subject}"))?;
+            let verb_text = if permanent { "permanently deletes" } else { "deletes" };
+            confirm(&subject, yes, &format!("{verb_text} {versions} of {subject}"))?;
             delete(global, &subject, at, permanent).await
         }
     }
@@ -91,9 +91,9 @@ async fn show_id(global: &Global, id: u32) -> anyhow::Result<()> {
         return output::json(&json!({ "schema": schema, "versions": versions }));
     }
 
-    let used = versions.iter().map(|it| format!("\nversion {} of {}", it.version, it.subject));
-    let about = format!("{} schema {id}{}", schema.source.format, used.collect::<String>());
-    print_schema(global, &about, &schema)
+    let usages = versions.iter().map(|it| format!("\nversion {} of {}", it.version, it.subject));
+    let heading = format!("{} schema {id}{}", schema.source.format, usages.collect::<String>());
+    print_schema(global, &heading, &schema)
 }
 
 async fn show_version(global: &Global, subject: &str, at: VersionAt) -> anyhow::Result<()> {
@@ -109,34 +109,37 @@ async fn show_version(global: &Global, subject: &str, at: VersionAt) -> anyhow::
         );
     }
 
-    let about = format!(
+    let heading = format!(
         "{} schema {}, version {} of {subject} (versions: {})",
         schema.source.format,
         schema.id,
         version.version,
-        numbers(versions.iter().map(|it| it.version))
+        format_versions(versions.iter().map(|it| it.version))
     );
-    print_schema(global, &about, &schema)
+    print_schema(global, &heading, &schema)
 }
 
 /// Only the text goes to standard output, so that it can be saved and registered again.
-fn print_schema(global: &Global, about: &str, schema: &RegisteredSchema) -> anyhow::Result<()> {
+fn print_schema(global: &Global, heading: &str, schema: &RegisteredSchema) -> anyhow::Result<()> {
     if global.output == Format::Table {
-        output::note(about);
-        for it in &schema.source.references {
-            let reference = format!("--reference {}={}:{}", it.name, it.subject, it.version);
-            output::note(&escaped(&reference));
+        output::note(heading);
+        for reference in &schema.source.references {
+            let flag = format!(
+                "--reference {}={}:{}",
+                reference.name, reference.subject, reference.version
+            );
+            output::note(&escaped(&flag));
         }
     }
 
     let text = schema.source.text.trim_end();
     if global.output == Format::Raw {
-        return output::written(writeln!(std::io::stdout().lock(), "{text}"));
+        return output::check_write(writeln!(std::io::stdout().lock(), "{text}"));
     }
     output::lines(&text.replace("\r\n", "\n"))
 }
 
-fn numbers(versions: impl IntoIterator<Item = u32>) -> String {
+fn format_versions(versions: impl IntoIterator<Item = u32>) -> String {
     versions.into_iter().map(|version| version.to_string()).collect::<Vec<_>>().join(", ")
 }
 
@@ -147,7 +150,8 @@ async fn register(global: &Global, new: NewSchema) -> anyhow::Result<()> {
     // The registration has succeeded even if the caller may not list the versions.
     if !registered.is_new
         && let Ok(versions) = schemas.versions(subject).await
-        && let Some(latest) = versions.last().map(|it| it.version).filter(|it| it > version)
+        && let Some(latest) = versions.last().map(|it| it.version)
+        && latest > *version
     {
         output::note(&format!(
             "version {latest} is still the latest; to return to version {version}, delete the later \
@@ -168,15 +172,20 @@ async fn register(global: &Global, new: NewSchema) -> anyhow::Result<()> {
 async fn check(global: &Global, check: SchemaCheck) -> anyhow::Result<()> {
     let schemas = registry(global).await?;
     let subject = check.subject.clone();
-    let checked = schemas.check(check).await?;
-    let count = checked.findings.len();
-    let level = checked.compatibility;
+    let verdict = schemas.check(check).await?;
+    let count = verdict.findings.len();
+    let level = verdict.compatibility;
 
     if global.output == Format::Json {
-        output::json(&json!({ "subject": subject, "is_compatible": count == 0,
-            "compatibility": level, "policy": checked.policy, "findings": checked.findings }))?;
+        output::json(&json!({
+            "subject": subject,
+            "is_compatible": count == 0,
+            "compatibility": level,
+            "policy": verdict.policy,
+            "findings": verdict.findings,
+        }))?;
     } else {
-        checked.findings.iter().try_for_each(|finding| output::line(&finding.message))?;
+        verdict.findings.iter().try_for_each(|finding| output::line(&finding.message))?;
     }
 
     if count > 0 {
@@ -224,7 +233,7 @@ async fn delete(
     permanent: bool,
 ) -> anyhow::Result<()> {
     let schemas = registry(global).await?;
-    let (versions, how) = if permanent {
+    let (versions, verb_text) = if permanent {
         (schemas.delete_permanently(subject, at).await?, "permanently deleted")
     } else {
         (schemas.delete(subject, at).await?, "deleted")
@@ -236,5 +245,5 @@ async fn delete(
     if global.output == Format::Raw {
         return versions.iter().try_for_each(|version| output::line(&version.to_string()));
     }
-    output::line(&format!("{how} versions of {subject}: {}", numbers(versions)))
+    output::line(&format!("{verb_text} versions of {subject}: {}", format_versions(versions)))
 }

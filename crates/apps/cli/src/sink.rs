@@ -20,20 +20,20 @@ pub fn run(global: &Global, SinkVerb::Run { file, metrics }: SinkVerb) -> anyhow
     let config =
         Config::parse(&text).map_err(|why| Failure::usage(format!("{}: {why}", file.display())))?;
 
-    let page = recorder::install()?;
+    let prometheus = recorder::install()?;
     connect::block_on(Box::pin(async {
         let listener = listen(metrics).await?;
         let client = context::target(global)?.builder("quipu-sink").connect().await?;
         let sinks = Arc::new(Sinks::new(&client, config)?);
 
-        let probed = Arc::clone(&sinks);
-        let scraped = page.clone();
-        let state = move || probed.state();
-        let render = Arc::new(move || scraped.render());
+        let probed_sinks = Arc::clone(&sinks);
+        let scraped_metrics = prometheus.clone();
+        let state = move || probed_sinks.state();
+        let render = Arc::new(move || scraped_metrics.render());
         tokio::select! {
-            result = sinks.run(quipu_client::stop_signal()) => result.map_err(failure),
+            result = sinks.run(quipu_client::stop_signal()) => result.map_err(with_exit_code),
             never = quipu_events::serve_health(listener, state, Some(render)) => match never {},
-            never = recorder::upkeep(&page) => match never {},
+            never = recorder::upkeep(&prometheus) => match never {},
         }
     }))
 }
@@ -49,7 +49,7 @@ async fn listen(address: Option<String>) -> anyhow::Result<Option<TcpListener>> 
 }
 
 /// Keeps the exit code of the cause.
-fn failure(error: Error) -> anyhow::Error {
+fn with_exit_code(error: Error) -> anyhow::Error {
     let sink = error.to_string();
     let cause = match error.cause {
         cause @ Cause::Setting { .. } => Failure::usage(cause.to_string()),

@@ -36,8 +36,8 @@ pub(crate) fn past(flag: &str, text: &str, now: TimestampMs) -> anyhow::Result<T
     // The forms of `quipu sub --from`, `@-1h` and `@2026-11-01`, are accepted too.
     let bare = text.trim_start_matches(['@', '-']);
     if let Ok(age) = duration(bare) {
-        let age = i64::try_from(age.as_millis()).unwrap_or(i64::MAX);
-        return Ok(TimestampMs::new(now.get().saturating_sub(age).max(0)));
+        let age_ms = i64::try_from(age.as_millis()).unwrap_or(i64::MAX);
+        return Ok(TimestampMs::new(now.get().saturating_sub(age_ms).max(0)));
     }
     if bare.contains('-')
         && let Ok(Start::Timestamp(time)) = format!("@{bare}").parse()
@@ -56,7 +56,8 @@ pub(crate) fn since(text: &str, now: TimestampMs) -> anyhow::Result<Option<Times
     if text == "all" {
         return Ok(None);
     }
-    Ok(Some(past("--since", text, now)?).filter(|time| time.get() > 0))
+    let time = past("--since", text, now)?;
+    Ok(if time.get() > 0 { Some(time) } else { None })
 }
 
 /// Parses a duration, such as `30s`, `2m` or `90d`.
@@ -64,8 +65,7 @@ pub(crate) fn since(text: &str, now: TimestampMs) -> anyhow::Result<Option<Times
 /// # Errors
 /// If the text is not a valid duration, or is negative.
 pub fn duration(text: &str) -> anyhow::Result<Duration> {
-    let parsed = quipu_types::parse_duration(text);
-    parsed
+    quipu_types::parse_duration(text)
         .ok_or_else(|| Failure::usage(format!("{text:?} is not a duration, for example 30s or 2m")))
 }
 

@@ -64,17 +64,21 @@ async fn read(
     client: &Client,
     StreamName { store, stream }: &StreamName,
     from: &str,
-    mut left: u32,
+    mut remaining_events: u32,
 ) -> anyhow::Result<()> {
     let streams = client.streams();
-    let invalid = |_| Failure::usage(format!("--from {from}: expected a revision, start or last"));
     let mut page = match from {
         "last" => streams.last(store, stream).await?,
-        "start" => streams.read(store, stream, 1, left).await?,
-        _ => streams.read(store, stream, from.parse().map_err(invalid)?, left).await?,
+        "start" => streams.read(store, stream, 1, remaining_events).await?,
+        _ => {
+            let revision = from.parse().map_err(|_| {
+                Failure::usage(format!("--from {from}: expected a revision, start or last"))
+            })?;
+            streams.read(store, stream, revision, remaining_events).await?
+        }
     };
 
-    // The first head is the end, because writers may be faster than this command.
+    // Stop at the head of the first page, because writers may be faster than this command.
     let head = page.head;
     ensure!(head > 0, Failure::with_code(NOT_FOUND, format!("{store} has no stream {stream:?}")));
     if page.events.is_empty() {
@@ -85,11 +89,13 @@ async fn read(
     loop {
         for event in &page.events {
             show(global, &printer, event).await?;
-            left -= 1;
+            remaining_events -= 1;
         }
-        let last = page.events.last().and_then(Record::revision);
-        let Some(last) = last.filter(|last| *last < head && left > 0) else { return Ok(()) };
-        page = streams.read(store, stream, last + 1, left).await?;
+        let Some(last) = page.events.last().and_then(Record::revision) else { return Ok(()) };
+        if last >= head || remaining_events == 0 {
+            return Ok(());
+        }
+        page = streams.read(store, stream, last + 1, remaining_events).await?;
     }
 }
 

@@ -17,34 +17,36 @@ use quipu_insight::filter::{Content, Filter};
 use crate::args::{Format, Global, RangeArgs, SubArgs};
 use crate::escape::{escaped, escaped_bytes};
 use crate::exit::{FAILED, Failure};
-use crate::transaction::note_hidden;
+use crate::transaction::note_hidden_records;
 use crate::{connect, output, start_point};
 
 mod group_end;
+mod printed;
 mod queue;
-mod taken;
 
 use group_end::GroupEnd;
-use taken::Printed;
+use printed::Printed;
 
 /// Follows a topic. By default it starts at the current end and runs indefinitely.
 pub fn run(global: &Global, args: SubArgs) -> anyhow::Result<()> {
     match (args.group, args.queue) {
         (_, Some(queue)) => queue::run(global, &args.range, &queue),
         (Some(group), None) => consume_as_group(global, args.range, &group),
-        (None, None) => print(global, args.range, &Filter::default(), Start::Latest, End::Never),
+        (None, None) => {
+            print_range(global, args.range, &Filter::default(), Start::Latest, End::Never)
+        }
     }
 }
 
 /// Prints a range of past events, by default everything up to the current end.
 pub fn replay(global: &Global, args: RangeArgs, filter: &Filter) -> anyhow::Result<()> {
-    print(global, args, filter, Start::Earliest, End::Latest)
+    print_range(global, args, filter, Start::Earliest, End::Latest)
 }
 
 /// Interval for checking how much of the printed output has been read.
-const TAKEN_INTERVAL: Duration = Duration::from_millis(50);
+const OUTPUT_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a printed event may remain unread. A worker at the other end of a pipe may be slow.
-const TAKEN_WAIT_MAX: Duration = Duration::from_secs(24 * 3600);
+const UNREAD_WAIT_MAX: Duration = Duration::from_secs(24 * 3600);
 /// Timeout for the final acknowledgements.
 const SHUTDOWN_WAIT: Duration = Duration::from_secs(10);
 
@@ -59,47 +61,51 @@ fn consume_as_group(global: &Global, args: RangeArgs, group: &str) -> anyhow::Re
             warn_about_positions(global, &client, group, &args.topic).await;
         }
         if end != End::Never {
-            note_hidden(&client, &args.topic).await;
+            note_hidden_records(&client, &args.topic).await;
         }
         let end = GroupEnd::find(&client, &args.topic, end).await?;
 
-        let consumer = if args.topic.contains('*') {
+        let builder = if args.topic.contains('*') {
             client.subscribe_glob(&args.topic)
         } else {
             client.subscribe([args.topic])
         };
-        let consumer = consumer.group(group).start_at(start);
-        let consumer = consumer.processing_timeout(TAKEN_WAIT_MAX);
-        let consumer = consumer.on_event(|event| match event {
-            ConsumerEvent::Undecodable { partition, offset, next, reason } => {
-                let last = next.saturating_sub(1);
-                report_skipped(&format!(
-                    "{partition}@{offset} to {last} cannot be decoded: {reason}"
-                ));
-            }
-            ConsumerEvent::BelowStart { partition, position, log_start } => {
-                let last = log_start.saturating_sub(1);
-                report_skipped(&format!(
-                    "{partition}@{position} to {last} were removed before the group read them"
-                ));
-            }
-            ConsumerEvent::AboveEnd { .. } | _ => {}
-        });
+        let mut consumer = builder
+            .group(group)
+            .start_at(start)
+            .processing_timeout(UNREAD_WAIT_MAX)
+            .on_event(report_consumer_event)
+            .join()
+            .await?;
 
-        let mut consumer = consumer.join().await?;
-        let printer = Printer::new(global.output, (!args.no_decode).then(|| Decoder::new(&client)));
-        let printed = take(&printer, &mut consumer, args.count, end).await;
+        let decoder = if args.no_decode { None } else { Some(Decoder::new(&client)) };
+        let printer = Printer::new(global.output, decoder);
+        let print_result = print_messages(&printer, &mut consumer, args.count, end).await;
         // Always leave cleanly, so that printed events are not delivered again and other members
         // need not wait for this member's session to time out.
-        let left = consumer.shutdown(SHUTDOWN_WAIT).await;
-        printed?;
-        Ok(left?)
+        let shutdown_result = consumer.shutdown(SHUTDOWN_WAIT).await;
+        print_result?;
+        Ok(shutdown_result?)
     })
+}
+
+/// Reports the records that the consumer has skipped.
+fn report_consumer_event(event: ConsumerEvent) {
+    if let ConsumerEvent::Undecodable { partition, offset, next, reason } = &event {
+        let last = next.saturating_sub(1);
+        report_skipped(&format!("{partition}@{offset} to {last} cannot be decoded: {reason}"));
+    } else if let ConsumerEvent::BelowStart { partition, position, log_start } = &event {
+        let last = log_start.saturating_sub(1);
+        report_skipped(&format!(
+            "{partition}@{position} to {last} were removed before the group read them"
+        ));
+    }
 }
 
 /// Points out that `--from` does not move a group that has positions in the topic.
 async fn warn_about_positions(global: &Global, client: &Client, group: &str, topic: &str) {
-    let stored = client.admin().fetch_offsets(group).await.unwrap_or_default();
+    // A new group has no positions. Any other failure costs only this note.
+    let Ok(stored) = client.admin().fetch_offsets(group).await else { return };
     if stored.keys().any(|partition| *partition.topic == *topic) {
         output::note(&global.hint(&format!(
             "note: --from has no effect where the group has a position in {topic}; to move it, use \
@@ -109,27 +115,33 @@ async fn warn_about_positions(global: &Global, client: &Client, group: &str, top
 }
 
 /// Prints messages, and acknowledges each once the reader of standard output has consumed it.
-async fn take(
+async fn print_messages(
     printer: &Printer,
     consumer: &mut Consumer,
     count: Option<u64>,
     mut end: Option<GroupEnd>,
 ) -> anyhow::Result<()> {
-    let mut left = count.unwrap_or(u64::MAX);
-    let mut enough = pin!(stop_requested());
+    let mut remaining_events = count.unwrap_or(u64::MAX);
+    let mut is_end_reached = false;
+    let mut stop = pin!(stop_requested());
     let mut printed = Printed::<quipu_client::Message>::new();
 
-    while left > 0 || !printed.is_settled() {
+    loop {
+        // After the last message, the loop continues until everything printed is acknowledged.
+        let wants_more = remaining_events > 0 && !is_end_reached;
+        if !wants_more && printed.is_empty() {
+            break;
+        }
+
+        let needs_poll = !printed.is_empty() || end.is_some();
         let message = tokio::select! {
             biased;
-            () = &mut enough => break,
-            message = consumer.next(), if left > 0 => message,
-            () = tokio::time::sleep(TAKEN_INTERVAL), if !printed.is_settled() || end.is_some() => {
-                printed.settle();
-                if let Some(end) = &mut end
-                    && end.is_reached(consumer).await?
-                {
-                    left = 0;
+            () = &mut stop => break,
+            message = consumer.next(), if wants_more => message,
+            () = tokio::time::sleep(OUTPUT_POLL_INTERVAL), if needs_poll => {
+                printed.ack_consumed();
+                if let Some(end) = &mut end {
+                    is_end_reached |= end.check_reached(consumer).await?;
                 }
                 continue;
             }
@@ -147,30 +159,31 @@ async fn take(
         }
 
         match printer.show(&message).await {
+            Ok(bytes) => printed.add(message, bytes),
             Err(error) if error.is::<output::ReaderGone>() => break,
-            shown => printed.add(message, shown?),
+            Err(error) => return Err(error),
         }
-        printed.settle();
-        left -= 1;
+        printed.ack_consumed();
+        remaining_events -= 1;
     }
-    printed.settle();
+    printed.ack_consumed();
     Ok(())
 }
 
-fn print(
+fn print_range(
     global: &Global,
     args: RangeArgs,
     filter: &Filter,
-    start: Start,
-    end: End,
+    default_start: Start,
+    default_end: End,
 ) -> anyhow::Result<()> {
     if args.topic.contains('*') {
         let text = format!("only a group reads a pattern: quipu sub '{}' --group NAME", args.topic);
         return Err(Failure::usage(text));
     }
 
-    let start = args.from.as_deref().map_or(Ok(start), start_point::start)?;
-    let end = args.until.as_deref().map_or(Ok(end), start_point::end)?;
+    let start = args.from.as_deref().map_or(Ok(default_start), start_point::start)?;
+    let end = args.until.as_deref().map_or(Ok(default_end), start_point::end)?;
     connect::block_on(async {
         let client = connect::client(global).await?;
         let mut replay = client.replay(&args.topic).from(start).until(end);
@@ -180,58 +193,70 @@ fn print(
         let mut records = replay.open_all().await?;
 
         if end != End::Never {
-            note_hidden(&client, &args.topic).await;
+            note_hidden_records(&client, &args.topic).await;
         }
 
-        let printer = Printer::new(global.output, (!args.no_decode).then(|| Decoder::new(&client)));
-        let mut left = args.count.unwrap_or(u64::MAX);
-        let mut damages = 0;
+        let decoder = if args.no_decode { None } else { Some(Decoder::new(&client)) };
+        let printer = Printer::new(global.output, decoder);
+        let mut remaining_events = args.count.unwrap_or(u64::MAX);
+        let mut undecodable_batches = 0;
         let mut is_empty = true;
-        let mut enough = pin!(stop_requested());
+        let mut stop = pin!(stop_requested());
 
-        while left > 0 {
-            let record = tokio::select! {
-                record = records.next() => record,
-                () = &mut enough => None,
+        while remaining_events > 0 {
+            let next = tokio::select! {
+                next = records.next() => next,
+                () = &mut stop => None,
             };
-            let Some(record) = record else { break };
+            let Some(result) = next else { break };
             is_empty = false;
-            match record {
+            let record = match result {
+                Ok(record) => record,
                 // The records after this batch can still be read.
                 Err(error @ Error::Undecodable(_)) => {
                     report_skipped(&error.to_string());
-                    damages += 1;
+                    undecodable_batches += 1;
+                    continue;
                 }
-                record => {
-                    let record = record?;
-                    if filter.is_empty()
-                        || filter
-                            .selects(&Content::new(&record, &printer.schemas(&record).await))?
-                    {
-                        printer.show(&record).await?;
-                        left -= 1;
-                    }
-                }
+                Err(error) => return Err(error.into()),
+            };
+
+            let is_selected = filter.is_empty()
+                || filter.selects(&Content::new(&record, &printer.schemas(&record).await))?;
+            if is_selected {
+                printer.show(&record).await?;
+                remaining_events -= 1;
             }
         }
 
-        if damages > 0 {
-            let text = format!("not everything was printed: {damages} batches cannot be decoded");
+        if undecodable_batches > 0 {
+            let text = format!(
+                "not everything was printed: {undecodable_batches} batches cannot be decoded"
+            );
             return Err(Failure::with_code(FAILED, text));
         }
         if is_empty && let (Start::Offset(offset), End::Latest) = (start, end) {
-            let topic = quipu_client::framework::topic(&client, &args.topic).await?;
-            let ends = leaders::high_watermarks(&client.admin(), topic.name()).await?;
-            let is_read =
-                |index: &u32| args.partitions.is_empty() || args.partitions.contains(index);
-            let ends = ends.into_iter().filter(|(index, _)| is_read(index));
-            if let Some(end) = ends.map(|(_, end)| end).max().filter(|end| offset > *end) {
-                let text = format!("--from {offset} is above the end {end} of {}", args.topic);
-                return Err(Failure::with_code(FAILED, text));
-            }
+            check_start_offset(&client, &args, offset).await?;
         }
         Ok(())
     })
+}
+
+/// Fails if `offset` is above the end of every selected partition.
+async fn check_start_offset(client: &Client, args: &RangeArgs, offset: u64) -> anyhow::Result<()> {
+    let topic = quipu_client::framework::topic(client, &args.topic).await?;
+    let mut ends = leaders::high_watermarks(&client.admin(), topic.name()).await?;
+    if !args.partitions.is_empty() {
+        ends.retain(|index, _| args.partitions.contains(index));
+    }
+
+    if let Some(end) = ends.into_values().max()
+        && offset > end
+    {
+        let text = format!("--from {offset} is above the end {end} of {}", args.topic);
+        return Err(Failure::with_code(FAILED, text));
+    }
+    Ok(())
 }
 
 /// Reports skipped records on stderr.
@@ -270,7 +295,7 @@ impl Printer {
     /// Prints a record and flushes it immediately for live readers. Returns the number of bytes
     /// written.
     pub(crate) async fn show(&self, record: &Record) -> anyhow::Result<usize> {
-        flush(&self.text(record).await?)
+        write_stdout(&self.text(record).await?)
     }
 
     async fn text(&self, record: &Record) -> anyhow::Result<Vec<u8>> {
@@ -285,16 +310,20 @@ impl Printer {
         record: &Record,
         schemas: &Resolved,
     ) -> std::io::Result<()> {
-        let schemas = Some(schemas).filter(|it| !it.is_empty());
         if self.format == Format::Json {
-            let document =
-                schemas.map_or_else(|| Document::of(record), |it| Document::decoded(record, it));
+            let document = if schemas.is_empty() {
+                Document::of(record)
+            } else {
+                Document::decoded(record, schemas)
+            };
             return writeln!(out, "{}", escaped(&serde_json::to_string(&document)?));
         }
 
         let Record { topic, partition, offset, .. } = record;
-        let value = schemas.and_then(|it| it.value(record));
-        if let Some(why) = value.as_ref().and_then(|it| it.schema_error.as_deref()) {
+        let decoded_value = if schemas.is_empty() { None } else { schemas.value(record) };
+        if let Some(decoded) = &decoded_value
+            && let Some(why) = decoded.schema_error.as_deref()
+        {
             self.warning.call_once(|| {
                 output::note(&format!(
                     "note: {topic}/{partition}@{offset} is not decoded ({}); -o json gives the reason \
@@ -304,14 +333,14 @@ impl Printer {
             });
         }
 
-        let value = by_schema(value.as_ref()).or(record.value.as_deref());
+        let value = decoded_json(decoded_value.as_ref()).or(record.value.as_deref());
         if self.format == Format::Raw {
             out.write_all(value.unwrap_or_default())?;
             return out.write_all(b"\n");
         }
 
-        let key = schemas.and_then(|it| it.key(record));
-        let key = by_schema(key.as_ref()).or(record.key.as_deref());
+        let decoded_key = if schemas.is_empty() { None } else { schemas.key(record) };
+        let key = decoded_json(decoded_key.as_ref()).or(record.key.as_deref());
         writeln!(
             out,
             "{topic}/{partition}@{offset} {} key={} {}",
@@ -322,14 +351,14 @@ impl Printer {
     }
 }
 
-fn flush(text: &[u8]) -> anyhow::Result<usize> {
+fn write_stdout(text: &[u8]) -> anyhow::Result<usize> {
     let mut out = std::io::stdout().lock();
-    output::written(out.write_all(text).and_then(|()| out.flush()))?;
+    output::check_write(out.write_all(text).and_then(|()| out.flush()))?;
     Ok(text.len())
 }
 
 /// The JSON of a key or a value that its schema has decoded.
-fn by_schema(decoded: Option<&Decoded>) -> Option<&[u8]> {
+fn decoded_json(decoded: Option<&Decoded>) -> Option<&[u8]> {
     decoded.filter(|it| matches!(it.form, Form::Schema { .. })).map(|it| it.text.as_bytes())
 }
 

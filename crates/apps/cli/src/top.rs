@@ -18,20 +18,20 @@ use sample::Sample;
 use view::View;
 
 /// The shortest refresh interval. Faster output is unreadable, and every sample queries every node.
-const EVERY_MIN: Duration = Duration::from_millis(100);
+const INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 /// Runs the subcommand.
 pub fn run(global: &Global, args: &TopArgs) -> anyhow::Result<()> {
-    let every = every(&args.interval)?;
+    let interval = parse_interval(&args.interval)?;
     connect::block_on(async {
         let client = connect::client(global).await?;
         if screen::is_available() && global.output == Format::Table && !args.once {
-            return screen::watch(&client, every).await;
+            return screen::watch(&client, interval).await;
         }
 
         let mut before = Sample::take(&client).await?;
         loop {
-            tokio::time::sleep(every).await;
+            tokio::time::sleep(interval).await;
             let now = match Sample::take(&client).await {
                 Ok(now) => now,
                 // With `--once`, fail. Otherwise keep waiting for the cluster.
@@ -51,19 +51,19 @@ pub fn run(global: &Global, args: &TopArgs) -> anyhow::Result<()> {
     })
 }
 
-/// Calls `look` repeatedly until interrupted. A failed call is reported and the loop continues.
+/// Calls `refresh` repeatedly until interrupted. A failed call is reported and the loop continues.
 ///
 /// # Errors
-/// If `every` is not a valid interval, if the first call fails, or if the output cannot be written.
+/// If `interval` is invalid, if the first call fails, or if the output cannot be written.
 pub(crate) async fn repeat_every(
-    every: &str,
-    mut look: impl AsyncFnMut() -> anyhow::Result<()>,
+    interval: &str,
+    mut refresh: impl AsyncFnMut() -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
-    let every = self::every(every)?;
-    look().await?;
+    let interval = parse_interval(interval)?;
+    refresh().await?;
     loop {
-        tokio::time::sleep(every).await;
-        if let Err(error) = look().await {
+        tokio::time::sleep(interval).await;
+        if let Err(error) = refresh().await {
             if error.is::<std::io::Error>() || error.is::<output::ReaderGone>() {
                 return Err(error);
             }
@@ -73,10 +73,13 @@ pub(crate) async fn repeat_every(
 }
 
 /// Parses the refresh interval.
-fn every(text: &str) -> anyhow::Result<Duration> {
-    let every = start_point::duration(text)?;
-    ensure!(every >= EVERY_MIN, Failure::usage(format!("the interval {text} is below 100ms")));
-    Ok(every)
+fn parse_interval(text: &str) -> anyhow::Result<Duration> {
+    let interval = start_point::duration(text)?;
+    ensure!(
+        interval >= INTERVAL_MIN,
+        Failure::usage(format!("the interval {text} is below 100ms"))
+    );
+    Ok(interval)
 }
 
 /// Prints one JSON document per line, or tables followed by an empty line.

@@ -25,17 +25,21 @@ pub fn run(global: &Global, verb: TopicVerb) -> anyhow::Result<()> {
         let admin = connect::client(global).await?.admin();
         match verb {
             TopicVerb::Create { name, partitions, replication, config, dry_run, if_not_exists } => {
+                // 0 leaves the number of partitions to the policies and the default.
                 let mut topic = NewTopic::new(name)
                     .partitions(partitions.unwrap_or(0))
                     .replication(replication);
-                topic.config = pairs(&config)?;
+                topic.config = parse_config(&config)?;
                 topic.validate_only = dry_run;
                 create(global, &admin, topic, if_not_exists).await
             }
             TopicVerb::List => list(global, &admin).await,
             TopicVerb::Describe { name } => {
                 describe(global, &admin, admin.describe_topic(&name).await?).await?;
-                let queues = queues_if(global.output == Format::Table, &admin, &name).await;
+                if global.output != Format::Table {
+                    return Ok(());
+                }
+                let queues = queues_of(&admin, &name).await;
                 if queues.is_empty() {
                     return Ok(());
                 }
@@ -43,16 +47,16 @@ pub fn run(global: &Global, verb: TopicVerb) -> anyhow::Result<()> {
             }
             TopicVerb::Delete { name, yes } => {
                 warn_of(flows::topic_warning(&name));
-                let queues = queues_if(!yes, &admin, &name).await;
-                let also = listed(", and its ", queues.iter());
-                confirm(&name, yes, &format!("deletes the topic and all its events{also}"))?;
+                let queues = if yes { Vec::new() } else { queues_of(&admin, &name).await };
+                let queue_list = format_queues(", and its ", queues.iter());
+                confirm(&name, yes, &format!("deletes the topic and all its events{queue_list}"))?;
                 admin.delete_topic(&name).await?;
                 output::note(&format!("topic {name} is deleted"));
                 Ok(())
             }
             TopicVerb::Alter { name, config, reset, dry_run, yes } => {
                 let mut change = TopicChange::new(name);
-                change.set = pairs(&config)?;
+                change.set = parse_config(&config)?;
                 change.reset = reset;
                 change.validate_only = dry_run;
                 alter(global, &admin, change, yes).await
@@ -95,15 +99,16 @@ pub fn run(global: &Global, verb: TopicVerb) -> anyhow::Result<()> {
             TopicVerb::Trim { name, partition, before, all, yes } => {
                 warn_of(flows::topic_warning(&name));
                 let which = if all { "all" } else { "the oldest" };
-                let queues = queues_if(!yes, &admin, &name).await;
-                let losing = queues.iter().filter(|queue| {
-                    let own = queue.partitions.iter().find(|it| it.partition == partition);
-                    own.is_none_or(|it| it.figures.unsettled > 0)
+                let queues = if yes { Vec::new() } else { queues_of(&admin, &name).await };
+                let affected_queues = queues.iter().filter(|queue| {
+                    let status = queue.partitions.iter().find(|it| it.partition == partition);
+                    status.is_none_or(|it| it.figures.unsettled > 0)
                 });
-                let also = listed(", even if they are unsettled in ", losing);
-                let what =
-                    format!("deletes {which} events of partition {partition} permanently{also}");
-                confirm(&name, yes, &what)?;
+                let queue_list = format_queues(", even if they are unsettled in ", affected_queues);
+                let effect = format!(
+                    "deletes {which} events of partition {partition} permanently{queue_list}"
+                );
+                confirm(&name, yes, &effect)?;
 
                 let log_start = admin.delete_records(&name, partition, before).await?;
                 output::note(&format!(
@@ -121,10 +126,7 @@ pub fn run(global: &Global, verb: TopicVerb) -> anyhow::Result<()> {
 }
 
 /// The queues of a topic. They are a supplement, so a failure does not end the command.
-async fn queues_if(is_wanted: bool, admin: &Admin, topic: &str) -> Vec<queues::Status> {
-    if !is_wanted {
-        return Vec::new();
-    }
+async fn queues_of(admin: &Admin, topic: &str) -> Vec<queues::Status> {
     queues::list(&admin.queues(), Some(topic)).await.unwrap_or_else(|error| {
         if error.is_unavailable() {
             output::note(&format!("the topic's queues are unknown: {error}"));
@@ -134,7 +136,7 @@ async fn queues_if(is_wanted: bool, admin: &Admin, topic: &str) -> Vec<queues::S
 }
 
 /// The names of queues after `prefix`, or nothing if there are none.
-fn listed<'a>(prefix: &str, queues: impl Iterator<Item = &'a queues::Status>) -> String {
+fn format_queues<'a>(prefix: &str, queues: impl Iterator<Item = &'a queues::Status>) -> String {
     let names = Vec::from_iter(queues.map(|it| format!("{} ({})", it.queue, it.unsettled())));
     if names.is_empty() { String::new() } else { format!("{prefix}{}", named("queue", &names)) }
 }
@@ -146,20 +148,21 @@ async fn create(
     if_not_exists: bool,
 ) -> anyhow::Result<()> {
     let name = topic.name.clone();
-    let is_dry = topic.validate_only;
+    let is_dry_run = topic.validate_only;
     let is_store = topic.config.get(stream::SETTING).is_some_and(|it| it == "on");
     warn_of_codec(topic.config.get("compression"));
 
-    match admin.create_topic(topic).await.inspect(approval::warn) {
-        Ok(valid) if is_dry => {
-            output::note(&format!("topic {name} could be created"));
-            if global.output == Format::Table {
-                Ok(())
-            } else {
-                describe(global, admin, valid).await
+    match admin.create_topic(topic).await {
+        Ok(description) => {
+            approval::warn(&description);
+            if is_dry_run {
+                output::note(&format!("topic {name} could be created"));
+                if global.output == Format::Table {
+                    return Ok(());
+                }
             }
+            describe(global, admin, description).await
         }
-        Ok(created) => describe(global, admin, created).await,
         Err(error) if if_not_exists && error.code() == Some(ErrorCode::TopicExists) => {
             if is_store && !admin.describe_topic(&name).await?.is_store() {
                 let why = "a plain topic cannot become a store, so choose another name";
@@ -184,9 +187,10 @@ async fn alter(
     let warning = flows::topic_warning(&change.name);
     if (!yes || warning.is_some()) && admin.deletes_sooner(change.clone()).await? {
         warn_of(warning);
-        let what = "makes the topic delete events sooner, permanently and including existing ones";
+        let effect =
+            "makes the topic delete events sooner, permanently and including existing ones";
         if !yes {
-            confirm_or_warn(&change.name, change.validate_only, what)?;
+            confirm_or_warn(&change.name, change.validate_only, effect)?;
         }
     }
     warn_of_codec(change.set.get("compression"));
@@ -205,10 +209,10 @@ fn warn_of_codec(compression: Option<&String>) {
 
 /// A topic in the listing.
 #[derive(Serialize)]
-struct Listed {
+struct ListedTopic {
     #[serde(flatten)]
     topic: TopicDescription,
-    /// The size of one replica of all partitions. `None` if that of a partition is unknown.
+    /// The size of one replica of all partitions. `None` if the size of a partition is unknown.
     size_bytes: Option<u64>,
 }
 
@@ -222,7 +226,7 @@ async fn list(global: &Global, admin: &Admin) -> anyhow::Result<()> {
     let has_restores = topics.iter().any(|topic| topic.restoring.is_some());
     let listed = topics.into_iter().map(|topic| {
         let size_bytes = topic.partitions.iter().map(|partition| partition.size_bytes).sum();
-        Listed { topic, size_bytes }
+        ListedTopic { topic, size_bytes }
     });
 
     let mut header = vec!["topic", "partitions", "replication", "size", "id"];
@@ -233,22 +237,28 @@ async fn list(global: &Global, admin: &Admin) -> anyhow::Result<()> {
         header.push("state");
     }
 
-    output::list(global, &listed.collect::<Vec<_>>(), &header, |Listed { topic, size_bytes }| {
-        let mut row = vec![
-            topic.name.clone(),
-            topic.partitions.len().to_string(),
-            topic.replication.to_string(),
-            optional(size_bytes.map(HumanBytes)),
-            topic.topic_id.clone(),
-        ];
-        if has_tickets {
-            row.push(approval::cell(topic));
-        }
-        if has_restores {
-            row.push(optional(topic.restoring.as_ref().map(|_| "restoring")));
-        }
-        row
-    })
+    output::list(
+        global,
+        &listed.collect::<Vec<_>>(),
+        &header,
+        |ListedTopic { topic, size_bytes }| {
+            let mut row = vec![
+                topic.name.clone(),
+                topic.partitions.len().to_string(),
+                topic.replication.to_string(),
+                optional(size_bytes.map(HumanBytes)),
+                topic.topic_id.clone(),
+            ];
+            if has_tickets {
+                row.push(approval::cell(topic));
+            }
+            if has_restores {
+                let state = if topic.restoring.is_some() { "restoring" } else { "-" };
+                row.push(state.to_owned());
+            }
+            row
+        },
+    )
 }
 
 async fn describe(
@@ -359,7 +369,7 @@ fn show_growth(global: &Global, growth: &Growth) -> anyhow::Result<()> {
 }
 
 /// `key=value` flags as a map.
-pub(crate) fn pairs(flags: &[String]) -> anyhow::Result<BTreeMap<String, String>> {
+pub(crate) fn parse_config(flags: &[String]) -> anyhow::Result<BTreeMap<String, String>> {
     let mut pairs = BTreeMap::new();
     for flag in flags {
         let (key, value) = flag

@@ -17,12 +17,12 @@ mod tests;
 
 /// Runs `quipu trace`.
 pub fn run(global: &Global, args: TraceArgs) -> anyhow::Result<()> {
-    search_and_show(global, SearchKey::CorrelationId(checked(args.correlation_id)?), args.search)
+    search_and_show(global, SearchKey::CorrelationId(check_id(args.correlation_id)?), args.search)
 }
 
 /// Runs `quipu find`.
 pub fn find(global: &Global, args: FindArgs) -> anyhow::Result<()> {
-    search_and_show(global, SearchKey::EventId(checked(args.id)?), args.search)
+    search_and_show(global, SearchKey::EventId(check_id(args.id)?), args.search)
 }
 
 fn search_and_show(global: &Global, key: SearchKey, args: SearchArgs) -> anyhow::Result<()> {
@@ -35,7 +35,7 @@ fn search_and_show(global: &Global, key: SearchKey, args: SearchArgs) -> anyhow:
     connect::block_on(async {
         let admin = builder.connect().await?.admin();
         tokio::select! {
-            searched = with_progress(&findings, trace::run(&admin, &query, &findings)) => searched,
+            outcome = with_progress(&findings, trace::run(&admin, &query, &findings)) => outcome,
             () = stop_signal() => {
                 findings.borrow_mut().stop = Some(Stop::Interrupted);
                 Ok(())
@@ -71,7 +71,7 @@ async fn with_progress(
     }
 }
 
-pub(crate) fn checked(id: String) -> anyhow::Result<String> {
+pub(crate) fn check_id(id: String) -> anyhow::Result<String> {
     if (1..=ID_BYTES_MAX).contains(&id.len()) {
         return Ok(id);
     }

@@ -25,7 +25,8 @@ pub fn run(global: &Global, verb: TransactionVerb) -> anyhow::Result<()> {
                 output::list(global, &admin.list_transactions().await?, &HEADER, row)
             }
             TransactionVerb::Abort { id, yes } => {
-                let effect = "discards the records and positions of the open transaction, which a Flink job does not write again";
+                let effect = "discards the records and positions of the open transaction, which a \
+                              Flink job does not write again";
                 confirm(&id, yes, effect)?;
                 match admin.abort_transaction(&id).await {
                     // Elsewhere, this code does not mean that a named object is missing.
@@ -47,18 +48,26 @@ pub fn run(global: &Global, verb: TransactionVerb) -> anyhow::Result<()> {
 /// Names on stderr the old transactions that include one of these topics or groups, because their
 /// readers wait for them.
 pub(crate) async fn note_delays(admin: &Admin, topics: &[&str], groups: &[&str]) {
-    for it in sample(admin).await.iter().filter(|it| it.age_ms >= STUCK_AFTER_MS) {
-        let topics = it.topics.iter().filter(|it| topics.contains(&it.topic.as_str()));
-        let groups = it.groups.iter().filter(|it| groups.contains(&it.as_str()));
-        let groups = groups.map(|group| format!("group {}", escaped(group)));
-        let delayed = Vec::from_iter(topics.map(partitions).chain(groups));
+    for transaction in sample(admin).await.iter().filter(|it| it.age_ms >= STUCK_AFTER_MS) {
+        let mut delayed = Vec::new();
+        for topic in &transaction.topics {
+            if topics.contains(&topic.topic.as_str()) {
+                delayed.push(format_partitions(topic));
+            }
+        }
+        for group in &transaction.groups {
+            if groups.contains(&group.as_str()) {
+                delayed.push(format!("group {}", escaped(group)));
+            }
+        }
+
         if !delayed.is_empty() {
             output::note(&format!(
                 "transaction {} is still {} after {}, and delays the readers of {}: see `quipu \
                  transaction list`",
-                escaped(&it.id),
-                it.state,
-                duration(it.age_ms),
+                escaped(&transaction.id),
+                transaction.state,
+                duration(transaction.age_ms),
                 delayed.join(", ")
             ));
         }
@@ -74,36 +83,41 @@ pub(crate) async fn note_delays_of(admin: &Admin, groups: &[GroupDescription]) {
 }
 
 /// Says on stderr if an open transaction hides the newest records of a topic. Unlike
-/// [`note_delays`], it needs no permission on the transaction.
-pub(crate) async fn note_hidden(client: &Client, topic: &str) {
+/// [`note_delays`], it needs no permission on the transaction. A failed lookup only omits the note.
+pub(crate) async fn note_hidden_records(client: &Client, topic: &str) {
     // These are read first, so that a later append is not mistaken for a hidden record.
-    let Ok(highs) = high_watermarks(&client.admin(), topic).await else { return };
+    let Ok(watermarks) = high_watermarks(&client.admin(), topic).await else { return };
     let reader = client.reader(topic).from(Start::Latest);
     let Ok(ends) = reader.find_starts().await else { return };
 
-    let hidden = ends.iter().filter_map(|(index, end)| highs.get(index)?.checked_sub(*end));
-    if let hidden @ 1.. = hidden.sum::<u64>() {
+    let hidden_offsets: u64 =
+        ends.iter().filter_map(|(index, end)| watermarks.get(index)?.checked_sub(*end)).sum();
+    if hidden_offsets > 0 {
         output::note(&format!(
             "note: an open transaction hides the last {} of {topic}, which may include acknowledged \
              events: see `quipu transaction list`",
-            output::counted(hidden, "offset")
+            output::counted(hidden_offsets, "offset")
         ));
     }
 }
 
-fn partitions(it: &TransactionTopic) -> String {
-    format!("{}/{}", it.topic, Vec::from_iter(it.partitions.iter().map(u32::to_string)).join(","))
+fn format_partitions(topic: &TransactionTopic) -> String {
+    format!(
+        "{}/{}",
+        topic.topic,
+        Vec::from_iter(topic.partitions.iter().map(u32::to_string)).join(",")
+    )
 }
 
 fn row(transaction: &Transaction) -> Vec<String> {
     let Transaction { id, state, age_ms, timeout_ms, topics, groups, .. } = transaction;
-    let joined = |names: &[String]| output::optional((!names.is_empty()).then(|| names.join(" ")));
+    let joined = |names: &[String]| if names.is_empty() { "-".to_owned() } else { names.join(" ") };
     vec![
         id.clone(),
         state.clone(),
         duration(*age_ms),
         duration((*timeout_ms).into()),
-        joined(&Vec::from_iter(topics.iter().map(partitions))),
+        joined(&Vec::from_iter(topics.iter().map(format_partitions))),
         joined(groups),
     ]
 }

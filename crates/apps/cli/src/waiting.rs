@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
-use quipu_client::{Admin, ClusterDescription, NodeId, TopicDescription, stop_signal};
+use quipu_client::{Admin, ClusterDescription, NodeId, ShardId, TopicDescription, stop_signal};
 use quipu_types::health::Problem;
 
 use crate::exit::{FAILED, Failure};
@@ -17,25 +17,33 @@ const CONSECUTIVE_OK_MIN: u32 = 3;
 /// removed.
 const FAILURES_MAX: u32 = 100;
 
+/// The work that an operation still has to do.
+pub(crate) struct Remaining {
+    /// The number of steps, for the progress bar.
+    pub(crate) count: usize,
+    pub(crate) message: String,
+}
+
 /// Waits until no move is in progress or planned, or no move of the shard `only`.
 pub(crate) async fn for_moves(admin: &Admin, only: Option<u32>) -> anyhow::Result<()> {
     let is_awaited = |shard| only.is_none_or(|it| it == shard);
-    let left = |cluster: &ClusterDescription| {
+    let remaining = |cluster: &ClusterDescription| {
         let moving = cluster
             .shards
             .iter()
             .filter(|it| is_awaited(it.shard) && !it.leaving.is_empty())
             .count();
-        let to_come = cluster.planned_moves.iter().filter(|it| is_awaited(it.shard)).count();
-        (moving + to_come > 0).then(|| {
-            (
-                moving + to_come,
-                format!("{moving} shards moving, {to_come} queued{}", stalled(cluster)),
-            )
-        })
+        let queued = cluster.planned_moves.iter().filter(|it| is_awaited(it.shard)).count();
+        let count = moving + queued;
+        if count == 0 {
+            return None;
+        }
+        let message =
+            format!("{moving} shards moving, {queued} queued{}", format_stalled_moves(cluster));
+        Some(Remaining { count, message })
     };
 
-    wait_until_done(|| admin.describe_cluster(), left).await?;
+    wait_until_done(|| admin.describe_cluster(), remaining).await?;
     output::note(if only.is_some() { "the move is done" } else { "all moves are done" });
     Ok(())
 }
@@ -43,9 +51,9 @@ pub(crate) async fn for_moves(admin: &Admin, only: Option<u32>) -> anyhow::Resul
 /// Waits until a node is removed. Queries the nodes in `others` round-robin, because the removed
 /// node itself may never report its removal, and exits.
 pub(crate) async fn for_removal(admin: &Admin, node: u64, others: &[NodeId]) -> anyhow::Result<()> {
-    let mut turns = others.iter().cycle();
-    let ask = || {
-        let other = turns.next().copied();
+    let mut round_robin = others.iter().cycle();
+    let request = || {
+        let other = round_robin.next().copied();
         async move {
             match other {
                 Some(other) => admin.describe_cluster_at(other).await,
@@ -54,70 +62,82 @@ pub(crate) async fn for_removal(admin: &Admin, node: u64, others: &[NodeId]) -> 
         }
     };
 
-    let left = |cluster: &ClusterDescription| {
+    let remaining = |cluster: &ClusterDescription| {
         if cluster.removed_nodes.contains(&node) {
             return None;
         }
-        let holds = |shard: &&quipu_client::ShardDescription| {
-            shard.shard != 0 && (shard.replicas.contains(&node) || shard.leaving.contains(&node))
-        };
-        let holds = cluster.shards.iter().filter(holds).count();
-        let mut message = format!("node {node} holds replicas of {holds} shards");
+        let held_shards = cluster
+            .shards
+            .iter()
+            .filter(|shard| shard.shard != ShardId::METADATA.get())
+            .filter(|shard| shard.replicas.contains(&node) || shard.leaving.contains(&node))
+            .count();
+        let mut message = format!("node {node} holds replicas of {held_shards} shards");
         // List nodes that are down, which may be what blocks the removal: replicas never move to
         // such a node.
-        for silent in cluster.nodes.iter().filter(|it| !it.is_alive && it.node_id != node) {
-            message.push_str(&format!("; node {} does not respond", silent.node_id));
+        for down_node in cluster.nodes.iter().filter(|it| !it.is_alive && it.node_id != node) {
+            message.push_str(&format!("; node {} does not respond", down_node.node_id));
         }
-        Some((holds + 1, message))
+        // The removal itself is the last step.
+        Some(Remaining { count: held_shards + 1, message })
     };
 
-    wait_until_done(ask, left).await?;
+    wait_until_done(request, remaining).await?;
     output::note(&format!("node {node} is removed: stop it and delete its data"));
     Ok(())
 }
 
 /// Waits until no partition of a topic is moving.
 pub(crate) async fn for_partitions(admin: &Admin, topic: &str) -> anyhow::Result<()> {
-    let ask = || async {
-        let stalled = admin.describe_cluster().await.map(|it| stalled(&it)).unwrap_or_default();
+    let request = || async {
+        // A failure of this request only shortens the progress message.
+        let stalled =
+            admin.describe_cluster().await.map(|it| format_stalled_moves(&it)).unwrap_or_default();
         Ok((admin.describe_topic(topic).await?, stalled))
     };
-    let left = |(topic, stalled): &(TopicDescription, String)| {
+    let remaining = |(topic, stalled): &(TopicDescription, String)| {
         let moving = topic.partitions.iter().filter(|it| it.moving_to.is_some()).count();
-        (moving > 0).then(|| (moving, format!("{moving} partitions moving{stalled}")))
+        if moving == 0 {
+            return None;
+        }
+        Some(Remaining { count: moving, message: format!("{moving} partitions moving{stalled}") })
     };
-    wait_until_done(ask, left).await?;
+    wait_until_done(request, remaining).await?;
     output::note(&format!("all partition moves of topic {topic} are complete"));
     Ok(())
 }
 
 /// The moves that wait for a node, as the end of a progress message.
-fn stalled(cluster: &ClusterDescription) -> String {
-    let stalled = cluster.problems.iter().filter(|it| matches!(it, Problem::MoveStalled { .. }));
-    stalled.map(|it| format!("; {it}")).collect()
+fn format_stalled_moves(cluster: &ClusterDescription) -> String {
+    cluster
+        .problems
+        .iter()
+        .filter(|it| matches!(it, Problem::MoveStalled { .. }))
+        .map(|it| format!("; {it}"))
+        .collect()
 }
 
-/// Polls until no work remains, and shows the progress.
+/// Repeats `request` until `remaining` finds no work in its responses, and shows the progress.
 ///
 /// # Errors
 /// If too many requests fail, or if the user interrupts the wait. An interruption is an error so
 /// that a step that depends on success, such as deleting a node's data, does not run.
 pub(crate) async fn wait_until_done<T, F: Future<Output = quipu_client::Result<T>>>(
-    mut ask: impl FnMut() -> F,
-    left: impl Fn(&T) -> Option<(usize, String)>,
+    mut request: impl FnMut() -> F,
+    remaining: impl Fn(&T) -> Option<Remaining>,
 ) -> anyhow::Result<()> {
     let bar = ProgressBar::with_draw_target(Some(0), ProgressDrawTarget::stderr());
     bar.set_style(ProgressStyle::with_template("{bar:30} {pos}/{len}  {msg}  {elapsed}")?);
 
-    let mut most = 0;
+    let mut count_max = 0;
     let mut failures = 0;
-    let mut clear = 0;
+    let mut consecutive_ok = 0;
     // Use one signal listener for the whole loop, so that a signal between two requests is not
     // missed.
     let mut interrupt = std::pin::pin!(stop_signal());
     loop {
-        let described = tokio::select! {
-            described = ask() => described,
+        let response = tokio::select! {
+            response = request() => response,
             () = &mut interrupt => {
                 bar.finish_and_clear();
                 let why = "stopped waiting: the operation continues in the background";
@@ -125,14 +145,14 @@ pub(crate) async fn wait_until_done<T, F: Future<Output = quipu_client::Result<T
             }
         };
 
-        match described {
-            Ok(described) => {
+        match response {
+            Ok(response) => {
                 failures = 0;
-                let Some((count, message)) = left(&described) else {
+                let Some(Remaining { count, message }) = remaining(&response) else {
                     // Require several such responses in a row: if another node accepted the change,
                     // the responding node may not have seen it yet.
-                    clear += 1;
-                    if clear >= CONSECUTIVE_OK_MIN {
+                    consecutive_ok += 1;
+                    if consecutive_ok >= CONSECUTIVE_OK_MIN {
                         bar.finish_and_clear();
                         return Ok(());
                     }
@@ -140,10 +160,10 @@ pub(crate) async fn wait_until_done<T, F: Future<Output = quipu_client::Result<T
                     continue;
                 };
 
-                clear = 0;
-                most = most.max(count);
-                bar.set_length(u64::try_from(most)?);
-                bar.set_position(u64::try_from(most - count)?);
+                consecutive_ok = 0;
+                count_max = count_max.max(count);
+                bar.set_length(u64::try_from(count_max)?);
+                bar.set_position(u64::try_from(count_max - count)?);
                 // Without a terminal there is no bar, and a log must still show what is awaited.
                 if bar.is_hidden() && bar.message() != message {
                     output::note(&message);

@@ -17,7 +17,7 @@ use quipu_runtime::Clock;
 use quipu_server::config::Config;
 use tokio::time::MissedTickBehavior;
 
-use ledger::{Ledger, Observation, UNREAD_MAX};
+use ledger::{Ledger, Observation, Position, UNREAD_MAX};
 use quipu_cli::connect::Target;
 
 /// The canary's topic.
@@ -26,13 +26,13 @@ const TOPIC: &str = quipu_types::TopicName::CANARY;
 /// cluster.
 const PARTITIONS: u32 = 12;
 /// How long events are kept.
-const KEPT: &str = "1h";
+const RETENTION_TIME: &str = "1h";
 /// The age at which a segment is sealed. Retention cannot delete any part of an active segment.
-const SEALED_AFTER: &str = "10m";
+const SEGMENT_TIME: &str = "10m";
 /// Maximum number of events in flight. At this limit, publishing pauses.
 const IN_FLIGHT_MAX: usize = 1_000;
 /// Pause between attempts to start.
-const RETRY: Duration = Duration::from_secs(5);
+const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
 const PUBLISHED: &str = "quipu_canary_published_total";
 const ERRORS: &str = "quipu_canary_errors_total";
@@ -89,10 +89,9 @@ fn start_thread(config: &Config, node: NodeId) -> anyhow::Result<()> {
     let canary =
         Canary { target: crate::own_node::target(config)?, node, interval: config.canary.interval };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let live = move || runtime.block_on(canary.live());
     std::thread::Builder::new()
         .name("canary".to_owned())
-        .spawn(live)
+        .spawn(move || runtime.block_on(canary.run()))
         .context("spawn the canary thread")?;
     Ok(())
 }
@@ -104,23 +103,24 @@ struct Canary {
 }
 
 impl Canary {
-    async fn live(self) {
+    async fn run(self) {
         loop {
             // A unique name distinguishes this run's events from those of other nodes and of
             // earlier runs on this node.
             let name = format!("{}/{}", self.node, uuid::Uuid::now_v7());
             let mut ledger = Ledger::default();
             let Err(error) = self.watch(&name, &mut ledger).await else { return };
-            counter!(LOST, "reason" => "unread").increment(ledger.close());
+            let unread_events = ledger.close();
+            counter!(LOST, "reason" => "unread").increment(unread_events);
             tracing::warn!(error = format!("{error:#}"), "restarting the canary");
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(RETRY_PAUSE).await;
         }
     }
 
     /// Publishes and reads until a non-retryable error occurs.
     async fn watch(&self, name: &str, ledger: &mut Ledger) -> anyhow::Result<()> {
         let client = self.target.builder("quipu-canary").connect().await?;
-        let mut reader = open(&client).await?;
+        let mut reader = open_reader(&client).await?;
         // Use the partitions that exist now, because the reader does not read those that are added
         // later.
         let partitions = u64::try_from(reader.ends().len())?.max(1);
@@ -135,8 +135,9 @@ impl Canary {
             tokio::select! {
                 _ = ticks.tick(), if in_flight.len() < IN_FLIGHT_MAX => {
                     let now = clock.monotonic();
-                    counter!(LOST, "reason" => "unread").increment(ledger.forget_unread(now));
-                    let number = ledger.send(now);
+                    let unread_events = ledger.forget_unread(now);
+                    counter!(LOST, "reason" => "unread").increment(unread_events);
+                    let number = ledger.record_sent(now);
                     let event = event(name, number, partitions);
                     let publish = producer.publish(event);
                     in_flight.push(async move { (number, publish.await) });
@@ -144,24 +145,25 @@ impl Canary {
                 Some((number, outcome)) = in_flight.next() => match outcome {
                     Ok(receipt) => {
                         counter!(PUBLISHED).increment(1);
-                        let place = receipt.offset.map(|offset| (receipt.partition, offset));
-                        let news = ledger.acknowledge(number, clock.monotonic(), place);
-                        if let Some(news) = news {
-                            count(news);
+                        let partition = receipt.partition;
+                        let position = receipt.offset.map(|offset| Position { partition, offset });
+                        let observation = ledger.record_ack(number, clock.monotonic(), position);
+                        if let Some(observation) = observation {
+                            record_metrics(observation);
                         }
                     }
                     Err(error) => {
                         counter!(ERRORS).increment(1);
-                        ledger.give_up(number);
+                        ledger.abandon(number);
                         tracing::warn!(%error, "an event of the canary was not acknowledged");
                     }
                 },
                 read = reader.next() => {
                     let record = read.context("the reader has ended")??;
-                    let place = (record.partition, record.offset);
-                    let news = ledger.read(place, number_of(name, &record), clock.monotonic());
-                    for observation in news {
-                        count(observation);
+                    let position = Position { partition: record.partition, offset: record.offset };
+                    let number = number_of(name, &record);
+                    for observation in ledger.record_read(position, number, clock.monotonic()) {
+                        record_metrics(observation);
                     }
                 }
             }
@@ -176,15 +178,19 @@ fn event(name: &str, number: u64, partitions: u64) -> NewRecord {
 
 /// The number of an event, if it was published under this name.
 fn number_of(name: &str, record: &Record) -> Option<u64> {
-    let is_own = record.key.as_deref() == Some(name.as_bytes());
-    let value = record.value.as_deref().filter(|_| is_own)?;
+    if record.key.as_deref() != Some(name.as_bytes()) {
+        return None;
+    }
+    let value = record.value.as_deref()?;
     std::str::from_utf8(value).ok()?.parse().ok()
 }
 
 /// Creates the topic if it does not exist, and opens a reader at its end.
-async fn open(client: &Client) -> anyhow::Result<Reader> {
-    let topic = NewTopic::new(TOPIC).partitions(PARTITIONS);
-    let topic = topic.set("retention-time", KEPT).set("segment-time", SEALED_AFTER);
+async fn open_reader(client: &Client) -> anyhow::Result<Reader> {
+    let topic = NewTopic::new(TOPIC)
+        .partitions(PARTITIONS)
+        .set("retention-time", RETENTION_TIME)
+        .set("segment-time", SEGMENT_TIME);
     match client.admin().create_topic(topic).await {
         Ok(_) => tracing::info!(topic = TOPIC, "created the topic of the canary"),
         Err(error) if error.is_conflict() => {}
@@ -193,9 +199,9 @@ async fn open(client: &Client) -> anyhow::Result<Reader> {
     Ok(client.reader(TOPIC).from(Start::Latest).open().await?)
 }
 
-fn count(news: Observation) {
-    match news {
-        Observation::Returned(after) => histogram!(ROUNDTRIP).record(after.as_secs_f64()),
+fn record_metrics(observation: Observation) {
+    match observation {
+        Observation::Returned(latency) => histogram!(ROUNDTRIP).record(latency.as_secs_f64()),
         Observation::Duplicate => counter!(DUPLICATES).increment(1),
         Observation::Skipped(events) => {
             counter!(LOST, "reason" => "passed_over").increment(events);

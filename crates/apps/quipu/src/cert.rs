@@ -25,10 +25,13 @@ use serde::Serialize;
 
 use crate::config;
 
-const CA_LASTS: Duration = Duration::from_secs(3_650 * 86_400);
+const CA_VALIDITY: Duration = Duration::from_secs(3_650 * 86_400);
 /// Long, because an expired certificate is the most common cause of outages with TLS.
-const CERTIFICATE_LASTS: Duration = Duration::from_secs(1_825 * 86_400);
+const CERTIFICATE_VALIDITY: Duration = Duration::from_secs(1_825 * 86_400);
 const ADMIN: &str = "admin";
+/// The mode of a file with a private key.
+const SECRET_MODE: u32 = 0o600;
+const PUBLIC_MODE: u32 = 0o644;
 
 /// Runs the subcommand.
 pub(crate) fn run(global: &Global, verb: CertVerb) -> anyhow::Result<()> {
@@ -52,17 +55,18 @@ pub(crate) fn run(global: &Global, verb: CertVerb) -> anyhow::Result<()> {
         CertVerb::Node { node, host, issue, .. } => {
             let (ca, bundle) = issue_into(&issue, &Subject::Node(node.map(NodeId::new), host))?;
             let name = ca.authority.cluster();
-            let shared = node.map_or_else(
-                || format!("\n  peer-names = \"spiffe://{name}/node\""),
-                |_| String::new(),
-            );
+            // A certificate without a node id is shared by all nodes.
+            let peer_names = match node {
+                Some(_) => String::new(),
+                None => format!("\n  peer-names = \"spiffe://{name}/node\""),
+            };
             output::note(&format!(
                 "wrote {}. For the Helm chart, create a Secret from this directory. Otherwise, \
                  copy its three files to /etc/quipu/tls on the node, make them readable by the \
                  node's user, and set:\n  [cluster]\n  name = \"{name}\"\n  [tls]\n  \
                  certificate = \"/etc/quipu/tls/tls.crt\"\n  key = \"/etc/quipu/tls/tls.key\"\n  \
-                 ca = \"/etc/quipu/tls/ca.crt\"{shared}",
-                bundle.0.display()
+                 ca = \"/etc/quipu/tls/ca.crt\"{peer_names}",
+                bundle.dir.display()
             ));
             Ok(())
         }
@@ -75,7 +79,7 @@ pub(crate) fn run(global: &Global, verb: CertVerb) -> anyhow::Result<()> {
             }
 
             let (_, bundle) = issue_into(&issue, &Subject::User(name.clone()))?;
-            output::note(&format!("wrote {}", bundle.0.display()));
+            output::note(&format!("wrote {}", bundle.dir.display()));
             if name != ADMIN && !issue.renew {
                 output::note(&format!(
                     "give it rights:  quipu user set {} --role ROLE",
@@ -99,15 +103,19 @@ pub(crate) fn run(global: &Global, verb: CertVerb) -> anyhow::Result<()> {
 }
 
 fn issue_into(args: &IssueArgs, subject: &Subject) -> anyhow::Result<(Ca, Bundle)> {
-    let lasts = start_point::duration(&args.valid_for).context("--valid-for")?;
+    let validity = start_point::duration(&args.valid_for).context("--valid-for")?;
     let ca = Ca::open(&args.ca.dir)?;
-    let bundle = args.out.clone().map_or_else(|| ca.bundle(subject), Bundle);
+    let bundle = match &args.out {
+        Some(dir) => Bundle { dir: dir.clone() },
+        None => ca.bundle(subject),
+    };
     if bundle.certificate().exists() && !args.renew {
         let message =
             format!("{} exists: pass --renew to replace it", bundle.certificate().display());
         return Err(Failure::with_code(CONFLICT, message));
     }
 
+    // A renewal without `--host` keeps the hosts of the old certificate.
     let subject = match subject {
         Subject::Node(node, hosts) if hosts.is_empty() && bundle.certificate().exists() => {
             &Subject::Node(*node, read_certificates(&bundle.certificate())?[0].hosts())
@@ -115,7 +123,7 @@ fn issue_into(args: &IssueArgs, subject: &Subject) -> anyhow::Result<(Ca, Bundle
         Subject::Node(..) | Subject::User(_) => subject,
     };
 
-    ca.issue(subject, lasts, &bundle)?;
+    ca.issue(subject, validity, &bundle)?;
     Ok((ca, bundle))
 }
 
@@ -128,7 +136,9 @@ pub(crate) struct Ca {
 }
 
 /// The directory with the files of one node or user.
-pub(crate) struct Bundle(PathBuf);
+pub(crate) struct Bundle {
+    dir: PathBuf,
+}
 
 impl Ca {
     /// Creates a CA and the certificate of the user `admin`. It never replaces a CA.
@@ -141,12 +151,13 @@ impl Ca {
             return Err(Failure::with_code(CONFLICT, message));
         }
 
-        let Issued { certificate, key } = Authority::create(cluster, Timestamp::now(), CA_LASTS)?;
-        write(&dir.join("ca.key"), &key, 0o600)?;
-        write(&dir.join("ca.crt"), &certificate, 0o644)?;
+        let Issued { certificate, key } =
+            Authority::create(cluster, Timestamp::now(), CA_VALIDITY)?;
+        write(&dir.join("ca.key"), &key, SECRET_MODE)?;
+        write(&dir.join("ca.crt"), &certificate, PUBLIC_MODE)?;
 
         let ca = Self::open(dir)?;
-        ca.issue(&Subject::User(ADMIN.to_owned()), CERTIFICATE_LASTS, &ca.admin())?;
+        ca.issue(&Subject::User(ADMIN.to_owned()), CERTIFICATE_VALIDITY, &ca.admin())?;
         Ok(ca)
     }
 
@@ -172,11 +183,11 @@ impl Ca {
     }
 
     /// Issues the certificate of a node on this machine, and returns the settings that use it.
-    pub(crate) fn local_node(&self, node: u64) -> anyhow::Result<Vec<String>> {
+    pub(crate) fn issue_for_local_node(&self, node: u64) -> anyhow::Result<Vec<String>> {
         let subject = Subject::Node(Some(NodeId::new(node)), Vec::new());
         let bundle = self.bundle(&subject);
         if !bundle.certificate().exists() {
-            self.issue(&subject, CERTIFICATE_LASTS, &bundle)?;
+            self.issue(&subject, CERTIFICATE_VALIDITY, &bundle)?;
         }
         let files =
             [("certificate", bundle.certificate()), ("key", bundle.key()), ("ca", bundle.ca())];
@@ -189,20 +200,22 @@ impl Ca {
     }
 
     fn bundle(&self, subject: &Subject) -> Bundle {
-        Bundle(self.dir.join(match subject {
+        let name = match subject {
             Subject::Node(Some(node), _) => format!("node-{node}"),
             Subject::Node(None, _) => "nodes".to_owned(),
             Subject::User(name) => format!("user-{name}"),
-        }))
+        };
+        Bundle { dir: self.dir.join(name) }
     }
 
-    fn issue(&self, subject: &Subject, lasts: Duration, bundle: &Bundle) -> anyhow::Result<()> {
-        let issued = self.authority.issue(subject, Timestamp::now(), lasts);
-        let Issued { certificate, key } =
-            issued.map_err(|error| Failure::usage(error.to_string()))?;
-        write(&bundle.ca(), &self.trusted, 0o644)?;
-        write(&bundle.key(), &key, 0o600)?;
-        write(&bundle.certificate(), &certificate, 0o644)
+    fn issue(&self, subject: &Subject, validity: Duration, bundle: &Bundle) -> anyhow::Result<()> {
+        let Issued { certificate, key } = self
+            .authority
+            .issue(subject, Timestamp::now(), validity)
+            .map_err(|error| Failure::usage(error.to_string()))?;
+        write(&bundle.ca(), &self.trusted, PUBLIC_MODE)?;
+        write(&bundle.key(), &key, SECRET_MODE)?;
+        write(&bundle.certificate(), &certificate, PUBLIC_MODE)
     }
 
     /// The fields that a revocation needs, for a certificate of this CA whose file is lost.
@@ -219,10 +232,12 @@ impl Ca {
 
     fn revoke(&self, certificate: &Certificate) -> anyhow::Result<()> {
         let path = self.dir.join("crl.pem");
-        let before = path.exists().then(|| read(&path)).transpose()?;
-        let revoked = self.authority.revoke(before.as_deref(), certificate, Timestamp::now());
-        let revoked = revoked.with_context(|| format!("revoke {}", certificate.subject))?;
-        write(&path, &revoked, 0o644)?;
+        let old_list = if path.exists() { Some(read(&path)?) } else { None };
+        let new_list = self
+            .authority
+            .revoke(old_list.as_deref(), certificate, Timestamp::now())
+            .with_context(|| format!("revoke {}", certificate.subject))?;
+        write(&path, &new_list, PUBLIC_MODE)?;
         output::note(&format!(
             "added {} to {}. The certificate works until you copy that list to every node, to the \
              path in tls.crl. Tokens that were created with it stay valid: see `quipu token list`",
@@ -236,20 +251,20 @@ impl Ca {
 impl Bundle {
     /// The files of the user `admin` of the CA in a directory.
     pub(crate) fn of_admin(dir: &Path) -> Self {
-        Self(dir.join(format!("user-{ADMIN}")))
+        Self { dir: dir.join(format!("user-{ADMIN}")) }
     }
 
     /// The certificate of the CA.
     pub(crate) fn ca(&self) -> PathBuf {
-        self.0.join("ca.crt")
+        self.dir.join("ca.crt")
     }
 
     fn certificate(&self) -> PathBuf {
-        self.0.join("tls.crt")
+        self.dir.join("tls.crt")
     }
 
     fn key(&self) -> PathBuf {
-        self.0.join("tls.key")
+        self.dir.join("tls.key")
     }
 
     /// The credentials of a client that uses these files.
@@ -270,9 +285,12 @@ impl Bundle {
 /// The CA's serial numbers have 20 bytes, less any leading zeros. OpenSSL may print colons.
 fn parse_serial(text: &str) -> Option<Vec<u8>> {
     let digits = text.replace(':', "");
-    let byte = |at: usize| u8::from_str_radix(digits.get(at..at + 2)?, 16).ok();
-    let bytes: Option<Vec<u8>> = (0..digits.len()).step_by(2).map(byte).collect();
-    bytes.filter(|it| (16..=20).contains(&it.len()))
+    let mut bytes = Vec::new();
+    for index in (0..digits.len()).step_by(2) {
+        let pair = digits.get(index..index + 2)?;
+        bytes.push(u8::from_str_radix(pair, 16).ok()?);
+    }
+    if (16..=20).contains(&bytes.len()) { Some(bytes) } else { None }
 }
 
 fn read(path: &Path) -> anyhow::Result<String> {
@@ -293,7 +311,7 @@ fn write(path: &Path, text: &str, mode: u32) -> anyhow::Result<()> {
 }
 
 #[derive(Serialize)]
-struct Shown {
+struct CertificateSummary {
     subject: String,
     uris: Vec<String>,
     hosts: Vec<String>,
@@ -305,31 +323,42 @@ struct Shown {
 }
 
 fn show(global: &Global, file: &Path) -> anyhow::Result<()> {
-    let shown = read_certificates(file)?.into_iter().map(|it| Shown {
-        hosts: it.hosts(),
-        serial: it.serial_text(),
-        usages: [(it.is_for_servers, "server"), (it.is_for_clients, "client")]
-            .into_iter()
-            .filter_map(|(has, usage)| has.then_some(usage))
-            .collect(),
-        not_before: it.not_before.to_string(),
-        not_after: it.not_after.to_string(),
-        subject: it.subject,
-        uris: it.uris,
-        issuer: it.issuer,
+    let summaries = read_certificates(file)?.into_iter().map(|certificate| CertificateSummary {
+        hosts: certificate.hosts(),
+        serial: certificate.serial_text(),
+        usages: usages(&certificate),
+        not_before: certificate.not_before.to_string(),
+        not_after: certificate.not_after.to_string(),
+        subject: certificate.subject,
+        uris: certificate.uris,
+        issuer: certificate.issuer,
     });
 
     let header =
         ["subject", "uris", "hosts", "usages", "valid from", "valid until", "issuer", "serial"];
-    output::list(global, &shown.collect::<Vec<_>>(), &header, |it| {
-        let lists = [it.uris.join(" "), it.hosts.join(" "), it.usages.join(" ")];
-        [&it.subject]
-            .into_iter()
-            .chain(&lists)
-            .chain([&it.not_before, &it.not_after, &it.issuer, &it.serial])
-            .cloned()
-            .collect()
+    output::list(global, &summaries.collect::<Vec<_>>(), &header, |summary| {
+        vec![
+            summary.subject.clone(),
+            summary.uris.join(" "),
+            summary.hosts.join(" "),
+            summary.usages.join(" "),
+            summary.not_before.clone(),
+            summary.not_after.clone(),
+            summary.issuer.clone(),
+            summary.serial.clone(),
+        ]
     })
+}
+
+fn usages(certificate: &Certificate) -> Vec<&'static str> {
+    let mut usages = Vec::new();
+    if certificate.is_for_servers {
+        usages.push("server");
+    }
+    if certificate.is_for_clients {
+        usages.push("client");
+    }
+    usages
 }
 
 fn check(config: &quipu_server::config::Config) -> anyhow::Result<()> {
@@ -346,7 +375,9 @@ fn check(config: &quipu_server::config::Config) -> anyhow::Result<()> {
         let cause = signer.map(|it| format!(", when {} expires", it.subject)).unwrap_or_default();
         output::line(&format!("{name} port: {subject} is valid until {end}{cause}"))?;
 
-        if let Some(ca) = port.first_ca_to_expire().filter(|ca| ca.not_after < end) {
+        if let Some(ca) = port.first_ca_to_expire()
+            && ca.not_after < end
+        {
             let subject = ca.subject;
             let end = ca.not_after;
             output::line(&format!(

@@ -5,7 +5,7 @@ use std::path::Path;
 use quipu_cli::args::{ConfigVerb, Format, Global, ServeArgs};
 use quipu_cli::exit::Failure;
 use quipu_cli::output;
-use quipu_server::config::{Config, Layers, Resolved, setting};
+use quipu_server::config::{Config, Layers, setting};
 
 /// Runs the subcommand.
 pub(crate) fn run(global: &Global, verb: ConfigVerb) -> anyhow::Result<()> {
@@ -23,17 +23,21 @@ pub(crate) fn run(global: &Global, verb: ConfigVerb) -> anyhow::Result<()> {
 fn show(global: &Global, args: &ServeArgs) -> anyhow::Result<()> {
     let layers = layers(args)?;
     if global.output == Format::Json {
-        let row = |(setting, resolved): (&setting::Setting, &Resolved)| {
-            serde_json::json!({ "setting": setting.key, "value": resolved.text,
-                "origin": resolved.origin.to_string() })
-        };
-        return output::json(&layers.iter().map(row).collect::<Vec<_>>());
+        let documents = layers.iter().map(|(setting, resolved)| {
+            serde_json::json!({
+                "setting": setting.key,
+                "value": resolved.text,
+                "origin": resolved.origin.to_string(),
+            })
+        });
+        return output::json(&documents.collect::<Vec<_>>());
     }
 
     if global.output == Format::Raw {
-        let mut settings = layers.iter();
-        return settings
-            .try_for_each(|(it, value)| output::line(&format!("{}={}", it.key, value.text)));
+        for (setting, resolved) in layers.iter() {
+            output::line(&format!("{}={}", setting.key, resolved.text))?;
+        }
+        return Ok(());
     }
 
     let rows = layers.iter().map(|(setting, resolved)| {
@@ -42,15 +46,15 @@ fn show(global: &Global, args: &ServeArgs) -> anyhow::Result<()> {
     output::table(&["setting", "value", "origin"], rows)
 }
 
-/// Merges the settings from the file, the environment and the flags.
+/// Merges the settings from the file, the environment and the flags, and validates them.
 pub(crate) fn parse(args: &ServeArgs) -> anyhow::Result<Config> {
     Config::from_layers(&layers(args)?).map_err(|error| Failure::usage(error.to_string()))
 }
 
 /// Validates the text of a configuration file before it is written.
-pub(crate) fn check(path: &Path, text: &str) -> anyhow::Result<()> {
-    let layers = Layers::defaults().file_text(path, text);
-    layers
+pub(crate) fn validate_file_text(path: &Path, text: &str) -> anyhow::Result<()> {
+    Layers::defaults()
+        .file_text(path, text)
         .and_then(|layers| Config::from_layers(&layers))
         .map(drop)
         .map_err(|error| Failure::usage(error.to_string()))
@@ -58,13 +62,13 @@ pub(crate) fn check(path: &Path, text: &str) -> anyhow::Result<()> {
 
 /// The environment variables whose names start with `QUIPU_`. The others need not be UTF-8.
 pub(crate) fn variables() -> anyhow::Result<Vec<(String, String)>> {
-    let own =
-        std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"QUIPU_"));
-    own.map(|(name, value)| match (name.to_str(), value.to_str()) {
-        (Some(name), Some(value)) => Ok((name.to_owned(), value.to_owned())),
-        _ => Err(Failure::usage(format!("${} is not valid UTF-8", name.to_string_lossy()))),
-    })
-    .collect()
+    std::env::vars_os()
+        .filter(|(name, _)| name.as_encoded_bytes().starts_with(b"QUIPU_"))
+        .map(|(name, value)| match (name.to_str(), value.to_str()) {
+            (Some(name), Some(value)) => Ok((name.to_owned(), value.to_owned())),
+            _ => Err(Failure::usage(format!("${} is not valid UTF-8", name.to_string_lossy()))),
+        })
+        .collect()
 }
 
 fn layers(args: &ServeArgs) -> anyhow::Result<Layers> {

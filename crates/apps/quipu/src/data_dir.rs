@@ -1,6 +1,7 @@
 //! `quipu doctor --dir`: checks the data directory of a stopped node without modifying it.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use indicatif::{ProgressBar, ProgressDrawTarget};
@@ -18,11 +19,11 @@ const SEGMENT_ADVICE: &str = "if a volume is not mounted, mount it. Otherwise st
     replica, only a backup has these events; to continue without them, trim or delete the topic";
 
 /// Checks a data directory.
-pub(crate) fn examine(dir: &Path, reads_all: bool) -> anyhow::Result<Vec<Finding>> {
+pub(crate) fn examine(dir: &Path, is_thorough: bool) -> anyhow::Result<Vec<Finding>> {
     let disk = quipu_disk::real();
     refuse_running(&*disk, dir)?;
 
-    let mut found = Vec::new();
+    let mut findings = Vec::new();
     let mut is_rebuilding = false;
     match quipu_server::inspect::identity(&*disk, dir) {
         Ok(identity) => {
@@ -33,7 +34,7 @@ pub(crate) fn examine(dir: &Path, reads_all: bool) -> anyhow::Result<Vec<Finding
             ));
             is_rebuilding = identity.rebuild.is_some();
             if is_rebuilding {
-                found.push(Finding::new(
+                findings.push(Finding::new(
                     Severity::Note,
                     "rebuild",
                     Place::Path(dir.join("VERSION")),
@@ -44,35 +45,40 @@ pub(crate) fn examine(dir: &Path, reads_all: bool) -> anyhow::Result<Vec<Finding
             }
         }
         Err(error) => {
-            let is_nothing = matches!(error, IdentityError::NotADataDirectory { .. });
+            let is_other_directory = matches!(error, IdentityError::NotADataDirectory { .. });
             let place = Place::Path(dir.join("VERSION"));
             let (what, advice) = error.what_and_advice();
-            found.push(Finding::new(Severity::Error, "identity", place, what, advice));
-            if is_nothing {
-                return Ok(found);
+            findings.push(Finding::new(Severity::Error, "identity", place, what, advice));
+            if is_other_directory {
+                return Ok(findings);
             }
         }
     }
 
     // Check each subdirectory too, because a subdirectory on its own disk has its own quarantine.
-    for place in ["", "journal", "partitions", "meta", "index", "snapshots"] {
-        quarantine(&*disk, &dir.join(place).join("quarantine"), &mut found);
+    for subdirectory in ["", "journal", "partitions", "meta", "index", "snapshots"] {
+        check_quarantine(&*disk, &dir.join(subdirectory).join("quarantine"), &mut findings);
     }
-    journal(&*disk, &dir.join("journal"), &mut found);
+    check_journal(&*disk, &dir.join("journal"), &mut findings);
 
     // Skip the tables during a rebuild, which replaces them and may already have moved them.
-    let expected = if is_rebuilding { BTreeMap::new() } else { tables(&*disk, dir, &mut found) };
-    partitions(&*disk, &dir.join("partitions"), expected, reads_all, &mut found);
-    free_space(dir, &mut found);
-    Ok(found)
+    let expected =
+        if is_rebuilding { BTreeMap::new() } else { check_tables(&*disk, dir, &mut findings) };
+    check_partitions(&*disk, &dir.join("partitions"), expected, is_thorough, &mut findings);
+    check_free_space(dir, &mut findings);
+    Ok(findings)
 }
 
 /// Checks the tables, and returns the offsets that each partition's directory must hold.
-fn tables(disk: &dyn Disk, dir: &Path, found: &mut Vec<Finding>) -> BTreeMap<PathBuf, Progress> {
+fn check_tables(
+    disk: &dyn Disk,
+    dir: &Path,
+    findings: &mut Vec<Finding>,
+) -> BTreeMap<PathBuf, Progress> {
     match quipu_server::inspect::tables(disk, dir) {
         Ok(expected) => expected.into_iter().collect(),
         Err(error) => {
-            found.push(Finding::new(
+            findings.push(Finding::new(
                 Severity::Error,
                 "tables-damaged",
                 Place::Path(dir.join("meta")),
@@ -86,9 +92,9 @@ fn tables(disk: &dyn Disk, dir: &Path, found: &mut Vec<Finding>) -> BTreeMap<Pat
     }
 }
 
-fn free_space(dir: &Path, found: &mut Vec<Finding>) {
+fn check_free_space(dir: &Path, findings: &mut Vec<Finding>) {
     match quipu_server::inspect::free_and_required(dir) {
-        Ok((free, required)) if free < required => found.push(Finding::new(
+        Ok((free, required)) if free < required => findings.push(Finding::new(
             Severity::Warning,
             "disk-short",
             Place::Path(dir.to_owned()),
@@ -102,18 +108,18 @@ fn free_space(dir: &Path, found: &mut Vec<Finding>) {
              topics",
         )),
         Ok(_) => {}
-        Err(error) => found.push(unreadable(dir, &format!("{error:#}"))),
+        Err(error) => findings.push(unreadable(dir, &format!("{error:#}"))),
     }
 }
 
 /// Reports a partition whose files hold fewer offsets than its checkpoint covers.
-fn incomplete(path: &Path, expected: Progress, held: Option<(Offset, Offset)>) -> Finding {
+fn incomplete(path: &Path, expected: Progress, held: Option<Range<Offset>>) -> Finding {
     let start = expected.log_start();
     let end = expected.high_watermark();
-    let held = held.map_or_else(
-        || "there is no segment file".to_owned(),
-        |(start, end)| format!("the files hold only {start} to {end}"),
-    );
+    let held = match held {
+        Some(Range { start, end }) => format!("the files hold only {start} to {end}"),
+        None => "there is no segment file".to_owned(),
+    };
     let what = format!("the checkpoint covers offsets {start} to {end}, but {held}");
     let place = Place::Path(path.to_owned());
     Finding::new(Severity::Error, "segment-missing", place, what, SEGMENT_ADVICE)
@@ -141,10 +147,11 @@ fn refuse_running(disk: &dyn Disk, dir: &Path) -> anyhow::Result<()> {
 }
 
 /// Reports data that a rebuild moved to quarantine and that is no longer used.
-fn quarantine(disk: &dyn Disk, dir: &Path, found: &mut Vec<Finding>) {
+fn check_quarantine(disk: &dyn Disk, dir: &Path, findings: &mut Vec<Finding>) {
+    // Usually the directory does not exist. The node does not depend on its contents.
     let folders = disk.read_dir(dir).unwrap_or_default();
     for folder in folders.iter().filter(|folder| folder.is_dir) {
-        found.push(Finding::new(
+        findings.push(Finding::new(
             Severity::Note,
             "quarantine",
             Place::Path(dir.join(&folder.name)),
@@ -154,7 +161,7 @@ fn quarantine(disk: &dyn Disk, dir: &Path, found: &mut Vec<Finding>) {
     }
 }
 
-fn journal(disk: &dyn Disk, dir: &Path, found: &mut Vec<Finding>) {
+fn check_journal(disk: &dyn Disk, dir: &Path, findings: &mut Vec<Finding>) {
     if !disk.exists(dir) {
         return;
     }
@@ -162,7 +169,7 @@ fn journal(disk: &dyn Disk, dir: &Path, found: &mut Vec<Finding>) {
     let report = match quipu_journal::inspect(disk, dir) {
         Ok(report) => report,
         Err(error) => {
-            found.push(Finding::new(
+            findings.push(Finding::new(
                 Severity::Error,
                 "journal-damaged",
                 place,
@@ -182,7 +189,7 @@ fn journal(disk: &dyn Disk, dir: &Path, found: &mut Vec<Finding>) {
     ));
 
     for ambiguous in &report.ambiguous {
-        found.push(Finding::new(
+        findings.push(Finding::new(
             Severity::Warning,
             "journal-ambiguous",
             Place::Other(format!("{place}, {}", ambiguous.position)),
@@ -196,8 +203,10 @@ fn journal(disk: &dyn Disk, dir: &Path, found: &mut Vec<Finding>) {
         ));
     }
 
-    if let Some(torn) = report.torn.filter(|_| report.ambiguous.is_empty()) {
-        found.push(Finding::new(
+    if report.ambiguous.is_empty()
+        && let Some(torn) = report.torn
+    {
+        findings.push(Finding::new(
             Severity::Note,
             "journal-torn",
             Place::Other(format!("{place}, {torn}")),
@@ -208,38 +217,38 @@ fn journal(disk: &dyn Disk, dir: &Path, found: &mut Vec<Finding>) {
     }
 }
 
-fn partitions(
+fn check_partitions(
     disk: &dyn Disk,
     dir: &Path,
     mut expected: BTreeMap<PathBuf, Progress>,
-    reads_all: bool,
-    found: &mut Vec<Finding>,
+    is_thorough: bool,
+    findings: &mut Vec<Finding>,
 ) {
     let mut segments = 0;
     let mut bytes = 0;
-    let mut count = 0;
-    let logs = logs(disk, dir, found);
+    let mut partition_count = 0;
+    let dirs = partition_dirs(disk, dir, findings);
     let bar = ProgressBar::with_draw_target(
-        Some(u64::try_from(logs.len()).unwrap_or(u64::MAX)),
+        Some(u64::try_from(dirs.len()).unwrap_or(u64::MAX)),
         ProgressDrawTarget::stderr(),
     );
 
-    let depth = if reads_all { InspectDepth::Checksums } else { InspectDepth::Headers };
-    for path in bar.wrap_iter(logs.into_iter()) {
+    let depth = if is_thorough { InspectDepth::Checksums } else { InspectDepth::Headers };
+    for path in bar.wrap_iter(dirs.into_iter()) {
         let expected = expected.remove(&path);
         let report = match quipu_segment::inspect(disk, &path, depth) {
             Ok(report) => report,
             Err(error) => {
-                found.push(unreadable(&path, &error.to_string()));
+                findings.push(unreadable(&path, &error.to_string()));
                 continue;
             }
         };
 
         segments += report.segments;
         bytes += report.bytes;
-        count += 1;
+        partition_count += 1;
         for damage in &report.damaged {
-            found.push(Finding::new(
+            findings.push(Finding::new(
                 Severity::Error,
                 "segment-damaged",
                 Place::Path(path.clone()),
@@ -250,15 +259,15 @@ fn partitions(
 
         // Compare the end only if no segment is damaged, because the end is unknown if the last
         // segment is damaged.
-        let lacks = |it: &Progress| {
-            report.start > it.log_start()
-                || (report.end < it.high_watermark() && report.damaged.is_empty())
+        let lacks_offsets = |expected: &Progress| {
+            report.start > expected.log_start()
+                || (report.end < expected.high_watermark() && report.damaged.is_empty())
         };
-        if let Some(expected) = expected.filter(lacks) {
-            let held = (report.segments > 0).then_some((report.start, report.end));
-            found.push(incomplete(&path, expected, held));
+        if let Some(expected) = expected.filter(lacks_offsets) {
+            let held = if report.segments > 0 { Some(report.start..report.end) } else { None };
+            findings.push(incomplete(&path, expected, held));
         } else if let Some(torn) = &report.torn {
-            found.push(Finding::new(
+            findings.push(Finding::new(
                 Severity::Note,
                 "segment-torn",
                 Place::Path(path.clone()),
@@ -267,40 +276,43 @@ fn partitions(
             ));
         }
     }
-    found.extend(expected.iter().map(|(path, expected)| incomplete(path, *expected, None)));
+    // The remaining partitions have no directory.
+    findings.extend(expected.iter().map(|(path, expected)| incomplete(path, *expected, None)));
 
-    let how = if reads_all {
+    let coverage = if is_thorough {
         "every event was read"
     } else {
         "their events were not read: --thorough verifies all checksums"
     };
-    output::note(&format!("partitions: {count} with {segments} segments, {bytes} bytes; {how}"));
+    output::note(&format!(
+        "partitions: {partition_count} with {segments} segments, {bytes} bytes; {coverage}"
+    ));
 }
 
 /// Lists the directories of all partitions. A partition that replaced an earlier copy or was moved
 /// to this node is in a `generation-*` subdirectory.
-fn logs(disk: &dyn Disk, dir: &Path, found: &mut Vec<Finding>) -> Vec<PathBuf> {
+fn partition_dirs(disk: &dyn Disk, dir: &Path, findings: &mut Vec<Finding>) -> Vec<PathBuf> {
     let entries = match disk.read_dir(dir) {
         Ok(entries) => entries,
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Vec::new(),
         Err(error) => {
-            found.push(unreadable(dir, &error.to_string()));
+            findings.push(unreadable(dir, &error.to_string()));
             return Vec::new();
         }
     };
 
-    let mut logs = Vec::new();
+    let mut dirs = Vec::new();
     // Skip these directories. They exist if the partitions have their own disk.
     let is_other = |name: &str| ["quarantine", "lost+found"].contains(&name);
     for entry in entries.into_iter().filter(|entry| entry.is_dir && !is_other(&entry.name)) {
         let path = dir.join(&entry.name);
         if entry.name.starts_with("generation-") {
-            logs.extend(self::logs(disk, &path, found));
+            dirs.extend(partition_dirs(disk, &path, findings));
         } else {
-            logs.push(path);
+            dirs.push(path);
         }
     }
-    logs
+    dirs
 }
 
 fn unreadable(path: &Path, why: &str) -> Finding {

@@ -33,9 +33,12 @@ pub(crate) fn run(global: &Global, args: &DevArgs) -> anyhow::Result<()> {
     // The certificates are next to the data directory, which must hold only the node's own files.
     let certs =
         Scratch { dir: scratch.dir.with_added_extension("certs"), is_kept: scratch.is_kept };
-    let ca = args.secure.then(|| Ca::local(&certs.dir)).transpose()?;
+    let ca = if args.secure { Some(Ca::local(&certs.dir)?) } else { None };
 
-    let mut flags = ca.as_ref().map_or_else(|| Ok(Vec::new()), |ca| ca.local_node(1))?;
+    let mut flags = match &ca {
+        Some(ca) => ca.issue_for_local_node(1)?,
+        None => Vec::new(),
+    };
     if args.sample {
         flags.push(sample::LOG_FILTER.to_owned());
     }
@@ -48,15 +51,15 @@ pub(crate) fn run(global: &Global, args: &DevArgs) -> anyhow::Result<()> {
     let servers = config.listeners.client_advertise.clone();
     let admin = ca.map(|ca| ca.admin());
     let entry = Entry::local(&servers, admin.as_ref().map(Bundle::credentials));
-    let sample = args.sample.then(|| entry.clone().target());
-    let secure =
+    let sample = if args.sample { Some(entry.clone().target()) } else { None };
+    let tls_description =
         if args.secure { format!("   TLS: CA in {}", certs.dir.display()) } else { String::new() };
     let metrics = config.listeners.metrics;
-    let kept = scratch.describe();
+    let data_description = scratch.describe();
     let settings = config.clone();
     // If an environment variable selects another cluster, it is also set in the user's next
     // terminal. The suggested commands must then name the context explicitly.
-    let is_elsewhere = global.servers.is_some() || global.context.is_some();
+    let selects_other_cluster = global.servers.is_some() || global.context.is_some();
 
     // Another development node keeps its context.
     let name = if context::is_in_use("dev") {
@@ -65,26 +68,32 @@ pub(crate) fn run(global: &Global, args: &DevArgs) -> anyhow::Result<()> {
         "dev".to_owned()
     };
 
-    let saved = Arc::new(OnceLock::new());
-    let saving = Arc::clone(&saved);
-    let ended = quipu_server::run(config, move |ready| {
+    // The name is set once the node is ready, so that a failed start removes no context.
+    let saved_context = Arc::new(OnceLock::new());
+    let context_slot = Arc::clone(&saved_context);
+    let outcome = quipu_server::run(config, move |ready| {
         let Ready { elapsed, cluster, node, kafka, schema_registry, http, listeners, clients } =
             ready;
-        let schemas = schema_registry.map(|port| gateway::start(&settings, port, &listeners));
-        let schemas = schemas.map(|url| format!("   schemas {url}")).unwrap_or_default();
+        let mut schemas = String::new();
+        if let Some(port) = schema_registry {
+            let url = gateway::start_registry(&settings, port, &listeners);
+            schemas = format!("   schemas {url}");
+        }
 
-        let name: &String = saving.get_or_init(|| name);
+        let name: &String = context_slot.get_or_init(|| name);
         let offered = context::offer(name, entry);
         let quipu = match &offered {
-            Ok(None) if !is_elsewhere => "quipu".to_owned(),
+            Ok(None) if !selects_other_cluster => "quipu".to_owned(),
             Ok(_) => format!("quipu --context {name}"),
             Err(_) => format!("quipu --servers {servers}"),
         };
 
-        let console = http
-            .map(|port| gateway::start_http(&settings, cluster, port, &listeners))
-            .map(|url| local::console_line(&url, admin.is_some().then_some(quipu.as_str())) + "\n")
-            .unwrap_or_default();
+        let mut console = String::new();
+        if let Some(port) = http {
+            let url = gateway::start_http(&settings, cluster, port, &listeners);
+            let login_command = if admin.is_some() { Some(quipu.as_str()) } else { None };
+            console = local::console_line(&url, login_command) + "\n";
+        }
         let login = admin
             .zip(kafka.first())
             .map(|(admin, address)| local::kafka_login_hint(&quipu, &address.to_string(), &admin));
@@ -92,7 +101,7 @@ pub(crate) fn run(global: &Global, args: &DevArgs) -> anyhow::Result<()> {
 
         output::note(&format!(
             "ready in {:.1}s   clients {servers}{kafka}{schemas}   \
-             metrics http://{metrics}/metrics   data: {kept}{secure}\n\
+             metrics http://{metrics}/metrics   data: {data_description}{tls_description}\n\
              {console}try:  {quipu} pub fees '{{\"amount\":120}}' --create\n      {quipu} sub fees --from start",
             elapsed.as_secs_f64(),
         ));
@@ -116,10 +125,12 @@ pub(crate) fn run(global: &Global, args: &DevArgs) -> anyhow::Result<()> {
     });
 
     // Remove the context. Otherwise commands would keep connecting to a node that has stopped.
-    if let Some(Err(error)) = saved.get().map(|name| context::forget(name)) {
+    if let Some(name) = saved_context.get()
+        && let Err(error) = context::forget(name)
+    {
         output::note(&format!("the context was not removed: {error:#}"));
     }
-    ended.map_err(with_port_advice)
+    outcome.map_err(with_port_advice)
 }
 
 /// Adds what to do to the error for a port that is in use.
@@ -140,10 +151,13 @@ fn config(
     flags: &[String],
 ) -> Result<Config, ConfigError> {
     let data = format!("node.data-dir={}", dir.display());
-    let own =
+    let fixed_flags =
         [data.as_str(), "node.id=1", "cluster.form-after=0s", "log.filter=warn,openraft=error"];
-    let layers = Layers::defaults().with_defaults(DEFAULTS)?.environment(variables)?;
-    let layers = layers.flags(own)?.flags(flags.iter().map(String::as_str))?;
+    let layers = Layers::defaults()
+        .with_defaults(DEFAULTS)?
+        .environment(variables)?
+        .flags(fixed_flags)?
+        .flags(flags.iter().map(String::as_str))?;
     let mut config = Config::from_layers(&layers)?;
 
     // A Kafka broker or another development node may already use the default port.
@@ -197,12 +211,13 @@ impl Scratch {
 /// kept.
 fn remove_abandoned(temporary: &Path) {
     let disk = quipu_disk::real();
-    for entry in std::fs::read_dir(temporary).into_iter().flatten().flatten() {
+    let Ok(entries) = std::fs::read_dir(temporary) else { return };
+    for entry in entries.flatten() {
         let lock = entry.path().join("LOCK");
         // A node that is just starting may have created its lock file but not locked it yet.
         let is_old = lock
             .metadata()
-            .and_then(|found| found.modified())
+            .and_then(|metadata| metadata.modified())
             .is_ok_and(|modified| modified.elapsed().is_ok_and(|age| age >= ABANDONED_AFTER));
         // Match the exact form of the name, because a directory that the user wants to keep may
         // have a similar name.
@@ -211,6 +226,7 @@ fn remove_abandoned(temporary: &Path) {
         });
 
         if is_ours && is_old && disk.lock(&lock).is_ok() {
+            // A failure only leaves files in the temporary directory.
             let _ = std::fs::remove_dir_all(entry.path());
             let _ = std::fs::remove_dir_all(entry.path().with_added_extension("certs"));
         }

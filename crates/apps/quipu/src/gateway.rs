@@ -12,7 +12,7 @@ use quipu_server::startup::HttpPort;
 use quipu_types::{ClusterId, Enforcement, TimestampMs};
 
 /// Serves the schema registry until `tasks` is cancelled, and returns its URL.
-pub(crate) fn start(config: &Config, port: HttpPort, tasks: &TaskGroup) -> String {
+pub(crate) fn start_registry(config: &Config, port: HttpPort, tasks: &TaskGroup) -> String {
     let url = port.url();
     start_thread("gateway", config, tasks, |gateway, tasks| {
         gateway.serve_registry(port.port, port.encryption, tasks)
@@ -20,7 +20,7 @@ pub(crate) fn start(config: &Config, port: HttpPort, tasks: &TaskGroup) -> Strin
     url
 }
 
-/// The same for `/v1` and the console.
+/// Serves `/v1` and the console until `tasks` is cancelled, and returns their URL.
 pub(crate) fn start_http(
     config: &Config,
     cluster: ClusterId,
@@ -32,7 +32,7 @@ pub(crate) fn start_http(
     quipu_client::framework::set_wall(move || TimestampMs::new(clock.cluster_ms()));
 
     let http = &config.http;
-    let bound = port.url();
+    let bound_url = port.url();
     let url = http.url.as_deref().map(PublicUrl::new).unwrap_or_default();
     let provider = http.oidc.clone().map(provider);
     let console = Console {
@@ -47,7 +47,7 @@ pub(crate) fn start_http(
         let gateway = Gateway { hosts: gateway.hosts.strict(), ..gateway };
         gateway.serve_site(site, port.port, port.encryption, tasks);
     });
-    bound
+    bound_url
 }
 
 /// Each port has its own thread, so that its requests never delay the node's tasks. Stops the node if
@@ -58,12 +58,12 @@ fn start_thread(
     tasks: &TaskGroup,
     serve: impl FnOnce(Gateway, &TaskGroup) + Send + 'static,
 ) {
-    let own = tasks.child(name);
+    let port_tasks = tasks.child(name);
     let started = gateway(config).and_then(|gateway| {
         let runtime =
             tokio::runtime::Builder::new_current_thread().thread_name(name).enable_all().build()?;
         let serving = async move {
-            serve(gateway, &own);
+            serve(gateway, &port_tasks);
             // The requests in progress still need the runtime after their tasks are cancelled.
             std::future::pending::<()>().await;
         };
@@ -75,6 +75,7 @@ fn start_thread(
 
     if let Err(error) = started {
         tracing::error!(error = format!("{error:#}"), "cannot serve an HTTP port");
+        // This task ends immediately, which stops the node.
         tasks.spawn(name, OnExit::StopNode, async {});
     }
 }
@@ -86,14 +87,18 @@ fn provider(OidcConfig { issuer, client_id, client_secret, scopes, ca }: OidcCon
         client_id,
         scopes,
         client_secret: Box::new(move || {
-            client_secret.as_ref().map(|it| it.read()).transpose().map_err(|it| format!("{it:#}"))
+            client_secret
+                .as_ref()
+                .map(|source| source.read())
+                .transpose()
+                .map_err(|error| format!("{error:#}"))
         }),
         https: Box::new(move |request| {
             let ca = ca
                 .as_ref()
                 .map(fs::read_to_string)
                 .transpose()
-                .map_err(|it| format!("console.oidc-ca: {it}"));
+                .map_err(|error| format!("console.oidc-ca: {error}"));
             Box::pin(async move { quipu_server::https::request(request, ca?.as_deref()).await })
         }),
     }
@@ -117,8 +122,8 @@ fn gateway(config: &Config) -> anyhow::Result<Gateway> {
     };
 
     let mut addresses = config.http.node_addresses.clone();
-    let local = target.servers.parse::<Bootstrap>()?.addresses()[0].clone();
-    addresses.insert(config.listeners.client_advertise.clone(), local);
+    let local_address = target.servers.parse::<Bootstrap>()?.addresses()[0].clone();
+    addresses.insert(config.listeners.client_advertise.clone(), local_address);
     let node = target.builder("quipu-gateway").node_addresses(addresses);
     let hosts = config.listeners.http_hosts.clone();
     Ok(Gateway { node, logins, is_insecure: security.auth.is_insecure, hosts })

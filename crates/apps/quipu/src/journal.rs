@@ -8,14 +8,14 @@ use quipu_journal::DumpLine;
 pub(crate) fn run(global: &Global, verb: JournalVerb) -> anyhow::Result<()> {
     let JournalVerb::Dump { dir } = verb;
     let is_json = global.output == Format::Json;
-    let mut failed = None;
+    let mut first_error = None;
     quipu_journal::dump(quipu_disk::real().as_ref(), &dir, &mut |line| {
         let text = if is_json { document(&line).to_string() } else { line.to_string() };
         if let Err(error) = output::line(&text) {
-            failed.get_or_insert(error);
+            first_error.get_or_insert(error);
         }
     })?;
-    failed.map_or(Ok(()), Err)
+    first_error.map_or(Ok(()), Err)
 }
 
 fn document(line: &DumpLine) -> serde_json::Value {

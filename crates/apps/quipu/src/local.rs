@@ -31,10 +31,10 @@ pub(crate) fn run(global: &Global, verb: LocalVerb) -> anyhow::Result<()> {
         LocalVerb::Status { dir } => status(global, &dir),
         LocalVerb::Add { dir, set } => add(&dir, &set),
         LocalVerb::Start(node) => start(&node),
-        LocalVerb::Stop(node) => one(&node, stop),
-        LocalVerb::Kill(node) => one(&node, process::kill),
-        LocalVerb::Pause(node) => one(&node, process::pause),
-        LocalVerb::Resume(node) => one(&node, process::resume),
+        LocalVerb::Stop(node) => with_node(&node, stop),
+        LocalVerb::Kill(node) => with_node(&node, process::kill),
+        LocalVerb::Pause(node) => with_node(&node, process::pause),
+        LocalVerb::Resume(node) => with_node(&node, process::resume),
     }
 }
 
@@ -134,22 +134,23 @@ fn show_ports(layout: &Layout) {
 
     // Every node's console shows the whole cluster. `quipu local status` lists the others.
     if let Some(url) = layout.members().find_map(|node| ports::address(node, HTTP)) {
-        output::note(&console_line(&url, layout.is_secure.then_some("quipu")));
+        let login_command = if layout.is_secure { Some("quipu") } else { None };
+        output::note(&console_line(&url, login_command));
     }
 }
 
 fn add(dir: &Path, set: &[String]) -> anyhow::Result<()> {
-    let mut layout = existing(dir)?;
+    let mut layout = load_existing(dir)?;
     connect::block_on(removed::record(&layout))?;
-    let away = layout.members().find(|node| !process::is_running(node)).map(|node| node.id);
+    let absent_node = layout.members().find(|node| !process::is_running(node)).map(|node| node.id);
 
     let node = layout.add(set)?;
     process::start(node)?;
     show(node);
     context::remember(&layout.context_name(), layout.context())?;
 
-    if let Some(away) = away {
-        note_not_waiting(away);
+    if let Some(absent_node) = absent_node {
+        note_not_waiting(absent_node);
         return Ok(());
     }
     wait_ready(&layout)?;
@@ -175,8 +176,8 @@ fn ensure_same_size(layout: &Layout, nodes: u64, dir: &Path) -> anyhow::Result<(
 }
 
 fn ensure_same_port(layout: &Layout, port: Option<u16>, dir: &Path) -> anyhow::Result<()> {
-    let has = layout.nodes.first().map(|node| node.client.port());
-    if port.is_none() || port == has {
+    let existing_port = layout.nodes.first().map(|node| node.client.port());
+    if port.is_none() || port == existing_port {
         return Ok(());
     }
     let message =
@@ -187,11 +188,11 @@ fn ensure_same_port(layout: &Layout, port: Option<u16>, dir: &Path) -> anyhow::R
 /// Waits until all nodes are part of a cluster that reports itself as healthy. Fails immediately if
 /// a process has exited.
 fn wait_ready(layout: &Layout) -> anyhow::Result<()> {
-    let begun = now();
+    let started_at = now();
     let nodes: Vec<u64> = layout.members().map(|node| node.id).collect();
-    let mut last = "no response yet".to_owned();
+    let mut last_problem = "no response yet".to_owned();
 
-    while begun.elapsed() < READY_WAIT {
+    while started_at.elapsed() < READY_WAIT {
         for node in layout.members().filter(|node| process::find(node).is_none()) {
             // A removed node exits on its own.
             connect::block_on(removed::record(layout))?;
@@ -207,13 +208,13 @@ fn wait_ready(layout: &Layout) -> anyhow::Result<()> {
         match check_health(layout, &nodes) {
             Ok(()) => match layout.members().find(|node| ports::is_pending(node)) {
                 None => return Ok(()),
-                Some(node) => last = format!("node {} is still starting", node.id),
+                Some(node) => last_problem = format!("node {} is still starting", node.id),
             },
-            Err(error) => last = format!("{error:#}"),
+            Err(error) => last_problem = format!("{error:#}"),
         }
         process::poll_pause();
     }
-    Err(anyhow::anyhow!("the cluster was not ready after {READY_WAIT:?}: {last}"))
+    Err(anyhow::anyhow!("the cluster was not ready after {READY_WAIT:?}: {last_problem}"))
 }
 
 /// Checks the cluster once. Returns early if a process exits, because the client would keep
@@ -229,13 +230,13 @@ fn check_health(layout: &Layout, nodes: &[u64]) -> anyhow::Result<()> {
         tokio::select! {
             biased;
             () = exited => Err(anyhow::anyhow!("a node exited")),
-            health = connect::healthy(&target, nodes) => health,
+            health = connect::check_healthy(&target, nodes) => health,
         }
     })
 }
 
 fn down(dir: &Path, purge: bool) -> anyhow::Result<()> {
-    let layout = existing(dir)?;
+    let layout = load_existing(dir)?;
     if !purge {
         connect::block_on(removed::record(&layout))?;
     }
@@ -243,9 +244,9 @@ fn down(dir: &Path, purge: bool) -> anyhow::Result<()> {
     for node in layout.nodes.iter().filter(|node| process::find(node).is_some()) {
         process::terminate(node)?;
     }
-    let begun = now();
+    let started_at = now();
     for node in &layout.nodes {
-        wait_stopped(node, begun)?;
+        wait_stopped(node, started_at)?;
     }
 
     context::forget(&layout.context_name())?;
@@ -263,10 +264,10 @@ fn stop(node: &Node) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Waits for a node that got SIGTERM at `begun`, and kills it after [`STOP_WAIT`].
-fn wait_stopped(node: &Node, begun: Instant) -> anyhow::Result<()> {
+/// Waits for a node that got SIGTERM at `started_at`, and kills it after [`STOP_WAIT`].
+fn wait_stopped(node: &Node, started_at: Instant) -> anyhow::Result<()> {
     while process::find(node).is_some() {
-        if begun.elapsed() > STOP_WAIT {
+        if started_at.elapsed() > STOP_WAIT {
             output::note(&format!("node {} did not stop in time and is killed", node.id));
             process::kill(node)?;
         }
@@ -275,36 +276,53 @@ fn wait_stopped(node: &Node, begun: Instant) -> anyhow::Result<()> {
     Ok(())
 }
 
+struct NodeStatus<'a> {
+    node: &'a Node,
+    pid: Option<u32>,
+    state: &'static str,
+}
+
 fn status(global: &Global, dir: &Path) -> anyhow::Result<()> {
-    let layout = existing(dir)?;
+    let layout = load_existing(dir)?;
     if layout.members().any(|node| process::find(node).is_none()) {
         connect::block_on(removed::record(&layout))?;
     }
 
-    let states: Vec<(&Node, Option<u32>, &'static str)> = layout
+    let states: Vec<NodeStatus<'_>> = layout
         .nodes
         .iter()
         .map(|node| {
             let pid = process::find(node);
-            let absent = if node.is_removed() { "removed" } else { "stopped" };
-            (node, pid, pid.map_or(absent, process::state))
+            let state = match pid {
+                Some(pid) if process::is_paused(pid) => "paused",
+                Some(_) => "running",
+                None if node.is_removed() => "removed",
+                None => "stopped",
+            };
+            NodeStatus { node, pid, state }
         })
         .collect();
 
     if global.output == Format::Json {
         let rows: Vec<_> = states
             .iter()
-            .map(|(node, pid, state)| {
-                serde_json::json!({ "node": node.id, "state": state, "pid": pid,
-                    "client": node.client, "kafka": ports::address(node, KAFKA),
-                    "metrics": node.metrics, "console": ports::address(node, HTTP),
-                    "schema_registry": ports::address(node, SCHEMA_REGISTRY) })
+            .map(|NodeStatus { node, pid, state }| {
+                serde_json::json!({
+                    "node": node.id,
+                    "state": state,
+                    "pid": pid,
+                    "client": node.client,
+                    "kafka": ports::address(node, KAFKA),
+                    "metrics": node.metrics,
+                    "console": ports::address(node, HTTP),
+                    "schema_registry": ports::address(node, SCHEMA_REGISTRY),
+                })
             })
             .collect();
         return output::json(&rows);
     }
 
-    let rows = states.iter().map(|(node, pid, state)| {
+    let rows = states.iter().map(|NodeStatus { node, pid, state }| {
         let address = |listener| ports::address(node, listener).unwrap_or_else(|| "-".to_owned());
         vec![
             node.id.to_string(),
@@ -321,8 +339,8 @@ fn status(global: &Global, dir: &Path) -> anyhow::Result<()> {
     output::rows(global, &columns, rows)
 }
 
-fn one(args: &LocalNode, act: fn(&Node) -> anyhow::Result<()>) -> anyhow::Result<()> {
-    let layout = existing(&args.dir)?;
+fn with_node(args: &LocalNode, act: fn(&Node) -> anyhow::Result<()>) -> anyhow::Result<()> {
+    let layout = load_existing(&args.dir)?;
     let node = layout.nodes.iter().find(|node| node.id == args.node).ok_or_else(|| {
         let message = format!("{} has no node {}", args.dir.display(), args.node);
         Failure::with_code(NOT_FOUND, message)
@@ -333,24 +351,25 @@ fn one(args: &LocalNode, act: fn(&Node) -> anyhow::Result<()>) -> anyhow::Result
 /// Starts a node. If all other nodes are running, also waits until the cluster is healthy. The
 /// cluster cannot become healthy while another node is stopped or paused.
 fn start(args: &LocalNode) -> anyhow::Result<()> {
-    let layout = existing(&args.dir)?;
+    let layout = load_existing(&args.dir)?;
     connect::block_on(removed::record(&layout))?;
-    one(args, process::start)?;
-    let away = layout.members().find(|node| node.id != args.node && !process::is_running(node));
-    match away {
+    with_node(args, process::start)?;
+    let absent_node =
+        layout.members().find(|node| node.id != args.node && !process::is_running(node));
+    match absent_node {
         None => wait_ready(&layout),
-        Some(away) => {
-            note_not_waiting(away.id);
+        Some(absent_node) => {
+            note_not_waiting(absent_node.id);
             Ok(())
         }
     }
 }
 
-fn note_not_waiting(away: u64) {
-    output::note(&format!("started; not waiting for a healthy cluster without node {away}"));
+fn note_not_waiting(absent_node: u64) {
+    output::note(&format!("started; not waiting for a healthy cluster without node {absent_node}"));
 }
 
-fn existing(dir: &Path) -> anyhow::Result<Layout> {
+fn load_existing(dir: &Path) -> anyhow::Result<Layout> {
     Layout::load(dir)?.ok_or_else(|| {
         let start = command("up", dir);
         let message = format!("no local cluster in {}; start one with `{start}`", dir.display());
@@ -389,8 +408,9 @@ mod tests {
     fn hints_name_the_directory_that_the_command_was_given() {
         assert_eq!(command("down", Path::new(".quipu")), "quipu local down");
         assert_eq!(command("down", Path::new("a b")), "quipu local down --dir 'a b'");
-        let missing =
-            existing(Path::new("no/such")).expect_err("the directory holds no cluster").to_string();
+        let missing = load_existing(Path::new("no/such"))
+            .expect_err("the directory holds no cluster")
+            .to_string();
         assert!(missing.ends_with("`quipu local up --dir no/such`"), "{missing}");
     }
 }

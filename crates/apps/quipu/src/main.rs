@@ -24,7 +24,7 @@ mod version;
 use std::process::ExitCode;
 
 use clap::error::ErrorKind;
-use quipu_cli::args::{Command, Invocation};
+use quipu_cli::args::{Command, Format, Invocation};
 use quipu_cli::{
     access, audit, bench, catalog, cluster, context, dlq, doctor, errors, exit, group, manual,
     node, output, partition, policy, publish, queue, quota, schema, shard, subscribe, top, topic,
@@ -38,16 +38,24 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 fn main() -> ExitCode {
     let arguments = Vec::from_iter(std::env::args_os());
-    match Invocation::with_version(version::TEXT, &arguments) {
-        Ok(invocation) => run(invocation),
-        Err(error) if error.kind() != ErrorKind::DisplayVersion => error.exit(),
-        Err(text) => match version::for_scripts(&arguments).unwrap_or_else(|| text.exit()) {
-            Ok(()) => ExitCode::SUCCESS,
-            Err(error) => {
-                output::note(&format!("error: {error:#}"));
-                ExitCode::from(exit::code_of(&error))
-            }
-        },
+    let version_request = match Invocation::with_version(version::TEXT, &arguments) {
+        Ok(invocation) => return run(invocation),
+        // clap returns the output of `--version` as an error.
+        Err(error) if error.kind() == ErrorKind::DisplayVersion => error,
+        Err(error) => error.exit(),
+    };
+
+    let outcome = match version::requested_format(&arguments) {
+        Format::Table => version_request.exit(),
+        Format::Raw => output::line(env!("CARGO_PKG_VERSION")),
+        Format::Json => version::print_json(),
+    };
+    match outcome {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            output::note(&format!("error: {error:#}"));
+            ExitCode::from(exit::code_of(&error))
+        }
     }
 }
 

@@ -23,7 +23,7 @@ pub(crate) fn run() -> anyhow::Result<()> {
     )?;
 
     output::lines("## Nodes\n")?;
-    table(|| {
+    print_table(|| {
         quipu_server::telemetry::describe();
         canary::describe_metrics();
     })?;
@@ -34,7 +34,7 @@ pub(crate) fn run() -> anyhow::Result<()> {
          series, except those of flows, has the label `service`, \
          with the name that the client was built with.\n",
     )?;
-    table(|| {
+    print_table(|| {
         quipu_client::describe_metrics();
         quipu_worker::describe_metrics();
         quipu_workflow::describe_metrics();
@@ -43,39 +43,45 @@ pub(crate) fn run() -> anyhow::Result<()> {
     })
 }
 
-fn table(describe: fn()) -> anyhow::Result<()> {
-    let described = Described::default();
-    with_local_recorder(&described, describe);
+fn print_table(describe: fn()) -> anyhow::Result<()> {
+    let recorder = DescriptionRecorder::default();
+    with_local_recorder(&recorder, describe);
     output::lines("| Metric | Kind | Meaning |\n|---|---|---|")?;
-    let metrics = described.0.into_inner();
-    for (name, (kind, about)) in metrics {
-        output::lines(&format!("| `{name}` | {kind} | {about} |"))?;
+    for (name, Description { kind, meaning }) in recorder.by_name.into_inner() {
+        output::lines(&format!("| `{name}` | {kind} | {meaning} |"))?;
     }
     Ok(())
 }
 
 /// A recorder that keeps the descriptions of metrics and discards their values.
 #[derive(Default)]
-struct Described(Mutex<BTreeMap<String, (&'static str, String)>>);
+struct DescriptionRecorder {
+    by_name: Mutex<BTreeMap<String, Description>>,
+}
 
-impl Described {
-    fn keep(&self, kind: &'static str, name: &KeyName, about: &SharedString) {
-        let mut all = self.0.lock();
-        all.insert(name.as_str().to_owned(), (kind, about.to_string()));
+struct Description {
+    kind: &'static str,
+    meaning: String,
+}
+
+impl DescriptionRecorder {
+    fn add(&self, kind: &'static str, name: &KeyName, meaning: &SharedString) {
+        let description = Description { kind, meaning: meaning.to_string() };
+        self.by_name.lock().insert(name.as_str().to_owned(), description);
     }
 }
 
-impl Recorder for Described {
-    fn describe_counter(&self, name: KeyName, _: Option<Unit>, about: SharedString) {
-        self.keep("counter", &name, &about);
+impl Recorder for DescriptionRecorder {
+    fn describe_counter(&self, name: KeyName, _: Option<Unit>, meaning: SharedString) {
+        self.add("counter", &name, &meaning);
     }
 
-    fn describe_gauge(&self, name: KeyName, _: Option<Unit>, about: SharedString) {
-        self.keep("gauge", &name, &about);
+    fn describe_gauge(&self, name: KeyName, _: Option<Unit>, meaning: SharedString) {
+        self.add("gauge", &name, &meaning);
     }
 
-    fn describe_histogram(&self, name: KeyName, _: Option<Unit>, about: SharedString) {
-        self.keep("histogram", &name, &about);
+    fn describe_histogram(&self, name: KeyName, _: Option<Unit>, meaning: SharedString) {
+        self.add("histogram", &name, &meaning);
     }
 
     fn register_counter(&self, _: &Key, _: &Metadata<'_>) -> Counter {

@@ -4,15 +4,15 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
 
 use quipu_cli::args::ServeArgs;
-use quipu_cli::connect::Target;
-use quipu_client::{NodeId, Security, TokenSource};
+use quipu_cli::connect::{OwnNode, Target};
+use quipu_client::{Security, TokenSource};
 use quipu_server::config::{Config, SecurityConfig};
 use quipu_tls::read_certificates;
 
 /// The id and the client port of the node whose settings these arguments name.
-pub(crate) fn of_args(args: &ServeArgs) -> anyhow::Result<(Option<NodeId>, Target)> {
+pub(crate) fn of_args(args: &ServeArgs) -> anyhow::Result<OwnNode> {
     let config = crate::config::parse(args)?;
-    Ok((config.node.id, target(&config)?))
+    Ok(OwnNode { id: config.node.id, target: target(&config)? })
 }
 
 /// The client port of the node with these settings, from the node's own machine. The client
@@ -21,15 +21,24 @@ pub(crate) fn of_args(args: &ServeArgs) -> anyhow::Result<(Option<NodeId>, Targe
 pub(crate) fn target(config: &Config) -> anyhow::Result<Target> {
     let SecurityConfig { client, peer, admin_token, auth, .. } = &config.security;
     let ca = client.as_ref().and_then(|port| port.files.ca.clone());
-    let own = peer.as_ref().map(|port| &port.files);
-    let own = own.filter(|own| ca.as_ref().is_some_and(|ca| has_issued(ca, &own.certificate)));
-    let token = admin_token.as_ref().filter(|_| own.is_none_or(|files| files.ca != ca));
-    let token = token.map(|source| source.read()).transpose()?.map(TokenSource::Text);
-    let own = own.filter(|_| token.is_none());
+
+    // The client port accepts the node's peer certificate only if the port's CA has issued it.
+    let mut login_files = match (peer, &ca) {
+        (Some(port), Some(ca)) if has_issued(ca, &port.files.certificate) => Some(&port.files),
+        _ => None,
+    };
+
+    // Unless both ports also have the same CA file, the admin token is preferred.
+    let shares_ca = login_files.is_some_and(|files| files.ca == ca);
+    let mut token = None;
+    if !shares_ca && let Some(source) = admin_token {
+        token = Some(TokenSource::Text(source.read()?));
+        login_files = None;
+    }
 
     let security = Security {
-        certificate: own.map(|files| files.certificate.clone()),
-        key: own.map(|files| files.key.clone()),
+        certificate: login_files.map(|files| files.certificate.clone()),
+        key: login_files.map(|files| files.key.clone()),
         ca,
         token,
         is_insecure: auth.is_insecure,
@@ -50,7 +59,9 @@ pub(crate) fn target(config: &Config) -> anyhow::Result<Target> {
 /// Whether a CA file names the issuer of a certificate chain. A port rejects the handshake of a client
 /// with any other certificate, even for calls that need no login.
 fn has_issued(ca: &Path, chain: &Path) -> bool {
-    let [cas, chain] = [ca, chain].map(|file| read_certificates(file).unwrap_or_default());
+    // The client could not use an unreadable file either.
+    let cas = read_certificates(ca).unwrap_or_default();
+    let chain = read_certificates(chain).unwrap_or_default();
     chain.iter().any(|link| cas.iter().any(|ca| ca.subject == link.issuer))
 }
 

@@ -28,8 +28,8 @@ pub(crate) fn run(global: &Global, args: &RecoverArgs) -> anyhow::Result<()> {
     }
 
     if let Some(path) = &args.save_events {
-        let (count, omitted) = save_events(&survivors, path)?;
-        output::note(&format!("{count} events are in {}", path.display()));
+        let EventCounts { saved, omitted } = save_events(&survivors, path)?;
+        output::note(&format!("{saved} events are in {}", path.display()));
         if omitted > 0 {
             output::note(&format!(
                 "{omitted} events of transactions are omitted, because they may have been aborted"
@@ -41,7 +41,9 @@ pub(crate) fn run(global: &Global, args: &RecoverArgs) -> anyhow::Result<()> {
         output::note("nothing was changed");
         return Ok(());
     }
-    if let Some((node, address)) = report.answering.first().filter(|_| !args.ignore_reachable) {
+    if !args.ignore_reachable
+        && let Some((node, address)) = report.answering.first()
+    {
         bail!(
             "node {node} would be removed permanently, but something responds at its address \
              {address}: nothing was changed. If that node is running, it has all of this node's \
@@ -50,12 +52,12 @@ pub(crate) fn run(global: &Global, args: &RecoverArgs) -> anyhow::Result<()> {
         );
     }
 
-    let what = "permanently abandons the missing data and any data that only the lost nodes have";
-    confirm(&report.cluster.to_string(), args.yes, what)?;
+    let effect = "permanently abandons the missing data and any data that only the lost nodes have";
+    confirm(&report.cluster.to_string(), args.yes, effect)?;
 
-    let is_small = report.lost_nodes.is_empty() && report.survivors.len() == 1;
+    let is_single_node = report.lost_nodes.is_empty() && report.survivors.len() == 1;
     let cluster = survivors.recover()?;
-    let more = if is_small {
+    let further_steps = if is_single_node {
         ""
     } else {
         ", add empty nodes to replace the lost ones, and then check the replication of each topic: \
@@ -63,17 +65,22 @@ pub(crate) fn run(global: &Global, args: &RecoverArgs) -> anyhow::Result<()> {
     };
     output::note(&format!(
         "recovered as cluster {cluster}. Now start the recovered nodes, restart services that \
-         were connected to the old cluster{more}"
+         were connected to the old cluster{further_steps}"
     ));
     Ok(())
 }
 
-/// Writes the events that remain in a damaged journal but cannot be served. Returns how many it
-/// wrote, and how many it omitted because they belong to transactions.
-fn save_events(survivors: &Survivors, path: &Path) -> anyhow::Result<(u64, u64)> {
+struct EventCounts {
+    saved: u64,
+    /// Events of transactions, which may have been aborted.
+    omitted: u64,
+}
+
+/// Writes the events that remain in a damaged journal but cannot be served.
+fn save_events(survivors: &Survivors, path: &Path) -> anyhow::Result<EventCounts> {
     let file = File::create_new(path).with_context(|| format!("create {}", path.display()))?;
     let mut out = BufWriter::new(file);
-    let mut count = 0;
+    let mut saved = 0;
     let mut omitted = 0;
 
     survivors.readable_events(|topic, partition, batch| {
@@ -95,13 +102,13 @@ fn save_events(survivors: &Survivors, path: &Path) -> anyhow::Result<(u64, u64)>
             };
             serde_json::to_writer(&mut out, &Document::unplaced(&record))?;
             out.write_all(b"\n")?;
-            count += 1;
+            saved += 1;
         }
         Ok(())
     })?;
 
     out.into_inner()?.sync_all()?;
-    Ok((count, omitted))
+    Ok(EventCounts { saved, omitted })
 }
 
 fn show(report: &Report) -> anyhow::Result<()> {
@@ -165,13 +172,11 @@ fn show_lost_events(report: &Report) -> anyhow::Result<()> {
 
     lost.sort_by_key(|events| std::cmp::Reverse(events.readable));
     output::line("")?;
-    let row = |events: &&LostEvents| {
-        let first = events.first_offset.to_string();
-        let readable = events.readable.to_string();
-        vec![events.partition.clone(), first, readable]
-    };
+    let rows = lost.iter().take(PARTITIONS_SHOWN).map(|events| {
+        vec![events.partition.clone(), events.first_offset.to_string(), events.readable.to_string()]
+    });
     let header = ["partition", "may lack events from", "still readable"];
-    output::table(&header, lost.iter().take(PARTITIONS_SHOWN).map(row))?;
+    output::table(&header, rows)?;
     if lost.len() > PARTITIONS_SHOWN {
         let more = lost.len() - PARTITIONS_SHOWN;
         output::note(&format!("and {more} more partitions: -o json has all of them"));
@@ -205,7 +210,7 @@ fn row(report: &Report, shard: &ShardReport) -> Vec<String> {
 
     vec![
         shard.shard.to_string(),
-        holds(report, shard),
+        format_contents(report, shard),
         comma_separated(&shard.replicas),
         shard.newest_on.map_or_else(|| "-".to_owned(), |node| node.to_string()),
         index(newest.map(|held| held.last_entry)),
@@ -215,22 +220,22 @@ fn row(report: &Report, shard: &ShardReport) -> Vec<String> {
 }
 
 /// Lists what a shard holds. Long lists are cut off with a count; `-o json` has the full list.
-fn holds(report: &Report, shard: &ShardReport) -> String {
+fn format_contents(report: &Report, shard: &ShardReport) -> String {
     const SHOWN: usize = 4;
     let is_metadata = report.shards.first().is_some_and(|first| first.shard == shard.shard);
 
-    let mut all = shard.partitions.clone();
-    if all.len() > SHOWN {
-        let more = all.len() - SHOWN;
-        all.truncate(SHOWN);
-        all.push(format!("and {more} more"));
+    let mut contents = shard.partitions.clone();
+    if contents.len() > SHOWN {
+        let more = contents.len() - SHOWN;
+        contents.truncate(SHOWN);
+        contents.push(format!("and {more} more"));
     }
 
     if is_metadata {
-        all.push("metadata".to_owned());
+        contents.push("metadata".to_owned());
     }
     if shard.has_groups {
-        all.push("positions of groups".to_owned());
+        contents.push("positions of groups".to_owned());
     }
-    if all.is_empty() { "-".to_owned() } else { all.join(", ") }
+    if contents.is_empty() { "-".to_owned() } else { contents.join(", ") }
 }

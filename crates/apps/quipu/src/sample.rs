@@ -39,15 +39,16 @@ const TOPICS: [&str; 7] = [
 ];
 const STORES: [&str; 3] = ["shop.stock", "shop.stock.snapshots", "flow.checkout.events"];
 /// The limit is a size and not an age, so that a saga keeps its history while the node is stopped.
-const RETAINED: &str = "2MiB";
+const RETENTION_BYTES: &str = "2MiB";
 const RESTART_PAUSE: Duration = Duration::from_secs(5);
 
 /// Runs the shop on a thread of its own until `tasks` is cancelled.
 pub(crate) fn start(node: Target, tasks: &TaskGroup) {
-    let own = tasks.clone();
+    let shop_tasks = tasks.clone();
     let thread = tokio::task::spawn_blocking(move || {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        runtime.map(|runtime| runtime.block_on(supervise(&node, &own)))
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        runtime.block_on(supervise(&node, &shop_tasks));
+        Ok::<(), std::io::Error>(())
     });
     tasks.spawn_graceful("sample", OnExit::Log, async {
         if let Err(error) = thread.await.unwrap_or_else(|panic| Err(panic.into())) {
@@ -92,9 +93,13 @@ async fn run(node: &Target, tasks: &TaskGroup) -> Result<()> {
 async fn create_topics(bus: &Bus) -> Result<()> {
     let admin = bus.client().admin();
     for topic in TOPICS.map(NewTopic::new).into_iter().chain(STORES.map(NewTopic::store)) {
-        match admin.create_topic(topic.partitions(2).set("retention-bytes", RETAINED)).await {
-            Err(error) if !error.is_conflict() => return Err(error.into()),
-            Ok(_) | Err(_) => {}
+        let outcome =
+            admin.create_topic(topic.partitions(2).set("retention-bytes", RETENTION_BYTES)).await;
+        // A conflict means that an earlier run has created the topic.
+        if let Err(error) = outcome
+            && !error.is_conflict()
+        {
+            return Err(error.into());
         }
     }
 

@@ -24,9 +24,10 @@ pub(crate) fn run(args: &ServeCommand) -> anyhow::Result<()> {
 
     let settings = config.clone();
     let log = config.log.clone();
-    let ended = quipu_server::run(config, move |ready| {
+    let outcome = quipu_server::run(config, move |ready| {
         let Ready { elapsed, cluster, node, kafka, schema_registry, http, listeners, .. } = ready;
-        let schemas = schema_registry.map(|port| gateway::start(&settings, port, &listeners));
+        let schemas =
+            schema_registry.map(|port| gateway::start_registry(&settings, port, &listeners));
         let console = http.map(|port| gateway::start_http(&settings, cluster, port, &listeners));
         tracing::info!(seconds = elapsed.as_secs_f64(), console, "ready");
         if let Some(dir) = dir {
@@ -39,9 +40,9 @@ pub(crate) fn run(args: &ServeCommand) -> anyhow::Result<()> {
         canary::start(&settings, node);
     });
 
-    ended.map_err(|error| {
+    outcome.map_err(|error| {
         let is_logged = quipu_server::telemetry::log_fatal(&log, &error);
-        if is_logged { Failure::with_code(code_of(&error), "") } else { error }
+        if is_logged { Failure::silent(code_of(&error)) } else { error }
     })
 }
 

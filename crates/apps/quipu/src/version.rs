@@ -22,26 +22,22 @@ struct VersionArgs {
     output: Format,
 }
 
-/// Prints the version for scripts. Returns `None` unless the command line asks for that. An
-/// invalid format ends the process.
-pub(crate) fn for_scripts(arguments: &[std::ffi::OsString]) -> Option<anyhow::Result<()>> {
-    let args = match VersionArgs::try_parse_from(arguments) {
+/// The format in which the command line requests the version. An invalid format ends the process.
+pub(crate) fn requested_format(arguments: &[std::ffi::OsString]) -> Format {
+    match VersionArgs::try_parse_from(arguments) {
+        Ok(args) => args.output,
         Err(error) if error.kind() == ErrorKind::InvalidValue => error.exit(),
-        args => args.ok()?,
-    };
-
-    match args.output {
-        Format::Table => None,
-        Format::Raw => Some(output::line(env!("CARGO_PKG_VERSION"))),
-        Format::Json => {
-            let digest = quipu_server::build_digest().context("read the file of this command");
-            Some(digest.and_then(|digest| {
-                output::json(&serde_json::json!({
-                    "version": env!("CARGO_PKG_VERSION"),
-                    "build_digest": digest,
-                    "has_failpoints": crate::failpoints::ARE_ENABLED,
-                }))
-            }))
-        }
+        // There is no `-o`, or there are further arguments.
+        Err(_) => Format::Table,
     }
+}
+
+/// Prints the version and the build, for scripts.
+pub(crate) fn print_json() -> anyhow::Result<()> {
+    let digest = quipu_server::build_digest().context("read the file of this command")?;
+    output::json(&serde_json::json!({
+        "version": env!("CARGO_PKG_VERSION"),
+        "build_digest": digest,
+        "has_failpoints": crate::failpoints::ARE_ENABLED,
+    }))
 }

@@ -148,5 +148,6 @@ pub struct InstancesArgs {
 
 fn json(text: &str) -> Result<Value, String> {
     let value = serde_json::from_str(text).map_err(|error| format!("expected JSON: {error}"))?;
-    check_integers(text.as_bytes()).map(|()| value).map_err(|error| error.to_string())
+    check_integers(text.as_bytes()).map_err(|error| error.to_string())?;
+    Ok(value)
 }

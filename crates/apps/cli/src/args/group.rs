@@ -96,7 +96,7 @@ pub struct ResetArgs {
 impl ResetArgs {
     /// Whether the reset applies to a partition.
     #[must_use]
-    pub fn takes(&self, partition: u32) -> bool {
+    pub fn selects_partition(&self, partition: u32) -> bool {
         self.partitions.is_empty() || self.partitions.contains(&partition)
     }
 }

@@ -36,8 +36,8 @@ Examples:
   quipu context add prod quipus://n1,n2,n3 --tls-ca ca.crt --token-file ana.token
   quipu --context prod topic list";
 
-const HEAD: &str = "{about-with-newline}\n{usage-heading} {usage}\n\n";
-const POINTER: &str = "`quipu help connection` shows how to select a cluster and log in.";
+const TEMPLATE_HEAD: &str = "{about-with-newline}\n{usage-heading} {usage}\n\n";
+const CONNECTION_HINT: &str = "`quipu help connection` shows how to select a cluster and log in.";
 
 /// The definition of the command line, with its help.
 #[must_use]
@@ -56,7 +56,7 @@ pub fn program() -> Command {
     let overview = overview(&program);
     program
         .mut_args(|arg| if is_connection(&arg) { arg.hide(true) } else { arg })
-        .mut_subcommands(|command| fit(command, "", &hidden_output))
+        .mut_subcommands(|command| adapt_help(command, "", &hidden_output))
         .subcommand(connection)
         .help_template(overview)
 }
@@ -68,14 +68,15 @@ fn overview(program: &Command) -> String {
     let tasks =
         TASKS.map(|(task, names)| format!("  {task:28}{literal}{}{literal:#}", names.join(", ")));
     format!(
-        "{HEAD}{header}Commands:{header:#}\n{}{{after-help}}\n\n\
-         `quipu help COMMAND` describes a command. `quipu --version` prints the version.\n{POINTER}",
+        "{TEMPLATE_HEAD}{header}Commands:{header:#}\n{}{{after-help}}\n\n\
+         `quipu help COMMAND` describes a command. `quipu --version` prints the version.\n\
+         {CONNECTION_HINT}",
         tasks.join("\n")
     )
 }
 
-/// Makes the help of a command, and of those below it, mention only the global flags that it uses.
-fn fit(mut command: Command, parents: &str, hidden_output: &Arg) -> Command {
+/// Makes the help of a command and of its subcommands mention only the global flags that they use.
+fn adapt_help(mut command: Command, parents: &str, hidden_output: &Arg) -> Command {
     let path = format!("{parents}{} ", command.get_name());
     let is_among = |commands: &[&str]| {
         commands.iter().any(|it| path.strip_prefix(it).is_some_and(|rest| rest.starts_with(' ')))
@@ -85,9 +86,11 @@ fn fit(mut command: Command, parents: &str, hidden_output: &Arg) -> Command {
         command = command.arg(hidden_output);
     }
     if !is_among(&WITHOUT_CONNECTION) {
-        command = command.help_template(format!("{HEAD}{{all-args}}{{after-help}}\n\n{POINTER}"));
+        command = command.help_template(format!(
+            "{TEMPLATE_HEAD}{{all-args}}{{after-help}}\n\n{CONNECTION_HINT}"
+        ));
     }
-    command.mut_subcommands(|below| fit(below, &path, hidden_output))
+    command.mut_subcommands(|subcommand| adapt_help(subcommand, &path, hidden_output))
 }
 
 /// The visible subcommands, excluding `help`.
@@ -157,7 +160,7 @@ mod tests {
             ("config reference", false, false),
         ] {
             let help = printed(&format!("quipu help {command}"));
-            assert_eq!(help.contains(POINTER), connects, "{help}");
+            assert_eq!(help.contains(CONNECTION_HINT), connects, "{help}");
             assert_eq!(help.contains("--output"), has_formats, "{help}");
         }
     }

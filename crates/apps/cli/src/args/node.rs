@@ -113,7 +113,8 @@ pub struct DrainArgs {
     pub wait_until_safe: bool,
     /// Succeed once DNS reports that this name does not exist, or has done so for DURATION. In
     /// Kubernetes, that shows that the other nodes will not return. May be repeated.
-    #[arg(long, value_name = "HOST[=DURATION]", requires = "wait_until_safe", value_parser = watched)]
+    #[arg(long, value_name = "HOST[=DURATION]", requires = "wait_until_safe")]
+    #[arg(value_parser = parse_watched_host)]
     pub while_resolves: Vec<(String, Duration)>,
     /// Succeed if no node responds, or if the cluster has no majority that could be kept.
     #[arg(long)]
@@ -179,8 +180,12 @@ pub struct NodeLeave {
     pub yes: bool,
 }
 
-fn watched(text: &str) -> Result<(String, Duration), &'static str> {
-    let (host, span) = text.split_once('=').unzip();
-    let span = span.map_or(Some(Duration::ZERO), quipu_types::parse_duration);
-    Ok((host.unwrap_or(text).to_owned(), span.ok_or("expected a duration such as 30s or 2m")?))
+/// Parses `HOST[=DURATION]`.
+fn parse_watched_host(text: &str) -> Result<(String, Duration), &'static str> {
+    let Some((host, duration)) = text.split_once('=') else {
+        return Ok((text.to_owned(), Duration::ZERO));
+    };
+    let duration =
+        quipu_types::parse_duration(duration).ok_or("expected a duration such as 30s or 2m")?;
+    Ok((host.to_owned(), duration))
 }

@@ -129,16 +129,15 @@ pub struct QueueSettingArgs {
 }
 
 impl QueueSettingArgs {
-    /// The settings that were given, together with `others`.
-    pub(crate) fn with(self, others: &[(&str, Option<String>)]) -> BTreeMap<String, String> {
-        let own = [
+    /// The settings that were given, by key.
+    pub(crate) fn into_map(self) -> BTreeMap<String, String> {
+        let settings = [
             ("lock", self.lock),
             ("max-deliveries", self.max_deliveries),
             ("first-pause", self.first_pause),
             ("longest-pause", self.longest_pause),
             ("dead-letters", self.dead_letters),
         ];
-        let all = own.iter().chain(others);
-        all.filter_map(|(key, value)| Some(((*key).to_owned(), value.clone()?))).collect()
+        settings.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?))).collect()
     }
 }

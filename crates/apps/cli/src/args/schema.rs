@@ -156,6 +156,7 @@ fn reference(text: &str) -> Result<SchemaReference, String> {
         None => (target, VersionAt::Latest),
     };
     let version = match at {
+        // In a reference, 0 stands for the latest version.
         VersionAt::Latest => 0,
         VersionAt::Number(number) => number,
     };

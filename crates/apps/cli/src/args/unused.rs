@@ -66,40 +66,45 @@ const WITHOUT_RAW: [&str; 6] =
 /// Checks the flags on the command line. Environment variables are meant for all commands, and are
 /// never an error.
 pub(super) fn reject(matches: &ArgMatches, format: Format) -> Result<(), clap::Error> {
-    let mut words = Vec::new();
-    let mut own = matches;
-    while let Some((name, inner)) = own.subcommand() {
-        words.push(name.to_owned());
-        own = inner;
+    let mut path = Vec::new();
+    let mut subcommand = matches;
+    while let Some((name, inner)) = subcommand.subcommand() {
+        path.push(name.to_owned());
+        subcommand = inner;
     }
 
-    let is_typed = |flag: &str| {
-        let exists = own.ids().any(|id| id == flag);
-        exists && own.value_source(flag) == Some(ValueSource::CommandLine)
+    let is_given = |flag: &str| {
+        let exists = subcommand.ids().any(|id| id == flag);
+        exists && subcommand.value_source(flag) == Some(ValueSource::CommandLine)
     };
-    let modes = ["backup", "dir", "local"].into_iter().filter(|flag| is_typed(flag));
-    words.extend(modes.map(|flag| format!("--{flag}")));
+    // Whether some commands connect depends on one of these flags, so the lists above include them.
+    let modes = ["backup", "dir", "local"].into_iter().filter(|flag| is_given(flag));
+    path.extend(modes.map(|flag| format!("--{flag}")));
 
-    let among = |commands: &[&'static str]| {
-        let is_prefix = |command: &&str| {
+    let find_command = |commands: &[&'static str]| {
+        commands.iter().copied().find(|command| {
             let wanted: Vec<&str> = command.split(' ').collect();
-            words.get(..wanted.len()).is_some_and(|start| start == wanted)
-        };
-        commands.iter().copied().find(is_prefix)
+            path.get(..wanted.len()).is_some_and(|start| start == wanted)
+        })
     };
-    let typed =
-        |flags: &[&str]| flags.iter().find(|it| is_typed(it)).map(|it| it.replace('_', "-"));
+    let find_given_flag =
+        |flags: &[&str]| flags.iter().find(|it| is_given(it)).map(|it| it.replace('_', "-"));
 
-    let why = if let (Some(command), Some(flag)) =
-        (among(&WITHOUT_CONNECTION), typed(&CONNECTION_FLAGS))
+    let why = if let Some(command) = find_command(&WITHOUT_CONNECTION)
+        && let Some(flag) = find_given_flag(&CONNECTION_FLAGS)
     {
         format!("--{flag} has no effect on `quipu {command}`: omit it")
-    } else if let Some(command) = among(&WITHOUT_FORMATS).filter(|_| format != Format::Table) {
+    } else if format != Format::Table
+        && let Some(command) = find_command(&WITHOUT_FORMATS)
+    {
         format!("`quipu {command}` has only one output format: omit -o")
-    } else if let Some(command) = among(&WITHOUT_RAW).filter(|_| format == Format::Raw) {
+    } else if format == Format::Raw
+        && let Some(command) = find_command(&WITHOUT_RAW)
+    {
         format!("`quipu {command}` supports only -o table and -o json")
-    } else if let (Some(command), Some(flag), false) =
-        (among(&["node drain", "node health"]), typed(&["config", "set"]), is_typed("local"))
+    } else if !is_given("local")
+        && let Some(command) = find_command(&["node drain", "node health"])
+        && let Some(flag) = find_given_flag(&["config", "set"])
     {
         format!("--{flag} has no effect on `quipu {command}` without --local")
     } else {

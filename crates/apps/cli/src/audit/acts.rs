@@ -7,6 +7,7 @@ use quipu_audit::{Kind, Record};
 use quipu_client::TimestampMs;
 use serde::Serialize;
 
+use crate::output::optional;
 use crate::{output, start_point};
 
 /// The file has all records; this bounds only their summary.
@@ -15,8 +16,8 @@ const ACTS_MAX: usize = 100_000;
 /// The first time that each principal did each thing to each event.
 #[derive(Default)]
 pub(super) struct Acts {
-    times: BTreeMap<Key, TimestampMs>,
-    is_cut: bool,
+    first_times: BTreeMap<Key, TimestampMs>,
+    is_truncated: bool,
 }
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -41,31 +42,33 @@ pub(super) struct Act {
 impl Acts {
     pub(super) fn add(&mut self, events: &Events, record: &Record) {
         for event in events.in_record(record) {
-            if self.times.len() == ACTS_MAX {
-                self.is_cut = true;
+            if self.first_times.len() == ACTS_MAX {
+                self.is_truncated = true;
                 return;
             }
             let principal = record.principal.clone();
             let group = record.group.clone();
             let key = Key { event: event.clone(), kind: record.kind, principal, group };
-            let time = self.times.entry(key).or_insert(record.time);
+            let time = self.first_times.entry(key).or_insert(record.time);
             *time = record.time.min(*time);
         }
     }
 
     /// The acts by event, and for each event publishers first.
     pub(super) fn into_list(self) -> Vec<Act> {
-        if self.is_cut {
+        if self.is_truncated {
             output::note(&format!("only {ACTS_MAX} acts are listed; the file has all records"));
         }
-        let act = |(Key { event, kind, principal, group }, time)| Act {
-            recorded: start_point::time(time),
-            kind,
-            principal,
-            group,
-            event,
-        };
-        self.times.into_iter().map(act).collect()
+        self.first_times
+            .into_iter()
+            .map(|(Key { event, kind, principal, group }, time)| Act {
+                recorded: start_point::time(time),
+                kind,
+                principal,
+                group,
+                event,
+            })
+            .collect()
     }
 }
 
@@ -74,12 +77,15 @@ pub(super) fn print_table(acts: &[Act]) -> anyhow::Result<()> {
         return Ok(());
     }
 
-    let cell = |text: &Option<String>| text.as_deref().unwrap_or("-").to_owned();
-    let row = |Act { recorded, kind, principal, group, event }: &Act| {
-        let position = format!("{}/{}@{}", event.topic, event.partition, event.offset);
-        let r#type = cell(&event.r#type);
-        let kind = kind.to_string();
-        vec![position, r#type, kind, cell(principal), cell(group), recorded.clone()]
-    };
-    output::table(&["event", "type", "act", "principal", "group", "recorded"], acts.iter().map(row))
+    let rows = acts.iter().map(|Act { recorded, kind, principal, group, event }| {
+        vec![
+            format!("{}/{}@{}", event.topic, event.partition, event.offset),
+            optional(event.r#type.as_ref()),
+            kind.to_string(),
+            optional(principal.as_ref()),
+            optional(group.as_ref()),
+            recorded.clone(),
+        ]
+    });
+    output::table(&["event", "type", "act", "principal", "group", "recorded"], rows)
 }

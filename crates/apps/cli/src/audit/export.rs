@@ -21,7 +21,7 @@ use crate::escape::escaped;
 use crate::exit::{CONFLICT, DENIED, FAILED, Failure, NOT_FOUND, UNAVAILABLE};
 use crate::trace;
 use crate::{connect, output};
-use quipu_insight::trace::Query;
+use quipu_insight::trace::{Findings, Query};
 
 /// A chain continues for this long after its last selected record, as hashes, so that a head that
 /// was saved once a day covers that record.
@@ -44,8 +44,8 @@ pub(super) fn run(global: &Global, args: &AuditExportArgs) -> anyhow::Result<()>
         export.find_events(&client, args).await?;
 
         let mut spans = Spans::default();
-        let select = |line: &Line| spans.add(line, export.selects(&line.record));
-        let verified = log::verify(&client, [], select).await?;
+        let verified =
+            log::verify(&client, [], |line| spans.add(line, export.selects(&line.record))).await?;
         export.remarks.extend(verified.remarks());
         if let Some(finding) = verified.report.findings.first() {
             export.remarks.push(format!("the audit log fails verification: {finding}"));
@@ -61,7 +61,8 @@ pub(super) fn run(global: &Global, args: &AuditExportArgs) -> anyhow::Result<()>
         };
         let writer = Writer::new(header, &export.events, spans.into_ranges());
         let checksum = export.save(&verified.log, writer, args.file.as_deref()).await?;
-        export.report(args.file.is_some().then_some(global.output), checksum)?;
+        let format = if args.file.is_some() { Some(global.output) } else { None };
+        export.report(format, checksum)?;
 
         if verified.report.findings.is_empty() {
             return Ok(());
@@ -80,7 +81,7 @@ struct Export {
     remarks: Vec<String>,
     records: u64,
     acts: Acts,
-    /// The events whose publication was written.
+    /// The topic id, partition and offset of each event whose publication is in the export.
     published: BTreeSet<(String, u32, u64)>,
 }
 
@@ -88,36 +89,17 @@ impl Export {
     async fn find_events(&mut self, client: &Client, args: &AuditExportArgs) -> anyhow::Result<()> {
         let Some(id) = &args.correlation else { return Ok(()) };
         // Publishers choose the timestamps of events, so the period does not limit the search.
-        let key = SearchKey::CorrelationId(trace::checked(id.clone())?);
+        let key = SearchKey::CorrelationId(trace::check_id(id.clone())?);
         let query = Query { key, since: None, topics: args.topics.clone(), limit: EVENTS_MAX };
         let admin = client.admin();
         let found = trace::find_events(&admin, &query).await?;
+        check_search(id, &found)?;
 
-        let denied = found.denied.len();
-        let failure = if let Some(problem) = found.problems.first() {
-            Some((UNAVAILABLE, format!("cannot search {}: {}", problem.subject, problem.error)))
-        } else if found.stop.is_some() {
-            Some((FAILED, format!("more than {EVENTS_MAX} events match: narrow it with --topic")))
-        } else if !found.events.is_empty() {
-            None
-        } else if denied > 0 {
-            let rules = found.denied.iter().take(RULES_SHOWN).map(|it| format!("subscribe:{it}"));
-            let text = format!(
-                "{denied} topic(s) cannot be searched without `subscribe` on them, which the role \
-                 auditor does not include: ask for a rule for the topic of the events, such as {}",
-                Vec::from_iter(rules).join(" or ")
-            );
-            Some((DENIED, format!("found no event with the correlation id {id}; {text}")))
-        } else {
-            Some((NOT_FOUND, format!("found no event with the correlation id {id}")))
-        };
-        if let Some((code, text)) = failure {
-            return Err(Failure::with_code(code, escaped(&text)));
-        }
-
-        if denied > 0 {
+        let denied_count = found.denied.len();
+        if denied_count > 0 {
             let why = "the exporter may not subscribe to them";
-            self.remarks.push(format!("{denied} topic(s) were not searched for events: {why}"));
+            self.remarks
+                .push(format!("{denied_count} topic(s) were not searched for events: {why}"));
         }
         if !args.topics.is_empty() {
             let count = args.topics.len();
@@ -158,11 +140,12 @@ impl Export {
         let Some(path) = path else { return self.write(log, writer, std::io::stdout()).await };
         let context = || format!("write {}", path.display());
         let file = File::create_new(path).with_context(context)?;
-        let written = self.write(log, writer, &file).await.with_context(context);
-        if written.is_err() {
+        let outcome = self.write(log, writer, &file).await.with_context(context);
+        if outcome.is_err() {
+            // A partial file that cannot be removed lacks its checksum, and fails verification.
             let _ = std::fs::remove_file(path);
         }
-        written
+        outcome
     }
 
     async fn write(
@@ -172,17 +155,19 @@ impl Export {
         out: impl Write,
     ) -> anyhow::Result<Hash> {
         let mut out = BufWriter::new(out);
-        let copy = log.scan("exporting", |stored, _| {
+        log.scan("exporting", |stored, _| {
             // The first pass has reported unreadable lines. Here they leave a gap.
             if let Ok(bytes) = stored
                 && let Ok(line) = Line::parse(bytes)
-                && writer.push(&line, bytes, self.selects(&line.record))
             {
-                self.count(&line.record);
+                let is_exported = writer.push(&line, bytes, self.selects(&line.record));
+                if is_exported {
+                    self.summarize(&line.record);
+                }
             }
             Ok(out.write_all(&writer.take_output())?)
-        });
-        copy.await?;
+        })
+        .await?;
 
         let (rest, checksum) = writer.finish();
         out.write_all(&rest)?;
@@ -190,7 +175,7 @@ impl Export {
         Ok(checksum)
     }
 
-    fn count(&mut self, record: &Record) {
+    fn summarize(&mut self, record: &Record) {
         self.records += 1;
         self.acts.add(&self.events, record);
         if record.kind == Kind::Publish {
@@ -232,26 +217,63 @@ impl Export {
     }
 }
 
+/// Fails if the search for the correlation id `id` is incomplete, or has found nothing.
+fn check_search(id: &str, found: &Findings) -> anyhow::Result<()> {
+    let denied_count = found.denied.len();
+    let (code, message) = if let Some(problem) = found.problems.first() {
+        (UNAVAILABLE, format!("cannot search {}: {}", problem.subject, problem.error))
+    } else if found.stop.is_some() {
+        (FAILED, format!("more than {EVENTS_MAX} events match: narrow it with --topic"))
+    } else if !found.events.is_empty() {
+        return Ok(());
+    } else if denied_count > 0 {
+        let rules = found.denied.iter().take(RULES_SHOWN).map(|topic| format!("subscribe:{topic}"));
+        let advice = format!(
+            "{denied_count} topic(s) cannot be searched without `subscribe` on them, which the \
+             role auditor does not include: ask for a rule for the topic of the events, such as {}",
+            Vec::from_iter(rules).join(" or ")
+        );
+        (DENIED, format!("found no event with the correlation id {id}; {advice}"))
+    } else {
+        (NOT_FOUND, format!("found no event with the correlation id {id}"))
+    };
+    Err(Failure::with_code(code, escaped(&message)))
+}
+
 /// For each chain, the records from the first selected one to the end of the margin.
 #[derive(Default)]
 struct Spans {
-    /// With the time of the last selected record.
-    chains: BTreeMap<ChainId, (RangeInclusive<u64>, TimestampMs)>,
+    chains: BTreeMap<ChainId, Span>,
+}
+
+struct Span {
+    first_seq: u64,
+    last_seq: u64,
+    /// The time of the last selected record, at which the margin starts.
+    last_selected_at: TimestampMs,
 }
 
 impl Spans {
     fn add(&mut self, Line { chain, seq, record, .. }: &Line, is_selected: bool) {
         if is_selected {
-            self.chains.entry(*chain).or_insert((*seq..=*seq, record.time)).1 = record.time;
+            let span = self.chains.entry(*chain).or_insert(Span {
+                first_seq: *seq,
+                last_seq: *seq,
+                last_selected_at: record.time,
+            });
+            span.last_selected_at = record.time;
         }
-        if let Some((span, selected)) = self.chains.get_mut(chain)
-            && record.time.get().saturating_sub(selected.get()) <= MARGIN_MS
+        if let Some(span) = self.chains.get_mut(chain)
+            && record.time.get().saturating_sub(span.last_selected_at.get()) <= MARGIN_MS
         {
-            *span = *span.start()..=*span.end().max(seq);
+            span.last_seq = span.last_seq.max(*seq);
         }
     }
 
     fn into_ranges(self) -> BTreeMap<ChainId, RangeInclusive<u64>> {
-        self.chains.into_iter().map(|(chain, (span, _))| (chain, span)).collect()
+        self.chains
+            .into_iter()
+            .map(|(chain, span)| (chain, span.first_seq..=span.last_seq))
+            .collect()
     }
 }

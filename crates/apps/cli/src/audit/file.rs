@@ -15,7 +15,7 @@ use crate::exit::Failure;
 const HEADS_MAX: usize = 3_000_000;
 
 /// A bar on standard error that is shown only on a terminal, and cleared when it is dropped.
-pub(super) fn progress(length: u64, message: &'static str) -> ProgressBar {
+pub(super) fn progress_bar(length: u64, message: &'static str) -> ProgressBar {
     let style = ProgressStyle::with_template("{bar:30} {percent} %  {msg}  {elapsed}");
     let bar = ProgressBar::new(length).with_style(style.expect("the template is valid"));
     bar.with_finish(ProgressFinish::AndClear).with_message(message)
@@ -29,13 +29,14 @@ pub(super) fn for_each_line(
 ) -> anyhow::Result<()> {
     let context = || format!("read {}", path.display());
     let file = File::open(path).with_context(context)?;
-    let bar = progress(file.metadata().with_context(context)?.len(), "reading");
+    let bar = progress_bar(file.metadata().with_context(context)?.len(), "reading");
     let mut reader = BufReader::new(bar.wrap_read(file));
 
-    let limit = u64::try_from(LINE_BYTES_MAX + 1)?;
+    let bytes_max = u64::try_from(LINE_BYTES_MAX + 1)?;
     let mut line = Vec::new();
-    while reader.by_ref().take(limit).read_until(b'\n', &mut line).with_context(context)? > 0 {
-        if line.pop_if(|byte| *byte == b'\n').is_none() {
+    while reader.by_ref().take(bytes_max).read_until(b'\n', &mut line).with_context(context)? > 0 {
+        let has_line_end = line.pop_if(|byte| *byte == b'\n').is_some();
+        if !has_line_end {
             reader.skip_until(b'\n').with_context(context)?;
         }
         visit(&line)?;
@@ -52,20 +53,20 @@ pub(super) fn heads(paths: &[PathBuf]) -> anyhow::Result<BTreeSet<Anchor>> {
     let mut heads = BTreeSet::new();
     for path in paths {
         let mut has_head = false;
-        let shown = path.display();
+        let file_name = path.display();
         for_each_line(path, |line| {
             for head in Anchor::find_all(&String::from_utf8_lossy(line)) {
                 has_head = true;
                 heads.insert(head);
             }
             if heads.len() > HEADS_MAX {
-                let text = format!("--heads {shown}: more than {HEADS_MAX} heads; pass fewer");
+                let text = format!("--heads {file_name}: more than {HEADS_MAX} heads; pass fewer");
                 return Err(Failure::usage(text));
             }
             Ok(())
         })?;
         if !has_head {
-            let text = format!("--heads {shown}: the file has no head (CHAIN:NUMBER:HASH)");
+            let text = format!("--heads {file_name}: the file has no head (CHAIN:NUMBER:HASH)");
             return Err(Failure::usage(text));
         }
     }

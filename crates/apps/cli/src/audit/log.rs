@@ -8,7 +8,7 @@ use quipu_audit::{Anchor, Head, Line, Report, Verifier};
 use quipu_client::{AuditHead, Client, End, Error, ErrorCode, Start, TimestampMs, framework};
 use quipu_types::TopicName;
 
-use super::file::progress;
+use super::file::progress_bar;
 use crate::exit::{Failure, NOT_FOUND};
 use crate::start_point;
 
@@ -41,14 +41,18 @@ pub(super) fn not_found() -> anyhow::Error {
 impl Log {
     /// The records from `start` to the current end. `None` if the topic does not exist.
     pub(super) async fn open(client: &Client, start: Start) -> anyhow::Result<Option<Self>> {
-        let find = |start| Box::pin(client.reader(TopicName::AUDIT).from(start).find_starts());
-        let starts = match find(start).await {
+        let find_offsets =
+            |start| Box::pin(client.reader(TopicName::AUDIT).from(start).find_starts());
+        let starts = match find_offsets(start).await {
             Err(error) if error.is_not_found() => return Ok(None),
             starts => starts?,
         };
-        let ends = find(Start::Latest).await?;
-        let range = |(index, start)| (index, start..ends.get(&index).copied().unwrap_or(start));
-        Ok(Some(Self { client: client.clone(), offsets: starts.into_iter().map(range).collect() }))
+        let ends = find_offsets(Start::Latest).await?;
+        let offsets = starts
+            .into_iter()
+            .map(|(index, start)| (index, start..ends.get(&index).copied().unwrap_or(start)))
+            .collect();
+        Ok(Some(Self { client: client.clone(), offsets }))
     }
 
     /// Passes each line and its position to `visit`, one partition after the other.
@@ -58,11 +62,16 @@ impl Log {
         mut visit: impl FnMut(Stored<'_>, &dyn Display) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
         let ranges = || self.offsets.iter().filter(|(_, range)| !range.is_empty());
-        let bar = progress(ranges().map(|(_, range)| range.end - range.start).sum(), activity);
+        let bar = progress_bar(ranges().map(|(_, range)| range.end - range.start).sum(), activity);
         for (index, range) in ranges() {
-            let reader = self.client.reader(TopicName::AUDIT).partitions([*index]);
-            let reader = reader.from(Start::Offset(range.start)).until(End::Offset(range.end));
-            let mut reader = reader.open().await?;
+            let mut reader = self
+                .client
+                .reader(TopicName::AUDIT)
+                .partitions([*index])
+                .from(Start::Offset(range.start))
+                .until(End::Offset(range.end))
+                .open()
+                .await?;
             let partition = format!("{}/{index}", TopicName::AUDIT);
 
             while let Some(record) = reader.next().await {
@@ -80,14 +89,19 @@ impl Log {
         Ok(())
     }
 
+    /// The time before which retention may have deleted records. `None` if nothing was deleted, or
+    /// if `retention-time` is not a duration.
     async fn deletable_before(&self) -> anyhow::Result<Option<TimestampMs>> {
         if self.offsets.values().all(|range| range.start == 0) {
             return Ok(None);
         }
         let topic = self.client.admin().describe_topic(TopicName::AUDIT).await?;
-        let retention = topic.config.iter().find(|entry| entry.key == "retention-time");
-        let retention = retention.and_then(|entry| start_point::duration(&entry.value).ok());
-        let retention_ms = retention.and_then(|it| i64::try_from(it.as_millis()).ok());
+        let retention_ms = topic
+            .config
+            .iter()
+            .find(|entry| entry.key == "retention-time")
+            .and_then(|entry| start_point::duration(&entry.value).ok())
+            .and_then(|it| i64::try_from(it.as_millis()).ok());
         Ok(retention_ms.map(|ms| TimestampMs::new(framework::wall().get().saturating_sub(ms))))
     }
 }
@@ -100,20 +114,20 @@ pub(super) async fn verify(
     mut visit: impl FnMut(&Line),
 ) -> anyhow::Result<Verified> {
     // The heads are read first: a node reports a head only after the topic has that record.
-    let described = client.admin().flush_audit().await?;
+    let description = client.admin().flush_audit().await?;
     let log = match Log::open(client, Start::Earliest).await? {
         Some(log) => log,
-        None if described.heads.is_empty() => return Err(not_found()),
+        None if description.heads.is_empty() => return Err(not_found()),
         None => Log { client: client.clone(), offsets: BTreeMap::new() },
     };
 
     let deletable_before = log.deletable_before().await?;
-    let never = TimestampMs::new(i64::MIN);
-    let mut verifier = Verifier::new(deletable_before.unwrap_or(never));
+    let before_all_records = TimestampMs::new(i64::MIN);
+    let mut verifier = Verifier::new(deletable_before.unwrap_or(before_all_records));
     for anchor in anchors {
         verifier.expect_anchor(anchor);
     }
-    for AuditHead { chain, number, hash, time_ms, .. } in described.heads {
+    for AuditHead { chain, number, hash, time_ms, .. } in description.heads {
         let chain = chain.parse()?;
         let hash = hash.parse()?;
         let time = TimestampMs::new(time_ms);
@@ -129,8 +143,8 @@ pub(super) async fn verify(
     };
     log.scan("verifying", check).await?;
 
-    let unflushed_nodes = described.unflushed_nodes;
-    let is_enabled = described.is_enabled;
+    let unflushed_nodes = description.unflushed_nodes;
+    let is_enabled = description.is_enabled;
     Ok(Verified { log, report: verifier.finish(), deletable_before, unflushed_nodes, is_enabled })
 }
 

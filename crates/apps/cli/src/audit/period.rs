@@ -18,7 +18,9 @@ impl Period {
         let parse = |flag, text: Option<&str>| text.map(|text| past(flag, text, now)).transpose();
         let since = parse("--since", args.since.as_deref())?;
         let until = parse("--until", args.until.as_deref())?;
-        if let Some((since, until)) = since.zip(until).filter(|(since, until)| since >= until) {
+        if let (Some(since), Some(until)) = (since, until)
+            && since >= until
+        {
             let since = start_point::time(since);
             let until = start_point::time(until);
             return Err(Failure::usage(format!(

@@ -18,7 +18,7 @@ use crate::{connect, output, start_point};
 /// A table shows this many offset ranges of a record.
 const RANGES_MAX: usize = 4;
 /// This many unreadable lines are reported individually.
-const UNREADABLE_MAX: u64 = 10;
+const UNREADABLE_SHOWN_MAX: u64 = 10;
 
 pub(super) fn run(global: &Global, args: &AuditTailArgs) -> anyhow::Result<()> {
     let mut tail = Tail {
@@ -26,19 +26,19 @@ pub(super) fn run(global: &Global, args: &AuditTailArgs) -> anyhow::Result<()> {
         period: Period::parse(&args.period, framework::wall())?,
         format: global.output,
         recent: BTreeMap::new(),
-        is_cut: false,
+        is_truncated: false,
         last_seqs: BTreeMap::new(),
-        unreadable: 0,
+        unreadable_lines: 0,
     };
 
     if let Some(path) = &args.file {
-        let mut number = 0_u64;
+        let mut line_number = 0_u64;
         file::for_each_line(path, |line| {
-            number += 1;
+            line_number += 1;
             if export::is_entry(line) {
                 return Ok(());
             }
-            tail.keep(Ok(line), &format_args!("line {number}"))
+            tail.add_to_recent(Ok(line), &format_args!("line {line_number}"))
         })?;
         tail.print_recent()?;
     } else {
@@ -48,8 +48,9 @@ pub(super) fn run(global: &Global, args: &AuditTailArgs) -> anyhow::Result<()> {
         })?;
     }
 
-    if tail.unreadable > 0 {
-        let text = format!("{} line(s) are unreadable: run `quipu audit verify`", tail.unreadable);
+    if tail.unreadable_lines > 0 {
+        let text =
+            format!("{} line(s) are unreadable: run `quipu audit verify`", tail.unreadable_lines);
         return Err(Failure::with_code(FAILED, text));
     }
     Ok(())
@@ -59,13 +60,13 @@ struct Tail<'a> {
     args: &'a AuditTailArgs,
     period: Period,
     format: Format,
-    /// The most recent matching records, as they will be printed.
+    /// The most recent matching records as they will be printed, by time, chain and number.
     recent: BTreeMap<(TimestampMs, ChainId, u64), String>,
     /// Whether `recent` has dropped a record.
-    is_cut: bool,
+    is_truncated: bool,
     /// The highest number of each chain so far, so that `--follow` prints no repeats.
     last_seqs: BTreeMap<ChainId, u64>,
-    unreadable: u64,
+    unreadable_lines: u64,
 }
 
 impl Tail<'_> {
@@ -77,28 +78,32 @@ impl Tail<'_> {
         };
 
         let log = Log::open(client, start).await?.ok_or_else(log::not_found)?;
-        log.scan("reading", |stored, position| self.keep(stored, position)).await?;
+        log.scan("reading", |stored, position| self.add_to_recent(stored, position)).await?;
         self.print_recent()?;
         if self.args.follow { self.follow(client, &log).await } else { Ok(()) }
     }
 
     async fn follow(&mut self, client: &Client, log: &Log) -> anyhow::Result<()> {
         let ends = log.offsets.iter().map(|(index, range)| (*index, range.end));
-        let reader = client.reader(TopicName::AUDIT).start_offsets(ends);
-        let mut reader = reader.on_out_of_range(OutOfRange::Earliest).open().await?;
+        let mut reader = client
+            .reader(TopicName::AUDIT)
+            .start_offsets(ends)
+            .on_out_of_range(OutOfRange::Earliest)
+            .open()
+            .await?;
 
         let mut stop = pin!(stop_signal());
-        let mut gone = pin!(output::reader_gone());
+        let mut output_closed = pin!(output::reader_gone());
         loop {
             let record = tokio::select! {
                 record = reader.next() => record,
                 () = &mut stop => None,
-                () = &mut gone => None,
+                () = &mut output_closed => None,
             };
             let record = match record {
                 None => return Ok(()),
                 Some(Err(error @ Error::Undecodable(_))) => {
-                    self.skip(&TopicName::AUDIT, &error);
+                    self.report_unreadable(&TopicName::AUDIT, &error);
                     continue;
                 }
                 Some(record) => record?,
@@ -106,32 +111,40 @@ impl Tail<'_> {
 
             let bytes = record.value.as_deref().unwrap_or_default();
             let position = format!("{}/{}@{}", record.topic, record.partition, record.offset);
-            if let Some(line) = self.parse(Ok(bytes), &position)
-                && self.is_new(&line)
-                && self.matches(&line)
-            {
+            let Some(line) = self.parse(bytes, &position) else { continue };
+            let is_new = line.seq > self.last_seqs.get(&line.chain).copied().unwrap_or(0);
+            self.mark_seen(&line);
+            if is_new && self.matches(&line) {
                 output::line(&self.render(&line, bytes))?;
             }
         }
     }
 
-    fn keep(&mut self, stored: Stored<'_>, position: &dyn Display) -> anyhow::Result<()> {
-        let (Some(line), Ok(bytes)) = (self.parse(stored, position), stored) else { return Ok(()) };
+    fn add_to_recent(&mut self, stored: Stored<'_>, position: &dyn Display) -> anyhow::Result<()> {
+        let bytes = match stored {
+            Ok(bytes) => bytes,
+            Err(error) => {
+                self.report_unreadable(position, error);
+                return Ok(());
+            }
+        };
+        let Some(line) = self.parse(bytes, position) else { return Ok(()) };
+
         if self.args.follow {
-            self.is_new(&line);
+            self.mark_seen(&line);
         }
         if self.matches(&line) {
             self.recent.insert((line.record.time, line.chain, line.seq), self.render(&line, bytes));
             if self.recent.len() > usize::try_from(self.args.count)? {
                 self.recent.pop_first();
-                self.is_cut = true;
+                self.is_truncated = true;
             }
         }
         Ok(())
     }
 
     fn print_recent(&self) -> anyhow::Result<()> {
-        if self.is_cut && (self.has_filter() || self.args.file.is_some()) {
+        if self.is_truncated && (self.has_filter() || self.args.file.is_some()) {
             output::note("earlier records match too: raise -n, or use `quipu audit export`");
         }
         if self.format == Format::Table {
@@ -141,21 +154,27 @@ impl Tail<'_> {
         self.recent.values().try_for_each(|text| output::line(text))
     }
 
-    fn parse(&mut self, stored: Stored<'_>, position: &dyn Display) -> Option<Line> {
-        let bytes = stored.map_err(|error| self.skip(position, error)).ok()?;
-        Line::parse(bytes).map_err(|error| self.skip(position, &error)).ok()
+    /// Parses a line, or reports it as unreadable.
+    fn parse(&mut self, bytes: &[u8], position: &dyn Display) -> Option<Line> {
+        match Line::parse(bytes) {
+            Ok(line) => Some(line),
+            Err(error) => {
+                self.report_unreadable(position, &error);
+                None
+            }
+        }
     }
 
-    fn skip(&mut self, position: &dyn Display, error: &dyn Display) {
-        self.unreadable += 1;
-        if self.unreadable <= UNREADABLE_MAX {
+    fn report_unreadable(&mut self, position: &dyn Display, error: &dyn Display) {
+        self.unreadable_lines += 1;
+        if self.unreadable_lines <= UNREADABLE_SHOWN_MAX {
             output::note(&format!("skipped: {position}: {error}"));
         }
     }
 
-    fn is_new(&mut self, line: &Line) -> bool {
-        let last = self.last_seqs.entry(line.chain).or_default();
-        std::mem::replace(last, line.seq.max(*last)) < line.seq
+    fn mark_seen(&mut self, line: &Line) {
+        let last_seq = self.last_seqs.entry(line.chain).or_default();
+        *last_seq = line.seq.max(*last_seq);
     }
 
     fn has_filter(&self) -> bool {
@@ -167,8 +186,8 @@ impl Tail<'_> {
     fn matches(&self, Line { chain, record, .. }: &Line) -> bool {
         let AuditTailArgs { principal, action, kinds, outcome, node, .. } = self.args;
         self.period.overlaps(record)
-            && fits(principal.as_deref(), record.principal.as_deref())
-            && fits(action.as_deref(), record.action.as_deref())
+            && matches_pattern(principal.as_deref(), record.principal.as_deref())
+            && matches_pattern(action.as_deref(), record.action.as_deref())
             && (kinds.is_empty() || kinds.contains(&record.kind.to_string()))
             && outcome.as_ref().is_none_or(|outcome| *outcome == record.outcome.to_string())
             && node.is_none_or(|node| node == chain.node.get())
@@ -178,21 +197,20 @@ impl Tail<'_> {
         if self.format != Format::Table {
             return String::from_utf8_lossy(bytes).into_owned();
         }
-        let cell = |text: &Option<String>| text.as_deref().unwrap_or("-").to_owned();
         row(&[
             start_point::time(record.time),
             chain.node.to_string(),
             record.kind.to_string(),
             record.outcome.to_string(),
-            cell(&record.principal),
-            cell(&record.action),
+            output::optional(record.principal.as_ref()),
+            output::optional(record.action.as_ref()),
             details(record),
         ])
     }
 }
 
 /// Whether a value equals the pattern, or starts with the text before the pattern's final `*`.
-fn fits(pattern: Option<&str>, value: Option<&str>) -> bool {
+fn matches_pattern(pattern: Option<&str>, value: Option<&str>) -> bool {
     let Some(pattern) = pattern else { return true };
     value.is_some_and(|value| match pattern.strip_suffix('*') {
         Some(prefix) => value.starts_with(prefix),
@@ -209,7 +227,10 @@ fn row([time, node, kind, outcome, principal, action, details]: &[String; 7]) ->
 }
 
 fn details(record: &Record) -> String {
-    let mut parts = Vec::from_iter(record.operation.clone());
+    let mut parts = Vec::new();
+    if let Some(operation) = &record.operation {
+        parts.push(operation.clone());
+    }
     for range in record.ranges.iter().take(RANGES_MAX) {
         let topic = record.topic.as_deref().unwrap_or("-");
         let last = range.end.saturating_sub(1);
@@ -228,8 +249,12 @@ fn details(record: &Record) -> String {
         ("with", &record.credential.clone().filter(|credential| credential != "none")),
     ];
     for (label, value) in labeled {
-        parts.extend(value.iter().map(|value| format!("{label} {value}")));
+        if let Some(value) = value {
+            parts.push(format!("{label} {value}"));
+        }
     }
-    parts.extend(record.detail.clone());
+    if let Some(detail) = &record.detail {
+        parts.push(detail.clone());
+    }
     parts.join("; ")
 }

@@ -19,8 +19,8 @@ use crate::{connect, output, start_point};
 #[derive(Default, Serialize)]
 struct Verdict {
     is_intact: bool,
-    /// Whether heads from another place than the records cover all of them. For the cluster, the
-    /// heads in its metadata count.
+    /// Whether every record is covered by a head that was stored apart from the records. For the
+    /// cluster, the heads in its metadata count.
     is_confirmed: bool,
     #[serde(flatten)]
     report: Report,
@@ -33,8 +33,8 @@ struct Verdict {
 pub(super) fn run(global: &Global, args: &AuditVerifyArgs) -> anyhow::Result<()> {
     let heads = file::heads(&args.heads)?;
     let mut verdict = match &args.file {
-        Some(path) => of_file(path, heads)?,
-        None => of_cluster(read_cluster(global, heads)?, !args.heads.is_empty()),
+        Some(path) => verify_file(path, heads)?,
+        None => cluster_verdict(verify_cluster(global, heads)?, !args.heads.is_empty()),
     };
     if args.against_cluster && verdict.report.findings.is_empty() {
         verdict.compare_with_cluster(global)?;
@@ -69,29 +69,32 @@ pub(super) fn run(global: &Global, args: &AuditVerifyArgs) -> anyhow::Result<()>
         ));
     }
 
-    match verdict.print(global.output) {
-        // The exit code must not depend on whether the output was read.
-        Err(error) if !error.is::<output::ReaderGone>() => Err(error),
-        _ => verdict.conclude(),
+    // The exit code must not depend on whether the output was read.
+    if let Err(error) = verdict.print(global.output)
+        && !error.is::<output::ReaderGone>()
+    {
+        return Err(error);
     }
+    verdict.conclude()
 }
 
-fn read_cluster(global: &Global, heads: BTreeSet<Anchor>) -> anyhow::Result<Verified> {
+fn verify_cluster(global: &Global, heads: BTreeSet<Anchor>) -> anyhow::Result<Verified> {
     connect::block_on(async {
         let client = connect::client(global).await?;
         log::verify(&client, heads, |_| {}).await
     })
 }
 
-fn of_cluster(verified: Verified, has_heads: bool) -> Verdict {
+fn cluster_verdict(verified: Verified, has_heads: bool) -> Verdict {
     let mut notes = verified.remarks();
     let report = verified.report;
     if report.findings.is_empty() {
-        let cut = report.chains.iter().filter(|chain| chain.first > 1).count();
-        if cut > 0 {
+        let trimmed_chains = report.chains.iter().filter(|chain| chain.first > 1).count();
+        if trimmed_chains > 0 {
             notes.push(format!(
-                "{cut} chain(s) start after record 1; retention can explain that, but a removal of \
-                 further records at their start would look the same: check the column SINCE"
+                "{trimmed_chains} chain(s) start after record 1; retention can explain that, but \
+                 a removal of further records at their start would look the same: check the \
+                 column SINCE"
             ));
         }
         if !report.heads_not_compared.is_empty() {
@@ -107,7 +110,7 @@ fn of_cluster(verified: Verified, has_heads: bool) -> Verdict {
     Verdict { is_confirmed: is_covered(&report), report, notes, ..Verdict::default() }
 }
 
-fn of_file(path: &Path, heads: BTreeSet<Anchor>) -> anyhow::Result<Verdict> {
+fn verify_file(path: &Path, heads: BTreeSet<Anchor>) -> anyhow::Result<Verdict> {
     let mut verifier = FileVerifier::new(heads);
     let mut acts = Acts::default();
     file::for_each_line(path, |bytes| {
@@ -145,13 +148,12 @@ impl Verdict {
     fn compare_with_cluster(&mut self, global: &Global) -> anyhow::Result<()> {
         let heads = self.report.chains.iter().map(|chain| chain.head).collect();
         let Report { findings, findings_omitted, heads_not_compared, .. } =
-            read_cluster(global, heads)?.report;
+            verify_cluster(global, heads)?.report;
 
-        let in_cluster = |finding: Finding| {
-            let detail = finding.detail.clone().or_else(|| Some("in the cluster".to_owned()));
-            Finding { detail, ..finding }
-        };
-        self.report.findings = findings.into_iter().map(in_cluster).collect();
+        self.report.findings = findings;
+        for finding in &mut self.report.findings {
+            finding.detail.get_or_insert_with(|| "in the cluster".to_owned());
+        }
         self.report.findings_omitted = findings_omitted;
 
         for summary in &mut self.report.chains {
@@ -184,9 +186,8 @@ impl Verdict {
             if self.report.chains.iter().any(|chain| chain.first > 1) {
                 note("the file starts after record 1; earlier records were not checked");
             }
-            return note(
-                "records that were removed from its end are detected only by a later head",
-            );
+            note("records that were removed from its end are detected only by a later head");
+            return;
         };
 
         note(
@@ -258,13 +259,17 @@ impl Verdict {
 }
 
 fn title(Header { cluster, created, correlation, since, until, .. }: &Header) -> String {
-    let parts = [
-        Some(format!("export of cluster {cluster} at {}", start_point::time(*created))),
-        correlation.as_ref().map(|id| format!("correlation id {id}")),
-        since.map(|time| format!("since {}", start_point::time(time))),
-        until.map(|time| format!("until {}", start_point::time(time))),
-    ];
-    Vec::from_iter(parts.into_iter().flatten()).join(", ")
+    let mut parts = vec![format!("export of cluster {cluster} at {}", start_point::time(*created))];
+    if let Some(id) = correlation {
+        parts.push(format!("correlation id {id}"));
+    }
+    if let Some(time) = since {
+        parts.push(format!("since {}", start_point::time(*time)));
+    }
+    if let Some(time) = until {
+        parts.push(format!("until {}", start_point::time(*time)));
+    }
+    parts.join(", ")
 }
 
 fn row(chain: &ChainSummary) -> Vec<String> {

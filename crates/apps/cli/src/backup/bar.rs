@@ -11,29 +11,37 @@ use crate::output;
 
 const SECONDS_PER_LINE: u64 = 10;
 
+/// What a bar measures.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Unit {
+    Bytes,
+    Count,
+}
+
 /// A progress bar until it is dropped. Without a terminal, it prints a line every few seconds.
 pub(crate) struct Bar {
     bar: ProgressBar,
     is_count: AtomicBool,
-    lines: AtomicU64,
+    /// The number of the last interval of [`SECONDS_PER_LINE`] for which a line was printed.
+    last_line: AtomicU64,
 }
 
 impl Bar {
     pub(crate) fn bytes(activity: &'static str) -> Self {
-        Self::new(activity, false)
+        Self::new(activity, Unit::Bytes)
     }
 
     pub(crate) fn count(activity: &'static str) -> Self {
-        Self::new(activity, true)
+        Self::new(activity, Unit::Count)
     }
 
-    fn new(activity: &'static str, is_count: bool) -> Self {
+    fn new(activity: &'static str, unit: Unit) -> Self {
         let bar = ProgressBar::no_length()
-            .with_style(style(is_count))
+            .with_style(style(unit))
             .with_message(activity)
             .with_finish(ProgressFinish::AndClear);
         bar.enable_steady_tick(Duration::from_millis(200));
-        Self { bar, is_count: is_count.into(), lines: AtomicU64::new(0) }
+        Self { bar, is_count: AtomicBool::new(unit == Unit::Count), last_line: AtomicU64::new(0) }
     }
 
     /// Runs `work`, and prints the lines even while it makes no progress.
@@ -48,22 +56,32 @@ impl Bar {
     }
 
     fn print_due_line(&self) {
-        let seconds = self.bar.elapsed().as_secs();
-        let due = seconds / SECONDS_PER_LINE;
-        if self.bar.is_hidden() && self.lines.fetch_max(due, Ordering::Relaxed) < due {
-            let is_count = self.is_count.load(Ordering::Relaxed);
-            let unit = |it: u64| if is_count { it.to_string() } else { text::bytes(it) };
-            let done = match self.bar.length().map(unit) {
-                Some(total) => format!("{} of {total}", unit(self.bar.position())),
-                None => "still preparing".to_owned(),
-            };
-            output::note(&format!("{}: {done} after {seconds} s", self.bar.message()));
+        if !self.bar.is_hidden() {
+            return;
         }
+        let seconds = self.bar.elapsed().as_secs();
+        let due_line = seconds / SECONDS_PER_LINE;
+        let last_line = self.last_line.fetch_max(due_line, Ordering::Relaxed);
+        if last_line >= due_line {
+            return;
+        }
+
+        let is_count = self.is_count.load(Ordering::Relaxed);
+        let format_amount =
+            |amount: u64| if is_count { amount.to_string() } else { text::bytes(amount) };
+        let progress = match self.bar.length().map(format_amount) {
+            Some(total) => format!("{} of {total}", format_amount(self.bar.position())),
+            None => "still preparing".to_owned(),
+        };
+        output::note(&format!("{}: {progress} after {seconds} s", self.bar.message()));
     }
 }
 
-fn style(is_count: bool) -> ProgressStyle {
-    let figures = if is_count { "{pos}/{len}" } else { "{bytes}/{total_bytes}  {bytes_per_sec}" };
+fn style(unit: Unit) -> ProgressStyle {
+    let figures = match unit {
+        Unit::Count => "{pos}/{len}",
+        Unit::Bytes => "{bytes}/{total_bytes}  {bytes_per_sec}",
+    };
     let template = format!("{{msg}} {{bar:30}} {figures}  {{elapsed}}");
     ProgressStyle::with_template(&template).expect("the template is valid")
 }
@@ -77,7 +95,7 @@ impl Observer for Bar {
 
     fn stage(&self, activity: &'static str) {
         self.is_count.store(true, Ordering::Relaxed);
-        self.bar.set_style(style(true));
+        self.bar.set_style(style(Unit::Count));
         self.bar.set_message(activity);
     }
 

@@ -11,13 +11,16 @@ use quipu_types::dead_letters::GROUP;
 use quipu_worker::DeadLetters;
 use serde_json::{Value, json};
 
-use super::{Bar, at, open};
+use super::{Bar, open, parse_at};
 use crate::args::{Format, Global, RestoreArgs};
 use crate::confirm::confirm;
 use crate::connect;
 use crate::exit::{CONFLICT, Failure, NOT_FOUND, USAGE, code_of};
 use crate::output::{self, counted};
 use crate::start_point::time;
+
+/// How many end offsets share a row of the final table.
+const PARTITIONS_PER_ROW: usize = 12;
 
 pub(super) async fn run(global: &Global, args: RestoreArgs) -> Result<()> {
     let request = request(&args)?;
@@ -26,15 +29,15 @@ pub(super) async fn run(global: &Global, args: RestoreArgs) -> Result<()> {
 
     let bar = Bar::count("checking the backup");
     let planning = Box::pin(Plan::new(&client, repository, request, &bar));
-    let mut plan = bar.during(planning).await.map_err(failure)?;
+    let mut plan = bar.during(planning).await.map_err(with_exit_code)?;
     drop(bar);
 
     print_plan(global, &plan)?;
-    let what = format!("{} ({})", counted(plan.topics.len(), "topic"), bytes(plan.bytes()));
+    let summary = format!("{} ({})", counted(plan.topics.len(), "topic"), bytes(plan.bytes()));
     if args.dry_run {
         output::note("dry run: nothing was changed");
     } else {
-        confirm("restore", args.yes, &format!("restores {what} into cluster {}", plan.target))?;
+        confirm("restore", args.yes, &format!("restores {summary} into cluster {}", plan.target))?;
         restore(&mut plan).await?;
         settle_gaps(&client, &plan).await;
     }
@@ -43,22 +46,25 @@ pub(super) async fn run(global: &Global, args: RestoreArgs) -> Result<()> {
         Format::Json => output::json(&document(&plan, args.dry_run)),
         Format::Raw => plan.topics.iter().try_for_each(|topic| output::line(&topic.name)),
         Format::Table if args.dry_run => Ok(()),
-        Format::Table => print_result(&plan, &what),
+        Format::Table => print_result(&plan, &summary),
     }
 }
 
 fn request(args: &RestoreArgs) -> Result<Request> {
-    let scope = args.topic.as_ref().map_or(Scope::Cluster, |topic| Scope::Topic {
-        source: topic.clone(),
-        target: args.name.as_ref().unwrap_or(topic).clone(),
-        ignore_schemas: args.ignore_schemas,
-    });
+    let scope = match &args.topic {
+        None => Scope::Cluster,
+        Some(topic) => Scope::Topic {
+            source: topic.clone(),
+            target: args.name.as_ref().unwrap_or(topic).clone(),
+            ignore_schemas: args.ignore_schemas,
+        },
+    };
     let retention = args.retention.as_ref().map(|text| {
         text.parse().map_err(|why| Failure::usage(format!("--retention {text}: {why}")))
     });
     Ok(Request {
         scope,
-        at: at(args.at.as_deref())?,
+        at: parse_at(args.at.as_deref())?,
         retention: retention.transpose()?,
         offset_gap: args.offset_gap.unwrap_or(0),
     })
@@ -72,7 +78,7 @@ async fn restore(plan: &mut Plan) -> Result<()> {
     };
     drop(bar);
 
-    let result = result.map_err(failure);
+    let result = result.map_err(with_exit_code);
     // After a conflict, the topic of that name may be in use, and must not be deleted.
     if result.as_ref().is_err_and(|error| code_of(error) != CONFLICT) {
         let abandon = plan.request.scope.how_to_abandon();
@@ -86,10 +92,12 @@ async fn restore(plan: &mut Plan) -> Result<()> {
 
 /// In a dead-letter topic, skipped and erased offsets would count as open dead letters.
 async fn settle_gaps(client: &Client, plan: &Plan) {
-    let with_letters = plan.topics.iter().filter(|topic| {
-        topic.saved.partitions.iter().flat_map(|it| &it.positions).any(|it| it.group == GROUP)
-    });
-    let topics = Vec::from_iter(with_letters.map(|it| it.name.clone()));
+    let topics: Vec<_> = plan
+        .topics
+        .iter()
+        .filter(|topic| groups(topic).contains(GROUP))
+        .map(|topic| topic.name.clone())
+        .collect();
     if topics.is_empty() || (plan.request.offset_gap == 0 && plan.erasures.is_empty()) {
         return;
     }
@@ -100,7 +108,7 @@ async fn settle_gaps(client: &Client, plan: &Plan) {
     }
 }
 
-fn failure(error: RestoreError) -> anyhow::Error {
+fn with_exit_code(error: RestoreError) -> anyhow::Error {
     let code = match error {
         RestoreError::Failed(error) => return error.into(),
         RestoreError::UnknownTopic { .. } => NOT_FOUND,
@@ -116,8 +124,11 @@ fn failure(error: RestoreError) -> anyhow::Error {
 fn print_plan(global: &Global, plan: &Plan) -> Result<()> {
     let taken_at = plan.manifest.taken_at;
     let cluster = plan.manifest.cluster_id;
-    let (later, relation) = plan.request.at.map_or((plan.now, "ago"), |at| (at, "before --at"));
-    let age = match u64::try_from(later.get().saturating_sub(taken_at.get())) {
+    let (reference_time, relation) = match plan.request.at {
+        Some(at) => (at, "before --at"),
+        None => (plan.now, "ago"),
+    };
+    let age = match u64::try_from(reference_time.get().saturating_sub(taken_at.get())) {
         Ok(ms @ 1_000..) => format!(" ({} {relation})", duration(ms)),
         Ok(_) | Err(_) => String::new(),
     };
@@ -152,12 +163,17 @@ fn print_plan(global: &Global, plan: &Plan) -> Result<()> {
     }
 
     let ids = BTreeSet::from_iter(plan.topics.iter().map(|topic| topic.saved.id));
-    let applied = plan.erasures.iter().filter(|it| it.topics.keys().any(|id| ids.contains(id)));
-    if let count @ 1.. = applied.count() {
-        let erasures = counted(count, "later erasure");
+    let erasure_count = plan
+        .erasures
+        .iter()
+        .filter(|erasure| erasure.topics.keys().any(|id| ids.contains(id)))
+        .count();
+    if erasure_count > 0 {
+        let erasures = counted(erasure_count, "later erasure");
         output::note(&format!("without the records of {erasures}"));
     }
-    if let gap @ 1.. = plan.request.offset_gap {
+    let gap = plan.request.offset_gap;
+    if gap > 0 {
         output::note(&format!("with an offset gap of {gap} after each partition"));
     }
 
@@ -191,22 +207,33 @@ fn row(topic: &PlannedTopic) -> Vec<String> {
 }
 
 fn groups(topic: &PlannedTopic) -> BTreeSet<&str> {
-    topic.saved.partitions.iter().flat_map(|it| &it.positions).map(|it| it.group.as_str()).collect()
+    topic
+        .saved
+        .partitions
+        .iter()
+        .flat_map(|partition| &partition.positions)
+        .map(|position| position.group.as_str())
+        .collect()
 }
 
-fn print_result(plan: &Plan, what: &str) -> Result<()> {
-    output::line(&format!("restored {what}"))?;
-    let rows = plan.topics.iter().flat_map(|topic| {
-        topic.saved.partitions.chunks(12).scan(0, |next, partitions| {
-            let first = std::mem::replace(next, *next + partitions.len());
-            let last = if partitions.len() > 1 { format!("-{}", *next - 1) } else { String::new() };
+fn print_result(plan: &Plan, summary: &str) -> Result<()> {
+    output::line(&format!("restored {summary}"))?;
+
+    let mut rows = Vec::new();
+    for topic in &plan.topics {
+        for (row_index, partitions) in topic.saved.partitions.chunks(PARTITIONS_PER_ROW).enumerate()
+        {
+            let first = row_index * PARTITIONS_PER_ROW;
+            let last = first + partitions.len() - 1;
+            let indexes = if first == last { first.to_string() } else { format!("{first}-{last}") };
             let ends = Vec::from_iter(partitions.iter().map(|it| it.end.to_string()));
-            Some(vec![topic.name.clone(), format!("{first}{last}"), ends.join(" ")])
-        })
-    });
+            rows.push(vec![topic.name.clone(), indexes, ends.join(" ")]);
+        }
+    }
     output::table(&["topic", "partition", "end offset"], rows)?;
 
-    if let gap @ 1.. = plan.request.offset_gap {
+    let gap = plan.request.offset_gap;
+    if gap > 0 {
         output::note(&format!("new events start at these offsets plus {gap}"));
     } else if plan.topics.iter().any(|topic| topic.name == topic.saved.name) {
         output::note("if you store higher offsets outside Quipu, reset them to these");

@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::DRAIN_WAIT;
-use super::nodes::Counters;
+use super::nodes::{self, Counters};
 use super::reading::{Reading, header_value};
 
 /// Maximum number of deliveries per producer that are sent but not yet counted. This is more than
@@ -25,6 +25,10 @@ const SHORTEST_WAIT: Duration = Duration::from_micros(50);
 const PAYLOADS: usize = 64;
 /// The highest latency that is recorded, in µs.
 const LATENCY_US_MAX: u64 = 120_000_000;
+/// Without a rate, this many records are sent between two checks of the time.
+const BURST_RECORDS: u64 = 1_000;
+/// The share of random bytes in a payload that is to be compressed.
+const RANDOM_PERCENT: usize = 40;
 
 /// The offered load.
 #[derive(Clone, Debug)]
@@ -58,9 +62,8 @@ pub(super) struct Outcome {
 
 impl Outcome {
     fn new(elapsed: Duration) -> anyhow::Result<Self> {
-        let histogram = || Histogram::new_with_bounds(1, LATENCY_US_MAX, 3).context("histogram");
-        let latency_us = histogram()?;
-        let lag_us = histogram()?;
+        let latency_us = new_histogram()?;
+        let lag_us = new_histogram()?;
         Ok(Self { elapsed, acked: 0, failed: 0, latency_us, lag_us, end_to_end_us: None })
     }
 
@@ -73,37 +76,61 @@ impl Outcome {
     }
 }
 
-/// Runs every producer. `boundary` is called at the start and at the end of the measurement window.
+/// A histogram of microseconds, with three significant digits.
+fn new_histogram() -> anyhow::Result<Histogram<u64>> {
+    Histogram::new_with_bounds(1, LATENCY_US_MAX, 3).context("histogram")
+}
+
+/// Runs every producer. Also returns how much the counters at `metrics_addresses` grew during the
+/// measurement window, if there are such addresses.
 pub(super) async fn run(
     load: &Load,
     clients: Vec<Client>,
     reading: Option<Reading>,
     topic: &str,
-    boundary: impl AsyncFn(Option<Counters>) -> anyhow::Result<Option<Counters>>,
+    metrics_addresses: &[String],
 ) -> anyhow::Result<(Outcome, Option<Counters>)> {
-    let begin = Instant::now();
-    let from = begin + load.warmup;
-    let until = from + load.duration;
+    let run_start = Instant::now();
+    let window_start = run_start + load.warmup;
+    let window_end = window_start + load.duration;
 
     let mut producers = JoinSet::new();
-    for (at, client) in clients.into_iter().enumerate() {
+    for (index, client) in clients.into_iter().enumerate() {
         let load = load.clone();
         let topic = topic.to_owned();
-        producers.spawn(produce(load, client, topic, u64::try_from(at)?, begin, from, until));
+        producers.spawn(produce(
+            load,
+            client,
+            topic,
+            u64::try_from(index)?,
+            run_start,
+            window_start,
+            window_end,
+        ));
     }
 
     let (published, has_published) = oneshot::channel();
     let mut readers = JoinSet::new();
     if let Some(reading) = reading {
-        let latency_us = Outcome::new(load.duration)?.latency_us;
-        readers.spawn(reading.measure(latency_us, begin, from, until, has_published));
+        let latency_us = new_histogram()?;
+        readers.spawn(reading.measure(
+            latency_us,
+            run_start,
+            window_start,
+            window_end,
+            has_published,
+        ));
     }
 
-    tokio::time::sleep_until(from).await;
-    let before = boundary(None).await?;
-    tokio::time::sleep_until(until).await;
-    let spent = match before {
-        Some(before) => boundary(Some(before)).await?,
+    tokio::time::sleep_until(window_start).await;
+    let counters_before = if metrics_addresses.is_empty() {
+        None
+    } else {
+        Some(nodes::read(metrics_addresses).await?)
+    };
+    tokio::time::sleep_until(window_end).await;
+    let usage = match counters_before {
+        Some(before) => Some(nodes::read(metrics_addresses).await?.since(before)),
         None => None,
     };
 
@@ -118,7 +145,7 @@ pub(super) async fn run(
     if let Some(latency_us) = read.context("read the remaining records")? {
         total.end_to_end_us = Some(latency_us??);
     }
-    Ok((total, spent))
+    Ok((total, usage))
 }
 
 /// A record that was passed to the client: its intended send time and its delivery.
@@ -132,9 +159,9 @@ async fn produce(
     client: Client,
     topic: String,
     seed: u64,
-    begin: Instant,
-    from: Instant,
-    until: Instant,
+    run_start: Instant,
+    window_start: Instant,
+    window_end: Instant,
 ) -> anyhow::Result<Outcome> {
     let producer = client
         .producer()
@@ -145,21 +172,26 @@ async fn produce(
         .compression(if load.is_compressed { Codec::Lz4 } else { Codec::None })
         .idempotent(load.acks == Acks::Quorum)
         .build()?;
-    let random_bytes =
-        if load.is_compressed { load.record_bytes * 2 / 5 } else { load.record_bytes };
+    let random_bytes = if load.is_compressed {
+        load.record_bytes * RANDOM_PERCENT / 100
+    } else {
+        load.record_bytes
+    };
     let payloads = payloads(load.record_bytes, random_bytes, seed);
 
-    let (sent, received) = mpsc::channel(DELIVERIES_MAX);
+    let (sender, receiver) = mpsc::channel(DELIVERIES_MAX);
     #[expect(clippy::disallowed_methods, reason = "the load generator owns its runtime")]
-    let counting = tokio::spawn(count(received, load.duration, from, until));
+    let counting =
+        tokio::spawn(count_deliveries(receiver, load.duration, window_start, window_end));
 
-    let mut lag = Histogram::<u64>::new_with_bounds(1, LATENCY_US_MAX, 3)?;
+    let mut lag_us = new_histogram()?;
     let schedule = Schedule { rate: load.rate.max(1), producers: load.producers };
-    let mut alarm = if load.rate == 0 { None } else { Some(schedule.alarm(begin, until)?) };
+    let mut alarm =
+        if load.rate == 0 { None } else { Some(schedule.alarm(run_start, window_end)?) };
     let mut number = 0_u64;
-    while Instant::now() < until {
-        let due = match &mut alarm {
-            None => number + 1_000,
+    while Instant::now() < window_end {
+        let due_count = match &mut alarm {
+            None => number + BURST_RECORDS,
             Some(alarm) => {
                 if alarm.changed().await.is_err() {
                     break;
@@ -167,32 +199,37 @@ async fn produce(
                 *alarm.borrow_and_update()
             }
         };
-        while number < due {
-            let intended =
-                if load.rate == 0 { Instant::now() } else { begin + schedule.at(number)? };
+        while number < due_count {
+            let intended = if load.rate == 0 {
+                Instant::now()
+            } else {
+                run_start + schedule.send_time(number)?
+            };
             let payload = payloads[usize::try_from(number)? % PAYLOADS].clone();
             let mut record = NewRecord::new(topic.as_str(), payload);
             if let Some(header) = &load.header {
-                record = record.header(header, header_value(intended - begin)?);
+                record = record.header(header, header_value(intended - run_start)?);
             }
 
             let delivery = producer.enqueue(record).await?;
-            let late = intended.elapsed();
-            if intended >= from && load.rate != 0 {
-                lag.saturating_record(u64::try_from(late.as_micros())?);
+            let delay = intended.elapsed();
+            if intended >= window_start && load.rate != 0 {
+                lag_us.saturating_record(u64::try_from(delay.as_micros())?);
             }
-            sent.send(Sent { intended, delivery })
+            sender
+                .send(Sent { intended, delivery })
                 .await
                 .context("the task that counts deliveries has stopped")?;
             number += 1;
         }
     }
 
-    drop(sent);
+    drop(sender);
     // The result can be ignored, because each failure is counted when its delivery is awaited.
     let _ = producer.flush().await;
-    let mut outcome = tokio::time::timeout(DRAIN_WAIT, counting).await.context("drain")???;
-    outcome.lag_us = lag;
+    let joined = tokio::time::timeout(DRAIN_WAIT, counting).await.context("drain")?;
+    let mut outcome = joined??;
+    outcome.lag_us = lag_us;
     producer.close(Duration::from_secs(10)).await?;
     Ok(outcome)
 }
@@ -207,35 +244,39 @@ struct Schedule {
 impl Schedule {
     /// Reports the number of due records whenever one becomes due. It uses a sleeping thread,
     /// because the runtime's timer has only millisecond resolution.
-    fn alarm(self, begin: Instant, until: Instant) -> anyhow::Result<watch::Receiver<u64>> {
-        let (due, alarm) = watch::channel(0);
-        let ring = move || -> anyhow::Result<()> {
+    fn alarm(
+        self,
+        run_start: Instant,
+        window_end: Instant,
+    ) -> anyhow::Result<watch::Receiver<u64>> {
+        let (sender, alarm) = watch::channel(0);
+        let report_due_counts = move || -> anyhow::Result<()> {
             loop {
-                let next = begin + self.at(*due.borrow())?;
-                if next >= until {
+                let next = run_start + self.send_time(*sender.borrow())?;
+                if next >= window_end {
                     return Ok(());
                 }
                 let wait = next.saturating_duration_since(Instant::now());
                 #[expect(clippy::disallowed_methods, reason = "a dedicated thread may sleep")]
                 std::thread::sleep(wait.max(SHORTEST_WAIT));
-                if due.send(self.due(begin.elapsed())?).is_err() {
+                if sender.send(self.due_count(run_start.elapsed())?).is_err() {
                     return Ok(());
                 }
             }
         };
-        std::thread::Builder::new().name("bench-alarm".to_owned()).spawn(ring)?;
+        std::thread::Builder::new().name("bench-alarm".to_owned()).spawn(report_due_counts)?;
         Ok(alarm)
     }
 
     /// The number of records that are due after the given time. The first is due immediately.
-    fn due(self, after: Duration) -> anyhow::Result<u64> {
-        let count =
-            after.as_nanos() * u128::from(self.rate) / (1_000_000_000 * u128::from(self.producers));
+    fn due_count(self, elapsed: Duration) -> anyhow::Result<u64> {
+        let count = elapsed.as_nanos() * u128::from(self.rate)
+            / (1_000_000_000 * u128::from(self.producers));
         Ok(u64::try_from(count)? + 1)
     }
 
     /// When a record is due.
-    fn at(self, number: u64) -> anyhow::Result<Duration> {
+    fn send_time(self, number: u64) -> anyhow::Result<Duration> {
         let nanos =
             u128::from(number) * 1_000_000_000 * u128::from(self.producers) / u128::from(self.rate);
         Ok(Duration::from_nanos(u64::try_from(nanos)?))
@@ -243,24 +284,24 @@ impl Schedule {
 }
 
 /// Counts the deliveries that complete within the measurement window.
-async fn count(
-    mut received: mpsc::Receiver<Sent>,
+async fn count_deliveries(
+    mut receiver: mpsc::Receiver<Sent>,
     duration: Duration,
-    from: Instant,
-    until: Instant,
+    window_start: Instant,
+    window_end: Instant,
 ) -> anyhow::Result<Outcome> {
     let mut outcome = Outcome::new(duration)?;
-    while let Some(Sent { intended, delivery }) = received.recv().await {
+    while let Some(Sent { intended, delivery }) = receiver.recv().await {
         let result = delivery.await;
         let now = Instant::now();
-        if now < from || now > until {
+        if now < window_start || now > window_end {
             continue;
         }
         match result {
             Ok(_) => {
                 outcome.acked += 1;
-                let latency = now.duration_since(intended).as_micros();
-                outcome.latency_us.saturating_record(u64::try_from(latency)?.max(1));
+                let latency_us = now.duration_since(intended).as_micros();
+                outcome.latency_us.saturating_record(u64::try_from(latency_us)?.max(1));
             }
             Err(_) => outcome.failed += 1,
         }
@@ -294,9 +335,15 @@ mod tests {
             let schedule = Schedule { rate, producers };
             for after in [0, 1, 999_999_999, 1_000_000_000, 3_333_333_333] {
                 let after = Duration::from_nanos(after);
-                let due = schedule.due(after).unwrap();
-                assert!(schedule.at(due - 1).unwrap() <= after, "{rate} {producers} {after:?}");
-                assert!(schedule.at(due + 1).unwrap() > after, "{rate} {producers} {after:?}");
+                let due = schedule.due_count(after).unwrap();
+                assert!(
+                    schedule.send_time(due - 1).unwrap() <= after,
+                    "{rate} {producers} {after:?}"
+                );
+                assert!(
+                    schedule.send_time(due + 1).unwrap() > after,
+                    "{rate} {producers} {after:?}"
+                );
             }
         }
     }

@@ -72,7 +72,8 @@ pub(super) async fn read(addresses: &[String]) -> anyhow::Result<Counters> {
     };
 
     for address in addresses {
-        let page = get(address).await.with_context(|| format!("read metrics of {address}"))?;
+        let page =
+            fetch_metrics(address).await.with_context(|| format!("read metrics of {address}"))?;
         total.cpu_ms += sum(&page, "process_cpu_seconds_total") * 1_000.0;
         total.flushes += sum(&page, "quipu_journal_flushes_total");
         total.journal_bytes += sum(&page, "quipu_journal_bytes_total");
@@ -82,14 +83,14 @@ pub(super) async fn read(addresses: &[String]) -> anyhow::Result<Counters> {
     Ok(total)
 }
 
-async fn get(address: &str) -> anyhow::Result<String> {
+async fn fetch_metrics(address: &str) -> anyhow::Result<String> {
     let mut stream = TcpStream::connect(address).await?;
     let request = format!("GET /metrics HTTP/1.0\r\nHost: {address}\r\n\r\n");
     stream.write_all(request.as_bytes()).await?;
 
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).await?;
-    let (head, body) = answer.split_once("\r\n\r\n").context("not an HTTP response")?;
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await?;
+    let (head, body) = response.split_once("\r\n\r\n").context("not an HTTP response")?;
     ensure!(head.contains(" 200 "), "{}", head.lines().next().unwrap_or_default());
     Ok(body.to_owned())
 }

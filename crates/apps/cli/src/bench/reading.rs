@@ -19,12 +19,13 @@ pub(super) struct Reading {
 
 /// A name for the header with the send time. It differs between runs, which may share a topic.
 pub(super) fn header_name() -> String {
-    format!("bench-{:08x}", uuid::Uuid::new_v4().as_fields().0)
+    let (random, ..) = uuid::Uuid::new_v4().as_fields();
+    format!("bench-{random:08x}")
 }
 
 /// Encodes an intended send time, relative to the start of the run, in microseconds.
-pub(super) fn header_value(after: Duration) -> anyhow::Result<Vec<u8>> {
-    Ok(u64::try_from(after.as_micros())?.to_be_bytes().to_vec())
+pub(super) fn header_value(since_start: Duration) -> anyhow::Result<Vec<u8>> {
+    Ok(u64::try_from(since_start.as_micros())?.to_be_bytes().to_vec())
 }
 
 impl Reading {
@@ -34,14 +35,14 @@ impl Reading {
         Ok(Self { client, topic: topic.to_owned(), header: header.to_owned(), reader })
     }
 
-    /// Records the latency of each record that was due in `from..until`, however late it arrives.
+    /// Records the latency of each record that was due in the window, however late it arrives.
     /// Once `published` resolves, reads to the end of the topic and returns.
     pub(super) async fn measure(
         mut self,
         mut latency_us: Histogram<u64>,
-        begin: Instant,
-        from: Instant,
-        until: Instant,
+        run_start: Instant,
+        window_start: Instant,
+        window_end: Instant,
         published: oneshot::Receiver<()>,
     ) -> anyhow::Result<Histogram<u64>> {
         let latest = self.client.reader(&self.topic).from(Start::Latest);
@@ -52,7 +53,7 @@ impl Reading {
 
         // The end offsets of the partitions that have not been read to their end.
         let mut ends: Option<BTreeMap<u32, u64>> = None;
-        while !ends.as_ref().is_some_and(BTreeMap::is_empty) {
+        while ends.as_ref().is_none_or(|ends| !ends.is_empty()) {
             let record = tokio::select! {
                 found = &mut finding_ends, if ends.is_none() => {
                     let positions = self.reader.positions();
@@ -63,8 +64,10 @@ impl Reading {
                 record = self.reader.next() => record.context("the reader has ended")??,
             };
 
-            let intended = self.send_time(&record).map(|after| begin + after);
-            if let Some(intended) = intended.filter(|it| (from..until).contains(it)) {
+            let intended = self.send_time(&record).map(|since_start| run_start + since_start);
+            if let Some(intended) = intended
+                && (window_start..window_end).contains(&intended)
+            {
                 latency_us.saturating_record(u64::try_from(intended.elapsed().as_micros())?.max(1));
             }
             if let Some(ends) = &mut ends

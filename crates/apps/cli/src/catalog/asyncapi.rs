@@ -12,17 +12,17 @@ pub(super) fn document(catalog: &Catalog, title: &str) -> Value {
     let mut channels = BTreeMap::new();
     let mut operations = BTreeMap::new();
     let mut messages = BTreeMap::new();
-    let channel = |name: &str| json!({ "address": name, "messages": {} });
+    let new_channel = |name: &str| json!({ "address": name, "messages": {} });
     for (name, topic) in &catalog.topics {
-        let channel = channels.entry(name).or_insert_with(|| channel(name));
+        let channel = channels.entry(name).or_insert_with(|| new_channel(name));
         channel["bindings"] = json!({ "kafka": { "partitions": topic.partitions } });
     }
 
     for (subject, event_type) in &catalog.types {
         let key = key_of(subject);
         for (topic, services) in &event_type.topics {
-            channels.entry(topic).or_insert_with(|| channel(topic))["messages"][&key] =
-                json!({ "$ref": format!("#/components/messages/{key}") });
+            let channel = channels.entry(topic).or_insert_with(|| new_channel(topic));
+            channel["messages"][&key] = json!({ "$ref": format!("#/components/messages/{key}") });
             for service in services {
                 let action = if service.is_handler { "receive" } else { "send" };
                 let id = format!("{}_{action}_{topic}", key_of(&service.name));
@@ -85,20 +85,25 @@ fn message(subject: &str, key: &str, event_type: &EventType) -> Value {
             ("application/schema+json;version=draft-07", parsed.and_then(draft_7))
         }
         SchemaFormat::Avro => ("application/vnd.apache.avro+json;version=1.9.0", parsed),
-        SchemaFormat::Protobuf => (
-            if source.text.contains("proto3") {
+        SchemaFormat::Protobuf => {
+            let format = if source.text.contains("proto3") {
                 "application/vnd.google.protobuf;version=3"
             } else {
                 "application/vnd.google.protobuf;version=2"
-            },
-            (!source.text.is_empty()).then(|| json!(source.text)),
-        ),
+            };
+            // The text is empty if it was omitted to limit the size of the catalogue.
+            let schema = if source.text.is_empty() { None } else { Some(json!(source.text)) };
+            (format, schema)
+        }
     };
 
-    if let Some(mut schema) = schema.filter(|_| source.references.is_empty())
-        && rebase(&mut schema, &format!("#/components/messages/{key}/payload/schema"))
+    if source.references.is_empty()
+        && let Some(mut schema) = schema
     {
-        message["payload"] = json!({ "schemaFormat": format, "schema": schema });
+        let position = format!("#/components/messages/{key}/payload/schema");
+        if rebase(&mut schema, &position).is_ok() {
+            message["payload"] = json!({ "schemaFormat": format, "schema": schema });
+        }
     }
     message
 }
@@ -108,36 +113,49 @@ fn message(subject: &str, key: &str, event_type: &EventType) -> Value {
 fn draft_7(mut schema: Value) -> Option<Value> {
     let root = schema.as_object_mut()?;
     root.shift_remove("$id");
-    let draft = root.shift_remove("$schema");
-    let is_supported = |uri: &str| uri.contains("draft-07") || uri.contains("draft-06");
-    draft.is_none_or(|uri| uri.as_str().is_some_and(is_supported)).then_some(schema)
+    let Some(draft) = root.shift_remove("$schema") else { return Some(schema) };
+    let uri = draft.as_str()?;
+    if uri.contains("draft-07") || uri.contains("draft-06") { Some(schema) } else { None }
 }
 
-/// Adapts the references within a schema to its position in the document. Returns `false` if one
-/// points elsewhere, because a tool that reads the document would fetch that URL.
-fn rebase(schema: &mut Value, position: &str) -> bool {
+/// A `$ref` is not a pointer into its own schema. A tool that reads the document might fetch it.
+struct ExternalReference;
+
+/// Adapts the references within a schema to its position in the document.
+fn rebase(schema: &mut Value, position: &str) -> Result<(), ExternalReference> {
     match schema {
-        Value::Array(items) => items.iter_mut().all(|item| rebase(item, position)),
-        Value::Object(fields) => fields.iter_mut().all(|(keyword, value)| {
-            let Some(target) = value.as_str().filter(|_| keyword == "$ref") else {
-                return rebase(value, position);
-            };
-            let pointer =
-                target.strip_prefix('#').filter(|it| it.is_empty() || it.starts_with('/'));
-            let Some(pointer) = pointer else { return false };
-            *value = Value::String(format!("{position}{pointer}"));
-            true
-        }),
-        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => true,
+        Value::Array(items) => {
+            for item in items {
+                rebase(item, position)?;
+            }
+        }
+        Value::Object(fields) => {
+            for (keyword, value) in fields {
+                if keyword == "$ref"
+                    && let Some(target) = value.as_str()
+                {
+                    let pointer = target
+                        .strip_prefix('#')
+                        .filter(|pointer| pointer.is_empty() || pointer.starts_with('/'))
+                        .ok_or(ExternalReference)?;
+                    *value = Value::String(format!("{position}{pointer}"));
+                } else {
+                    rebase(value, position)?;
+                }
+            }
+        }
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
     }
+    Ok(())
 }
 
 /// A name in the characters that AsyncAPI allows in a key. Different names get different keys.
 fn key_of(name: &str) -> String {
-    let escaped = name.bytes().map(|byte| match byte {
-        b'_' => "__".to_owned(),
-        b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' | b'.' | b'-' => char::from(byte).to_string(),
-        _ => format!("_{byte:02X}"),
-    });
-    escaped.collect()
+    name.bytes()
+        .map(|byte| match byte {
+            b'_' => "__".to_owned(),
+            b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' | b'.' | b'-' => char::from(byte).to_string(),
+            _ => format!("_{byte:02X}"),
+        })
+        .collect()
 }

@@ -62,18 +62,24 @@ impl Catalog {
         }
 
         announcements.sort_by_key(|it| it.last_day);
-        for StoredAnnouncement { announcement: it, last_day } in announcements {
-            let entry = types.entry(subject_of(&it.event_type, it.version)).or_default();
-            let kind = if it.is_command { "command" } else { "event" };
-            entry.announced = Some(Announced { name: it.event_type, version: it.version, kind });
+        for StoredAnnouncement { announcement, last_day } in announcements {
+            let entry = types
+                .entry(subject_of(&announcement.event_type, announcement.version))
+                .or_default();
+            let kind = if announcement.is_command { "command" } else { "event" };
+            entry.announced = Some(Announced {
+                name: announcement.event_type,
+                version: announcement.version,
+                kind,
+            });
 
             let day = jiff::Timestamp::from_millisecond(last_day.get()).unwrap_or_default();
-            let name = it.service;
-            let is_handler = it.is_handler;
+            let name = announcement.service;
+            let is_handler = announcement.is_handler;
             let last_seen = day.strftime("%Y-%m-%d").to_string();
-            let services = entry.topics.entry(it.topic.to_string()).or_default();
+            let services = entry.topics.entry(announcement.topic.to_string()).or_default();
             // A service has two announcements after the kind of its type has changed.
-            services.retain(|it| it.is_handler != is_handler || it.name != name);
+            services.retain(|service| service.is_handler != is_handler || service.name != name);
             services.push(Service { name, is_handler, last_seen });
         }
         for services in types.values_mut().flat_map(|it| it.topics.values_mut()) {
@@ -81,12 +87,18 @@ impl Catalog {
         }
 
         for (name, topic) in &topics {
-            let own = topic.setting("schema-subject");
-            let default = format!("{name}-value");
-            let subject = if own.is_empty() { default.as_str() } else { own };
-            let listed = topic.setting("event-types");
-            for (known, entry) in &mut types {
-                if known == subject || listed.split(',').any(|it| is_subject_of(known, it)) {
+            let configured_subject = topic.setting("schema-subject");
+            let default_subject = format!("{name}-value");
+            let topic_subject = if configured_subject.is_empty() {
+                default_subject.as_str()
+            } else {
+                configured_subject
+            };
+            let topic_types = topic.setting("event-types");
+            for (subject, entry) in &mut types {
+                if subject == topic_subject
+                    || topic_types.split(',').any(|it| is_subject_of(subject, it))
+                {
                     entry.topics.entry(name.clone()).or_default();
                 }
             }
@@ -106,7 +118,11 @@ impl EventType {
     /// The schema as JSON. `None` without a schema, and for Protobuf.
     pub(super) fn parsed_schema(&self) -> Option<Value> {
         let source = &self.schema.as_ref()?.schema.source;
-        serde_json::from_str(&source.text).ok().filter(|_| source.format != SchemaFormat::Protobuf)
+        if source.format == SchemaFormat::Protobuf {
+            return None;
+        }
+        // The registry has validated the text, but the catalogue may have omitted it.
+        serde_json::from_str(&source.text).ok()
     }
 }
 

@@ -28,49 +28,61 @@ pre { background: #8882; padding: 1rem; overflow: auto; }
 /// A part of the page. Its texts are not escaped yet.
 #[derive(Debug)]
 pub(super) enum Block {
-    /// The level, from 2, and the text.
-    Heading(usize, String),
+    /// The levels start at 2, below the title.
+    Heading {
+        level: usize,
+        text: String,
+    },
     Text(String),
-    /// The header and the rows.
-    Table(&'static [&'static str], Vec<Vec<String>>),
+    Table {
+        header: &'static [&'static str],
+        rows: Vec<Vec<String>>,
+    },
     Code(String),
 }
 
 pub(super) fn blocks(catalog: &Catalog) -> Vec<Block> {
-    let mut blocks = vec![Block::Heading(2, "Event types".to_owned())];
+    let mut blocks = vec![Block::Heading { level: 2, text: "Event types".to_owned() }];
     if catalog.types.is_empty() {
         let why = "No service has announced a type, and the registry has no schema.";
         blocks.push(Block::Text(why.to_owned()));
     }
 
-    let mut types_of = BTreeMap::<&str, Vec<&str>>::new();
+    let mut types_by_topic = BTreeMap::<&str, Vec<&str>>::new();
     for (subject, event_type) in &catalog.types {
-        blocks.push(Block::Heading(3, subject.clone()));
-        describe(event_type, &mut blocks);
+        blocks.push(Block::Heading { level: 3, text: subject.clone() });
+        add_type_blocks(event_type, &mut blocks);
         for topic in event_type.topics.keys() {
-            types_of.entry(topic).or_default().push(subject);
+            types_by_topic.entry(topic).or_default().push(subject);
         }
     }
 
     let rows = catalog.topics.iter().map(|(name, topic)| {
-        let types = types_of.get(name.as_str()).map(|types| types.join(", ")).unwrap_or_default();
-        let settings =
-            ["retention-time", "schema-validation"].map(|it| topic.setting(it).to_owned());
-        [name.clone(), types, topic.partitions.to_string()].into_iter().chain(settings).collect()
+        let types =
+            types_by_topic.get(name.as_str()).map(|types| types.join(", ")).unwrap_or_default();
+        vec![
+            name.clone(),
+            types,
+            topic.partitions.to_string(),
+            topic.setting("retention-time").to_owned(),
+            topic.setting("schema-validation").to_owned(),
+        ]
     });
-    blocks.push(Block::Heading(2, "Topics".to_owned()));
+    blocks.push(Block::Heading { level: 2, text: "Topics".to_owned() });
     let header = &["Topic", "Types", "Partitions", "Retention", "Validation"];
-    blocks.push(Block::Table(header, rows.collect()));
+    blocks.push(Block::Table { header, rows: rows.collect() });
     blocks
 }
 
-fn describe(event_type: &EventType, blocks: &mut Vec<Block>) {
+fn add_type_blocks(event_type: &EventType, blocks: &mut Vec<Block>) {
     let parsed = event_type.parsed_schema();
     if let Some(description) = parsed.as_ref().and_then(description_of) {
         blocks.push(Block::Text(description.to_owned()));
     }
     blocks.push(Block::Text(match &event_type.announced {
-        Some(it) => format!("Version {} of the {} {}.", it.version, it.kind, it.name),
+        Some(announced) => {
+            format!("Version {} of the {} {}.", announced.version, announced.kind, announced.name)
+        }
         None => "No service has announced this type.".to_owned(),
     }));
     if let Some(owner) = parsed.as_ref().and_then(owner_of) {
@@ -82,13 +94,18 @@ fn describe(event_type: &EventType, blocks: &mut Vec<Block>) {
         if services.is_empty() {
             rows.push(vec![topic.clone(), String::new(), String::new(), String::new()]);
         }
-        for it in services {
-            let role = if it.is_handler { "handler" } else { "publisher" };
-            rows.push(vec![topic.clone(), role.to_owned(), it.name.clone(), it.last_seen.clone()]);
+        for service in services {
+            let role = if service.is_handler { "handler" } else { "publisher" };
+            rows.push(vec![
+                topic.clone(),
+                role.to_owned(),
+                service.name.clone(),
+                service.last_seen.clone(),
+            ]);
         }
     }
     if !rows.is_empty() {
-        blocks.push(Block::Table(&["Topic", "Role", "Service", "Last announced"], rows));
+        blocks.push(Block::Table { header: &["Topic", "Role", "Service", "Last announced"], rows });
     }
 
     let Some(latest) = &event_type.schema else {
@@ -105,8 +122,8 @@ fn describe(event_type: &EventType, blocks: &mut Vec<Block>) {
 
     let mut text =
         format!("{format} schema {}, version {} of its subject.", version.id, version.version);
-    for it in &source.references {
-        text += &format!(" It refers to version {} of {}.", it.version, it.subject);
+    for reference in &source.references {
+        text += &format!(" It refers to version {} of {}.", reference.version, reference.subject);
     }
     blocks.push(Block::Text(text));
     blocks.push(Block::Code(parsed.map_or_else(|| source.text.clone(), |it| format!("{it:#}"))));
@@ -122,11 +139,11 @@ pub(super) fn markdown(title: &str, blocks: &[Block]) -> String {
     for block in blocks {
         page.push('\n');
         page += &match block {
-            Block::Heading(level, text) => {
+            Block::Heading { level, text } => {
                 format!("{} {}\n", "#".repeat(*level), escape_markdown(text))
             }
             Block::Text(text) => format!("{}\n", escape_markdown(text)),
-            Block::Table(header, rows) => {
+            Block::Table { header, rows } => {
                 let rows: String = rows.iter().map(|cells| row(cells)).collect();
                 format!("{}|{}\n{rows}", row(header), "---|".repeat(header.len()))
             }
@@ -152,14 +169,14 @@ pub(super) fn html(title: &str, blocks: &[Block]) -> String {
     let mut main = String::new();
     for (number, block) in blocks.iter().enumerate() {
         main += &match block {
-            Block::Heading(level, text) => {
+            Block::Heading { level, text } => {
                 let text = escape_html(text);
                 let label = if *level == 2 { format!("<b>{text}</b>") } else { text.clone() };
                 links += &format!("<a href=\"#s{number}\">{label}</a>\n");
                 format!("<h{level} id=\"s{number}\">{text}</h{level}>\n")
             }
             Block::Text(text) => format!("<p>{}</p>\n", escape_html(text)),
-            Block::Table(header, rows) => {
+            Block::Table { header, rows } => {
                 let rows: String = rows.iter().map(|cells| row("td", cells)).collect();
                 format!("<table>\n{}{rows}</table>\n", row("th", header))
             }
@@ -176,11 +193,11 @@ pub(super) fn html(title: &str, blocks: &[Block]) -> String {
 /// The text on one line, with no character that starts a link, a tag, a cell or emphasis.
 fn escape_markdown(text: &str) -> String {
     let mut escaped = String::new();
-    for it in text.trim().chars() {
-        if it.is_ascii_punctuation() && !".,-/'\"".contains(it) {
+    for character in text.trim().chars() {
+        if character.is_ascii_punctuation() && !".,-/'\"".contains(character) {
             escaped.push('\\');
         }
-        escaped.push(if it.is_control() { ' ' } else { it });
+        escaped.push(if character.is_control() { ' ' } else { character });
     }
     escaped
 }

@@ -8,13 +8,16 @@ use anyhow::Context;
 use quipu_client::Admin;
 use serde::Serialize;
 
-use super::plan::{Change, Plan, Planned, Refused, Step, plan};
+use super::plan::{Change, Plan, Planned, Refused, Step, Undeclared, plan};
 use super::quota_spec::QuotaSpec;
 use super::topology::Topology;
 use crate::args::{ApplyArgs, ExportArgs, Format, Global};
 use crate::confirm::confirm;
 use crate::exit::{FAILED, Failure};
 use crate::output;
+
+/// How many of the undeclared items a note names.
+const UNDECLARED_SHOWN_MAX: usize = 8;
 
 /// Exports the cluster's topology.
 pub(super) async fn export(
@@ -96,14 +99,15 @@ struct Item<'a> {
 pub(super) async fn apply(global: &Global, admin: &Admin, args: &ApplyArgs) -> anyhow::Result<()> {
     let topology = Topology::parse(&read(&args.file)?)
         .map_err(|error| Failure::usage(format!("{}: {error}", args.file.display())))?;
-    let plan = plan(admin, &topology, args.prune).await?;
+    let undeclared = if args.prune { Undeclared::Prune } else { Undeclared::Keep };
+    let plan = plan(admin, &topology, undeclared).await?;
     if global.output != Format::Json {
-        show(&plan)?;
+        print_plan(&plan)?;
     }
 
     let is_refused = !plan.refused.is_empty();
     if is_refused || args.dry_run || plan.changes.is_empty() {
-        report(global, args, &plan, &[])?;
+        print_json_report(global, args, &plan, &[])?;
         if is_refused {
             let count = plan.refused.len();
             let message =
@@ -117,17 +121,17 @@ pub(super) async fn apply(global: &Global, admin: &Admin, args: &ApplyArgs) -> a
     }
 
     confirm("apply", args.yes, &consequence(&plan))?;
-    let results = make(admin, &plan).await;
-    report(global, args, &plan, &results)?;
+    let results = apply_plan(admin, &plan).await;
+    print_json_report(global, args, &plan, &results)?;
 
-    let done = results.iter().filter(|result| matches!(result, Outcome::Done)).count();
-    if done == results.len() {
-        output::note(&format!("{done} changes made"));
+    let done_count = results.iter().filter(|result| matches!(result, Outcome::Done)).count();
+    if done_count == results.len() {
+        output::note(&format!("{done_count} changes made"));
         return Ok(());
     }
     let message = format!(
-        "{done} of {} changes made, the others failed or were skipped: completed changes remain \
-         in effect; fix the errors above and apply the file again",
+        "{done_count} of {} changes made, the others failed or were skipped: completed changes \
+         remain in effect; fix the errors above and apply the file again",
         results.len()
     );
     Err(Failure::with_code(FAILED, message))
@@ -143,7 +147,7 @@ pub(crate) fn read(file: &Path) -> anyhow::Result<String> {
     std::fs::read_to_string(file).with_context(|| format!("read {}", file.display()))
 }
 
-fn show(plan: &Plan) -> anyhow::Result<()> {
+fn print_plan(plan: &Plan) -> anyhow::Result<()> {
     for line in plan.changes.iter().flat_map(|planned| planned.change.lines()) {
         output::line(&line)?;
     }
@@ -154,9 +158,9 @@ fn show(plan: &Plan) -> anyhow::Result<()> {
     if plan.changes.is_empty() && plan.refused.is_empty() {
         output::note(&format!("no change: {} items are as declared", plan.unchanged));
     }
-    if !plan.others.is_empty() {
-        let first = plan.others[..plan.others.len().min(8)].join(", ");
-        let count = output::counted(plan.others.len(), "undeclared item");
+    if !plan.undeclared.is_empty() {
+        let first = plan.undeclared[..plan.undeclared.len().min(UNDECLARED_SHOWN_MAX)].join(", ");
+        let count = output::counted(plan.undeclared.len(), "undeclared item");
         output::note(&format!("keeping {count} that --prune would remove, including {first}"));
     }
     Ok(())
@@ -183,14 +187,14 @@ enum Outcome {
     Skipped,
 }
 
-async fn make(admin: &Admin, plan: &Plan) -> Vec<Outcome> {
+async fn apply_plan(admin: &Admin, plan: &Plan) -> Vec<Outcome> {
     let mut results: Vec<Outcome> = Vec::new();
-    for (number, Planned { change, step }) in plan.changes.iter().enumerate() {
+    for (index, Planned { change, step }) in plan.changes.iter().enumerate() {
         let has_failed = results.iter().any(|result| matches!(result, Outcome::Failed(_)));
         let result = if has_failed && step.deletes() {
             Outcome::Skipped
         } else {
-            match take(admin, step).await {
+            match apply_step(admin, step).await {
                 Ok(()) => Outcome::Done,
                 Err(error) => Outcome::Failed(error.to_string()),
             }
@@ -201,20 +205,22 @@ async fn make(admin: &Admin, plan: &Plan) -> Vec<Outcome> {
             Outcome::Failed(reason) => format!("failed: {reason}"),
             Outcome::Skipped => "skipped, because an earlier change failed".to_owned(),
         };
-        let place = number + 1;
+        let position = index + 1;
         let count = plan.changes.len();
         let Change { kind, name, action, .. } = change;
-        output::note(&format!("[{place}/{count}] {action} {kind} {name}: {message}"));
+        output::note(&format!("[{position}/{count}] {action} {kind} {name}: {message}"));
         results.push(result);
     }
     results
 }
 
-async fn take(admin: &Admin, step: &Step) -> quipu_client::Result<()> {
+async fn apply_step(admin: &Admin, step: &Step) -> quipu_client::Result<()> {
     match step {
         Step::SetPolicy(policy) => admin.set_policy(policy.clone()).await.map(drop),
         Step::CreateTopic(topic) => {
-            admin.create_topic(topic.clone()).await.map(|it| crate::topic::approval::warn(&it))
+            let description = admin.create_topic(topic.clone()).await?;
+            crate::topic::approval::warn(&description);
+            Ok(())
         }
         Step::ChangeTopic { name, replication, partitions, settings } => {
             if let Some(replicas) = replication {
@@ -228,11 +234,11 @@ async fn take(admin: &Admin, step: &Step) -> quipu_client::Result<()> {
                 None => Ok(()),
             }
         }
-        Step::CreateQueue(it) => admin.queues().declare(it.clone()).await.map(drop),
-        Step::ChangeQueue(it) => {
-            admin.queues().alter(&it.topic, &it.name, it.settings.clone()).await.map(drop)
+        Step::CreateQueue(queue) => admin.queues().declare(queue.clone()).await.map(drop),
+        Step::ChangeQueue(queue) => {
+            admin.queues().alter(&queue.topic, &queue.name, queue.settings.clone()).await.map(drop)
         }
-        Step::DeleteQueue(it) => admin.queues().delete(&it.topic, &it.name).await,
+        Step::DeleteQueue(queue) => admin.queues().delete(&queue.topic, &queue.name).await,
         Step::Access(change) => admin.change_access(vec![change.clone()]).await,
         Step::SetNameRule(rule) => admin.set_topic_name_rule(rule.as_deref()).await.map(drop),
         Step::SetAlias { name, topics, .. } => admin.set_alias(name, topics).await,
@@ -242,7 +248,8 @@ async fn take(admin: &Admin, step: &Step) -> quipu_client::Result<()> {
     }
 }
 
-fn report(
+/// Prints the report with `-o json`. `results` is empty if the plan was not applied.
+fn print_json_report(
     global: &Global,
     args: &ApplyArgs,
     plan: &Plan,
@@ -252,8 +259,8 @@ fn report(
         return Ok(());
     }
 
-    let changes = plan.changes.iter().enumerate().map(|(at, planned)| {
-        let (result, error) = match results.get(at) {
+    let changes = plan.changes.iter().enumerate().map(|(index, planned)| {
+        let (result, error) = match results.get(index) {
             None => ("planned", None),
             Some(Outcome::Done) => ("done", None),
             Some(Outcome::Failed(reason)) => ("failed", Some(reason.clone())),
@@ -267,7 +274,7 @@ fn report(
         is_dry_run: args.dry_run,
         is_changed: !plan.changes.is_empty() && !is_refused,
         unchanged: plan.unchanged,
-        others: plan.others.len(),
+        others: plan.undeclared.len(),
         changes: changes.collect(),
         refused: &plan.refused,
     })

@@ -15,8 +15,8 @@ pub(super) async fn run(
     admin: &Admin,
     watch: Option<String>,
 ) -> anyhow::Result<()> {
-    if let Some(every) = watch {
-        return top::repeat_every(&every, async || {
+    if let Some(interval) = watch {
+        return top::repeat_every(&interval, async || {
             // Problems are printed but do not end the watch.
             show(global, &Views::collect(admin, Observer::Command).await?).map(drop)
         })
@@ -36,10 +36,13 @@ fn show(global: &Global, views: &Views) -> anyhow::Result<usize> {
     // These are not counted as problems, because they must not block the restart of a node. A Kafka
     // port is opened on one node after another.
     for (node, view) in &views.responses {
-        let warnings = view.cluster.warnings.iter();
-        for it in warnings.filter(|it| matches!(it.kind, WarningKind::Restore | WarningKind::Kafka))
-        {
-            output::note(&format!("warning: node {node}: {}; {}", it.problem, it.advice));
+        for warning in &view.cluster.warnings {
+            if matches!(warning.kind, WarningKind::Restore | WarningKind::Kafka) {
+                output::note(&format!(
+                    "warning: node {node}: {}; {}",
+                    warning.problem, warning.advice
+                ));
+            }
         }
     }
 
@@ -61,17 +64,21 @@ fn show(global: &Global, views: &Views) -> anyhow::Result<usize> {
 /// problem that only some nodes report, often about themselves, is prefixed with the ids of those
 /// nodes. The nodes that only this command cannot reach follow.
 fn problems(views: &Views) -> Vec<String> {
-    let all = views.responses.len();
-    let told = views.reported_problems().into_iter();
-    let told = told.map(|(problem, by)| match by.len() {
-        count if count == all => problem.to_string(),
-        _ => format!("{}: {problem}", named("node", &by)),
-    });
+    let mut problems = Vec::new();
+    for (problem, reporters) in views.reported_problems() {
+        if reporters.len() == views.responses.len() {
+            problems.push(problem.to_string());
+        } else {
+            problems.push(format!("{}: {problem}", named("node", &reporters)));
+        }
+    }
 
-    let nodes = views.nodes().into_iter();
-    let out_of_reach =
-        nodes.filter_map(|it| Some(format!("node {} {}", it.node_id, views.out_of_reach(it)?)));
-    told.chain(out_of_reach).collect()
+    for node in views.nodes() {
+        if let Some(reason) = views.out_of_reach(node) {
+            problems.push(format!("node {} {reason}", node.node_id));
+        }
+    }
+    problems
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ mod queues;
 mod quotas;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 
 use quipu_client::queue::{NewQueue, Queue};
 use quipu_client::{AccessChange, Admin, NewTopic, Policy, TopicChange, TopicDescription};
@@ -16,6 +17,13 @@ use serde::Serialize;
 use self::queues::TopicState;
 use super::topology::{PolicySpec, TopicSpec, Topology, own_settings};
 
+/// What happens to the items and settings that the file does not list.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Undeclared {
+    Keep,
+    Prune,
+}
+
 /// The planned changes in execution order, and the items that cannot be applied.
 #[derive(Debug, Default)]
 pub(super) struct Plan {
@@ -24,7 +32,7 @@ pub(super) struct Plan {
     /// Number of declared items that already match the file.
     pub(super) unchanged: usize,
     /// The items and settings that the file does not list. They are kept.
-    pub(super) others: Vec<String>,
+    pub(super) undeclared: Vec<String>,
 }
 
 /// A change and the step that performs it.
@@ -39,9 +47,27 @@ pub(super) struct Planned {
 pub(super) struct Change {
     pub(super) kind: &'static str,
     pub(super) name: String,
-    /// `create`, `change` or `delete`.
-    pub(super) action: &'static str,
+    pub(super) action: Action,
     pub(super) details: Vec<Detail>,
+}
+
+/// What a change does to its item.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Action {
+    Create,
+    Change,
+    Delete,
+}
+
+impl fmt::Display for Action {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Create => "create",
+            Self::Change => "change",
+            Self::Delete => "delete",
+        })
+    }
 }
 
 /// One changed value.
@@ -119,7 +145,7 @@ const POLICY: &str = "policy";
 pub(super) async fn plan(
     admin: &Admin,
     topology: &Topology,
-    is_pruned: bool,
+    undeclared: Undeclared,
 ) -> quipu_client::Result<Plan> {
     let mut plan = Plan::default();
     let new_rule = plan.compare_name_rule(admin, topology).await?;
@@ -129,76 +155,112 @@ pub(super) async fn plan(
         policies.iter().map(|policy| (policy.pattern.as_str(), policy)).collect();
     for spec in &topology.policies {
         let present = policies.get(spec.pattern.as_str()).copied();
-        if !is_pruned && let Some(present) = present {
+        if undeclared == Undeclared::Keep
+            && let Some(present) = present
+        {
             plan.keep_settings(POLICY, &spec.pattern, present.config.keys(), &spec.config);
         }
-        let wanted = wanted_policy(spec, present, is_pruned);
-        let settled = admin.preview_set_policy(wanted).await;
-        plan.take(POLICY, &spec.pattern, settled, |policy| policy_change(present, policy))?;
+        let wanted = wanted_policy(spec, present, undeclared);
+        let preview = admin.preview_set_policy(wanted).await;
+        plan.add_preview(POLICY, &spec.pattern, preview, |policy| policy_change(present, policy))?;
     }
 
-    let changed = plan.changes.iter().flat_map(|planned| &planned.change.details);
-    let changed: BTreeSet<String> = changed.map(|detail| detail.key.clone()).collect();
+    let changed_policy_keys: BTreeSet<String> = plan
+        .changes
+        .iter()
+        .flat_map(|planned| &planned.change.details)
+        .map(|detail| detail.key.clone())
+        .collect();
     let topics = admin.list_topics().await?;
     let topics: BTreeMap<&str, &TopicDescription> =
         topics.iter().map(|topic| (topic.name.as_str(), topic)).collect();
-    let mut queues = Vec::new();
+    let mut queue_deletions = Vec::new();
     for spec in &topology.topics {
         let state = match topics.get(spec.name.as_str()) {
             None => {
                 let new = new_topic(spec);
-                let settled = match new_rule {
+                let preview = match new_rule {
                     Some(rule) => admin.preview_topic_under_rule(new.clone(), Some(rule)).await,
                     None => admin.create_topic(new.clone().validate_only()).await,
                 };
-                let mut config = settled.iter().flat_map(|made| &made.config);
-                let is_compacted =
-                    config.any(|it| it.key == "cleanup-policy" && it.value.contains("compact"));
-                plan.take(TOPIC, &spec.name, settled, |made| Some(creation(new, &made, &changed)))?;
+                let is_compacted = preview
+                    .iter()
+                    .flat_map(|description| &description.config)
+                    .any(|it| it.key == "cleanup-policy" && it.value.contains("compact"));
+                plan.add_preview(TOPIC, &spec.name, preview, |description| {
+                    Some(creation(new, &description, &changed_policy_keys))
+                })?;
                 TopicState::New { is_compacted }
             }
             Some(present) => {
-                plan.compare_topic(admin, spec, present, is_pruned).await?;
+                plan.compare_topic(admin, spec, present, undeclared).await?;
                 TopicState::Existing
             }
         };
-        queues.extend(plan.compare_queues(admin, spec, state, is_pruned).await?);
+        queue_deletions.extend(plan.compare_queues(admin, spec, state, undeclared).await?);
     }
 
     let existing = topics.keys().copied().collect();
-    plan.compare_aliases(admin, topology, existing, is_pruned).await?;
-    plan.compare_access(admin, topology, is_pruned).await?;
-    plan.compare_quotas(admin, topology, is_pruned).await?;
+    plan.compare_aliases(admin, topology, existing, undeclared).await?;
+    plan.compare_access(admin, topology, undeclared).await?;
+    plan.compare_quotas(admin, topology, undeclared).await?;
 
-    let declared: BTreeSet<&str> = topology.topics.iter().map(|it| it.name.as_str()).collect();
-    let kept: BTreeSet<&str> = topology.policies.iter().map(|it| it.pattern.as_str()).collect();
-    let topics = topics.values().filter(|topic| !declared.contains(topic.name.as_str()));
-    // `quipu flow apply` manages the stores of a flow, which hold its running instances.
-    let topics = topics.filter(|it| !it.is_store() || flows::of_topic(&it.name).is_none());
-    let topics = topics.map(|topic| deletion(TOPIC, &topic.name, Step::DeleteTopic));
-    let policies = policies.values().filter(|policy| !kept.contains(policy.pattern.as_str()));
-    let policies = policies.map(|policy| deletion(POLICY, &policy.pattern, Step::DeletePolicy));
-    plan.prune(queues.into_iter().chain(topics).chain(policies), is_pruned);
+    let declared_topics: BTreeSet<&str> =
+        topology.topics.iter().map(|it| it.name.as_str()).collect();
+    let topic_deletions = topics
+        .values()
+        .filter(|topic| !declared_topics.contains(topic.name.as_str()) && !is_flow_store(topic))
+        .map(|topic| deletion(TOPIC, &topic.name, Step::DeleteTopic));
+
+    let declared_patterns: BTreeSet<&str> =
+        topology.policies.iter().map(|it| it.pattern.as_str()).collect();
+    let policy_deletions = policies
+        .values()
+        .filter(|policy| !declared_patterns.contains(policy.pattern.as_str()))
+        .map(|policy| deletion(POLICY, &policy.pattern, Step::DeletePolicy));
+
+    plan.prune(
+        queue_deletions.into_iter().chain(topic_deletions).chain(policy_deletions),
+        undeclared,
+    );
     Ok(plan)
+}
+
+/// `quipu flow apply` manages the stores of a flow, which hold its running instances.
+fn is_flow_store(topic: &TopicDescription) -> bool {
+    topic.is_store() && flows::of_topic(&topic.name).is_some()
 }
 
 impl Plan {
     /// Adds the cluster's dry-run result for one item to the plan.
-    fn take<T>(
+    fn add_preview<T>(
         &mut self,
         kind: &'static str,
         name: &str,
-        settled: quipu_client::Result<T>,
+        preview: quipu_client::Result<T>,
         change: impl FnOnce(T) -> Option<Planned>,
     ) -> quipu_client::Result<()> {
-        match settled {
-            Ok(settled) => match change(settled) {
+        match preview {
+            Ok(preview) => match change(preview) {
                 Some(planned) => self.changes.push(planned),
                 None => self.unchanged += 1,
             },
-            Err(error) if error.is_unavailable() => return Err(error),
-            Err(error) => self.refuse(kind, name, error.to_string()),
+            Err(error) => self.add_failed_preview(kind, name, error)?,
         }
+        Ok(())
+    }
+
+    /// Refuses an item whose dry run has failed. Returns the error if the cluster is unavailable.
+    fn add_failed_preview(
+        &mut self,
+        kind: &'static str,
+        name: &str,
+        error: quipu_client::Error,
+    ) -> quipu_client::Result<()> {
+        if error.is_unavailable() {
+            return Err(error);
+        }
+        self.refuse(kind, name, error.to_string());
         Ok(())
     }
 
@@ -207,11 +269,11 @@ impl Plan {
     }
 
     /// Plans the deletions of undeclared items, or records that the items are kept.
-    fn prune(&mut self, deletions: impl Iterator<Item = Planned>, is_pruned: bool) {
-        if is_pruned {
+    fn prune(&mut self, deletions: impl Iterator<Item = Planned>, undeclared: Undeclared) {
+        if undeclared == Undeclared::Prune {
             self.changes.extend(deletions);
         } else {
-            self.others
+            self.undeclared
                 .extend(deletions.map(|it| format!("{} {}", it.change.kind, it.change.name)));
         }
     }
@@ -224,8 +286,8 @@ impl Plan {
         present: impl Iterator<Item = &'a String>,
         declared: &BTreeMap<String, String>,
     ) {
-        let kept = present.filter(|key| !declared.contains_key(*key));
-        self.others.extend(kept.map(|key| format!("{key} of {kind} {name}")));
+        let kept_keys = present.filter(|key| !declared.contains_key(*key));
+        self.undeclared.extend(kept_keys.map(|key| format!("{key} of {kind} {name}")));
     }
 
     async fn compare_topic(
@@ -233,52 +295,59 @@ impl Plan {
         admin: &Admin,
         spec: &TopicSpec,
         present: &TopicDescription,
-        is_pruned: bool,
+        undeclared: Undeclared,
     ) -> quipu_client::Result<()> {
-        let copies = spec.replication.filter(|wanted| *wanted != present.replication);
-        if let Some(wanted) = copies
-            && let Err(error) = admin.preview_set_replication(&spec.name, wanted).await
+        let mut counts = CountChanges::default();
+        if let Some(after) = spec.replication
+            && after != present.replication
         {
-            return self.take(TOPIC, &spec.name, Err(error), |()| None);
+            if let Err(error) = admin.preview_set_replication(&spec.name, after).await {
+                return self.add_failed_preview(TOPIC, &spec.name, error);
+            }
+            counts.replication = Some(CountChange { before: present.replication, after });
         }
-        let copies = copies.map(|wanted| (present.replication, wanted));
 
-        let grown = match spec.partitions {
-            Some(total) => admin.preview_add_partitions(&spec.name, total).await.map(Some),
-            None => Ok(None),
-        };
-        let grown = match grown {
-            Ok(grown) => grown.filter(|grown| grown.is_changed),
-            Err(error) => return self.take(TOPIC, &spec.name, Err(error), |()| None),
-        };
+        if let Some(after) = spec.partitions {
+            let growth = match admin.preview_add_partitions(&spec.name, after).await {
+                Ok(growth) => growth,
+                Err(error) => return self.add_failed_preview(TOPIC, &spec.name, error),
+            };
+            if growth.is_changed {
+                counts.partitions = Some(CountChange { before: growth.before, after });
+            }
+        }
 
-        let own = own_settings(present);
+        let current_settings = own_settings(present);
         let mut change = TopicChange::new(&spec.name);
         change.set.clone_from(&spec.config);
         change.validate_only = true;
-        if is_pruned {
-            let gone = own.keys().filter(|key| !spec.config.contains_key(*key));
-            change.reset = gone.cloned().collect();
+        if undeclared == Undeclared::Prune {
+            let undeclared_keys =
+                current_settings.keys().filter(|key| !spec.config.contains_key(*key));
+            change.reset = undeclared_keys.cloned().collect();
         } else {
-            self.keep_settings(TOPIC, &spec.name, own.keys(), &spec.config);
+            self.keep_settings(TOPIC, &spec.name, current_settings.keys(), &spec.config);
         }
-        let settled = if change.set.is_empty() && change.reset.is_empty() {
+        let preview = if change.set.is_empty() && change.reset.is_empty() {
             Ok(present.clone())
         } else {
             admin.alter_topic(change).await
         };
 
-        let growth = grown.map(|grown| (grown.before, spec.partitions.unwrap_or(grown.before)));
-        let numbers = Numbers { copies, growth };
-        self.take(TOPIC, &spec.name, settled, |after| topic_change(&own, &after, spec, numbers))
+        self.add_preview(TOPIC, &spec.name, preview, |after| {
+            topic_change(&current_settings, &after, spec, counts)
+        })
     }
 }
 
 /// The desired policy. Keys that the file does not list are kept, unless pruning is enabled.
-fn wanted_policy(spec: &PolicySpec, present: Option<&Policy>, is_pruned: bool) -> Policy {
-    let kept = present.filter(|_| !is_pruned).map(|policy| policy.config.clone());
+fn wanted_policy(spec: &PolicySpec, present: Option<&Policy>, undeclared: Undeclared) -> Policy {
     let mut policy = Policy::new(&spec.pattern);
-    policy.config = kept.unwrap_or_default();
+    if undeclared == Undeclared::Keep
+        && let Some(present) = present
+    {
+        policy.config.clone_from(&present.config);
+    }
     policy.config.extend(spec.config.clone());
     policy
 }
@@ -286,14 +355,18 @@ fn wanted_policy(spec: &PolicySpec, present: Option<&Policy>, is_pruned: bool) -
 fn policy_change(present: Option<&Policy>, after: Policy) -> Option<Planned> {
     let before = present.map(|policy| policy.config.clone()).unwrap_or_default();
     let details = differences(&before, &after.config);
-    let action = if present.is_none() { "create" } else { "change" };
-    let is_same = present.is_some() && details.is_empty();
+    if present.is_some() && details.is_empty() {
+        return None;
+    }
+
+    let action = if present.is_none() { Action::Create } else { Action::Change };
     let change = Change { kind: POLICY, name: after.pattern.clone(), action, details };
-    (!is_same).then_some(Planned { change, step: Step::SetPolicy(after) })
+    Some(Planned { change, step: Step::SetPolicy(after) })
 }
 
 fn new_topic(spec: &TopicSpec) -> NewTopic {
     let mut new = NewTopic::new(&spec.name);
+    // 0 leaves a count to the policies and the defaults.
     new.partitions = spec.partitions.unwrap_or(0);
     new.replication = spec.replication.unwrap_or(0);
     new.config.clone_from(&spec.config);
@@ -301,76 +374,95 @@ fn new_topic(spec: &TopicSpec) -> NewTopic {
 }
 
 /// Plans the creation of a topic. Its dry run did not see the file's changes of policies, whose
-/// keys are `changed`.
-fn creation(new: NewTopic, made: &TopicDescription, changed: &BTreeSet<String>) -> Planned {
+/// keys are `changed_policy_keys`.
+fn creation(
+    new: NewTopic,
+    description: &TopicDescription,
+    changed_policy_keys: &BTreeSet<String>,
+) -> Planned {
     let count = |key: &'static str, given: u32, previewed: String| {
-        let is_known = given > 0 || !changed.contains(key);
-        detail(
-            key,
-            None::<&str>,
-            Some(if is_known { previewed.as_str() } else { "(policy or default)" }),
-        )
+        let is_known = given > 0 || !changed_policy_keys.contains(key);
+        let after = if is_known { previewed } else { "(policy or default)".to_owned() };
+        Detail { key: key.to_owned(), before: None, after: Some(after) }
     };
 
-    let mut after = own_settings(made);
+    let mut after = own_settings(description);
     after.retain(|key, _| new.config.contains_key(key));
     let mut details = vec![
-        count("partitions", new.partitions, made.partitions.len().to_string()),
-        count("replication", new.replication, made.replication.to_string()),
+        count("partitions", new.partitions, description.partitions.len().to_string()),
+        count("replication", new.replication, description.replication.to_string()),
     ];
     details.extend(differences(&BTreeMap::new(), &after));
-    let change = Change { kind: TOPIC, name: new.name.clone(), action: "create", details };
+    let change = Change { kind: TOPIC, name: new.name.clone(), action: Action::Create, details };
     Planned { change, step: Step::CreateTopic(new) }
 }
 
-/// Changes to the replica and partition counts, each as (current, desired).
+/// The counts of a topic that differ from its declaration.
 #[derive(Clone, Copy, Debug, Default)]
-struct Numbers {
-    copies: Option<(u32, u32)>,
-    growth: Option<(u32, u32)>,
+struct CountChanges {
+    replication: Option<CountChange>,
+    partitions: Option<CountChange>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct CountChange {
+    before: u32,
+    after: u32,
 }
 
 fn topic_change(
-    own: &BTreeMap<String, String>,
+    current_settings: &BTreeMap<String, String>,
     after: &TopicDescription,
     spec: &TopicSpec,
-    Numbers { copies, growth }: Numbers,
+    CountChanges { replication, partitions }: CountChanges,
 ) -> Option<Planned> {
-    let settings = differences(own, &own_settings(after));
+    let settings = differences(current_settings, &own_settings(after));
     let mut change = TopicChange::new(&spec.name);
     for Detail { key, after, .. } in &settings {
         match after {
-            Some(value) => drop(change.set.insert(key.clone(), value.clone())),
+            Some(value) => {
+                change.set.insert(key.clone(), value.clone());
+            }
             None => change.reset.push(key.clone()),
         }
     }
 
     let step = Step::ChangeTopic {
         name: spec.name.clone(),
-        replication: copies.map(|(_, wanted)| wanted),
-        partitions: growth.map(|(_, total)| total),
-        settings: (!settings.is_empty()).then_some(change),
+        replication: replication.map(|count| count.after),
+        partitions: partitions.map(|count| count.after),
+        settings: if settings.is_empty() { None } else { Some(change) },
     };
 
-    let growth = growth.map(|(before, total)| detail("partitions", Some(before), Some(total)));
-    let copies = copies.map(|(before, wanted)| detail("replication", Some(before), Some(wanted)));
-    let details: Vec<Detail> = copies.into_iter().chain(growth).chain(settings).collect();
-    let is_same = details.is_empty();
-    let change = Change { kind: TOPIC, name: spec.name.clone(), action: "change", details };
-    (!is_same).then_some(Planned { change, step })
+    let mut details = Vec::new();
+    if let Some(count) = replication {
+        details.push(detail("replication", Some(count.before), Some(count.after)));
+    }
+    if let Some(count) = partitions {
+        details.push(detail("partitions", Some(count.before), Some(count.after)));
+    }
+    details.extend(settings);
+    if details.is_empty() {
+        return None;
+    }
+
+    let change = Change { kind: TOPIC, name: spec.name.clone(), action: Action::Change, details };
+    Some(Planned { change, step })
 }
 
 fn deletion(kind: &'static str, name: &str, step: fn(String) -> Step) -> Planned {
     let name = name.to_owned();
-    let change = Change { kind, name: name.clone(), action: "delete", details: Vec::new() };
+    let change = Change { kind, name: name.clone(), action: Action::Delete, details: Vec::new() };
     Planned { change, step: step(name) }
 }
 
 /// The values that differ, sorted by key.
 fn differences(before: &BTreeMap<String, String>, after: &BTreeMap<String, String>) -> Vec<Detail> {
     let keys: BTreeSet<&String> = before.keys().chain(after.keys()).collect();
-    let differ = keys.into_iter().filter(|key| before.get(*key) != after.get(*key));
-    differ.map(|key| detail(key, before.get(key), after.get(key))).collect()
+    keys.into_iter()
+        .filter(|key| before.get(*key) != after.get(*key))
+        .map(|key| detail(key, before.get(key), after.get(key)))
+        .collect()
 }
 
 fn detail(key: &str, before: Option<impl ToString>, after: Option<impl ToString>) -> Detail {
@@ -385,12 +477,13 @@ impl Change {
     /// Human-readable lines: `+` is added, `~` is changed, `-` is deleted.
     pub(super) fn lines(&self) -> Vec<String> {
         let sign = match self.action {
-            "create" => '+',
-            "delete" => '-',
-            _ => '~',
+            Action::Create => '+',
+            Action::Change => '~',
+            Action::Delete => '-',
         };
-        let lost = if sign == '-' && self.kind == TOPIC { ", with all its events" } else { "" };
-        let mut lines = vec![format!("{sign} {} {}{lost}", self.kind, self.name)];
+        let deletes_events = self.action == Action::Delete && self.kind == TOPIC;
+        let warning = if deletes_events { ", with all its events" } else { "" };
+        let mut lines = vec![format!("{sign} {} {}{warning}", self.kind, self.name)];
         lines.extend(self.details.iter().map(Detail::line));
         lines
     }
@@ -455,7 +548,7 @@ mod tests {
         let own = own_settings(&after);
         assert_eq!(own, config(&[("retention-time", "90d")]), "inherited settings are excluded");
         let spec = spec(Some(12), &[("retention-time", "90d")]);
-        assert!(topic_change(&own, &after, &spec, Numbers::default()).is_none());
+        assert!(topic_change(&own, &after, &spec, CountChanges::default()).is_none());
     }
 
     #[test]
@@ -463,8 +556,11 @@ mod tests {
         let own = config(&[("min-acks", "quorum"), ("retention-time", "7d"), ("same", "1")]);
         let after = described(&[("retention-time", "90d"), ("same", "1"), ("segment-time", "1h")]);
         let spec = spec(Some(12), &[]);
-        let numbers = Numbers { copies: Some((3, 5)), growth: Some((6, 12)) };
-        let planned = topic_change(&own, &after, &spec, numbers)
+        let counts = CountChanges {
+            replication: Some(CountChange { before: 3, after: 5 }),
+            partitions: Some(CountChange { before: 6, after: 12 }),
+        };
+        let planned = topic_change(&own, &after, &spec, counts)
             .expect("the topic differs from its declaration");
         assert_eq!(
             planned.change.lines(),
@@ -494,14 +590,14 @@ mod tests {
         present.config = config(&[("retention-time", "7d"), ("segment-time", "1h")]);
         let declared = config(&[("retention-time", "7d")]);
         let spec = PolicySpec { pattern: "*".to_owned(), config: declared };
-        let kept = wanted_policy(&spec, Some(&present), false);
+        let kept = wanted_policy(&spec, Some(&present), Undeclared::Keep);
         assert!(policy_change(Some(&present), kept).is_none());
-        let pruned = wanted_policy(&spec, Some(&present), true);
+        let pruned = wanted_policy(&spec, Some(&present), Undeclared::Prune);
         let planned = policy_change(Some(&present), pruned).expect("pruning removes a key");
         assert_eq!(planned.change.lines(), ["~ policy *", "    - segment-time 1h"]);
         let new = policy_change(None, Policy::new("*"))
             .expect("a new policy is a change even without settings");
-        assert_eq!(new.change.action, "create");
+        assert_eq!(new.change.action, Action::Create);
     }
 
     #[test]

@@ -9,16 +9,22 @@ use tokio::time::Instant;
 use crate::args::{Format, Global, ScaleArgs};
 use crate::confirm::confirm;
 use crate::exit::{self, Failure, UNAVAILABLE};
+use crate::waiting::Remaining;
 use crate::{connect, output, start_point, waiting};
 
 /// How long a refusal is retried after the cluster has come up, because some nodes start later.
 const START_WAIT: Duration = Duration::from_secs(30);
-const CHANGED: &str =
+const RETRY_PAUSE: Duration = Duration::from_secs(2);
+/// Lets the cluster decide how many shards move concurrently.
+const DEFAULT_CONCURRENCY: u32 = 0;
+const MEMBERS_CHANGED: &str =
     "the members changed in the meantime: repeat this command to see the new plan";
 
 pub(super) async fn run(global: &Global, args: ScaleArgs) -> anyhow::Result<()> {
-    let limit = args.timeout.as_deref().map(start_point::duration).transpose();
-    let limit = limit.context("--timeout")?.unwrap_or(Duration::MAX);
+    let timeout = match &args.timeout {
+        Some(text) => start_point::duration(text).context("--timeout")?,
+        None => Duration::MAX,
+    };
     let preview = ScaleRequest {
         addresses: args.addresses.iter().map(|address| address.trim().to_owned()).collect(),
         remove_only: args.remove_only,
@@ -27,31 +33,15 @@ pub(super) async fn run(global: &Global, args: ScaleArgs) -> anyhow::Result<()> 
         timeout_ms: 0,
     };
 
-    let ask = async || {
-        let admin = connect::client(global).await?.admin();
-        anyhow::Ok((admin.scale(preview.clone()).await?, admin))
-    };
-
-    let waits_for_start = args.timeout.is_some() && !args.remove_only && !args.if_reachable;
     let started = Instant::now();
-    let planned = within(limit, "the cluster did not respond", async {
-        let mut starting_until = started;
-        loop {
-            let error = match ask().await {
-                Err(error) if waits_for_start => error,
-                planned => return planned,
-            };
-            if exit::code_of(&error) == UNAVAILABLE {
-                starting_until = Instant::now() + START_WAIT;
-            } else if Instant::now() >= starting_until {
-                return Err(error);
-            }
-            output::note(&format!("waiting for the cluster: {error:#}"));
-            tokio::time::sleep(Duration::from_secs(2)).await;
+    let planning = async {
+        if args.timeout.is_some() && !args.remove_only && !args.if_reachable {
+            fetch_plan_when_started(global, &preview).await
+        } else {
+            fetch_plan(global, &preview).await
         }
-    });
-
-    let (plan, admin) = match planned.await {
+    };
+    let (plan, admin) = match with_timeout(timeout, "the cluster did not respond", planning).await {
         Err(error) if args.if_reachable && exit::code_of(&error) == UNAVAILABLE => {
             output::note(&format!("warning: the cluster was not scaled: {error:#}"));
             return Ok(());
@@ -59,7 +49,7 @@ pub(super) async fn run(global: &Global, args: ScaleArgs) -> anyhow::Result<()> 
         planned => planned?,
     };
 
-    let limit = limit.saturating_sub(started.elapsed());
+    let time_left = timeout.saturating_sub(started.elapsed());
     let steps = steps(&plan);
     if global.output == Format::Json {
         output::json(&plan)?;
@@ -71,11 +61,14 @@ pub(super) async fn run(global: &Global, args: ScaleArgs) -> anyhow::Result<()> 
     if steps.is_empty() {
         output::note("nothing to do");
     } else if !args.dry_run {
-        let what =
+        let effect =
             if plan.remove.is_empty() { "moves replicas" } else { "removes nodes permanently" };
-        confirm("scale", args.yes, what)?;
-        let late = "scaling is not complete: keep all nodes running, and repeat this command";
-        warnings = within(limit, late, apply(&admin, &preview, &plan)).await?.warnings;
+        confirm("scale", args.yes, effect)?;
+        let timeout_message =
+            "scaling is not complete: keep all nodes running, and repeat this command";
+        warnings = with_timeout(time_left, timeout_message, apply(&admin, &preview, &plan))
+            .await?
+            .warnings;
         output::note("scaling is complete: nodes that are not listed can be stopped");
     }
 
@@ -85,23 +78,61 @@ pub(super) async fn run(global: &Global, args: ScaleArgs) -> anyhow::Result<()> 
     Ok(())
 }
 
-async fn within<T>(
-    limit: Duration,
-    late: &str,
+async fn fetch_plan(global: &Global, preview: &ScaleRequest) -> anyhow::Result<(ScalePlan, Admin)> {
+    let admin = connect::client(global).await?.admin();
+    let plan = admin.scale(preview.clone()).await?;
+    Ok((plan, admin))
+}
+
+/// Like [`fetch_plan`], but retries while the cluster is unavailable and for [`START_WAIT`] after.
+async fn fetch_plan_when_started(
+    global: &Global,
+    preview: &ScaleRequest,
+) -> anyhow::Result<(ScalePlan, Admin)> {
+    let mut starting_until = Instant::now();
+    loop {
+        let error = match fetch_plan(global, preview).await {
+            Ok(planned) => return Ok(planned),
+            Err(error) => error,
+        };
+        if exit::code_of(&error) == UNAVAILABLE {
+            starting_until = Instant::now() + START_WAIT;
+        } else if Instant::now() >= starting_until {
+            return Err(error);
+        }
+        output::note(&format!("waiting for the cluster: {error:#}"));
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
+}
+
+async fn with_timeout<T>(
+    timeout: Duration,
+    timeout_message: &str,
     work: impl Future<Output = anyhow::Result<T>>,
 ) -> anyhow::Result<T> {
-    let late = |_| Failure::with_code(UNAVAILABLE, format!("--timeout has passed, and {late}"));
-    tokio::time::timeout(limit, work).await.map_err(late)?
+    tokio::time::timeout(timeout, work).await.map_err(|_| {
+        Failure::with_code(UNAVAILABLE, format!("--timeout has passed, and {timeout_message}"))
+    })?
 }
 
 fn steps(plan: &ScalePlan) -> Vec<String> {
-    let keep =
-        plan.keep.iter().map(|(node, at)| format!("stop decommissioning node {node} ({at})"));
-    let missing = plan.missing.iter().map(|at| format!("wait for a node to join at {at}"));
-    let remove = plan.remove.iter().map(|(node, at)| format!("remove node {node} ({at})"));
-    let pending = plan.pending.iter().map(|work| format!("wait: {work}"));
-    let rebalance = plan.needs_rebalance.then(|| "rebalance".to_owned());
-    keep.chain(missing).chain(remove).chain(pending).chain(rebalance).collect()
+    let mut steps = Vec::new();
+    for (node, address) in &plan.keep {
+        steps.push(format!("stop decommissioning node {node} ({address})"));
+    }
+    for address in &plan.missing {
+        steps.push(format!("wait for a node to join at {address}"));
+    }
+    for (node, address) in &plan.remove {
+        steps.push(format!("remove node {node} ({address})"));
+    }
+    for work in &plan.pending {
+        steps.push(format!("wait: {work}"));
+    }
+    if plan.needs_rebalance {
+        steps.push("rebalance".to_owned());
+    }
+    steps
 }
 
 /// Carries out a confirmed plan, and returns the final state. No change is repeated while it waits,
@@ -111,38 +142,52 @@ async fn apply(
     preview: &ScaleRequest,
     plan: &ScalePlan,
 ) -> anyhow::Result<ScalePlan> {
-    let ask = || admin.scale(preview.clone());
-    let change = async || {
-        let now = ask().await?;
-        ensure!(now.remove.keys().all(|node| plan.remove.contains_key(node)), CHANGED);
-        anyhow::Ok(admin.scale(ScaleRequest { validate_only: false, ..preview.clone() }).await?)
-    };
-    while !change().await?.missing.is_empty() {
-        waiting::wait_until_done(ask, |now| {
-            let count = now.missing.len();
-            let at = now.missing.join(", ");
-            let advice = "start one there, or see its log; a removed node must be restarted";
-            (count > 0).then(|| (count, format!("no node has joined at {at}: {advice}")))
-        })
-        .await?;
+    loop {
+        let current = admin.scale(preview.clone()).await?;
+        let is_confirmed = current.remove.keys().all(|node| plan.remove.contains_key(node));
+        ensure!(is_confirmed, MEMBERS_CHANGED);
+
+        let applied = admin.scale(ScaleRequest { validate_only: false, ..preview.clone() }).await?;
+        if applied.missing.is_empty() {
+            break;
+        }
+        waiting::wait_until_done(|| admin.scale(preview.clone()), missing_nodes).await?;
     }
 
-    let is_overruled = |now: &ScalePlan| now.remove.len() + now.keep.len() + now.missing.len() > 0;
-    let settle = async || {
-        waiting::wait_until_done(ask, |now| {
-            let report = [&now.pending[..], &now.warnings].concat().join("; ");
-            (!now.pending.is_empty() && !is_overruled(now)).then_some((now.pending.len(), report))
-        })
-        .await?;
-        let now = ask().await?;
-        ensure!(!is_overruled(&now), CHANGED);
-        anyhow::Ok(now)
-    };
-
-    let settled = settle().await?;
-    if !settled.needs_rebalance {
-        return Ok(settled);
+    let current = wait_for_pending_work(admin, preview).await?;
+    if !current.needs_rebalance {
+        return Ok(current);
     }
-    admin.rebalance(0).await?;
-    settle().await
+    admin.rebalance(DEFAULT_CONCURRENCY).await?;
+    wait_for_pending_work(admin, preview).await
+}
+
+async fn wait_for_pending_work(admin: &Admin, preview: &ScaleRequest) -> anyhow::Result<ScalePlan> {
+    waiting::wait_until_done(|| admin.scale(preview.clone()), pending_work).await?;
+    let current = admin.scale(preview.clone()).await?;
+    ensure!(!is_overruled(&current), MEMBERS_CHANGED);
+    Ok(current)
+}
+
+fn missing_nodes(plan: &ScalePlan) -> Option<Remaining> {
+    if plan.missing.is_empty() {
+        return None;
+    }
+    let addresses = plan.missing.join(", ");
+    let advice = "start one there, or see its log; a removed node must be restarted";
+    let message = format!("no node has joined at {addresses}: {advice}");
+    Some(Remaining { count: plan.missing.len(), message })
+}
+
+fn pending_work(plan: &ScalePlan) -> Option<Remaining> {
+    if plan.pending.is_empty() || is_overruled(plan) {
+        return None;
+    }
+    let message = [&plan.pending[..], &plan.warnings].concat().join("; ");
+    Some(Remaining { count: plan.pending.len(), message })
+}
+
+/// Whether an applied list needs changes again, because another command changed the members.
+fn is_overruled(plan: &ScalePlan) -> bool {
+    !plan.remove.is_empty() || !plan.keep.is_empty() || !plan.missing.is_empty()
 }

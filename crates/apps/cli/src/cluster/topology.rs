@@ -1,5 +1,5 @@
-//! The topology file, which declares a cluster's topics, policies, roles and users. This is the only module that
-//! uses YAML.
+//! The topology file, which declares a cluster's topics, policies, roles and users. This is the
+//! only module that uses YAML.
 
 mod issuers;
 
@@ -55,7 +55,7 @@ pub(super) struct Topology {
     pub(super) groups: Option<Vec<UserGroupSpec>>,
 }
 
-/// An alias with all its topics, the written one last.
+/// An alias with all its topics. Publishers write to the last one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct AliasSpec {
@@ -168,15 +168,17 @@ pub(super) enum InvalidTopology {
 
 impl From<serde_saphyr::Error> for InvalidTopology {
     fn from(error: serde_saphyr::Error) -> Self {
-        let at = error.location().map(|at| format!("line {}, column {}", at.line(), at.column()));
-        let at = at.unwrap_or_default();
+        let location = error
+            .location()
+            .map(|at| format!("line {}, column {}", at.line(), at.column()))
+            .unwrap_or_default();
         // Drop the source excerpt, so that the message is one line like every other error. Show the
         // location first, and only once.
-        let reason =
+        let message =
             error.without_snippet().render_with_formatter(&serde_saphyr::UserMessageFormatter);
-        let reason = reason.lines().next().unwrap_or_default();
-        let reason = reason.strip_suffix(&format!(" at {at}")).unwrap_or(reason).to_owned();
-        let at = if at.is_empty() { at } else { format!("{at}: ") };
+        let line = message.lines().next().unwrap_or_default();
+        let reason = line.strip_suffix(&format!(" at {location}")).unwrap_or(line).to_owned();
+        let at = if location.is_empty() { location } else { format!("{location}: ") };
         Self::Syntax { at, reason }
     }
 }
@@ -189,24 +191,24 @@ impl Topology {
         }
 
         let text = quipu_client::framework::trim_yaml(text);
-        let any: AnyVersion = serde_saphyr::from_str(text)?;
-        match any.api_version {
+        let header: AnyVersion = serde_saphyr::from_str(text)?;
+        match header.api_version {
             Some(found) if found == API_VERSION => {}
             Some(found) => return Err(InvalidTopology::Version { found }),
             None => return Err(InvalidTopology::NoVersion),
         }
 
         let topology: Self = serde_saphyr::from_str(text)?;
-        once("topic", topology.topics.iter().map(|topic| &topic.name))?;
+        ensure_unique("topic", topology.topics.iter().map(|topic| &topic.name))?;
         for topic in &topology.topics {
-            once("queue", topic.queues.iter().flatten().map(|queue| &queue.name))?;
+            ensure_unique("queue", topic.queues.iter().flatten().map(|queue| &queue.name))?;
         }
-        once("policy", topology.policies.iter().map(|policy| &policy.pattern))?;
-        once("alias", topology.aliases.iter().flatten().map(|alias| &alias.name))?;
-        once("role", topology.roles.iter().flatten().map(|role| &role.name))?;
-        once("user", topology.users.iter().flatten().map(|user| &user.name))?;
-        once("issuer", topology.issuers.iter().flatten().map(|issuer| &issuer.name))?;
-        once("user group", topology.groups.iter().flatten().map(|group| &group.name))?;
+        ensure_unique("policy", topology.policies.iter().map(|policy| &policy.pattern))?;
+        ensure_unique("alias", topology.aliases.iter().flatten().map(|alias| &alias.name))?;
+        ensure_unique("role", topology.roles.iter().flatten().map(|role| &role.name))?;
+        ensure_unique("user", topology.users.iter().flatten().map(|user| &user.name))?;
+        ensure_unique("issuer", topology.issuers.iter().flatten().map(|issuer| &issuer.name))?;
+        ensure_unique("user group", topology.groups.iter().flatten().map(|group| &group.name))?;
         Ok(topology)
     }
 
@@ -231,8 +233,8 @@ impl Topology {
             .collect::<anyhow::Result<Vec<_>>>()?;
         topics.sort_by(|a, b| a.name.cmp(&b.name));
 
-        let policies = policies.iter();
         let mut policies: Vec<PolicySpec> = policies
+            .iter()
             .map(|it| PolicySpec { pattern: it.pattern.clone(), config: it.config.clone() })
             .collect();
         policies.sort_by(|a, b| a.pattern.cmp(&b.pattern));
@@ -244,8 +246,8 @@ impl Topology {
         let defaults = QueueSettings::default().to_map();
         for Queue { topic, name, settings: mut config, .. } in queues {
             config.retain(|key, value| defaults.get(key) != Some(&*value));
-            if let Ok(at) = self.topics.binary_search_by(|it| it.name.cmp(&topic)) {
-                self.topics[at].queues.get_or_insert_default().push(QueueSpec { name, config });
+            if let Ok(index) = self.topics.binary_search_by(|it| it.name.cmp(&topic)) {
+                self.topics[index].queues.get_or_insert_default().push(QueueSpec { name, config });
             }
         }
         self
@@ -255,40 +257,48 @@ impl Topology {
     pub(super) fn with_names(self, Names { topic_name_rule, aliases }: Names) -> Self {
         let aliases: Vec<_> =
             aliases.into_iter().map(|Alias { name, topics }| AliasSpec { name, topics }).collect();
-        Self { topic_name_rule, aliases: Some(aliases).filter(|it| !it.is_empty()), ..self }
+        Self { topic_name_rule, aliases: non_empty(aliases), ..self }
     }
 
     /// Adds the issuers and user groups of a cluster, if it has any.
     pub(super) fn with_issuers(self, (issuers, groups): (Vec<Issuer>, Vec<UserGroup>)) -> Self {
         Self {
-            issuers: (!issuers.is_empty()).then(|| issuers.into_iter().map(Into::into).collect()),
-            groups: (!groups.is_empty()).then(|| groups.into_iter().map(Into::into).collect()),
+            issuers: non_empty(issuers.into_iter().map(IssuerSpec::from).collect()),
+            groups: non_empty(groups.into_iter().map(UserGroupSpec::from).collect()),
             ..self
         }
     }
 
     /// Adds the roles and users of a cluster, if it has any.
     pub(super) fn with_access(self, roles: Vec<Role>, users: Vec<User>) -> Self {
-        let roles = roles.into_iter().filter(|role| !role.is_built_in);
-        let roles: Vec<_> =
-            roles.map(|Role { name, allow, deny, .. }| RoleSpec { name, allow, deny }).collect();
-        let spec = |User { name, roles, is_disabled }| UserSpec { name, roles, is_disabled };
-        let users: Vec<_> = users.into_iter().map(spec).collect();
-        Self {
-            roles: Some(roles).filter(|it| !it.is_empty()),
-            users: Some(users).filter(|it| !it.is_empty()),
-            ..self
-        }
+        let roles: Vec<_> = roles
+            .into_iter()
+            .filter(|role| !role.is_built_in)
+            .map(|Role { name, allow, deny, .. }| RoleSpec { name, allow, deny })
+            .collect();
+        let users: Vec<_> = users
+            .into_iter()
+            .map(|User { name, roles, is_disabled }| UserSpec { name, roles, is_disabled })
+            .collect();
+        Self { roles: non_empty(roles), users: non_empty(users), ..self }
     }
+}
+
+fn non_empty<T>(items: Vec<T>) -> Option<Vec<T>> {
+    if items.is_empty() { None } else { Some(items) }
 }
 
 /// The settings of a topic that come from neither a policy nor the defaults.
 pub(super) fn own_settings(topic: &TopicDescription) -> BTreeMap<String, String> {
-    let own = topic.config.iter().filter(|entry| !entry.is_default && entry.policy.is_none());
-    own.map(|entry| (entry.key.clone(), entry.value.clone())).collect()
+    topic
+        .config
+        .iter()
+        .filter(|entry| !entry.is_default && entry.policy.is_none())
+        .map(|entry| (entry.key.clone(), entry.value.clone()))
+        .collect()
 }
 
-fn once<'a>(
+fn ensure_unique<'a>(
     kind: &'static str,
     names: impl Iterator<Item = &'a String>,
 ) -> Result<(), InvalidTopology> {

@@ -10,46 +10,48 @@ use crate::exit::{Failure, NOT_FOUND};
 pub(super) struct Readers<'a> {
     readers: quipu_worker::Readers<'a>,
     /// The number of dead letters that stay open, by reason.
-    waiting: BTreeMap<String, usize>,
+    open_by_reason: BTreeMap<String, usize>,
     /// What to do about them.
     hints: BTreeSet<&'static str>,
 }
 
 impl<'a> Readers<'a> {
     pub(super) fn new(readers: quipu_worker::Readers<'a>) -> Self {
-        Self { readers, waiting: BTreeMap::new(), hints: BTreeSet::new() }
+        Self { readers, open_by_reason: BTreeMap::new(), hints: BTreeSet::new() }
     }
 
-    /// Returns the dead letters whose events a consumer would handle.
+    /// Returns the dead letters whose events a consumer would handle. The others count as open.
     pub(super) async fn with_reader(
         &mut self,
         letters: &[DeadLetter],
     ) -> anyhow::Result<Vec<DeadLetter>> {
-        let mut read = Vec::new();
+        let mut deliverable = Vec::new();
         for letter in letters {
             match self.readers.why_unread(letter).await? {
-                None => read.push(letter.clone()),
+                None => deliverable.push(letter.clone()),
                 Some(why) => {
-                    *self.waiting.entry(why.to_string()).or_default() += 1;
+                    *self.open_by_reason.entry(why.to_string()).or_default() += 1;
                     self.hints.insert(hint(&why));
                 }
             }
         }
-        Ok(read)
+        Ok(deliverable)
     }
 
     /// The number of dead letters that stay open.
-    pub(super) fn waiting(&self) -> usize {
-        self.waiting.values().sum()
+    pub(super) fn open_count(&self) -> usize {
+        self.open_by_reason.values().sum()
     }
 
     /// Returns an error that says how many dead letters stay open and why, if there are any.
     pub(super) fn fail_if_any_left(&self) -> anyhow::Result<()> {
-        if self.waiting.is_empty() {
+        if self.open_by_reason.is_empty() {
             return Ok(());
         }
-        let reasons = self.waiting.iter();
-        let reasons = reasons.map(|(why, count)| format!("{count} dead letters stay open: {why}"));
+        let reasons = self
+            .open_by_reason
+            .iter()
+            .map(|(why, count)| format!("{count} dead letters stay open: {why}"));
         let hints: Vec<&str> = self.hints.iter().copied().collect();
         let text = format!("{}. {}", reasons.collect::<Vec<_>>().join("; "), hints.join(". "));
         Err(Failure::with_code(NOT_FOUND, text))

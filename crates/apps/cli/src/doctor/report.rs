@@ -48,9 +48,9 @@ fn summarized(findings: &[Finding]) -> Vec<Finding> {
         if *count <= GROUPS_LISTED_MAX || !(is_queue || groups::KINDS.contains(&finding.kind)) {
             shown.push(finding.clone());
         } else if *count == GROUPS_LISTED_MAX + 1 {
-            let all = findings.iter().filter(|other| key(other) == key(finding)).count();
+            let total = findings.iter().filter(|other| key(other) == key(finding)).count();
             let noun = if is_queue { "more queue" } else { "more group" };
-            let place = Place::Other(output::counted(all - GROUPS_LISTED_MAX, noun));
+            let place = Place::Other(output::counted(total - GROUPS_LISTED_MAX, noun));
             let what = "the same finding; -o json lists all of them".to_owned();
             shown.push(Finding { place, what, ..finding.clone() });
         }
@@ -63,11 +63,9 @@ fn summarized(findings: &[Finding]) -> Vec<Finding> {
 fn lines(findings: &[Finding]) -> Vec<String> {
     let mut lines = Vec::new();
     for alike in findings.chunk_by(|one, next| one.advice == next.advice) {
-        let wrong = |finding: &Finding| {
-            let Finding { severity, place, what, .. } = finding;
-            format!("{:<8} {place}: {what}", severity.word())
-        };
-        lines.extend(alike.iter().map(wrong));
+        for Finding { severity, place, what, .. } in alike {
+            lines.push(format!("{:<8} {place}: {what}", severity.word()));
+        }
         lines.push(format!("         -> {}", alike[0].advice));
     }
     lines

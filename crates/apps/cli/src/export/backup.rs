@@ -29,9 +29,9 @@ pub(super) async fn export(
     until: End,
     out: &mut dyn Write,
 ) -> anyhow::Result<Counts> {
-    let at = backup::at(args.at.as_deref())?;
+    let at = backup::parse_at(args.at.as_deref())?;
     let repository = backup::open(location, args.cluster).await?;
-    let search = newest_with(&repository, &args.topic, at);
+    let search = newest_backup_with(&repository, &args.topic, at);
     let mut manifest = Bar::count("finding the topic").during(search).await?;
     manifest.topics.retain(|it| it.name == args.topic);
     repository.end_transactions(&mut manifest)?;
@@ -46,7 +46,7 @@ pub(super) async fn export(
     let windows =
         Vec::from_iter(topic.partitions.iter().map(|it| Window::new(it, from, until, now)));
     for window in &windows {
-        writer.expect(window.offsets.end.saturating_sub(window.offsets.start));
+        writer.expect_records(window.offsets.end.saturating_sub(window.offsets.start));
     }
 
     for ((id, saved), mut window) in topic.ids().zip(&topic.partitions).zip(windows) {
@@ -56,19 +56,23 @@ pub(super) async fn export(
         while !window.offsets.is_empty()
             && let Some(batch) = reader.next().await?
         {
-            let records = decoded(&batch).unwrap_or_else(|why| {
-                let base = batch.header().base_offset;
-                writer.skip(&format!("the batch at {name}/{partition}@{base}: {why}"));
-                Vec::new()
-            });
+            let records = match decode(&batch) {
+                Ok(records) => records,
+                Err(why) => {
+                    let base = batch.header().base_offset;
+                    writer.skip_batch(&format!("the batch at {name}/{partition}@{base}: {why}"));
+                    continue;
+                }
+            };
 
             for (offset, record::Record { timestamp, key, value, headers }) in records {
                 let topic = name.clone();
                 let offset = offset.get();
-                if window.admits(offset, timestamp) {
+                let is_exported = window.advance(offset, timestamp);
+                if is_exported {
                     let record =
                         Record { topic, partition, offset, timestamp, key, value, headers };
-                    writer.record(&record, async |key| schema(&manifest, key)).await?;
+                    writer.write_record(&record, async |key| schema(&manifest, key)).await?;
                 }
             }
         }
@@ -76,7 +80,7 @@ pub(super) async fn export(
     writer.finish()
 }
 
-async fn newest_with(
+async fn newest_backup_with(
     repository: &Repository,
     topic: &str,
     at: Option<TimestampMs>,
@@ -97,23 +101,29 @@ async fn newest_with(
     Err(Failure::with_code(NOT_FOUND, why))
 }
 
-fn decoded(batch: &ValidatedBatch) -> anyhow::Result<Vec<(Offset, record::Record)>> {
+fn decode(batch: &ValidatedBatch) -> anyhow::Result<Vec<(Offset, record::Record)>> {
     Ok(quipu_compression::records(batch, DECOMPRESSED_BYTES_MAX)?.collect::<Result<_, _>>()?)
 }
 
 fn schema(manifest: &Manifest, key: SchemaKey) -> anyhow::Result<Option<Schema>> {
-    let found = manifest.schemas.iter().find(|it| match key {
-        SchemaKey::Id(id) => it.id == id,
-        SchemaKey::Guid(guid) => it.guid.parse().ok() == Some(SchemaGuid::from_bytes(guid)),
+    let found = manifest.schemas.iter().find(|schema| match key {
+        SchemaKey::Id(id) => schema.id == id,
+        SchemaKey::Guid(guid) => schema.guid.parse().ok() == Some(SchemaGuid::from_bytes(guid)),
     });
-    let Some(it) = found.cloned() else { return Ok(None) };
-    Ok(Some(Schema { id: Some(it.id), guid: it.guid.parse()?, format: it.format, text: it.text }))
+    let Some(schema) = found.cloned() else { return Ok(None) };
+    Ok(Some(Schema {
+        id: Some(schema.id),
+        guid: schema.guid.parse()?,
+        format: schema.format,
+        text: schema.text,
+    }))
 }
 
 /// What remains to be exported of a partition. As in a cluster, a time stands for the first record at
 /// or after it.
 struct Window {
     offsets: Range<u64>,
+    /// The time at which the export starts, until a record has reached it.
     from: Option<TimestampMs>,
     until: Option<TimestampMs>,
 }
@@ -142,7 +152,7 @@ impl Window {
     }
 
     /// Advances past a record, and returns whether it is exported.
-    fn admits(&mut self, offset: u64, timestamp: TimestampMs) -> bool {
+    fn advance(&mut self, offset: u64, timestamp: TimestampMs) -> bool {
         if offset < self.offsets.start {
             return false;
         }
@@ -150,7 +160,9 @@ impl Window {
         if self.until.is_some_and(|until| timestamp >= until) {
             self.offsets.end = self.offsets.end.min(offset);
         }
-        self.from = self.from.filter(|from| timestamp < *from);
+        if self.from.is_some_and(|from| timestamp >= from) {
+            self.from = None;
+        }
         self.from.is_none() && offset < self.offsets.end
     }
 }

@@ -25,7 +25,7 @@ pub(crate) enum Control {
 /// A schema that the following records name.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Schema {
-    /// `None` if they name it by its GUID, so that its id does not matter.
+    /// `None` if the records name the schema by its GUID, so that its id does not matter.
     pub(crate) id: Option<u32>,
     pub(crate) guid: SchemaGuid,
     pub(crate) format: String,
@@ -42,6 +42,7 @@ pub enum Item {
 /// Reads an export, and checks that it is complete.
 pub struct Reader<R> {
     input: R,
+    /// The line that was read last.
     text: Vec<u8>,
     records: u64,
     /// The number of the line that was read last, from 1.
@@ -54,7 +55,7 @@ impl<R: BufRead> Reader<R> {
     /// Reads the first line.
     pub fn new(input: R) -> anyhow::Result<Self> {
         let mut reader = Self { input, text: Vec::new(), records: 0, line: 0, partitions: 0 };
-        reader.advance()?;
+        reader.read_line()?;
         match serde_json::from_slice(&reader.text) {
             Ok(Control::Export { version: VERSION, partitions, .. }) => {
                 Ok(Self { partitions, ..reader })
@@ -72,7 +73,7 @@ impl<R: BufRead> Reader<R> {
 
     /// The next item, or `None` at the last line.
     pub fn read(&mut self) -> anyhow::Result<Option<Item>> {
-        self.advance()?;
+        self.read_line()?;
         self.parse().with_context(|| format!("line {}", self.line))
     }
 
@@ -89,19 +90,22 @@ impl<R: BufRead> Reader<R> {
                      the count if you have edited the file",
                     self.records
                 );
-                while self.advance()? {
+                while self.read_line()? {
                     let is_blank = self.text.trim_ascii().is_empty();
                     ensure!(is_blank, "text follows the end: import each export by itself");
                 }
                 Ok(None)
             }
+            // Any other line must be a record.
             Err(_) => {
                 ensure!(
                     self.text.ends_with(b"\n"),
                     "the file is cut short: copy or export it again"
                 );
                 let draft = Draft::parse(self.text.trim_ascii_end())?;
-                if let Some(index) = draft.partition.filter(|it| *it >= self.partitions) {
+                if let Some(index) = draft.partition
+                    && index >= self.partitions
+                {
                     bail!("partition {index} is not among the {} of line 1", self.partitions);
                 }
 
@@ -111,8 +115,8 @@ impl<R: BufRead> Reader<R> {
         }
     }
 
-    /// Returns whether there was another line.
-    fn advance(&mut self) -> anyhow::Result<bool> {
+    /// Reads the next line into `text`. Returns `false` at the end of the file.
+    fn read_line(&mut self) -> anyhow::Result<bool> {
         self.text.clear();
         let mut limited = self.input.by_ref().take(LINE_BYTES_MAX as u64 + 1);
         let bytes = limited.read_until(b'\n', &mut self.text)?;

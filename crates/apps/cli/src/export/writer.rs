@@ -13,13 +13,13 @@ use serde::Serialize;
 use super::file::{Control, Schema, VERSION};
 use crate::{output, subscribe};
 
-/// Arbitrary bytes can look like any number of schema ids.
+/// Bounds the cache of failed lookups, because arbitrary bytes can look like schema ids.
 const UNKNOWN_SCHEMAS_MAX: usize = 100_000;
 
 pub(super) struct Writer<'a> {
     out: BufWriter<&'a mut dyn Write>,
-    written: HashSet<SchemaKey>,
-    unknown: HashSet<SchemaKey>,
+    written_schemas: HashSet<SchemaKey>,
+    unknown_schemas: HashSet<SchemaKey>,
     bar: ProgressBar,
     counts: Counts,
 }
@@ -40,36 +40,46 @@ impl<'a> Writer<'a> {
             ProgressStyle::with_template("{bar:30} {human_pos}/{human_len} records  {eta}")?;
         let mut writer = Self {
             out: BufWriter::with_capacity(1 << 16, out),
-            written: HashSet::new(),
-            unknown: HashSet::new(),
+            written_schemas: HashSet::new(),
+            unknown_schemas: HashSet::new(),
             bar: ProgressBar::new(0).with_style(style).with_finish(ProgressFinish::AndClear),
             counts: Counts::default(),
         };
-        writer.line(&Control::Export { version: VERSION, topic: topic.to_owned(), partitions })?;
+        writer.write_line(&Control::Export {
+            version: VERSION,
+            topic: topic.to_owned(),
+            partitions,
+        })?;
         Ok(writer)
     }
 
     /// Adds an estimate of the coming records to the progress bar.
-    pub(super) fn expect(&self, records: u64) {
+    pub(super) fn expect_records(&self, records: u64) {
         self.bar.inc_length(records);
     }
 
     /// Writes a record, after the schemas that it is the first to name.
-    pub(super) async fn record(
+    pub(super) async fn write_record(
         &mut self,
         record: &Record,
-        find: impl AsyncFn(SchemaKey) -> anyhow::Result<Option<Schema>>,
+        find_schema: impl AsyncFn(SchemaKey) -> anyhow::Result<Option<Schema>>,
     ) -> anyhow::Result<()> {
         for key in schemas_of(record) {
-            if self.written.contains(&key) || self.unknown.contains(&key) {
+            if self.written_schemas.contains(&key) || self.unknown_schemas.contains(&key) {
                 continue;
             }
-            if let Some(schema) = find(key).await? {
-                let id = schema.id.filter(|_| matches!(key, SchemaKey::Id(_)));
-                self.line(&Control::Schema(Schema { id, ..schema }))?;
-                self.written.insert(key);
-            } else if self.unknown.insert(key) && self.unknown.len() > UNKNOWN_SCHEMAS_MAX {
-                self.unknown.clear();
+            if let Some(schema) = find_schema(key).await? {
+                let id = match key {
+                    SchemaKey::Id(_) => schema.id,
+                    SchemaKey::Guid(_) => None,
+                };
+                self.write_line(&Control::Schema(Schema { id, ..schema }))?;
+                self.written_schemas.insert(key);
+            } else {
+                self.unknown_schemas.insert(key);
+                if self.unknown_schemas.len() > UNKNOWN_SCHEMAS_MAX {
+                    self.unknown_schemas.clear();
+                }
             }
         }
 
@@ -77,28 +87,28 @@ impl<'a> Writer<'a> {
         self.bar.inc(1);
         // Lets Ctrl-C interrupt a source that always has a record ready.
         tokio::task::coop::consume_budget().await;
-        self.line(&Document::exact(record))
+        self.write_line(&Document::exact(record))
     }
 
     /// Reports a batch that cannot be decoded.
-    pub(super) fn skip(&mut self, why: &str) {
+    pub(super) fn skip_batch(&mut self, why: &str) {
         self.bar.suspend(|| subscribe::report_skipped(why));
         self.counts.undecodable += 1;
     }
 
     pub(super) fn finish(mut self) -> anyhow::Result<Counts> {
-        self.line(&Control::End { records: self.counts.records })?;
-        written(self.out.flush())?;
+        self.write_line(&Control::End { records: self.counts.records })?;
+        check_write(self.out.flush())?;
         Ok(self.counts)
     }
 
-    fn line(&mut self, line: &impl Serialize) -> anyhow::Result<()> {
-        written(serde_json::to_writer(&mut self.out, line).map_err(io::Error::from))?;
-        written(self.out.write_all(b"\n"))
+    fn write_line(&mut self, line: &impl Serialize) -> anyhow::Result<()> {
+        check_write(serde_json::to_writer(&mut self.out, line).map_err(io::Error::from))?;
+        check_write(self.out.write_all(b"\n"))
     }
 }
 
-pub(super) fn written(outcome: io::Result<()>) -> anyhow::Result<()> {
+pub(super) fn check_write(outcome: io::Result<()>) -> anyhow::Result<()> {
     match outcome {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Err(output::ReaderGone.into()),
         outcome => outcome.context("cannot write the export; check the disk and its free space"),

@@ -63,20 +63,26 @@ impl Target {
             ));
         }
 
-        let from_now = |key, sign: i64| {
-            let span = quipu_types::parse_duration(setting(key)).filter(|_| keeps_times)?;
-            let ms = sign * i64::try_from(span.as_millis()).ok()?;
-            Some(TimestampMs::new(framework::wall().get().saturating_add(ms)))
-        };
-        let expires = setting("cleanup-policy").contains("delete") && !args.ignore_retention;
+        let now_ms = framework::wall().get();
+        let mut oldest = None;
+        let mut newest = None;
+        if keeps_times {
+            if setting("cleanup-policy").contains("delete") && !args.ignore_retention {
+                oldest = duration_ms(setting("retention-time"))
+                    .map(|ms| TimestampMs::new(now_ms.saturating_sub(ms)));
+            }
+            newest = duration_ms(setting("timestamp-ahead-max"))
+                .map(|ms| TimestampMs::new(now_ms.saturating_add(ms)));
+        }
+
         Ok(Self {
             name,
             partitions: topic.partitions(),
             requires_keys: topic.requires_keys,
             batch_bytes_max: start_point::bytes(setting("max-batch-bytes"))
                 .unwrap_or(BATCH_BYTES_MAX),
-            oldest: from_now("retention-time", -1).filter(|_| expires),
-            newest: from_now("timestamp-ahead-max", 1),
+            oldest,
+            newest,
         })
     }
 
@@ -89,7 +95,9 @@ impl Target {
             "the record has no key, but topic {name} is compacted: choose another topic"
         );
 
-        if let Some(oldest) = self.oldest.filter(|oldest| timestamp < *oldest) {
+        if let Some(oldest) = self.oldest
+            && timestamp < oldest
+        {
             bail!(
                 "the record is from {}, but topic {name} deletes those before {}: raise its \
                  retention-time, or add --ignore-retention",
@@ -97,7 +105,9 @@ impl Target {
                 time(oldest)
             );
         }
-        if let Some(newest) = self.newest.filter(|newest| timestamp > *newest) {
+        if let Some(newest) = self.newest
+            && timestamp > newest
+        {
             bail!(
                 "the record is from {}, but topic {name} rejects those after {}: raise its \
                  timestamp-ahead-max",
@@ -106,16 +116,22 @@ impl Target {
             );
         }
 
-        let limit = limit_for_event(self.batch_bytes_max, &headers);
+        let bytes_max = limit_for_event(self.batch_bytes_max, &headers);
         let record = Record { timestamp, key, value, headers };
         let bytes = BatchBuilder::new(timestamp).size_bytes_with(&record);
         ensure!(
-            bytes <= limit,
-            "the record needs {bytes} bytes, but topic {name} accepts {limit}: raise its \
+            bytes <= bytes_max,
+            "the record needs {bytes} bytes, but topic {name} accepts {bytes_max}: raise its \
              max-batch-bytes"
         );
         Ok(())
     }
+}
+
+/// The value of a setting in milliseconds. `None` if it is not a duration, and so sets no limit.
+fn duration_ms(value: &str) -> Option<i64> {
+    let duration = quipu_types::parse_duration(value)?;
+    i64::try_from(duration.as_millis()).ok()
 }
 
 /// Checks that consumers will decode the records with the schema that they were written with.
@@ -124,7 +140,7 @@ pub(super) async fn check_schema(client: &Client, schema: &Schema) -> anyhow::Re
         Some(id) => (SchemaKey::Id(id), id.to_string()),
         None => (SchemaKey::Guid(schema.guid.to_bytes()), schema.guid.to_string()),
     };
-    let why = match export::registered(client, key).await? {
+    let why = match export::find_schema(client, key).await? {
         Some(found) if found.guid == schema.guid => return Ok(()),
         Some(_) => format!(
             "the id {name} belongs to another schema in this cluster, so consumers would misread the \

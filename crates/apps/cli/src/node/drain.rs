@@ -1,6 +1,6 @@
 //! `quipu node drain`: asks whether a node may stop, and moves its leaderships away.
 
-mod left;
+mod leaderships;
 
 use std::cell::RefCell;
 use std::io;
@@ -18,10 +18,11 @@ use quipu_types::named;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::args::{DrainArgs, Global};
-use crate::connect::{OwnNode, SERVICE, Target};
+use crate::connect::{FindOwnNode, OwnNode, SERVICE, Target};
 use crate::exit::{FAILED, Failure, UNAVAILABLE};
+use crate::waiting::Remaining;
 use crate::{context, output, start_point, waiting};
-use left::RemainingLeaderships;
+use leaderships::RemainingLeaderships;
 
 /// Default duration of a drain, in case the operator forgets to end it.
 const SPAN: Duration = Duration::from_secs(3600);
@@ -31,21 +32,30 @@ const SPAN_UNTIL_RESTART: Duration = Duration::from_secs(15 * 60);
 /// The pause between two requests grows with the wait, because the audit log records each of them.
 const PAUSE_MIN: Duration = Duration::from_millis(500);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
+/// The pause between two lookups of a host of `--while-resolves`.
+const LOOKUP_PAUSE: Duration = Duration::from_secs(2);
 /// How long the majority must be missing before a wait gives up on it.
 const MAJORITY_WAIT: Duration = Duration::from_secs(10);
 /// Timeout for the leaderships to move. It is longer than any `cluster.dns-cache-time`.
 const HANDOVER_WAIT: Duration = Duration::from_secs(180);
 
 /// Runs the subcommand.
-pub(super) async fn run(global: &Global, args: DrainArgs, own_node: OwnNode) -> anyhow::Result<()> {
-    let limit = args.timeout.as_deref().map(start_point::duration).transpose();
-    let limit = limit.context("--timeout")?.unwrap_or(Duration::MAX);
-    let change = change(&args)?;
+pub(super) async fn run(
+    global: &Global,
+    args: DrainArgs,
+    find_own_node: FindOwnNode,
+) -> anyhow::Result<()> {
+    let limit = match &args.timeout {
+        Some(text) => start_point::duration(text).context("--timeout")?,
+        None => Duration::MAX,
+    };
+    let change = requested_change(&args)?;
 
-    let mut watched: FuturesUnordered<_> =
-        args.while_resolves.iter().map(|(host, span)| vanished(host, *span)).collect();
+    let mut watched_hosts: FuturesUnordered<_> =
+        args.while_resolves.iter().map(|(host, span)| wait_until_vanished(host, *span)).collect();
     let (node, target) = if args.local {
-        own_node(&args.settings)?
+        let OwnNode { id, target } = find_own_node(&args.settings)?;
+        (id, target)
     } else {
         (args.node.map(NodeId::new), context::target(global)?)
     };
@@ -53,10 +63,10 @@ pub(super) async fn run(global: &Global, args: DrainArgs, own_node: OwnNode) -> 
     let obstacle = RefCell::new("the cluster has not responded".to_owned());
     let drain = Drain { args: &args, change, node, obstacle };
     tokio::select! {
-        ended = timeout(limit, Box::pin(drain.run(&target))) => {
-            ended.unwrap_or_else(|_| Err(drain.late(limit)))
+        outcome = timeout(limit, Box::pin(drain.run(&target))) => {
+            outcome.unwrap_or_else(|_| Err(drain.timeout_error(limit)))
         }
-        Some(host) = watched.next() => {
+        Some(host) = watched_hosts.next() => {
             output::note(&format!("{host} no longer exists: not waiting for the other nodes"));
             Ok(())
         }
@@ -67,25 +77,33 @@ pub(super) async fn run(global: &Global, args: DrainArgs, own_node: OwnNode) -> 
 }
 
 /// The node change that the arguments request.
-fn change(args: &DrainArgs) -> anyhow::Result<NodeChange> {
-    let span = args.span.as_deref().map(start_point::duration).transpose().context("--for")?;
+fn requested_change(args: &DrainArgs) -> anyhow::Result<NodeChange> {
     let until_restart = args.until_restart || args.all;
-    let span = span.unwrap_or(if until_restart { SPAN_UNTIL_RESTART } else { SPAN });
-    let drain = NodeChange::Drain { span, until_restart, force: args.force };
-    Ok(if args.dry_run { NodeChange::CheckStop } else { drain })
+    let span = match &args.span {
+        Some(text) => start_point::duration(text).context("--for")?,
+        None if until_restart => SPAN_UNTIL_RESTART,
+        None => SPAN,
+    };
+    if args.dry_run {
+        return Ok(NodeChange::CheckStop);
+    }
+    Ok(NodeChange::Drain { span, until_restart, force: args.force })
 }
 
 /// Waits until DNS has denied for `span` that `host` exists. A failure of the resolver is no denial.
-async fn vanished(host: &str, span: Duration) -> &str {
-    let mut seen = Instant::now();
+async fn wait_until_vanished(host: &str, span: Duration) -> &str {
+    let mut last_resolved = Instant::now();
     loop {
-        sleep(4 * PAUSE_MIN).await;
+        sleep(LOOKUP_PAUSE).await;
         let name = host.to_owned();
-        let look_up = move || dns_lookup::getaddrinfo(Some(&name), None, None).err();
-        let error = tokio::task::spawn_blocking(look_up).await.ok().flatten();
-        if !error.is_some_and(|it| matches!(it.kind(), NoName | NoData)) {
-            seen = Instant::now();
-        } else if seen.elapsed() >= span {
+        let lookup = tokio::task::spawn_blocking(move || {
+            dns_lookup::getaddrinfo(Some(&name), None, None)
+                .is_err_and(|error| matches!(error.kind(), NoName | NoData))
+        });
+        let is_denied = lookup.await.unwrap_or(false);
+        if !is_denied {
+            last_resolved = Instant::now();
+        } else if last_resolved.elapsed() >= span {
             return host;
         }
     }
@@ -93,11 +111,14 @@ async fn vanished(host: &str, span: Duration) -> &str {
 
 /// Sends every request to one address, so that no advertised name has to resolve.
 #[derive(Debug)]
-struct Pinned(Arc<dyn Transport>, String);
+struct Pinned {
+    transport: Arc<dyn Transport>,
+    address: String,
+}
 
 impl Transport for Pinned {
     fn connect(&self, _: &str) -> BoxFuture<'static, io::Result<Channel>> {
-        self.0.connect(&self.1)
+        self.transport.connect(&self.address)
     }
 }
 
@@ -116,30 +137,35 @@ impl Drain<'_> {
         let args = self.args;
         let Some(admin) = self.connect(target).await? else { return Ok(()) };
 
-        let mut majority_seen = Instant::now();
+        let mut majority_seen_at = Instant::now();
         let mut pause = PAUSE_MIN;
-        let mut told = String::new();
+        let mut last_reason = String::new();
         loop {
             let attempt = match admin.describe_cluster().await {
                 Ok(cluster) => {
-                    if let Some(why) = self.why_useless(&cluster, majority_seen) {
+                    if let Some(why) = self.why_useless(&cluster, majority_seen_at) {
                         output::note(&format!("{why}: there is nothing to hand over"));
                         return Ok(());
                     }
                     if !cluster.is_isolated {
-                        majority_seen = Instant::now();
+                        majority_seen_at = Instant::now();
                     }
                     self.attempt(&admin, &cluster).await
                 }
-                // A node that is removed during the wait closes its port.
-                Err(_) if matches!(self.connect(target).await, Ok(None)) => return Ok(()),
-                Err(error) => Err(error.into()),
+                Err(error) => {
+                    // A node that is removed during the wait closes its port.
+                    let reconnection = self.connect(target).await;
+                    if matches!(reconnection, Ok(None)) {
+                        return Ok(());
+                    }
+                    Err(error.into())
+                }
             };
             let Err(error) = attempt else { return Ok(()) };
 
             let cause = error.downcast_ref::<Error>();
             let is_needed = cause.and_then(Error::code) == Some(ErrorCode::NodeNeeded);
-            let may_pass =
+            let is_transient =
                 is_needed || error.is::<NoMajority>() || cause.is_some_and(Error::is_unavailable);
             // The full text names a different server each time, and a wrong one with `Pinned`.
             let why = match cause {
@@ -150,13 +176,13 @@ impl Drain<'_> {
             };
             if is_needed && !args.wait_until_safe {
                 anyhow::bail!("{why}\nwait with --wait-until-safe, or accept that with --force");
-            } else if !(may_pass && args.wait_until_safe) {
+            } else if !(is_transient && args.wait_until_safe) {
                 return Err(error);
             }
 
-            if why != told {
+            if why != last_reason {
                 output::note(&format!("waiting: {why}"));
-                told.clone_from(&why);
+                last_reason.clone_from(&why);
             }
             self.obstacle.replace(why);
             sleep(pause).await;
@@ -170,7 +196,7 @@ impl Drain<'_> {
         if self.args.local {
             let (bootstrap, transport) = builder.prepare().await?;
             let address = bootstrap.addresses().first().context("the node has no address")?;
-            builder = builder.transport(Pinned(transport, address.clone()));
+            builder = builder.transport(Pinned { transport, address: address.clone() });
         }
 
         match builder.connect().await {
@@ -188,13 +214,23 @@ impl Drain<'_> {
         self.node.map_or(cluster.answering_node, NodeId::get)
     }
 
-    /// Why a hook has nothing to protect.
-    fn why_useless(&self, cluster: &ClusterDescription, majority_seen: Instant) -> Option<String> {
+    /// Why a drain from a stop hook (`--local` or `--if-reachable`) has nothing to protect.
+    fn why_useless(
+        &self,
+        cluster: &ClusterDescription,
+        majority_seen_at: Instant,
+    ) -> Option<String> {
         let DrainArgs { local, if_reachable, wait_until_safe, .. } = *self.args;
-        let is_lost =
-            cluster.is_isolated && (!wait_until_safe || majority_seen.elapsed() > MAJORITY_WAIT);
-        let lost = (is_lost && (local || if_reachable)).then(|| NoMajority.to_string());
-        left::why_useless(cluster, self.node(cluster)).filter(|_| local).or(lost)
+        if local && let Some(reason) = leaderships::why_useless(cluster, self.node(cluster)) {
+            return Some(reason);
+        }
+
+        let is_majority_lost =
+            cluster.is_isolated && (!wait_until_safe || majority_seen_at.elapsed() > MAJORITY_WAIT);
+        if is_majority_lost && (local || if_reachable) {
+            return Some(NoMajority.to_string());
+        }
+        None
     }
 
     async fn attempt(&self, admin: &Admin, cluster: &ClusterDescription) -> anyhow::Result<()> {
@@ -204,20 +240,24 @@ impl Drain<'_> {
         }
 
         let DrainArgs { all, dry_run, no_wait, .. } = *self.args;
-        let members = cluster.nodes.iter().map(|it| it.node_id);
+        let nodes = if all {
+            cluster.nodes.iter().map(|it| it.node_id).collect()
+        } else {
+            vec![self.node(cluster)]
+        };
         let mut notes = Vec::new();
-        for node in if all { members.collect() } else { vec![self.node(cluster)] } {
-            let ask = || admin.change_node(NodeId::new(node), self.change);
-            let mut warnings = ask().await?;
+        for node in nodes {
+            let request_change = || admin.change_node(NodeId::new(node), self.change);
+            let mut warnings = request_change().await?;
             if dry_run {
                 notes.push(format!("node {node} could stop while the other nodes run"));
             } else if all || no_wait {
                 notes.push(format!("node {node} is drained"));
             } else {
-                let moved = timeout(HANDOVER_WAIT, self.handed_over(admin, node)).await;
+                let handover = timeout(HANDOVER_WAIT, self.wait_for_handover(admin, node)).await;
                 // Another node may have failed in the meantime.
-                warnings = ask().await?;
-                let skipped = moved.map_err(|_| self.late(HANDOVER_WAIT))??;
+                warnings = request_change().await?;
+                let skipped = handover.map_err(|_| self.timeout_error(HANDOVER_WAIT))??;
                 notes.push(format!(
                     "node {node} leads no shard that another node could lead: it may be stopped"
                 ));
@@ -233,26 +273,28 @@ impl Drain<'_> {
     }
 
     /// Waits until the leaderships have moved, and describes those that cannot move.
-    async fn handed_over(&self, admin: &Admin, node: u64) -> anyhow::Result<Vec<String>> {
+    async fn wait_for_handover(&self, admin: &Admin, node: u64) -> anyhow::Result<Vec<String>> {
         let skipped = RefCell::default();
-        let look = |cluster: &ClusterDescription| {
-            let left = RemainingLeaderships::of(cluster, node);
-            skipped.replace(left.skipped());
-            if left.pending.is_empty() {
+        let remaining_work = |cluster: &ClusterDescription| {
+            let leaderships = RemainingLeaderships::of(cluster, node);
+            skipped.replace(leaderships.skipped());
+            if leaderships.pending.is_empty() {
                 self.obstacle.replace(format!("it is not certain that node {node} leads nothing"));
                 return None;
             }
-            let message = format!("node {node} still leads {}", named("shard", &left.pending));
+            let message =
+                format!("node {node} still leads {}", named("shard", &leaderships.pending));
             self.obstacle.replace(format!("{message}; leadership moves when it stops"));
-            Some((left.pending.len(), message))
+            Some(Remaining { count: leaderships.pending.len(), message })
         };
 
-        let waited = waiting::wait_until_done(|| admin.describe_cluster(), look).await;
-        waited.with_context(|| format!("node {node} may still lead some shards"))?;
+        waiting::wait_until_done(|| admin.describe_cluster(), remaining_work)
+            .await
+            .with_context(|| format!("node {node} may still lead some shards"))?;
         Ok(skipped.take())
     }
 
-    fn late(&self, limit: Duration) -> anyhow::Error {
+    fn timeout_error(&self, limit: Duration) -> anyhow::Error {
         let limit = limit.as_secs_f64();
         let obstacle = self.obstacle.borrow();
         Failure::with_code(UNAVAILABLE, format!("gave up after {limit} s: {obstacle}"))
@@ -295,7 +337,7 @@ mod tests {
     #[test]
     fn a_drain_has_an_end() {
         let of = |arguments: &[&str]| {
-            change(&args(arguments).expect("the arguments are valid"))
+            requested_change(&args(arguments).expect("the arguments are valid"))
                 .expect("the duration is valid")
         };
         let until_restart = |span, force| NodeChange::Drain { span, until_restart: true, force };

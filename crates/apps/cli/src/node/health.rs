@@ -10,7 +10,7 @@ use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 
 use crate::args::{Format, Global, HealthArgs};
-use crate::connect::OwnNode;
+use crate::connect::{FindOwnNode, SERVICE};
 use crate::exit::{Failure, UNAVAILABLE};
 use crate::{context, output, start_point};
 
@@ -27,30 +27,31 @@ struct Row {
 pub(super) async fn run(
     global: &Global,
     args: HealthArgs,
-    own_node: OwnNode,
+    find_own_node: FindOwnNode,
 ) -> anyhow::Result<()> {
-    let limit = start_point::duration(&args.timeout)?;
-    let target = if args.local { own_node(&args.settings)?.1 } else { context::target(global)? };
-    let (bootstrap, transport) = target.builder("quipu-cli").prepare().await?;
+    let timeout = start_point::duration(&args.timeout)?;
+    let target =
+        if args.local { find_own_node(&args.settings)?.target } else { context::target(global)? };
+    let (bootstrap, transport) = target.builder(SERVICE).prepare().await?;
 
     let addresses = bootstrap.addresses().iter().cloned();
-    let rows = join_all(addresses.map(|address| asked(&*transport, address, limit))).await;
+    let rows = join_all(addresses.map(|address| check_node(&*transport, address, timeout))).await;
     show(global, &rows)?;
 
-    let silent = rows.iter().filter(|row| !row.is_serving).count();
-    if silent == 0 {
+    let failed_count = rows.iter().filter(|row| !row.is_serving).count();
+    if failed_count == 0 {
         return Ok(());
     }
-    let message = format!("{silent} of {} do not serve clients", rows.len());
+    let message = format!("{failed_count} of {} do not serve clients", rows.len());
     Err(Failure::with_code(UNAVAILABLE, message))
 }
 
-async fn asked(transport: &dyn Transport, address: String, limit: Duration) -> Row {
-    let problem = match tokio::time::timeout(limit, status(transport, &address)).await {
+async fn check_node(transport: &dyn Transport, address: String, timeout: Duration) -> Row {
+    let problem = match tokio::time::timeout(timeout, status(transport, &address)).await {
         Ok(Ok(ServingStatus::Serving)) => None,
         Ok(Ok(_)) => Some("not ready; its /health/ready has the reason".to_owned()),
         Ok(Err(error)) => Some(format!("{error:#}")),
-        Err(_) => Some(format!("no response within {} s", limit.as_secs_f64())),
+        Err(_) => Some(format!("no response within {} s", timeout.as_secs_f64())),
     };
     Row { address, is_serving: problem.is_none(), problem }
 }
@@ -58,8 +59,8 @@ async fn asked(transport: &dyn Transport, address: String, limit: Duration) -> R
 /// The standard gRPC health check, of the node as a whole.
 async fn status(transport: &dyn Transport, address: &str) -> anyhow::Result<ServingStatus> {
     let channel = transport.connect(address).await?;
-    let answer = HealthClient::new(channel).check(HealthCheckRequest::default()).await?;
-    Ok(answer.into_inner().status())
+    let response = HealthClient::new(channel).check(HealthCheckRequest::default()).await?;
+    Ok(response.into_inner().status())
 }
 
 fn show(global: &Global, rows: &[Row]) -> anyhow::Result<()> {

@@ -30,6 +30,7 @@ pub(super) async fn run(global: &Global, args: LogLevelArgs) -> anyhow::Result<(
     }
     nodes.retain(|node| args.nodes.is_empty() || args.nodes.contains(node));
 
+    // With `--reset` the filter is empty, which restores the configured one.
     let filter = args.filter.as_deref().unwrap_or_default();
     let requests = nodes.iter().map(|node| {
         tokio::time::timeout(
@@ -53,8 +54,9 @@ pub(super) async fn run(global: &Global, args: LogLevelArgs) -> anyhow::Result<(
     }
 
     if !changed.is_empty() {
-        let row = |it: &Changed| vec![it.node_id.to_string(), it.filter.clone()];
-        output::list(global, &changed, &["node", "filter"], row)?;
+        output::list(global, &changed, &["node", "filter"], |it| {
+            vec![it.node_id.to_string(), it.filter.clone()]
+        })?;
         if !args.reset {
             output::note(&format!("the configured filter applies again after {}", args.span));
         }

@@ -10,7 +10,7 @@ use crate::exit::{self, Failure};
 #[derive(Debug, Default)]
 pub(super) struct LineOutcomes {
     /// The number of lines that have an outcome.
-    seen: u64,
+    line_count: u64,
     /// The first line that is not stored. All lines before it are stored.
     missing: Option<Missing>,
     /// The last event that is stored.
@@ -25,47 +25,49 @@ struct Missing {
     /// The failure that stopped sending. It occurred either on this line or on a later line in
     /// another partition.
     cause: Option<anyhow::Error>,
-    /// The number of later lines that were stored anyway (`later`), and the line number of the last
-    /// of them (`latest`).
-    later: u64,
-    latest: u64,
+    /// The number of later lines that were stored anyway.
+    stored_after: u64,
+    /// The line number of the last of them.
+    last_stored_line: u64,
     /// The number of later lines that may have been stored.
-    open: u64,
+    unknown_after: u64,
 }
 
 impl LineOutcomes {
     /// Records the outcome of the next line that was sent.
     pub(super) fn add(&mut self, outcome: Result<Receipt, Error>) {
-        self.seen += 1;
+        self.line_count += 1;
         match (outcome, &mut self.missing) {
             (Ok(receipt), None) => self.last = Some(receipt),
             (Ok(receipt), Some(missing)) => {
                 self.last = Some(receipt);
-                missing.later += 1;
-                missing.latest = self.seen;
+                missing.stored_after += 1;
+                missing.last_stored_line = self.line_count;
             }
             (Err(error), Some(missing)) => {
                 if error.effect() == Effect::Unknown {
-                    missing.open += 1;
+                    missing.unknown_after += 1;
                 }
-                missing.cause = missing.cause.take().or_else(|| cause(error));
+                if missing.cause.is_none() {
+                    missing.cause = cause(error);
+                }
             }
             (Err(error), None) => {
                 let effect = error.effect();
-                self.missing = Some(Missing::new(self.seen, effect, cause(error)));
+                self.missing = Some(Missing::new(self.line_count, effect, cause(error)));
             }
         }
     }
 
     /// Records that the next line was not sent and that no further line was read.
     pub(super) fn end(&mut self, why: anyhow::Error) {
-        let line = self.seen + 1;
+        let line = self.line_count + 1;
         let missing = self.missing.get_or_insert_with(|| Missing::new(line, Effect::None, None));
         missing.cause.get_or_insert(why);
     }
 
     /// Whether there is a line that is not stored.
-    pub(super) const fn is_over(&self) -> bool {
+    pub(super) const fn has_failure(&self) -> bool {
         self.missing.is_some()
     }
 
@@ -75,8 +77,9 @@ impl LineOutcomes {
     /// An error that names the first line that is not stored, the reason, and which lines before
     /// and after it are stored.
     pub(super) fn close(self) -> anyhow::Result<u64> {
-        let Some(missing) = self.missing else { return Ok(self.seen) };
-        let Missing { line, effect, cause, later, latest, open } = missing;
+        let Some(missing) = self.missing else { return Ok(self.line_count) };
+        let Missing { line, effect, cause, stored_after, last_stored_line, unknown_after } =
+            missing;
         let cause = cause.unwrap_or_else(|| Error::Closed.into());
         // A client error's message already includes its causes.
         let why = match cause.downcast_ref::<Error>() {
@@ -84,17 +87,18 @@ impl LineOutcomes {
             None => format!("{cause:#}"),
         };
 
-        let mut text = format!("line {line}: {why}; {}", before(line - 1));
+        let mut text = format!("line {line}: {why}; {}", describe_stored_before(line - 1));
         if effect == Effect::Unknown {
             text.push_str(", and this one may be, too");
         }
-        if later > 0 {
+        if stored_after > 0 {
             text.push_str(&format!(
-                "; after it {later} more are stored in other partitions, the last is line {latest}"
+                "; after it {stored_after} more are stored in other partitions, the last is line \
+                 {last_stored_line}"
             ));
         }
-        if open > 0 {
-            text.push_str(&format!("; {open} more after it may be stored"));
+        if unknown_after > 0 {
+            text.push_str(&format!("; {unknown_after} more after it may be stored"));
         }
         Err(Failure::with_code(exit::code_of(&cause), text))
     }
@@ -102,7 +106,7 @@ impl LineOutcomes {
 
 impl Missing {
     const fn new(line: u64, effect: Effect, cause: Option<anyhow::Error>) -> Self {
-        Self { line, effect, cause, later: 0, latest: 0, open: 0 }
+        Self { line, effect, cause, stored_after: 0, last_stored_line: 0, unknown_after: 0 }
     }
 }
 
@@ -112,7 +116,7 @@ fn cause(error: Error) -> Option<anyhow::Error> {
     if matches!(error, Error::Closed) { None } else { Some(error.into()) }
 }
 
-fn before(count: u64) -> String {
+fn describe_stored_before(count: u64) -> String {
     match count {
         0 => "nothing is stored".to_owned(),
         1 => "the line before it is stored".to_owned(),

@@ -6,7 +6,7 @@ use quipu_types::limits::{BATCH_BYTES_MAX, STREAM_CALL_EVENTS_MAX};
 use quipu_types::stream::ID_HEADER;
 
 use super::lines::Lines;
-use super::{Template, headers};
+use super::{Template, parse_headers};
 use crate::args::AppendArgs;
 use crate::exit::Failure;
 
@@ -14,7 +14,7 @@ pub(crate) async fn events(client: &Client, args: &AppendArgs) -> anyhow::Result
     let header = |name: &str, value: String| RecordHeader::new(name, Some(value.into()));
     let mut template = Template {
         topic: args.name.store.clone(),
-        headers: headers(&args.headers)?,
+        headers: parse_headers(&args.headers)?,
         event_type: args.event_type.clone(),
         ..Template::default()
     };
@@ -25,10 +25,10 @@ pub(crate) async fn events(client: &Client, args: &AppendArgs) -> anyhow::Result
         template.choose_schemas(client).await?;
     }
 
-    let shared = template.headers.len();
+    let shared_header_count = template.headers.len();
     let mut events = Vec::new();
-    for (number, value) in (1..).zip(values(&args.events).await?) {
-        template.headers.truncate(shared);
+    for (number, value) in (1..).zip(read_values(&args.events).await?) {
+        template.headers.truncate(shared_header_count);
         if let Some(id) = &args.id {
             let id = if number == 1 { id.clone() } else { format!("{id}.{number}") };
             template.headers.push(header(ID_HEADER, id));
@@ -38,19 +38,19 @@ pub(crate) async fn events(client: &Client, args: &AppendArgs) -> anyhow::Result
     Ok(events)
 }
 
-async fn values(given: &[String]) -> anyhow::Result<Vec<Vec<u8>>> {
+async fn read_values(given: &[String]) -> anyhow::Result<Vec<Vec<u8>>> {
     if !given.is_empty() && given != ["-"] {
         return Ok(given.iter().map(|it| it.as_bytes().to_vec()).collect());
     }
 
     let mut lines = Lines::open(None)?;
     let mut values = Vec::new();
-    let mut total = 0;
-    while let Some((chunk, bytes)) = lines.next().await.transpose()? {
-        values.extend(chunk.into_iter().filter(|line| !line.is_empty()));
-        total += usize::try_from(bytes)?;
+    let mut total_bytes = 0;
+    while let Some(chunk) = lines.next().await.transpose()? {
+        values.extend(chunk.lines.into_iter().filter(|line| !line.is_empty()));
+        total_bytes += usize::try_from(chunk.input_bytes)?;
         ensure!(
-            values.len() <= STREAM_CALL_EVENTS_MAX && total <= BATCH_BYTES_MAX,
+            values.len() <= STREAM_CALL_EVENTS_MAX && total_bytes <= BATCH_BYTES_MAX,
             Failure::usage(format!(
                 "an append has at most {STREAM_CALL_EVENTS_MAX} events and {BATCH_BYTES_MAX} \
                  bytes: split the input"

@@ -13,8 +13,13 @@ const CHUNK_BYTES: usize = 64 << 10;
 /// Maximum number of queued chunks.
 const CHUNKS_MAX: usize = 4;
 
-/// Lines without their line endings, and the number of input bytes that were read for them.
-pub(super) type Chunk = (Vec<Vec<u8>>, u64);
+/// Consecutive lines of the input.
+pub(super) struct Chunk {
+    /// The lines without their line endings.
+    pub(super) lines: Vec<Vec<u8>>,
+    /// The number of bytes that were read for them.
+    pub(super) input_bytes: u64,
+}
 
 /// The source of the events.
 pub(super) struct Lines {
@@ -27,20 +32,22 @@ impl Lines {
     /// Opens a file, or standard input if the path is absent or `-`.
     pub(super) fn open(path: Option<&Path>) -> anyhow::Result<Self> {
         let Some(path) = path.filter(|path| *path != Path::new("-")) else {
-            return Self::of(std::io::stdin(), None);
+            return Self::spawn_reader(std::io::stdin(), None);
         };
         let file = std::fs::File::open(path).with_context(|| format!("open {}", path.display()))?;
         let metadata = file.metadata()?;
-        Self::of(file, metadata.is_file().then_some(metadata.len()))
+        let bytes = if metadata.is_file() { Some(metadata.len()) } else { None };
+        Self::spawn_reader(file, bytes)
     }
 
-    fn of(input: impl Read + Send + 'static, bytes: Option<u64>) -> anyhow::Result<Self> {
+    fn spawn_reader(input: impl Read + Send + 'static, bytes: Option<u64>) -> anyhow::Result<Self> {
         let (sender, receiver) = mpsc::channel(CHUNKS_MAX);
         let read = move || {
             let mut input = BufReader::with_capacity(1 << 20, input);
-            while let Some(chunk) = next(&mut input).transpose() {
+            while let Some(chunk) = read_chunk(&mut input).transpose() {
                 let is_last = chunk.is_err();
-                if sender.blocking_send(chunk).is_err() || is_last {
+                let is_closed = sender.blocking_send(chunk).is_err();
+                if is_closed || is_last {
                     return;
                 }
             }
@@ -59,19 +66,21 @@ impl Lines {
 
 /// Reads the lines that are available without blocking, but at least one. An error is returned on
 /// its own, after the lines that precede it.
-fn next<R: Read>(input: &mut BufReader<R>) -> anyhow::Result<Option<Chunk>> {
+fn read_chunk<R: Read>(input: &mut BufReader<R>) -> anyhow::Result<Option<Chunk>> {
     let mut lines = Vec::new();
-    let mut bytes = 0;
+    let mut input_bytes = 0;
     loop {
         let mut line = Vec::new();
         // Stop reading a line that is larger than any valid event, because it may never end.
-        let limit = u64::try_from(BATCH_BYTES_MAX)? + 2;
-        if input.take(limit).read_until(b'\n', &mut line)? == 0 {
-            return Ok((!lines.is_empty()).then_some((lines, bytes)));
+        let bytes_max = u64::try_from(BATCH_BYTES_MAX + "\r\n".len())?;
+        let line_bytes = input.take(bytes_max).read_until(b'\n', &mut line)?;
+        if line_bytes == 0 {
+            return Ok(if lines.is_empty() { None } else { Some(Chunk { lines, input_bytes }) });
         }
 
-        bytes += u64::try_from(line.len())?;
-        if line.pop_if(|byte| *byte == b'\n').is_some() {
+        input_bytes += u64::try_from(line.len())?;
+        if line.ends_with(b"\n") {
+            line.pop();
             line.pop_if(|byte| *byte == b'\r');
         }
         if line.len() > BATCH_BYTES_MAX {
@@ -82,9 +91,9 @@ fn next<R: Read>(input: &mut BufReader<R>) -> anyhow::Result<Option<Chunk>> {
         }
 
         lines.push(line);
-        let is_large = bytes >= u64::try_from(CHUNK_BYTES)?;
+        let is_large = input_bytes >= u64::try_from(CHUNK_BYTES)?;
         if is_large || !input.buffer().contains(&b'\n') {
-            return Ok(Some((lines, bytes)));
+            return Ok(Some(Chunk { lines, input_bytes }));
         }
     }
 }
@@ -99,8 +108,8 @@ mod tests {
         let mut input = BufReader::with_capacity(1 << 20, Cursor::new(text.into()));
         let mut lines = Vec::new();
         loop {
-            match next(&mut input) {
-                Ok(Some((more, _))) => lines.extend(more),
+            match read_chunk(&mut input) {
+                Ok(Some(chunk)) => lines.extend(chunk.lines),
                 Ok(None) => return (lines, None),
                 Err(error) => return (lines, Some(error.to_string())),
             }

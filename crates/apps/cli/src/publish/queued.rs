@@ -17,28 +17,30 @@ pub(super) struct Delay {
     /// The topic that was checked, which is never an alias.
     pub(super) topic: String,
     topic_id: TopicId,
-    /// Counts from each line, because the input may be open for a long time.
+    /// `--after`. It starts anew for each line, because the input may be open for a long time.
     after: Option<Duration>,
-    at: RecordHeader,
+    /// The header for `--at`.
+    fixed_header: RecordHeader,
 }
 
 impl Delay {
     pub(super) async fn of(client: &Client, args: &PubArgs) -> anyhow::Result<Option<Self>> {
         let after = args.after.as_deref().map(start_point::duration).transpose()?;
-        let at = args.at.as_deref().map(time).transpose()?;
+        let at = args.at.as_deref().map(parse_time).transpose()?;
         let Some(due) = after.map(Due::from).or_else(|| at.map(Due::from)) else { return Ok(None) };
 
         let topic = framework::topic(client, &args.topic).await?;
         let topic_id = topic.id;
         let topic = topic.name().to_string();
-        let at = client.queues().due_header(&topic, due).await?;
-        Ok(Some(Self { client: client.clone(), topic, topic_id, after, at }))
+        let fixed_header = client.queues().due_header(&topic, due).await?;
+        Ok(Some(Self { client: client.clone(), topic, topic_id, after, fixed_header }))
     }
 
     pub(super) fn header(&self) -> RecordHeader {
-        let Some(after) = self.after else { return self.at.clone() };
-        let due = u128::from(self.client.now().get().unsigned_abs()) + after.as_millis() + 1;
-        RecordHeader::new(DUE_HEADER, Some(due.to_string().into()))
+        let Some(after) = self.after else { return self.fixed_header.clone() };
+        // The time is rounded up, so that the event is never due early.
+        let due_ms = u128::from(self.client.now().get().unsigned_abs()) + after.as_millis() + 1;
+        RecordHeader::new(DUE_HEADER, Some(due_ms.to_string().into()))
     }
 
     pub(super) fn ticket(&self, receipt: &Receipt) -> Option<Ticket> {
@@ -48,8 +50,8 @@ impl Delay {
     }
 }
 
-/// The `@` that positions need is optional.
-fn time(text: &str) -> anyhow::Result<TimestampMs> {
+/// Parses `--at`. The `@` that positions need is optional.
+fn parse_time(text: &str) -> anyhow::Result<TimestampMs> {
     let time: jiff::Timestamp = text.trim_start_matches('@').parse().map_err(|_| {
         Failure::usage(format!(
             "--at {text}: expected a time with a zone, such as 2027-01-01T09:00Z"

@@ -16,11 +16,11 @@ pub(super) async fn run(
     new: VersionAt,
 ) -> anyhow::Result<()> {
     let new = schemas.version(subject, new).await?;
-    let old = match old {
-        Some(old) => old,
-        None => previous(schemas, subject, new.version.version).await?,
+    let old_at = match old {
+        Some(at) => at,
+        None => previous_version(schemas, subject, new.version.version).await?,
     };
-    let old = schemas.version(subject, old).await?;
+    let old = schemas.version(subject, old_at).await?;
 
     let lines = changes(&readable(&old.schema.source), &readable(&new.schema.source));
     let check = SchemaCheck {
@@ -38,23 +38,28 @@ pub(super) async fn run(
         );
     }
 
-    for (sign, it) in [("---", &old), ("+++", &new)] {
-        output::line(&format!("{sign} version {} of {subject}, schema {}", it.version, it.id))?;
+    for (sign, side) in [("---", &old), ("+++", &new)] {
+        output::line(&format!("{sign} version {} of {subject}, schema {}", side.version, side.id))?;
     }
     lines.iter().try_for_each(|line| output::lines(line))?;
 
     for (is_backward, reader, writer) in [(true, &new, &old), (false, &old, &new)] {
-        let found: Vec<_> = findings.iter().filter(|it| it.is_backward == is_backward).collect();
-        let can = if found.is_empty() { "can" } else { "cannot" };
+        let conflicts: Vec<_> =
+            findings.iter().filter(|it| it.is_backward == is_backward).collect();
+        let can = if conflicts.is_empty() { "can" } else { "cannot" };
         let reader = reader.version;
         let writer = writer.version;
         output::lines(&format!("\nversion {reader} {can} read all values of version {writer}"))?;
-        found.iter().try_for_each(|finding| output::line(&format!("  {finding}")))?;
+        conflicts.iter().try_for_each(|finding| output::line(&format!("  {finding}")))?;
     }
     Ok(())
 }
 
-async fn previous(schemas: &Schemas, subject: &str, version: u32) -> anyhow::Result<VersionAt> {
+async fn previous_version(
+    schemas: &Schemas,
+    subject: &str,
+    version: u32,
+) -> anyhow::Result<VersionAt> {
     let versions = schemas.versions(subject).await?;
     let before = versions.iter().map(|it| it.version).filter(|it| *it < version).max();
     before.map(VersionAt::Number).ok_or_else(|| {

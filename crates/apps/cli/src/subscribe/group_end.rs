@@ -20,7 +20,7 @@ pub(super) struct GroupEnd {
     /// The first offsets. A position stays below them if its events were deleted unread.
     starts: BTreeMap<TopicPartition, u64>,
     /// The positions that the group had stored at the latest request.
-    stored: BTreeMap<TopicPartition, u64>,
+    stored_positions: BTreeMap<TopicPartition, u64>,
     next_request: Instant,
 }
 
@@ -31,7 +31,7 @@ impl GroupEnd {
         name: &str,
         end: End,
     ) -> anyhow::Result<Option<Self>> {
-        let (at, fixed) = match end {
+        let (at, fixed_offset) = match end {
             End::Never => return Ok(None),
             End::Latest => (Start::Latest, None),
             End::Offset(offset) => (Start::Latest, Some(offset)),
@@ -47,20 +47,20 @@ impl GroupEnd {
             topics.push((name.clone(), framework::topic(client, name).await?.id));
         }
 
-        let mut ends = offsets(client, &topics, at).await?;
-        if let Some(fixed) = fixed {
+        let mut ends = find_offsets(client, &topics, at).await?;
+        if let Some(fixed_offset) = fixed_offset {
             for end in ends.values_mut() {
-                *end = fixed;
+                *end = fixed_offset;
             }
         }
-        let starts = offsets(client, &topics, Start::Earliest).await?;
-        let stored = BTreeMap::new();
+        let starts = find_offsets(client, &topics, Start::Earliest).await?;
+        let stored_positions = BTreeMap::new();
         Ok(Some(Self {
             client: client.clone(),
             topics,
             ends,
             starts,
-            stored,
+            stored_positions,
             next_request: Instant::now(),
         }))
     }
@@ -79,51 +79,63 @@ impl GroupEnd {
         self.ends.get(&partition).is_none_or(|end| record.offset >= *end)
     }
 
-    /// Whether the group has reached the end in every partition. A partition that this member does
-    /// not hold counts too, because it may still be assigned to it.
-    pub(super) async fn is_reached(&mut self, consumer: &Consumer) -> anyhow::Result<bool> {
-        let own = consumer.positions();
-        if !self.is_reached_with(&own) && Instant::now() >= self.next_request {
-            let is_shared = self.ends.keys().any(|at| !own.contains_key(at));
-            match self.refresh(is_shared.then(|| consumer.group())).await {
-                Err(error) if !error.is_unavailable() => return Err(error.into()),
-                _ => self.next_request = Instant::now() + REQUEST_INTERVAL,
+    /// Returns whether the group has reached the end in every partition, and queries the cluster if
+    /// needed. A partition that this member does not hold counts too, because it may still get it.
+    pub(super) async fn check_reached(&mut self, consumer: &Consumer) -> anyhow::Result<bool> {
+        let own_positions = consumer.positions();
+        if !self.is_reached_with(&own_positions) && Instant::now() >= self.next_request {
+            let holds_all = self.ends.keys().all(|partition| own_positions.contains_key(partition));
+            let group = if holds_all { None } else { Some(consumer.group()) };
+            let outcome = self.refresh(group).await;
+            // An unavailable cluster is queried again after the interval.
+            if let Err(error) = outcome
+                && !error.is_unavailable()
+            {
+                return Err(error.into());
             }
+            self.next_request = Instant::now() + REQUEST_INTERVAL;
         }
         self.check_topics().await?;
-        Ok(self.is_reached_with(&own))
+        Ok(self.is_reached_with(&own_positions))
     }
 
     /// Requests the first offsets, and the stored positions of `group`.
     async fn refresh(&mut self, group: Option<&str>) -> quipu_client::Result<()> {
         if let Some(group) = group {
-            let stored = self.client.admin().fetch_offsets(group).await?;
-            self.stored = stored.into_iter().map(|(at, it)| (at, it.offset)).collect();
+            let stored_positions = self.client.admin().fetch_offsets(group).await?;
+            self.stored_positions = stored_positions
+                .into_iter()
+                .map(|(partition, it)| (partition, it.offset))
+                .collect();
         }
-        let starts = offsets(&self.client, &self.topics, Start::Earliest);
+        let starts = find_offsets(&self.client, &self.topics, Start::Earliest);
+        // After a timeout, the earlier first offsets remain, which can only delay the end.
         if let Ok(starts) = timeout(STARTS_WAIT, starts).await {
             self.starts = starts?;
         }
         Ok(())
     }
 
-    fn is_reached_with(&self, own: &BTreeMap<TopicPartition, u64>) -> bool {
-        let position = |at: &TopicPartition| own.get(at).or_else(|| self.stored.get(at)).copied();
-        let next = |at| position(at).map(|it| it.max(self.starts.get(at).copied().unwrap_or(0)));
-        self.ends.iter().all(|(at, end)| next(at).is_some_and(|next| next >= *end))
+    fn is_reached_with(&self, own_positions: &BTreeMap<TopicPartition, u64>) -> bool {
+        self.ends.iter().all(|(partition, end)| {
+            let position =
+                own_positions.get(partition).or_else(|| self.stored_positions.get(partition));
+            let start = self.starts.get(partition).copied().unwrap_or(0);
+            position.is_some_and(|position| start.max(*position) >= *end)
+        })
     }
 }
 
 /// Resolves `at` in each partition of the topics.
-async fn offsets(
+async fn find_offsets(
     client: &Client,
     topics: &[(Arc<str>, TopicId)],
     at: Start,
 ) -> quipu_client::Result<BTreeMap<TopicPartition, u64>> {
     let mut offsets = BTreeMap::new();
     for (topic, _) in topics {
-        for (index, found) in client.reader(topic).from(at).find_starts().await? {
-            offsets.insert(TopicPartition::new(topic.clone(), index), found);
+        for (index, offset) in client.reader(topic).from(at).find_starts().await? {
+            offsets.insert(TopicPartition::new(topic.clone(), index), offset);
         }
     }
     Ok(offsets)

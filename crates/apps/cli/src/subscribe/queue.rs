@@ -14,8 +14,10 @@ use quipu_types::queue::SettleOutcome;
 use quipu_worker::DeadLetterWriter;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::taken::Printed;
-use super::{Printer, SHUTDOWN_WAIT, TAKEN_INTERVAL, flush, report_skipped, stop_requested};
+use super::printed::Printed;
+use super::{
+    OUTPUT_POLL_INTERVAL, Printer, SHUTDOWN_WAIT, report_skipped, stop_requested, write_stdout,
+};
 use crate::args::{Global, RangeArgs};
 use crate::exit::{FAILED, Failure, UNAVAILABLE};
 use crate::{connect, output, start_point};
@@ -26,6 +28,8 @@ const BATCH_MAX: usize = 128;
 const BATCH_TIME: Duration = Duration::from_millis(200);
 /// With `--until end`, how long to wait for a record before checking whether the queue is drained.
 const DRAINED_INTERVAL: Duration = Duration::from_millis(200);
+/// The first pause between checks of the output after a batch is written. Later pauses double.
+const OUTPUT_POLL_INTERVAL_MIN: Duration = Duration::from_micros(500);
 
 struct Subscription {
     client: Client,
@@ -35,8 +39,8 @@ struct Subscription {
     stop: Shared<LocalBoxFuture<'static, ()>>,
     /// The number of records that could not be acked.
     failures: usize,
-    /// How long this batch has waited for the cluster, which does not make its reader slow.
-    settling: Cell<Duration>,
+    /// How long this batch has waited for acks and renewals. That does not count as reading time.
+    settle_time: Cell<Duration>,
 }
 
 pub(super) fn run(global: &Global, args: &RangeArgs, name: &str) -> anyhow::Result<()> {
@@ -49,30 +53,32 @@ pub(super) fn run(global: &Global, args: &RangeArgs, name: &str) -> anyhow::Resu
     connect::block_on(Box::pin(async {
         let client = connect::client(global).await?;
         let topic = args.topic.as_str();
-        if client.queues().declare(NewQueue::new(topic, name).start(start)).await?.is_new {
+        let is_new = client.queues().declare(NewQueue::new(topic, name).start(start)).await?.is_new;
+        if is_new {
             output::note(&format!("created queue {name} of {topic}"));
         } else if args.from.is_some() {
             let why = "note: --from has no effect on an existing queue; use `quipu queue reset`";
             output::note(&global.hint(why));
         }
         if end == End::Latest {
-            crate::transaction::note_hidden(&client, topic).await;
+            crate::transaction::note_hidden_records(&client, topic).await;
         }
 
+        let decoder = if args.no_decode { None } else { Some(Decoder::new(&client)) };
         let stop = stop_requested().boxed_local().shared();
         let mut subscription = Subscription {
             client: client.clone(),
             queues: client.queues(),
-            printer: Printer::new(global.output, (!args.no_decode).then(|| Decoder::new(&client))),
+            printer: Printer::new(global.output, decoder),
             dead_letters: DeadLetterWriter::new(&client)?,
             stop: stop.clone(),
             failures: 0,
-            settling: Cell::default(),
+            settle_time: Cell::default(),
         };
 
         let mut receiver = client.queues().receiver([(topic, name)]);
-        let ended = tokio::select! {
-            ended = Box::pin(subscription.follow(&mut receiver, args, name, wait)) => ended,
+        let outcome = tokio::select! {
+            outcome = Box::pin(subscription.follow(&mut receiver, args, name, wait)) => outcome,
             () = stop.then(|()| sleep(SHUTDOWN_WAIT)) => {
                 let why = "the cluster does not respond, so the last events may be delivered again";
                 Err(Failure::with_code(UNAVAILABLE, why))
@@ -80,8 +86,8 @@ pub(super) fn run(global: &Global, args: &RangeArgs, name: &str) -> anyhow::Resu
         };
         receiver.close().await;
 
+        outcome?;
         let why = format!("could not ack {}", output::counted(subscription.failures, "event"));
-        ended?;
         ensure!(subscription.failures == 0, Failure::with_code(FAILED, why));
         Ok(())
     }))
@@ -95,38 +101,46 @@ impl Subscription {
         name: &str,
         wait: Duration,
     ) -> anyhow::Result<()> {
-        let mut left = args.count.and_then(|it| it.try_into().ok()).unwrap_or(usize::MAX);
-        let mut size = 1;
-        while left > 0 {
-            let next = async {
-                let batch = receiver.receive(size.min(left), wait).await?;
-                let is_over = batch.is_empty() && self.is_drained(&args.topic, name).await?;
-                Ok::<_, quipu_client::Error>((!is_over).then_some(batch))
+        let mut remaining_events =
+            args.count.and_then(|it| it.try_into().ok()).unwrap_or(usize::MAX);
+        let mut batch_size = 1;
+        while remaining_events > 0 {
+            let receiving = async {
+                let batch = receiver.receive(batch_size.min(remaining_events), wait).await?;
+                if batch.is_empty() && self.is_drained(&args.topic, name).await? {
+                    return Ok(None);
+                }
+                Ok::<_, quipu_client::Error>(Some(batch))
             };
-            let next = tokio::select! {
+            let received = tokio::select! {
                 biased;
                 () = self.stop.clone() => break,
-                next = Box::pin(next) => next,
+                received = Box::pin(receiving) => received,
             };
-            // The receiver has logged the outage.
-            if next.as_ref().is_err_and(quipu_client::Error::is_unavailable) {
-                continue;
-            }
-            let Some(batch) = next? else { break };
+            let batch = match received {
+                Ok(Some(batch)) => batch,
+                Ok(None) => break,
+                // The receiver has logged the outage.
+                Err(error) if error.is_unavailable() => continue,
+                Err(error) => return Err(error.into()),
+            };
 
-            let began = Instant::now();
-            let is_full = batch.len() == size;
+            let started_at = Instant::now();
+            let is_full = batch.len() == batch_size;
             let (exhausted, batch): (Vec<_>, Vec<_>) =
                 batch.into_iter().partition(|it| it.is_exhausted);
-            let stored = futures::future::join_all(exhausted.iter().map(|it| self.dead_letter(it)));
-            let (stored, failures) = tokio::join!(stored, Box::pin(self.print(&batch)));
-            self.failures += failures? + stored.iter().filter(|is_stored| !**is_stored).count();
+            let storing =
+                futures::future::join_all(exhausted.iter().map(|it| self.store_dead_letter(it)));
+            let (stored, failed_acks) = tokio::join!(storing, Box::pin(self.print(&batch)));
+            self.failures += failed_acks?;
+            self.failures += stored.iter().filter(|is_stored| !**is_stored).count();
 
-            left = left.saturating_sub(batch.len());
-            if began.elapsed() > BATCH_TIME + self.settling.take() {
-                size = 1;
+            remaining_events = remaining_events.saturating_sub(batch.len());
+            let settle_time = self.settle_time.take();
+            if started_at.elapsed() > BATCH_TIME + settle_time {
+                batch_size = 1;
             } else if is_full {
-                size = BATCH_MAX.min(2 * size);
+                batch_size = BATCH_MAX.min(2 * batch_size);
             }
         }
         Ok(())
@@ -138,8 +152,8 @@ impl Subscription {
             if !queue.unavailable.is_empty() || queue.sum(|it| it.ready) > 0 {
                 return Ok(false);
             }
-            let behind = queue.partitions.iter().filter(|it| it.backlog > 0 && !it.is_full);
-            let cursors = Vec::from_iter(behind.map(|it| (it.partition, it.cursor)));
+            let with_backlog = queue.partitions.iter().filter(|it| it.backlog > 0 && !it.is_full);
+            let cursors = Vec::from_iter(with_backlog.map(|it| (it.partition, it.cursor)));
             if cursors.is_empty() {
                 continue;
             }
@@ -156,7 +170,7 @@ impl Subscription {
     }
 
     /// Returns whether the dead letter is stored.
-    async fn dead_letter(&self, locked: &Locked) -> bool {
+    async fn store_dead_letter(&self, locked: &Locked) -> bool {
         let failure = quipu_worker::Failure::lock_expired();
         let stored = self.dead_letters.settle(locked, failure).await;
         let result = match &stored {
@@ -172,49 +186,54 @@ impl Subscription {
     async fn print(&self, batch: &[Locked]) -> anyhow::Result<usize> {
         let printed = RefCell::new(Printed::new());
         let write = async {
-            for Locked { record, .. } in batch.iter().take_while(|_| self.stop.peek().is_none()) {
+            for Locked { record, .. } in batch {
+                if self.stop.peek().is_some() {
+                    break;
+                }
                 let text = self.printer.text(record).await?;
                 // A full pipe blocks the write, which must not block renewals or Ctrl-C.
-                let bytes = tokio::task::spawn_blocking(move || flush(&text)).await??;
+                let bytes = tokio::task::spawn_blocking(move || write_stdout(&text)).await??;
                 printed.borrow_mut().add((), bytes);
             }
             anyhow::Ok(())
         };
 
         let mut write = pin!(write.fuse());
-        let mut renewed = Instant::now();
+        let mut renewed_at = Instant::now();
         let mut unread = batch;
         let mut failures = 0;
-        let mut pause = TAKEN_INTERVAL;
+        let mut pause = OUTPUT_POLL_INTERVAL;
         while let Some(first) = unread.first() {
-            let end = tokio::select! {
+            // `Some` if a failed write or a request to stop ends the batch early.
+            let stop_outcome = tokio::select! {
                 biased;
                 written = &mut write => {
-                    pause = Duration::from_micros(500);
-                    written.err().map(Err)
+                    pause = OUTPUT_POLL_INTERVAL_MIN;
+                    if written.is_err() { Some(written) } else { None }
                 }
                 () = self.stop.clone() => Some(Ok(())),
                 () = sleep(pause) => None,
             };
-            if end.is_some() {
+            if stop_outcome.is_some() {
                 // Unless a write in progress is counted, its record is printed again by the next run.
                 let _ = timeout(BATCH_TIME, &mut write).await;
             }
 
-            pause = TAKEN_INTERVAL.min(2 * pause);
-            let (read, rest) = unread.split_at(printed.borrow_mut().taken().count());
+            pause = OUTPUT_POLL_INTERVAL.min(2 * pause);
+            let consumed_count = printed.borrow_mut().take_consumed().count();
+            let (read, rest) = unread.split_at(consumed_count);
             unread = rest;
             let mut verdicts = Vec::from_iter(read.iter().map(|it| it.receipt.ack()));
-            if end.is_some() {
+            if stop_outcome.is_some() {
                 verdicts.extend(unread.iter().map(|it| it.receipt.defer(Duration::ZERO)));
-            } else if renewed.elapsed() >= first.lock_time / 3 {
-                renewed = Instant::now();
+            } else if renewed_at.elapsed() >= first.lock_time / 3 {
+                renewed_at = Instant::now();
                 verdicts.extend(unread.iter().map(|it| it.receipt.renew()));
             }
 
-            let began = Instant::now();
+            let started_at = Instant::now();
             let outcomes = self.queues.settle(&verdicts).await;
-            self.settling.update(|time| time + began.elapsed());
+            self.settle_time.update(|time| time + started_at.elapsed());
             for (locked, outcome) in read.iter().zip(outcomes) {
                 let why = match outcome {
                     Ok(SettleOutcome::LockLost) => "its lock has ended".to_owned(),
@@ -228,8 +247,9 @@ impl Subscription {
                 ));
             }
 
-            if let Some(end) = end {
-                return end.map(|()| failures);
+            if let Some(stop_outcome) = stop_outcome {
+                stop_outcome?;
+                break;
             }
         }
         Ok(failures)

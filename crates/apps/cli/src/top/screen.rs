@@ -31,17 +31,17 @@ pub(super) fn is_available() -> bool {
 }
 
 /// Redraws the view at every interval, until the user quits.
-pub(super) async fn watch(client: &Client, every: Duration) -> anyhow::Result<()> {
+pub(super) async fn watch(client: &Client, interval: Duration) -> anyhow::Result<()> {
     let mut screen = Screen::open()?;
     let mut before = None;
     screen.draw(&Err("looking".to_owned()))?;
 
     loop {
-        let looked = tokio::select! {
-            looked = Sample::take(client) => looked,
+        let sample = tokio::select! {
+            sample = Sample::take(client) => sample,
             () = screen.quit() => return Ok(()),
         };
-        let shown = match looked {
+        let content = match sample {
             Ok(now) => {
                 let view = View::between(before.as_ref().unwrap_or(&now), &now);
                 before = Some(now);
@@ -49,14 +49,14 @@ pub(super) async fn watch(client: &Client, every: Duration) -> anyhow::Result<()
             }
             Err(error) => Err(format!("{error:#}")),
         };
-        screen.draw(&shown)?;
+        screen.draw(&content)?;
 
-        let next = tokio::time::sleep(every);
-        tokio::pin!(next);
+        let next_refresh = tokio::time::sleep(interval);
+        tokio::pin!(next_refresh);
         loop {
             tokio::select! {
-                () = &mut next => break,
-                () = screen.resized() => screen.draw(&shown)?,
+                () = &mut next_refresh => break,
+                () = screen.resized() => screen.draw(&content)?,
                 () = screen.quit() => return Ok(()),
             }
         }
@@ -74,7 +74,7 @@ struct Screen {
 struct InputEvents {
     quit: Notify,
     resized: Notify,
-    is_over: AtomicBool,
+    is_closed: AtomicBool,
 }
 
 impl Screen {
@@ -100,26 +100,26 @@ impl Screen {
         self.input.resized.notified().await;
     }
 
-    /// Draws a view, or the error that prevented it.
+    /// Draws a view, or a message that says why there is none.
     ///
     /// # Errors
     /// If the terminal is no longer available.
-    fn draw(&mut self, shown: &Result<View, String>) -> anyhow::Result<()> {
-        self.terminal.draw(|frame| draw(frame, shown)).context("draw on the terminal")?;
+    fn draw(&mut self, content: &Result<View, String>) -> anyhow::Result<()> {
+        self.terminal.draw(|frame| draw(frame, content)).context("draw on the terminal")?;
         Ok(())
     }
 }
 
 impl Drop for Screen {
     fn drop(&mut self) {
-        self.input.is_over.store(true, Ordering::Release);
+        self.input.is_closed.store(true, Ordering::Release);
         ratatui::restore();
     }
 }
 
 impl InputEvents {
     fn listen(&self) {
-        while !self.is_over.load(Ordering::Acquire) {
+        while !self.is_closed.load(Ordering::Acquire) {
             match event::poll(POLL_TIMEOUT) {
                 Ok(false) => {}
                 Ok(true) => match event::read() {
@@ -142,8 +142,8 @@ fn is_quit(key: KeyEvent) -> bool {
     quits && key.kind != KeyEventKind::Release
 }
 
-fn draw(frame: &mut Frame<'_>, shown: &Result<View, String>) {
-    let view = match shown {
+fn draw(frame: &mut Frame<'_>, content: &Result<View, String>) {
+    let view = match content {
         Ok(view) => view,
         Err(why) => {
             let message = Paragraph::new(vec![Line::from(why.as_str()), Line::from(HELP)]);
@@ -152,41 +152,57 @@ fn draw(frame: &mut Frame<'_>, shown: &Result<View, String>) {
     };
 
     let tables = view.tables();
-    let lines = |count: usize| u16::try_from(count).unwrap_or(u16::MAX);
-    // Each table has a header line, its rows and an empty line. Whatever does not fit is cut off at
-    // the bottom.
-    let heights = tables.iter().map(|table| lines(table.rows.len() + 2));
     let problems: Vec<Line<'_>> =
         view.problems.iter().map(|problem| Line::from(format!("! {problem}"))).collect();
-    let constraints = std::iter::once(Constraint::Length(2))
-        .chain([Constraint::Length(lines(problems.len()))])
-        .chain(heights.map(Constraint::Length))
-        .chain([Constraint::Min(1)]);
+
+    // The headline and an empty line come first. Whatever does not fit is cut off at the bottom.
+    let mut constraints = vec![length(2), length(problems.len())];
+    for table in &tables {
+        // A table has a header line, its rows and an empty line.
+        constraints.push(length(table.rows.len() + 2));
+    }
+    constraints.push(Constraint::Min(1));
     let areas = Layout::vertical(constraints).split(frame.area());
+    let [headline_area, problems_area, table_areas @ .., help_area] = &areas[..] else {
+        unreachable!("each constraint has an area");
+    };
 
     let colour = if view.is_healthy { Color::Green } else { Color::Red };
     let headline = Line::styled(view.headline(), Style::new().fg(colour));
-    frame.render_widget(headline, areas[0]);
-    frame.render_widget(Paragraph::new(problems).style(Style::new().fg(Color::Yellow)), areas[1]);
-    for (table, area) in tables.iter().zip(&areas[2..]) {
+    frame.render_widget(headline, *headline_area);
+    frame.render_widget(
+        Paragraph::new(problems).style(Style::new().fg(Color::Yellow)),
+        *problems_area,
+    );
+    for (table, area) in tables.iter().zip(table_areas) {
         frame.render_widget(grid(table), *area);
     }
-    if let Some(last) = areas.last() {
-        frame.render_widget(Line::styled(HELP, Style::new().fg(Color::DarkGray)), *last);
-    }
+    frame.render_widget(Line::styled(HELP, Style::new().fg(Color::DarkGray)), *help_area);
+}
+
+fn length(cells: usize) -> Constraint {
+    Constraint::Length(u16::try_from(cells).unwrap_or(u16::MAX))
 }
 
 fn grid(table: &Table) -> Grid<'static> {
     let header: Vec<String> = table.header.iter().map(|name| name.to_uppercase()).collect();
-    let widths = header.iter().enumerate().map(|(at, name)| {
-        let cells = table.rows.iter().filter_map(|row| row.get(at));
-        let widest = cells.map(|cell| cell.chars().count()).max().unwrap_or(0);
-        Constraint::Length(u16::try_from(widest.max(name.chars().count())).unwrap_or(u16::MAX))
-    });
-    let widths: Vec<Constraint> = widths.collect();
+    let widths: Vec<Constraint> = header
+        .iter()
+        .enumerate()
+        .map(|(index, name)| {
+            let widest = table
+                .rows
+                .iter()
+                .filter_map(|row| row.get(index))
+                .map(|cell| cell.chars().count())
+                .max()
+                .unwrap_or(0);
+            length(widest.max(name.chars().count()))
+        })
+        .collect();
 
-    let rows = table.rows.iter().enumerate().map(|(at, row)| {
-        let is_highlighted = table.highlighted.contains(&at);
+    let rows = table.rows.iter().enumerate().map(|(index, row)| {
+        let is_highlighted = table.highlighted.contains(&index);
         let style = if is_highlighted { Style::new().fg(Color::Red) } else { Style::new() };
         Row::new(row.clone()).style(style)
     });
@@ -202,10 +218,10 @@ mod tests {
     use super::super::view::tests::sample_pair;
     use super::*;
 
-    fn drawn(shown: &Result<View, String>, width: u16, height: u16) -> Vec<String> {
+    fn drawn(content: &Result<View, String>, width: u16, height: u16) -> Vec<String> {
         let mut terminal =
             Terminal::new(TestBackend::new(width, height)).expect("the test backend cannot fail");
-        terminal.draw(|frame| draw(frame, shown)).expect("the test backend cannot fail");
+        terminal.draw(|frame| draw(frame, content)).expect("the test backend cannot fail");
         let buffer = terminal.backend().buffer();
         let rows = buffer.content().chunks(usize::from(width));
         rows.map(|row| row.iter().map(|cell| cell.symbol()).collect::<String>())

@@ -89,7 +89,7 @@ impl Table {
 impl View {
     /// Computes the activity between two samples.
     pub(super) fn between(before: &Sample, now: &Sample) -> Self {
-        let seconds = now.taken.saturating_duration_since(before.taken).as_secs_f64();
+        let seconds = now.taken_at.saturating_duration_since(before.taken_at).as_secs_f64();
         let mut topics: Vec<TopicRow> = now
             .topics
             .iter()
@@ -97,8 +97,8 @@ impl View {
             .collect();
         // The busiest topics come first, and idle ones are sorted by name.
         topics.sort_by(|a, b| {
-            let pace = |row: &TopicRow| row.records_per_second.unwrap_or(0.0);
-            pace(b).total_cmp(&pace(a)).then_with(|| a.topic.cmp(&b.topic))
+            let rate = |row: &TopicRow| row.records_per_second.unwrap_or(0.0);
+            rate(b).total_cmp(&rate(a)).then_with(|| a.topic.cmp(&b.topic))
         });
 
         let earlier: BTreeMap<&str, &GroupDescription> =
@@ -113,7 +113,7 @@ impl View {
         groups.sort_by(|a, b| b.lag.cmp(&a.lag).then_with(|| a.group.cmp(&b.group)));
 
         let mut problems = sentences(&now.cluster.problems);
-        problems.extend_from_slice(&now.silent);
+        problems.extend_from_slice(&now.problems);
 
         Self {
             cluster_id: now.cluster.cluster_id.clone(),
@@ -136,9 +136,10 @@ impl View {
     /// The cluster in one line.
     pub(super) fn headline(&self) -> String {
         let alive = self.nodes.iter().filter(|node| node.is_alive).count();
-        let sum = |of: fn(&NodeRow) -> Option<f64>| {
-            let known: Vec<f64> = self.nodes.iter().filter_map(of).collect();
-            bytes((!known.is_empty()).then(|| known.iter().sum()))
+        let total_rate = |rate_of: fn(&NodeRow) -> Option<f64>| {
+            let rates: Vec<f64> = self.nodes.iter().filter_map(rate_of).collect();
+            let total = if rates.is_empty() { None } else { Some(rates.iter().sum()) };
+            format_byte_rate(total)
         };
         format!(
             "{}   {} of {} nodes alive   controller {}   in {}   out {}",
@@ -146,8 +147,8 @@ impl View {
             alive,
             self.nodes.len(),
             self.controller.map_or_else(|| "-".to_owned(), |node| node.to_string()),
-            sum(|node| node.bytes_in_per_second),
-            sum(|node| node.bytes_out_per_second),
+            total_rate(|node| node.bytes_in_per_second),
+            total_rate(|node| node.bytes_out_per_second),
         )
     }
 
@@ -159,8 +160,8 @@ impl View {
                 node.state.clone(),
                 node.leads.to_string(),
                 node.replicas.to_string(),
-                bytes(node.bytes_in_per_second),
-                bytes(node.bytes_out_per_second),
+                format_byte_rate(node.bytes_in_per_second),
+                format_byte_rate(node.bytes_out_per_second),
                 node.address.clone(),
             ]
         });
@@ -169,7 +170,7 @@ impl View {
                 topic.topic.clone(),
                 topic.partitions.to_string(),
                 topic.records.to_string(),
-                pace(topic.records_per_second),
+                format_record_rate(topic.records_per_second),
             ]
         });
         let groups = self.groups.iter().map(|group| {
@@ -179,21 +180,21 @@ impl View {
                 group.members.to_string(),
                 group.lag.to_string(),
                 format!("{:.1} s", group.lag_ms as f64 / 1e3),
-                pace(group.records_per_second),
-                group.catches_up_in_seconds.map_or_else(|| "-".to_owned(), time),
+                format_record_rate(group.records_per_second),
+                group.catches_up_in_seconds.map_or_else(|| "-".to_owned(), format_seconds),
             ]
         });
 
-        let node_head = vec!["node", "state", "leads", "replicas", "in", "out", "address"];
-        let topic_head = vec!["topic", "partitions", "records", "written"];
-        let group_head =
+        let node_header = vec!["node", "state", "leads", "replicas", "in", "out", "address"];
+        let topic_header = vec!["topic", "partitions", "records", "written"];
+        let group_header =
             vec!["group", "state", "members", "lag", "lag time", "read", "caught up in"];
 
-        let down = (0..self.nodes.len()).filter(|at| !self.nodes[*at].is_alive);
+        let down = (0..self.nodes.len()).filter(|index| !self.nodes[*index].is_alive);
         let mut tables = vec![
-            Table { highlighted: down.collect(), ..Table::new(node_head, nodes) },
-            Table::new(topic_head, topics),
-            Table::new(group_head, groups),
+            Table { highlighted: down.collect(), ..Table::new(node_header, nodes) },
+            Table::new(topic_header, topics),
+            Table::new(group_header, groups),
         ];
         if !self.queues.is_empty() {
             tables.push(Table::new(queue::header(), self.queues.iter().map(queue::row)));
@@ -206,9 +207,12 @@ impl NodeRow {
     fn new(node: &NodeDescription, before: &Sample, now: &Sample, seconds: f64) -> Self {
         let id = node.node_id;
         let shards = || now.cluster.shards.iter();
-        let traffic = before.traffic.get(&id).zip(now.traffic.get(&id));
         // The counters reset when the process restarts.
-        let traffic = traffic.filter(|(old, new)| old.since_ms == new.since_ms);
+        let traffic = before
+            .traffic
+            .get(&id)
+            .zip(now.traffic.get(&id))
+            .filter(|(old, new)| old.since_ms == new.since_ms);
         let liveness = if node.is_alive { "alive" } else { "down" };
         Self {
             node_id: id,
@@ -220,10 +224,12 @@ impl NodeRow {
             },
             leads: shards().filter(|shard| shard.leader == Some(id)).count(),
             replicas: shards().filter(|shard| shard.replicas.contains(&id)).count(),
-            bytes_in_per_second: traffic
-                .and_then(|(old, new)| per_second(old.bytes_in, new.bytes_in, seconds)),
-            bytes_out_per_second: traffic
-                .and_then(|(old, new)| per_second(old.bytes_out, new.bytes_out, seconds)),
+            bytes_in_per_second: traffic.and_then(|(old, new)| {
+                per_second(new.bytes_in.saturating_sub(old.bytes_in), seconds)
+            }),
+            bytes_out_per_second: traffic.and_then(|(old, new)| {
+                per_second(new.bytes_out.saturating_sub(old.bytes_out), seconds)
+            }),
         }
     }
 }
@@ -232,70 +238,90 @@ impl TopicRow {
     fn new(name: &str, before: Option<&TopicSample>, now: &TopicSample, seconds: f64) -> Self {
         // A topic that was deleted and recreated counts as new.
         let before = before.filter(|before| before.topic_id == now.topic_id);
-        let written = before.map(|before| {
-            let grown = now.bounds.iter().filter_map(|(index, (_, end))| {
-                Some(end.saturating_sub(before.bounds.get(index)?.1))
-            });
-            grown.sum()
-        });
         Self {
             topic: name.to_owned(),
             partitions: now.partitions,
-            records: now.bounds.values().map(|(start, end)| end.saturating_sub(*start)).sum(),
-            records_per_second: written.and_then(|written| per_second(0, written, seconds)),
+            records: now
+                .bounds
+                .values()
+                .map(|bounds| bounds.end.saturating_sub(bounds.start))
+                .sum(),
+            records_per_second: before
+                .and_then(|before| per_second(records_written(before, now), seconds)),
         }
     }
 }
 
 impl GroupRow {
     fn new(before: Option<&GroupDescription>, now: &GroupDescription, seconds: f64) -> Self {
-        let lag = lag(now);
-        let read = before.map(|before| read(before, now));
-        let shrunk = before.and_then(|before| {
-            per_second(0, self::lag(before).checked_sub(lag).filter(|shrunk| *shrunk > 0)?, seconds)
-        });
+        let lag = total_lag(now);
+        let lag_decrease = before.map_or(0, |before| total_lag(before).saturating_sub(lag));
+        let catches_up_in_seconds = if lag == 0 {
+            Some(0.0)
+        } else if lag_decrease == 0 {
+            None
+        } else {
+            per_second(lag_decrease, seconds).map(|rate| lag as f64 / rate)
+        };
+
         Self {
             group: now.summary.group.clone(),
             state: now.summary.state.clone(),
             members: now.summary.members,
             lag,
-            lag_ms: now.partitions.iter().filter_map(|one| one.lag_ms).max().unwrap_or(0),
-            records_per_second: read.and_then(|read| per_second(0, read, seconds)),
-            catches_up_in_seconds: match lag {
-                0 => Some(0.0),
-                lag => shrunk.map(|shrunk| lag as f64 / shrunk),
-            },
+            lag_ms: now
+                .partitions
+                .iter()
+                .filter_map(|partition| partition.lag_ms)
+                .max()
+                .unwrap_or(0),
+            records_per_second: before
+                .and_then(|before| per_second(records_read(before, now), seconds)),
+            catches_up_in_seconds,
         }
     }
 }
 
-fn lag(group: &GroupDescription) -> u64 {
+fn total_lag(group: &GroupDescription) -> u64 {
     group.partitions.iter().filter_map(|partition| partition.lag).sum()
 }
 
+/// How far the ends advanced, in the partitions that both samples have.
+fn records_written(before: &TopicSample, now: &TopicSample) -> u64 {
+    let mut records = 0;
+    for (index, bounds) in &now.bounds {
+        if let Some(earlier) = before.bounds.get(index) {
+            records += bounds.end.saturating_sub(earlier.end);
+        }
+    }
+    records
+}
+
 /// How far the positions advanced. A position that was reset backwards counts as no progress.
-fn read(before: &GroupDescription, now: &GroupDescription) -> u64 {
-    let position = |group: &GroupDescription, topic: &str, index: u32| {
-        let mut partitions = group.partitions.iter();
-        let found = partitions.find(|one| one.topic == topic && one.partition == index)?;
-        Some(found.committed.or(found.log_start).unwrap_or(0))
-    };
-    let moved = now.partitions.iter().filter_map(|partition| {
-        let before = position(before, &partition.topic, partition.partition)?;
-        Some(partition.committed?.saturating_sub(before))
-    });
-    moved.sum()
+fn records_read(before: &GroupDescription, now: &GroupDescription) -> u64 {
+    let mut records = 0;
+    for partition in &now.partitions {
+        let earlier = before
+            .partitions
+            .iter()
+            .find(|it| it.topic == partition.topic && it.partition == partition.partition);
+        if let (Some(earlier), Some(position)) = (earlier, partition.committed) {
+            let earlier_position = earlier.committed.or(earlier.log_start).unwrap_or(0);
+            records += position.saturating_sub(earlier_position);
+        }
+    }
+    records
 }
 
-fn per_second(before: u64, now: u64, seconds: f64) -> Option<f64> {
-    (seconds > 0.0).then(|| now.saturating_sub(before) as f64 / seconds)
+fn per_second(count: u64, seconds: f64) -> Option<f64> {
+    if seconds > 0.0 { Some(count as f64 / seconds) } else { None }
 }
 
-fn pace(records: Option<f64>) -> String {
+fn format_record_rate(records: Option<f64>) -> String {
     records.map_or_else(|| "-".to_owned(), |records| format!("{records:.0}/s"))
 }
 
-fn bytes(bytes: Option<f64>) -> String {
+fn format_byte_rate(bytes: Option<f64>) -> String {
     let Some(mut bytes) = bytes else { return "-".to_owned() };
     for unit in ["B", "KiB", "MiB"] {
         if bytes < 1024.0 {
@@ -306,11 +332,13 @@ fn bytes(bytes: Option<f64>) -> String {
     format!("{bytes:.1} GiB/s")
 }
 
-fn time(seconds: f64) -> String {
-    match seconds {
-        s if s < 120.0 => format!("{s:.0} s"),
-        s if s < 7_200.0 => format!("{:.0} min", s / 60.0),
-        s => format!("{:.0} h", s / 3_600.0),
+fn format_seconds(seconds: f64) -> String {
+    if seconds < 120.0 {
+        format!("{seconds:.0} s")
+    } else if seconds < 7_200.0 {
+        format!("{:.0} min", seconds / 60.0)
+    } else {
+        format!("{:.0} h", seconds / 3_600.0)
     }
 }
 

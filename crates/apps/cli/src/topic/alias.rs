@@ -14,14 +14,14 @@ pub(super) async fn set(
     yes: bool,
 ) -> anyhow::Result<()> {
     let before = admin.describe_names().await?.aliases.into_iter().find(|it| it.name == alias.name);
-    let mut removed = before.map(|before| before.topics).unwrap_or_default();
-    removed.retain(|topic| !alias.topics.contains(topic));
-    if !removed.is_empty() {
-        let what = format!(
+    let mut removed_topics = before.map(|before| before.topics).unwrap_or_default();
+    removed_topics.retain(|topic| !alias.topics.contains(topic));
+    if !removed_topics.is_empty() {
+        let effect = format!(
             "removes {} from the alias, so its consumers will not get events that are still unread",
-            removed.join(", ")
+            removed_topics.join(", ")
         );
-        confirm(&alias.name, yes, &what)?;
+        confirm(&alias.name, yes, &effect)?;
     }
 
     admin.set_alias(&alias.name, &alias.topics).await?;

@@ -15,20 +15,29 @@ const INDENT_MAX: usize = 12;
 /// Maximum number of problems that are listed on standard error.
 const PROBLEMS_MAX: usize = 10;
 
+/// The id that a table shows, which is the one that was not searched for.
+#[derive(Clone, Copy)]
+pub(super) enum IdColumn {
+    EventId,
+    CorrelationId,
+}
+
 /// Prints the events, and a summary on standard error.
 ///
 /// # Errors
 /// If the search is incomplete, or found nothing.
 pub(super) fn report(global: &Global, query: &Query, report: &Report) -> anyhow::Result<()> {
-    let is_trace = matches!(query.key, SearchKey::CorrelationId(_));
     match global.output {
         Format::Json => output::json(report)?,
         Format::Raw => report.events.iter().try_for_each(|it| output::line(&position(it)))?,
         Format::Table if report.events.is_empty() => {}
         Format::Table => {
-            let last = if is_trace { "id" } else { "correlation id" };
-            let header = ["time", "service", "type", "position", last, "groups", "note"];
-            let rows = report.events.iter().map(|event| row(event, is_trace));
+            let (id_column, id_header) = match query.key {
+                SearchKey::CorrelationId(_) => (IdColumn::EventId, "id"),
+                SearchKey::EventId(_) => (IdColumn::CorrelationId, "correlation id"),
+            };
+            let header = ["time", "service", "type", "position", id_header, "groups", "note"];
+            let rows = report.events.iter().map(|event| row(event, id_column));
             output::table_of_lines(&header, rows)?;
         }
     }
@@ -39,14 +48,14 @@ pub(super) fn report(global: &Global, query: &Query, report: &Report) -> anyhow:
     outcome(query, report)
 }
 
-pub(super) fn row(event: &Event, is_trace: bool) -> Vec<String> {
+pub(super) fn row(event: &Event, id_column: IdColumn) -> Vec<String> {
     let optional = |text: &Option<String>| text.as_deref().map_or_else(|| "-".to_owned(), cell);
     let indent = match event.depth {
         0 => String::new(),
         depth @ 1..=INDENT_MAX => format!("{}└ ", "  ".repeat(depth - 1)),
         depth => format!("{}└ ({depth}) ", "  ".repeat(INDENT_MAX)),
     };
-    let mut groups: Vec<String> = event.groups.iter().map(state).collect();
+    let mut groups: Vec<String> = event.groups.iter().map(format_group).collect();
     if event.groups_omitted > 0 {
         groups.push(format!("and {} more", event.groups_omitted));
     }
@@ -56,7 +65,10 @@ pub(super) fn row(event: &Event, is_trace: bool) -> Vec<String> {
         optional(&event.source),
         format!("{indent}{}", optional(&event.r#type)),
         position(event),
-        cell(if is_trace { &event.id } else { &event.correlation_id }),
+        match id_column {
+            IdColumn::EventId => cell(&event.id),
+            IdColumn::CorrelationId => cell(&event.correlation_id),
+        },
         if groups.is_empty() { "-".to_owned() } else { groups.join("\n") },
         event.note(cell),
     ]
@@ -66,12 +78,17 @@ fn position(event: &Event) -> String {
     format!("{}/{}@{}", escaped(&event.topic), event.partition, event.offset)
 }
 
-fn state(group: &Group) -> String {
+fn format_group(group: &Group) -> String {
     let state = group.state.word();
-    let letter = group.dead_letter.as_ref().map(|it| {
-        let settled = if it.is_settled { " (settled)" } else { "" };
-        let doubt = if it.is_unverified { " (unverified)" } else { "" };
-        format!(" {}/{}@{}{settled}{doubt}", escaped(&it.topic), it.partition, it.offset)
+    let letter = group.dead_letter.as_ref().map(|letter| {
+        let settled = if letter.is_settled { " (settled)" } else { "" };
+        let doubt = if letter.is_unverified { " (unverified)" } else { "" };
+        format!(
+            " {}/{}@{}{settled}{doubt}",
+            escaped(&letter.topic),
+            letter.partition,
+            letter.offset
+        )
     });
     let kind = if group.is_queue { "queue " } else { "" };
     format!("{kind}{}: {state}{}", cell(&group.group), letter.unwrap_or_default())
@@ -94,10 +111,9 @@ pub(super) fn summary(report: &Report) -> Vec<String> {
         lines.push(why.to_owned());
     }
 
-    let listed = problems.iter().take(PROBLEMS_MAX);
-    lines.extend(
-        listed.map(|it| format!("not read: {}: {}", escaped(&it.subject), escaped(&it.error))),
-    );
+    for problem in problems.iter().take(PROBLEMS_MAX) {
+        lines.push(format!("not read: {}: {}", escaped(&problem.subject), escaped(&problem.error)));
+    }
     if problems.len() > PROBLEMS_MAX {
         lines.push(format!("and {} more, which -o json lists", problems.len() - PROBLEMS_MAX));
     }
@@ -126,11 +142,11 @@ pub(super) fn outcome(query: &Query, report: &Report) -> anyhow::Result<()> {
             };
             let hint =
                 if query.since.is_some() { "; for older events, pass --since all" } else { "" };
-            let other = match &query.key {
+            let other_command = match &query.key {
                 SearchKey::EventId(_) => "; for a correlation id, use `quipu trace`",
                 SearchKey::CorrelationId(_) => "; for the id of an event, use `quipu find --id`",
             };
-            (NOT_FOUND, format!("found no event with the {name} {}{hint}{other}", cell(id)))
+            (NOT_FOUND, format!("found no event with the {name} {}{hint}{other_command}", cell(id)))
         }
         None => return Ok(()),
     };

@@ -63,7 +63,7 @@ fn findings(events: Vec<FoundEvent>) -> Findings {
 /// The table's rows, with only these columns.
 fn rows(findings: Findings, columns: &[usize]) -> Vec<String> {
     let line = |event: &trace::Event| {
-        let row = show::row(event, true);
+        let row = show::row(event, show::IdColumn::EventId);
         Vec::from_iter(columns.iter().map(|at| row[*at].as_str())).join(" ").trim_end().to_owned()
     };
     Report::new(&query(), findings).events.iter().map(line).collect()
@@ -190,7 +190,9 @@ fn control_characters_are_escaped_in_tables_and_in_json() {
     found.add_problem(hostile.to_owned(), hostile);
     let report = Report::new(&query(), found);
     let is_harmless = |it: char| matches!(it, ' '..='~' | 'é' | '…');
-    let shown = [show::row(&report.events[0], true), show::summary(&report)].concat().concat();
+    let shown = [show::row(&report.events[0], show::IdColumn::EventId), show::summary(&report)]
+        .concat()
+        .concat();
     assert!(shown.chars().all(is_harmless) && shown.contains(r"é\u001b[2J\r\n"), "{shown:?}");
     let json = serde_json::to_string_pretty(&report).unwrap();
     let json = crate::escape::escaped_lines(&json);
@@ -216,7 +218,7 @@ fn an_incomplete_search_is_never_reported_as_not_found() {
 
 #[test]
 fn an_invalid_id_is_a_usage_error() {
-    let error = checked("x".repeat(1 << 20)).unwrap_err();
+    let error = check_id("x".repeat(1 << 20)).unwrap_err();
     assert_eq!(error.to_string(), "the id has 1048576 bytes; an id has 1 to 512");
-    assert_eq!(code_of(&checked(String::new()).unwrap_err()), USAGE);
+    assert_eq!(code_of(&check_id(String::new()).unwrap_err()), USAGE);
 }

@@ -7,30 +7,35 @@ use std::time::Duration;
 pub(super) const UNREAD_MAX: Duration = Duration::from_secs(60);
 
 /// How many of the most recently abandoned events are remembered.
-const GIVEN_UP_MAX: usize = 10_000;
+const ABANDONED_MAX: usize = 10_000;
 
 /// The events in flight, by number.
 #[derive(Debug, Default)]
 pub(super) struct Ledger {
-    last: u64,
-    open: BTreeMap<u64, Open>,
+    last_number: u64,
+    open: BTreeMap<u64, OpenEvent>,
     /// Abandoned events. The reader is not expected to receive them, and nothing is reported if it
     /// does.
-    given_up: BTreeSet<u64>,
+    abandoned: BTreeSet<u64>,
     /// The offset read last, by partition.
-    read: BTreeMap<u32, u64>,
+    last_read_offsets: BTreeMap<u32, u64>,
 }
 
 #[derive(Debug)]
-struct Open {
+struct OpenEvent {
     sent_at: Duration,
-    /// When the event was acknowledged, and its partition and offset if the server reported them.
-    acknowledged: Option<(Duration, Option<Place>)>,
+    acknowledged_at: Option<Duration>,
+    /// Where the event is stored, if its acknowledgement has reported that.
+    position: Option<Position>,
     is_read: bool,
 }
 
-/// Partition and offset.
-pub(super) type Place = (u32, u64);
+/// Where a record is stored.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Position {
+    pub(super) partition: u32,
+    pub(super) offset: u64,
+}
 
 /// An observation about the canary's events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,90 +50,102 @@ pub(super) enum Observation {
 
 impl Ledger {
     /// Registers an event that is sent now, and returns its number.
-    pub(super) fn send(&mut self, now: Duration) -> u64 {
-        self.last += 1;
-        self.open.insert(self.last, Open { sent_at: now, acknowledged: None, is_read: false });
-        self.last
+    pub(super) fn record_sent(&mut self, now: Duration) -> u64 {
+        self.last_number += 1;
+        self.open.insert(
+            self.last_number,
+            OpenEvent { sent_at: now, acknowledged_at: None, position: None, is_read: false },
+        );
+        self.last_number
     }
 
     /// Records an acknowledgement, which may arrive long after the event was read.
-    pub(super) fn acknowledge(
+    pub(super) fn record_ack(
         &mut self,
         number: u64,
         now: Duration,
-        place: Option<Place>,
+        position: Option<Position>,
     ) -> Option<Observation> {
-        let open = self.open.get_mut(&number)?;
-        let is_passed = place.is_some_and(|(partition, offset)| {
-            self.read.get(&partition).is_some_and(|read| *read > offset)
-        });
-        if open.is_read || is_passed {
-            let news = (!open.is_read).then_some(Observation::Skipped(1));
+        let event = self.open.get_mut(&number)?;
+        if event.is_read {
             self.open.remove(&number);
-            return news;
+            return None;
         }
 
-        open.acknowledged = Some((now, place));
+        if let Some(position) = position
+            && let Some(last_read) = self.last_read_offsets.get(&position.partition)
+            && *last_read > position.offset
+        {
+            self.open.remove(&number);
+            return Some(Observation::Skipped(1));
+        }
+
+        event.acknowledged_at = Some(now);
+        event.position = position;
         None
     }
 
     /// Abandons an event that was rejected or whose outcome is unknown, because nothing is
     /// guaranteed for it.
-    pub(super) fn give_up(&mut self, number: u64) {
-        if self.open.remove(&number).is_none_or(|open| open.is_read) {
+    pub(super) fn abandon(&mut self, number: u64) {
+        let Some(event) = self.open.remove(&number) else { return };
+        if event.is_read {
             return;
         }
-        self.given_up.insert(number);
-        if self.given_up.len() > GIVEN_UP_MAX {
-            self.given_up.pop_first();
+        self.abandoned.insert(number);
+        if self.abandoned.len() > ABANDONED_MAX {
+            self.abandoned.pop_first();
         }
     }
 
     /// Registers a record that the reader received. `number` is the record's event number, if this
     /// canary run published it.
-    pub(super) fn read(
+    pub(super) fn record_read(
         &mut self,
-        place: Place,
+        position: Position,
         number: Option<u64>,
         now: Duration,
     ) -> Vec<Observation> {
-        let (partition, offset) = place;
-        self.read.insert(partition, offset);
+        self.last_read_offsets.insert(position.partition, position.offset);
 
-        let mut news = Vec::new();
+        let mut observations = Vec::new();
         if let Some(number) = number {
             match self.open.get_mut(&number) {
-                Some(open) if !open.is_read => {
-                    open.is_read = true;
-                    news.push(Observation::Returned(now.saturating_sub(open.sent_at)));
-                    if open.acknowledged.is_some() {
+                Some(event) if !event.is_read => {
+                    event.is_read = true;
+                    observations.push(Observation::Returned(now.saturating_sub(event.sent_at)));
+                    if event.acknowledged_at.is_some() {
                         self.open.remove(&number);
                     }
                 }
-                _ if self.given_up.remove(&number) => {}
-                _ => news.push(Observation::Duplicate),
+                _ => {
+                    let was_abandoned = self.abandoned.remove(&number);
+                    if !was_abandoned {
+                        observations.push(Observation::Duplicate);
+                    }
+                }
             }
         }
 
-        let passed = self.remove(|open| {
-            let place = open.acknowledged.and_then(|(_, place)| place);
-            place.is_some_and(|at| at.0 == partition && at.1 < offset)
-        });
-        if passed > 0 {
-            news.push(Observation::Skipped(passed));
+        let skipped_events = self.remove_events_before(position);
+        if skipped_events > 0 {
+            observations.push(Observation::Skipped(skipped_events));
         }
-        news
+        observations
     }
 
     /// Abandons events that were acknowledged long ago and are still unread. Returns how many there
     /// were.
     pub(super) fn forget_unread(&mut self, now: Duration) -> u64 {
         let is_late = |at: Duration| now.saturating_sub(at) > UNREAD_MAX;
-        let late =
-            self.open.iter().filter(|(_, open)| open.acknowledged.is_some_and(|it| is_late(it.0)));
-        let late: Vec<u64> = late.map(|(number, _)| *number).collect();
+        let late: Vec<u64> = self
+            .open
+            .iter()
+            .filter(|(_, event)| event.acknowledged_at.is_some_and(is_late))
+            .map(|(number, _)| *number)
+            .collect();
         for number in &late {
-            self.give_up(*number);
+            self.abandon(*number);
         }
         u64::try_from(late.len()).unwrap_or(u64::MAX)
     }
@@ -136,14 +153,19 @@ impl Ledger {
     /// Closes the ledger once reading has stopped. Returns the number of acknowledged events that
     /// were not read.
     pub(super) fn close(self) -> u64 {
-        let unread = self.open.values().filter(|open| open.acknowledged.is_some());
+        let unread = self.open.values().filter(|event| event.acknowledged_at.is_some());
         u64::try_from(unread.count()).unwrap_or(u64::MAX)
     }
 
-    fn remove(&mut self, is_over: impl Fn(&Open) -> bool) -> u64 {
-        let before = self.open.len();
-        self.open.retain(|_, open| !is_over(open));
-        u64::try_from(before - self.open.len()).unwrap_or(u64::MAX)
+    /// Removes the acknowledged events that precede `read` in its partition, and counts them.
+    fn remove_events_before(&mut self, read: Position) -> u64 {
+        let count_before = self.open.len();
+        self.open.retain(|_, event| {
+            event
+                .position
+                .is_none_or(|it| it.partition != read.partition || it.offset >= read.offset)
+        });
+        u64::try_from(count_before - self.open.len()).unwrap_or(u64::MAX)
     }
 }
 
@@ -155,15 +177,25 @@ mod tests {
         Duration::from_secs(second)
     }
 
+    const fn position(partition: u32, offset: u64) -> Position {
+        Position { partition, offset }
+    }
+
     #[test]
     fn an_event_may_be_read_before_or_after_its_acknowledgement() {
         let mut ledger = Ledger::default();
-        let one = ledger.send(at(1));
-        let other = ledger.send(at(2));
-        assert_eq!(ledger.acknowledge(one, at(3), Some((0, 5))), None);
-        assert_eq!(ledger.read((0, 5), Some(one), at(4)), [Observation::Returned(at(3))]);
-        assert_eq!(ledger.read((1, 7), Some(other), at(4)), [Observation::Returned(at(2))]);
-        assert_eq!(ledger.acknowledge(other, at(5), Some((1, 7))), None);
+        let one = ledger.record_sent(at(1));
+        let other = ledger.record_sent(at(2));
+        assert_eq!(ledger.record_ack(one, at(3), Some(position(0, 5))), None);
+        assert_eq!(
+            ledger.record_read(position(0, 5), Some(one), at(4)),
+            [Observation::Returned(at(3))]
+        );
+        assert_eq!(
+            ledger.record_read(position(1, 7), Some(other), at(4)),
+            [Observation::Returned(at(2))]
+        );
+        assert_eq!(ledger.record_ack(other, at(5), Some(position(1, 7))), None);
         assert_eq!(ledger.forget_unread(at(1000)), 0, "both events were read");
         assert!(ledger.open.is_empty());
     }
@@ -171,28 +203,34 @@ mod tests {
     #[test]
     fn an_event_that_the_reader_skips_is_lost() {
         let mut ledger = Ledger::default();
-        let one = ledger.send(at(1));
-        let other = ledger.send(at(1));
-        let late = ledger.send(at(1));
-        ledger.acknowledge(one, at(2), Some((0, 5)));
-        ledger.acknowledge(other, at(2), Some((1, 5)));
+        let one = ledger.record_sent(at(1));
+        let other = ledger.record_sent(at(1));
+        let late = ledger.record_sent(at(1));
+        ledger.record_ack(one, at(2), Some(position(0, 5)));
+        ledger.record_ack(other, at(2), Some(position(1, 5)));
         // The reader receives an event of another producer that is stored after event `one`, so it
         // has skipped `one`.
-        assert_eq!(ledger.read((0, 6), None, at(3)), [Observation::Skipped(1)]);
-        assert_eq!(ledger.acknowledge(late, at(4), Some((0, 4))), Some(Observation::Skipped(1)));
-        assert_eq!(ledger.read((1, 5), Some(other), at(5)), [Observation::Returned(at(4))]);
+        assert_eq!(ledger.record_read(position(0, 6), None, at(3)), [Observation::Skipped(1)]);
+        assert_eq!(
+            ledger.record_ack(late, at(4), Some(position(0, 4))),
+            Some(Observation::Skipped(1))
+        );
+        assert_eq!(
+            ledger.record_read(position(1, 5), Some(other), at(5)),
+            [Observation::Returned(at(4))]
+        );
         assert!(ledger.open.is_empty());
     }
 
     #[test]
     fn an_unread_event_is_lost_after_a_timeout_unless_it_was_rejected() {
         let mut ledger = Ledger::default();
-        let placed = ledger.send(at(1));
-        let nowhere = ledger.send(at(1));
-        let refused = ledger.send(at(1));
-        ledger.acknowledge(placed, at(2), Some((0, 5)));
-        ledger.acknowledge(nowhere, at(2), None);
-        ledger.give_up(refused);
+        let placed = ledger.record_sent(at(1));
+        let nowhere = ledger.record_sent(at(1));
+        let refused = ledger.record_sent(at(1));
+        ledger.record_ack(placed, at(2), Some(position(0, 5)));
+        ledger.record_ack(nowhere, at(2), None);
+        ledger.abandon(refused);
         assert_eq!(ledger.forget_unread(at(2) + UNREAD_MAX), 0);
         assert_eq!(ledger.forget_unread(at(3) + UNREAD_MAX), 2);
         assert_eq!(ledger.forget_unread(at(1000)), 0, "once");
@@ -201,47 +239,56 @@ mod tests {
     #[test]
     fn an_abandoned_event_that_is_read_later_is_not_reported() {
         let mut ledger = Ledger::default();
-        let unanswered = ledger.send(at(1));
-        let late = ledger.send(at(1));
-        ledger.give_up(unanswered);
-        ledger.acknowledge(late, at(1), None);
+        let unanswered = ledger.record_sent(at(1));
+        let late = ledger.record_sent(at(1));
+        ledger.abandon(unanswered);
+        ledger.record_ack(late, at(1), None);
         assert_eq!(ledger.forget_unread(at(2) + UNREAD_MAX), 1);
-        assert_eq!(ledger.read((0, 1), Some(unanswered), at(100)), []);
-        assert_eq!(ledger.read((0, 2), Some(late), at(100)), []);
+        assert_eq!(ledger.record_read(position(0, 1), Some(unanswered), at(100)), []);
+        assert_eq!(ledger.record_read(position(0, 2), Some(late), at(100)), []);
         assert_eq!(
-            ledger.read((0, 3), Some(late), at(101)),
+            ledger.record_read(position(0, 3), Some(late), at(101)),
             [Observation::Duplicate],
             "only the first read of an abandoned event is ignored"
         );
-        let returned = ledger.send(at(200));
-        assert_eq!(ledger.read((0, 4), Some(returned), at(201)), [Observation::Returned(at(1))]);
-        ledger.give_up(returned);
-        assert_eq!(ledger.read((0, 5), Some(returned), at(202)), [Observation::Duplicate]);
+        let returned = ledger.record_sent(at(200));
+        assert_eq!(
+            ledger.record_read(position(0, 4), Some(returned), at(201)),
+            [Observation::Returned(at(1))]
+        );
+        ledger.abandon(returned);
+        assert_eq!(
+            ledger.record_read(position(0, 5), Some(returned), at(202)),
+            [Observation::Duplicate]
+        );
     }
 
     #[test]
     fn closing_the_ledger_counts_the_unread_events() {
         let mut ledger = Ledger::default();
-        let unread = ledger.send(at(1));
-        let returned = ledger.send(at(1));
-        ledger.send(at(1));
-        ledger.acknowledge(unread, at(2), Some((0, 5)));
-        ledger.acknowledge(returned, at(2), Some((1, 5)));
-        ledger.read((1, 5), Some(returned), at(3));
+        let unread = ledger.record_sent(at(1));
+        let returned = ledger.record_sent(at(1));
+        ledger.record_sent(at(1));
+        ledger.record_ack(unread, at(2), Some(position(0, 5)));
+        ledger.record_ack(returned, at(2), Some(position(1, 5)));
+        ledger.record_read(position(1, 5), Some(returned), at(3));
         assert_eq!(ledger.close(), 1, "one is read, one was never acknowledged");
     }
 
     #[test]
     fn each_repeated_read_is_reported_as_one_duplicate() {
         let mut ledger = Ledger::default();
-        let one = ledger.send(at(1));
-        assert_eq!(ledger.read((0, 1), Some(one), at(2)), [Observation::Returned(at(1))]);
+        let one = ledger.record_sent(at(1));
         assert_eq!(
-            ledger.read((0, 2), Some(one), at(3)),
+            ledger.record_read(position(0, 1), Some(one), at(2)),
+            [Observation::Returned(at(1))]
+        );
+        assert_eq!(
+            ledger.record_read(position(0, 2), Some(one), at(3)),
             [Observation::Duplicate],
             "a duplicate is reported even before the acknowledgement"
         );
-        ledger.acknowledge(one, at(4), Some((0, 1)));
-        assert_eq!(ledger.read((0, 3), Some(one), at(5)), [Observation::Duplicate]);
+        ledger.record_ack(one, at(4), Some(position(0, 1)));
+        assert_eq!(ledger.record_read(position(0, 3), Some(one), at(5)), [Observation::Duplicate]);
     }
 }

@@ -15,6 +15,12 @@ use super::process;
 use crate::cert::{Bundle, Ca};
 use crate::config;
 
+/// The ports that the layout records for each node: for clients, peers and metrics.
+const PORTS_PER_NODE: usize = 3;
+/// With `--port`, the distance between the ports of one node and the next.
+const PORT_STRIDE: usize = 10;
+const LOG_TAIL_LINES: usize = 10;
+
 /// A local cluster.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -94,11 +100,11 @@ impl Node {
         self.removed_file().exists()
     }
 
-    /// The last lines of its output.
+    /// The last lines of its output, for an error message. Empty if the log cannot be read.
     pub(super) fn log_tail(&self) -> String {
         let log = std::fs::read_to_string(self.log()).unwrap_or_default();
         let lines: Vec<&str> = log.lines().collect();
-        lines[lines.len().saturating_sub(10)..].join("\n")
+        lines[lines.len().saturating_sub(LOG_TAIL_LINES)..].join("\n")
     }
 }
 
@@ -140,14 +146,14 @@ impl Layout {
         nodes: u64,
         port: Option<u16>,
         is_secure: bool,
-        set: &[String],
+        flags: &[String],
     ) -> anyhow::Result<Self> {
         let dir = std::path::absolute(dir)?;
         std::fs::create_dir_all(&dir).with_context(|| format!("create {}", dir.display()))?;
 
-        let ports = ports(nodes, port)?;
+        let ports = choose_ports(nodes, port)?;
         let nodes: Vec<Node> = (1..=nodes)
-            .zip(ports.chunks(3))
+            .zip(ports.chunks(PORTS_PER_NODE))
             .map(|(id, ports)| Node::new(&dir, id, ports))
             .collect();
         let layout = Self { dir, nodes, is_secure, first_port: port };
@@ -155,8 +161,8 @@ impl Layout {
             ensure_absent(&dir)?;
         }
 
-        if let Err(error) = layout.write(set) {
-            // Otherwise the next attempt would be refused.
+        if let Err(error) = layout.write(flags) {
+            // The next attempt would refuse these directories. Some may not have been created.
             for dir in layout.own_dirs() {
                 let _ = std::fs::remove_dir_all(dir);
             }
@@ -165,9 +171,9 @@ impl Layout {
         Ok(layout)
     }
 
-    fn write(&self, set: &[String]) -> anyhow::Result<()> {
+    fn write(&self, flags: &[String]) -> anyhow::Result<()> {
         for node in &self.nodes {
-            self.prepare(node, set)?;
+            self.write_config(node, flags)?;
         }
         ports::assign(self, self.port_choice())?;
         self.save()
@@ -192,21 +198,21 @@ impl Layout {
     }
 
     /// Adds a node to the layout.
-    pub(super) fn add(&mut self, set: &[String]) -> anyhow::Result<&Node> {
+    pub(super) fn add(&mut self, flags: &[String]) -> anyhow::Result<&Node> {
         let id = 1 + self.nodes.iter().map(|node| node.id).max().unwrap_or(0);
         // Skip the ports of the other nodes. Stopped nodes need theirs again when they restart.
-        let taken: Vec<SocketAddr> =
+        let used_ports: Vec<SocketAddr> =
             self.nodes.iter().flat_map(|node| [node.client, node.peer, node.metrics]).collect();
         let mut ports = match self.first_port {
-            Some(first) => ports(id, Some(first))?,
-            None => free_ports(3 + taken.len())?,
+            Some(first) => choose_ports(id, Some(first))?,
+            None => free_ports(PORTS_PER_NODE + used_ports.len())?,
         };
-        ports.retain(|port| !taken.contains(port));
+        ports.retain(|port| !used_ports.contains(port));
 
         self.nodes.push(Node::new(&self.dir, id, &ports));
         let node = self.nodes.last().context("the new node is missing from the layout")?;
         ensure_absent(&node.dir)?;
-        self.prepare(node, set)?;
+        self.write_config(node, flags)?;
 
         // Add the new node to every bootstrap list. A node that has lost its disk would form a
         // cluster of its own if its list named no other node.
@@ -216,11 +222,11 @@ impl Layout {
         Ok(node)
     }
 
-    fn prepare(&self, node: &Node, set: &[String]) -> anyhow::Result<()> {
-        let text = self.config_of(node, set)?;
+    fn write_config(&self, node: &Node, flags: &[String]) -> anyhow::Result<()> {
+        let text = self.config_of(node, flags)?;
         // Validate the settings before the node is added, because a node with an invalid setting
         // could never start.
-        config::check(&node.config(), &text)?;
+        config::validate_file_text(&node.config(), &text)?;
         std::fs::create_dir_all(&node.dir)?;
         std::fs::write(node.config(), text)?;
         Ok(())
@@ -231,15 +237,15 @@ impl Layout {
     /// # Errors
     /// If a setting is invalid, or if it would change the configuration of a running node. Nothing
     /// is changed in that case.
-    pub(super) fn configure(&self, set: &[String]) -> anyhow::Result<()> {
+    pub(super) fn configure(&self, flags: &[String]) -> anyhow::Result<()> {
         let mut changed = Vec::new();
         for node in &self.nodes {
             let before = node.settings()?;
             let mut after = before.clone();
-            put_all(&mut after, set)?;
+            put_all(&mut after, flags)?;
             if after != before {
                 let text = toml::to_string(&after)?;
-                config::check(&node.config(), &text)?;
+                config::validate_file_text(&node.config(), &text)?;
                 changed.push((node, text));
             }
         }
@@ -283,10 +289,9 @@ impl Layout {
     /// Its context: every member's address, and the credentials of its admin.
     pub(super) fn context(&self) -> Entry {
         let servers: Vec<String> = self.members().map(|node| node.client.to_string()).collect();
-        Entry::local(
-            &servers.join(","),
-            self.is_secure.then(|| Bundle::of_admin(&self.certs()).credentials()),
-        )
+        let credentials =
+            if self.is_secure { Some(Bundle::of_admin(&self.certs()).credentials()) } else { None };
+        Entry::local(&servers.join(","), credentials)
     }
 
     /// The name of its context.
@@ -310,7 +315,7 @@ impl Layout {
         Ok(())
     }
 
-    fn config_of(&self, node: &Node, set: &[String]) -> anyhow::Result<String> {
+    fn config_of(&self, node: &Node, flags: &[String]) -> anyhow::Result<String> {
         let mut root = toml::Table::new();
         let mut put = |key: &str, value: toml::Value| put(&mut root, key, value);
         put("node.id", toml::Value::Integer(i64::try_from(node.id)?))?;
@@ -324,17 +329,17 @@ impl Layout {
             put("cluster.shards-per-node", toml::Value::Integer(1))?;
         }
         if self.is_secure {
-            let tls = Ca::local(&self.certs())?.local_node(node.id)?;
+            let tls = Ca::local(&self.certs())?.issue_for_local_node(node.id)?;
             put_all(&mut root, &tls)?;
         }
-        put_all(&mut root, set)?;
+        put_all(&mut root, flags)?;
         Ok(toml::to_string(&root)?)
     }
 }
 
 /// Applies flags of the form `section.key=value`.
-fn put_all(root: &mut toml::Table, set: &[String]) -> anyhow::Result<()> {
-    for flag in set {
+fn put_all(root: &mut toml::Table, flags: &[String]) -> anyhow::Result<()> {
+    for flag in flags {
         let (key, value) = flag
             .split_once('=')
             .ok_or_else(|| Failure::usage(format!("--set {flag}: expected section.key=value")))?;
@@ -364,19 +369,22 @@ fn processors() -> usize {
 }
 
 /// Three ports per node: fixed ports starting at `first` if it is given, otherwise free ports.
-fn ports(nodes: u64, first: Option<u16>) -> anyhow::Result<Vec<SocketAddr>> {
-    let count = usize::try_from(nodes)? * 3;
-    if let Some(first) = first {
-        // `Ports::AfterMetrics` uses three more.
-        let last = u64::from(first) + 10 * (nodes - 1) + 5;
-        ensure!(last <= u64::from(u16::MAX), "port {first} is too high for {nodes} nodes");
-        let port = |at: usize| {
-            let port = usize::from(first) + 10 * (at / 3) + at % 3;
-            u16::try_from(port).expect("the highest port was checked above")
-        };
-        return Ok((0..count).map(|at| (Ipv4Addr::LOCALHOST, port(at)).into()).collect());
+fn choose_ports(nodes: u64, first: Option<u16>) -> anyhow::Result<Vec<SocketAddr>> {
+    let nodes = usize::try_from(nodes)?;
+    let Some(first) = first else { return Ok(free_ports(nodes * PORTS_PER_NODE)?) };
+
+    let mut addresses = Vec::new();
+    for node_index in 0..nodes {
+        let start = usize::from(first) + PORT_STRIDE * node_index;
+        let end = start + PORTS_PER_NODE;
+        // `Ports::AfterMetrics` puts the other listeners after these ports.
+        let last = end + ports::USUAL.len() - 1;
+        ensure!(last <= usize::from(u16::MAX), "port {first} is too high for {nodes} nodes");
+        for port in start..end {
+            addresses.push(SocketAddr::from((Ipv4Addr::LOCALHOST, u16::try_from(port)?)));
+        }
     }
-    Ok(free_ports(count)?)
+    Ok(addresses)
 }
 
 /// A cluster must not adopt a directory, such as the CA of `quipu cert init`, because `--purge` would

@@ -17,7 +17,7 @@ pub(super) const SCHEMA_REGISTRY: &str = "schema-registry";
 pub(super) const HTTP: &str = "http";
 
 /// The listeners with their usual ports, in the order in which they get ports.
-const USUAL: [(&str, u16); 3] = [(KAFKA, 9092), (SCHEMA_REGISTRY, 8081), (HTTP, 8080)];
+pub(super) const USUAL: [(&str, u16); 3] = [(KAFKA, 9092), (SCHEMA_REGISTRY, 8081), (HTTP, 8080)];
 
 /// How a node's ports are chosen.
 #[derive(Clone, Copy, Debug)]

@@ -44,22 +44,23 @@ pub(super) fn start(node: &Node) -> anyhow::Result<()> {
 /// The node's process id, if it is running.
 pub(super) fn find(node: &Node) -> Option<u32> {
     let pid: u32 = std::fs::read_to_string(node.pid_file()).ok()?.trim().parse().ok()?;
-    let line = std::fs::read(format!("/proc/{pid}/cmdline")).ok()?;
+    let command_line = std::fs::read(format!("/proc/{pid}/cmdline")).ok()?;
     let config = node.config();
-    let is_ours =
-        line.split(|byte| *byte == 0).any(|word| word == config.as_os_str().as_encoded_bytes());
-    is_ours.then_some(pid)
+    let is_ours = command_line
+        .split(|byte| *byte == 0)
+        .any(|argument| argument == config.as_os_str().as_encoded_bytes());
+    if is_ours { Some(pid) } else { None }
 }
 
 /// Whether the node has a process that is not paused.
 pub(super) fn is_running(node: &Node) -> bool {
-    find(node).is_some_and(|pid| state(pid) == "running")
+    find(node).is_some_and(|pid| !is_paused(pid))
 }
 
-/// The state of a process as text: running or paused.
-pub(super) fn state(pid: u32) -> &'static str {
+/// Whether a signal has stopped the process. A process that has exited has no status file.
+pub(super) fn is_paused(pid: u32) -> bool {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
-    if status.lines().any(|line| line.starts_with("State:\tT")) { "paused" } else { "running" }
+    status.lines().any(|line| line.starts_with("State:\tT"))
 }
 
 /// Kills the node immediately. Returns once its memory is freed and its files are closed, so that
@@ -85,6 +86,7 @@ fn holds_files(pid: u32) -> bool {
     threads.flatten().any(|thread| {
         let status = std::fs::read_to_string(thread.path().join("status")).unwrap_or_default();
         let state = status.lines().find_map(|line| line.strip_prefix("State:\t"));
+        // A thread that has exited has no status, or is a zombie (Z) or dead (X).
         state.is_some_and(|state| !state.starts_with(['Z', 'X']))
     })
 }

@@ -39,22 +39,39 @@ async fn start_checkout(order: OrderPlaced, State(flow): State<Flow>) -> Result<
 }
 
 pub(super) async fn warehouse(bus: Bus, stop: impl Future) -> anyhow::Result<()> {
-    let worker = flow(&bus).worker().state(bus.aggregates::<Stock>()).state(bus);
-    let worker = worker.action("reserve_stock", reserve).action("release_stock", release);
-    Ok(worker.action("ship", ship).run_until(stop).await?)
+    let worker = flow(&bus)
+        .worker()
+        .state(bus.aggregates::<Stock>())
+        .state(bus)
+        .action("reserve_stock", reserve)
+        .action("release_stock", release)
+        .action("ship", ship);
+    Ok(worker.run_until(stop).await?)
 }
 
 async fn reserve(task: Order, stocks: Stocks) -> Result<(), Nack> {
     let OrderPlaced { order, product, .. } = task.input;
-    let event = || ItemReserved { order: order.clone() };
-    stocks.change(&product, |it| anyhow::Ok((!it.reserved.contains(&order)).then(event))).await?;
+    stocks
+        .change(&product, |stock| {
+            if stock.reserved.contains(&order) {
+                return Ok(None);
+            }
+            anyhow::Ok(Some(ItemReserved { order: order.clone() }))
+        })
+        .await?;
     Ok(())
 }
 
 async fn release(task: Order, stocks: Stocks) -> Result<(), Nack> {
     let OrderPlaced { order, product, .. } = task.input;
-    let event = || ItemReleased { order: order.clone() };
-    stocks.change(&product, |it| anyhow::Ok(it.reserved.contains(&order).then(event))).await?;
+    stocks
+        .change(&product, |stock| {
+            if !stock.reserved.contains(&order) {
+                return Ok(None);
+            }
+            anyhow::Ok(Some(ItemReleased { order: order.clone() }))
+        })
+        .await?;
     Ok(())
 }
 
@@ -63,8 +80,15 @@ async fn ship(task: Order, stocks: Stocks, State(bus): State<Bus>) -> Result<(),
     if city == "Atlantis" {
         return Err(format!("no carrier delivers to {city}").into());
     }
-    let event = || ItemSold { order: order.clone() };
-    stocks.change(&product, |it| anyhow::Ok(it.reserved.contains(&order).then(event))).await?;
+
+    stocks
+        .change(&product, |stock| {
+            if !stock.reserved.contains(&order) {
+                return Ok(None);
+            }
+            anyhow::Ok(Some(ItemSold { order: order.clone() }))
+        })
+        .await?;
     bus.publish(OrderShipped { order, email }).id(task.effect_key).await?;
     Ok(())
 }

@@ -100,8 +100,17 @@ impl Aggregate for Stock {
     const SNAPSHOT: &str = "Stock.1";
 
     fn fold(on: Fold<Self>) -> Fold<Self> {
-        on.event(|it, ItemReserved { order }| _ = it.reserved.insert(order))
-            .event(|it, ItemReleased { order }| _ = it.reserved.remove(&order))
-            .event(|it, ItemSold { order }| it.sold += u64::from(it.reserved.remove(&order)))
+        on.event(|stock, ItemReserved { order }| {
+            stock.reserved.insert(order);
+        })
+        .event(|stock, ItemReleased { order }| {
+            stock.reserved.remove(&order);
+        })
+        .event(|stock, ItemSold { order }| {
+            let was_reserved = stock.reserved.remove(&order);
+            if was_reserved {
+                stock.sold += 1;
+            }
+        })
     }
 }

@@ -45,10 +45,10 @@ pub(super) async fn analytics(bus: Bus, stop: impl Future) -> anyhow::Result<()>
 }
 
 async fn analyse(_: ProductViewed, meta: Meta, bus: Bus, stopping: Stopping) -> Result<(), Nack> {
-    let left_ms = meta.time.get() + ANALYTICS_LAG_MS - bus.client().now().get();
-    let left = Duration::from_millis(left_ms.max(0).unsigned_abs());
-    match timeout(left, stopping.wait()).await {
-        Ok(()) => Err(Nack::defer(left, "the service is stopping")),
+    let wait_ms = meta.time.get() + ANALYTICS_LAG_MS - bus.client().now().get();
+    let wait = Duration::from_millis(wait_ms.max(0).unsigned_abs());
+    match timeout(wait, stopping.wait()).await {
+        Ok(()) => Err(Nack::defer(wait, "the service is stopping")),
         Err(_) => Ok(()),
     }
 }
@@ -78,7 +78,7 @@ async fn book(pipe: &mut Pipe, client: &Client) -> anyhow::Result<()> {
             Ok(())
         });
 
-        match stalled(client, step).await? {
+        match stall_while_open(client, step).await? {
             Ok(_) => {}
             Err(StepError::Closed(error)) => return Err(error.into()),
             Err(error) => tracing::warn!(%error, "accounting repeats a transaction"),
@@ -88,7 +88,7 @@ async fn book(pipe: &mut Pipe, client: &Client) -> anyhow::Result<()> {
 
 /// Suspends a step while its transaction is open. Otherwise it would commit within milliseconds, and
 /// the console would never list it. Do not copy this into a real service.
-async fn stalled<T>(client: &Client, step: impl Future<Output = T>) -> anyhow::Result<T> {
+async fn stall_while_open<T>(client: &Client, step: impl Future<Output = T>) -> anyhow::Result<T> {
     let mut step = Box::pin(step);
     loop {
         sleep(Duration::from_millis(50)).await;

@@ -8,6 +8,7 @@ use quipu_events::{Bus, Event, add_envelope};
 
 use super::events::{OrderPlaced, ProductViewed};
 
+/// The products with their prices in cents.
 /// The piano is so expensive that its orders wait for an approval.
 const PRODUCTS: [(&str, i64); 7] = [
     ("lamp", 4_900),
@@ -44,20 +45,21 @@ pub(super) async fn run(bus: Bus, stop: impl Future) -> Result<()> {
     let selling = async {
         bus.prepare::<(ProductViewed, OrderPlaced)>().await?;
         let admin = bus.client().admin();
+        // The empty list selects all partitions.
         let ends = admin.list_offsets(OrderPlaced::TOPIC, &[], OffsetAt::Latest).await?;
-        let mut count: u64 = ends.values().flatten().map(|it| it.offset).sum();
-        if count == 0 {
+        let mut order_count: u64 = ends.values().flatten().map(|it| it.offset).sum();
+        if order_count == 0 {
             open_shop(&bus).await?;
-            count = ORDERS_AT_START;
+            order_count = ORDERS_AT_START;
         }
 
         loop {
-            for number in count..count + VIEWS_PER_ORDER {
+            for number in order_count..order_count + VIEWS_PER_ORDER {
                 bus.publish(view(number)).await?;
                 tokio::time::sleep(Duration::from_secs(1)).await;
             }
-            place(&bus, order(count)).await?;
-            count += 1;
+            place(&bus, order(order_count)).await?;
+            order_count += 1;
         }
     };
 
@@ -73,12 +75,12 @@ async fn open_shop(bus: &Bus) -> Result<()> {
     }
 
     // A bus gives an event the current time, so the past views are published as records.
-    for age in (0..HISTORY_SECONDS).rev() {
+    for age_seconds in (0..HISTORY_SECONDS).rev() {
         let client = bus.client();
-        let view = view(age.unsigned_abs());
+        let view = view(age_seconds.unsigned_abs());
         let record = NewRecord::new(ProductViewed::TOPIC, serde_json::to_vec(&view)?)
             .key(view.product)
-            .timestamp(TimestampMs::new(client.now().get() - 1_000 * age));
+            .timestamp(TimestampMs::new(client.now().get() - 1_000 * age_seconds));
         client.publish(add_envelope(record, client.service(), ProductViewed::NAME)?).await?;
     }
     Ok(())

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use quipu_client::Admin;
 
 use super::super::topology::{AliasSpec, Topology};
-use super::{Change, Plan, Planned, Step, deletion, detail};
+use super::{Action, Change, Plan, Planned, Step, Undeclared, deletion, detail};
 
 const SETTING: &str = "setting";
 const RULE: &str = "topic-name-rule";
@@ -20,18 +20,19 @@ impl Plan {
     ) -> quipu_client::Result<Option<&'a str>> {
         let Some(declared) = topology.topic_name_rule.as_deref() else { return Ok(None) };
         let before = admin.describe_names().await?.topic_name_rule;
-        let after = Some(declared).filter(|rule| !rule.is_empty());
+        let after = if declared.is_empty() { None } else { Some(declared) };
         if before.as_deref() == after {
             self.unchanged += 1;
             return Ok(None);
         }
 
         let details = vec![detail("rule", before, after)];
-        let change = Change { kind: SETTING, name: RULE.to_owned(), action: "change", details };
+        let change =
+            Change { kind: SETTING, name: RULE.to_owned(), action: Action::Change, details };
         let planned = Planned { change, step: Step::SetNameRule(after.map(str::to_owned)) };
-        let settled = admin.preview_topic_name_rule(after).await;
-        let new_rule = settled.is_ok().then_some(declared);
-        self.take(SETTING, RULE, settled, |_| Some(planned))?;
+        let preview = admin.preview_topic_name_rule(after).await;
+        let new_rule = if preview.is_ok() { Some(declared) } else { None };
+        self.add_preview(SETTING, RULE, preview, |_| Some(planned))?;
         Ok(new_rule)
     }
 
@@ -42,12 +43,18 @@ impl Plan {
         admin: &Admin,
         topology: &'a Topology,
         mut topics: BTreeSet<&'a str>,
-        is_pruned: bool,
+        undeclared: Undeclared,
     ) -> quipu_client::Result<()> {
         let Some(declared) = &topology.aliases else { return Ok(()) };
-        let present = admin.describe_names().await?.aliases.into_iter();
-        let mut present: BTreeMap<_, _> = present.map(|alias| (alias.name, alias.topics)).collect();
-        if is_pruned {
+        let mut present: BTreeMap<_, _> = admin
+            .describe_names()
+            .await?
+            .aliases
+            .into_iter()
+            .map(|alias| (alias.name, alias.topics))
+            .collect();
+        if undeclared == Undeclared::Prune {
+            // Only the declared topics will remain.
             topics.clear();
         }
         topics.extend(topology.topics.iter().map(|topic| topic.name.as_str()));
@@ -67,14 +74,14 @@ impl Plan {
             }
         }
 
-        self.prune(present.keys().map(|name| deletion(ALIAS, name, Step::DeleteAlias)), is_pruned);
+        self.prune(present.keys().map(|name| deletion(ALIAS, name, Step::DeleteAlias)), undeclared);
         Ok(())
     }
 }
 
 fn alias_change(spec: &AliasSpec, before: Option<Vec<String>>) -> Planned {
     let AliasSpec { name, topics } = spec.clone();
-    let action = if before.is_none() { "create" } else { "change" };
+    let action = if before.is_none() { Action::Create } else { Action::Change };
     let removes_topics = before.iter().flatten().any(|topic| !topics.contains(topic));
     let details = vec![detail("topics", before.map(|it| it.join(" ")), Some(topics.join(" ")))];
     let change = Change { kind: ALIAS, name: name.clone(), action, details };

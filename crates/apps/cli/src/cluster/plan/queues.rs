@@ -7,7 +7,7 @@ use quipu_client::{Admin, Result};
 use quipu_types::queue::{QueueChange, QueueError, QueueId, QueueSettings, QueueTopic, Queues};
 
 use super::super::topology::{QueueSpec, TopicSpec};
-use super::{Change, Plan, Planned, Step, differences};
+use super::{Action, Change, Plan, Planned, Step, Undeclared, differences};
 
 const QUEUE: &str = "queue";
 
@@ -29,7 +29,7 @@ impl Plan {
         admin: &Admin,
         topic: &TopicSpec,
         state: TopicState,
-        is_pruned: bool,
+        undeclared: Undeclared,
     ) -> Result<Vec<Planned>> {
         let Some(specs) = &topic.queues else { return Ok(Vec::new()) };
         let topic = &topic.name;
@@ -37,13 +37,14 @@ impl Plan {
         let is_new = state != TopicState::Existing;
         let mut present = if is_new { Vec::new() } else { dry_run.list(Some(topic), None).await? };
         let is_compacted = matches!(state, TopicState::New { is_compacted: true });
-        let rules = QueueTopic { name: topic, partitions: 0, is_compacted };
+        // Only the settings are validated here, so there are no partitions and no start offsets.
+        let queue_topic = QueueTopic { name: topic, partitions: 0, is_compacted };
 
         let mut declared = Queues::new();
         for spec in specs {
             let name = format!("{} of {topic}", spec.name);
             let before = present.extract_if(.., |it| it.name == spec.name).next();
-            let all = match validate(rules, &mut declared, spec) {
+            let with_defaults = match validate(queue_topic, &mut declared, spec) {
                 Ok(settings) => settings.to_map(),
                 Err(invalid) => {
                     self.refuse(QUEUE, &name, invalid.to_string());
@@ -51,13 +52,21 @@ impl Plan {
                 }
             };
 
-            if !is_pruned && let Some(before) = &before {
-                let own =
-                    before.settings.keys().filter(|it| before.settings.get(*it) != all.get(*it));
-                self.keep_settings(QUEUE, &name, own, &spec.config);
+            if undeclared == Undeclared::Keep
+                && let Some(before) = &before
+            {
+                let differing_keys = before
+                    .settings
+                    .keys()
+                    .filter(|it| before.settings.get(*it) != with_defaults.get(*it));
+                self.keep_settings(QUEUE, &name, differing_keys, &spec.config);
             }
 
-            let settings = if is_pruned && before.is_some() { all } else { spec.config.clone() };
+            let settings = if undeclared == Undeclared::Prune && before.is_some() {
+                with_defaults
+            } else {
+                spec.config.clone()
+            };
             let queue = NewQueue { settings, ..NewQueue::new(topic, &spec.name) };
             let planned = |action, details, step| Planned {
                 change: Change { kind: QUEUE, name: name.clone(), action, details },
@@ -65,29 +74,32 @@ impl Plan {
             };
             if let Some(before) = before {
                 let after = dry_run.alter(topic, &spec.name, queue.settings.clone()).await;
-                self.take(QUEUE, &name, after, |after| {
+                self.add_preview(QUEUE, &name, after, |after| {
                     let details = differences(&before.settings, &after.settings);
-                    (!details.is_empty())
-                        .then(|| planned("change", details, Step::ChangeQueue(queue)))
+                    if details.is_empty() {
+                        return None;
+                    }
+                    Some(planned(Action::Change, details, Step::ChangeQueue(queue)))
                 })?;
             } else {
-                let valid =
+                let preview =
                     if is_new { Ok(()) } else { dry_run.declare(queue.clone()).await.map(drop) };
                 let details = differences(&BTreeMap::new(), &spec.config);
-                self.take(QUEUE, &name, valid, |()| {
-                    Some(planned("create", details, Step::CreateQueue(queue)))
+                self.add_preview(QUEUE, &name, preview, |()| {
+                    Some(planned(Action::Create, details, Step::CreateQueue(queue)))
                 })?;
             }
         }
 
-        let deletion = |queue: Queue| {
-            let name = format!("{} of {topic}", queue.name);
-            let change = Change { kind: QUEUE, name, action: "delete", details: Vec::new() };
-            Planned { change, step: Step::DeleteQueue(queue) }
-        };
         present.retain(|it| quipu_insight::flows::of_queue(topic, &it.name).is_none());
-        Ok(present.into_iter().map(deletion).collect())
+        Ok(present.into_iter().map(|queue| queue_deletion(topic, queue)).collect())
     }
+}
+
+fn queue_deletion(topic: &str, queue: Queue) -> Planned {
+    let name = format!("{} of {topic}", queue.name);
+    let change = Change { kind: QUEUE, name, action: Action::Delete, details: Vec::new() };
+    Planned { change, step: Step::DeleteQueue(queue) }
 }
 
 /// Applies the cluster's rules to a queue of the file.
@@ -96,6 +108,7 @@ fn validate(
     declared: &mut Queues,
     spec: &QueueSpec,
 ) -> std::result::Result<QueueSettings, QueueError> {
+    // Any id will do, because `declared` is never sent to the cluster.
     let id = QueueId::new(1);
     let settings = spec.config.clone();
     QueueChange::Declare { id, settings, starts: Vec::new() }.apply(topic, declared, &spec.name)?;

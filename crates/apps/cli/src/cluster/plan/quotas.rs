@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use quipu_client::{AccessChange, Admin};
 
 use super::super::topology::Topology;
-use super::{Change, Plan, Planned, Step, deletion, differences};
+use super::{Action, Change, Plan, Planned, Step, Undeclared, deletion, differences};
 use crate::quota::limits_of;
 
 const QUOTA: &str = "quota";
@@ -16,12 +16,15 @@ impl Plan {
         &mut self,
         admin: &Admin,
         topology: &Topology,
-        is_pruned: bool,
+        undeclared: Undeclared,
     ) -> quipu_client::Result<()> {
         let Some(specs) = &topology.quotas else { return Ok(()) };
-        let present = admin.list_quotas().await?;
-        let mut present: BTreeMap<_, _> =
-            present.iter().map(|quota| (quota.target.clone(), limits_of(quota))).collect();
+        let mut present: BTreeMap<_, _> = admin
+            .list_quotas()
+            .await?
+            .iter()
+            .map(|quota| (quota.target.clone(), limits_of(quota)))
+            .collect();
 
         let mut declared = BTreeSet::new();
         let mut changes = Vec::new();
@@ -37,12 +40,13 @@ impl Plan {
             let name = quota.target.clone();
             let after = limits_of(&quota);
             let before = present.remove(&name);
-            if !declared.insert(name.clone()) {
+            let is_duplicate = !declared.insert(name.clone());
+            if is_duplicate {
                 self.refuse(QUOTA, &name, "it is declared twice: keep one of the two".to_owned());
             } else if before.as_ref() == Some(&after) {
                 self.unchanged += 1;
             } else {
-                let action = if before.is_none() { "create" } else { "change" };
+                let action = if before.is_none() { Action::Create } else { Action::Change };
                 let details = differences(&before.unwrap_or_default(), &after);
                 changes.push(AccessChange::SetQuota(quota.clone()));
                 self.changes.push(Planned {
@@ -52,14 +56,12 @@ impl Plan {
             }
         }
 
-        match admin.preview_change_access(changes).await {
-            Err(error) if error.is_unavailable() => return Err(error),
-            Err(error) => self.refuse(QUOTA, "list", error.to_string()),
-            Ok(()) => {}
+        if let Err(error) = admin.preview_change_access(changes).await {
+            self.add_failed_preview(QUOTA, "list", error)?;
         }
 
         let step = |target| Step::Access(AccessChange::DeleteQuota(target));
-        self.prune(present.keys().map(|target| deletion(QUOTA, target, step)), is_pruned);
+        self.prune(present.keys().map(|target| deletion(QUOTA, target, step)), undeclared);
         Ok(())
     }
 }

@@ -83,21 +83,21 @@ pub(in crate::top) fn sample_pair() -> (Sample, Sample) {
     let topic = |ends: [u64; 2]| TopicSample {
         topic_id: "t".to_owned(),
         partitions: 2,
-        bounds: (0..).zip(ends.map(|end| (5, end))).collect(),
+        bounds: (0..).zip(ends.map(|end| 5..end)).collect(),
     };
     let traffic = |bytes_in| Traffic { bytes_in, bytes_out: 0, since_ms: 7 };
-    let taken = Instant::now();
+    let taken_at = Instant::now();
     let before = Sample {
-        taken,
+        taken_at,
         cluster: cluster(),
         traffic: BTreeMap::from([(1, traffic(1_000))]),
         topics: BTreeMap::from([("fees".to_owned(), topic([100, 5]))]),
         groups: vec![group(0, 100)],
         queues: Vec::new(),
-        silent: Vec::new(),
+        problems: Vec::new(),
     };
     let now = Sample {
-        taken: taken + Duration::from_secs(2),
+        taken_at: taken_at + Duration::from_secs(2),
         traffic: BTreeMap::from([(1, traffic(1_000 + 4_096))]),
         topics: BTreeMap::from([("fees".to_owned(), topic([130, 15]))]),
         groups: vec![group(60, 140)],
@@ -151,7 +151,7 @@ fn counters_that_restarted_between_samples_have_no_rate() {
 
 #[test]
 fn figures_are_human_readable() {
-    let written = [Some(0.0), Some(1_023.0), Some(2_048.0), Some(5e9), None].map(bytes);
+    let written = [Some(0.0), Some(1_023.0), Some(2_048.0), Some(5e9), None].map(format_byte_rate);
     assert_eq!(written, ["0 B/s", "1023 B/s", "2 KiB/s", "4.7 GiB/s", "-"]);
-    assert_eq!([8.0, 600.0, 10_000.0].map(time), ["8 s", "10 min", "3 h"]);
+    assert_eq!([8.0, 600.0, 10_000.0].map(format_seconds), ["8 s", "10 min", "3 h"]);
 }

@@ -17,35 +17,35 @@ pub(super) struct RemainingLeaderships {
 
 impl RemainingLeaderships {
     pub(super) fn of(cluster: &ClusterDescription, node: u64) -> Self {
-        let mut left = Self::default();
+        let mut leaderships = Self::default();
         for shard in &cluster.shards {
             let is_led = shard.leader == Some(node);
             let mut others = shard.replicas.iter().filter(|other| **other != node);
             if others.any(|other| may_lead(cluster, *other)) {
                 if is_led || is_being_elected(cluster, shard, node) {
-                    left.pending.push(shard.shard);
+                    leaderships.pending.push(shard.shard);
                 }
             } else if is_led && shard.replicas.len() > 1 {
-                left.staying.push(shard.shard);
+                leaderships.staying.push(shard.shard);
             } else if is_led {
-                left.single.push(shard.shard);
+                leaderships.single.push(shard.shard);
             }
         }
-        left
+        leaderships
     }
 
     /// Describes for the user the shards that the drain does not wait for.
     pub(super) fn skipped(&self) -> Vec<String> {
-        let mut told = Vec::new();
+        let mut notes = Vec::new();
         if !self.single.is_empty() {
             let single = named("shard", &self.single);
-            told.push(format!("skipped: {single}, with one replica; no other node can lead it"));
+            notes.push(format!("skipped: {single}, with one replica; no other node can lead it"));
         }
         if !self.staying.is_empty() {
             let staying = named("shard", &self.staying);
-            told.push(format!("skipped: {staying}; no other node that has it could lead now"));
+            notes.push(format!("skipped: {staying}; no other node that has it could lead now"));
         }
-        told
+        notes
     }
 }
 
@@ -60,21 +60,29 @@ pub(super) fn why_useless(cluster: &ClusterDescription, node: u64) -> Option<Str
     if !cluster.nodes.iter().any(|known| known.node_id == node) {
         return Some(format!("node {node} is not registered in the cluster"));
     }
-    (cluster.nodes.len() == 1).then(|| format!("node {node} is the only one"))
+    if cluster.nodes.len() == 1 {
+        return Some(format!("node {node} is the only one"));
+    }
+    None
 }
 
 fn may_lead(cluster: &ClusterDescription, node: u64) -> bool {
-    let known = cluster.nodes.iter().find(|known| known.node_id == node);
-    known.is_some_and(|known| known.is_alive && known.state == "active")
+    cluster
+        .nodes
+        .iter()
+        .find(|known| known.node_id == node)
+        .is_some_and(|known| known.is_alive && known.state == "active")
 }
 
 /// Whether a shard of the node has no leader while enough nodes are alive to elect one.
 fn is_being_elected(cluster: &ClusterDescription, shard: &ShardDescription, node: u64) -> bool {
-    let is_alive =
-        |id: &&u64| cluster.nodes.iter().any(|known| known.node_id == **id && known.is_alive);
-    shard.leader.is_none()
-        && shard.replicas.contains(&node)
-        && 2 * shard.replicas.iter().filter(is_alive).count() > shard.replicas.len()
+    let alive_replicas = shard
+        .replicas
+        .iter()
+        .filter(|id| cluster.nodes.iter().any(|known| known.node_id == **id && known.is_alive))
+        .count();
+    let has_majority = 2 * alive_replicas > shard.replicas.len();
+    shard.leader.is_none() && shard.replicas.contains(&node) && has_majority
 }
 
 #[cfg(test)]
