@@ -141,10 +141,13 @@ fn progress(
     partition: &PartitionDescription,
     responses_by_node: Vec<(u64, Response)>,
 ) -> Progress {
+    // A deposed leader claims the role until it learns of the election. Its successor commits an
+    // entry when it is elected, and so has the higher committed index.
     let leader = responses_by_node
         .iter()
         .filter_map(|(_, response)| response.as_ref().ok())
-        .find(|description| description.role == LEADER_ROLE)
+        .filter(|description| description.role == LEADER_ROLE)
+        .max_by_key(|description| description.committed_index)
         .cloned();
     let replicas: Vec<Replica> = responses_by_node
         .into_iter()
@@ -182,7 +185,7 @@ fn replica(node: u64, response: Response, leader: Option<&ReplicaDescription>) -
         leader.and_then(|leader| lag(leader.high_watermark, description.high_watermark));
     let transfer = description.receiving.as_ref().map(Transfer::of);
 
-    let state = if description.role == LEADER_ROLE {
+    let state = if leader.is_some_and(|leader| leader.node_id == description.node_id) {
         State::Leads
     } else if transfer.is_some() {
         State::ReceivesSnapshot
@@ -343,6 +346,20 @@ mod tests {
             format_transfer(&transfer),
             "1000 B of about 3.91 KiB, 1.95 KiB/s, 2 seconds to go"
         );
+    }
+
+    #[test]
+    fn a_deposed_leader_is_compared_with_its_successor() {
+        let deposed = description(1, "leader", 400, 80);
+        let successor = description(2, "leader", 500, 90);
+
+        let progress = progress("fees", &partition(), vec![(1, Ok(deposed)), (2, Ok(successor))]);
+
+        assert_eq!(progress.leader, Some(2));
+        assert_eq!(progress.replicas[0].state, State::Behind);
+        assert_eq!(progress.replicas[0].lag_records, Some(100));
+        assert_eq!(progress.replicas[1].state, State::Leads);
+        assert!(!progress.is_in_sync);
     }
 
     #[test]
