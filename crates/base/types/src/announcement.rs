@@ -82,8 +82,10 @@ pub fn subject_of(event_type: &str, version: u32) -> String {
 /// The inverse of [`subject_of`].
 #[must_use]
 pub fn event_type_of(subject: &str) -> &str {
-    let versioned = subject.rsplit_once(".v").filter(|(_, version)| version.parse::<u32>().is_ok());
-    versioned.map_or(subject, |(name, _)| name)
+    match subject.rsplit_once(".v") {
+        Some((name, version)) if version.parse::<u32>().is_ok() => name,
+        _ => subject,
+    }
 }
 
 #[cfg(test)]

@@ -30,17 +30,10 @@ pub fn topic_of(template: &str, source: &str) -> Result<String, String> {
     let mut name = String::new();
     let mut rest = template;
     while let Some((before, after)) = rest.split_once('{') {
-        let (inner, behind) = after.split_once('}').ok_or("a { without its }")?;
+        let (placeholder, tail) = after.split_once('}').ok_or("a { without its }")?;
         name.push_str(before);
-        match inner.parse::<usize>() {
-            _ if inner == "topic" => name.push_str(source),
-            Ok(part) if part > 0 => match source.split('.').nth(part - 1) {
-                Some(found) => name.push_str(found),
-                None => return Err(format!("{source:?} has no part {part}")),
-            },
-            _ => return Err(format!("{{{inner}}} is neither {{topic}} nor {{1}}, {{2}}, …")),
-        }
-        rest = behind;
+        name.push_str(expand_placeholder(placeholder, source)?);
+        rest = tail;
     }
 
     name.push_str(rest);
@@ -48,6 +41,17 @@ pub fn topic_of(template: &str, source: &str) -> Result<String, String> {
         return Err(format!("it is {source:?} itself, so the dead letters would be read again"));
     }
     Ok(name)
+}
+
+/// The value of a placeholder, which is given without its braces.
+fn expand_placeholder<'a>(placeholder: &str, source: &'a str) -> Result<&'a str, String> {
+    if placeholder == "topic" {
+        return Ok(source);
+    }
+    let Ok(part @ 1..) = placeholder.parse::<usize>() else {
+        return Err(format!("{{{placeholder}}} is neither {{topic}} nor {{1}}, {{2}}, …"));
+    };
+    source.split('.').nth(part - 1).ok_or_else(|| format!("{source:?} has no part {part}"))
 }
 
 /// The place where an event was first stored, as a redriven event names it.
@@ -104,9 +108,14 @@ pub fn is_above_limit(batch: &ValidatedBatch, limit: usize) -> bool {
     if bytes <= limit {
         return false;
     }
-    let records = batch.records().ok().filter(|_| batch.record_count() == 1);
-    let only = records.and_then(|mut records| records.next()?.ok());
-    only.is_none_or(|(_, record)| bytes > limit_for_event(limit, &record.headers))
+
+    if batch.record_count() == 1
+        && let Ok(mut records) = batch.records()
+        && let Some(Ok((_, record))) = records.next()
+    {
+        return bytes > limit_for_event(limit, &record.headers);
+    }
+    true
 }
 
 /// The set of settled offsets in one partition of a dead-letter topic.
@@ -163,11 +172,13 @@ impl Settled {
         let mut text = String::new();
         for (first, end) in &self.above {
             let separator = if text.is_empty() { "" } else { "," };
-            let written = match end - 1 {
-                last if last == *first => write!(text, "{separator}{first}"),
-                last => write!(text, "{separator}{first}-{last}"),
+            let last = end - 1;
+            let result = if last == *first {
+                write!(text, "{separator}{first}")
+            } else {
+                write!(text, "{separator}{first}-{last}")
             };
-            written.expect("writing to a String cannot fail");
+            result.expect("writing to a String cannot fail");
         }
         text
     }
@@ -188,28 +199,28 @@ impl Settled {
     #[must_use]
     pub fn count_open(&self, log_start: u64, end: u64) -> u64 {
         let start = log_start.max(self.first_open);
-        let within =
-            |(first, last): (&u64, &u64)| (*last).min(end).saturating_sub((*first).max(start));
-        end.saturating_sub(start).saturating_sub(self.above.iter().map(within).sum())
+        let mut settled_count = 0;
+        for (&range_start, &range_end) in &self.above {
+            settled_count += range_end.min(end).saturating_sub(range_start.max(start));
+        }
+        end.saturating_sub(start).saturating_sub(settled_count)
     }
 
     fn settle_range(&mut self, mut first: u64, mut end: u64) {
         // Merge the range with all overlapping or adjacent ranges.
-        while let Some((&other, &other_end)) = self.above.range(..=end).next_back() {
+        while let Some((&other_first, &other_end)) = self.above.range(..=end).next_back() {
             if other_end < first {
                 break;
             }
-            self.above.remove(&other);
-            first = first.min(other);
+            self.above.remove(&other_first);
+            first = first.min(other_first);
             end = end.max(other_end);
         }
 
-        if first > self.first_open {
-            if end > first {
-                self.above.insert(first, end);
-            }
-        } else {
+        if first <= self.first_open {
             self.first_open = self.first_open.max(end);
+        } else if end > first {
+            self.above.insert(first, end);
         }
     }
 }

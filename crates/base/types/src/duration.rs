@@ -30,8 +30,8 @@ pub fn parse_duration_ms(text: &str) -> Option<u64> {
 /// Prints milliseconds in the largest unit that divides them evenly.
 #[must_use]
 pub fn print_duration(ms: u64) -> String {
-    let whole = UNITS.iter().find(|(_, scale)| ms >= *scale && ms.is_multiple_of(*scale));
-    match whole {
+    let largest_unit = UNITS.iter().find(|(_, scale)| ms >= *scale && ms.is_multiple_of(*scale));
+    match largest_unit {
         Some((unit, scale)) => format!("{}{unit}", ms / scale),
         None => format!("{ms}ms"),
     }

@@ -63,20 +63,22 @@ impl Erasure {
     /// The offset below which the keys are erased. It is 0 for a partition that is not included.
     #[must_use]
     pub fn end(&self, partition: PartitionId) -> Offset {
-        let topic = self.topics.get(&partition.topic);
-        topic
-            .and_then(|it| it.ends.get(partition.index.get() as usize))
-            .copied()
-            .unwrap_or_default()
+        let Some(topic) = self.topics.get(&partition.topic) else { return Offset::ZERO };
+        topic.ends.get(partition.index.get() as usize).copied().unwrap_or(Offset::ZERO)
     }
 
     /// The first and the last offset that any node has erased in a partition. Records that
     /// retention or compaction had already removed may be outside this range.
     #[must_use]
     pub fn range(&self, partition: PartitionId) -> Option<(Offset, Offset)> {
-        let from = self.findings.partition_point(|it| it.partition < partition);
-        let found = self.findings[from..].iter().take_while(|it| it.partition == partition);
-        found.filter_map(|it| it.range).reduce(|a, b| (a.0.min(b.0), a.1.max(b.1)))
+        let first_index = self.findings.partition_point(|finding| finding.partition < partition);
+        self.findings[first_index..]
+            .iter()
+            .take_while(|finding| finding.partition == partition)
+            .filter_map(|finding| finding.range)
+            .reduce(|(first, last), (other_first, other_last)| {
+                (first.min(other_first), last.max(other_last))
+            })
     }
 
     /// Whether the record with this offset and key is erased.

@@ -41,18 +41,25 @@ use crate::{Effect, ErrorCode, Retry};
 pub trait OperationError: std::error::Error {
     /// The code, the effect and the retry advice.
     fn classify(&self) -> (ErrorCode, Effect, Retry);
+
     /// The stable code.
     fn code(&self) -> ErrorCode {
-        self.classify().0
+        let (code, _, _) = self.classify();
+        code
     }
+
     /// Whether the operation may have happened.
     fn effect(&self) -> Effect {
-        self.classify().1
+        let (_, effect, _) = self.classify();
+        effect
     }
+
     /// Whether, when and where to retry.
     fn retry(&self) -> Retry {
-        self.classify().2
+        let (_, _, retry) = self.classify();
+        retry
     }
+
     /// The values in the error message as named fields, for programs.
     fn fields(&self) -> Vec<(&'static str, String)>;
 }

@@ -104,8 +104,12 @@ impl QueueRecord {
     /// The first offset to deliver in a partition. It can be below the log start.
     #[must_use]
     pub fn start(&self, partition: PartitionIndex) -> Offset {
-        let found = self.starts.binary_search_by_key(&partition.get(), |(index, _)| *index);
-        Offset::new(found.map_or(0, |at| self.starts[at].1))
+        let Ok(position) = self.starts.binary_search_by_key(&partition.get(), |(index, _)| *index)
+        else {
+            return Offset::ZERO;
+        };
+        let (_, offset) = self.starts[position];
+        Offset::new(offset)
     }
 }
 
@@ -144,10 +148,12 @@ impl QueueChange {
         name: &str,
     ) -> Result<(), QueueError> {
         check_name(name)?;
-        let starts_of = |starts| checked_starts(topic, queues, name, starts);
+
         let record = match (self, queues.get(name)) {
             (Self::Declare { settings, .. }, Some(old)) => {
-                return old.settings.altered(topic.name, name, settings).map(drop);
+                // The queue stays as it is, but the settings must be valid for it.
+                old.settings.altered(topic.name, name, settings)?;
+                return Ok(());
             }
             (Self::Declare { id, settings, starts }, None) => {
                 let settings = QueueSettings::parse(settings)?;
@@ -158,7 +164,8 @@ impl QueueChange {
                 if queues.len() >= TOPIC_QUEUES_MAX {
                     return Err(QueueError::TooMany { topic: topic.name.to_owned() });
                 }
-                QueueRecord { id: *id, settings, starts: starts_of(starts)? }
+                let starts = checked_starts(topic, queues, name, starts)?;
+                QueueRecord { id: *id, settings, starts }
             }
             (_, None) => return Err(QueueError::unknown(topic.name, name)),
             (Self::Alter { settings }, Some(old)) => {
@@ -166,7 +173,8 @@ impl QueueChange {
                 QueueRecord { id: old.id, settings, starts: old.starts.clone() }
             }
             (Self::Reset { id, starts }, Some(old)) => {
-                QueueRecord { id: *id, settings: old.settings.clone(), starts: starts_of(starts)? }
+                let starts = checked_starts(topic, queues, name, starts)?;
+                QueueRecord { id: *id, settings: old.settings.clone(), starts }
             }
             (Self::Delete, Some(_)) => {
                 queues.remove(name);
@@ -179,6 +187,8 @@ impl QueueChange {
     }
 }
 
+/// Checks the start offsets of the queue `name`. Returns them sorted, and without the offsets of 0,
+/// which is the default.
 fn checked_starts(
     topic: QueueTopic<'_>,
     queues: &Queues,
@@ -190,9 +200,13 @@ fn checked_starts(
         return Err(QueueError::StartPartition { topic: topic.to_owned(), partition, partitions });
     }
 
-    let starts: BTreeMap<_, _> = starts.iter().copied().filter(|(_, at)| *at > 0).collect();
-    let others = queues.iter().filter(|(other, _)| *other != name).map(|(_, it)| it.starts.len());
-    if others.sum::<usize>() + starts.len() > TOPIC_QUEUE_STARTS_MAX {
+    let starts: BTreeMap<_, _> = starts.iter().copied().filter(|(_, offset)| *offset > 0).collect();
+    let other_queues_starts: usize = queues
+        .iter()
+        .filter(|(other_name, _)| *other_name != name)
+        .map(|(_, queue)| queue.starts.len())
+        .sum();
+    if other_queues_starts + starts.len() > TOPIC_QUEUE_STARTS_MAX {
         return Err(QueueError::TooManyStarts { topic: topic.to_owned() });
     }
     Ok(starts.into_iter().collect())
@@ -273,7 +287,7 @@ pub fn find<'a>(
 ) -> Result<&'a Arc<QueueRecord>, QueueError> {
     check_name(name)?;
     match queues.get(name) {
-        Some(found) if found.id == id => Ok(found),
+        Some(queue) if queue.id == id => Ok(queue),
         Some(_) => Err(QueueError::Replaced { topic: topic.to_owned(), queue: name.to_owned() }),
         None => Err(QueueError::unknown(topic, name)),
     }

@@ -35,7 +35,8 @@ impl SchemaId {
     /// The id in a URI that ends as [`Self::uri`] does, whatever its host is.
     #[must_use]
     pub fn from_uri(uri: &str) -> Option<Self> {
-        uri.rsplit_once(Self::URI_PATH)?.1.parse().ok().map(Self)
+        let (_, id) = uri.rsplit_once(Self::URI_PATH)?;
+        id.parse().ok().map(Self)
     }
 
     /// Wraps an id.
@@ -87,8 +88,9 @@ impl FromStr for SchemaGuid {
     type Err = InvalidValue;
 
     fn from_str(text: &str) -> Result<Self, InvalidValue> {
-        let invalid = |_| InvalidValue::new("schema GUID", text, "a UUID".to_owned());
-        Uuid::try_parse(text).map(Self).map_err(invalid)
+        Uuid::try_parse(text)
+            .map(Self)
+            .map_err(|_| InvalidValue::new("schema GUID", text, "a UUID".to_owned()))
     }
 }
 
@@ -282,8 +284,9 @@ impl Compatibility {
     /// Whether this level makes all the checks of `other`.
     #[must_use]
     pub fn includes(self, other: Self) -> bool {
-        let checks = [Self::is_backward, Self::is_forward, Self::is_transitive];
-        checks.iter().all(|has| has(self) || !has(other))
+        (self.is_backward() || !other.is_backward())
+            && (self.is_forward() || !other.is_forward())
+            && (self.is_transitive() || !other.is_transitive())
     }
 }
 
@@ -427,10 +430,12 @@ impl FromStr for VersionAt {
         if text.eq_ignore_ascii_case("latest") || text == "-1" {
             return Ok(Self::Latest);
         }
-        let number = text.parse().ok().filter(|number| (1..=NUMBER_MAX).contains(number));
-        number.map(Self::Number).ok_or_else(|| {
-            InvalidValue::new("version", text, format!("1 to {NUMBER_MAX}, or \"latest\""))
-        })
+        match text.parse() {
+            Ok(number @ 1..=NUMBER_MAX) => Ok(Self::Number(number)),
+            _ => {
+                Err(InvalidValue::new("version", text, format!("1 to {NUMBER_MAX}, or \"latest\"")))
+            }
+        }
     }
 }
 

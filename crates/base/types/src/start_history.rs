@@ -33,7 +33,10 @@ impl StartHistory {
     /// Creates a history from received values. Returns `None` if it exceeds the maximum length.
     #[must_use]
     pub fn new(since: Incarnation, ids: Vec<StartId>) -> Option<Self> {
-        (ids.len() <= STARTS_MAX).then_some(Self { since, ids })
+        if ids.len() > STARTS_MAX {
+            return None;
+        }
+        Some(Self { since, ids })
     }
 
     /// The incarnation of the first start in the history.

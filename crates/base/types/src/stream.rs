@@ -74,12 +74,14 @@ impl FromStr for Expected {
     type Err = StreamError;
 
     fn from_str(text: &str) -> Result<Self, StreamError> {
-        let invalid = |_| StreamError::Condition { text: format!("{text:.64}") };
         match text {
             "any" => Ok(Self::Any),
             "no-stream" | "no_stream" => Ok(Self::NoStream),
             "exists" => Ok(Self::Exists),
-            _ => text.parse().map(Self::Revision).map_err(invalid),
+            _ => text
+                .parse()
+                .map(Self::Revision)
+                .map_err(|_| StreamError::Condition { text: format!("{text:.64}") }),
         }
     }
 }
@@ -92,8 +94,8 @@ pub struct Head {
 }
 
 impl Head {
-    /// The revisions that a read asks for: up to `max` from `from`, or only the last one. A `max`
-    /// of 0 is the limit.
+    /// The revisions that a read requests: up to `max` revisions starting at `from`, or only the
+    /// last revision if `from` is `None`. A `max` of 0 stands for [`STREAM_CALL_EVENTS_MAX`].
     ///
     /// # Errors
     /// [`StreamError::Deleted`].
@@ -117,7 +119,8 @@ impl Head {
 /// their sizes, so a short read gets less than the limit, and many of them can run concurrently.
 #[must_use]
 pub fn page_bytes_max(events: usize) -> usize {
-    events.saturating_mul(64 << 10).clamp(BATCH_BYTES_MAX_DEFAULT, STREAM_READ_BYTES_MAX)
+    const BYTES_PER_EVENT: usize = 64 << 10;
+    events.saturating_mul(BYTES_PER_EVENT).clamp(BATCH_BYTES_MAX_DEFAULT, STREAM_READ_BYTES_MAX)
 }
 
 /// What a stored record says about its stream.
@@ -136,9 +139,13 @@ impl<'a> Entry<'a> {
         if record.header(REDRIVE_COUNT).is_some() {
             return None;
         }
-        let revision = str::from_utf8(record.header(REVISION_HEADER)??).ok()?.parse().ok()?;
-        let head = Head { revision, is_deleted: record.header(DELETED_HEADER).is_some() };
-        Some(Self { stream: record.key.as_ref()?, id: record.header(ID_HEADER)??, head })
+
+        let revision_text = record.header(REVISION_HEADER).flatten()?;
+        let revision = str::from_utf8(revision_text).ok()?.parse().ok()?;
+        let is_deleted = record.header(DELETED_HEADER).is_some();
+        let stream = record.key.as_ref()?;
+        let id = record.header(ID_HEADER).flatten()?;
+        Some(Self { stream, id, head: Head { revision, is_deleted } })
     }
 }
 
@@ -188,14 +195,14 @@ impl Write {
         check_count(events.len())?;
 
         let mut ids = Vec::new();
-        let mut seen = BTreeSet::new();
+        let mut seen_ids = BTreeSet::new();
         let mut builder = BatchBuilder::new(TimestampMs::default());
         for (index, event) in events.into_iter().enumerate() {
             if let Some(header) = RESERVED_HEADERS.iter().find(|it| event.header(it).is_some()) {
                 return Err(StreamError::ReservedHeader { index, header });
             }
             let id = valid_id(&event).ok_or(StreamError::Id { index })?;
-            if !seen.insert(id.to_owned()) {
+            if !seen_ids.insert(id.to_owned()) {
                 return Err(StreamError::IdTwice { index, id: id.to_owned() });
             }
             ids.push(id.to_owned());
@@ -248,35 +255,46 @@ impl Write {
         head: Head,
         found: &[Option<(u64, Offset)>],
     ) -> Result<Option<Appended>, StreamError> {
-        // A deletion can only repeat the final record, and an append only the other records.
-        let is_repeat =
-            |(revision, _)| (head.is_deleted && revision == head.revision) == self.is_deletion;
-        if found.iter().all(|it| it.is_some_and(is_repeat))
-            && let Some(&Some((first_revision, offset))) = found.iter().min()
-            && let Some(&Some((last_revision, _))) = found.iter().max()
-        {
-            let is_duplicate = true;
-            return Ok(Some(Appended { first_revision, last_revision, offset, is_duplicate }));
+        if let Some(earlier_result) = self.earlier_result(head, found) {
+            return Ok(Some(earlier_result));
         }
 
-        let stream = || self.stream.clone();
-        let expected = self.expected;
         if head.is_deleted {
-            return Err(StreamError::Deleted { stream: stream() });
+            return Err(StreamError::Deleted { stream: self.stream.clone() });
         }
-        if let Some((id, revision)) =
-            self.ids.iter().zip(found).find_map(|(id, at)| Some((id.clone(), (*at)?.0)))
-        {
-            return Err(StreamError::IdInUse { stream: stream(), id, revision });
+        for (id, stored_event) in self.ids.iter().zip(found) {
+            if let Some((revision, _)) = *stored_event {
+                return Err(StreamError::IdInUse {
+                    stream: self.stream.clone(),
+                    id: id.clone(),
+                    revision,
+                });
+            }
         }
-        if !expected.holds(head.revision) {
+        if !self.expected.holds(head.revision) {
             return Err(StreamError::Conflict {
-                stream: stream(),
-                expected,
+                stream: self.stream.clone(),
+                expected: self.expected,
                 actual: head.revision,
             });
         }
         Ok(None)
+    }
+
+    /// The result of the write that this one repeats, if the stream has all of its events.
+    fn earlier_result(&self, head: Head, found: &[Option<(u64, Offset)>]) -> Option<Appended> {
+        for &stored_event in found {
+            let (revision, _) = stored_event?;
+            // A deletion can only repeat the final record, and an append only the other records.
+            let is_final_record = head.is_deleted && revision == head.revision;
+            if is_final_record != self.is_deletion {
+                return None;
+            }
+        }
+
+        let &(first_revision, offset) = found.iter().flatten().min()?;
+        let &(last_revision, _) = found.iter().flatten().max()?;
+        Some(Appended { first_revision, last_revision, offset, is_duplicate: true })
     }
 
     /// The batch that follows the revision `head`.
@@ -311,7 +329,11 @@ impl Write {
 fn valid_id(event: &Record) -> Option<&str> {
     let mut ids = event.headers.iter().filter(|header| header.key() == ID_HEADER);
     let id = str::from_utf8(ids.next()?.value()?).ok()?;
-    (ids.next().is_none() && (1..=EVENT_ID_BYTES_MAX).contains(&id.len())).then_some(id)
+    let has_second_id = ids.next().is_some();
+    if has_second_id || !(1..=EVENT_ID_BYTES_MAX).contains(&id.len()) {
+        return None;
+    }
+    Some(id)
 }
 
 /// Checks the name of a stream.

@@ -89,7 +89,7 @@ impl TransactionResult {
 
 impl Enlistment {
     /// The size of the encoding.
-    pub const BYTES: usize = TransactionKey::BYTES + 6;
+    pub const BYTES: usize = TransactionKey::BYTES + size_of::<i16>() + size_of::<u32>();
 
     /// Appends the encoding.
     pub fn put(self, bytes: &mut impl BufMut) {

@@ -39,7 +39,10 @@ impl TimestampMs {
 impl From<SystemTime> for TimestampMs {
     fn from(time: SystemTime) -> Self {
         let ms = |span: Duration| i64::try_from(span.as_millis()).unwrap_or(i64::MAX);
-        Self(time.duration_since(UNIX_EPOCH).map_or_else(|before| -ms(before.duration()), ms))
+        match time.duration_since(UNIX_EPOCH) {
+            Ok(since_epoch) => Self(ms(since_epoch)),
+            Err(before_epoch) => Self(-ms(before_epoch.duration())),
+        }
     }
 }
 
@@ -60,17 +63,11 @@ pub struct InvalidByteCount {
     text: String,
 }
 
-const UNITS: [(&str, u64); 9] = [
-    ("TiB", 1 << 40),
-    ("GiB", 1 << 30),
-    ("MiB", 1 << 20),
-    ("KiB", 1 << 10),
-    ("TB", 1_000_000_000_000),
-    ("GB", 1_000_000_000),
-    ("MB", 1_000_000),
-    ("KB", 1_000),
-    ("B", 1),
-];
+/// Sizes are printed in these units. The largest is first.
+const BINARY_UNITS: [(&str, u64); 4] =
+    [("TiB", 1 << 40), ("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
+const DECIMAL_UNITS: [(&str, u64); 5] =
+    [("TB", 1_000_000_000_000), ("GB", 1_000_000_000), ("MB", 1_000_000), ("KB", 1_000), ("B", 1)];
 
 impl ByteCount {
     /// Wraps a number of bytes.
@@ -91,24 +88,30 @@ impl FromStr for ByteCount {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let invalid = || InvalidByteCount { text: text.to_owned() };
-        let trimmed = text.trim();
-        let (digits, scale) = UNITS
-            .iter()
-            .find_map(|(unit, scale)| {
-                let head = trimmed.strip_suffix(unit)?;
-                head.trim_end().ends_with(|c: char| c.is_ascii_digit()).then_some((head, *scale))
-            })
-            .unwrap_or((trimmed, 1));
+        let (digits, scale) = split_unit(text.trim());
         let number: u64 = digits.trim().parse().map_err(|_| invalid())?;
         number.checked_mul(scale).map(Self).ok_or_else(invalid)
     }
 }
 
+/// Splits a size into its number and the bytes of its unit. Without a unit, it counts bytes.
+fn split_unit(text: &str) -> (&str, u64) {
+    for (unit, scale) in BINARY_UNITS.into_iter().chain(DECIMAL_UNITS) {
+        if let Some(digits) = text.strip_suffix(unit)
+            && digits.trim_end().ends_with(|c: char| c.is_ascii_digit())
+        {
+            return (digits, scale);
+        }
+    }
+    (text, 1)
+}
+
 impl fmt::Display for ByteCount {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let whole =
-            UNITS[..4].iter().find(|(_, scale)| self.0 >= *scale && self.0.is_multiple_of(*scale));
-        match whole {
+        let largest_unit = BINARY_UNITS
+            .iter()
+            .find(|(_, scale)| self.0 >= *scale && self.0.is_multiple_of(*scale));
+        match largest_unit {
             Some((unit, scale)) => write!(f, "{}{unit}", self.0 / scale),
             None => write!(f, "{}B", self.0),
         }

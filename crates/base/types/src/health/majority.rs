@@ -19,18 +19,21 @@ impl MissingVoters {
     #[must_use]
     pub fn among(voters: &[NodeId], is_alive: impl Fn(NodeId) -> bool) -> Option<Self> {
         let nodes: Vec<NodeId> = voters.iter().copied().filter(|node| !is_alive(*node)).collect();
-        let needed = (voters.len() / 2 + 1).saturating_sub(voters.len() - nodes.len());
-        (needed > 0 && !nodes.is_empty()).then_some(Self { nodes, needed })
+        let quorum = voters.len() / 2 + 1;
+        let alive_count = voters.len() - nodes.len();
+        if alive_count >= quorum || nodes.is_empty() {
+            return None;
+        }
+        Some(Self { nodes, needed: quorum - alive_count })
     }
 }
 
 impl fmt::Display for MissingVoters {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let nodes: Vec<String> = self.nodes.iter().map(ToString::to_string).collect();
-        let nodes = nodes.join(", ");
+        let nodes = Vec::from_iter(self.nodes.iter().map(ToString::to_string)).join(", ");
         match (self.needed, self.nodes.len()) {
             (1, 1) => write!(f, "node {nodes} is needed"),
-            (needed, all) if needed == all => write!(f, "nodes {nodes} are needed"),
+            (needed, missing) if needed == missing => write!(f, "nodes {nodes} are needed"),
             (1, _) => write!(f, "one of nodes {nodes} is needed"),
             (needed, _) => write!(f, "{needed} of nodes {nodes} are needed"),
         }

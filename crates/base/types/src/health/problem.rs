@@ -140,5 +140,7 @@ pub struct Full {
 }
 
 fn mebibytes(bytes: u64) -> String {
-    format!("{}.{} MiB", bytes >> 20, ((bytes & 0xF_FFFF) * 10) >> 20)
+    const MIB: u64 = 1 << 20;
+    let tenths = (bytes % MIB) * 10 / MIB;
+    format!("{}.{tenths} MiB", bytes / MIB)
 }

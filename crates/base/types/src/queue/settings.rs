@@ -106,9 +106,13 @@ impl QueueSettings {
         let Some(key) = Self::FIXED.into_iter().find(|key| old[*key] != new[*key]) else {
             return Ok(altered);
         };
-        let [topic, queue, key, actual, wanted] =
-            [topic, queue, key, &old[key], &new[key]].map(str::to_owned);
-        Err(QueueError::Fixed { topic, queue, key, actual, wanted })
+        Err(QueueError::Fixed {
+            topic: topic.to_owned(),
+            queue: queue.to_owned(),
+            key: key.to_owned(),
+            actual: old[key].clone(),
+            wanted: new[key].clone(),
+        })
     }
 
     /// Whether the queue delivers a record with this value of `ce_type`.
@@ -133,7 +137,7 @@ impl QueueSettings {
             self.set(key, text).map_err(|reason| invalid(key, text, reason))?;
         }
 
-        // The pause that was given moves the other, so that one valid value is always enough.
+        // If only one pause was given, the other is adjusted, so that one valid value is enough.
         if self.first_pause > self.longest_pause {
             match (texts.get("first-pause"), texts.get("longest-pause")) {
                 (Some(first), Some(longest)) => {
@@ -154,14 +158,14 @@ impl QueueSettings {
         }
 
         match (key, text) {
-            ("lock", _) => self.lock = duration(text, QUEUE_LOCK_MIN, QUEUE_LOCK_MAX)?,
+            ("lock", _) => self.lock = parse_duration_within(text, QUEUE_LOCK_MIN, QUEUE_LOCK_MAX)?,
             ("max-deliveries", "unlimited") => self.max_deliveries = None,
             ("max-deliveries", _) => match text.parse() {
                 Ok(count @ 1..=QUEUE_DELIVERIES_MAX) => self.max_deliveries = Some(count),
                 _ => return Err(format!("use 1 to {QUEUE_DELIVERIES_MAX}, or unlimited")),
             },
-            ("first-pause", _) => self.first_pause = pause(text)?,
-            ("longest-pause", _) => self.longest_pause = pause(text)?,
+            ("first-pause", _) => self.first_pause = parse_pause(text)?,
+            ("longest-pause", _) => self.longest_pause = parse_pause(text)?,
             ("order", "none") => self.order = Order::None,
             ("order", "key") => self.order = Order::Key,
             ("order", _) => return Err("use none or key".to_owned()),
@@ -186,14 +190,15 @@ fn invalid(key: &str, value: &str, reason: String) -> QueueError {
     QueueError::Setting { key: format!("{key:.64}"), value: format!("{value:.255}"), reason }
 }
 
-fn duration(text: &str, min: Duration, max: Duration) -> Result<Duration, String> {
-    let found = parse_duration_ms(text).map(Duration::from_millis);
-    let found = found.filter(|found| (min..=max).contains(found));
-    found.ok_or_else(|| format!("use a duration from {} to {}", print(min), print(max)))
+fn parse_duration_within(text: &str, min: Duration, max: Duration) -> Result<Duration, String> {
+    match parse_duration_ms(text).map(Duration::from_millis) {
+        Some(duration) if (min..=max).contains(&duration) => Ok(duration),
+        _ => Err(format!("use a duration from {} to {}", print(min), print(max))),
+    }
 }
 
-fn pause(text: &str) -> Result<Duration, String> {
-    duration(text, Duration::ZERO, QUEUE_DELAY_MAX)
+fn parse_pause(text: &str) -> Result<Duration, String> {
+    parse_duration_within(text, Duration::ZERO, QUEUE_DELAY_MAX)
 }
 
 fn print(time: Duration) -> String {

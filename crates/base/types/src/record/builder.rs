@@ -4,6 +4,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::header::{BatchHeader, Codec, HEADER_BYTES, TimestampType};
 use super::validate::ValidatedBatch;
+use super::walk::{NULL_LENGTH, RECORD_NO_ATTRIBUTES};
 use super::{PushError, Record, varint};
 use crate::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence, TimestampMs, limits};
 
@@ -61,8 +62,8 @@ impl BatchBuilder {
     /// enforce a limit.
     #[must_use]
     pub fn size_bytes_with(&self, record: &Record) -> usize {
-        let body = self.body_bytes(record);
-        self.plain.len() + varint::len(as_i64(body)) + body
+        let body_bytes = self.body_bytes(record);
+        self.plain.len() + varint::len(as_i64(body_bytes)) + body_bytes
     }
 
     /// Adds a record.
@@ -72,12 +73,12 @@ impl BatchBuilder {
     /// apply to every reader are checked here; the caller must enforce the topic's own limit.
     pub fn push(&mut self, record: &Record) -> Result<(), PushError> {
         self.check(record)?;
-        let body = self.body_bytes(record);
-        let end = self.plain.len() + varint::len(as_i64(body)) + body;
+        let body_bytes = self.body_bytes(record);
+        let end = self.plain.len() + varint::len(as_i64(body_bytes)) + body_bytes;
 
         let out = &mut self.plain;
-        varint::put(out, as_i64(body));
-        out.push(0);
+        varint::put(out, as_i64(body_bytes));
+        out.push(RECORD_NO_ATTRIBUTES);
         varint::put(out, record.timestamp.get() - self.base_timestamp.get());
         varint::put(out, i64::from(self.count));
         put_bytes(out, record.key.as_ref());
@@ -156,21 +157,22 @@ impl BatchBuilder {
 
     /// The encoded size of a record, excluding its length field.
     fn body_bytes(&self, record: &Record) -> usize {
-        let delta = record.timestamp.get().wrapping_sub(self.base_timestamp.get());
-        let headers: usize = record
+        let timestamp_delta = record.timestamp.get().wrapping_sub(self.base_timestamp.get());
+        let headers_bytes: usize = record
             .headers
             .iter()
             .map(|header| {
-                let key = header.key().len();
-                varint::len(as_i64(key)) + key + bytes_len(header.value())
+                let key_bytes = header.key().len();
+                varint::len(as_i64(key_bytes)) + key_bytes + bytes_len(header.value())
             })
             .sum();
-        1 + varint::len(delta)
+        size_of_val(&RECORD_NO_ATTRIBUTES)
+            + varint::len(timestamp_delta)
             + varint::len(i64::from(self.count))
             + bytes_len(record.key.as_ref())
             + bytes_len(record.value.as_ref())
             + varint::len(as_i64(record.headers.len()))
-            + headers
+            + headers_bytes
     }
 
     /// The header; length and checksum are filled in by [`seal`].
@@ -203,12 +205,15 @@ fn seal(header: BatchHeader, mut bytes: BytesMut) -> ValidatedBatch {
 }
 
 fn bytes_len(bytes: Option<&Bytes>) -> usize {
-    bytes.map_or(1, |bytes| varint::len(as_i64(bytes.len())) + bytes.len())
+    match bytes {
+        None => varint::len(NULL_LENGTH.into()),
+        Some(bytes) => varint::len(as_i64(bytes.len())) + bytes.len(),
+    }
 }
 
 fn put_bytes(out: &mut Vec<u8>, bytes: Option<&Bytes>) {
     match bytes {
-        None => varint::put(out, -1),
+        None => varint::put(out, NULL_LENGTH.into()),
         Some(bytes) => {
             varint::put(out, as_i64(bytes.len()));
             out.extend_from_slice(bytes);

@@ -51,10 +51,10 @@ impl RecordsIter {
 
     fn record(&self, layout: &RecordLayout) -> Result<Record, RecordError> {
         let slice = |range: &Range<usize>| self.section.slice(range.clone());
-        let mut walk = RecordCursor::new(&self.section, layout.headers_start);
+        let mut cursor = RecordCursor::new(&self.section, layout.headers_start);
         let mut headers = Vec::with_capacity(layout.header_count);
         for _ in 0..layout.header_count {
-            let (key, value) = walk.header()?;
+            let (key, value) = cursor.read_header()?;
             let header = RecordHeader::from_stored(slice(&key), value.as_ref().map(slice));
             headers.push(header.ok_or(RecordError::HeaderKeyUtf8 { position: key.start })?);
         }
@@ -98,11 +98,14 @@ impl IndexedRecords {
     #[must_use]
     pub fn new(header: BatchHeader, section: Bytes) -> Self {
         let mut position = 0;
-        let ends = (0..header.record_count).map_while(|index| {
-            position = next_layout(&header, &section, position, index).ok()??.1;
-            u32::try_from(position).ok()
-        });
-        Self { ends: ends.collect(), header, section }
+        let mut ends = Vec::new();
+        for index in 0..header.record_count {
+            let Ok(Some((_, end))) = next_layout(&header, &section, position, index) else { break };
+            let Ok(stored_end) = u32::try_from(end) else { break };
+            ends.push(stored_end);
+            position = end;
+        }
+        Self { header, section, ends: ends.into_boxed_slice() }
     }
 
     /// The offsets that the batch covers.
@@ -129,20 +132,26 @@ impl IndexedRecords {
         if !self.header.has_gaps() || !self.offsets().contains(&offset) {
             return false;
         }
-        let is_decoded = offset < self.header.base_offset.plus(self.ends.len() as u64);
-        self.header.is_empty() || is_decoded && self.get(offset).is_none()
+        let is_indexed = offset < self.header.base_offset.plus(self.ends.len() as u64);
+        self.header.is_empty() || (is_indexed && self.get(offset).is_none())
     }
 
     /// Decodes one record from a copy of its bytes, so that it does not keep the batch in memory.
     /// Returns `None` outside the batch, for a gap, and from the first malformed record on.
     #[must_use]
     pub fn get(&self, offset: Offset) -> Option<Record> {
-        let at = usize::try_from(offset.get().checked_sub(self.header.base_offset.get())?).ok()?;
-        let end = *self.ends.get(at)? as usize;
-        let start = at.checked_sub(1).map_or(0, |before| self.ends[before] as usize);
+        let offset_delta = offset.get().checked_sub(self.header.base_offset.get())?;
+        let index = usize::try_from(offset_delta).ok()?;
+        let end = *self.ends.get(index)? as usize;
+        let start = if index == 0 { 0 } else { self.ends[index - 1] as usize };
+
         let bytes = Bytes::copy_from_slice(&self.section[start..end]);
-        let index = i32::try_from(at).ok()?;
-        Some(RecordsIter { index, ..RecordsIter::new(self.header, bytes) }.read().ok()??.1)
+        let mut records = RecordsIter::new(self.header, bytes);
+        records.index = i32::try_from(index).ok()?;
+        // The record was validated when it was indexed. Reading fails only for a gap, because it
+        // skips the gap and then misses the next record.
+        let Ok(Some((_, record))) = records.read() else { return None };
+        Some(record)
     }
 }
 
@@ -204,8 +213,8 @@ impl ValidatedBatch {
         section: &[u8],
         timestamps: TimestampType,
     ) -> Result<Inspection, RecordError> {
-        let codec = BatchHeader::attributes(self.codec(), timestamps);
-        let attributes = self.header().attributes | codec;
+        let attributes =
+            self.header().attributes | BatchHeader::attributes(self.codec(), timestamps);
         inspect(&BatchHeader { attributes, ..*self.header() }, section)
     }
 
@@ -244,17 +253,23 @@ pub(super) fn next_layout(
 ) -> Result<Option<(RecordLayout, usize)>, RecordError> {
     let count = header.record_count;
     let trailing = section.len() - position;
-    match (index < count, trailing) {
-        (false, 0) => Ok(None),
-        (false, _) => Err(RecordError::TrailingBytes { position, count, trailing }),
-        (true, 0) if header.is_empty() => Ok(None),
-        (true, 0) => Err(RecordError::TooFewRecords { position, count, found: index }),
-        (true, _) => {
-            let mut walk = RecordCursor::new(section, position);
-            let layout = walk.record(header, index)?;
-            Ok(Some((layout, walk.position())))
+    if index >= count {
+        if trailing > 0 {
+            return Err(RecordError::TrailingBytes { position, count, trailing });
         }
+        return Ok(None);
     }
+    if trailing == 0 {
+        // The count of an empty batch is the number of offsets that it covers.
+        if header.is_empty() {
+            return Ok(None);
+        }
+        return Err(RecordError::TooFewRecords { position, count, found: index });
+    }
+
+    let mut cursor = RecordCursor::new(section, position);
+    let layout = cursor.read_record(header, index)?;
+    Ok(Some((layout, cursor.position())))
 }
 
 fn timestamp(header: &BatchHeader, delta: i64) -> TimestampMs {

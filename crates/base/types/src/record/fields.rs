@@ -48,7 +48,8 @@ impl RecordHeader {
 
     /// A header whose key is a slice of a batch; `None` unless the key is UTF-8.
     pub(super) fn from_stored(key: Bytes, value: Option<Bytes>) -> Option<Self> {
-        std::str::from_utf8(&key).is_ok().then_some(Self { key, value })
+        std::str::from_utf8(&key).ok()?;
+        Some(Self { key, value })
     }
 
     /// The name.

@@ -12,13 +12,10 @@
 use bytes::{Bytes, BytesMut};
 
 use super::decode::next_layout;
-use super::header::{BATCH_HAS_GAPS, BatchHeader, Codec, HEADER_BYTES};
-use super::walk::RECORD_IS_GAP;
+use super::header::{BATCH_HAS_GAPS, BatchHeader, CODEC_BITS, Codec, HEADER_BYTES};
+use super::walk::{NULL_LENGTH, RECORD_IS_GAP};
 use super::{Record, RecordError, ValidatedBatch, varint};
 use crate::{Offset, ProducerEpoch, ProducerId, Sequence};
-
-/// Attribute bits of the codec.
-const CODEC_BITS: i16 = 0x07;
 
 impl ValidatedBatch {
     /// Returns an uncompressed copy of the batch in which the records rejected by `is_kept` are
@@ -36,26 +33,32 @@ impl ValidatedBatch {
             return Ok(None);
         }
 
-        let mut kept = vec![false; usize::try_from(self.record_count()).unwrap_or(0)];
-        let mut records = 0;
+        let mut is_kept_by_index = vec![false; self.record_count() as usize];
+        let mut kept_count = 0;
+        let mut removed_count = 0;
         for record in self.records_of(section.clone()) {
             let (offset, record) = record?;
-            let at = offset.get() - self.header().base_offset.get();
-            kept[usize::try_from(at).expect("the record's index is below the record count")] =
-                is_kept(offset, &record);
-            records += 1;
+            let index = usize::try_from(offset.get() - self.header().base_offset.get())
+                .expect("the record's index is below the record count");
+            if is_kept(offset, &record) {
+                is_kept_by_index[index] = true;
+                kept_count += 1;
+            } else {
+                removed_count += 1;
+            }
         }
 
-        match kept.iter().filter(|is_kept| **is_kept).count() {
-            0 => return Ok(Some(Self::emptied(self.header()))),
-            count if count == records => return Ok(None),
-            _ => {}
+        if kept_count == 0 {
+            return Ok(Some(Self::emptied(self.header())));
+        }
+        if removed_count == 0 {
+            return Ok(None);
         }
 
         let mut position = 0;
         let mut bytes = BytesMut::with_capacity(HEADER_BYTES + section.len());
         bytes.resize(HEADER_BYTES, 0);
-        for (index, is_kept) in (0..).zip(kept) {
+        for (index, is_kept) in (0..).zip(is_kept_by_index) {
             let layout = next_layout(self.header(), section, position, index)?;
             let (_, end) = layout.expect("the batch has as many records as its header declares");
             if is_kept {
@@ -82,13 +85,13 @@ impl ValidatedBatch {
         section: &[u8],
         compress: impl FnOnce(&[u8]) -> Result<Bytes, E>,
     ) -> Result<Bytes, E> {
-        let mut kept = Vec::with_capacity(section.len());
+        let mut kept_records = Vec::with_capacity(section.len());
         let mut record_count = 0;
         let mut position = 0;
         let mut index = 0;
         while let Some((layout, end)) = next_layout(self.header(), section, position, index)? {
             if !layout.is_gap {
-                kept.extend_from_slice(&section[position..end]);
+                kept_records.extend_from_slice(&section[position..end]);
                 record_count += 1;
             }
             position = end;
@@ -96,21 +99,22 @@ impl ValidatedBatch {
         }
 
         let mut bytes = BytesMut::zeroed(HEADER_BYTES);
-        bytes.extend_from_slice(&compress(&kept)?);
+        bytes.extend_from_slice(&compress(&kept_records)?);
         let attributes = self.header().attributes & !BATCH_HAS_GAPS;
-        Ok(seal(BatchHeader { attributes, record_count, ..*self.header() }, bytes).0)
+        let (bytes, _) = seal(BatchHeader { attributes, record_count, ..*self.header() }, bytes);
+        Ok(bytes)
     }
 
     /// The batch that has this header, without its records. The header must be a valid batch's.
     #[must_use]
-    pub fn emptied(of: &BatchHeader) -> Self {
+    pub fn emptied(original: &BatchHeader) -> Self {
         let header = BatchHeader {
             attributes: BATCH_HAS_GAPS,
-            base_timestamp: of.max_timestamp,
+            base_timestamp: original.max_timestamp,
             producer_id: ProducerId::new(-1),
             producer_epoch: ProducerEpoch::new(-1),
             base_sequence: Sequence::new(-1),
-            ..*of
+            ..*original
         };
         Self::sealed(header, BytesMut::zeroed(HEADER_BYTES))
     }
@@ -124,17 +128,17 @@ impl ValidatedBatch {
     #[must_use]
     pub fn joined(&self, next: &Self) -> Option<Self> {
         let header = self.header();
-        let behind = next.header();
-        let end = header.end_offset();
-        assert_eq!(behind.base_offset, end, "the batches must be adjacent");
+        let next_header = next.header();
+        assert_eq!(next_header.base_offset, header.end_offset(), "the batches must be adjacent");
 
-        let is_alike =
-            header.is_empty() && behind.is_empty() && header.leader_epoch == behind.leader_epoch;
-        let record_count = header.record_count.checked_add(behind.record_count)?;
-        is_alike.then(|| {
-            let max_timestamp = header.max_timestamp.max(behind.max_timestamp);
-            self.empty_with_range(BatchHeader { record_count, max_timestamp, ..*header })
-        })
+        let are_empty = header.is_empty() && next_header.is_empty();
+        if !are_empty || header.leader_epoch != next_header.leader_epoch {
+            return None;
+        }
+
+        let record_count = header.record_count.checked_add(next_header.record_count)?;
+        let max_timestamp = header.max_timestamp.max(next_header.max_timestamp);
+        Some(Self::empty_with_range(BatchHeader { record_count, max_timestamp, ..*header }))
     }
 
     /// Returns the part of an empty batch within `[from, until)`, or `None` if the batch has
@@ -142,20 +146,19 @@ impl ValidatedBatch {
     #[must_use]
     pub fn cut_to(&self, from: Offset, until: Offset) -> Option<Self> {
         let header = self.header();
-        let end = header.end_offset();
         let base_offset = header.base_offset.max(from);
-        let end = end.min(until);
+        let end = header.end_offset().min(until);
         if !header.is_empty() || base_offset >= end {
             return None;
         }
 
-        let count = i32::try_from(end.get() - base_offset.get());
-        let record_count = count.expect("the new record count is at most the old count");
-        Some(self.empty_with_range(BatchHeader { base_offset, record_count, ..*header }))
+        let record_count = i32::try_from(end.get() - base_offset.get())
+            .expect("the new record count is at most the old count");
+        Some(Self::empty_with_range(BatchHeader { base_offset, record_count, ..*header }))
     }
 
     /// Creates an empty batch with a different offset range.
-    fn empty_with_range(&self, header: BatchHeader) -> Self {
+    fn empty_with_range(header: BatchHeader) -> Self {
         let last_offset_delta = header.record_count - 1;
         let base_timestamp = header.max_timestamp;
         let header = BatchHeader { last_offset_delta, base_timestamp, ..header };
@@ -173,15 +176,19 @@ impl ValidatedBatch {
         compress: impl FnOnce(&[u8]) -> Result<Bytes, E>,
     ) -> Result<Self, E> {
         assert_eq!(self.codec(), Codec::None, "a compressed batch must not be compressed again");
-        let plain = self.section();
-        let stream = if codec == Codec::None { plain.clone() } else { compress(&plain)? };
-        if stream.len() >= plain.len() {
+        if codec == Codec::None {
             return Ok(self.clone());
         }
 
-        let mut bytes = BytesMut::with_capacity(HEADER_BYTES + stream.len());
+        let plain = self.section();
+        let compressed = compress(&plain)?;
+        if compressed.len() >= plain.len() {
+            return Ok(self.clone());
+        }
+
+        let mut bytes = BytesMut::with_capacity(HEADER_BYTES + compressed.len());
         bytes.resize(HEADER_BYTES, 0);
-        bytes.extend_from_slice(&stream);
+        bytes.extend_from_slice(&compressed);
         let attributes = self.header().attributes | codec.bits();
         Ok(Self::sealed(BatchHeader { attributes, ..*self.header() }, bytes))
     }
@@ -204,11 +211,11 @@ fn seal(header: BatchHeader, mut bytes: BytesMut) -> (Bytes, BatchHeader) {
 /// Appends a gap, which is the smallest possible record.
 fn put_gap(out: &mut BytesMut, index: i32) {
     let mut body = vec![RECORD_IS_GAP];
-    varint::put(&mut body, 0);
-    varint::put(&mut body, i64::from(index));
-    varint::put(&mut body, -1);
-    varint::put(&mut body, -1);
-    varint::put(&mut body, 0);
+    varint::put(&mut body, 0); // timestamp delta
+    varint::put(&mut body, i64::from(index)); // offset delta
+    varint::put(&mut body, NULL_LENGTH.into()); // key
+    varint::put(&mut body, NULL_LENGTH.into()); // value
+    varint::put(&mut body, 0); // header count
 
     let mut length = Vec::new();
     varint::put(&mut length, i64::try_from(body.len()).expect("a gap has at most nine bytes"));

@@ -27,6 +27,10 @@ pub(super) mod at {
     pub(in super::super) const RECORD_COUNT: usize = 57;
 }
 
+/// Attribute bits of the codec.
+pub(super) const CODEC_BITS: i16 = 0x07;
+/// Attribute bit of a batch whose timestamp type is log-append.
+pub(super) const BATCH_HAS_LOG_APPEND_TIME: i16 = 0x08;
 /// Attribute bit of a batch that belongs to a transaction.
 pub(super) const BATCH_IS_TRANSACTIONAL: i16 = 0x10;
 /// Attribute bit of a marker.
@@ -57,7 +61,7 @@ impl Codec {
     /// The codec of the attribute bits.
     #[must_use]
     pub const fn from_bits(bits: i16) -> Option<Self> {
-        match bits & 0x07 {
+        match bits & CODEC_BITS {
             0 => Some(Self::None),
             1 => Some(Self::Gzip),
             2 => Some(Self::Snappy),
@@ -140,7 +144,7 @@ impl BatchHeader {
     pub const fn attributes(codec: Codec, timestamp_type: TimestampType) -> i16 {
         match timestamp_type {
             TimestampType::Create => codec.bits(),
-            TimestampType::LogAppend => codec.bits() | 0x08,
+            TimestampType::LogAppend => codec.bits() | BATCH_HAS_LOG_APPEND_TIME,
         }
     }
 
@@ -222,7 +226,11 @@ impl BatchHeader {
     /// The source of the timestamps.
     #[must_use]
     pub const fn timestamp_type(&self) -> TimestampType {
-        if self.attributes & 0x08 == 0 { TimestampType::Create } else { TimestampType::LogAppend }
+        if self.attributes & BATCH_HAS_LOG_APPEND_TIME == 0 {
+            TimestampType::Create
+        } else {
+            TimestampType::LogAppend
+        }
     }
 
     /// Whether the batch belongs to a transaction.

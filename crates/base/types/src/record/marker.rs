@@ -8,6 +8,9 @@ use super::{BatchBuilder, Record, ValidatedBatch};
 use crate::transaction::{Enlistment, TransactionResult};
 use crate::{Sequence, TimestampMs};
 
+/// Kafka's keys of markers: version 0 and the type, with 16 bits each.
+const ABORT_KEY: &[u8] = &[0, 0, 0, 0];
+const COMMIT_KEY: &[u8] = &[0, 0, 0, 1];
 /// Kafka's value of a marker: version 0 and coordinator epoch 0. Clients ignore what follows.
 const VALUE_PREFIX: [u8; 6] = [0; 6];
 
@@ -17,9 +20,17 @@ impl ValidatedBatch {
     /// # Panics
     /// Panics if `page` is larger than a record may be.
     #[must_use]
-    pub fn marker(of: Enlistment, result: TransactionResult, at: TimestampMs, page: &[u8]) -> Self {
-        let timestamp = at.max(TimestampMs::new(0));
-        let key = Bytes::from(vec![0, 0, 0, u8::from(result == TransactionResult::Commit)]);
+    pub fn marker(
+        enlistment: Enlistment,
+        result: TransactionResult,
+        now: TimestampMs,
+        page: &[u8],
+    ) -> Self {
+        let timestamp = now.max(TimestampMs::new(0));
+        let key = Bytes::from_static(match result {
+            TransactionResult::Abort => ABORT_KEY,
+            TransactionResult::Commit => COMMIT_KEY,
+        });
         let value = Bytes::from([&VALUE_PREFIX, page].concat());
         let record = Record { timestamp, key: Some(key), value: Some(value), headers: Vec::new() };
         let mut builder = BatchBuilder::new(timestamp);
@@ -28,8 +39,8 @@ impl ValidatedBatch {
         let mut marker = builder.finish_plain();
         marker.rewrite(BatchHeader {
             attributes: BATCH_IS_TRANSACTIONAL | BATCH_IS_CONTROL,
-            producer_id: of.key.producer,
-            producer_epoch: of.epoch,
+            producer_id: enlistment.key.producer,
+            producer_epoch: enlistment.epoch,
             base_sequence: Sequence::new(0),
             ..*marker.header()
         });
@@ -42,8 +53,13 @@ impl ValidatedBatch {
         if !self.header().is_control() {
             return None;
         }
-        let value = self.records_of(self.section()).next()?.ok()?.1.value?;
-        (value.len() > VALUE_PREFIX.len()).then(|| value.slice(VALUE_PREFIX.len()..))
+
+        let (_, record) = self.records_of(self.section()).next()?.ok()?;
+        let value = record.value?;
+        if value.len() <= VALUE_PREFIX.len() {
+            return None;
+        }
+        Some(value.slice(VALUE_PREFIX.len()..))
     }
 
     /// Marks the batch as part of its producer's open transaction. A partition accepts it only with

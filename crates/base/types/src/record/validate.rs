@@ -3,8 +3,8 @@
 use bytes::{Bytes, BytesMut};
 
 use super::header::{
-    BATCH_HAS_GAPS, BATCH_IS_TRANSACTIONAL, BatchHeader, Codec, HEADER_BYTES, MAGIC, TimestampType,
-    at,
+    BATCH_HAS_GAPS, BATCH_HAS_LOG_APPEND_TIME, BATCH_IS_TRANSACTIONAL, BatchHeader, CODEC_BITS,
+    Codec, HEADER_BYTES, MAGIC, TimestampType, at,
 };
 use crate::{
     LeaderEpoch, Offset, OperationError, ProducerEpoch, ProducerId, Sequence, TimestampMs, limits,
@@ -17,7 +17,7 @@ const RECORD_BYTES_MIN: usize = 7;
 /// gaps.
 const KNOWN_ATTRIBUTES: i16 = 0x7F | BATCH_HAS_GAPS;
 /// The attribute bits that producers must not set: all except the codec and transactional.
-const SYSTEM_ATTRIBUTES: i16 = KNOWN_ATTRIBUTES & !(0x07 | BATCH_IS_TRANSACTIONAL);
+const SYSTEM_ATTRIBUTES: i16 = KNOWN_ATTRIBUTES & !(CODEC_BITS | BATCH_IS_TRANSACTIONAL);
 
 /// A batch whose layout, counts and checksum were checked. The records inside are not decoded.
 #[derive(Clone, Debug)]
@@ -170,7 +170,7 @@ impl ValidatedBatch {
             .ok_or(InvalidBatch::Length { declared, actual: bytes.len() })?;
 
         let batch = Self::parse(bytes.slice(..length))?;
-        let _ = bytes.split_to(length);
+        drop(bytes.split_to(length));
         Ok(batch)
     }
 
@@ -185,9 +185,8 @@ impl ValidatedBatch {
             return Err(InvalidBatch::NotAllowed);
         }
 
-        let latest = now.get().saturating_add_unsigned(ahead_ms);
         let max = self.header.max_timestamp;
-        let latest = TimestampMs::new(latest);
+        let latest = TimestampMs::new(now.get().saturating_add_unsigned(ahead_ms));
         if max > latest { Err(InvalidBatch::FutureTimestamp { max, latest }) } else { Ok(()) }
     }
 
@@ -222,16 +221,17 @@ impl ValidatedBatch {
     #[must_use]
     pub fn stamped_prefix(&self, base: Offset, epoch: LeaderEpoch) -> [u8; 16] {
         let mut prefix = [0; 16];
-        prefix[..8].copy_from_slice(&base.get().to_be_bytes());
-        prefix[8..12].copy_from_slice(&self.bytes[8..12]);
-        prefix[12..].copy_from_slice(&epoch.get().to_be_bytes());
+        prefix[..at::BATCH_LENGTH].copy_from_slice(&base.get().to_be_bytes());
+        prefix[at::BATCH_LENGTH..at::LEADER_EPOCH]
+            .copy_from_slice(&self.bytes[at::BATCH_LENGTH..at::LEADER_EPOCH]);
+        prefix[at::LEADER_EPOCH..].copy_from_slice(&epoch.get().to_be_bytes());
         prefix
     }
 
     /// The batch with the leader's time in every record (timestamp type log-append).
     #[must_use]
     pub fn with_log_append_time(&self, now: TimestampMs) -> Self {
-        let attributes = self.header.attributes | 0x08;
+        let attributes = self.header.attributes | BATCH_HAS_LOG_APPEND_TIME;
         let mut batch = self.clone();
         batch.rewrite(BatchHeader { attributes, max_timestamp: now, ..self.header });
         batch
@@ -291,7 +291,7 @@ fn check_frame(bytes: &Bytes, header: &BatchHeader) -> Result<(), InvalidBatch> 
 fn check_fields(bytes: &Bytes, header: &BatchHeader) -> Result<(), InvalidBatch> {
     let BatchHeader { attributes, record_count, last_offset_delta, .. } = *header;
     let Some(codec) = Codec::from_bits(attributes) else {
-        return Err(InvalidBatch::UnknownCodec { bits: attributes & 0x07 });
+        return Err(InvalidBatch::UnknownCodec { bits: attributes & CODEC_BITS });
     };
     if attributes & !KNOWN_ATTRIBUTES != 0 {
         return Err(InvalidBatch::Attributes { attributes });
@@ -315,11 +315,11 @@ fn check_fields(bytes: &Bytes, header: &BatchHeader) -> Result<(), InvalidBatch>
 /// Checks the declared record count against the limit and against the size of the batch. An
 /// uncompressed record takes at least 7 bytes, which bounds the count.
 fn check_record_count(bytes: usize, codec: Codec, count: i32) -> Result<(), InvalidBatch> {
-    let by_bytes = match codec {
+    let limit_by_size = match codec {
         Codec::None => u32::try_from((bytes - HEADER_BYTES) / RECORD_BYTES_MIN).unwrap_or(u32::MAX),
         Codec::Gzip | Codec::Snappy | Codec::Lz4 | Codec::Zstd => u32::MAX,
     };
-    let limit = limits::BATCH_RECORDS_MAX.min(by_bytes);
+    let limit = limits::BATCH_RECORDS_MAX.min(limit_by_size);
     if u32::try_from(count).is_ok_and(|count| count <= limit) {
         Ok(())
     } else {

@@ -55,15 +55,15 @@ pub(super) fn get_i64(bytes: &[u8]) -> Result<(i64, usize), InvalidVarint> {
 
 fn get(bytes: &[u8], bytes_max: usize, max: u64) -> Result<(u64, usize), InvalidVarint> {
     let mut value = 0_u64;
-    for (at, byte) in bytes.iter().take(bytes_max).enumerate() {
+    for (index, byte) in bytes.iter().take(bytes_max).enumerate() {
         let bits = u64::from(byte & 0x7F);
-        let shift = 7 * at;
+        let shift = 7 * index;
         if bits > (max >> shift) {
             return Err(InvalidVarint::Overflow);
         }
         value |= bits << shift;
         if byte & 0x80 == 0 {
-            return Ok((value, at + 1));
+            return Ok((value, index + 1));
         }
     }
     Err(if bytes.len() < bytes_max { InvalidVarint::Truncated } else { InvalidVarint::TooLong })

@@ -9,6 +9,10 @@ use crate::limits::RECORD_HEADERS_MAX;
 /// The attribute bit that marks a *gap*: a placeholder for a record that compaction removed.
 /// Persisted; never reuse.
 pub(super) const RECORD_IS_GAP: u8 = 0x01;
+/// The attributes of any other record.
+pub(super) const RECORD_NO_ATTRIBUTES: u8 = 0;
+/// The length of a key or a value that is null.
+pub(super) const NULL_LENGTH: i32 = -1;
 
 /// The positions of one record's fields, in bytes from the start of the first record.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -19,7 +23,7 @@ pub(super) struct RecordLayout {
     pub(super) key: Option<Range<usize>>,
     pub(super) value: Option<Range<usize>>,
     pub(super) header_count: usize,
-    /// Where the headers start. Read them with [`RecordCursor::header`].
+    /// Where the headers start. Read them with [`RecordCursor::read_header`].
     pub(super) headers_start: usize,
 }
 
@@ -44,28 +48,29 @@ impl<'a> RecordCursor<'a> {
 
     /// Reads the record at `index` in its batch, including its headers. Call this at most once per
     /// cursor.
-    pub(super) fn record(
+    pub(super) fn read_record(
         &mut self,
         batch: &BatchHeader,
         index: i32,
     ) -> Result<RecordLayout, RecordError> {
         let start = self.position;
-        let declared = self.length(RecordField::Length)?;
-        let body = self.position;
-        self.end = body + self.need(RecordField::Length, start, declared)?;
+        let declared = self.read_length(RecordField::Length)?;
+        let body_start = self.position;
+        self.check_available(RecordField::Length, start, declared)?;
+        self.end = body_start + declared;
 
-        let is_gap = self.attributes(batch)?;
-        let timestamp_delta = self.timestamp_delta(batch)?;
-        let offset_delta = self.offset_delta(index)?;
-        let key = self.nullable(RecordField::Key)?;
-        let value = self.nullable(RecordField::Value)?;
-        let header_count = self.header_count()?;
+        let is_gap = self.read_is_gap(batch)?;
+        let timestamp_delta = self.read_timestamp_delta(batch)?;
+        let offset_delta = self.read_offset_delta(index)?;
+        let key = self.read_nullable(RecordField::Key)?;
+        let value = self.read_nullable(RecordField::Value)?;
+        let header_count = self.read_header_count()?;
         let headers_start = self.position;
         for _ in 0..header_count {
-            self.header()?;
+            self.read_header()?;
         }
 
-        let used = self.position - body;
+        let used = self.position - body_start;
         if used != declared {
             return Err(RecordError::RecordLength { position: start, declared, used });
         }
@@ -81,35 +86,39 @@ impl<'a> RecordCursor<'a> {
     }
 
     /// Reads one header and returns the byte ranges of its key and value.
-    pub(super) fn header(&mut self) -> Result<(Range<usize>, Option<Range<usize>>), RecordError> {
+    pub(super) fn read_header(
+        &mut self,
+    ) -> Result<(Range<usize>, Option<Range<usize>>), RecordError> {
         let start = self.position;
-        let length = self.length(RecordField::HeaderKey)?;
+        let length = self.read_length(RecordField::HeaderKey)?;
         let key = self.take(RecordField::HeaderKey, start, length)?;
         if std::str::from_utf8(&self.bytes[key.clone()]).is_err() {
             return Err(RecordError::HeaderKeyUtf8 { position: key.start });
         }
-        Ok((key, self.nullable(RecordField::HeaderValue)?))
+        Ok((key, self.read_nullable(RecordField::HeaderValue)?))
     }
 
     /// Reads the attributes and returns whether the record is a gap.
-    fn attributes(&mut self, batch: &BatchHeader) -> Result<bool, RecordError> {
-        let at = self.take(RecordField::Attributes, self.position, 1)?.start;
-        match self.bytes[at] {
-            0 => Ok(false),
+    fn read_is_gap(&mut self, batch: &BatchHeader) -> Result<bool, RecordError> {
+        let position = self.position;
+        self.take(RecordField::Attributes, position, 1)?;
+        match self.bytes[position] {
+            RECORD_NO_ATTRIBUTES => Ok(false),
             RECORD_IS_GAP if batch.has_gaps() => Ok(true),
-            attributes => Err(RecordError::Attributes { position: at, attributes }),
+            attributes => Err(RecordError::Attributes { position, attributes }),
         }
     }
 
     /// Reads the timestamp delta and checks its range. With log-append time the producer's deltas
     /// are unused, so their range is not checked.
-    fn timestamp_delta(&mut self, batch: &BatchHeader) -> Result<i64, RecordError> {
+    fn read_timestamp_delta(&mut self, batch: &BatchHeader) -> Result<i64, RecordError> {
         let position = self.position;
         let delta =
-            self.varint(RecordField::TimestampDelta, varint::get_i64, varint::BYTES_MAX_I64)?;
+            self.read_varint(RecordField::TimestampDelta, varint::get_i64, varint::BYTES_MAX_I64)?;
         let base = batch.base_timestamp.get();
         let max = batch.max_timestamp;
-        let is_within = base.checked_add(delta).is_some_and(|at| (0..=max.get()).contains(&at));
+        let is_within =
+            base.checked_add(delta).is_some_and(|timestamp| (0..=max.get()).contains(&timestamp));
         if is_within || batch.timestamp_type() == TimestampType::LogAppend {
             Ok(delta)
         } else {
@@ -117,9 +126,9 @@ impl<'a> RecordCursor<'a> {
         }
     }
 
-    fn offset_delta(&mut self, expected: i32) -> Result<i32, RecordError> {
+    fn read_offset_delta(&mut self, expected: i32) -> Result<i32, RecordError> {
         let position = self.position;
-        let found = self.int(RecordField::OffsetDelta)?;
+        let found = self.read_i32(RecordField::OffsetDelta)?;
         if found == expected {
             Ok(found)
         } else {
@@ -127,9 +136,9 @@ impl<'a> RecordCursor<'a> {
         }
     }
 
-    fn header_count(&mut self) -> Result<usize, RecordError> {
+    fn read_header_count(&mut self) -> Result<usize, RecordError> {
         let position = self.position;
-        let count = self.length(RecordField::HeaderCount)?;
+        let count = self.read_length(RecordField::HeaderCount)?;
         if count > RECORD_HEADERS_MAX {
             return Err(RecordError::TooManyHeaders { position, count, limit: RECORD_HEADERS_MAX });
         }
@@ -137,33 +146,30 @@ impl<'a> RecordCursor<'a> {
     }
 
     /// A length or count that must not be negative.
-    fn length(&mut self, field: RecordField) -> Result<usize, RecordError> {
+    fn read_length(&mut self, field: RecordField) -> Result<usize, RecordError> {
         let position = self.position;
-        let length = self.int(field)?;
+        let length = self.read_i32(field)?;
         usize::try_from(length).map_err(|_| RecordError::NegativeLength { position, field, length })
     }
 
     /// Reads a length-prefixed field, where a length of −1 means null.
-    fn nullable(&mut self, field: RecordField) -> Result<Option<Range<usize>>, RecordError> {
+    fn read_nullable(&mut self, field: RecordField) -> Result<Option<Range<usize>>, RecordError> {
         let position = self.position;
-        match self.int(field)? {
-            -1 => Ok(None),
-            length => {
-                let wanted = usize::try_from(length).map_err(|_| RecordError::NegativeLength {
-                    position,
-                    field,
-                    length,
-                })?;
-                self.take(field, position, wanted).map(Some)
-            }
+        let length = self.read_i32(field)?;
+        if length == NULL_LENGTH {
+            return Ok(None);
         }
+        let Ok(field_bytes) = usize::try_from(length) else {
+            return Err(RecordError::NegativeLength { position, field, length });
+        };
+        self.take(field, position, field_bytes).map(Some)
     }
 
-    fn int(&mut self, field: RecordField) -> Result<i32, RecordError> {
-        self.varint(field, varint::get_i32, varint::BYTES_MAX_I32)
+    fn read_i32(&mut self, field: RecordField) -> Result<i32, RecordError> {
+        self.read_varint(field, varint::get_i32, varint::BYTES_MAX_I32)
     }
 
-    fn varint<T>(
+    fn read_varint<T>(
         &mut self,
         field: RecordField,
         get: impl FnOnce(&[u8]) -> Result<(T, usize), InvalidVarint>,
@@ -194,21 +200,22 @@ impl<'a> RecordCursor<'a> {
         start: usize,
         length: usize,
     ) -> Result<Range<usize>, RecordError> {
+        self.check_available(field, start, length)?;
         let from = self.position;
-        self.position += self.need(field, start, length)?;
+        self.position += length;
         Ok(from..self.position)
     }
 
     /// Checks that `needed` bytes are left.
-    fn need(
+    fn check_available(
         &self,
         field: RecordField,
         position: usize,
         needed: usize,
-    ) -> Result<usize, RecordError> {
+    ) -> Result<(), RecordError> {
         let available = self.end - self.position;
         if needed <= available {
-            Ok(needed)
+            Ok(())
         } else {
             Err(RecordError::Truncated { position, field, needed, available })
         }
