@@ -6,8 +6,9 @@ use quipu_types::{InvalidTopicName, TopicName};
 use crate::v1;
 
 impl From<Announcement> for v1::Announcement {
-    fn from(it: Announcement) -> Self {
-        let Announcement { topic, event_type, version, is_command, is_handler, service } = it;
+    fn from(announcement: Announcement) -> Self {
+        let Announcement { topic, event_type, version, is_command, is_handler, service } =
+            announcement;
         Self { topic: topic.to_string(), event_type, version, is_command, is_handler, service }
     }
 }
@@ -15,8 +16,9 @@ impl From<Announcement> for v1::Announcement {
 impl TryFrom<v1::Announcement> for Announcement {
     type Error = InvalidTopicName;
 
-    fn try_from(it: v1::Announcement) -> Result<Self, InvalidTopicName> {
-        let v1::Announcement { topic, event_type, version, is_command, is_handler, service } = it;
+    fn try_from(announcement: v1::Announcement) -> Result<Self, InvalidTopicName> {
+        let v1::Announcement { topic, event_type, version, is_command, is_handler, service } =
+            announcement;
         let topic = TopicName::new(&topic)?;
         Ok(Self { topic, event_type, version, is_command, is_handler, service })
     }

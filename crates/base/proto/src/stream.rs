@@ -45,24 +45,24 @@ impl From<v1::RecordHeader> for RecordHeader {
 impl TryFrom<v1::AppendStreamRequest> for Write {
     type Error = StreamError;
 
-    fn try_from(it: v1::AppendStreamRequest) -> Result<Self, StreamError> {
-        stream::check_count(it.events.len())?;
-        let events = it.events.into_iter().map(|event| Record {
+    fn try_from(request: v1::AppendStreamRequest) -> Result<Self, StreamError> {
+        stream::check_count(request.events.len())?;
+        let events = request.events.into_iter().map(|event| Record {
             value: event.value,
             headers: event.headers.into_iter().map(Into::into).collect(),
             ..Record::default()
         });
-        let expected = it.expected.unwrap_or_default().into();
-        Self::append(it.stream.unwrap_or_default().name, expected, events.collect())
+        let expected = request.expected.unwrap_or_default().into();
+        Self::append(request.stream.unwrap_or_default().name, expected, events.collect())
     }
 }
 
 impl TryFrom<v1::DeleteStreamRequest> for Write {
     type Error = StreamError;
 
-    fn try_from(it: v1::DeleteStreamRequest) -> Result<Self, StreamError> {
-        let expected = it.expected.unwrap_or_default().into();
-        Self::delete(it.stream.unwrap_or_default().name, expected, it.id)
+    fn try_from(request: v1::DeleteStreamRequest) -> Result<Self, StreamError> {
+        let expected = request.expected.unwrap_or_default().into();
+        Self::delete(request.stream.unwrap_or_default().name, expected, request.id)
     }
 }
 
@@ -74,18 +74,18 @@ impl From<Appended> for v1::AppendStreamResponse {
 
 impl From<Page> for v1::ReadStreamResponse {
     fn from(Page { events, head, now }: Page) -> Self {
-        let event = |(offset, record): (Offset, Record)| v1::StreamEvent {
-            revision: Entry::of(&record).map_or(0, |entry| entry.head.revision),
-            offset: offset.get(),
-            timestamp_ms: record.timestamp.get(),
-            headers: record.headers.iter().map(Into::into).collect(),
-            value: record.value,
-        };
-        Self {
-            events: events.into_iter().map(event).collect(),
-            head,
-            now_ms: now.get(),
-            error: None,
-        }
+        let events =
+            events.into_iter().map(|(offset, record)| stream_event(offset, record)).collect();
+        Self { events, head, now_ms: now.get(), error: None }
+    }
+}
+
+fn stream_event(offset: Offset, record: Record) -> v1::StreamEvent {
+    v1::StreamEvent {
+        revision: Entry::of(&record).map_or(0, |entry| entry.head.revision),
+        offset: offset.get(),
+        timestamp_ms: record.timestamp.get(),
+        headers: record.headers.iter().map(Into::into).collect(),
+        value: record.value,
     }
 }
