@@ -5,6 +5,9 @@ use std::net::IpAddr;
 use jiff::Timestamp;
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
+/// The maximum length of a serial number (RFC 5280 §4.1.2.2).
+const SERIAL_BYTES_MAX: usize = 20;
+
 /// The names, the validity period and the usages of a certificate. Parsing verifies nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Certificate {
@@ -64,9 +67,11 @@ impl Certificate {
             } else if let GeneralName::DNSName(dns) = name {
                 certificate.dns_names.push((*dns).to_owned());
             } else if let GeneralName::IPAddress(bytes) = name {
-                let v4 = <[u8; 4]>::try_from(*bytes).map(IpAddr::from);
-                let address = v4.or_else(|_| <[u8; 16]>::try_from(*bytes).map(IpAddr::from));
-                certificate.addresses.extend(address);
+                if let Ok(v4) = <[u8; 4]>::try_from(*bytes) {
+                    certificate.addresses.push(IpAddr::from(v4));
+                } else if let Ok(v6) = <[u8; 16]>::try_from(*bytes) {
+                    certificate.addresses.push(IpAddr::from(v6));
+                }
             }
         }
         Some(certificate)
@@ -78,28 +83,31 @@ impl Certificate {
         self.dns_names.iter().cloned().chain(self.addresses.iter().map(IpAddr::to_string)).collect()
     }
 
-    /// The serial number as OpenSSL prints it, cut to the 20 bytes that RFC 5280 §4.1.2.2 allows.
+    /// The serial number as OpenSSL prints it, cut to the 20 bytes that it may have.
     #[must_use]
     pub fn serial_text(&self) -> String {
         let bytes = self.serial.strip_prefix(&[0]).unwrap_or(&self.serial);
-        Vec::from_iter(bytes.iter().take(20).map(|byte| format!("{byte:02X}"))).concat()
+        Vec::from_iter(bytes.iter().take(SERIAL_BYTES_MAX).map(|byte| format!("{byte:02X}")))
+            .concat()
     }
 
     /// The subject, serial number and issuer, shortened and escaped for a log.
     #[must_use]
     pub fn identity(&self) -> String {
-        let [subject, issuer] = [&self.subject, &self.issuer].map(|it| format!("{it:.150}"));
+        let subject = format!("{:.150}", self.subject);
+        let issuer = format!("{:.150}", self.issuer);
         format!("subject {subject:?}, serial {}, issuer {issuer:?}", self.serial_text())
     }
 
-    /// This certificate, followed by those of `others` on which it depends, by their names. One that
-    /// is not valid at `now` is omitted if a valid one has the same subject.
-    pub(crate) fn chain(self, mut others: Vec<Self>, now: Timestamp) -> Vec<Self> {
+    /// This certificate, followed by its issuers among `candidates`, their issuers, and so on.
+    /// Issuers are found by name. An issuer that is not valid at `now` is omitted if a valid one
+    /// has the same subject.
+    pub(crate) fn build_chain(self, mut candidates: Vec<Self>, now: Timestamp) -> Vec<Self> {
         let mut chain = vec![self];
         let mut next = 0;
-        while let Some(name) = chain.get(next).map(|it| it.issuer.clone()) {
-            let mut issuers: Vec<Self>;
-            (issuers, others) = others.into_iter().partition(|it| it.subject == name);
+        while let Some(signed) = chain.get(next) {
+            let mut issuers: Vec<Self> =
+                candidates.extract_if(.., |candidate| candidate.subject == signed.issuer).collect();
             if issuers.iter().any(|it| it.check_period(now).is_ok()) {
                 issuers.retain(|it| it.check_period(now).is_ok());
             }
@@ -132,6 +140,6 @@ impl Certificate {
 }
 
 /// A list of names for an error message.
-pub(crate) fn listed(names: &[String]) -> String {
+pub(crate) fn format_names(names: &[String]) -> String {
     if names.is_empty() { "no name".to_owned() } else { format!("{names:?}") }
 }

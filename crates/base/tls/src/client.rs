@@ -55,13 +55,13 @@ impl ClientTls {
     /// # Errors
     /// Names the file that cannot be used.
     pub fn load(files: ClientFiles) -> Result<Self, FileError> {
-        Ok(Self { current: ArcSwap::from_pointee(configs(&files)?), files })
+        Ok(Self { current: ArcSwap::from_pointee(read_configs(&files)?), files })
     }
 
     /// Reads the files again, so that later connections use a renewed certificate. If the files are
     /// not valid, as happens in the middle of a renewal, the previous ones stay in use. Blocks.
     pub fn reload(&self) {
-        if let Ok(configs) = configs(&self.files) {
+        if let Ok(configs) = read_configs(&self.files) {
             self.current.store(Arc::new(configs));
         }
     }
@@ -136,10 +136,10 @@ impl PostgresTls {
     pub fn load(files: &ClientFiles, verification: Verification) -> Result<Self, FileError> {
         let trust = match verification {
             Verification::None => Trust::AnyCertificate,
-            Verification::Ca => Trust::AnyHost(roots(files)?),
-            Verification::Full => Trust::Host(roots(files)?),
+            Verification::Ca => Trust::AnyHost(read_roots(files)?),
+            Verification::Full => Trust::Host(read_roots(files)?),
         };
-        Ok(Self(trust.config(ALL_VERSIONS, own_key(files)?)))
+        Ok(Self(trust.config(ALL_VERSIONS, read_certified_key(files)?)))
     }
 
     /// Runs the handshake on a socket that is connected to `host`.
@@ -175,7 +175,7 @@ pub(crate) fn server_name(host: &str) -> Result<ServerName<'static>, String> {
         .map_err(|_| format!("{host:?} is not a DNS name or an IP address"))
 }
 
-fn roots(files: &ClientFiles) -> Result<Arc<RootCertStore>, FileError> {
+fn read_roots(files: &ClientFiles) -> Result<Arc<RootCertStore>, FileError> {
     let Some(ca) = &files.ca else { return Ok(Arc::clone(&SYSTEM_ROOTS)) };
     let mut roots = Pem::read(ca)?.roots()?;
     if files.trusts_system {
@@ -184,16 +184,18 @@ fn roots(files: &ClientFiles) -> Result<Arc<RootCertStore>, FileError> {
     Ok(Arc::new(roots))
 }
 
-fn own_key(files: &ClientFiles) -> Result<Option<Arc<CertifiedKey>>, FileError> {
-    let own = files.certificate.as_ref();
-    own.map(|(chain, key)| Pem::read(chain)?.with_key(&Pem::read(key)?)).transpose()
+fn read_certified_key(files: &ClientFiles) -> Result<Option<Arc<CertifiedKey>>, FileError> {
+    let Some((chain_path, key_path)) = &files.certificate else { return Ok(None) };
+    let chain = Pem::read(chain_path)?;
+    let key = Pem::read(key_path)?;
+    Ok(Some(chain.with_key(&key)?))
 }
 
-fn configs(files: &ClientFiles) -> Result<Configs, FileError> {
-    let roots = roots(files)?;
-    let own = own_key(files)?;
+fn read_configs(files: &ClientFiles) -> Result<Configs, FileError> {
+    let roots = read_roots(files)?;
+    let certified_key = read_certified_key(files)?;
     Ok(Configs {
-        remote: Trust::Host(Arc::clone(&roots)).config(ALL_VERSIONS, own.clone()),
-        loopback: Trust::AnyHost(roots).config(ALL_VERSIONS, own),
+        remote: Trust::Host(Arc::clone(&roots)).config(ALL_VERSIONS, certified_key.clone()),
+        loopback: Trust::AnyHost(roots).config(ALL_VERSIONS, certified_key),
     })
 }

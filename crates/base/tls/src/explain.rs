@@ -27,40 +27,41 @@ pub enum HandshakeError {
 
 impl From<io::Error> for HandshakeError {
     fn from(error: io::Error) -> Self {
-        match cause(&error) {
+        match rustls_error(&error) {
             Some(Error::InvalidMessage(InvalidMessage::InvalidContentType)) => Self::NotTls,
-            _ => Self::Failed(explained(error)),
+            _ => Self::Failed(with_remedy(error)),
         }
     }
 }
 
-fn cause(error: &io::Error) -> Option<&Error> {
+fn rustls_error(error: &io::Error) -> Option<&Error> {
     error.get_ref()?.downcast_ref()
 }
 
 /// The error with its remedy, if it has one.
-pub(crate) fn explained(error: io::Error) -> io::Error {
-    // rustls prints seconds since 1970.
-    let expiry = if let Some(Error::InvalidCertificate(CertificateError::ExpiredContext {
-        not_after,
-        ..
-    })) = cause(&error)
-    {
-        jiff::Timestamp::from_second(not_after.as_secs().cast_signed()).ok()
-    } else {
-        None
-    };
+pub(crate) fn with_remedy(error: io::Error) -> io::Error {
+    let Some(remedy) = rustls_error(&error).and_then(remedy) else { return error };
 
-    let text =
-        expiry.map_or_else(|| error.to_string(), |end| format!("the certificate expired at {end}"));
-    match cause(&error).and_then(remedy) {
-        Some(remedy) => io::Error::new(error.kind(), format!("{text} ({remedy})")),
-        None => error,
-    }
+    // The message of rustls gives the time of an expiry in seconds since 1970.
+    let text = match expiry_time(&error) {
+        Some(end) => format!("the certificate expired at {end}"),
+        None => error.to_string(),
+    };
+    io::Error::new(error.kind(), format!("{text} ({remedy})"))
+}
+
+/// When the certificate expired, if its expiry is the error.
+fn expiry_time(error: &io::Error) -> Option<jiff::Timestamp> {
+    let Error::InvalidCertificate(CertificateError::ExpiredContext { not_after, .. }) =
+        rustls_error(error)?
+    else {
+        return None;
+    };
+    jiff::Timestamp::from_second(not_after.as_secs().cast_signed()).ok()
 }
 
 /// Why a certificate is rejected whatever CAs are trusted, and the remedy.
-pub(crate) fn unusable(error: &Error) -> Option<&'static str> {
+pub(crate) fn unusable_reason(error: &Error) -> Option<&'static str> {
     let Error::InvalidCertificate(error) = error else { return None };
     if let CertificateError::UnsupportedSignatureAlgorithmContext { .. } = error {
         return Some("it is signed with an unsupported algorithm: issue it again with SHA-256");
@@ -106,6 +107,6 @@ fn remedy(error: &Error) -> Option<&'static str> {
         Error::AlertReceived(Alert::UnsupportedCertificate) => {
             "this side's certificate lacks the extended key usage for its role"
         }
-        _ => return unusable(error),
+        _ => return unusable_reason(error),
     })
 }

@@ -50,20 +50,21 @@ pub(crate) struct Pem {
 
 /// Removes what editors and `cat` do to PEM files, and the parser would silently skip: byte order
 /// marks, indentation, and a missing line break between two blocks.
-fn tidied(bytes: &[u8]) -> Vec<u8> {
-    let text = String::from_utf8_lossy(bytes).replace('\u{feff}', "");
-    let text = text.replace("-----BEGIN ", "\n-----BEGIN ");
+fn normalize(bytes: &[u8]) -> Vec<u8> {
+    let text = String::from_utf8_lossy(bytes)
+        .replace('\u{feff}', "")
+        .replace("-----BEGIN ", "\n-----BEGIN ");
     text.lines().map(str::trim).collect::<Vec<_>>().join("\n").into_bytes()
 }
 
 impl Pem {
     pub(crate) fn read(path: &Path) -> Result<Self, FileError> {
         let mut pem = Self { path: path.to_owned(), bytes: Vec::new() };
-        let read = std::fs::File::open(path)
+        let read_bytes = std::fs::File::open(path)
             .and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut pem.bytes));
-        match read {
+        match read_bytes {
             Ok(0) => Err(pem.error("the file is empty: copy it again")),
-            Ok(_) => Ok(Self { bytes: tidied(&pem.bytes), ..pem }),
+            Ok(_) => Ok(Self { bytes: normalize(&pem.bytes), ..pem }),
             Err(error) => Err(pem.error(format!(
                 "{error}: check the path, and that the user of this process may read the file"
             ))),
@@ -72,7 +73,7 @@ impl Pem {
 
     /// PEM text that is not from a file. `name` stands for the path in errors.
     pub(crate) fn of_text(name: &str, text: &str) -> Self {
-        Self { path: name.into(), bytes: tidied(text.as_bytes()) }
+        Self { path: name.into(), bytes: normalize(text.as_bytes()) }
     }
 
     pub(crate) fn error(&self, reason: impl Into<String>) -> FileError {
@@ -84,8 +85,12 @@ impl Pem {
         #[cfg(unix)]
         {
             use std::os::unix::fs::PermissionsExt;
-            let mode = std::fs::metadata(&self.path).map_or(0, |it| it.permissions().mode());
-            if mode & 0o004 != 0 {
+            const READABLE_BY_OTHERS: u32 = 0o004;
+
+            // The file has just been read. If it was removed since then, no user can read it.
+            let Ok(metadata) = std::fs::metadata(&self.path) else { return Ok(()) };
+            let mode = metadata.permissions().mode();
+            if mode & READABLE_BY_OTHERS != 0 {
                 return Err(self.error(format!(
                     "every user may read this key (mode {:04o}): run `chmod 600 {}`, or in \
                      Kubernetes set the volume's defaultMode to 0440",
@@ -100,13 +105,13 @@ impl Pem {
     /// All objects of one type. The parser's errors are not shown, because they quote the file.
     fn objects<T: PemObject>(&self, label: &str) -> Result<Vec<T>, FileError> {
         match T::pem_slice_iter(&self.bytes).collect::<Result<Vec<T>, _>>() {
-            Ok(objects) if objects.is_empty() => Err(self.no_block(label)),
+            Ok(objects) if objects.is_empty() => Err(self.missing_block_error(label)),
             Ok(objects) => Ok(objects),
             Err(_) => Err(self.error("a PEM block is damaged or incomplete: copy the file again")),
         }
     }
 
-    fn no_block(&self, label: &str) -> FileError {
+    fn missing_block_error(&self, label: &str) -> FileError {
         let contains = |text| String::from_utf8_lossy(&self.bytes).contains(text);
         let remedy = if contains("ENCRYPTED") {
             "if the key is encrypted, decrypt it with `openssl pkey`"
@@ -120,10 +125,13 @@ impl Pem {
 
     /// The parsed certificates, of which there is at least one.
     pub(crate) fn certificates(&self) -> Result<Vec<Certificate>, FileError> {
-        let parse = |der: &CertificateDer<'_>| {
-            Certificate::parse(der).ok_or_else(|| self.error("a certificate is not valid X.509"))
-        };
-        self.objects("CERTIFICATE")?.iter().map(parse).collect()
+        self.objects::<CertificateDer<'_>>("CERTIFICATE")?
+            .iter()
+            .map(|der| {
+                Certificate::parse(der)
+                    .ok_or_else(|| self.error("a certificate is not valid X.509"))
+            })
+            .collect()
     }
 
     pub(crate) fn roots(&self) -> Result<RootCertStore, FileError> {
@@ -140,18 +148,10 @@ impl Pem {
         &self,
         lists: &[CertificateRevocationListDer<'_>],
     ) -> Result<RootCertStore, FileError> {
-        let lists = lists.iter().filter_map(|der| CertificateRevocationList::from_der(der).ok());
-        let lists = Vec::from_iter(lists.map(|(_, list)| list));
-        let is_listed = |ca: &Certificate| {
-            let own = lists.iter().filter(|list| list.issuer().to_string() == ca.issuer);
-            let mut entries = own.flat_map(|list| list.iter_revoked_certificates());
-            // A root does not revoke itself, but may have given its own serial number to another
-            // certificate.
-            ca.issuer != ca.subject && entries.any(|it| it.raw_serial() == ca.serial)
-        };
+        let lists: Vec<_> = lists.iter().filter_map(|der| parse_revocation_list(der)).collect();
 
         let mut trusted = Vec::from_iter(self.certificates()?.into_iter().zip(self.roots()?.roots));
-        let mut revoked = Vec::from_iter(trusted.extract_if(.., |(ca, _)| is_listed(ca)));
+        let mut revoked = Vec::from_iter(trusted.extract_if(.., |(ca, _)| is_revoked(ca, &lists)));
         while let Some((signer, _)) = revoked.pop() {
             revoked.extend(trusted.extract_if(.., |(ca, _)| ca.issuer == signer.subject));
         }
@@ -164,7 +164,7 @@ impl Pem {
     ) -> Result<Vec<CertificateRevocationListDer<'static>>, FileError> {
         let mut lists: Vec<CertificateRevocationListDer<'_>> = self.objects("X509 CRL")?;
         lists.sort_by_cached_key(|der| {
-            let (_, list) = CertificateRevocationList::from_der(der).ok()?;
+            let list = parse_revocation_list(der)?;
             Some(Reverse((list.crl_number().cloned(), list.last_update())))
         });
         Ok(lists)
@@ -174,26 +174,32 @@ impl Pem {
     pub(crate) fn revoked_count(&self) -> Result<usize, FileError> {
         let mut serials = BTreeSet::new();
         for der in self.revocation_lists()? {
-            if let Ok((_, list)) = CertificateRevocationList::from_der(&der) {
+            if let Some(list) = parse_revocation_list(&der) {
                 serials.extend(list.iter_revoked_certificates().map(|it| it.raw_serial().to_vec()));
             }
         }
         Ok(serials.len())
     }
 
-    /// Rejects a revocation list whose number is below that of the same CA's list in `other`, because
-    /// it would undo revocations.
-    pub(crate) fn check_not_older(&self, other: &Self) -> Result<(), FileError> {
-        let numbered = |der: &CertificateRevocationListDer<'_>| {
-            let (_, list) = CertificateRevocationList::from_der(der).ok()?;
+    /// Rejects a revocation list if `in_use` has a list of the same CA with a higher number,
+    /// because the older list would undo revocations.
+    pub(crate) fn check_not_older(&self, in_use: &Self) -> Result<(), FileError> {
+        let ca_and_number = |der: &CertificateRevocationListDer<'_>| {
+            let list = parse_revocation_list(der)?;
             Some((list.issuer().as_raw().to_vec(), list.crl_number()?.clone()))
         };
 
-        let known: Vec<_> = other.revocation_lists()?.iter().filter_map(numbered).collect();
-        let newest: BTreeMap<_, _> =
-            self.revocation_lists()?.iter().rev().filter_map(numbered).collect();
-        if known.iter().any(|(ca, number)| newest.get(ca).is_some_and(|it| it < number)) {
-            return Err(self.error("this list is older than the one in use: copy the latest list"));
+        let numbers_in_use: Vec<_> =
+            in_use.revocation_lists()?.iter().filter_map(ca_and_number).collect();
+        // Oldest first, so that the map keeps the newest list of each CA.
+        let new_numbers: BTreeMap<_, _> =
+            self.revocation_lists()?.iter().rev().filter_map(ca_and_number).collect();
+        for (ca, number_in_use) in &numbers_in_use {
+            if new_numbers.get(ca).is_some_and(|new_number| new_number < number_in_use) {
+                return Err(
+                    self.error("this list is older than the one in use: copy the latest list")
+                );
+            }
         }
         Ok(())
     }
@@ -201,8 +207,8 @@ impl Pem {
     /// This certificate chain with its private key.
     pub(crate) fn with_key(&self, key: &Self) -> Result<Arc<CertifiedKey>, FileError> {
         let chain = self.objects("CERTIFICATE")?;
-        let der =
-            PrivateKeyDer::from_pem_slice(&key.bytes).map_err(|_| key.no_block("PRIVATE KEY"))?;
+        let der = PrivateKeyDer::from_pem_slice(&key.bytes)
+            .map_err(|_| key.missing_block_error("PRIVATE KEY"))?;
         CertifiedKey::from_der(chain, der, &provider()).map(Arc::new).map_err(|error| {
             if let rustls::Error::InconsistentKeys(_) = error {
                 let certificate = self.path.display();
@@ -217,6 +223,27 @@ impl Pem {
             }
         })
     }
+}
+
+/// Returns `None` for a malformed list. Callers may skip it, because rustls parses the lists itself
+/// when it builds the verifier, and reports the error then.
+pub(crate) fn parse_revocation_list(der: &[u8]) -> Option<CertificateRevocationList<'_>> {
+    let (_, list) = CertificateRevocationList::from_der(der).ok()?;
+    Some(list)
+}
+
+/// Whether a list of the CA's issuer revokes the CA.
+fn is_revoked(ca: &Certificate, lists: &[CertificateRevocationList<'_>]) -> bool {
+    // A root does not revoke itself, but may have given its own serial number to another
+    // certificate.
+    if ca.issuer == ca.subject {
+        return false;
+    }
+    lists
+        .iter()
+        .filter(|list| list.issuer().to_string() == ca.issuer)
+        .flat_map(|list| list.iter_revoked_certificates())
+        .any(|entry| entry.raw_serial() == ca.serial)
 }
 
 /// The certificates in a PEM file, of which there is at least one. Blocks.

@@ -24,7 +24,10 @@ type Dialing = Pin<Box<dyn Future<Output = io::Result<TokioIo<Stream<TcpStream>>
 
 /// Opens the connections of a tonic channel. The channel's address must start with `http://`, even
 /// with TLS.
-pub struct Connector(Box<dyn Fn() -> Dialing + Send + Sync>, Rejection);
+pub struct Connector {
+    connect: Box<dyn Fn() -> Dialing + Send + Sync>,
+    rejection: Rejection,
+}
 
 impl Connector {
     /// A connector that calls `dial` for the first connection and for each reconnection.
@@ -33,19 +36,19 @@ impl Connector {
         F: Future<Output = io::Result<Stream<TcpStream>>> + Send + 'static,
     {
         let rejection = Rejection::default();
-        let shared = rejection.clone();
+        let shared_rejection = rejection.clone();
         let connect = move || -> Dialing {
             let dialing = dial();
-            let rejection = shared.clone();
+            let rejection = shared_rejection.clone();
             Box::pin(async move { Ok(TokioIo::new(dialing.await?.reporting_to(rejection))) })
         };
-        Self(Box::new(connect), rejection)
+        Self { connect: Box::new(connect), rejection }
     }
 
     /// A handle that explains calls that fail because the connection was rejected.
     #[must_use]
     pub fn rejection(&self) -> Rejection {
-        self.1.clone()
+        self.rejection.clone()
     }
 }
 
@@ -65,7 +68,7 @@ impl Service<Uri> for Connector {
     }
 
     fn call(&mut self, _: Uri) -> Dialing {
-        (self.0)()
+        (self.connect)()
     }
 }
 

@@ -63,10 +63,11 @@ impl Authority {
     ///
     /// # Errors
     /// If the name is not ASCII.
-    pub fn create(cluster: &str, now: Timestamp, lasts: Duration) -> Result<Issued, IssueError> {
+    pub fn create(cluster: &str, now: Timestamp, lifetime: Duration) -> Result<Issued, IssueError> {
         // The subject is unique, so that an old and a new CA can be trusted at the same time.
         let name = format!("Quipu CA {:.8}", Uuid::new_v4().simple().to_string());
-        let mut params = params(&name, format!("{URI_SCHEME}{cluster}"), now, after(now, lasts))?;
+        let mut params =
+            params(&name, format!("{URI_SCHEME}{cluster}"), now, end_of_validity(now, lifetime))?;
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let key = KeyPair::generate()?;
@@ -78,16 +79,19 @@ impl Authority {
     /// # Errors
     /// If the certificate is not such a CA, or the key is not its key.
     pub fn open(ca: &Issued) -> Result<Self, IssueError> {
-        let foreign = || IssueError("the CA was not created by `quipu cert init`".to_owned());
-        let der =
-            CertificateDer::from_pem_slice(ca.certificate.as_bytes()).map_err(|_| foreign())?;
-        let certificate = Certificate::parse(&der).ok_or_else(foreign)?;
-        let cluster = certificate.uris.iter().find_map(|uri| uri.strip_prefix(URI_SCHEME));
-        let cluster = cluster.filter(|name| !name.contains('/')).ok_or_else(foreign)?.to_owned();
+        let foreign_ca_error =
+            || IssueError("the CA was not created by `quipu cert init`".to_owned());
+        let der = CertificateDer::from_pem_slice(ca.certificate.as_bytes())
+            .map_err(|_| foreign_ca_error())?;
+        let certificate = Certificate::parse(&der).ok_or_else(foreign_ca_error)?;
+        let cluster = match certificate.uris.iter().find_map(|uri| uri.strip_prefix(URI_SCHEME)) {
+            Some(name) if !name.contains('/') => name.to_owned(),
+            _ => return Err(foreign_ca_error()),
+        };
 
         let key = KeyPair::from_pem(&ca.key)?;
-        let public = key.public_key_raw();
-        if !der.windows(public.len()).any(|window| window == public) {
+        let public_key = key.public_key_raw();
+        if !der.windows(public_key.len()).any(|window| window == public_key) {
             return Err(IssueError(
                 "the key does not belong to the CA's first certificate".to_owned(),
             ));
@@ -109,7 +113,7 @@ impl Authority {
         &self,
         subject: &Subject,
         now: Timestamp,
-        lasts: Duration,
+        lifetime: Duration,
     ) -> Result<Issued, IssueError> {
         let path = match subject {
             Subject::Node(Some(node), _) => format!("node/{node}"),
@@ -117,7 +121,7 @@ impl Authority {
             Subject::User(name) => format!("user/{name}"),
         };
         let uri = format!("{URI_SCHEME}{}/{path}", self.cluster);
-        let end = after(now, lasts).min(self.certificate.not_after);
+        let end = end_of_validity(now, lifetime).min(self.certificate.not_after);
 
         let mut params = params(&path.replacen('/', " ", 1), uri, now, end)?;
         params.is_ca = IsCa::ExplicitNoCa;
@@ -161,7 +165,10 @@ impl Authority {
             )));
         }
 
-        let mut entries = list.map_or_else(|| Ok(Vec::new()), entries)?;
+        let mut entries = match list {
+            Some(list) => parse_entries(list)?,
+            None => Vec::new(),
+        };
         if !entries.iter().any(|(serial, _)| *serial == certificate.serial) {
             entries.push((certificate.serial.clone(), date(now)));
         }
@@ -216,17 +223,17 @@ fn host_name(host: &str) -> Result<SanType, IssueError> {
 }
 
 /// The serial numbers in a revocation list, each with its time of revocation.
-fn entries(list: &str) -> Result<Vec<(Vec<u8>, OffsetDateTime)>, IssueError> {
-    let damaged = || IssueError("the existing revocation list is damaged".to_owned());
-    let der =
-        CertificateRevocationListDer::from_pem_slice(list.as_bytes()).map_err(|_| damaged())?;
-    let (_, list) = CertificateRevocationList::from_der(&der).map_err(|_| damaged())?;
+fn parse_entries(list: &str) -> Result<Vec<(Vec<u8>, OffsetDateTime)>, IssueError> {
+    let damaged_error = || IssueError("the existing revocation list is damaged".to_owned());
+    let der = CertificateRevocationListDer::from_pem_slice(list.as_bytes())
+        .map_err(|_| damaged_error())?;
+    let (_, list) = CertificateRevocationList::from_der(&der).map_err(|_| damaged_error())?;
     let entries = list.iter_revoked_certificates();
     Ok(entries.map(|it| (it.raw_serial().to_vec(), it.revocation_date.to_datetime())).collect())
 }
 
-fn after(now: Timestamp, span: Duration) -> Timestamp {
-    now.checked_add(span).unwrap_or(Timestamp::MAX)
+fn end_of_validity(now: Timestamp, lifetime: Duration) -> Timestamp {
+    now.checked_add(lifetime).unwrap_or(Timestamp::MAX)
 }
 
 fn date(time: Timestamp) -> OffsetDateTime {

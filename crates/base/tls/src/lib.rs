@@ -29,7 +29,7 @@ pub use explain::HandshakeError;
 pub use files::{FileError, Files, read_certificates};
 pub use grpc::{Connector, tcp};
 pub use names::{PeerNames, WrongName};
-pub use port::{Encryption, PortTls, Usage};
+pub use port::{Encryption, PortTls, ReloadOutcome, Usage};
 pub use rejected::RejectedCertificate;
 pub use stream::{Rejection, Session, Stream, close_after_reply};
 

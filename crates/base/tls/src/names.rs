@@ -4,7 +4,7 @@
 use quipu_types::NodeId;
 use serde::{Deserialize, Serialize};
 
-use crate::certificate::{Certificate, listed};
+use crate::certificate::{Certificate, format_names};
 
 const NODE: &str = "{node}";
 
@@ -16,7 +16,7 @@ pub struct PeerNames(String);
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[error(
     "the certificate is for {}, but a node of this cluster has {wanted:?} (cluster.name, tls.peer-names)",
-    listed(found)
+    format_names(found)
 )]
 pub struct WrongName {
     /// Whether it belongs to a node of a cluster with another name.
@@ -44,24 +44,44 @@ impl PeerNames {
     /// # Errors
     /// If no name of the certificate has this form.
     pub fn node(&self, certificate: &Certificate) -> Result<Option<NodeId>, WrongName> {
-        let names = || certificate.uris.iter().chain(&certificate.dns_names);
-        names().find_map(|name| self.parse(name)).ok_or_else(|| WrongName {
-            is_of_other_cluster: certificate.uris.iter().any(|uri| {
-                let path = uri.strip_prefix("spiffe://").and_then(|rest| rest.split_once('/'));
-                path.is_some_and(|(_, path)| path.starts_with("node/"))
-            }),
+        let names = certificate.uris.iter().chain(&certificate.dns_names);
+        for name in names.clone() {
+            if self.is_shared_name(name) {
+                return Ok(None);
+            }
+            if let Some(node) = self.parse_node(name) {
+                return Ok(Some(node));
+            }
+        }
+
+        Err(WrongName {
+            is_of_other_cluster: certificate.uris.iter().any(|uri| is_node_uri(uri)),
             wanted: self.0.clone(),
-            found: names().cloned().collect(),
+            found: names.cloned().collect(),
         })
     }
 
-    fn parse(&self, name: &str) -> Option<Option<NodeId>> {
-        let Some((before, after)) = self.0.split_once(NODE) else {
-            return (self.0 == name).then_some(None);
-        };
+    /// The error for a connection whose other side has presented no certificate.
+    pub(crate) fn missing_name(&self) -> WrongName {
+        WrongName { is_of_other_cluster: false, wanted: self.0.clone(), found: Vec::new() }
+    }
+
+    fn is_shared_name(&self, name: &str) -> bool {
+        !self.0.contains(NODE) && self.0 == name
+    }
+
+    fn parse_node(&self, name: &str) -> Option<NodeId> {
+        let (before, after) = self.0.split_once(NODE)?;
         let digits = name.strip_prefix(before)?.strip_suffix(after)?;
         // Each node has one spelling: not `03` or `+3`.
         let id = digits.parse::<u64>().ok().filter(|id| id.to_string() == digits)?;
-        Some(Some(NodeId::new(id)))
+        Some(NodeId::new(id))
     }
+}
+
+/// Whether the URI has the form that `quipu cert` issues to a node of any cluster.
+fn is_node_uri(uri: &str) -> bool {
+    uri.strip_prefix("spiffe://")
+        .and_then(|rest| rest.split_once('/'))
+        .is_some_and(|(_cluster, path)| path.starts_with("node/"))
 }

@@ -19,15 +19,14 @@ use rustls::{ALL_VERSIONS, ClientConfig, ServerConfig};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
-use x509_parser::prelude::{CertificateRevocationList, FromDer};
 
-use crate::certificate::{Certificate, listed};
+use crate::certificate::{Certificate, format_names};
 use crate::client::server_name;
-use crate::explain::{HandshakeError, explained, unusable};
-use crate::files::{FileError, Files, Pem};
+use crate::explain::{HandshakeError, unusable_reason, with_remedy};
+use crate::files::{FileError, Files, Pem, parse_revocation_list};
 use crate::names::{PeerNames, WrongName};
 use crate::provider::provider;
-use crate::rejected::{self, RejectedCertificate, Reporting};
+use crate::rejected::{self, RejectedCertificate, ReportingVerifier};
 use crate::stream::{Session, Stream, Verifier, buffered, close_after_reply};
 use crate::verify::Trust;
 use crate::{EXCHANGE, HTTP2};
@@ -49,6 +48,16 @@ pub enum Usage {
         /// The form of the nodes' names.
         names: PeerNames,
     },
+}
+
+impl Usage {
+    /// Whether the other side must present a certificate.
+    const fn requires_certificate(&self) -> bool {
+        match self {
+            Self::Clients { requires_certificate, .. } => *requires_certificate,
+            Self::Peers { .. } => true,
+        }
+    }
 }
 
 /// Whether a port uses TLS.
@@ -80,6 +89,15 @@ impl Encryption {
     }
 }
 
+/// The result of a successful reload for one port.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReloadOutcome {
+    /// The files have the contents that the port already uses.
+    Unchanged,
+    /// The port uses the new contents from now on.
+    Changed,
+}
+
 /// The TLS configuration of a port. It is used both to accept and to dial, so that a reload cannot
 /// affect only one direction (KAFKA-13474).
 pub struct PortTls {
@@ -87,7 +105,7 @@ pub struct PortTls {
     usage: Usage,
     current: ArcSwap<Loaded>,
     /// The verifier of `current`. Open connections watch it for revocations.
-    verifier: Arc<ArcSwap<Verifier>>,
+    verifier: Arc<ArcSwap<Option<Verifier>>>,
     on_rejection: OnceLock<OnRejection>,
 }
 
@@ -103,12 +121,14 @@ struct Contents {
 
 struct Loaded {
     contents: Contents,
-    /// The node's certificate, and those in its file on which it depends.
+    /// The node's certificate, followed by the intermediate certificates that it depends on.
     chain: Vec<Certificate>,
-    verifier: Verifier,
+    /// `None` if the port has no CA.
+    verifier: Option<Verifier>,
     revoked_count: usize,
-    accepting: Arc<ServerConfig>,
-    dialing: Option<Arc<ClientConfig>>,
+    server_config: Arc<ServerConfig>,
+    /// Only the peer port dials.
+    client_config: Option<Arc<ClientConfig>>,
 }
 
 impl PortTls {
@@ -143,27 +163,49 @@ impl PortTls {
     /// certificate or a CA file change together, so that no port uses a file that another has
     /// rejected. Blocks.
     #[must_use]
-    pub fn reload(ports: &[&Self], now: Timestamp) -> Vec<Result<bool, FileError>> {
-        let read: Vec<_> = ports.iter().map(|port| port.read_changes(now)).collect();
-        let rejected: Vec<(&Files, FileError)> = (ports.iter().zip(&read))
-            .filter_map(|(port, read)| Some((&port.files, read.as_ref().err()?.clone())))
-            .collect();
-
-        let switch = |(port, read): (&&Self, Result<Option<Loaded>, FileError>)| {
-            let Some(loaded) = read? else { return Ok(false) };
-            let Files { certificate, ca, .. } = &port.files;
-            let is_shared = |other: &Files| other.certificate == *certificate || other.ca == *ca;
-            if let Some((_, error)) = rejected.iter().find(|(other, _)| is_shared(other)) {
-                return Err(error.clone());
+    pub fn reload(ports: &[&Self], now: Timestamp) -> Vec<Result<ReloadOutcome, FileError>> {
+        let mut changes = Vec::new();
+        let mut rejections = Vec::new();
+        for port in ports {
+            let change = port.read_changes(now);
+            if let Err(error) = &change {
+                rejections.push((&port.files, error.clone()));
             }
-            port.verifier.store(Arc::new(loaded.verifier.clone()));
-            port.current.store(Arc::new(loaded));
-            Ok(true)
-        };
+            changes.push(change);
+        }
 
-        ports.iter().zip(read).map(switch).collect()
+        let mut outcomes = Vec::new();
+        for (port, change) in ports.iter().zip(changes) {
+            let outcome = match change {
+                Ok(Some(loaded)) => port.install(loaded, &rejections),
+                Ok(None) => Ok(ReloadOutcome::Unchanged),
+                Err(error) => Err(error),
+            };
+            outcomes.push(outcome);
+        }
+        outcomes
     }
 
+    /// Uses the new contents from now on, unless a port that shares a file has rejected its files.
+    fn install(
+        &self,
+        loaded: Loaded,
+        rejections: &[(&Files, FileError)],
+    ) -> Result<ReloadOutcome, FileError> {
+        for (rejected_files, error) in rejections {
+            let shares_certificate = rejected_files.certificate == self.files.certificate;
+            let shares_ca = rejected_files.ca == self.files.ca;
+            if shares_certificate || shares_ca {
+                return Err(error.clone());
+            }
+        }
+
+        self.verifier.store(Arc::new(loaded.verifier.clone()));
+        self.current.store(Arc::new(loaded));
+        Ok(ReloadOutcome::Changed)
+    }
+
+    /// Reads and checks the files. Returns `None` if their contents have not changed.
     fn read_changes(&self, now: Timestamp) -> Result<Option<Loaded>, FileError> {
         // Compare contents, not modification times: Kubernetes renews a file by changing a link.
         let contents = Contents::read(&self.files)?;
@@ -200,6 +242,7 @@ impl PortTls {
     /// clients and other nodes depend on.
     #[must_use]
     pub fn first_ca_to_expire(&self) -> Option<Certificate> {
+        // Parsing cannot fail, because loading has parsed the same bytes.
         let certificates = self.current.load().contents.ca.as_ref()?.certificates().ok()?;
         certificates.into_iter().min_by_key(|certificate| certificate.not_after)
     }
@@ -208,11 +251,14 @@ impl PortTls {
     /// because rejecting it would lock out every client.
     #[must_use]
     pub fn crl_next_update(&self) -> Option<Timestamp> {
+        // Parsing cannot fail, because loading has parsed the same bytes.
         let lists = self.current.load().contents.crl.as_ref()?.revocation_lists().ok()?;
-        let due = lists
+        let first_due_seconds = lists
             .iter()
-            .filter_map(|der| CertificateRevocationList::from_der(der).ok()?.1.next_update());
-        Timestamp::from_second(due.map(|time| time.timestamp()).min()?).ok()
+            .filter_map(|der| parse_revocation_list(der)?.next_update())
+            .map(|time| time.timestamp())
+            .min()?;
+        Timestamp::from_second(first_due_seconds).ok()
     }
 
     /// The number of different certificates in the revocation lists.
@@ -229,7 +275,7 @@ impl PortTls {
         &self,
         socket: S,
     ) -> Result<Stream<S>, HandshakeError> {
-        let config = Arc::clone(&self.current.load().accepting);
+        let config = Arc::clone(&self.current.load().server_config);
         self.accept_with(config, socket).await
     }
 
@@ -241,7 +287,7 @@ impl PortTls {
         &self,
         socket: S,
     ) -> Result<Stream<S>, HandshakeError> {
-        let mut config = ServerConfig::clone(&self.current.load().accepting);
+        let mut config = ServerConfig::clone(&self.current.load().server_config);
         config.alpn_protocols = vec![b"http/1.1".to_vec()];
         self.accept_with(Arc::new(config), socket).await
     }
@@ -253,14 +299,14 @@ impl PortTls {
     ) -> Result<Stream<S>, HandshakeError> {
         let handshake =
             Box::pin(TlsAcceptor::from(config).accept(buffered(socket)).into_fallible());
-        let (accepted, rejected) = rejected::during(handshake).await;
-        match accepted {
+        let (result, rejected_certificate) = rejected::capture_certificate(handshake).await;
+        match result {
             Ok(stream) => Ok(Stream::encrypted(stream.into(), Some(&self.verifier))),
             Err((error, socket)) => {
                 close_after_reply(socket, &[]).await;
-                Err(match rejected {
+                Err(match rejected_certificate {
                     Some(certificate) => {
-                        HandshakeError::Rejected { certificate, error: explained(error) }
+                        HandshakeError::Rejected { certificate, error: with_remedy(error) }
                     }
                     None => error.into(),
                 })
@@ -279,8 +325,10 @@ impl PortTls {
         let Usage::Peers { names, .. } = &self.usage else {
             panic!("only the peer port has peers")
         };
-        let nameless = Certificate::default();
-        names.node(session.certificate.as_ref().unwrap_or(&nameless))
+        match &session.certificate {
+            Some(certificate) => names.node(certificate),
+            None => Err(names.missing_name()),
+        }
     }
 
     /// Runs the handshake with another node for an application protocol. The caller checks the name
@@ -296,7 +344,7 @@ impl PortTls {
         socket: TcpStream,
         protocol: &[u8],
     ) -> Result<Stream<TcpStream>, HandshakeError> {
-        let config = self.current.load().dialing.clone().expect("only the peer port dials");
+        let config = self.current.load().client_config.clone().expect("only the peer port dials");
         let host = ServerName::from(socket.peer_addr()?.ip());
         let connector = TlsConnector::from(config);
         let stream = connector.with_alpn(vec![protocol.to_vec()]).connect(host, buffered(socket));
@@ -316,102 +364,133 @@ impl Contents {
         let key = Pem::read(&files.key)?;
         key.check_private()?;
         let ca = files.ca.as_deref().map(Pem::read).transpose()?;
-        Ok(Self { certificate, key, ca, crl: files.crl.as_deref().map(Pem::read).transpose()? })
+        let crl = files.crl.as_deref().map(Pem::read).transpose()?;
+        Ok(Self { certificate, key, ca, crl })
     }
 
     fn load(self, usage: &Usage, now: Timestamp) -> Result<Loaded, FileError> {
-        let mut others = self.certificate.certificates()?;
-        let chain = others.remove(0).chain(others, now);
-        let own = self.certificate.with_key(&self.key)?;
-        let is_optional = matches!(usage, Usage::Clients { requires_certificate: false, .. });
-        let verifier = self.verifier(is_optional)?;
+        let mut certificates = self.certificate.certificates()?;
+        let node_certificate = certificates.remove(0);
+        let chain = node_certificate.build_chain(certificates, now);
+        let certified_key = self.certificate.with_key(&self.key)?;
+        let verifier = self.build_verifier(usage)?;
 
-        let periods = chain.iter().try_for_each(|certificate| certificate.check_period(now));
-        let checked = periods.and_then(|()| match usage {
-            Usage::Clients { hosts, .. } => check_for_clients(&chain[0], &own, hosts),
-            Usage::Peers { node, names } => check_for_peers(&chain[0], *node, names),
-        });
-        checked.map_err(|reason| self.certificate.error(reason))?;
+        check_for_usage(&chain, &certified_key, usage, now)
+            .map_err(|reason| self.certificate.error(reason))?;
+        if usage.requires_certificate() && verifier.is_none() {
+            return Err(self
+                .certificate
+                .error("the other side's certificates need a CA: set tls.ca"));
+        }
 
-        let (versions, protocols, dialing): (&[_], &[&[u8]], _) = match (usage, &verifier) {
-            (Usage::Clients { requires_certificate: false, .. }, _)
-            | (Usage::Clients { .. }, Some(_)) => (ALL_VERSIONS, &[HTTP2], None),
-            (Usage::Peers { .. }, Some(verifier)) => {
-                self.check_chain(&**verifier, &own, now)?;
-                let trust = Trust::Peer(Arc::clone(verifier));
-                (
-                    &[&TLS13],
-                    &[EXCHANGE, HTTP2],
-                    Some(trust.config(&[&TLS13], Some(Arc::clone(&own)))),
-                )
-            }
-            (_, None) => {
-                return Err(self
-                    .certificate
-                    .error("the other side's certificates need a CA: set tls.ca"));
-            }
-        };
-
-        let reporting = Reporting(verifier.clone().unwrap_or_else(|| Arc::new(NoClientAuth)));
-        let mut accepting = ServerConfig::builder_with_provider(provider())
-            .with_protocol_versions(versions)
-            .expect("the provider supports TLS 1.2 and 1.3")
-            .with_client_cert_verifier(Arc::new(reporting))
-            .with_cert_resolver(Arc::new(SingleCertAndKey::from(own)));
-        accepting.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
-        accepting.ignore_client_order = true;
-        accepting.session_storage = Arc::new(NoServerSessionStorage {});
-        accepting.send_tls13_tickets = 0;
+        let mut client_config = None;
+        if let Usage::Peers { .. } = usage
+            && let Some(verifier) = &verifier
+        {
+            self.check_chain(&**verifier, &certified_key, now)?;
+            let trust = Trust::Peer(Arc::clone(verifier));
+            client_config = Some(trust.config(&[&TLS13], Some(Arc::clone(&certified_key))));
+        }
+        let server_config = Arc::new(build_server_config(usage, verifier.clone(), certified_key));
 
         let revoked_count = self.crl.as_ref().map_or(Ok(0), Pem::revoked_count)?;
-        Ok(Loaded {
-            contents: self,
-            chain,
-            verifier,
-            revoked_count,
-            accepting: Arc::new(accepting),
-            dialing,
-        })
+        Ok(Loaded { contents: self, chain, verifier, revoked_count, server_config, client_config })
     }
 
-    fn verifier(&self, is_optional: bool) -> Result<Verifier, FileError> {
+    /// Returns `None` if the port has no CA.
+    fn build_verifier(&self, usage: &Usage) -> Result<Option<Verifier>, FileError> {
         let Some(ca) = &self.ca else { return Ok(None) };
-        let lists = self.crl.as_ref().map(Pem::revocation_lists).transpose()?.unwrap_or_default();
+        let lists = match &self.crl {
+            Some(crl) => crl.revocation_lists()?,
+            None => Vec::new(),
+        };
         let roots = Arc::new(ca.unrevoked_roots(&lists)?);
-        let builder = WebPkiClientVerifier::builder_with_provider(roots, provider())
+
+        let mut builder = WebPkiClientVerifier::builder_with_provider(roots, provider())
             .with_crls(lists)
             // Otherwise a CA without a list, such as a new one, would lock out all its clients.
             .allow_unknown_revocation_status();
+        if !usage.requires_certificate() {
+            builder = builder.allow_unauthenticated();
+        }
 
-        let builder = if is_optional { builder.allow_unauthenticated() } else { builder };
-        let invalid = |error| self.crl.as_ref().unwrap_or(ca).error(format!("{error}"));
-        builder.build().map(Some).map_err(invalid)
+        match builder.build() {
+            Ok(verifier) => Ok(Some(verifier)),
+            Err(error) => Err(self.crl.as_ref().unwrap_or(ca).error(error.to_string())),
+        }
     }
 
     /// Checks that another node with the same CA file would accept this node's certificate.
     fn check_chain(
         &self,
         verifier: &dyn ClientCertVerifier,
-        own: &CertifiedKey,
+        certified_key: &CertifiedKey,
         now: Timestamp,
     ) -> Result<(), FileError> {
         let now = UnixTime::since_unix_epoch(Duration::from_secs(now.as_second().unsigned_abs()));
-        verifier.verify_client_cert(&own.cert[0], &own.cert[1..], now).map(drop).map_err(|error| {
-            self.certificate.error(match unusable(&error) {
-                Some(why) => format!("other nodes would reject this certificate: {why}"),
-                None => format!(
-                    "other nodes would reject this certificate ({error}): check that the CA file \
-                     contains its CA, that any intermediate certificates follow it in this file, \
-                     and that it is not revoked"
-                ),
-            })
-        })
+        let certificate = &certified_key.cert[0];
+        let intermediates = &certified_key.cert[1..];
+        let Err(error) = verifier.verify_client_cert(certificate, intermediates, now) else {
+            return Ok(());
+        };
+
+        let reason = match unusable_reason(&error) {
+            Some(why) => format!("other nodes would reject this certificate: {why}"),
+            None => format!(
+                "other nodes would reject this certificate ({error}): check that the CA file \
+                 contains its CA, that any intermediate certificates follow it in this file, \
+                 and that it is not revoked"
+            ),
+        };
+        Err(self.certificate.error(reason))
+    }
+}
+
+fn build_server_config(
+    usage: &Usage,
+    verifier: Option<Verifier>,
+    certified_key: Arc<CertifiedKey>,
+) -> ServerConfig {
+    let versions = match usage {
+        Usage::Clients { .. } => ALL_VERSIONS.to_vec(),
+        Usage::Peers { .. } => vec![&TLS13],
+    };
+    let verifier = ReportingVerifier(verifier.unwrap_or_else(|| Arc::new(NoClientAuth)));
+
+    let mut config = ServerConfig::builder_with_provider(provider())
+        .with_protocol_versions(&versions)
+        .expect("the provider supports TLS 1.2 and 1.3")
+        .with_client_cert_verifier(Arc::new(verifier))
+        .with_cert_resolver(Arc::new(SingleCertAndKey::from(certified_key)));
+    config.alpn_protocols = match usage {
+        Usage::Clients { .. } => vec![HTTP2.to_vec()],
+        Usage::Peers { .. } => vec![EXCHANGE.to_vec(), HTTP2.to_vec()],
+    };
+    config.ignore_client_order = true;
+    config.session_storage = Arc::new(NoServerSessionStorage {});
+    config.send_tls13_tickets = 0;
+    config
+}
+
+/// Checks that the whole chain is valid at `now`, and that its first certificate suits the port.
+fn check_for_usage(
+    chain: &[Certificate],
+    certified_key: &CertifiedKey,
+    usage: &Usage,
+    now: Timestamp,
+) -> Result<(), String> {
+    for certificate in chain {
+        certificate.check_period(now)?;
+    }
+    match usage {
+        Usage::Clients { hosts, .. } => check_for_clients(&chain[0], certified_key, hosts),
+        Usage::Peers { node, names } => check_for_peers(&chain[0], *node, names),
     }
 }
 
 fn check_for_clients(
     certificate: &Certificate,
-    own: &CertifiedKey,
+    certified_key: &CertifiedKey,
     hosts: &[String],
 ) -> Result<(), String> {
     if !certificate.is_for_servers {
@@ -420,7 +499,8 @@ fn check_for_clients(
             .to_owned());
     }
 
-    let parsed = ParsedCertificate::try_from(&own.cert[0]).map_err(|error| error.to_string())?;
+    let parsed =
+        ParsedCertificate::try_from(&certified_key.cert[0]).map_err(|error| error.to_string())?;
     for host in hosts {
         let name = server_name(host)?;
         // Clients accept any name on a loopback address.
@@ -430,7 +510,7 @@ fn check_for_clients(
             return Err(format!(
                 "clients connect to {host}, but the certificate is for {}: issue it again with \
                  --host {host}, or correct the advertised address",
-                listed(&certificate.hosts())
+                format_names(&certificate.hosts())
             ));
         }
     }

@@ -24,16 +24,16 @@ pub struct RejectedCertificate {
     pub identity: String,
 }
 
-/// Runs a handshake, and also returns the certificate that a [`Reporting`] verifier rejected in it.
-pub(crate) async fn during<T>(
+/// Runs a handshake. Returns its result, and the certificate that a [`ReportingVerifier`] rejected.
+pub(crate) async fn capture_certificate<T>(
     handshake: impl Future<Output = T>,
 ) -> (T, Option<RejectedCertificate>) {
     REJECTED.scope(Cell::new(None), async { (handshake.await, REJECTED.with(Cell::take)) }).await
 }
 
-/// A verifier that reports its rejections to [`during`].
+/// A verifier that reports its rejections to [`capture_certificate`].
 #[derive(Debug)]
-pub(crate) struct Reporting(pub(crate) Arc<dyn ClientCertVerifier>);
+pub(crate) struct ReportingVerifier(pub(crate) Arc<dyn ClientCertVerifier>);
 
 #[expect(clippy::wildcard_enum_match_arm, reason = "the enum is non-exhaustive")]
 const fn reason(error: &Error) -> &'static str {
@@ -46,19 +46,23 @@ const fn reason(error: &Error) -> &'static str {
     }
 }
 
-impl ClientCertVerifier for Reporting {
+impl ClientCertVerifier for ReportingVerifier {
     fn verify_client_cert(
         &self,
         certificate: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.0.verify_client_cert(certificate, intermediates, now).inspect_err(|error| {
-            let identity = Certificate::parse(certificate)
-                .map_or_else(|| "a malformed certificate".to_owned(), |it| it.identity());
-            REJECTED
-                .with(|it| it.set(Some(RejectedCertificate { reason: reason(error), identity })));
-        })
+        let result = self.0.verify_client_cert(certificate, intermediates, now);
+        if let Err(error) = &result {
+            let identity = match Certificate::parse(certificate) {
+                Some(certificate) => certificate.identity(),
+                None => "a malformed certificate".to_owned(),
+            };
+            let rejected = RejectedCertificate { reason: reason(error), identity };
+            REJECTED.with(|slot| slot.set(Some(rejected)));
+        }
+        result
     }
 
     fn offer_client_auth(&self) -> bool {

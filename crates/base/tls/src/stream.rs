@@ -17,15 +17,15 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, BufReader, ReadBuf};
 use tokio_rustls::TlsStream;
 
 use crate::certificate::Certificate;
-use crate::explain::{HandshakeError, explained};
+use crate::explain::{HandshakeError, with_remedy};
 
 /// rustls reads 4 KiB at a time, so without this buffer a record would take several system calls.
 const READ_BUFFER_BYTES: usize = 64 << 10;
 /// The most data that one write encrypts. rustls's default of 64 KiB splits most batches.
 const WRITE_BUFFER_BYTES: usize = 256 << 10;
 
-/// A port's current verifier of the other side's certificates, if it has a CA.
-pub(crate) type Verifier = Option<Arc<dyn ClientCertVerifier>>;
+/// Verifies the other side's certificates against a port's CAs and revocation lists.
+pub(crate) type Verifier = Arc<dyn ClientCertVerifier>;
 
 /// What the handshake of a TLS connection established.
 #[derive(Clone, Debug, Default)]
@@ -64,18 +64,30 @@ impl Rejection {
     pub fn reason(&self) -> Option<Arc<HandshakeError>> {
         self.0.load_full()
     }
+
+    /// Records the result of a connection's first read.
+    fn record(&self, first_read: &io::Result<()>) {
+        match first_read {
+            Ok(()) => self.0.store(None),
+            Err(error) => {
+                let copy = io::Error::new(error.kind(), error.to_string());
+                self.0.store(Some(Arc::new(HandshakeError::Failed(copy))));
+            }
+        }
+    }
 }
 
 /// Detects that a port has reloaded its files.
 struct Revocations {
-    current: Cache<Arc<ArcSwap<Verifier>>, Arc<Verifier>>,
-    checked: Arc<Verifier>,
+    current: Cache<Arc<ArcSwap<Option<Verifier>>>, Arc<Option<Verifier>>>,
+    /// The verifier against which this connection was last checked.
+    checked: Arc<Option<Verifier>>,
     /// The time of the handshake. At a later time, an expiry in the chain would hide a revocation.
-    opened: UnixTime,
+    opened_at: UnixTime,
 }
 
 /// The first certificate of a verified chain, with the time at which the chain expires.
-fn presented(chain: &[CertificateDer<'_>], now: UnixTime) -> Option<Certificate> {
+fn presented_certificate(chain: &[CertificateDer<'_>], now: UnixTime) -> Option<Certificate> {
     let (first, others) = chain.split_first()?;
     // A certificate that cannot be parsed has no name, so it identifies no one.
     let first = Certificate::parse(first).unwrap_or_default();
@@ -83,9 +95,13 @@ fn presented(chain: &[CertificateDer<'_>], now: UnixTime) -> Option<Certificate>
     let now = Timestamp::from_second(now.as_secs().cast_signed()).unwrap_or(Timestamp::MAX);
 
     // The handshake has found a valid path, so it has not used a certificate that is not valid now.
-    let used =
-        first.clone().chain(others, now).into_iter().filter(|it| it.check_period(now).is_ok());
-    let not_after = used.map(|it| it.not_after).fold(first.not_after, Ord::min);
+    let not_after = first
+        .clone()
+        .build_chain(others, now)
+        .into_iter()
+        .filter(|certificate| certificate.check_period(now).is_ok())
+        .map(|certificate| certificate.not_after)
+        .fold(first.not_after, Ord::min);
     Some(Certificate { not_after, ..first })
 }
 
@@ -101,6 +117,7 @@ pub async fn close_after_reply(mut socket: impl AsyncRead + AsyncWrite + Unpin, 
         socket.shutdown().await?;
         tokio::io::copy(&mut socket, &mut tokio::io::sink()).await
     };
+    // After an error or the timeout, dropping the socket is all that is left to do.
     let _ = tokio::time::timeout(Duration::from_secs(1), closing).await;
 }
 
@@ -114,26 +131,35 @@ impl<S: AsyncRead> Stream<S> {
     /// is revoked or its CA is removed.
     pub(crate) fn encrypted(
         mut stream: TlsStream<BufReader<S>>,
-        verifier: Option<&Arc<ArcSwap<Verifier>>>,
+        verifier: Option<&Arc<ArcSwap<Option<Verifier>>>>,
     ) -> Self {
         match &mut stream {
-            TlsStream::Client(it) => it.get_mut().1.set_buffer_limit(Some(WRITE_BUFFER_BYTES)),
-            TlsStream::Server(it) => it.get_mut().1.set_buffer_limit(Some(WRITE_BUFFER_BYTES)),
+            TlsStream::Client(stream) => {
+                let (_, state) = stream.get_mut();
+                state.set_buffer_limit(Some(WRITE_BUFFER_BYTES));
+            }
+            TlsStream::Server(stream) => {
+                let (_, state) = stream.get_mut();
+                state.set_buffer_limit(Some(WRITE_BUFFER_BYTES));
+            }
         }
 
-        let state = stream.get_ref().1;
-        let opened = UnixTime::now();
+        let (_, state) = stream.get_ref();
+        let opened_at = UnixTime::now();
         let session = Arc::new(Session {
             protocol: state.alpn_protocol().unwrap_or_default().to_vec(),
-            certificate: presented(state.peer_certificates().unwrap_or_default(), opened),
+            certificate: presented_certificate(
+                state.peer_certificates().unwrap_or_default(),
+                opened_at,
+            ),
         });
 
         // `checked` differs from the current verifier, so the first read checks again. The files
         // may have been reloaded during the handshake.
-        let revocations = verifier.map(|it| Revocations {
-            current: Cache::new(Arc::clone(it)),
+        let revocations = verifier.map(|verifier| Revocations {
+            current: Cache::new(Arc::clone(verifier)),
             checked: Arc::default(),
-            opened,
+            opened_at,
         });
         Self(Inner::Tls(Box::new(Encrypted { stream, session, revocations, rejection: None })))
     }
@@ -159,7 +185,10 @@ impl<S: AsyncRead> Stream<S> {
     pub fn socket(&self) -> &S {
         match &self.0 {
             Inner::Plain(socket) => socket,
-            Inner::Tls(encrypted) => encrypted.stream.get_ref().0.get_ref(),
+            Inner::Tls(encrypted) => {
+                let (buffered_socket, _) = encrypted.stream.get_ref();
+                buffered_socket.get_ref()
+            }
         }
     }
 }
@@ -168,7 +197,7 @@ impl<S> Encrypted<S> {
     /// Fails if the other side's certificate has been revoked, or its CA has been removed. A
     /// certificate that has only expired keeps its connection.
     fn check_revocation(&mut self) -> io::Result<()> {
-        let Some(Revocations { current, checked, opened }) = &mut self.revocations else {
+        let Some(Revocations { current, checked, opened_at }) = &mut self.revocations else {
             return Ok(());
         };
         let current = current.load();
@@ -176,10 +205,11 @@ impl<S> Encrypted<S> {
             return Ok(());
         }
 
-        let chain = self.stream.get_ref().1.peer_certificates().unwrap_or_default();
+        let (_, state) = self.stream.get_ref();
+        let chain = state.peer_certificates().unwrap_or_default();
         if let (Some(verifier), [first, rest @ ..]) = (&**current, chain)
             && let Err(error @ Error::InvalidCertificate(Revoked | UnknownIssuer | BadSignature)) =
-                verifier.verify_client_cert(first, rest, *opened)
+                verifier.verify_client_cert(first, rest, *opened_at)
         {
             return Err(io::Error::new(io::ErrorKind::ConnectionAborted, error));
         }
@@ -204,14 +234,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Stream<S> {
             Inner::Plain(socket) => Pin::new(socket).poll_read(context, into),
             Inner::Tls(encrypted) => {
                 encrypted.check_revocation()?;
-                let read = ready!(Pin::new(&mut encrypted.stream).poll_read(context, into));
-                let read = read.map_err(explained);
-                if let Some(Rejection(reason)) = encrypted.rejection.take() {
-                    let copy =
-                        read.as_ref().err().map(|it| io::Error::new(it.kind(), it.to_string()));
-                    reason.store(copy.map(|error| Arc::new(HandshakeError::Failed(error))));
+                let result = ready!(Pin::new(&mut encrypted.stream).poll_read(context, into))
+                    .map_err(with_remedy);
+                if let Some(rejection) = encrypted.rejection.take() {
+                    rejection.record(&result);
                 }
-                Poll::Ready(read)
+                Poll::Ready(result)
             }
         }
     }

@@ -73,18 +73,18 @@ fn a_reload_takes_a_certificate_only_together_with_its_key() {
     let files = write_node(dir.path(), &ca, 1);
     let port = PortTls::load(files.clone(), peers(1, "prod"), now).unwrap();
     let (first, old_key) = (port.certificate(), std::fs::read(&files.key).unwrap());
-    assert_eq!(reload(&port, now), Ok(false));
+    assert_eq!(reload(&port, now), Ok(ReloadOutcome::Unchanged));
     write_node(dir.path(), &ca, 1);
     let new_key = std::fs::read(&files.key).unwrap();
     std::fs::write(&files.key, old_key).unwrap();
     assert_eq!(reload(&port, now).unwrap_err().path, files.key);
     assert_eq!(port.certificate(), first);
     std::fs::write(&files.key, new_key).unwrap();
-    assert_eq!(reload(&port, now), Ok(true));
+    assert_eq!(reload(&port, now), Ok(ReloadOutcome::Changed));
     assert_ne!(port.certificate(), first);
 }
 
-fn reload(port: &PortTls, now: Timestamp) -> Result<bool, FileError> {
+fn reload(port: &PortTls, now: Timestamp) -> Result<ReloadOutcome, FileError> {
     PortTls::reload(&[port], now).remove(0)
 }
 
@@ -100,7 +100,11 @@ fn ports_that_share_files_reload_them_together_or_not_at_all() {
     std::fs::copy(&two.key, &one.key).unwrap();
     assert!(PortTls::reload(&[&client, &peer], now).iter().all(Result::is_err));
     assert_eq!(client.certificate(), before);
-    assert_eq!(reload(&client, now), Ok(true), "alone, the client port accepts these files");
+    assert_eq!(
+        reload(&client, now),
+        Ok(ReloadOutcome::Changed),
+        "alone, the client port accepts these files"
+    );
 }
 
 #[test]
@@ -147,7 +151,7 @@ async fn revoking_a_certificate_ends_its_open_connections() {
     // The newer list counts even if it was appended to the older one.
     let newer = ca.1.revoke(Some(&list), &first(&two), now).unwrap();
     std::fs::write(&crl, format!("{list}{newer}")).unwrap();
-    assert_eq!(reload(&server, now), Ok(true));
+    assert_eq!(reload(&server, now), Ok(ReloadOutcome::Changed));
     assert!(accepted.read_u8().await.unwrap_err().to_string().contains("Revoked"));
     let earlier = PortTls::load(Files { crl: Some(crl.clone()), ..three }, peers(3, "prod"), now);
     assert!(earlier.unwrap_err().reason.contains("Revoked"), "the list keeps its earlier entries");
@@ -222,7 +226,7 @@ fn a_chain_has_the_signers_on_which_a_certificate_depends_and_no_others() {
         made("b", "root", 1),
     ];
     for (now, ends) in [(10, &[50, 20, 30, 40][..]), (25, &[50, 30, 40]), (35, &[50, 20, 30, 40])] {
-        let chain = made("node", "a", 50).chain(others.clone(), at(now));
+        let chain = made("node", "a", 50).build_chain(others.clone(), at(now));
         assert_eq!(Vec::from_iter(chain.iter().map(|it| it.not_after.as_second())), ends, "{now}");
     }
 }
@@ -249,7 +253,7 @@ async fn revoking_a_certificate_that_has_expired_still_ends_its_open_connections
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     std::fs::write(&crl, ca.1.revoke(Some(&list), &first(&two), now).unwrap()).unwrap();
-    assert_eq!(reload(&server, now), Ok(true));
+    assert_eq!(reload(&server, now), Ok(ReloadOutcome::Changed));
     assert!(accepted.read_u8().await.unwrap_err().to_string().contains("Revoked"));
 }
 
@@ -295,5 +299,5 @@ fn the_certificate_of_a_ca_is_reported_as_unusable_for_a_connection() {
 
     let error =
         verifier.build().unwrap().verify_client_cert(&ca, &[], UnixTime::now()).unwrap_err();
-    assert!(explain::unusable(&error).is_some_and(|why| why.contains("CA:TRUE")), "{error}");
+    assert!(explain::unusable_reason(&error).is_some_and(|why| why.contains("CA:TRUE")), "{error}");
 }

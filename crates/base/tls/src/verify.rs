@@ -36,15 +36,15 @@ impl Trust {
     pub(crate) fn config(
         self,
         versions: &[&'static SupportedProtocolVersion],
-        own: Option<Arc<CertifiedKey>>,
+        certified_key: Option<Arc<CertifiedKey>>,
     ) -> Arc<ClientConfig> {
         let builder = ClientConfig::builder_with_provider(provider())
             .with_protocol_versions(versions)
             .expect("the provider supports TLS 1.2 and 1.3")
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(self));
-        let mut config = match own {
-            Some(own) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(own))),
+        let mut config = match certified_key {
+            Some(key) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(key))),
             None => builder.with_no_client_auth(),
         };
         config.resumption = Resumption::disabled();
@@ -72,8 +72,13 @@ impl ServerCertVerifier for Trust {
             }
             Self::Host(roots) | Self::AnyHost(roots) => {
                 let parsed = ParsedCertificate::try_from(certificate)?;
-                let all = algorithms().all;
-                verify_server_cert_signed_by_trust_anchor(&parsed, roots, intermediates, now, all)?;
+                verify_server_cert_signed_by_trust_anchor(
+                    &parsed,
+                    roots,
+                    intermediates,
+                    now,
+                    algorithms().all,
+                )?;
                 if let Self::Host(_) = self {
                     verify_server_name(&parsed, host)?;
                 }

@@ -13,7 +13,7 @@ use quipu_broker::{AuthConfig, Broker, Gate, NodeWarning};
 use quipu_journal::Journal;
 use quipu_metadata::KafkaAddresses;
 use quipu_runtime::{Clock, OnExit, TaskGroup, run_blocking};
-use quipu_tls::{Certificate, Encryption, FileError, PortTls, Usage};
+use quipu_tls::{Certificate, Encryption, FileError, PortTls, ReloadOutcome, Usage};
 use quipu_types::health::WarningKind;
 use quipu_types::{Enforcement, NodeId};
 
@@ -175,12 +175,12 @@ impl Security {
 }
 
 impl Watched {
-    fn record_reload(&self, result: Result<bool, FileError>) {
+    fn record_reload(&self, result: Result<ReloadOutcome, FileError>) {
         let listener = self.name;
         let mut rejected = self.rejected.lock();
         match &result {
-            Ok(false) => {}
-            Ok(true) => {
+            Ok(ReloadOutcome::Unchanged) => {}
+            Ok(ReloadOutcome::Changed) => {
                 counter!(RELOADS, "listener" => listener, "result" => "ok").increment(1);
                 let expires = self.tls.not_after();
                 tracing::info!(listener, %expires, "reloaded the TLS files");
