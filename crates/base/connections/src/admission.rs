@@ -14,7 +14,7 @@ use std::time::Duration;
 use quipu_types::health::Problem;
 
 use crate::connection_state::{ConnectionState, Reason};
-use crate::unread_responses::AGE;
+use crate::unread_responses::BUCKET_WIDTH;
 
 /// Timeout from accepting a connection to its first valid request.
 pub const FIRST_REQUEST_WAIT: Duration = Duration::from_secs(10);
@@ -53,19 +53,19 @@ pub(crate) type Id = u64;
 /// The connections of one port. `S` is the socket type of a waiting connection.
 pub(crate) struct Admission<S> {
     limits: Limits,
-    last: Id,
+    last_id: Id,
     waiting: BTreeMap<Id, Waiting<S>>,
     opening: BTreeMap<Id, Opening>,
     open: HashMap<Id, Open>,
     /// When the open connections were last checked.
-    swept: Duration,
-    addresses: HashMap<IpAddr, Address>,
+    swept_at: Duration,
+    addresses: HashMap<IpAddr, AddressEntry>,
     /// Addresses with waiting connections, in the order in which they are served.
     round_robin: VecDeque<IpAddr>,
     last_refusal: Option<Refusal>,
     /// Number of connections that were closed before their first request but have not yet
     /// terminated, and so still hold descriptors.
-    ending: usize,
+    ending_count: usize,
 }
 
 /// The record of a connection that was closed or rejected, either because a limit was reached or
@@ -76,18 +76,18 @@ struct Refusal {
     address: IpAddr,
     reason: Reason,
     /// True if the newly arrived connection was closed, false if an existing connection was.
-    of_new: bool,
+    is_new_connection: bool,
 }
 
 struct Waiting<S> {
     address: IpAddr,
-    since: Duration,
+    accepted_at: Duration,
     socket: S,
 }
 
 struct Opening {
     address: IpAddr,
-    since: Duration,
+    accepted_at: Duration,
     admitted_at: Duration,
     shared_state: Arc<ConnectionState>,
 }
@@ -100,15 +100,15 @@ struct Open {
 /// The result of checking the open connections.
 pub(crate) struct SweepResult {
     /// Number of connections closed because they did not read their responses.
-    pub(crate) stuck: usize,
+    pub(crate) closed_count: usize,
     /// Bytes of requests that are incomplete or waiting to be processed.
-    pub(crate) unfinished: usize,
+    pub(crate) unfinished_bytes: usize,
     /// Bytes of responses that clients have not read.
-    pub(crate) unread: usize,
+    pub(crate) unread_bytes: usize,
 }
 
 #[derive(Default)]
-struct Address {
+struct AddressEntry {
     connections: usize,
     opening: usize,
     waiting: VecDeque<Id>,
@@ -129,19 +129,28 @@ pub(crate) struct AdmittedConnection<S> {
     pub(crate) shared_state: Arc<ConnectionState>,
 }
 
+/// What the arrival of a connection has caused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Arrival {
+    /// The connection waits to be admitted.
+    Queued,
+    /// The connection waits to be admitted, and an older one was closed because of this limit.
+    ReplacedOldest(Reason),
+}
+
 impl<S> Admission<S> {
     pub(crate) fn new(limits: Limits) -> Self {
         Self {
             limits,
-            last: 0,
+            last_id: 0,
             waiting: BTreeMap::new(),
             opening: BTreeMap::new(),
             open: HashMap::new(),
-            swept: Duration::ZERO,
+            swept_at: Duration::ZERO,
             addresses: HashMap::new(),
             round_robin: VecDeque::new(),
             last_refusal: None,
-            ending: 0,
+            ending_count: 0,
         }
     }
 
@@ -160,13 +169,21 @@ impl<S> Admission<S> {
         address: IpAddr,
         socket: S,
         now: Duration,
-    ) -> Result<Option<Reason>, Reason> {
-        let arrived = self.take_in(address, socket, now);
-        if let Ok(Some(reason)) | Err(reason) = arrived {
-            let of_new = arrived.is_err();
-            self.last_refusal = Some(Refusal { at: now, address, reason, of_new });
-        }
-        arrived
+    ) -> Result<Arrival, Reason> {
+        let Some(reason) = self.reached_limit(address) else {
+            self.enqueue(address, socket, now);
+            return Ok(Arrival::Queued);
+        };
+
+        let only_from = if reason == Reason::AddressFull { Some(address) } else { None };
+        let oldest = self.oldest_without_request(only_from);
+        self.last_refusal =
+            Some(Refusal { at: now, address, reason, is_new_connection: oldest.is_none() });
+        let Some(oldest) = oldest else { return Err(reason) };
+
+        self.close(oldest, reason);
+        self.enqueue(address, socket, now);
+        Ok(Arrival::ReplacedOldest(reason))
     }
 
     /// Why connections were recently rejected or closed, if any were.
@@ -176,61 +193,58 @@ impl<S> Admission<S> {
         let port = port.to_owned();
         let client = refusal.address;
 
-        Some(match (refusal.reason, refusal.of_new) {
-            (Reason::NotReading, _) => Problem::ClientNotReading { port, client },
-            (Reason::AddressFull, true) => {
-                Problem::AddressLimitReached { port, client, limit: per_address }
-            }
-            (_, true) => Problem::PortLimitReached { port, limit: connections },
-            (_, false) => Problem::SilentConnections { port, client },
+        Some(if refusal.reason == Reason::NotReading {
+            Problem::ClientNotReading { port, client }
+        } else if !refusal.is_new_connection {
+            Problem::SilentConnections { port, client }
+        } else if refusal.reason == Reason::AddressFull {
+            Problem::AddressLimitReached { port, client, limit: per_address }
+        } else {
+            Problem::PortLimitReached { port, limit: connections }
         })
     }
 
-    fn take_in(
-        &mut self,
-        address: IpAddr,
-        socket: S,
-        now: Duration,
-    ) -> Result<Option<Reason>, Reason> {
-        let from_there = self.addresses.get(&address).map_or(0, |it| it.connections);
-        let mut closed = None;
-        if from_there >= self.limits.per_address {
-            closed = Some(Reason::AddressFull);
-            if !self.close_oldest(Some(address), Reason::AddressFull) {
-                return Err(Reason::AddressFull);
-            }
+    /// The limit that another connection from the address would exceed.
+    fn reached_limit(&self, address: IpAddr) -> Option<Reason> {
+        let address_connections = self.addresses.get(&address).map_or(0, |entry| entry.connections);
+        if address_connections >= self.limits.per_address {
+            Some(Reason::AddressFull)
         } else if self.len() >= self.limits.connections {
-            closed = Some(Reason::PortFull);
-            if !self.close_oldest(None, Reason::PortFull) {
-                return Err(Reason::PortFull);
-            }
+            Some(Reason::PortFull)
+        } else {
+            None
         }
-
-        self.last += 1;
-        self.waiting.insert(self.last, Waiting { address, since: now, socket });
-        let place = self.addresses.entry(address).or_default();
-        place.connections += 1;
-        place.waiting.push_back(self.last);
-        if place.waiting.len() == 1 {
-            self.round_robin.push_back(address);
-        }
-        Ok(closed)
     }
 
-    /// The next connection to serve, if one may be admitted. Addresses are served round-robin.
-    pub(crate) fn next(&mut self, now: Duration) -> Option<AdmittedConnection<S>> {
+    fn enqueue(&mut self, address: IpAddr, socket: S, now: Duration) {
+        self.last_id += 1;
+        self.waiting.insert(self.last_id, Waiting { address, accepted_at: now, socket });
+        let entry = self.addresses.entry(address).or_default();
+        entry.connections += 1;
+        entry.waiting.push_back(self.last_id);
+        if entry.waiting.len() == 1 {
+            self.round_robin.push_back(address);
+        }
+    }
+
+    /// Admits the next connection, if one may be admitted. Addresses are served round-robin.
+    pub(crate) fn admit_next(&mut self, now: Duration) -> Option<AdmittedConnection<S>> {
         if self.opening.len() >= OPENING_MAX && !self.round_robin.is_empty() {
-            self.evict_opening(None, now)?;
+            let id = self.evictable_connection(None, now)?;
+            self.close(id, Reason::Evicted);
         }
 
         // Skip addresses that are at their limit of opening connections. There can be only a few
         // such addresses, because the total number of opening connections is bounded.
         for _ in 0..self.round_robin.len() {
             let address = self.round_robin.pop_front()?;
-            let opening = self.addresses.get(&address).map_or(0, |place| place.opening);
-            if opening >= ADDRESS_OPENING_MAX && self.evict_opening(Some(address), now).is_none() {
-                self.round_robin.push_back(address);
-                continue;
+            let opening = self.addresses.get(&address).map_or(0, |entry| entry.opening);
+            if opening >= ADDRESS_OPENING_MAX {
+                let Some(id) = self.evictable_connection(Some(address), now) else {
+                    self.round_robin.push_back(address);
+                    continue;
+                };
+                self.close(id, Reason::Evicted);
             }
             return self.admit_from(address, now);
         }
@@ -239,73 +253,79 @@ impl<S> Admission<S> {
 
     /// Closes the connections whose first request has timed out, and returns their number.
     pub(crate) fn expire(&mut self, now: Duration) -> usize {
-        let is_due = |since: Duration| since + FIRST_REQUEST_WAIT <= now;
-        let mut expired = 0;
+        let is_due = |accepted_at: Duration| accepted_at + FIRST_REQUEST_WAIT <= now;
+        let mut expired_count = 0;
 
-        while let Some((id, _)) = self.waiting.first_key_value().filter(|(_, it)| is_due(it.since))
+        while let Some((&id, oldest)) = self.waiting.first_key_value()
+            && is_due(oldest.accepted_at)
         {
-            self.close(*id, Reason::NoRequest);
-            expired += 1;
+            self.close(id, Reason::NoRequest);
+            expired_count += 1;
         }
-        while let Some((id, _)) = self.opening.first_key_value().filter(|(_, it)| is_due(it.since))
+        while let Some((&id, oldest)) = self.opening.first_key_value()
+            && is_due(oldest.accepted_at)
         {
-            self.close(*id, Reason::NoRequest);
-            expired += 1;
+            self.close(id, Reason::NoRequest);
+            expired_count += 1;
         }
-        expired
+        expired_count
     }
 
     /// Closes the open connections whose clients do not read their responses, and totals the memory
     /// that the remaining connections hold. Returns `None` if the next periodic check is not due
     /// yet.
     pub(crate) fn sweep(&mut self, now: Duration) -> Option<SweepResult> {
-        if now < self.swept + AGE {
+        if now < self.swept_at + BUCKET_WIDTH {
             return None;
         }
-        self.swept = now;
+        self.swept_at = now;
 
-        let is_stuck = |(_, it): &(&Id, &Open)| it.shared_state.unread.is_stuck(now);
-        let stuck: Vec<Id> = self.open.iter().filter(is_stuck).map(|(id, _)| *id).collect();
-        for id in &stuck {
+        let stuck_ids: Vec<Id> = self
+            .open
+            .iter()
+            .filter(|(_, open)| open.shared_state.unread.is_stuck(now))
+            .map(|(id, _)| *id)
+            .collect();
+        for id in &stuck_ids {
             if let Some(Open { address, shared_state }) = self.open.remove(id) {
                 let reason = Reason::NotReading;
                 shared_state.close(reason);
-                self.last_refusal = Some(Refusal { at: now, address, reason, of_new: false });
-                self.forget(address);
+                self.last_refusal =
+                    Some(Refusal { at: now, address, reason, is_new_connection: false });
+                self.release_address(address);
             }
         }
 
-        let held = self
-            .open
-            .values()
-            .map(|it| (it.shared_state.unfinished(), it.shared_state.unread.bytes()));
-        let (unfinished, unread) = held.fold((0, 0), |sum, it| (sum.0 + it.0, sum.1 + it.1));
-        Some(SweepResult { stuck: stuck.len(), unfinished, unread })
+        let mut unfinished_bytes = 0;
+        let mut unread_bytes = 0;
+        for open in self.open.values() {
+            unfinished_bytes += open.shared_state.unfinished_bytes();
+            unread_bytes += open.shared_state.unread.bytes();
+        }
+        Some(SweepResult { closed_count: stuck_ids.len(), unfinished_bytes, unread_bytes })
     }
 
     /// The next time at which there is work to do even if no connection arrives or ends.
-    pub(crate) fn due(&self) -> Option<Duration> {
-        let waiting = self.waiting.values().next().map(|it| it.since);
-        let opening = self.opening.values().next().map(|it| it.since);
-        let silent =
-            waiting.into_iter().chain(opening).min().map(|since| since + FIRST_REQUEST_WAIT);
+    pub(crate) fn next_deadline(&self) -> Option<Duration> {
+        let waiting_timeout =
+            self.waiting.values().next().map(|oldest| oldest.accepted_at + FIRST_REQUEST_WAIT);
+        let opening_timeout =
+            self.opening.values().next().map(|oldest| oldest.accepted_at + FIRST_REQUEST_WAIT);
+        let eviction = if self.waiting.is_empty() {
+            None
+        } else {
+            self.opening.values().map(|opening| opening.admitted_at + OPENING_TIME_MIN).min()
+        };
+        let sweep = if self.open.is_empty() { None } else { Some(self.swept_at + BUCKET_WIDTH) };
 
-        let admitted_at = self
-            .opening
-            .values()
-            .map(|it| it.admitted_at)
-            .min()
-            .map(|admitted_at| admitted_at + OPENING_TIME_MIN);
-        let admitted_at = if self.waiting.is_empty() { None } else { admitted_at };
-        let sweep = (!self.open.is_empty()).then(|| self.swept + AGE);
-        silent.into_iter().chain(admitted_at).chain(sweep).min()
+        [waiting_timeout, opening_timeout, eviction, sweep].into_iter().flatten().min()
     }
 
     /// Records that a connection made its first valid request.
-    pub(crate) fn opened(&mut self, id: Id) {
+    pub(crate) fn record_opened(&mut self, id: Id) {
         if let Some(opening) = self.opening.remove(&id) {
-            if let Some(place) = self.addresses.get_mut(&opening.address) {
-                place.opening -= 1;
+            if let Some(entry) = self.addresses.get_mut(&opening.address) {
+                entry.opening -= 1;
             }
             self.open
                 .insert(id, Open { address: opening.address, shared_state: opening.shared_state });
@@ -315,24 +335,26 @@ impl<S> Admission<S> {
     /// Whether another connection may be accepted now. Closing is slower than accepting, so without
     /// this limit, closed connections that still hold descriptors could accumulate.
     pub(crate) fn may_accept(&self) -> bool {
-        self.ending < ENDING_MAX
+        self.ending_count < ENDING_MAX
     }
 
     /// Records that a connection has terminated. Called once for each admitted connection.
-    pub(crate) fn left(&mut self, id: Id) {
+    pub(crate) fn record_ended(&mut self, id: Id) {
         if let Some(open) = self.open.remove(&id) {
-            self.forget(open.address);
+            self.release_address(open.address);
         } else {
             if self.opening.contains_key(&id) {
                 self.close(id, Reason::Ended);
             }
-            self.ending = self.ending.saturating_sub(1);
+            self.ending_count = self.ending_count.saturating_sub(1);
         }
     }
 
     /// Closes all connections that have made no request. Called when the port shuts down.
     pub(crate) fn close_unopened(&mut self) {
-        while self.close_oldest(None, Reason::Ended) {}
+        while let Some(id) = self.oldest_without_request(None) {
+            self.close(id, Reason::Ended);
+        }
     }
 
     fn len(&self) -> usize {
@@ -340,80 +362,83 @@ impl<S> Admission<S> {
     }
 
     fn admit_from(&mut self, address: IpAddr, now: Duration) -> Option<AdmittedConnection<S>> {
-        let place = self.addresses.get_mut(&address)?;
-        let id = place.waiting.pop_front()?;
-        place.opening += 1;
-        if !place.waiting.is_empty() {
+        let entry = self.addresses.get_mut(&address)?;
+        let id = entry.waiting.pop_front()?;
+        entry.opening += 1;
+        if !entry.waiting.is_empty() {
             self.round_robin.push_back(address);
         }
 
-        let Waiting { address, since, socket } = self.waiting.remove(&id)?;
+        let Waiting { address, accepted_at, socket } = self.waiting.remove(&id)?;
         let shared_state = Arc::new(ConnectionState::default());
-        let opening =
-            Opening { address, since, admitted_at: now, shared_state: Arc::clone(&shared_state) };
+        let opening = Opening {
+            address,
+            accepted_at,
+            admitted_at: now,
+            shared_state: Arc::clone(&shared_state),
+        };
         self.opening.insert(id, opening);
         Some(AdmittedConnection { id, socket, shared_state })
     }
 
-    /// Evicts the connection that has been opening longest, provided that it has been opening for
-    /// at least `OPENING_TIME_MIN`. If `of` is set, only connections from that address are considered.
-    fn evict_opening(&mut self, of: Option<IpAddr>, now: Duration) -> Option<()> {
-        let (id, admitted_at) = self.longest_opening(of)?;
-        if admitted_at + OPENING_TIME_MIN > now {
+    /// The connection that has been opening longest, provided that it has been opening for at least
+    /// `OPENING_TIME_MIN`.
+    fn evictable_connection(&self, only_from: Option<IpAddr>, now: Duration) -> Option<Id> {
+        let (id, opening) = self.longest_opening(only_from)?;
+        if opening.admitted_at + OPENING_TIME_MIN > now {
             return None;
         }
-        self.close(id, Reason::Evicted);
-        Some(())
+        Some(*id)
     }
 
-    /// Closes one connection that has made no request: the one that has been opening longest, or
-    /// else the one that has been waiting longest. If `of` is set, only connections from that
-    /// address are considered.
-    fn close_oldest(&mut self, of: Option<IpAddr>, reason: Reason) -> bool {
-        let oldest = self.longest_opening(of).map(|(id, _)| id).or_else(|| match of {
+    /// The connection that has been opening longest, or else the one that has been waiting longest.
+    fn oldest_without_request(&self, only_from: Option<IpAddr>) -> Option<Id> {
+        if let Some((id, _)) = self.longest_opening(only_from) {
+            return Some(*id);
+        }
+        match only_from {
             Some(address) => self.addresses.get(&address)?.waiting.front().copied(),
             None => self.waiting.keys().next().copied(),
-        });
-        let Some(id) = oldest else { return false };
-        self.close(id, reason);
-        true
+        }
     }
 
-    fn longest_opening(&self, of: Option<IpAddr>) -> Option<(Id, Duration)> {
-        let opening = self.opening.iter().filter(|(_, it)| of.is_none_or(|of| it.address == of));
-        opening
-            .map(|(id, it)| (*id, it.admitted_at))
-            .min_by_key(|(id, admitted_at)| (*admitted_at, *id))
+    fn longest_opening(&self, only_from: Option<IpAddr>) -> Option<(&Id, &Opening)> {
+        self.opening
+            .iter()
+            .filter(|(_, opening)| only_from.is_none_or(|address| opening.address == address))
+            .min_by_key(|(id, opening)| (opening.admitted_at, **id))
     }
 
     /// Closes a connection that has made no request.
     fn close(&mut self, id: Id, reason: Reason) {
         if let Some(waiting) = self.waiting.remove(&id) {
-            if let Some(place) = self.addresses.get_mut(&waiting.address) {
+            if let Some(entry) = self.addresses.get_mut(&waiting.address) {
                 // The connection being closed is almost always the oldest.
-                match place.waiting.front() {
-                    Some(first) if *first == id => drop(place.waiting.pop_front()),
-                    _ => place.waiting.retain(|other| *other != id),
+                if entry.waiting.front() == Some(&id) {
+                    entry.waiting.pop_front();
+                } else {
+                    entry.waiting.retain(|other| *other != id);
                 }
-                if place.waiting.is_empty() {
+                if entry.waiting.is_empty() {
                     self.round_robin.retain(|address| *address != waiting.address);
                 }
             }
-            self.forget(waiting.address);
+            self.release_address(waiting.address);
         } else if let Some(opening) = self.opening.remove(&id) {
             opening.shared_state.close(reason);
-            self.ending += 1;
-            if let Some(place) = self.addresses.get_mut(&opening.address) {
-                place.opening -= 1;
+            self.ending_count += 1;
+            if let Some(entry) = self.addresses.get_mut(&opening.address) {
+                entry.opening -= 1;
             }
-            self.forget(opening.address);
+            self.release_address(opening.address);
         }
     }
 
-    fn forget(&mut self, address: IpAddr) {
-        if let Some(place) = self.addresses.get_mut(&address) {
-            place.connections -= 1;
-            if place.connections == 0 {
+    /// Stops counting one connection toward the limit of its address.
+    fn release_address(&mut self, address: IpAddr) {
+        if let Some(entry) = self.addresses.get_mut(&address) {
+            entry.connections -= 1;
+            if entry.connections == 0 {
                 self.addresses.remove(&address);
             }
         }

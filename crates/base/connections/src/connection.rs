@@ -14,7 +14,7 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::net::TcpStream;
 use tonic::transport::server::{Connected, TcpConnectInfo};
 
-use crate::connection_state::ResponsePermit;
+use crate::connection_state::{ResponsePermit, UNLIMITED_BYTES};
 use crate::port::Registration;
 use crate::response_body::PIECE_BYTES_MAX;
 use crate::unread_responses::UnreadResponses;
@@ -23,19 +23,19 @@ use crate::unread_responses::UnreadResponses;
 #[derive(Debug)]
 pub struct Connection {
     stream: TcpStream,
-    visitor: ConnectionHandle,
+    handle: ConnectionHandle,
 }
 
 /// Accounts for a request that is waiting to be processed; see [`ConnectionHandle::keep`].
 #[derive(Debug)]
 pub struct QueuedRequestGuard {
-    visitor: ConnectionHandle,
+    handle: ConnectionHandle,
     bytes: usize,
 }
 
 impl Drop for QueuedRequestGuard {
     fn drop(&mut self) {
-        self.visitor.unfinished(self.bytes, 0);
+        self.handle.update_unfinished_bytes(self.bytes, 0);
     }
 }
 
@@ -48,7 +48,7 @@ pub struct ConnectionHandle {
 
 impl Connection {
     pub(crate) fn new(stream: TcpStream, registration: Registration) -> Self {
-        Self { stream, visitor: ConnectionHandle { registration: Arc::new(registration) } }
+        Self { stream, handle: ConnectionHandle { registration: Arc::new(registration) } }
     }
 
     /// The remote address, or the unspecified address if the remote end has disconnected.
@@ -63,34 +63,37 @@ impl Connection {
         let mut first = [0];
         tokio::select! {
             biased;
-            () = self.visitor.closed() => None,
-            peeked = self.stream.peek(&mut first) => matches!(peeked, Ok(1)).then_some(first[0]),
+            () = self.handle.closed() => None,
+            peeked = self.stream.peek(&mut first) => match peeked {
+                Ok(1) => Some(first[0]),
+                _ => None,
+            },
         }
     }
 
     /// The handle to the remote end.
     #[must_use]
     pub fn visitor(&self) -> &ConnectionHandle {
-        &self.visitor
+        &self.handle
     }
 
     /// Records a disconnect by the client if the result indicates one.
-    fn noted<T>(&self, polled: Poll<Result<T>>) -> Poll<Result<T>> {
-        if let Poll::Ready(Err(error)) = &polled
+    fn note_disconnect<T>(&self, result: &Poll<Result<T>>) {
+        if let Poll::Ready(Err(error)) = result
             && matches!(error.kind(), ErrorKind::ConnectionReset | ErrorKind::BrokenPipe)
         {
-            self.visitor.registration.shared_state.note_left();
+            self.handle.registration.shared_state.note_closed_by_client();
         }
-        polled
     }
 
     /// Reads, and records a disconnect at end of file.
     fn poll_fill(&mut self, context: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<Result<()>> {
-        let before = into.filled().len();
+        let filled_before = into.filled().len();
         let polled = Pin::new(&mut self.stream).poll_read(context, into);
-        ready!(self.noted(polled))?;
-        if into.filled().len() == before && into.remaining() > 0 {
-            self.visitor.registration.shared_state.note_left();
+        self.note_disconnect(&polled);
+        ready!(polled)?;
+        if into.filled().len() == filled_before && into.remaining() > 0 {
+            self.handle.registration.shared_state.note_closed_by_client();
         }
         Poll::Ready(Ok(()))
     }
@@ -117,7 +120,7 @@ impl ConnectionHandle {
     /// A connection builds only a few such responses concurrently, and none while its client has
     /// too much unread response data. Put the permit into the extensions of the response.
     pub async fn turn(&self) -> ResponsePermit {
-        self.registration.shared_state.turn().await
+        self.registration.shared_state.acquire_response_permit().await
     }
 
     /// Accounts for a received request of `bytes` bytes that is waiting to be processed. Until the
@@ -125,8 +128,8 @@ impl ConnectionHandle {
     /// received requests.
     #[must_use]
     pub fn keep(&self, bytes: usize) -> QueuedRequestGuard {
-        self.unfinished(0, bytes);
-        QueuedRequestGuard { visitor: self.clone(), bytes }
+        self.update_unfinished_bytes(0, bytes);
+        QueuedRequestGuard { handle: self.clone(), bytes }
     }
 
     /// Writes a response of a protocol other than gRPC to this connection's `stream`. The bytes
@@ -157,8 +160,9 @@ impl ConnectionHandle {
         self.registration.shared_state.is_closed_by_client()
     }
 
-    pub(crate) fn unfinished(&self, before: usize, now: usize) -> usize {
-        self.registration.shared_state.hold_unfinished(before, now)
+    /// Updates the bytes that one call holds, and returns the total of the connection.
+    pub(crate) fn update_unfinished_bytes(&self, old_bytes: usize, new_bytes: usize) -> usize {
+        self.registration.shared_state.update_unfinished_bytes(old_bytes, new_bytes)
     }
 
     /// Records the size of a response that was built under a `ResponsePermit`.
@@ -176,7 +180,7 @@ impl ConnectionHandle {
 
     /// Counts and logs a connection that did not start with a valid TLS handshake.
     pub fn handshake_failed(&self, from: SocketAddr, why: &impl fmt::Display) {
-        self.registration.handshake_failed(from, why);
+        self.registration.record_handshake_failure(from, why);
     }
 
     /// Waits until the port closes the connection. Only one task may wait.
@@ -202,14 +206,14 @@ pub struct Origin {
     /// The local and remote addresses.
     pub addresses: TcpConnectInfo,
     /// The handle to the remote end.
-    pub visitor: ConnectionHandle,
+    pub handle: ConnectionHandle,
 }
 
 impl Connected for Connection {
     type ConnectInfo = Origin;
 
     fn connect_info(&self) -> Origin {
-        Origin { addresses: self.stream.connect_info(), visitor: self.visitor.clone() }
+        Origin { addresses: self.stream.connect_info(), handle: self.handle.clone() }
     }
 }
 
@@ -219,16 +223,17 @@ impl AsyncRead for Connection {
         context: &mut Context<'_>,
         into: &mut ReadBuf<'_>,
     ) -> Poll<Result<()>> {
-        let room = ready!(self.visitor.registration.shared_state.poll_capacity(context))?;
-        if room == usize::MAX {
+        let bytes_max = ready!(self.handle.registration.shared_state.poll_capacity(context))?;
+        if bytes_max == UNLIMITED_BYTES {
             return self.poll_fill(context, into);
         }
 
-        let mut some = ReadBuf::new(into.initialize_unfilled_to(room.min(into.remaining())));
-        ready!(self.poll_fill(context, &mut some))?;
-        let read = some.filled().len();
-        into.advance(read);
-        self.visitor.registration.shared_state.note_read(read);
+        let mut limited =
+            ReadBuf::new(into.initialize_unfilled_to(bytes_max.min(into.remaining())));
+        ready!(self.poll_fill(context, &mut limited))?;
+        let read_bytes = limited.filled().len();
+        into.advance(read_bytes);
+        self.handle.registration.shared_state.note_read(read_bytes);
         Poll::Ready(Ok(()))
     }
 }
@@ -239,9 +244,10 @@ impl AsyncWrite for Connection {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<Result<usize>> {
-        self.visitor.registration.shared_state.check(context)?;
+        self.handle.registration.shared_state.check(context)?;
         let polled = Pin::new(&mut self.stream).poll_write(context, bytes);
-        self.noted(polled)
+        self.note_disconnect(&polled);
+        polled
     }
 
     fn poll_write_vectored(
@@ -249,9 +255,10 @@ impl AsyncWrite for Connection {
         context: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<Result<usize>> {
-        self.visitor.registration.shared_state.check(context)?;
+        self.handle.registration.shared_state.check(context)?;
         let polled = Pin::new(&mut self.stream).poll_write_vectored(context, slices);
-        self.noted(polled)
+        self.note_disconnect(&polled);
+        polled
     }
 
     fn is_write_vectored(&self) -> bool {

@@ -13,6 +13,8 @@ use crate::unread_responses::UnreadResponses;
 /// Maximum number of bytes read from a connection before its first valid request. The rest stays in
 /// the kernel's buffer.
 const UNOPENED_BYTES_MAX: usize = 256 << 10;
+/// The capacity of a connection that has made a valid request.
+pub(crate) const UNLIMITED_BYTES: usize = usize::MAX;
 
 /// Why a connection was closed or rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -95,18 +97,18 @@ pub(crate) struct ConnectionState {
     /// [`OPENING`], [`OPEN`], or the [`Reason`] why it is closed.
     state: AtomicU8,
     /// Bytes read while opening.
-    read: AtomicUsize,
+    read_bytes: AtomicUsize,
     /// The client closed the connection, or its process exited.
-    left: AtomicBool,
+    is_closed_by_client: AtomicBool,
     /// The task that serves the connection.
     task: AtomicWaker,
     /// Bytes of partially received messages and of requests waiting to be processed.
-    unfinished: AtomicUsize,
+    unfinished_bytes: AtomicUsize,
     /// Response data that the client has not read.
     pub(crate) unread: UnreadResponses,
     response_permits: Arc<Semaphore>,
     /// Size of the last response built under a `ResponsePermit`, used as the estimate for the next
-    /// one.
+    /// one. Before the first response, the largest size is assumed.
     response_bytes: AtomicUsize,
 }
 
@@ -114,10 +116,10 @@ impl Default for ConnectionState {
     fn default() -> Self {
         Self {
             state: AtomicU8::new(OPENING),
-            read: AtomicUsize::new(0),
-            left: AtomicBool::new(false),
+            read_bytes: AtomicUsize::new(0),
+            is_closed_by_client: AtomicBool::new(false),
             task: AtomicWaker::new(),
-            unfinished: AtomicUsize::new(0),
+            unfinished_bytes: AtomicUsize::new(0),
             unread: UnreadResponses::default(),
             response_permits: Arc::new(Semaphore::new(RESPONSE_PERMITS as usize)),
             response_bytes: AtomicUsize::new(usize::MAX),
@@ -146,28 +148,27 @@ impl ConnectionState {
     }
 
     /// Records that the client closed the socket.
-    pub(crate) fn note_left(&self) {
-        self.left.store(true, Ordering::Release);
+    pub(crate) fn note_closed_by_client(&self) {
+        self.is_closed_by_client.store(true, Ordering::Release);
     }
 
     pub(crate) fn is_closed_by_client(&self) -> bool {
-        self.left.load(Ordering::Acquire)
+        self.is_closed_by_client.load(Ordering::Acquire)
     }
 
     /// Why the connection was closed, if it was.
-    pub(crate) fn closed(&self) -> Option<Reason> {
+    pub(crate) fn close_reason(&self) -> Option<Reason> {
         let state = self.state.load(Ordering::Acquire);
         if state <= OPEN {
             return None;
         }
-        let reasons = Reason::REFUSALS.into_iter().chain([Reason::Ended]);
-        reasons.into_iter().find(|reason| *reason as u8 == state)
+        Reason::REFUSALS.into_iter().chain([Reason::Ended]).find(|reason| *reason as u8 == state)
     }
 
     /// Fails if the connection was closed. Registers the task to be woken when the state changes.
     pub(crate) fn check(&self, context: &Context<'_>) -> io::Result<()> {
         self.task.register(context.waker());
-        match self.closed() {
+        match self.close_reason() {
             None => Ok(()),
             Some(reason) => Err(io::Error::new(io::ErrorKind::ConnectionAborted, reason.message())),
         }
@@ -179,39 +180,43 @@ impl ConnectionState {
     pub(crate) fn poll_capacity(&self, context: &Context<'_>) -> Poll<io::Result<usize>> {
         self.check(context)?;
         if self.is_open() {
-            return Poll::Ready(Ok(usize::MAX));
+            return Poll::Ready(Ok(UNLIMITED_BYTES));
         }
-        match UNOPENED_BYTES_MAX.saturating_sub(self.read.load(Ordering::Relaxed)) {
+        match UNOPENED_BYTES_MAX.saturating_sub(self.read_bytes.load(Ordering::Relaxed)) {
             0 => Poll::Pending,
-            room => Poll::Ready(Ok(room)),
+            remaining_bytes => Poll::Ready(Ok(remaining_bytes)),
         }
     }
 
     /// Updates the number of bytes that one call holds in incomplete or unprocessed requests, from
-    /// `before` to `now`. Returns the total over all calls on the connection.
-    pub(crate) fn hold_unfinished(&self, before: usize, now: usize) -> usize {
-        if before == now {
-            return self.unfinished();
+    /// `old_bytes` to `new_bytes`. Returns the total over all calls on the connection.
+    pub(crate) fn update_unfinished_bytes(&self, old_bytes: usize, new_bytes: usize) -> usize {
+        if old_bytes == new_bytes {
+            return self.unfinished_bytes();
         }
         // For a decrease, `change` wraps around, and the wrapping addition then subtracts. The
         // total is still correct and never negative.
-        let change = now.wrapping_sub(before);
-        self.unfinished.fetch_add(change, Ordering::AcqRel).wrapping_add(change)
+        let change = new_bytes.wrapping_sub(old_bytes);
+        self.unfinished_bytes.fetch_add(change, Ordering::AcqRel).wrapping_add(change)
     }
 
     /// Bytes of requests that are incomplete or waiting to be processed.
-    pub(crate) fn unfinished(&self) -> usize {
-        self.unfinished.load(Ordering::Acquire)
+    pub(crate) fn unfinished_bytes(&self) -> usize {
+        self.unfinished_bytes.load(Ordering::Acquire)
     }
 
     /// Waits until another large response may be built for this connection.
-    pub(crate) async fn turn(&self) -> ResponsePermit {
-        let steps = self.response_bytes.load(Ordering::Relaxed) / COST_BYTES;
-        let cost = u32::try_from(steps).unwrap_or(COST_MAX).clamp(1, COST_MAX);
-        let permit = Arc::clone(&self.response_permits).acquire_many_owned(cost).await;
-        let turn = ResponsePermit::new(permit.expect("the semaphore is never closed"));
-        self.unread.at_most(UNREAD_BYTES_MAX).await;
-        turn
+    pub(crate) async fn acquire_response_permit(&self) -> ResponsePermit {
+        let estimated_bytes = self.response_bytes.load(Ordering::Relaxed);
+        let cost =
+            u32::try_from(estimated_bytes / COST_BYTES).unwrap_or(COST_MAX).clamp(1, COST_MAX);
+        let permit = Arc::clone(&self.response_permits)
+            .acquire_many_owned(cost)
+            .await
+            .expect("the semaphore is never closed");
+
+        self.unread.wait_until_at_most(UNREAD_BYTES_MAX).await;
+        ResponsePermit::new(permit)
     }
 
     /// Records the size of a response that was built under a `ResponsePermit`.
@@ -222,7 +227,7 @@ impl ConnectionState {
     /// Counts bytes that were read.
     pub(crate) fn note_read(&self, bytes: usize) {
         if !self.is_open() {
-            self.read.fetch_add(bytes, Ordering::Relaxed);
+            self.read_bytes.fetch_add(bytes, Ordering::Relaxed);
         }
     }
 }
@@ -245,7 +250,7 @@ mod tests {
         shared_state.note_read(UNOPENED_BYTES_MAX);
         assert!(shared_state.poll_capacity(&context).is_pending());
         shared_state.open();
-        assert!(matches!(shared_state.poll_capacity(&context), Poll::Ready(Ok(usize::MAX))));
+        assert!(matches!(shared_state.poll_capacity(&context), Poll::Ready(Ok(UNLIMITED_BYTES))));
         shared_state.close(Reason::PortFull);
         assert!(matches!(shared_state.poll_capacity(&context), Poll::Ready(Err(_))));
     }
@@ -255,6 +260,6 @@ mod tests {
         let shared_state = ConnectionState::default();
         shared_state.close(Reason::Evicted);
         shared_state.open();
-        assert_eq!(shared_state.closed(), Some(Reason::Evicted));
+        assert_eq!(shared_state.close_reason(), Some(Reason::Evicted));
     }
 }

@@ -17,6 +17,9 @@ const PREFACE_BYTES: u64 = 24;
 const SETTINGS: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
 /// The rest of a GOAWAY frame's header, last stream 0, and the error INADEQUATE_SECURITY (§6.8).
 const GOAWAY: [u8; 14] = [7, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0xC];
+/// The size of a GOAWAY frame's payload before its reason: the last stream and the error.
+const GOAWAY_FIELDS_BYTES: usize = 8;
+const REASON_BYTES_MAX: usize = 1_000;
 /// The reason that a client without TLS receives.
 const TLS_REQUIRED: &str =
     "this port requires TLS: connect with quipus:// and the CA of the cluster";
@@ -39,24 +42,22 @@ impl Connection {
     async fn encrypt_for(self, protocols: Protocols, tls: &PortTls) -> Option<Stream<Self>> {
         let from = self.peer_addr();
         let handle = self.visitor().clone();
-        let accepted = match protocols {
+        let result = match protocols {
             Protocols::Configured => Box::pin(tls.accept(self)).await,
             Protocols::Http1 => Box::pin(tls.accept_http1(self)).await,
         };
-
-        // A client that tries several nodes abandons its other handshakes once one has succeeded.
-        let is_abandoned = |error: &HandshakeError| {
-            use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
-            matches!(error, HandshakeError::Failed(error)
-                if matches!(error.kind(), UnexpectedEof | ConnectionReset | BrokenPipe))
+        let error = match result {
+            Ok(stream) => return Some(stream),
+            Err(error) => error,
         };
-        if let Some(error) = accepted.as_ref().err().filter(|error| !is_abandoned(error)) {
-            handle.handshake_failed(from, error);
+
+        if !is_abandoned(&error) {
+            handle.handshake_failed(from, &error);
         }
-        if let Err(HandshakeError::Rejected { certificate, .. }) = &accepted {
+        if let HandshakeError::Rejected { certificate, .. } = &error {
             tls.report_rejection(from.ip().to_canonical(), certificate);
         }
-        accepted.ok()
+        None
     }
 
     /// Starts a connection with or without TLS. Returns `None` if it was closed. `refuse` gets a
@@ -108,26 +109,40 @@ impl Connection {
     }
 }
 
+/// Whether the client has disconnected during the handshake. A client that tries several nodes
+/// abandons its other handshakes once one has succeeded.
+fn is_abandoned(error: &HandshakeError) -> bool {
+    use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
+    let HandshakeError::Failed(error) = error else { return false };
+    matches!(error.kind(), UnexpectedEof | ConnectionReset | BrokenPipe)
+}
+
 /// Closes a connection with an HTTP/2 error that gRPC clients show with its reason.
 pub async fn refuse_http2(mut connection: impl AsyncRead + AsyncWrite + Unpin, reason: &str) {
-    // A client shows the reason only for a request that it has already sent.
+    // A client shows the reason only for a request that it has already sent. If no request arrives,
+    // the connection is refused all the same.
     let _ = tokio::time::timeout(REQUEST_WAIT, skip_to_request(&mut connection)).await;
-    let reason = &reason.as_bytes()[..reason.len().min(1_000)];
-    let length = u32::try_from(8 + reason.len()).expect("the reason was shortened").to_be_bytes();
-    close_after_reply(connection, &[&SETTINGS[..], &length[1..], &GOAWAY, reason].concat()).await;
+
+    let reason = &reason.as_bytes()[..reason.len().min(REASON_BYTES_MAX)];
+    let payload_bytes =
+        u32::try_from(GOAWAY_FIELDS_BYTES + reason.len()).expect("the reason was shortened");
+    // The length field of a frame has 24 bits.
+    let [_, length @ ..] = payload_bytes.to_be_bytes();
+    close_after_reply(connection, &[&SETTINGS[..], &length, &GOAWAY, reason].concat()).await;
 }
 
 /// Reads the client's preface and its frames, up to the start of its first DATA frame. HEADERS are
 /// not enough: hyper discards the reason if it arrives before hyper has started to send the body.
 async fn skip_to_request(connection: &mut (impl AsyncRead + Unpin)) -> io::Result<()> {
     const DATA: u8 = 0;
-    let mut unread = PREFACE_BYTES;
+    let mut bytes_to_skip = PREFACE_BYTES;
     let mut header = [0; 9];
     loop {
-        io::copy(&mut (&mut *connection).take(unread), &mut io::sink()).await?;
+        io::copy(&mut (&mut *connection).take(bytes_to_skip), &mut io::sink()).await?;
         connection.read_exact(&mut header).await?;
-        unread = u32::from_be_bytes([0, header[0], header[1], header[2]]).into();
-        if header[3] == DATA {
+        let [length_high, length_middle, length_low, frame_type, ..] = header;
+        bytes_to_skip = u32::from_be_bytes([0, length_high, length_middle, length_low]).into();
+        if frame_type == DATA {
             return Ok(());
         }
     }

@@ -13,7 +13,7 @@ pub struct Hosts {
     names: Arc<[String]>,
     /// Whether the requests of other machines are checked too. Only the operator knows all the names
     /// that they use.
-    is_complete: bool,
+    checks_all_clients: bool,
 }
 
 impl Hosts {
@@ -23,13 +23,14 @@ impl Hosts {
     /// # Errors
     /// Names the first item that is not a host name.
     pub fn new(list: &str, advertised: &str) -> Result<Self, String> {
-        let listed = list.split(',').map(str::trim).filter(|name| !name.is_empty());
-        let is_allowed = |it: u8| it.is_ascii_alphanumeric() || b"._-".contains(&it);
-        if let Some(item) = listed.clone().find(|it| *it != "*" && !it.bytes().all(is_allowed)) {
+        let names = list.split(',').map(str::trim).filter(|name| !name.is_empty());
+        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
+        if let Some(item) = names.clone().find(|name| *name != "*" && !name.bytes().all(is_allowed))
+        {
             return Err(format!("{item:?} is not a host name: omit the scheme and the port"));
         }
-        let is_complete = listed.clone().next().is_some();
-        Ok(Self { names: listed.chain([advertised]).map(name_of).collect(), is_complete })
+        let checks_all_clients = names.clone().next().is_some();
+        Ok(Self { names: names.chain([advertised]).map(name_of).collect(), checks_all_clients })
     }
 
     /// Also accepts `host`, which may have a port.
@@ -42,7 +43,7 @@ impl Hosts {
     /// the published port of a container from a loopback address.
     #[must_use]
     pub fn strict(&self) -> Self {
-        Self { is_complete: true, ..self.clone() }
+        Self { checks_all_clients: true, ..self.clone() }
     }
 
     /// Checks the header of a request from `client`. Browsers never omit it.
@@ -50,11 +51,14 @@ impl Hosts {
     /// # Errors
     /// The message for a response with the status 421.
     pub fn check(&self, host: Option<&[u8]>, client: IpAddr) -> Result<(), String> {
-        let is_checked = self.is_complete || client.to_canonical().is_loopback();
-        let Some(host) = host.filter(|_| is_checked) else { return Ok(()) };
+        let Some(host) = host else { return Ok(()) };
+        if !self.checks_all_clients && !client.to_canonical().is_loopback() {
+            return Ok(());
+        }
 
         let name = name_of(&String::from_utf8_lossy(host));
-        let is_public = name.rsplit_once('.').is_some_and(|(_, it)| !PRIVATE_DOMAINS.contains(&it));
+        let is_public =
+            name.rsplit_once('.').is_some_and(|(_, domain)| !PRIVATE_DOMAINS.contains(&domain));
         let is_address = name.parse::<IpAddr>().is_ok()
             || name.trim_matches(['[', ']']).parse::<Ipv6Addr>().is_ok();
         if !is_public || is_address || self.names.iter().any(|it| it == "*" || *it == name) {
@@ -70,9 +74,11 @@ impl Hosts {
 
 /// A host without its port and its final dot, in lower case.
 fn name_of(host: &str) -> String {
-    let split =
-        host.rsplit_once(':').filter(|(_, port)| port.bytes().all(|it| it.is_ascii_digit()));
-    split.map_or(host, |(name, _)| name).trim_end_matches('.').to_ascii_lowercase()
+    let name = match host.rsplit_once(':') {
+        Some((name, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => name,
+        _ => host,
+    };
+    name.trim_end_matches('.').to_ascii_lowercase()
 }
 
 #[cfg(test)]

@@ -18,13 +18,13 @@ use crate::request_body::RequestBody;
 use crate::response_body::ResponseBody;
 
 tokio::task_local! {
-    static VISITOR: ConnectionHandle;
+    static CURRENT_CONNECTION: ConnectionHandle;
 }
 
 /// Marks the current request as valid, so that its connection stays open until either side closes
 /// it. Has no effect on requests that did not arrive through a port.
 pub fn mark_valid() {
-    let _ = VISITOR.try_with(ConnectionHandle::mark_valid);
+    let _ = CURRENT_CONNECTION.try_with(ConnectionHandle::mark_valid);
 }
 
 /// Decides from its headers whether a request is valid.
@@ -95,27 +95,27 @@ where
 
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
         let origin: Option<(Origin, Option<Arc<Session>>)> = request.extensions_mut().remove();
-        let Some((Origin { addresses, visitor }, session)) = origin else {
-            let answering = self.inner.call(request);
-            return Box::pin(async move { answering.await.map(|answer| answer.map(Body::new)) });
+        let Some((Origin { addresses, handle }, session)) = origin else {
+            let future = self.inner.call(request);
+            return Box::pin(async move { future.await.map(|response| response.map(Body::new)) });
         };
 
         // tonic reads the client's address from this extension.
         request.extensions_mut().insert(addresses);
-        request.extensions_mut().insert(visitor.clone());
+        request.extensions_mut().insert(handle.clone());
         if let Some(session) = session {
             request.extensions_mut().insert(session);
         }
         if (self.is_valid)(request.headers()) {
-            visitor.mark_valid();
+            handle.mark_valid();
         }
 
-        let request = request.map(|body| Body::new(RequestBody::new(body, visitor.clone())));
-        let answering = VISITOR.scope(visitor.clone(), self.inner.call(request));
+        let request = request.map(|body| Body::new(RequestBody::new(body, handle.clone())));
+        let future = CURRENT_CONNECTION.scope(handle.clone(), self.inner.call(request));
         Box::pin(async move {
-            let mut answer = answering.await?;
-            let turn = answer.extensions_mut().remove::<ResponsePermit>();
-            Ok(answer.map(|body| Body::new(ResponseBody::new(body, Some(visitor), turn))))
+            let mut response = future.await?;
+            let permit = response.extensions_mut().remove::<ResponsePermit>();
+            Ok(response.map(|body| Body::new(ResponseBody::new(body, Some(handle), permit))))
         })
     }
 }

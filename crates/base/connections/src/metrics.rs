@@ -43,6 +43,7 @@ pub fn describe() {
          setting, by listener. The log has the reasons."
     );
 
+    // Export every series from the start. A port sets its real limit when it opens.
     for port in PORTS {
         PortMetrics::new(port, 0);
     }
@@ -53,27 +54,27 @@ pub(crate) struct PortMetrics {
     name: &'static str,
     open: Gauge,
     new: Gauge,
-    unfinished: Gauge,
-    unread: Gauge,
+    unfinished_bytes: Gauge,
+    unread_bytes: Gauge,
 }
 
 impl PortMetrics {
     pub(crate) fn new(name: &'static str, limit: usize) -> Self {
-        gauge!(LIMIT, "listener" => name).set(number(limit));
+        gauge!(LIMIT, "listener" => name).set(to_f64(limit));
         counter!(HANDSHAKES_FAILED, "listener" => name).increment(0);
         for reason in Reason::REFUSALS {
-            refused(name, reason).increment(0);
+            refused_counter(name, reason).increment(0);
         }
 
         let metrics = Self {
             name,
             open: gauge!(CONNECTIONS, "listener" => name, "state" => "open"),
             new: gauge!(CONNECTIONS, "listener" => name, "state" => "new"),
-            unfinished: gauge!(HELD, "listener" => name, "kind" => "unfinished"),
-            unread: gauge!(HELD, "listener" => name, "kind" => "untaken"),
+            unfinished_bytes: gauge!(HELD, "listener" => name, "kind" => "unfinished"),
+            unread_bytes: gauge!(HELD, "listener" => name, "kind" => "untaken"),
         };
-        metrics.held(0, 0);
-        metrics.show(Counts::default());
+        metrics.set_held_bytes(0, 0);
+        metrics.set_counts(Counts::default());
         metrics
     }
 
@@ -81,32 +82,33 @@ impl PortMetrics {
         self.name
     }
 
-    pub(crate) fn show(&self, counts: Counts) {
-        self.open.set(number(counts.open));
-        self.new.set(number(counts.waiting + counts.opening));
+    pub(crate) fn set_counts(&self, counts: Counts) {
+        self.open.set(to_f64(counts.open));
+        self.new.set(to_f64(counts.waiting + counts.opening));
     }
 
-    pub(crate) fn held(&self, unfinished: usize, unread: usize) {
-        let bytes = |bytes: usize| number(bytes >> 10) * 1024.0;
-        self.unfinished.set(bytes(unfinished));
-        self.unread.set(bytes(unread));
+    pub(crate) fn set_held_bytes(&self, unfinished_bytes: usize, unread_bytes: usize) {
+        // Convert whole KiB, because `to_f64` saturates at 2^32.
+        let rounded = |bytes: usize| to_f64(bytes / 1024) * 1024.0;
+        self.unfinished_bytes.set(rounded(unfinished_bytes));
+        self.unread_bytes.set(rounded(unread_bytes));
     }
 
-    pub(crate) fn handshake_failed(&self) {
+    pub(crate) fn record_handshake_failure(&self) {
         counter!(HANDSHAKES_FAILED, "listener" => self.name).increment(1);
     }
 
-    pub(crate) fn closed(&self, reason: Reason, count: usize) {
+    pub(crate) fn record_closed(&self, reason: Reason, count: usize) {
         if count > 0 {
-            refused(self.name, reason).increment(u64::try_from(count).unwrap_or(u64::MAX));
+            refused_counter(self.name, reason).increment(u64::try_from(count).unwrap_or(u64::MAX));
         }
     }
 }
 
-fn refused(name: &'static str, reason: Reason) -> Counter {
+fn refused_counter(name: &'static str, reason: Reason) -> Counter {
     counter!(REFUSED, "listener" => name, "reason" => reason.name())
 }
 
-fn number(count: usize) -> f64 {
+fn to_f64(count: usize) -> f64 {
     f64::from(u32::try_from(count).unwrap_or(u32::MAX))
 }

@@ -16,7 +16,7 @@ use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Notify;
 
-use crate::admission::{Admission, AdmittedConnection, Id, Limits, SweepResult};
+use crate::admission::{Admission, AdmittedConnection, Arrival, Id, Limits, SweepResult};
 use crate::connection::Connection;
 use crate::connection_state::{ConnectionState, Reason};
 use crate::metrics::PortMetrics;
@@ -41,6 +41,15 @@ pub(crate) struct Registry {
     clock: Clock,
     metrics: PortMetrics,
     handshake_log: LogLimiter,
+}
+
+/// What [`Port::accept`] does next.
+struct NextStep {
+    /// The connection to serve.
+    admitted: Option<AdmittedConnection<TcpStream>>,
+    /// When to check again, even if no connection arrives or ends.
+    deadline: Option<Duration>,
+    may_accept: bool,
 }
 
 impl Port {
@@ -77,11 +86,11 @@ impl Port {
         self,
         encryption: Encryption,
     ) -> impl Stream<Item = io::Result<quipu_tls::Stream<Connection>>> + Send {
-        let accepted =
-            futures::stream::unfold(self, async |mut port| Some((port.accept().await, port)));
-        let started = accepted.map(move |connection| connection.start_http2(encryption.clone()));
-        // The port's limits bound the number of handshakes.
-        started.buffer_unordered(usize::MAX).filter_map(|stream| std::future::ready(stream.map(Ok)))
+        futures::stream::unfold(self, async |mut port| Some((port.accept().await, port)))
+            .map(move |connection| connection.start_http2(encryption.clone()))
+            // The port's limits bound the number of handshakes.
+            .buffer_unordered(usize::MAX)
+            .filter_map(|stream| std::future::ready(stream.map(Ok)))
     }
 
     /// Returns the next connection to serve. Call it again immediately after it returns, because
@@ -90,7 +99,7 @@ impl Port {
     /// Cancel-safe: dropping the future loses no connection.
     pub async fn accept(&mut self) -> Connection {
         loop {
-            let (admitted, due, may_accept) = self.registry.next();
+            let NextStep { admitted, deadline, may_accept } = self.registry.admit_next();
             if let Some(AdmittedConnection { id, socket, shared_state }) = admitted {
                 let registration = Registration {
                     id,
@@ -102,7 +111,7 @@ impl Port {
             }
 
             let now = self.registry.clock.monotonic();
-            let wait = due.map_or(Duration::MAX, |due| due.saturating_sub(now));
+            let wait = deadline.map_or(Duration::MAX, |deadline| deadline.saturating_sub(now));
             tokio::select! {
                 biased;
                 () = self.registry.changed.notified() => {}
@@ -130,7 +139,7 @@ impl From<TcpListener> for Port {
 impl Drop for Port {
     fn drop(&mut self) {
         self.registry.lock().close_unopened();
-        self.registry.show();
+        self.registry.update_metrics();
     }
 }
 
@@ -152,26 +161,35 @@ impl Registry {
         self.admission.lock()
     }
 
-    fn show(&self) {
+    fn update_metrics(&self) {
         let counts = self.lock().counts();
-        self.metrics.show(counts);
+        self.metrics.set_counts(counts);
     }
 
-    fn next(&self) -> (Option<AdmittedConnection<TcpStream>>, Option<Duration>, bool) {
+    /// Closes the connections that have timed out, and admits the next waiting one.
+    fn admit_next(&self) -> NextStep {
         let now = self.clock.monotonic();
         let mut admission = self.lock();
-        self.metrics.closed(Reason::NoRequest, admission.expire(now));
-        if let Some(SweepResult { stuck, unfinished, unread }) = admission.sweep(now) {
-            self.metrics.closed(Reason::NotReading, stuck);
-            self.metrics.held(unfinished, unread);
+        let expired_count = admission.expire(now);
+        self.metrics.record_closed(Reason::NoRequest, expired_count);
+        if let Some(SweepResult { closed_count, unfinished_bytes, unread_bytes }) =
+            admission.sweep(now)
+        {
+            self.metrics.record_closed(Reason::NotReading, closed_count);
+            self.metrics.set_held_bytes(unfinished_bytes, unread_bytes);
         }
 
-        let before = admission.counts();
-        let admitted = admission.next(now);
-        let evicted = before.opening + usize::from(admitted.is_some()) - admission.counts().opening;
-        self.metrics.closed(Reason::Evicted, evicted);
-        self.metrics.show(admission.counts());
-        (admitted, admission.due(), admission.may_accept())
+        let counts_before = admission.counts();
+        let admitted = admission.admit_next(now);
+        let evicted_count =
+            counts_before.opening + usize::from(admitted.is_some()) - admission.counts().opening;
+        self.metrics.record_closed(Reason::Evicted, evicted_count);
+        self.metrics.set_counts(admission.counts());
+        NextStep {
+            admitted,
+            deadline: admission.next_deadline(),
+            may_accept: admission.may_accept(),
+        }
     }
 
     fn arrive(&self, socket: TcpStream, from: SocketAddr) {
@@ -180,9 +198,10 @@ impl Registry {
         let _ = SockRef::from(&socket).set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE));
 
         let now = self.clock.monotonic();
-        let arrived = self.lock().arrive(from.ip().to_canonical(), socket, now);
-        let (Ok(Some(reason)) | Err(reason)) = arrived else { return };
-        self.metrics.closed(reason, 1);
+        let arrival = self.lock().arrive(from.ip().to_canonical(), socket, now);
+        if let Ok(Arrival::ReplacedOldest(reason)) | Err(reason) = arrival {
+            self.metrics.record_closed(reason, 1);
+        }
     }
 }
 
@@ -220,9 +239,9 @@ impl Registration {
         &self.registry.clock
     }
 
-    pub(crate) fn handshake_failed(&self, from: SocketAddr, why: &impl fmt::Display) {
+    pub(crate) fn record_handshake_failure(&self, from: SocketAddr, why: &impl fmt::Display) {
         let Registry { metrics, handshake_log, clock, .. } = &*self.registry;
-        metrics.handshake_failed();
+        metrics.record_handshake_failure();
         if let Some(suppressed) = handshake_log.admit(clock) {
             tracing::warn!(port = metrics.name(), %from, %why, suppressed, "a connection was rejected");
         }
@@ -237,7 +256,7 @@ impl Registration {
         // Take the lock first, so that a connection that is being closed stays closed.
         let mut admission = self.registry.lock();
         self.shared_state.open();
-        admission.opened(self.id);
+        admission.record_opened(self.id);
         drop(admission);
         self.registry.changed.notify_one();
     }
@@ -245,7 +264,7 @@ impl Registration {
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        self.registry.lock().left(self.id);
+        self.registry.lock().record_ended(self.id);
         self.registry.changed.notify_one();
     }
 }

@@ -43,28 +43,32 @@ pub(crate) struct RequestBody {
     connection_handle: ConnectionHandle,
     chunks: Chunks,
     /// Bytes received of the current message. They count toward the connection's limit.
-    unfinished: usize,
-    waited: Waited,
+    unfinished_bytes: usize,
+    timeout: MessageTimeout,
 }
 
 impl RequestBody {
     pub(crate) fn new(body: Body, connection_handle: ConnectionHandle) -> Self {
         let chunks = Chunks::default();
-        let waited =
-            Waited { clock: connection_handle.clock().clone(), left: MESSAGE_WAIT, timer: None };
-        Self { body, connection_handle, chunks, unfinished: 0, waited }
+        let timeout = MessageTimeout {
+            clock: connection_handle.clock().clone(),
+            remaining: MESSAGE_WAIT,
+            timer: None,
+        };
+        Self { body, connection_handle, chunks, unfinished_bytes: 0, timeout }
     }
 
     fn receive(&mut self, data: Bytes) -> Result<(), Status> {
         let has_completed_message = self.chunks.push(data);
         if has_completed_message {
-            self.waited.left = MESSAGE_WAIT;
+            self.timeout.remaining = MESSAGE_WAIT;
         }
 
-        let unfinished = self.chunks.message.unfinished();
-        let held = self.connection_handle.unfinished(self.unfinished, unfinished);
-        self.unfinished = unfinished;
-        if held <= UNFINISHED_BYTES_MAX || self.unfinished == 0 {
+        let unfinished_bytes = self.chunks.message.unfinished_bytes();
+        let held =
+            self.connection_handle.update_unfinished_bytes(self.unfinished_bytes, unfinished_bytes);
+        self.unfinished_bytes = unfinished_bytes;
+        if held <= UNFINISHED_BYTES_MAX || self.unfinished_bytes == 0 {
             return Ok(());
         }
         Err(Status::resource_exhausted(format!(
@@ -90,13 +94,14 @@ impl http_body::Body for RequestBody {
             }
 
             let polled = Pin::new(&mut this.body).poll_frame(context);
-            if polled.is_pending() && this.unfinished > 0 && this.waited.is_over(context) {
+            if polled.is_pending() && this.unfinished_bytes > 0 {
+                ready!(this.timeout.poll_expired(context));
                 let seconds = MESSAGE_WAIT.as_secs();
                 let status = format!("the rest of a message did not arrive within {seconds} s");
                 return Poll::Ready(Some(Err(Status::deadline_exceeded(status))));
             }
             let frame = ready!(polled).transpose()?;
-            this.waited.stop();
+            this.timeout.pause();
 
             match frame.map(Frame::into_data) {
                 Some(Ok(data)) => this.receive(data)?,
@@ -113,32 +118,32 @@ impl http_body::Body for RequestBody {
 
 impl Drop for RequestBody {
     fn drop(&mut self) {
-        self.connection_handle.unfinished(self.unfinished, 0);
+        self.connection_handle.update_unfinished_bytes(self.unfinished_bytes, 0);
     }
 }
 
 /// Tracks how long the node has waited for one message. Time during which the node is not reading
 /// does not count.
-struct Waited {
+struct MessageTimeout {
     clock: Clock,
-    left: Duration,
+    remaining: Duration,
     /// The start of the current wait, and its timer.
     timer: Option<(Duration, Pin<Box<Sleep>>)>,
 }
 
-impl Waited {
-    fn is_over(&mut self, context: &mut Context<'_>) -> bool {
-        let clock = &self.clock;
-        let left = self.left;
-        let begin = || (clock.monotonic(), Box::pin(tokio::time::sleep(left)));
-        let (_, alarm) = self.timer.get_or_insert_with(begin);
-        alarm.as_mut().poll(context).is_ready()
+impl MessageTimeout {
+    /// Starts the timer if it is paused. Ready when the remaining time is used up.
+    fn poll_expired(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        let (_, sleep) = self.timer.get_or_insert_with(|| {
+            (self.clock.monotonic(), Box::pin(tokio::time::sleep(self.remaining)))
+        });
+        sleep.as_mut().poll(context)
     }
 
-    fn stop(&mut self) {
+    fn pause(&mut self) {
         if let Some((since, _)) = self.timer.take() {
             let waited = self.clock.monotonic().saturating_sub(since);
-            self.left = self.left.saturating_sub(waited);
+            self.remaining = self.remaining.saturating_sub(waited);
         }
     }
 }
@@ -157,11 +162,11 @@ struct Chunks {
 impl Chunks {
     /// Adds the next bytes of the body. Returns whether they completed a message.
     fn push(&mut self, mut data: Bytes) -> bool {
-        let has_completed_message = self.message.take(&data);
+        let has_completed_message = self.message.consume(&data);
 
         let mut to_withhold = Bytes::new();
         if self.message.is_mostly_missing() {
-            let message_start = data.len().saturating_sub(self.message.unfinished());
+            let message_start = data.len().saturating_sub(self.message.unfinished_bytes());
             to_withhold = data.split_off(message_start);
         }
 
@@ -184,13 +189,13 @@ struct Message {
     /// arriving.
     prefix_bytes: usize,
     length: usize,
-    missing: usize,
+    missing_bytes: usize,
 }
 
 impl Message {
     /// Consumes the next bytes. Returns whether they completed a message.
-    fn take(&mut self, mut data: &[u8]) -> bool {
-        let mut has_ended = false;
+    fn consume(&mut self, mut data: &[u8]) -> bool {
+        let mut has_completed_message = false;
         while !data.is_empty() {
             if self.prefix_bytes < PREFIX_BYTES {
                 let count = data.len().min(PREFIX_BYTES - self.prefix_bytes);
@@ -201,20 +206,20 @@ impl Message {
                 if end == PREFIX_BYTES {
                     let length = (&self.prefix[1..]).get_u32();
                     self.length = usize::try_from(length).unwrap_or(usize::MAX);
-                    self.missing = self.length;
+                    self.missing_bytes = self.length;
                 }
             } else {
-                let count = data.len().min(self.missing);
-                self.missing -= count;
+                let count = data.len().min(self.missing_bytes);
+                self.missing_bytes -= count;
                 data = &data[count..];
             }
 
-            if self.prefix_bytes == PREFIX_BYTES && self.missing == 0 {
+            if self.prefix_bytes == PREFIX_BYTES && self.missing_bytes == 0 {
                 self.prefix_bytes = 0;
-                has_ended = true;
+                has_completed_message = true;
             }
         }
-        has_ended
+        has_completed_message
     }
 
     /// Whether tonic would allocate much more for the incomplete message than has arrived. It
@@ -222,14 +227,14 @@ impl Message {
     fn is_mostly_missing(&self) -> bool {
         self.prefix_bytes == PREFIX_BYTES
             && self.length <= GRPC_MESSAGE_BYTES_MAX
-            && self.unfinished() * ALLOCATION_FACTOR_MAX < self.length
+            && self.unfinished_bytes() * ALLOCATION_FACTOR_MAX < self.length
     }
 
     /// Number of bytes received of the incomplete message.
-    fn unfinished(&self) -> usize {
+    fn unfinished_bytes(&self) -> usize {
         match self.prefix_bytes {
-            PREFIX_BYTES => PREFIX_BYTES + self.length - self.missing,
-            some => some,
+            PREFIX_BYTES => PREFIX_BYTES + self.length - self.missing_bytes,
+            received_bytes => received_bytes,
         }
     }
 }
@@ -284,15 +289,15 @@ mod tests {
         let whole = [&[0, 0, 0, 0, 3, 7, 7, 7], &[0, 0, 0, 0, 0][..], &[1, 0, 0, 0, 1, 9]].concat();
         for cut in 1..whole.len() {
             let mut message = Message::default();
-            message.take(&whole[..cut]);
+            message.consume(&whole[..cut]);
             let expected = match cut {
                 0..8 => cut,
                 8..13 => cut - 8,
                 _ => cut - 13,
             };
-            assert_eq!(message.unfinished(), expected, "cut at {cut}");
-            assert!(message.take(&whole[cut..]));
-            assert_eq!(message.unfinished(), 0);
+            assert_eq!(message.unfinished_bytes(), expected, "cut at {cut}");
+            assert!(message.consume(&whole[cut..]));
+            assert_eq!(message.unfinished_bytes(), 0);
         }
     }
 }

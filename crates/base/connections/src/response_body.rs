@@ -29,7 +29,7 @@ pub struct ResponseBody<B> {
     /// The remainder of the current frame, which is already counted.
     rest: Bytes,
     /// Set while the connection has too much unread data for more to be encoded.
-    full: Option<BoxFuture<'static, ()>>,
+    capacity_wait: Option<BoxFuture<'static, ()>>,
     /// The permit under which this response was built. It is released once the body has been passed
     /// to the HTTP layer.
     permit: Option<ResponsePermit>,
@@ -42,27 +42,27 @@ impl<B> ResponseBody<B> {
         connection_handle: Option<ConnectionHandle>,
         permit: Option<ResponsePermit>,
     ) -> Self {
-        Self { body, connection_handle, rest: Bytes::new(), full: None, permit }
+        Self { body, connection_handle, rest: Bytes::new(), capacity_wait: None, permit }
     }
 
     /// Waits while the connection has too much unread data.
     fn poll_capacity(&mut self, context: &mut Context<'_>) -> Poll<()> {
         let Some(connection_handle) = &self.connection_handle else { return Poll::Ready(()) };
-        if self.full.is_none() && connection_handle.unread().bytes() > UNREAD_BYTES_MAX {
+        if self.capacity_wait.is_none() && connection_handle.unread().bytes() > UNREAD_BYTES_MAX {
             let connection_handle = connection_handle.clone();
-            self.full = Some(Box::pin(async move {
-                connection_handle.unread().at_most(UNREAD_BYTES_MAX).await;
+            self.capacity_wait = Some(Box::pin(async move {
+                connection_handle.unread().wait_until_at_most(UNREAD_BYTES_MAX).await;
             }));
         }
 
-        if let Some(full) = &mut self.full {
-            ready!(full.as_mut().poll(context));
-            self.full = None;
+        if let Some(capacity_wait) = &mut self.capacity_wait {
+            ready!(capacity_wait.as_mut().poll(context));
+            self.capacity_wait = None;
         }
         Poll::Ready(())
     }
 
-    fn take(&mut self, data: Bytes) {
+    fn start_frame(&mut self, data: Bytes) {
         if let Some(connection_handle) = &self.connection_handle {
             connection_handle.unread().hold(data.len());
             if self.permit.is_some() {
@@ -72,7 +72,7 @@ impl<B> ResponseBody<B> {
         self.rest = data;
     }
 
-    fn piece(&mut self) -> Frame<Bytes> {
+    fn take_piece(&mut self) -> Frame<Bytes> {
         let piece = self.rest.split_to(self.rest.len().min(PIECE_BYTES_MAX));
         Frame::data(match &self.connection_handle {
             Some(connection_handle) => Bytes::from_owner(Piece::new(piece, connection_handle)),
@@ -97,12 +97,12 @@ impl<B: Body<Data = Bytes> + Unpin> Body for ResponseBody<B> {
                 ended => return Poll::Ready(ended),
             };
             match frame.into_data() {
-                Ok(data) if !data.is_empty() => this.take(data),
+                Ok(data) if !data.is_empty() => this.start_frame(data),
                 Ok(data) => return Poll::Ready(Some(Ok(Frame::data(data)))),
-                Err(other) => return Poll::Ready(Some(Ok(other))),
+                Err(trailers) => return Poll::Ready(Some(Ok(trailers))),
             }
         }
-        Poll::Ready(Some(Ok(this.piece())))
+        Poll::Ready(Some(Ok(this.take_piece())))
     }
 
     fn is_end_stream(&self) -> bool {
@@ -110,12 +110,12 @@ impl<B: Body<Data = Bytes> + Unpin> Body for ResponseBody<B> {
     }
 
     fn size_hint(&self) -> SizeHint {
-        let left = u64::try_from(self.rest.len()).unwrap_or(u64::MAX);
+        let rest_bytes = u64::try_from(self.rest.len()).unwrap_or(u64::MAX);
         let inner = self.body.size_hint();
         let mut hint = SizeHint::new();
-        hint.set_lower(inner.lower().saturating_add(left));
+        hint.set_lower(inner.lower().saturating_add(rest_bytes));
         if let Some(upper) = inner.upper() {
-            hint.set_upper(upper.saturating_add(left));
+            hint.set_upper(upper.saturating_add(rest_bytes));
         }
         hint
     }
@@ -132,14 +132,14 @@ impl<B> Drop for ResponseBody<B> {
 /// Bytes that count as unread until they are dropped, which the HTTP layer does after writing them.
 struct Piece {
     bytes: Bytes,
-    age: usize,
+    bucket: usize,
     connection_handle: ConnectionHandle,
 }
 
 impl Piece {
     fn new(bytes: Bytes, connection_handle: &ConnectionHandle) -> Self {
-        let age = connection_handle.unread().add(connection_handle.clock().monotonic());
-        Self { bytes, age, connection_handle: connection_handle.clone() }
+        let bucket = connection_handle.unread().add_piece(connection_handle.clock().monotonic());
+        Self { bytes, bucket, connection_handle: connection_handle.clone() }
     }
 }
 
@@ -152,7 +152,7 @@ impl AsRef<[u8]> for Piece {
 impl Drop for Piece {
     fn drop(&mut self) {
         let unread = self.connection_handle.unread();
-        unread.remove(self.age);
+        unread.remove_piece(self.bucket);
         unread.release(self.bytes.len());
     }
 }

@@ -29,15 +29,16 @@ impl Shares {
     /// of client connections.
     #[must_use]
     pub fn new(descriptors: usize, client: Limits) -> Self {
-        let all = descriptors / 3;
-        let peer = (all / 4).clamp(1, PEER_MAX);
-        let metrics = (all / 8).clamp(1, METRICS_MAX);
-        let connections = client.connections.min(all.saturating_sub(peer + metrics)).max(1);
-        let alone = |connections| Limits { connections, per_address: connections };
+        let port_descriptors = descriptors / 3;
+        let peer = (port_descriptors / 4).clamp(1, PEER_MAX);
+        let metrics = (port_descriptors / 8).clamp(1, METRICS_MAX);
+        let connections =
+            client.connections.min(port_descriptors.saturating_sub(peer + metrics)).max(1);
+        let without_address_limit = |connections| Limits { connections, per_address: connections };
         Self {
             client: Limits { connections, per_address: client.per_address.min(connections) },
-            peer: alone(peer),
-            metrics: alone(metrics),
+            peer: without_address_limit(peer),
+            metrics: without_address_limit(metrics),
         }
     }
 

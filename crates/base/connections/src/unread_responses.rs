@@ -7,34 +7,36 @@ use std::time::Duration;
 use tokio::sync::Notify;
 
 /// The width of an age bucket.
-pub(crate) const AGE: Duration = Duration::from_secs(10);
+pub(crate) const BUCKET_WIDTH: Duration = Duration::from_secs(10);
 /// A piece that is this many buckets old has been unread for at least 30 s.
-const AGES_MAX: usize = 4;
-/// Number of buckets in the ring. It is twice `AGES_MAX`, so that an old piece is detected before
+const STUCK_AGE: usize = 4;
+/// Number of buckets in the ring. It is twice `STUCK_AGE`, so that an old piece is detected before
 /// the ring wraps around and makes it look new.
-const AGES: usize = 2 * AGES_MAX;
+const BUCKETS: usize = 2 * STUCK_AGE;
 
 /// Pieces of responses that have not been written yet.
 #[derive(Debug, Default)]
 pub(crate) struct UnreadResponses {
     bytes: AtomicUsize,
-    pieces: [AtomicUsize; AGES],
+    pieces: [AtomicUsize; BUCKETS],
     /// Notified when the byte count decreases.
-    taken: Notify,
+    released: Notify,
 }
 
 /// The bucket for the given time.
-fn age(now: Duration) -> usize {
-    let ages = now.as_secs() / AGE.as_secs();
-    usize::try_from(ages).unwrap_or(usize::MAX) % AGES
+fn bucket_at(now: Duration) -> usize {
+    let periods = now.as_secs() / BUCKET_WIDTH.as_secs();
+    usize::try_from(periods).unwrap_or(usize::MAX) % BUCKETS
 }
 
 impl UnreadResponses {
-    /// Whether a piece has been unread for 30 s. Must be called once in every [`AGE`].
+    /// Whether a piece has been unread for 30 s. Must be called once in every [`BUCKET_WIDTH`].
     pub(crate) fn is_stuck(&self, now: Duration) -> bool {
-        let now = age(now);
-        let old = (AGES_MAX..AGES).map(|ages| (now + AGES - ages) % AGES);
-        old.into_iter().any(|age| self.pieces[age].load(Ordering::Relaxed) > 0)
+        let current_bucket = bucket_at(now);
+        (STUCK_AGE..BUCKETS).any(|age| {
+            let bucket = (current_bucket + BUCKETS - age) % BUCKETS;
+            self.pieces[bucket].load(Ordering::Relaxed) > 0
+        })
     }
 
     pub(crate) fn bytes(&self) -> usize {
@@ -42,15 +44,14 @@ impl UnreadResponses {
     }
 
     /// Waits until at most `bytes` bytes are unread.
-    pub(crate) async fn at_most(&self, bytes: usize) {
+    pub(crate) async fn wait_until_at_most(&self, bytes: usize) {
         loop {
-            let taken = self.taken.notified();
-            let mut taken = std::pin::pin!(taken);
-            taken.as_mut().enable();
+            let mut released = std::pin::pin!(self.released.notified());
+            released.as_mut().enable();
             if self.bytes.load(Ordering::Acquire) <= bytes {
                 return;
             }
-            taken.await;
+            released.await;
         }
     }
 
@@ -62,24 +63,24 @@ impl UnreadResponses {
     /// Subtracts `bytes` from the unread count.
     pub(crate) fn release(&self, bytes: usize) {
         self.bytes.fetch_sub(bytes, Ordering::AcqRel);
-        self.taken.notify_waiters();
+        self.released.notify_waiters();
     }
 
     /// Registers a piece that is passed to the HTTP layer, and returns its bucket.
-    pub(crate) fn add(&self, now: Duration) -> usize {
-        let age = age(now);
-        self.pieces[age].fetch_add(1, Ordering::Relaxed);
-        age
+    pub(crate) fn add_piece(&self, now: Duration) -> usize {
+        let bucket = bucket_at(now);
+        self.pieces[bucket].fetch_add(1, Ordering::Relaxed);
+        bucket
     }
 
-    pub(crate) fn remove(&self, age: usize) {
-        self.pieces[age].fetch_sub(1, Ordering::Relaxed);
+    pub(crate) fn remove_piece(&self, bucket: usize) {
+        self.pieces[bucket].fetch_sub(1, Ordering::Relaxed);
     }
 
     /// Counts `bytes` as one piece that is unread from `now` until the guard is dropped.
     pub(crate) fn track(&self, bytes: usize, now: Duration) -> UnreadGuard<'_> {
         self.hold(bytes);
-        UnreadGuard { responses: self, bytes, age: self.add(now) }
+        UnreadGuard { responses: self, bytes, bucket: self.add_piece(now) }
     }
 }
 
@@ -87,12 +88,12 @@ impl UnreadResponses {
 pub(crate) struct UnreadGuard<'a> {
     responses: &'a UnreadResponses,
     bytes: usize,
-    age: usize,
+    bucket: usize,
 }
 
 impl Drop for UnreadGuard<'_> {
     fn drop(&mut self) {
-        self.responses.remove(self.age);
+        self.responses.remove_piece(self.bucket);
         self.responses.release(self.bytes);
     }
 }
@@ -106,10 +107,10 @@ mod tests {
         for start in [0, 5, 9, 10, 79, 81] {
             let unread = UnreadResponses::default();
             let start = Duration::from_secs(start);
-            let age = unread.add(start);
+            let bucket = unread.add_piece(start);
             let stuck = (0..50).find(|after| unread.is_stuck(start + Duration::from_secs(*after)));
             assert!(stuck.is_some_and(|after| (30..=40).contains(&after)), "{start:?}: {stuck:?}");
-            unread.remove(age);
+            unread.remove_piece(bucket);
             assert!((0..80).all(|after| !unread.is_stuck(start + Duration::from_secs(after))));
         }
     }

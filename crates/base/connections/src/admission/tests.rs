@@ -19,26 +19,30 @@ fn serve(
     port: &mut Admission<&'static str>,
     now: Duration,
 ) -> Vec<AdmittedConnection<&'static str>> {
-    std::iter::from_fn(|| port.next(now)).collect()
+    std::iter::from_fn(|| port.admit_next(now)).collect()
 }
 
 fn closed(admitted: &[AdmittedConnection<&'static str>]) -> Vec<Reason> {
-    admitted.iter().filter_map(|connection| connection.shared_state.closed()).collect()
+    admitted.iter().filter_map(|connection| connection.shared_state.close_reason()).collect()
 }
 
 #[test]
 fn a_full_port_closes_the_oldest_connection_without_a_request_and_keeps_the_others() {
     let mut port = port(4, 4);
     for last in 0..4 {
-        assert_eq!(port.arrive(address(last), "", NOW), Ok(None));
+        assert_eq!(port.arrive(address(last), "", NOW), Ok(Arrival::Queued));
     }
     let admitted = serve(&mut port, NOW);
-    port.opened(admitted[0].id);
-    assert_eq!(port.arrive(address(9), "late", NOW), Ok(Some(Reason::PortFull)));
-    assert_eq!(admitted[0].shared_state.closed(), None, "this connection has made a valid request");
-    assert_eq!(admitted[1].shared_state.closed(), Some(Reason::PortFull));
+    port.record_opened(admitted[0].id);
+    assert_eq!(port.arrive(address(9), "late", NOW), Ok(Arrival::ReplacedOldest(Reason::PortFull)));
+    assert_eq!(
+        admitted[0].shared_state.close_reason(),
+        None,
+        "this connection has made a valid request"
+    );
+    assert_eq!(admitted[1].shared_state.close_reason(), Some(Reason::PortFull));
     assert_eq!(closed(&admitted).len(), 1);
-    assert_eq!(port.next(NOW).unwrap().socket, "late");
+    assert_eq!(port.admit_next(NOW).unwrap().socket, "late");
 }
 
 #[test]
@@ -46,8 +50,8 @@ fn a_port_full_of_clients_refuses_the_next() {
     let mut port = port(2, 2);
     for last in 0..2 {
         port.arrive(address(last), "", NOW).unwrap();
-        let connection = port.next(NOW).unwrap();
-        port.opened(connection.id);
+        let connection = port.admit_next(NOW).unwrap();
+        port.record_opened(connection.id);
     }
     assert_eq!(port.arrive(address(3), "", NOW), Err(Reason::PortFull));
     assert_eq!(port.counts(), Counts { open: 2, ..Counts::default() });
@@ -58,11 +62,11 @@ fn one_address_has_no_more_than_its_share() {
     let mut port = port(100, 3);
     for _ in 0..3 {
         port.arrive(address(1), "", NOW).unwrap();
-        let connection = port.next(NOW).unwrap();
-        port.opened(connection.id);
+        let connection = port.admit_next(NOW).unwrap();
+        port.record_opened(connection.id);
     }
     assert_eq!(port.arrive(address(1), "", NOW), Err(Reason::AddressFull));
-    assert_eq!(port.arrive(address(2), "", NOW), Ok(None));
+    assert_eq!(port.arrive(address(2), "", NOW), Ok(Arrival::Queued));
 }
 
 #[test]
@@ -87,7 +91,7 @@ fn silent_connections_expire_after_ten_seconds() {
 fn a_thousand_clients_that_come_at_once_are_all_served() {
     let mut port = port(10_000, 1_000);
     for _ in 0..1_000 {
-        assert_eq!(port.arrive(address(1), "", NOW), Ok(None));
+        assert_eq!(port.arrive(address(1), "", NOW), Ok(Arrival::Queued));
     }
     let mut served = 0;
     // Each connection makes its request 50 ms after it is admitted.
@@ -96,7 +100,7 @@ fn a_thousand_clients_that_come_at_once_are_all_served() {
         let admitted = serve(&mut port, now);
         served += admitted.len();
         assert!(closed(&admitted).is_empty());
-        admitted.iter().for_each(|connection| port.opened(connection.id));
+        admitted.iter().for_each(|connection| port.record_opened(connection.id));
     }
     assert_eq!((served, port.counts().open), (1_000, 1_000));
 }
@@ -110,9 +114,9 @@ fn ten_thousand_silent_connections_delay_a_client_by_less_than_a_second() {
     let silent = serve(&mut port, NOW);
     assert_eq!(silent.len(), OPENING_MAX);
     port.arrive(address(77), "client", NOW).unwrap();
-    assert!(port.next(NOW).is_none(), "opening connections are not evicted immediately");
+    assert!(port.admit_next(NOW).is_none(), "opening connections are not evicted immediately");
     let now = NOW + Duration::from_millis(500);
-    assert_eq!(port.due(), Some(now));
+    assert_eq!(port.next_deadline(), Some(now));
     let admitted = serve(&mut port, now);
     assert!(
         admitted.iter().any(|connection| connection.socket == "client"),
@@ -129,8 +133,8 @@ fn a_connection_that_ends_leaves_its_place_whatever_it_did() {
         port.arrive(address(1), "", NOW).unwrap();
     }
     let admitted = serve(&mut port, NOW);
-    port.opened(admitted[0].id);
-    admitted.iter().for_each(|connection| port.left(connection.id));
+    port.record_opened(admitted[0].id);
+    admitted.iter().for_each(|connection| port.record_ended(connection.id));
     assert_eq!(port.counts(), Counts::default());
     assert!(port.addresses.is_empty());
 }
@@ -145,8 +149,8 @@ fn a_full_port_reports_the_problem_for_a_minute() {
     assert!(silent.contains(
         "the client port is full of connections that make no request, most recently from 10.0.0.1"
     ));
-    let connection = port.next(NOW).unwrap();
-    port.opened(connection.id);
+    let connection = port.admit_next(NOW).unwrap();
+    port.record_opened(connection.id);
     port.arrive(address(1), "", NOW).unwrap_err();
     let full = port.problem("client", NOW).unwrap().to_string();
     assert!(
@@ -162,14 +166,14 @@ fn a_full_port_reports_the_problem_for_a_minute() {
 fn a_client_that_reads_no_response_is_closed_and_reported() {
     let mut port = port(2, 2);
     port.arrive(address(1), "", NOW).unwrap();
-    let connection = port.next(NOW).unwrap();
-    port.opened(connection.id);
-    connection.shared_state.unread.add(NOW);
-    assert_eq!(port.sweep(NOW + Duration::from_secs(20)).unwrap().stuck, 0);
+    let connection = port.admit_next(NOW).unwrap();
+    port.record_opened(connection.id);
+    connection.shared_state.unread.add_piece(NOW);
+    assert_eq!(port.sweep(NOW + Duration::from_secs(20)).unwrap().closed_count, 0);
     assert_eq!(port.problem("client", NOW + Duration::from_secs(20)), None);
     let now = NOW + Duration::from_secs(40);
-    assert_eq!(port.sweep(now).unwrap().stuck, 1);
-    assert_eq!(connection.shared_state.closed(), Some(Reason::NotReading));
+    assert_eq!(port.sweep(now).unwrap().closed_count, 1);
+    assert_eq!(connection.shared_state.close_reason(), Some(Reason::NotReading));
     let named = port.problem("client", now).unwrap().to_string();
     assert!(named.starts_with("a client at 10.0.0.1 did not read its responses"), "{named}");
 }
@@ -183,9 +187,9 @@ fn nothing_is_accepted_while_many_closed_connections_have_not_ended() {
     let admitted = serve(&mut port, NOW);
     assert!(port.may_accept());
     port.expire(NOW + FIRST_REQUEST_WAIT);
-    assert!(!port.may_accept(), "{} closed connections have not terminated", port.ending);
-    admitted.iter().for_each(|connection| port.left(connection.id));
-    assert_eq!((port.may_accept(), port.ending), (true, 0));
+    assert!(!port.may_accept(), "{} closed connections have not terminated", port.ending_count);
+    admitted.iter().for_each(|connection| port.record_ended(connection.id));
+    assert_eq!((port.may_accept(), port.ending_count), (true, 0));
 }
 
 #[test]
@@ -193,7 +197,7 @@ fn a_client_gets_in_from_an_address_that_floods_the_port() {
     let mut port = port(200, 200);
     for _ in 0..1_000 {
         port.arrive(address(1), "silent", NOW).unwrap();
-        while port.next(NOW).is_some() {}
+        while port.admit_next(NOW).is_some() {}
     }
     port.arrive(address(1), "client", NOW).unwrap();
     let flood = |port: &mut Admission<&'static str>| {
@@ -202,5 +206,9 @@ fn a_client_gets_in_from_an_address_that_floods_the_port() {
     };
     let connection = (0..200).find_map(|_| flood(&mut port)).expect("the client is admitted");
     (0..50).for_each(|_| drop(flood(&mut port)));
-    assert_eq!(connection.shared_state.closed(), None, "the client has time to make a request");
+    assert_eq!(
+        connection.shared_state.close_reason(),
+        None,
+        "the client has time to make a request"
+    );
 }
