@@ -19,7 +19,7 @@ struct Entry<K, V> {
     key: K,
     value: V,
     bytes: usize,
-    added: Instant,
+    added_at: Instant,
 }
 
 impl<K: PartialEq, V: Clone> Cache<K, V> {
@@ -38,22 +38,28 @@ impl<K: PartialEq, V: Clone> Cache<K, V> {
 
     fn younger_than(&self, age: Duration, key: &K) -> Option<V> {
         let entries = self.entries.lock();
-        let found = entries.iter().find(|it| it.key == *key && it.added.elapsed() < age);
-        found.map(|it| it.value.clone())
+        let entry =
+            entries.iter().find(|entry| entry.key == *key && entry.added_at.elapsed() < age)?;
+        Some(entry.value.clone())
+    }
+
+    /// Inserts an entry that does not count toward the limit on bytes.
+    pub(crate) fn insert_small(&self, key: K, value: V) {
+        self.insert(key, value, 0);
     }
 
     /// An entry that exceeds the limit on bytes replaces all others.
     pub(crate) fn insert(&self, key: K, value: V, bytes: usize) {
         let mut entries = self.entries.lock();
-        entries.retain(|it| it.key != key);
+        entries.retain(|entry| entry.key != key);
 
-        let mut total = bytes + entries.iter().map(|it| it.bytes).sum::<usize>();
-        while (entries.len() == ENTRIES_MAX || total > self.bytes_max)
+        let mut total_bytes = bytes + entries.iter().map(|entry| entry.bytes).sum::<usize>();
+        while (entries.len() == ENTRIES_MAX || total_bytes > self.bytes_max)
             && let Some(oldest) = entries.pop_front()
         {
-            total -= oldest.bytes;
+            total_bytes -= oldest.bytes;
         }
-        entries.push_back(Entry { key, value, bytes, added: Instant::now() });
+        entries.push_back(Entry { key, value, bytes, added_at: Instant::now() });
     }
 }
 

@@ -55,14 +55,14 @@ impl Compiler {
     }
 
     async fn load(&self, key: SchemaKey) -> Result<Arc<Compiled>, Error> {
-        let found = match key {
+        let registered = match key {
             SchemaKey::Id(id) => self.registry.by_id(id).await?,
             SchemaKey::Guid(guid) => self.registry.by_guid(SchemaGuid::from_bytes(guid)).await?,
         };
-        let id = found.id;
-        let format = found.source.format;
-        let text = found.source.text;
-        let references = self.texts(found.source.references).await?;
+        let id = registered.id;
+        let format = registered.source.format;
+        let text = registered.source.text;
+        let references = self.fetch_references(registered.source.references).await?;
 
         let language = match format {
             SchemaFormat::Avro => Format::Avro,
@@ -70,47 +70,60 @@ impl Compiler {
             SchemaFormat::Protobuf => Format::Protobuf,
         };
 
-        let turn = THREADS.acquire().await;
+        let permit = THREADS.acquire().await;
         let cache = Arc::clone(&self.cache);
-        let (done, result) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         let compile = move || {
-            let _turn = turn;
-            let compiled = Schema::parse(language, &text, &references).map(|schema| {
-                let texts = text.len() + references.iter().map(|it| it.text.len()).sum::<usize>();
-                let bytes = texts * MEMORY_PER_BYTE + schema.pattern_bytes();
-                let compiled = Arc::new(Compiled { id, format, schema, bytes });
-                cache.insert(key, Arc::clone(&compiled), bytes);
-                compiled
+            let _permit = permit;
+            let result = Schema::parse(language, &text, &references).map(|schema| {
+                let reference_bytes: usize = references.iter().map(|it| it.text.len()).sum();
+                let bytes =
+                    (text.len() + reference_bytes) * MEMORY_PER_BYTE + schema.pattern_bytes();
+                Arc::new(Compiled { id, format, schema, bytes })
             });
-            drop(done.send(compiled));
+            if let Ok(compiled) = &result {
+                cache.insert(key, Arc::clone(compiled), compiled.bytes);
+            }
+            // The caller may have stopped waiting.
+            drop(sender.send(result));
         };
 
-        let failed =
+        let compile_error =
             |why: String| Error::Invalid(format!("cannot compile schema {id}: {why}").into());
         let thread = std::thread::Builder::new().name("schemas".to_owned()).stack_size(STACK_BYTES);
-        thread.spawn(compile).map_err(|error| failed(error.to_string()))?;
-        let compiled = result.await.map_err(|_| failed("its thread has stopped".to_owned()))?;
-        compiled.map_err(|error| failed(error.to_string()))
+        thread.spawn(compile).map_err(|error| compile_error(error.to_string()))?;
+        let compiled =
+            receiver.await.map_err(|_| compile_error("its thread has stopped".to_owned()))?;
+        compiled.map_err(|error| compile_error(error.to_string()))
     }
 
-    /// The texts of the direct and indirect references, each after those that it refers to.
-    async fn texts(&self, direct: Vec<SchemaReference>) -> Result<Vec<Reference>, Error> {
+    /// The texts of the direct and indirect references. Each follows the texts that it refers to.
+    async fn fetch_references(
+        &self,
+        direct: Vec<SchemaReference>,
+    ) -> Result<Vec<Reference>, Error> {
         let mut texts = Vec::new();
-        let mut seen = BTreeSet::new();
+        let mut seen_names = BTreeSet::new();
+        // A depth-first walk. Each level has the text of a schema and its unvisited references. The
+        // first level is the schema itself, whose text is not needed.
         let mut path = vec![(None, direct.into_iter())];
-        while let Some((_, references)) = path.last_mut() {
-            let Some(SchemaReference { name, subject, version }) = references.next() else {
-                texts.extend(path.pop().and_then(|(text, _)| text));
+
+        while let Some((_, unvisited)) = path.last_mut() {
+            let Some(SchemaReference { name, subject, version }) = unvisited.next() else {
+                if let Some((Some(text), _)) = path.pop() {
+                    texts.push(text);
+                }
                 continue;
             };
-            if seen.len() <= REFERENCES_MAX && seen.insert(name.clone()) {
-                let found = self.registry.version(&subject, VersionAt::Number(version)).await?;
-                let source = found.schema.source;
-                path.push((
-                    Some(Reference { name, text: source.text }),
-                    source.references.into_iter(),
-                ));
+            if seen_names.len() > REFERENCES_MAX || seen_names.contains(&name) {
+                continue;
             }
+            seen_names.insert(name.clone());
+
+            let referenced = self.registry.version(&subject, VersionAt::Number(version)).await?;
+            let source = referenced.schema.source;
+            let text = Reference { name, text: source.text };
+            path.push((Some(text), source.references.into_iter()));
         }
         Ok(texts)
     }

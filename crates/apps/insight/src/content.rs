@@ -28,15 +28,22 @@ pub(crate) enum Content<'r> {
 impl<'r> Content<'r> {
     /// An object that looks like [`Content::Bytes`] is rendered as text.
     pub(crate) fn of(bytes: &'r [u8]) -> Self {
-        let json = structured(bytes).filter(|json| only_hex(json).is_none());
-        let json = json.and_then(embedded);
-        json.map_or_else(|| Self::plain(bytes), Self::Json)
+        if let Some(json) = structured(bytes)
+            && only_hex(&json).is_none()
+            && let Some(json) = embedded(json)
+        {
+            return Self::Json(json);
+        }
+        Self::plain(bytes)
     }
 
     /// Renders text as a JSON string, and other bytes as hex. Text that looks like a number stays a
     /// string, because `1` and `1.0` are different keys.
     pub(crate) fn plain(bytes: &'r [u8]) -> Self {
-        str::from_utf8(bytes).map_or_else(|_| Self::Bytes { hex: hex(bytes) }, Self::Text)
+        match str::from_utf8(bytes) {
+            Ok(text) => Self::Text(text),
+            Err(_) => Self::Bytes { hex: hex(bytes) },
+        }
     }
 
     /// The bytes that `json` stands for, or `None` for null. The error is what was expected.
@@ -45,9 +52,10 @@ impl<'r> Content<'r> {
         if let Some(digits) = only_hex(json) {
             return from_hex(digits).map(Some).ok_or("pairs of hexadecimal digits in \"hex\"");
         }
-        if json.starts_with(['"', 'n']) {
-            let text = serde_json::from_str::<Option<String>>(json);
-            return text.map(|text| text.map(Bytes::from)).map_err(|_| "valid Unicode");
+        let is_string_or_null = json.starts_with(['"', 'n']);
+        if is_string_or_null {
+            let text: Option<String> = serde_json::from_str(json).map_err(|_| "valid Unicode")?;
+            return Ok(text.map(Bytes::from));
         }
         Ok(Some(json.to_owned().into()))
     }
@@ -59,20 +67,23 @@ pub(crate) fn embedded(json: String) -> Option<Box<RawValue>> {
     const DEPTH_MAX: usize = 120;
     const DIGITS_MAX: usize = 308;
     let mut depth = 0_usize;
-    let mut digits = 0;
-    let mut is_text = false;
+    let mut digit_count = 0;
+    let mut is_in_string = false;
     let mut bytes = json.bytes();
 
     while let Some(byte) = bytes.next() {
-        digits = if !is_text && byte.is_ascii_digit() { digits + 1 } else { 0 };
+        digit_count = if !is_in_string && byte.is_ascii_digit() { digit_count + 1 } else { 0 };
         match byte {
-            b'\\' => _ = bytes.next(),
-            b'"' => is_text = !is_text,
-            b'[' | b'{' if !is_text => depth += 1,
-            b']' | b'}' if !is_text => depth = depth.checked_sub(1)?,
+            b'\\' => {
+                // Skip the escaped character.
+                bytes.next();
+            }
+            b'"' => is_in_string = !is_in_string,
+            b'[' | b'{' if !is_in_string => depth += 1,
+            b']' | b'}' if !is_in_string => depth = depth.checked_sub(1)?,
             _ => {}
         }
-        if depth > DEPTH_MAX || digits > DIGITS_MAX {
+        if depth > DEPTH_MAX || digit_count > DIGITS_MAX {
             return None;
         }
     }
@@ -90,14 +101,21 @@ pub(crate) fn structured(bytes: &[u8]) -> Option<String> {
 /// The field `hex` of an object that has no other field.
 fn only_hex(json: &str) -> Option<&RawValue> {
     let mut fields = serde_json::from_str::<BTreeMap<String, &RawValue>>(json).ok()?;
-    fields.remove("hex").filter(|_| fields.is_empty())
+    if fields.len() != 1 {
+        return None;
+    }
+    fields.remove("hex")
 }
 
 fn from_hex(digits: &RawValue) -> Option<Bytes> {
     let digits: String = serde_json::from_str(digits.get()).ok()?;
-    let digit = |byte: &u8| char::from(*byte).to_digit(16);
-    let byte = |pair: &[u8]| u8::try_from(digit(&pair[0])? * 16 + digit(pair.get(1)?)?).ok();
-    digits.as_bytes().chunks(2).map(byte).collect()
+    let mut bytes = Vec::with_capacity(digits.len() / 2);
+    for pair in digits.as_bytes().chunks(2) {
+        let &[high, low] = pair else { return None };
+        let value = char::from(high).to_digit(16)? * 16 + char::from(low).to_digit(16)?;
+        bytes.push(u8::try_from(value).ok()?);
+    }
+    Some(bytes.into())
 }
 
 #[cfg(test)]

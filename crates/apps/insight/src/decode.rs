@@ -71,25 +71,37 @@ impl Decoder {
     pub async fn resolve(&self, records: &[Record]) -> Resolved {
         let deadline = Instant::now() + RESOLVE_WAIT;
         let mut schemas = HashMap::new();
-        let mut bytes = 0;
+        let mut total_bytes = 0;
 
         for key in named_by(records) {
-            let known =
-                self.compiler.cached(key).map(Ok).or_else(|| self.misses.get(&key).map(Err));
-            let found = match known {
-                Some(known) => known,
-                None if bytes > SCHEMA_BYTES_MAX || Instant::now() >= deadline => continue,
-                None => match timeout_at(deadline, self.compiler.get(key)).await {
-                    Ok(found) => found.map_err(|error| error.to_string()),
-                    Err(_) => Err(format!("the schema was not loaded within {RESOLVE_WAIT:?}")),
-                }
-                .inspect_err(|why| self.misses.insert(key, why.clone(), 0)),
+            let schema = if let Some(compiled) = self.compiler.cached(key) {
+                Ok(compiled)
+            } else if let Some(why) = self.misses.get(&key) {
+                Err(why)
+            } else if total_bytes <= SCHEMA_BYTES_MAX && Instant::now() < deadline {
+                self.load(key, deadline).await
+            } else {
+                continue;
             };
-            bytes += found.as_ref().map_or(0, |it| it.bytes);
-            schemas.insert(key, found);
+
+            if let Ok(compiled) = &schema {
+                total_bytes += compiled.bytes;
+            }
+            schemas.insert(key, schema);
         }
 
         Resolved(schemas)
+    }
+
+    /// Fetches and compiles a schema, and remembers a failure.
+    async fn load(&self, key: SchemaKey, deadline: Instant) -> Result<Arc<Compiled>, String> {
+        let why = match timeout_at(deadline, self.compiler.get(key)).await {
+            Ok(Ok(compiled)) => return Ok(compiled),
+            Ok(Err(error)) => error.to_string(),
+            Err(_) => format!("the schema was not loaded within {RESOLVE_WAIT:?}"),
+        };
+        self.misses.insert_small(key, why.clone());
+        Err(why)
     }
 
     /// As [`Self::resolve`], for a result that is stored: it fails while the cluster is unavailable,
@@ -97,15 +109,18 @@ impl Decoder {
     pub async fn try_resolve(&self, record: &Record) -> quipu_client::Result<Resolved> {
         let mut schemas = HashMap::new();
         for key in named_by(std::slice::from_ref(record)) {
-            let found = match self.misses.get(&key) {
+            let schema = match self.misses.get(&key) {
                 Some(why) => Err(why),
                 None => match self.compiler.get(key).await {
+                    Ok(compiled) => Ok(compiled),
                     Err(error) if error.is_unavailable() => return Err(error),
-                    found => found.map_err(|error| error.to_string()),
-                }
-                .inspect_err(|why| self.misses.insert(key, why.clone(), 0)),
+                    Err(error) => {
+                        self.misses.insert_small(key, error.to_string());
+                        Err(error.to_string())
+                    }
+                },
             };
-            schemas.insert(key, found);
+            schemas.insert(key, schema);
         }
         Ok(Resolved(schemas))
     }
@@ -138,35 +153,40 @@ impl Resolved {
     /// Returns `None` for a tombstone.
     #[must_use]
     pub fn value(&self, record: &Record) -> Option<Decoded> {
-        let decoded = Named::value_of(record).map(|named| self.decode(&named));
-        decoded.or_else(|| record.value.as_deref().map(|it| without_schema(it, it)))
+        let stored = record.value.as_deref()?;
+        Some(match Named::value_of(record) {
+            Some(named) => self.decode(&named),
+            None => without_schema(stored, stored),
+        })
     }
 
     /// Returns `None` for a record without a key.
     #[must_use]
     pub fn key(&self, record: &Record) -> Option<Decoded> {
-        let decoded = Named::key_of(record).map(|named| self.decode(&named));
-        decoded.or_else(|| record.key.as_deref().map(|it| without_schema(it, it)))
+        let stored = record.key.as_deref()?;
+        Some(match Named::key_of(record) {
+            Some(named) => self.decode(&named),
+            None => without_schema(stored, stored),
+        })
     }
 
     pub(crate) fn decode(&self, named: &Named<'_>) -> Decoded {
-        let why = match self.0.get(&named.schema).map(Result::as_deref) {
-            Some(Ok(&Compiled { id, format, ref schema, .. })) => {
-                match schema.to_json(&named.bytes_for(schema)) {
-                    Ok(text) => {
-                        return Decoded {
-                            form: Form::Schema { id, format },
-                            text,
-                            schema_error: None,
-                        };
-                    }
-                    Err(invalid) => format!("schema {id}: {invalid}"),
-                }
-            }
-            Some(Err(why)) => why.clone(),
-            None => "the records name too many schemas to load: read fewer at a time".to_owned(),
+        self.decode_with_schema(named).unwrap_or_else(|why| Decoded {
+            schema_error: Some(why),
+            ..without_schema(named.stored, named.body)
+        })
+    }
+
+    fn decode_with_schema(&self, named: &Named<'_>) -> Result<Decoded, String> {
+        let Some(compiled) = self.0.get(&named.schema) else {
+            return Err("the records name too many schemas to load: read fewer at a time".into());
         };
-        Decoded { schema_error: Some(why), ..without_schema(named.stored, named.body) }
+        let Compiled { id, format, schema, .. } = compiled.as_deref().map_err(String::clone)?;
+
+        let text = schema
+            .to_json(&named.bytes_for(schema))
+            .map_err(|invalid| format!("schema {id}: {invalid}"))?;
+        Ok(Decoded { form: Form::Schema { id: *id, format: *format }, text, schema_error: None })
     }
 }
 

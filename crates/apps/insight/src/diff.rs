@@ -11,8 +11,9 @@ const TABLE_CELLS_MAX: usize = 4 << 20;
 
 /// The references and the text. JSON is indented, because serializers register it as one line.
 pub fn readable(source: &SchemaSource) -> String {
-    let references = source.references.iter();
-    let references: String = references
+    let references: String = source
+        .references
+        .iter()
         .map(|it| format!("--reference {}={}:{}\n", it.name, it.subject, it.version))
         .collect();
     match serde_json::from_str::<Value>(&source.text) {
@@ -25,54 +26,55 @@ pub fn readable(source: &SchemaSource) -> String {
 pub fn changes(old: &str, new: &str) -> Vec<String> {
     let old: Vec<&str> = old.lines().collect();
     let new: Vec<&str> = new.lines().collect();
-    let marked = align(&old, &new);
+    let marked_lines = align(&old, &new);
 
-    let mut shown: Vec<String> = Vec::new();
-    for (at, (sign, line)) in marked.iter().enumerate() {
-        let near = at.saturating_sub(CONTEXT_LINES)..marked.len().min(at + CONTEXT_LINES + 1);
-        if marked[near].iter().any(|(sign, _)| *sign != ' ') {
-            shown.push(format!("{sign}{line}"));
-        } else if shown.last().is_none_or(|last| last != "…") {
-            shown.push("…".to_owned());
+    let mut output: Vec<String> = Vec::new();
+    for (index, (sign, line)) in marked_lines.iter().enumerate() {
+        let context =
+            index.saturating_sub(CONTEXT_LINES)..marked_lines.len().min(index + CONTEXT_LINES + 1);
+        if marked_lines[context].iter().any(|(sign, _)| *sign != ' ') {
+            output.push(format!("{sign}{line}"));
+        } else if output.last().is_none_or(|last| last != "…") {
+            output.push("…".to_owned());
         }
     }
-    shown
+    output
 }
 
 /// All lines of both texts, aligned by their longest common subsequence.
 fn align<'a>(old: &[&'a str], new: &[&'a str]) -> Vec<(char, &'a str)> {
-    let start = old.iter().zip(new).take_while(|(a, b)| a == b).count();
-    let before = &old[..start];
-    let old = &old[start..];
-    let new = &new[start..];
-    let end = old.iter().rev().zip(new.iter().rev()).take_while(|(a, b)| a == b).count();
-    let (old, after) = old.split_at(old.len() - end);
-    let new = &new[..new.len() - end];
+    let prefix_length = old.iter().zip(new).take_while(|(a, b)| a == b).count();
+    let common_prefix = &old[..prefix_length];
+    let old = &old[prefix_length..];
+    let new = &new[prefix_length..];
+    let suffix_length = old.iter().rev().zip(new.iter().rev()).take_while(|(a, b)| a == b).count();
+    let (old, common_suffix) = old.split_at(old.len() - suffix_length);
+    let new = &new[..new.len() - suffix_length];
 
-    let mut marked: Vec<_> = before.iter().map(|line| (' ', *line)).collect();
+    let mut marked_lines: Vec<_> = common_prefix.iter().map(|line| (' ', *line)).collect();
     let mut i = 0;
     let mut j = 0;
     if (old.len() + 1).saturating_mul(new.len() + 1) <= TABLE_CELLS_MAX {
         let common = common_lengths(old, new);
         while i < old.len() && j < new.len() {
             if old[i] == new[j] {
-                marked.push((' ', old[i]));
+                marked_lines.push((' ', old[i]));
                 i += 1;
                 j += 1;
             } else if common[i + 1][j] >= common[i][j + 1] {
-                marked.push(('-', old[i]));
+                marked_lines.push(('-', old[i]));
                 i += 1;
             } else {
-                marked.push(('+', new[j]));
+                marked_lines.push(('+', new[j]));
                 j += 1;
             }
         }
     }
 
-    for (sign, lines) in [('-', &old[i..]), ('+', &new[j..]), (' ', after)] {
-        marked.extend(lines.iter().map(|line| (sign, *line)));
+    for (sign, lines) in [('-', &old[i..]), ('+', &new[j..]), (' ', common_suffix)] {
+        marked_lines.extend(lines.iter().map(|line| (sign, *line)));
     }
-    marked
+    marked_lines
 }
 
 /// Cell `[i][j]` is the length of the longest common subsequence of `old[i..]` and `new[j..]`.

@@ -3,7 +3,7 @@
 mod draft;
 mod envelope;
 
-use quipu_client::{Record, RecordHeader, TimestampMs};
+use quipu_client::{Record, TimestampMs};
 use serde::Serialize;
 use serde_json::value::RawValue;
 
@@ -53,8 +53,11 @@ pub struct Document<'r> {
 impl<'r> Document<'r> {
     /// The record as it is stored.
     pub fn of(record: &'r Record) -> Self {
-        let header =
-            |it: &'r RecordHeader| (it.key(), it.value().map(|value| Content::plain(value)));
+        let headers = record
+            .headers
+            .iter()
+            .map(|header| (header.key(), header.value().map(|value| Content::plain(value))))
+            .collect();
         Self {
             topic: &record.topic,
             partition: record.partition,
@@ -63,7 +66,7 @@ impl<'r> Document<'r> {
             timestamp: time(record.timestamp),
             key: record.key.as_deref().map(Content::plain),
             value: record.value.as_deref().map(Content::of),
-            headers: record.headers.iter().map(header).collect(),
+            headers,
             envelope: Envelope::of(record),
             ..Self::default()
         }
@@ -71,41 +74,58 @@ impl<'r> Document<'r> {
 
     /// Like [`Self::of`], but a JSON value is a string if embedding would change its white space.
     pub fn exact(record: &'r Record) -> Self {
-        let mut it = Self::of(record);
-        if let (Some(Content::Json(json)), Some(stored)) = (&it.value, record.value.as_deref())
+        let mut document = Self::of(record);
+        if let (Some(Content::Json(json)), Some(stored)) =
+            (&document.value, record.value.as_deref())
             && json.get().as_bytes() != stored
         {
-            it.value = Some(Content::plain(stored));
+            document.value = Some(Content::plain(stored));
         }
-        it
+        document
     }
 
     /// Like [`Self::of`], and also decodes a key or a value that names a schema.
     pub fn decoded(record: &'r Record, schemas: &Resolved) -> Self {
-        let fields = |Decoded { form, text, schema_error }| match form {
-            Form::Schema { id, .. } => {
-                let json = embedded(text);
-                let why = "the JSON is nested too deeply, or a number has too many digits";
-                let error = json.is_none().then(|| why.to_owned());
-                (json, Some(id), error)
-            }
-            Form::Json => (embedded(text), None, schema_error),
-            Form::Text | Form::Hex => (None, None, schema_error),
-        };
-
-        let mut it = Self::of(record);
+        let mut document = Self::of(record);
         if let Some(named) = Named::value_of(record) {
-            (it.decoded, it.schema_id, it.schema_error) = fields(schemas.decode(&named));
+            let value = DecodedFields::from(schemas.decode(&named));
+            document.decoded = value.json;
+            document.schema_id = value.schema_id;
+            document.schema_error = value.schema_error;
         }
         if let Some(named) = Named::key_of(record) {
-            (it.decoded_key, it.key_schema_id, it.key_schema_error) =
-                fields(schemas.decode(&named));
+            let key = DecodedFields::from(schemas.decode(&named));
+            document.decoded_key = key.json;
+            document.key_schema_id = key.schema_id;
+            document.key_schema_error = key.schema_error;
         }
-        it
+        document
     }
 
     /// The JSON form of a record that has no offset in its partition.
     pub fn unplaced(record: &'r Record) -> Self {
         Self { offset: None, ..Self::of(record) }
+    }
+}
+
+/// What a document says about a key or a value that names a schema.
+struct DecodedFields {
+    json: Option<Box<RawValue>>,
+    schema_id: Option<u32>,
+    schema_error: Option<String>,
+}
+
+impl From<Decoded> for DecodedFields {
+    fn from(Decoded { form, text, schema_error }: Decoded) -> Self {
+        match form {
+            Form::Schema { id, .. } => {
+                let json = embedded(text);
+                let why = "the JSON is nested too deeply, or a number has too many digits";
+                let schema_error = if json.is_none() { Some(why.to_owned()) } else { None };
+                Self { json, schema_id: Some(id), schema_error }
+            }
+            Form::Json => Self { json: embedded(text), schema_id: None, schema_error },
+            Form::Text | Form::Hex => Self { json: None, schema_id: None, schema_error },
+        }
     }
 }

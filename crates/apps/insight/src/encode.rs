@@ -47,7 +47,11 @@ impl Encoder {
             Some(id) => Some(decoder.compiler.get(SchemaKey::Id(id)).await?),
             None => None,
         };
-        let value = match named.map(Ok).or_else(|| Some(choice.value?.map(SchemaKey::Id))) {
+        let value_schema = match named {
+            Some(schema) => Some(Ok(schema)),
+            None => choice.value.map(|id| id.map(SchemaKey::Id)),
+        };
+        let value = match value_schema {
             Some(Ok(schema)) => match decoder.compiler.get(schema).await {
                 Err(error) if error.is_unavailable() => return Err(error.into()),
                 // A publisher may name a schema that it cannot read. The leader checks the record.
@@ -91,7 +95,8 @@ impl Encoder {
         let (Some(schema), Some(key)) = (&self.key, &draft.key) else {
             return Ok(draft.key.clone());
         };
-        if wire::split(header(&draft.headers, KEY_HEADER).unwrap_or(key)).is_ok() {
+        let names_schema = wire::split(header(&draft.headers, KEY_HEADER).unwrap_or(key)).is_ok();
+        if names_schema {
             return Ok(Some(key.clone()));
         }
         framed_or_quoted(schema, "key", key).map(Some)
@@ -101,7 +106,9 @@ impl Encoder {
         let (Some(schema), Some(value)) = (&self.value, &draft.value) else { return Ok(()) };
         let headers = &mut draft.headers;
         let named = Named::value(headers, value);
-        if wire::split(value).is_ok() || named.as_ref().map(|it| it.schema) != self.named {
+        let has_schema_prefix = wire::split(value).is_ok();
+        let names_other_schema = named.as_ref().map(|it| it.schema) != self.named;
+        if has_schema_prefix || names_other_schema {
             return Ok(());
         }
 
@@ -136,8 +143,8 @@ impl Encoder {
             SchemaFormat::Protobuf => "application/protobuf",
         };
 
-        for it in headers.iter_mut().filter(|it| it.key() == "content-type") {
-            *it = RecordHeader::new("content-type", Some(content_type.into()));
+        for header in headers.iter_mut().filter(|header| header.key() == "content-type") {
+            *header = RecordHeader::new("content-type", Some(content_type.into()));
         }
         draft.value = Some(encoded);
         Ok(())
@@ -167,17 +174,22 @@ fn is_encoded(named: &Named<'_>, headers: &[RecordHeader], compiled: &Compiled) 
     !needs_encoding && compiled.schema.validate(&named.bytes_for(&compiled.schema)).is_ok()
 }
 
-/// As [`framed`]. A string is usually given without quotes.
+/// As [`framed`], but if that fails, tries the bytes as a string, which is usually given without
+/// quotes. The error is from the first attempt.
 fn framed_or_quoted(
     schema: &Compiled,
     part: &'static str,
     given: &[u8],
 ) -> Result<Bytes, EncodeError> {
-    let as_string = || {
-        let quoted = serde_json::to_vec(str::from_utf8(given).ok()?).ok()?;
-        framed(schema, part, &quoted).ok().filter(|_| !is_document(given))
-    };
-    framed(schema, part, given).or_else(|error| as_string().ok_or(error))
+    let result = framed(schema, part, given);
+    if result.is_err()
+        && !is_document(given)
+        && let Ok(text) = str::from_utf8(given)
+    {
+        let quoted = serde_json::to_vec(text).expect("a string is JSON");
+        return framed(schema, part, &quoted).or(result);
+    }
+    result
 }
 
 /// The encoded value after the prefix that names its schema.

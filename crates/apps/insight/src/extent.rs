@@ -8,6 +8,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use quipu_client::framework::leaders::high_watermarks;
 use quipu_client::{
     Client, End, Error, ErrorCode, OffsetAt, Record, Result, Start, TopicId, framework,
@@ -19,6 +20,13 @@ pub const PARTITIONS_MAX: usize = 256;
 pub const READ_BYTES_MAX: usize = 4 << 20;
 /// How long a read waits for a partition's leader.
 const LEADER_WAIT: Duration = Duration::from_secs(10);
+/// A fetch requests this much for each wanted record, up to `FETCH_RECORDS_MAX` records.
+const FETCH_BYTES_PER_RECORD: usize = 1 << 10;
+const FETCH_RECORDS_MAX: usize = 1 << 10;
+/// The length of a topic's id in a cursor.
+const TOPIC_ID_DIGITS: usize = 32;
+/// 2^64 divided by the golden ratio, for Fibonacci hashing.
+const HASH_MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
 
 /// An offset in each of some partitions. As text: `TOPIC_ID.PARTITION_OFFSET.…`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,7 +38,10 @@ pub struct Cursor {
 impl fmt::Display for Cursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:032x}", u128::from_be_bytes(self.topic.to_bytes()))?;
-        self.offsets.iter().try_for_each(|(partition, offset)| write!(f, ".{partition}_{offset}"))
+        for (partition, offset) in &self.offsets {
+            write!(f, ".{partition}_{offset}")?;
+        }
+        Ok(())
     }
 }
 
@@ -38,21 +49,26 @@ impl FromStr for Cursor {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let offset = |part: &str| {
-            let (partition, offset) = part.split_once('_')?;
-            Some((partition.parse().ok()?, u64::try_from(offset.parse::<i64>().ok()?).ok()?))
-        };
-
-        let parsed =
-            text.split_once('.').filter(|(id, _)| id.len() == 32).and_then(|(id, rest)| {
-                let topic = TopicId::from_bytes(u128::from_str_radix(id, 16).ok()?.to_be_bytes());
-                Some(Self {
-                    topic,
-                    offsets: rest.splitn(PARTITIONS_MAX, '.').map(offset).collect::<Option<_>>()?,
-                })
-            });
-        parsed.ok_or("it is not a token: pass one from an earlier response, unchanged")
+        parse_cursor(text).ok_or("it is not a token: pass one from an earlier response, unchanged")
     }
+}
+
+fn parse_cursor(text: &str) -> Option<Cursor> {
+    let (id, positions) = text.split_once('.')?;
+    if id.len() != TOPIC_ID_DIGITS {
+        return None;
+    }
+    let topic = TopicId::from_bytes(u128::from_str_radix(id, 16).ok()?.to_be_bytes());
+
+    let mut offsets = BTreeMap::new();
+    // With too many partitions, the last part contains a dot and is rejected.
+    for position in positions.splitn(PARTITIONS_MAX, '.') {
+        let (partition, offset) = position.split_once('_')?;
+        // No offset is above `i64::MAX`.
+        let offset = u64::try_from(offset.parse::<i64>().ok()?).ok()?;
+        offsets.insert(partition.parse().ok()?, offset);
+    }
+    Some(Cursor { topic, offsets })
 }
 
 /// The offsets that remain to be read. A range may be empty, but its start is never above its end.
@@ -67,9 +83,9 @@ pub struct Extent {
 impl Extent {
     /// What these partitions hold now. An empty list means all of them.
     pub async fn of(client: &Client, topic: &str, partitions: &[u32]) -> Result<Self> {
-        let known = framework::current_topic(client, topic).await?;
+        let metadata = framework::current_topic(client, topic).await?;
         let count =
-            if partitions.is_empty() { known.partitions() as usize } else { partitions.len() };
+            if partitions.is_empty() { metadata.partitions() as usize } else { partitions.len() };
         if count > PARTITIONS_MAX {
             return Err(Error::invalid(format!(
                 "{count} partitions of topic {topic:?} are selected: select at most {PARTITIONS_MAX}"
@@ -86,8 +102,8 @@ impl Extent {
             .map(|((index, start), (_, end))| (index, start..end.max(start)));
         Ok(Self {
             client: client.clone(),
-            topic: known.name.clone(),
-            id: known.id,
+            topic: metadata.name.clone(),
+            id: metadata.id,
             ranges: ranges.collect(),
         })
     }
@@ -119,11 +135,11 @@ impl Extent {
         if let Some(time) = at.timestamp(framework::wall()) {
             let admin = self.client.admin();
             let partitions = Vec::from_iter(self.ranges.keys().copied());
-            let found =
+            let first_records =
                 admin.list_offsets(&self.topic, &partitions, OffsetAt::Timestamp(time)).await?;
-            let found = |index| Some(found.get(&index)?.as_ref()?.offset);
-            return Ok(self.cursor(|index, range| {
-                found(index).unwrap_or(range.end).clamp(range.start, range.end)
+            return Ok(self.cursor(|index, range| match first_records.get(&index) {
+                Some(Some(first)) => first.offset.clamp(range.start, range.end),
+                _ => range.end,
             }));
         }
 
@@ -154,26 +170,33 @@ impl Extent {
     /// A partition that the cursor lacks was added later, and is kept whole.
     pub fn start_at(&mut self, cursor: &Cursor) -> Result<u64> {
         self.check_topic(cursor)?;
-        let mut missed = 0;
+        let mut missed_count = 0;
         for (index, range) in &mut self.ranges {
             let offset = cursor.offsets.get(index).copied().unwrap_or(range.start);
-            missed += range.start.saturating_sub(offset);
+            missed_count += range.start.saturating_sub(offset);
             range.start = offset.clamp(range.start, range.end);
         }
-        Ok(missed)
+        Ok(missed_count)
     }
 
-    /// Moves a range to the cursor, as an empty one, if the cursor is behind an open transaction.
+    /// A range ends at the first open transaction, so a valid cursor may be above its end. Such a
+    /// range becomes an empty one at the cursor, unless the cursor is above the high watermark too.
     pub async fn pass_open_transactions(&mut self, cursor: &Cursor) -> Result<()> {
-        let above = |index: &u32, end| cursor.offsets.get(index).copied().filter(|it| *it > end);
-        if self.ranges.iter().any(|(index, range)| above(index, range.end).is_some()) {
-            let ends = high_watermarks(&self.client.admin(), &self.topic).await?;
-            for (index, range) in &mut self.ranges {
-                if let Some(offset) =
-                    above(index, range.end).filter(|it| Some(it) <= ends.get(index))
-                {
-                    *range = offset..offset;
-                }
+        let is_above_an_end = self.ranges.iter().any(|(index, range)| {
+            cursor.offsets.get(index).is_some_and(|offset| *offset > range.end)
+        });
+        if !is_above_an_end {
+            return Ok(());
+        }
+
+        let watermarks = high_watermarks(&self.client.admin(), &self.topic).await?;
+        for (index, range) in &mut self.ranges {
+            if let Some(&offset) = cursor.offsets.get(index)
+                && let Some(&high_watermark) = watermarks.get(index)
+                && offset > range.end
+                && offset <= high_watermark
+            {
+                *range = offset..offset;
             }
         }
         Ok(())
@@ -183,10 +206,10 @@ impl Extent {
     pub fn end_at(&mut self, cursor: &Cursor) -> Result<()> {
         self.check_topic(cursor)?;
         for (index, range) in &mut self.ranges {
-            range.end = cursor
-                .offsets
-                .get(index)
-                .map_or(range.start, |it| range.end.min(*it).max(range.start));
+            range.end = match cursor.offsets.get(index) {
+                Some(&offset) => range.end.min(offset).max(range.start),
+                None => range.start,
+            };
         }
         Ok(())
     }
@@ -208,13 +231,18 @@ impl Extent {
     /// The partition depends on the offsets, so that the same cursor gives the same records, and a
     /// busy partition cannot starve the others.
     pub async fn take(&mut self, count: usize) -> Result<Vec<Record>> {
-        let open = Vec::from_iter(self.ranges.clone().into_iter().filter(|(_, it)| !it.is_empty()));
-        let sum = open.iter().fold(0, |sum: u64, (_, range)| sum.wrapping_add(range.start));
-        let turn = (sum.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 48) as usize % open.len().max(1);
+        let unread =
+            Vec::from_iter(self.ranges.clone().into_iter().filter(|(_, range)| !range.is_empty()));
+        if unread.is_empty() {
+            return Ok(Vec::new());
+        }
 
-        let Some((partition, range)) = open.get(turn) else { return Ok(Vec::new()) };
-        let (records, next) = self.read(*partition, range.clone(), count).await?;
-        self.ranges.insert(*partition, next..range.end);
+        let sum = unread.iter().fold(0, |sum: u64, (_, range)| sum.wrapping_add(range.start));
+        let hash = (sum.wrapping_mul(HASH_MULTIPLIER) >> 48) as usize;
+        let (partition, range) = &unread[hash % unread.len()];
+
+        let (records, next_offset) = self.read(*partition, range.clone(), count).await?;
+        self.ranges.insert(*partition, next_offset..range.end);
         Ok(records)
     }
 
@@ -225,27 +253,32 @@ impl Extent {
         range: Range<u64>,
         count: usize,
     ) -> Result<(Vec<Record>, u64)> {
-        let reader =
-            self.client.reader(&self.topic).partitions([partition]).give_up_after(LEADER_WAIT);
-        let reader = reader.from(Start::Offset(range.start)).until(End::Offset(range.end));
-        let wanted = usize::try_from(range.end - range.start).unwrap_or(count).min(count);
-        let reader = reader.buffer_bytes(1).fetch_bytes(wanted.clamp(1, 1 << 10) << 10);
-        let mut reader = reader.open().await?;
+        let wanted_count = usize::try_from(range.end - range.start).unwrap_or(count).min(count);
+        let builder = self
+            .client
+            .reader(&self.topic)
+            .partitions([partition])
+            .give_up_after(LEADER_WAIT)
+            .from(Start::Offset(range.start))
+            .until(End::Offset(range.end))
+            .buffer_bytes(1)
+            .fetch_bytes(wanted_count.clamp(1, FETCH_RECORDS_MAX) * FETCH_BYTES_PER_RECORD);
+        let mut reader = builder.open().await?;
         framework::check_topic(&self.client, &self.topic, self.id).await?;
 
         let mut records = Vec::new();
         let mut bytes = 0;
         while let Some(record) = reader.next().await {
             let record = match record {
-                // The reader has logged and counted them.
+                // The reader has logged and counted the records that it skips.
                 Err(Error::Undecodable(_)) => continue,
                 record => record?,
             };
             bytes += size(&record);
-            let next = record.offset + 1;
+            let next_offset = record.offset + 1;
             records.push(record);
             if records.len() >= count || bytes >= READ_BYTES_MAX {
-                return Ok((records, next));
+                return Ok((records, next_offset));
             }
         }
         Ok((records, range.end))
@@ -254,12 +287,16 @@ impl Extent {
 
 /// The memory of a record, in bytes.
 pub fn size(record: &Record) -> usize {
-    let headers = record
+    let key_bytes = record.key.as_ref().map_or(0, Bytes::len);
+    let value_bytes = record.value.as_ref().map_or(0, Bytes::len);
+    let header_bytes: usize = record
         .headers
         .iter()
-        .map(|it| size_of_val(it) + it.key().len() + it.value().map_or(0, |it| it.len()));
-    size_of::<Record>()
-        + record.key.iter().chain(&record.value).map(|it| it.len()).chain(headers).sum::<usize>()
+        .map(|header| {
+            size_of_val(header) + header.key().len() + header.value().map_or(0, Bytes::len)
+        })
+        .sum();
+    size_of::<Record>() + key_bytes + value_bytes + header_bytes
 }
 
 #[cfg(test)]

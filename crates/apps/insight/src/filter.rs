@@ -15,6 +15,22 @@ pub const TERMS_MAX: usize = 16;
 const TERM_BYTES_MAX: usize = 1_024;
 
 const QUOTES: [char; 2] = ['"', '\''];
+/// Without quotes, these words are more likely meant to join conditions than to be in a value.
+const CONNECTIVES: [&str; 4] = ["and", "or", "&&", "||"];
+
+/// The kind of value that a text in a record stands for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TextKind {
+    String,
+    /// Any other JSON value, such as a number.
+    Literal,
+}
+
+impl TextKind {
+    pub fn of(value: Json<'_>) -> Self {
+        if value.is_string() { Self::String } else { Self::Literal }
+    }
+}
 
 /// A record with its decoded parts.
 pub struct Content<'r> {
@@ -39,28 +55,31 @@ impl<'r> Content<'r> {
     /// The value, if it is JSON or was decoded by a schema.
     pub fn json(&self) -> Option<Json<'_>> {
         let value = self.value.as_ref()?;
-        matches!(value.form, Form::Json | Form::Schema { .. }).then(|| Json::new(&value.text))
+        match value.form {
+            Form::Json | Form::Schema { .. } => Some(Json::new(&value.text)),
+            Form::Text | Form::Hex => None,
+        }
     }
 
     /// Visits the texts at `key`, `type`, `header.NAME`, or the path of a field, which may start with
-    /// `value.`. The flag is set for a string.
-    pub fn at(&self, path: &str, visit: &mut dyn FnMut(&str, bool)) {
+    /// `value.`.
+    pub fn at(&self, path: &str, visit: &mut dyn FnMut(&str, TextKind)) {
         if let Some(name) = path.strip_prefix("header.") {
-            let named = self.record.headers.iter().filter(|header| header.key() == name);
-            for value in named.filter_map(|it| it.value()) {
-                visit(&String::from_utf8_lossy(value), true);
+            let headers = self.record.headers.iter().filter(|header| header.key() == name);
+            for value in headers.filter_map(|it| it.value()) {
+                visit(&String::from_utf8_lossy(value), TextKind::String);
             }
         } else if path == "key" {
             if let Some(key) = &self.key {
-                visit(&Json::new(&key.text).text(), true);
+                visit(&Json::new(&key.text).text(), TextKind::String);
             }
         } else if path == "type"
             && let Some(envelope) = self.envelope()
         {
-            visit(&envelope.event_type, true);
+            visit(&envelope.event_type, TextKind::String);
         } else if let Some(json) = self.json() {
             let path = path.strip_prefix("value.").unwrap_or(path);
-            json.at(path, &mut |found| visit(&found.text(), found.is_string()));
+            json.at(path, &mut |field| visit(&field.text(), TextKind::of(field)));
         }
     }
 
@@ -69,12 +88,15 @@ impl<'r> Content<'r> {
         let mut has_type = types.is_empty();
         self.at("type", &mut |found, _| has_type |= types.iter().any(|it| it == found));
 
-        let is_tenant = |wanted| {
-            record.header_text("ce_tenant") == Some(wanted)
-                || self.envelope().is_some_and(|it| it.tenant.as_deref() == Some(wanted))
-        };
-        let first = record.header_text(REDRIVE_ORIGIN).map(origin_topic);
-        has_type && tenant.is_none_or(is_tenant) && first != Some(&*record.topic)
+        // The original of such a copy is in the same topic, and matches already.
+        let is_redriven_copy =
+            record.header_text(REDRIVE_ORIGIN).map(origin_topic) == Some(&*record.topic);
+        has_type && tenant.is_none_or(|tenant| self.has_tenant(tenant)) && !is_redriven_copy
+    }
+
+    fn has_tenant(&self, tenant: &str) -> bool {
+        self.record.header_text("ce_tenant") == Some(tenant)
+            || self.envelope().is_some_and(|envelope| envelope.tenant.as_deref() == Some(tenant))
     }
 
     /// `wanted` is in lower case.
@@ -84,7 +106,10 @@ impl<'r> Content<'r> {
         let mut is_found = self.key.iter().chain(&self.value).any(|it| has(&it.text))
             || headers.any(|value| has(&String::from_utf8_lossy(value)));
         // Some libraries write every character outside ASCII as an escape.
-        if let Some(json) = self.json().filter(|it| !is_found && it.text().contains('\\')) {
+        if !is_found
+            && let Some(json) = self.json()
+            && json.text().contains('\\')
+        {
             json.scalars(DEPTH_MAX, &mut |name, value| is_found |= has(name) || has(&value.text()));
         }
         is_found
@@ -132,15 +157,11 @@ impl Filter {
 
     /// Why [`Self::matches`] cannot judge a record: it needs a value that could not be decoded.
     pub fn obstacle<'c>(&self, content: &'c Content<'_>) -> Option<&'c str> {
-        let needs_value = |term: &Term| match term {
-            Term::Text(_) => true,
-            Term::Event { .. } => false,
-            Term::Condition { path, .. } => {
-                path != "key" && path != "type" && !path.starts_with("header.")
-            }
-        };
-        let why = content.value.as_ref()?.schema_error.as_deref();
-        why.filter(|_| content.json().is_none() && self.0.iter().any(needs_value))
+        let why = content.value.as_ref()?.schema_error.as_deref()?;
+        if content.json().is_some() || !self.0.iter().any(Term::needs_value) {
+            return None;
+        }
+        Some(why)
     }
 
     /// Like [`Self::matches`], but an obstacle is an error.
@@ -158,9 +179,9 @@ impl Filter {
             Term::Event { tenant, types } => content.is_event(tenant.as_deref(), types),
             Term::Condition { path, order, is_negated, value } => {
                 let mut holds = false;
-                content.at(path, &mut |found, is_string| {
+                content.at(path, &mut |found, kind| {
                     // The strings `007` and `7` are different ids, but a decimal is often a string.
-                    let is_exact = is_string && order.is_eq();
+                    let is_exact = kind == TextKind::String && order.is_eq();
                     holds |= if is_exact {
                         found == value
                     } else {
@@ -174,8 +195,19 @@ impl Filter {
 }
 
 impl Term {
+    fn needs_value(&self) -> bool {
+        match self {
+            Self::Text(_) => true,
+            Self::Event { .. } => false,
+            Self::Condition { path, .. } => {
+                path != "key" && path != "type" && !path.starts_with("header.")
+            }
+        }
+    }
+
     fn parse(term: &str) -> Result<Self> {
         let is_operator = |it: char| "=!<>".contains(it);
+        // Without an operator, `path` is empty. Without a value, `operator` is empty.
         let (path, rest) = term.split_at(term.find(is_operator).unwrap_or(0));
         let (operator, value) = rest.split_at(rest.find(|it| !is_operator(it)).unwrap_or(0));
         if path.is_empty() || path.contains(QUOTES) || ["", "!"].contains(&operator) {
@@ -196,12 +228,11 @@ impl Term {
 
         let path = path.trim().to_owned();
         let value = value.trim();
-        // Without quotes, these words are more likely meant to join conditions.
-        let mut outside = term.split(QUOTES).step_by(2).flat_map(str::split_whitespace);
-        if let Some(word) = outside.find(|it| {
-            *it != value && ["and", "or", "&&", "||"].contains(&it.to_lowercase().as_str())
-        }) {
-            return Err(invalid(word));
+        let unquoted_words = term.split(QUOTES).step_by(2).flat_map(str::split_whitespace);
+        for word in unquoted_words {
+            if word != value && CONNECTIVES.contains(&word.to_lowercase().as_str()) {
+                return Err(invalid(word));
+            }
         }
         if order.is_ne() && value.contains(',') && value.replace(',', "").parse::<f64>().is_ok() {
             return Err(Error::invalid(format!(
@@ -226,18 +257,23 @@ fn in_quotes(text: &str) -> Option<&str> {
 fn conditions(term: &str) -> Vec<&str> {
     let parts =
         Vec::from_iter(term.split(" and ").flat_map(|it| it.split(" AND ")).take(TERMS_MAX + 1));
-    let is_condition =
-        |it: &&str| it.contains(['=', '<', '>']) && it.matches('"').count().is_multiple_of(2);
-    if parts.iter().all(is_condition) { parts } else { vec![term] }
+    let are_conditions = parts
+        .iter()
+        .all(|part| part.contains(['=', '<', '>']) && part.matches('"').count().is_multiple_of(2));
+    if are_conditions { parts } else { vec![term] }
 }
 
 /// Compares as numbers if `wanted` is one, and as texts otherwise.
 fn compare(found: &str, wanted: &str) -> Option<Ordering> {
-    match (found.parse::<i128>(), wanted.parse::<i128>(), wanted.parse::<f64>()) {
-        (Ok(found), Ok(wanted), _) => Some(found.cmp(&wanted)),
-        (_, _, Ok(wanted)) => found.parse::<f64>().ok()?.partial_cmp(&wanted),
-        _ => Some(found.cmp(wanted)),
+    if let Ok(found) = found.parse::<i128>()
+        && let Ok(wanted) = wanted.parse::<i128>()
+    {
+        return Some(found.cmp(&wanted));
     }
+    if let Ok(wanted) = wanted.parse::<f64>() {
+        return found.parse::<f64>().ok()?.partial_cmp(&wanted);
+    }
+    Some(found.cmp(wanted))
 }
 
 #[cfg(test)]

@@ -17,11 +17,30 @@ pub struct Status {
     pub tasks: Option<u64>,
     /// Whether further tasks may wait in the log, which the queues have not counted yet.
     pub has_more: bool,
-    /// That of the most urgent queue.
+    /// The state of the most urgent queue.
     pub state: State,
 }
 
 impl Status {
+    /// Sums the queues of a flow.
+    fn new(flow: &str, queues: &[&queues::Status]) -> Self {
+        let is_known =
+            !queues.is_empty() && queues.iter().all(|queue| queue.unavailable.is_empty());
+        let tasks = if is_known {
+            // A backlog also counts the records of other actions.
+            Some(queues.iter().map(|queue| queue.total.unsettled - queue.total.backlog).sum())
+        } else {
+            None
+        };
+
+        let has_more = queues
+            .iter()
+            .map(|queue| queue.total)
+            .any(|total| total.backlog > 0 && (total.ready > 0 || total.is_full));
+        let state = queues.iter().map(|queue| queue.state).min().unwrap_or(State::Unknown);
+        Self { flow: flow.to_owned(), tasks, has_more, state }
+    }
+
     /// The number of tasks, for people.
     pub fn tasks(&self, number: fn(u64) -> String) -> Option<String> {
         Some(number(self.tasks?) + if self.has_more { "+" } else { "" })
@@ -30,8 +49,10 @@ impl Status {
 
 /// The flow to which a topic belongs.
 pub fn of_topic(topic: &str) -> Option<&str> {
-    let (name, part) = topic.strip_prefix("flow.")?.split_once('.')?;
-    ["events", "definition"].contains(&part).then_some(name)
+    match topic.strip_prefix("flow.")?.split_once('.')? {
+        (name, "events" | "definition") => Some(name),
+        _ => None,
+    }
 }
 
 /// The flow whose tasks a queue delivers.
@@ -50,7 +71,11 @@ pub fn topic_warning(topic: &str) -> Option<String> {
 
 /// What resetting a queue, or without `reset_to` deleting it, does to its flow, if it has one.
 pub fn queue_warning(topic: &str, queue: &str, reset_to: Option<Start>) -> Option<String> {
-    let flow = of_queue(topic, queue).filter(|_| reset_to != Some(Start::Earliest))?;
+    let flow = of_queue(topic, queue)?;
+    if reset_to == Some(Start::Earliest) {
+        return None;
+    }
+
     let until = if reset_to.is_some() {
         "the queue is reset to `start`"
     } else {
@@ -62,29 +87,20 @@ pub fn queue_warning(topic: &str, queue: &str, reset_to: Option<Start>) -> Optio
 /// All flows that the caller may see, by name.
 pub async fn list(client: &Client, queues: &[queues::Status]) -> Result<Vec<Status>> {
     let names = Flow::names(&Bus::new(client.clone())).await?;
-    let mut by_flow = BTreeMap::new();
-    for it in queues {
-        by_flow.entry(of_queue(&it.topic, &it.queue)).or_insert_with(Vec::new).push(it);
+
+    let mut by_flow: BTreeMap<&str, Vec<&queues::Status>> = BTreeMap::new();
+    for queue in queues {
+        if let Some(flow) = of_queue(&queue.topic, &queue.queue) {
+            by_flow.entry(flow).or_default().push(queue);
+        }
     }
 
-    let tasks = |it: &&queues::Status| {
-        // A backlog also counts the records of other actions.
-        it.unavailable.is_empty().then_some(it.total.unsettled - it.total.backlog)
-    };
-    let status = |flow: &String| {
-        let own = by_flow.get(&Some(flow.as_str()));
-        let state = own.into_iter().flatten().map(|it| it.state).min().unwrap_or(State::Unknown);
-        let mut totals = own.into_iter().flatten().map(|it| it.total);
-        let has_more = totals.any(|it| it.backlog > 0 && (it.ready > 0 || it.is_full));
-        Status {
-            flow: flow.clone(),
-            has_more,
-            tasks: own.and_then(|it| it.iter().map(tasks).sum()),
-            state,
-        }
-    };
-
-    Ok(names.iter().map(status).collect())
+    let mut flows = Vec::new();
+    for name in &names {
+        let flow_queues = by_flow.get(name.as_str()).map(Vec::as_slice).unwrap_or_default();
+        flows.push(Status::new(name, flow_queues));
+    }
+    Ok(flows)
 }
 
 /// The step that a wait is about, unless it is about the whole instance.

@@ -10,17 +10,25 @@ use serde::Serialize;
 use crate::document;
 use crate::text::duration;
 
+/// Number of topics that are described concurrently.
+const DESCRIBES_IN_FLIGHT: usize = 16;
+
 /// Describes a group, including the partitions of its topics in which it has neither an owner nor a
 /// position. A consumer that crashed before it committed there has yet to read all their records.
 pub async fn in_full(admin: &Admin, name: &str) -> Result<GroupDescription> {
     let mut group = admin.describe_group(name).await?;
     let listed: BTreeSet<_> =
         group.partitions.iter().map(|it| (it.topic.clone(), it.partition)).collect();
-    let names: BTreeSet<&str> = listed.iter().map(|(topic, _)| topic.as_str()).collect();
-    let names = futures::stream::iter(names).filter(|name| std::future::ready(!name.is_empty()));
-    let topics: Vec<_> = names.map(|name| admin.describe_topic(name)).buffered(16).collect().await;
-    // The caller may be allowed to see the group, but not its topics.
-    let mut topics: Vec<_> = topics.into_iter().flatten().collect();
+    let names: BTreeSet<&str> =
+        listed.iter().map(|(topic, _)| topic.as_str()).filter(|name| !name.is_empty()).collect();
+
+    let responses: Vec<_> = futures::stream::iter(names)
+        .map(|name| admin.describe_topic(name))
+        .buffered(DESCRIBES_IN_FLIGHT)
+        .collect()
+        .await;
+    // Errors are ignored, because the caller may be allowed to see the group but not its topics.
+    let mut topics: Vec<_> = responses.into_iter().flatten().collect();
 
     let is_listed = |topic: &str, index| listed.contains(&(topic.to_owned(), index));
     topics.retain(|topic| topic.partitions.iter().any(|it| !is_listed(&topic.name, it.index)));
@@ -28,16 +36,21 @@ pub async fn in_full(admin: &Admin, name: &str) -> Result<GroupDescription> {
 
     for topic in topics {
         let missing = topic.partitions.iter().filter(|it| !is_listed(&topic.name, it.index));
-        group.partitions.extend(missing.map(|it| GroupPartition {
-            topic: topic.name.clone(),
-            partition: it.index,
-            owner: None,
-            committed: None,
-            committed_at_ms: None,
-            log_start: it.log_start,
-            end: it.high_watermark,
-            lag: it.high_watermark.zip(it.log_start).map(|(end, start)| end.saturating_sub(start)),
-            lag_ms: None,
+        group.partitions.extend(missing.map(|partition| {
+            GroupPartition {
+                topic: topic.name.clone(),
+                partition: partition.index,
+                owner: None,
+                committed: None,
+                committed_at_ms: None,
+                log_start: partition.log_start,
+                end: partition.high_watermark,
+                lag: partition
+                    .high_watermark
+                    .zip(partition.log_start)
+                    .map(|(end, start)| end.saturating_sub(start)),
+                lag_ms: None,
+            }
         }));
     }
 
@@ -76,13 +89,14 @@ pub fn why(group: &GroupDescription, partition: &GroupPartition) -> Option<Stuck
             "it was revoked from its owner, which has not confirmed the release".to_owned()
         }
         (Some(_), Some(member)) if !member.is_connected => {
-            let left = member.expires_in_ms.map_or_else(|| "-".to_owned(), duration);
-            format!("its owner is not connected; its session expires in {left}")
+            let remaining = member.expires_in_ms.map_or_else(|| "-".to_owned(), duration);
+            format!("its owner is not connected; its session expires in {remaining}")
         }
-        (Some(_), Some(_)) if partition.committed.is_none() => "nothing was acked yet".to_owned(),
-        (Some(_), Some(_)) => match partition.committed_at_ms {
-            Some(at) => format!("last acked {}", document::time(TimestampMs::new(at))),
-            None => "nothing was acked yet".to_owned(),
+        (Some(_), Some(_)) => match (partition.committed, partition.committed_at_ms) {
+            (Some(_), Some(at_ms)) => {
+                format!("last acked {}", document::time(TimestampMs::new(at_ms)))
+            }
+            _ => "nothing was acked yet".to_owned(),
         },
     };
 
@@ -112,22 +126,23 @@ pub async fn positions(
     to: Start,
     mut note: impl FnMut(&str),
 ) -> Result<BTreeMap<u32, u64>> {
-    let found = |to| client.reader(topic).from(to).find_starts();
-    let Start::Offset(offset) = to else { return found(to).await };
+    let find_starts = |to| client.reader(topic).from(to).find_starts();
+    let Start::Offset(offset) = to else { return find_starts(to).await };
 
     // Clamp the offset, because a position beyond the end would skip all records that are written
     // until the partition reaches that position.
-    let firsts = found(Start::Earliest).await?;
-    let mut ends = found(Start::Latest).await?;
+    let log_starts = find_starts(Start::Earliest).await?;
+    let mut ends = find_starts(Start::Latest).await?;
     if ends.values().any(|end| offset > *end) {
-        for (index, high) in leaders::high_watermarks(&client.admin(), topic).await? {
-            ends.entry(index).and_modify(|end| *end = high.max(*end));
+        // The offset may be above an open transaction, where `Latest` stops.
+        for (index, high_watermark) in leaders::high_watermarks(&client.admin(), topic).await? {
+            ends.entry(index).and_modify(|end| *end = high_watermark.max(*end));
         }
     }
 
     let mut positions = BTreeMap::new();
     for (partition, end) in ends {
-        let first = firsts.get(&partition).copied().unwrap_or(end);
+        let first = log_starts.get(&partition).copied().unwrap_or(end);
         let position = offset.clamp(first, end);
         if position != offset {
             note(&format!(

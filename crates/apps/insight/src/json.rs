@@ -32,8 +32,12 @@ impl<'a> Json<'a> {
 
     /// The content of a string, or any other value as it is written.
     pub fn text(self) -> Cow<'a, str> {
-        let content = self.is_string().then(|| serde_json::from_str::<String>(self.0).ok());
-        content.flatten().map_or(Cow::Borrowed(self.0), Cow::Owned)
+        if self.is_string()
+            && let Ok(content) = serde_json::from_str::<String>(self.0)
+        {
+            return Cow::Owned(content);
+        }
+        Cow::Borrowed(self.0)
     }
 
     /// Visits the fields of an object, or the items of an array with their indexes as names.
@@ -56,15 +60,15 @@ impl<'a> Json<'a> {
         }
 
         let Some(depth) = depth.checked_sub(1) else { return };
-        let takes_all = self.is_array() && !path.starts_with(|it: char| it.is_ascii_digit());
+        let visits_every_item =
+            self.is_array() && !path.starts_with(|it: char| it.is_ascii_digit());
         self.members(&mut |name, member| {
-            let below = if path == name {
-                Some("")
-            } else {
-                path.strip_prefix(name).and_then(|it| it.strip_prefix('.'))
-            };
-            if let Some(below) = below.or_else(|| takes_all.then_some(path)) {
-                member.descend(below, depth, visit);
+            if path == name {
+                member.descend("", depth, visit);
+            } else if let Some(rest) = path.strip_prefix(name).and_then(|it| it.strip_prefix('.')) {
+                member.descend(rest, depth, visit);
+            } else if visits_every_item {
+                member.descend(path, depth, visit);
             }
         });
     }

@@ -11,6 +11,8 @@ use quipu_types::schema::SchemaId;
 use crate::content::structured;
 
 pub(crate) const DATA_SCHEMA: &str = "ce_dataschema";
+/// The message indexes that select the first message of a Protobuf schema.
+const FIRST_MESSAGE: &[u8] = &[0];
 
 /// A key or a value that names a schema.
 pub(crate) struct Named<'a> {
@@ -31,25 +33,39 @@ impl<'a> Named<'a> {
     pub(crate) fn value_of(record: &'a Record) -> Option<Self> {
         let named = Self::value(&record.headers, record.value.as_deref()?)?;
         let has_header = header(&record.headers, VALUE_HEADER).is_some();
-        (has_header || !is_document(named.stored)).then_some(named)
+        if !has_header && is_document(named.stored) {
+            return None;
+        }
+        Some(named)
     }
 
     pub(crate) fn value(headers: &'a [RecordHeader], stored: &'a [u8]) -> Option<Self> {
-        let own = header(headers, VALUE_HEADER);
-        let id = text(headers, DATA_SCHEMA).and_then(SchemaId::from_uri).map(SchemaId::get);
-        match id.filter(|id| own.is_none() && !stored.starts_with(&wire::prefix(*id))) {
-            Some(id) => {
-                Some(Self { schema: SchemaKey::Id(id), stored, body: stored, indexes: &[0] })
-            }
-            None => Self::framed(own, stored),
+        let schema_header = header(headers, VALUE_HEADER);
+        let data_schema =
+            text(headers, DATA_SCHEMA).and_then(SchemaId::from_uri).map(SchemaId::get);
+        if schema_header.is_none()
+            && let Some(id) = data_schema
+            && !stored.starts_with(&wire::prefix(id))
+        {
+            let schema = SchemaKey::Id(id);
+            return Some(Self { schema, stored, body: stored, indexes: FIRST_MESSAGE });
         }
+        Self::framed(schema_header, stored)
     }
 
+    /// Reads Confluent's prefix from the header, or else from the start of the stored bytes.
     fn framed(header: Option<&'a [u8]>, stored: &'a [u8]) -> Option<Self> {
         let (schema, rest) = wire::split(header.unwrap_or(stored)).ok()?;
-        let (indexes, body) = if header.is_some() { (rest, stored) } else { (&[][..], rest) };
         // Small binary numbers start with five zeros, and no schema has that id.
-        (schema != SchemaKey::Id(0)).then_some(Self { schema, stored, body, indexes })
+        if schema == SchemaKey::Id(0) {
+            return None;
+        }
+
+        if header.is_some() {
+            Some(Self { schema, stored, body: stored, indexes: rest })
+        } else {
+            Some(Self { schema, stored, body: rest, indexes: &[] })
+        }
     }
 
     /// The bytes as the schema expects them.
@@ -61,8 +77,8 @@ impl<'a> Named<'a> {
     }
 }
 
-/// Whether the bytes are a JSON object or array without leading white space, which is how many
-/// Protobuf values start.
+/// Whether the bytes are a JSON object or array. Leading white space is not allowed, because many
+/// Protobuf values start with the byte of a line break.
 pub(crate) fn is_document(bytes: &[u8]) -> bool {
     matches!(bytes, [b'{' | b'[', ..]) && structured(bytes).is_some()
 }

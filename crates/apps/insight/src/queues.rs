@@ -30,7 +30,7 @@ pub struct Status {
     pub queue_id: String,
     pub settings: BTreeMap<String, String>,
     pub state: State,
-    /// Of the partitions that were reported.
+    /// The sum of the partitions that were reported.
     #[serde(flatten)]
     pub total: Figures,
     pub partitions: Vec<Partition>,
@@ -117,7 +117,7 @@ pub async fn declared(queues: &Queues, topic: Option<&str>) -> Result<Vec<Queue>
     queues.list(topic, None).await
 }
 
-/// One queue, with its oldest entries. For an alias, that of the topic that is written.
+/// One queue, with its oldest entries. An alias stands for the topic that it writes to.
 pub async fn get(queues: &Queues, topic: &str, name: &str) -> Result<Status> {
     let described = queues.describe(Some(topic), Some(name)).await?.pop();
     Ok(described.expect("describing a missing queue is an error").into())
@@ -125,10 +125,10 @@ pub async fn get(queues: &Queues, topic: &str, name: &str) -> Result<Status> {
 
 /// Whether a record of this type is meant for the queue.
 pub fn delivers(queue: &Queue, record: &Record, event_type: Option<&str>) -> bool {
-    let has_type = |it: QueueSettings| it.delivers(event_type.map(str::as_bytes));
     *record.topic == *queue.topic
         && record.header(REDRIVE_GROUP).flatten().is_none_or(|it| it == queue.name.as_bytes())
-        && QueueSettings::parse(&queue.settings).is_ok_and(has_type)
+        && QueueSettings::parse(&queue.settings)
+            .is_ok_and(|settings| settings.delivers(event_type.map(str::as_bytes)))
 }
 
 /// Each setting with its value, for people.
@@ -140,12 +140,6 @@ pub fn shown_settings(settings: &BTreeMap<String, String>) -> impl Iterator<Item
 impl From<QueueDescription> for Status {
     fn from(QueueDescription { queue, partitions, unavailable }: QueueDescription) -> Self {
         let total = Figures::of(&partitions);
-        let partition = |it: QueuePartition| Partition {
-            partition: it.partition,
-            cursor: it.cursor,
-            figures: Figures::of(std::slice::from_ref(&it)),
-            oldest: it.oldest.into_iter().map(Entry::from).collect(),
-        };
         Self {
             queue: queue.name,
             topic: queue.topic,
@@ -153,8 +147,19 @@ impl From<QueueDescription> for Status {
             settings: queue.settings,
             state: if unavailable.is_empty() { total.state() } else { State::Unknown },
             total,
-            partitions: partitions.into_iter().map(partition).collect(),
+            partitions: partitions.into_iter().map(Partition::from).collect(),
             unavailable,
+        }
+    }
+}
+
+impl From<QueuePartition> for Partition {
+    fn from(partition: QueuePartition) -> Self {
+        Self {
+            partition: partition.partition,
+            cursor: partition.cursor,
+            figures: Figures::of(std::slice::from_ref(&partition)),
+            oldest: partition.oldest.into_iter().map(Entry::from).collect(),
         }
     }
 }
@@ -162,8 +167,10 @@ impl From<QueueDescription> for Status {
 impl From<QueueEntry> for Entry {
     fn from(entry: QueueEntry) -> Self {
         let QueueEntry { offset, state, visible_at_ms, deliveries, is_exhausted, holder } = entry;
-        let is_timed = !["ready", "blocked"].contains(&state.as_str());
-        let until = is_timed.then(|| document::time(TimestampMs::new(visible_at_ms)));
+        let until = match state.as_str() {
+            "ready" | "blocked" => None,
+            _ => Some(document::time(TimestampMs::new(visible_at_ms))),
+        };
         Self { offset, state, until, deliveries, is_exhausted, holder }
     }
 }
@@ -209,14 +216,20 @@ impl Figures {
     }
 
     fn state(&self) -> State {
-        match self.ready {
-            _ if self.is_full => State::Full,
-            1.. if !self.has_receiver() => State::NoReceiver,
-            _ if self.unstored > 0 => State::Stuck,
-            1.. if self.oldest_ready_ms >= STUCK_AFTER_MS => State::Behind,
-            _ if self.awaits_transaction => State::AwaitsTransaction,
-            _ if self.unsettled > 0 => State::KeepingUp,
-            _ => State::Empty,
+        if self.is_full {
+            State::Full
+        } else if self.ready > 0 && !self.has_receiver() {
+            State::NoReceiver
+        } else if self.unstored > 0 {
+            State::Stuck
+        } else if self.ready > 0 && self.oldest_ready_ms >= STUCK_AFTER_MS {
+            State::Behind
+        } else if self.awaits_transaction {
+            State::AwaitsTransaction
+        } else if self.unsettled > 0 {
+            State::KeepingUp
+        } else {
+            State::Empty
         }
     }
 }
@@ -255,10 +268,12 @@ impl Status {
             "in the log, behind the ready records"
         };
 
-        let ready = match total.idle_ms {
-            _ if total.has_receiver() => "waiting for a free receiver".to_owned(),
-            Some(ms) => format!("no receiver has requested records for {}", duration(ms)),
-            None => "no receiver has requested records".to_owned(),
+        let ready = if total.has_receiver() {
+            "waiting for a free receiver".to_owned()
+        } else if let Some(idle_ms) = total.idle_ms {
+            format!("no receiver has requested records for {}", duration(idle_ms))
+        } else {
+            "no receiver has requested records".to_owned()
         };
 
         let retrying = match total.unstored {
@@ -269,6 +284,7 @@ impl Status {
             ),
         };
 
+        // In the order of `Figures::COLUMNS`.
         let reasons = [
             backlog,
             &format!("{ready}; the oldest has waited {}", duration(total.oldest_ready_ms)),
@@ -277,21 +293,29 @@ impl Status {
             &retrying,
             "behind an earlier record with the same key",
         ];
-        let all = Figures::COLUMNS.into_iter().zip(total.counts()).zip(reasons.map(str::to_owned));
-        all.map(|((state, count), why)| (state, count, why)).filter(|it| it.1 > 0)
+        Figures::COLUMNS
+            .into_iter()
+            .zip(total.counts())
+            .zip(reasons.map(str::to_owned))
+            .map(|((state, count), why)| (state, count, why))
+            .filter(|(_, count, _)| *count > 0)
     }
 
     /// A few of the oldest entries, each with its partition. Those with most deliveries are first.
     pub fn oldest(&self) -> Vec<(u32, &Entry)> {
-        let ranked = self.partitions.iter().flat_map(|it| {
-            it.oldest.iter().enumerate().map(|(rank, entry)| (rank, (it.partition, entry)))
-        });
-        let mut ranked = Vec::from_iter(ranked);
-        ranked.sort_by_key(|(rank, (_, entry))| (std::cmp::Reverse(entry.deliveries), *rank));
-        ranked.into_iter().take(OLDEST_MAX).map(|it| it.1).collect()
+        let mut entries = Vec::new();
+        for partition in &self.partitions {
+            for (rank, entry) in partition.oldest.iter().enumerate() {
+                entries.push((rank, partition.partition, entry));
+            }
+        }
+
+        entries.sort_by_key(|(rank, _, entry)| (std::cmp::Reverse(entry.deliveries), *rank));
+        entries.truncate(OLDEST_MAX);
+        entries.into_iter().map(|(_, partition, entry)| (partition, entry)).collect()
     }
 
-    /// `note` is that of [`positions`].
+    /// What a reset to `to` would do in each partition. `note` is passed to [`positions`].
     pub async fn preview_reset(
         &self,
         client: &Client,
@@ -303,11 +327,14 @@ impl Status {
         let ends = leaders::high_watermarks(&client.admin(), &self.topic).await?;
         let starts = positions(client, &self.topic, to, note).await?;
 
-        let before = |index| self.partitions.iter().find(|it| it.partition == index);
         let moves = starts.into_iter().map(|(partition, start)| Move {
             partition,
             start,
-            unsettled_before: before(partition).map(|it| it.figures.unsettled),
+            unsettled_before: self
+                .partitions
+                .iter()
+                .find(|it| it.partition == partition)
+                .map(|it| it.figures.unsettled),
             unsettled_after: ends.get(&partition).map_or(0, |end| end.saturating_sub(start)),
         });
         Ok(moves.collect())
@@ -315,9 +342,11 @@ impl Status {
 
     /// A sentence about the partitions that the figures lack.
     pub fn gap(&self) -> Option<String> {
+        if self.unavailable.is_empty() {
+            return None;
+        }
         let partitions = named("partition", &self.unavailable);
-        (!self.unavailable.is_empty())
-            .then(|| format!("no leader has reported {partitions}, so the figures are incomplete"))
+        Some(format!("no leader has reported {partitions}, so the figures are incomplete"))
     }
 
     /// Such as `12 unsettled records`.

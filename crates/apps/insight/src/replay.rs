@@ -15,6 +15,8 @@ use crate::scan::STEP_TIME;
 pub const HEADER: &str = "quipu-replay";
 /// Maximum number of copies in a step.
 const STEP_RECORDS: usize = 500;
+/// With a filter, a read takes this many more records than are wanted, because some will not match.
+const READ_AHEAD_RECORDS: usize = 4 * STEP_RECORDS;
 
 /// A replay in progress.
 #[derive(Clone)]
@@ -54,46 +56,49 @@ impl Replay {
 
     /// Passes over the next records, and returns how many of them would be copied.
     pub async fn count(&mut self) -> Result<u64> {
-        let begun = Instant::now();
+        let started_at = Instant::now();
         let mut count = 0;
-        while !self.extent.is_empty() && begun.elapsed() < STEP_TIME {
-            count += self.matches(usize::MAX, begun).await?.len() as u64;
+        while !self.extent.is_empty() && started_at.elapsed() < STEP_TIME {
+            count += self.take_matches(usize::MAX, started_at).await?.len() as u64;
         }
         Ok(count)
     }
 
     /// Copies the next records, and returns their number once they are stored.
     pub async fn copy(&mut self, producer: &Producer) -> Result<u64> {
-        let begun = Instant::now();
+        let started_at = Instant::now();
         let mut deliveries = Vec::new();
         while !self.extent.is_empty()
             && deliveries.len() < STEP_RECORDS
-            && begun.elapsed() < STEP_TIME
+            && started_at.elapsed() < STEP_TIME
         {
-            for record in self.matches(STEP_RECORDS - deliveries.len(), begun).await? {
+            for record in self.take_matches(STEP_RECORDS - deliveries.len(), started_at).await? {
                 deliveries.push(producer.enqueue(self.copy_of(record)).await?);
             }
         }
         Ok(futures::future::try_join_all(deliveries).await?.len() as u64)
     }
 
-    async fn matches(&mut self, count: usize, begun: Instant) -> Result<Vec<Record>> {
+    async fn take_matches(&mut self, count: usize, started_at: Instant) -> Result<Vec<Record>> {
         if self.filter.is_empty() {
             return self.extent.take(count).await;
         }
 
-        let records = self.extent.take(count.saturating_add(4 * STEP_RECORDS)).await?;
+        let records = self.extent.take(count.saturating_add(READ_AHEAD_RECORDS)).await?;
         let schemas = self.decoder.resolve(&records).await;
 
         let mut matches = Vec::new();
         for record in records {
             let partition = record.partition;
-            let next = record.offset + 1;
+            let next_offset = record.offset + 1;
             if self.filter.selects(&Content::new(&record, &schemas))? {
                 matches.push(record);
             }
-            if matches.len() == count || begun.elapsed() >= 2 * STEP_TIME {
-                self.extent.ranges.entry(partition).and_modify(|range| range.start = next);
+            if matches.len() == count || started_at.elapsed() >= 2 * STEP_TIME {
+                // Return the records that were not examined to the extent.
+                if let Some(range) = self.extent.ranges.get_mut(&partition) {
+                    range.start = next_offset;
+                }
                 break;
             }
             tokio::task::coop::consume_budget().await;
@@ -107,7 +112,8 @@ impl Replay {
         let origin = origin(&topic, partition, offset);
         headers.retain(|header| ![HEADER, REVISION_HEADER, DELETED_HEADER].contains(&header.key()));
         // Records without a key keep their order only if they stay together.
-        let partition = key.is_none().then(|| partition % self.target.partitions());
+        let partition =
+            if key.is_none() { Some(partition % self.target.partitions()) } else { None };
         let topic = self.target.name.clone();
         NewRecord { topic, partition, key, value, headers, timestamp: None }.header(HEADER, origin)
     }

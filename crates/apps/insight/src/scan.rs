@@ -30,16 +30,22 @@ pub struct Step<R> {
 /// What a step has read of one partition.
 struct Tail<R> {
     /// The lowest offset that was read, and the time of its record.
-    low: u64,
+    low_offset: u64,
     low_time: Option<TimestampMs>,
     /// The matches that are not returned yet, newest last.
-    matches: Vec<(u64, TimestampMs, R)>,
+    matches: Vec<Match<R>>,
+}
+
+struct Match<R> {
+    offset: u64,
+    time: TimestampMs,
+    row: R,
 }
 
 impl<R> Tail<R> {
     /// The latest time that the next match can have, if times follow offsets. `None` if unknown.
     fn time(&self) -> Option<TimestampMs> {
-        self.matches.last().map(|(_, time, _)| *time).or(self.low_time)
+        self.matches.last().map(|newest| newest.time).or(self.low_time)
     }
 }
 
@@ -52,71 +58,80 @@ pub async fn newest<R>(
     count: usize,
     row: impl Fn(&Content<'_>) -> R,
 ) -> Result<Step<R>> {
-    let tail = |(index, low)| (index, Tail { low, low_time: None, matches: Vec::new() });
-    let mut tails: BTreeMap<u32, Tail<R>> = extent.ends().offsets.into_iter().map(tail).collect();
-    let window_bytes = (STEP_BYTES / 2 / tails.len().max(1)).min(READ_BYTES_MAX / 4);
+    let mut tails: BTreeMap<u32, Tail<R>> = BTreeMap::new();
+    for (index, range) in &extent.ranges {
+        tails.insert(*index, Tail { low_offset: range.end, low_time: None, matches: Vec::new() });
+    }
+    let window_bytes_max = (STEP_BYTES / 2 / tails.len().max(1)).min(READ_BYTES_MAX / 4);
 
-    let begun = Instant::now();
-    let mut bytes = 0;
-    let mut window = count as u64;
+    let started_at = Instant::now();
+    let mut total_bytes = 0;
+    let mut window_offsets = count as u64;
     let mut step = Step { rows: Vec::new(), reached: None, has_undecoded: false };
 
     while step.rows.len() < count {
-        let open = tails
+        // A partition whose time is unknown comes first, and then the partition that can have the
+        // newest match.
+        let next_partition = tails
             .iter_mut()
-            .filter(|(index, it)| !it.matches.is_empty() || it.low > extent.ranges[index].start);
-        let Some((index, tail)) = open.max_by_key(|(_, it)| (it.time().is_none(), it.time()))
-        else {
-            break;
-        };
+            .filter(|(index, tail)| {
+                !tail.matches.is_empty() || tail.low_offset > extent.ranges[index].start
+            })
+            .max_by_key(|(_, tail)| (tail.time().is_none(), tail.time()));
+        let Some((index, tail)) = next_partition else { break };
 
         step.reached = tail.time();
-        if let Some((_, _, row)) = tail.matches.pop() {
-            step.rows.push(row);
+        if let Some(newest) = tail.matches.pop() {
+            step.rows.push(newest.row);
             continue;
         }
-        if tail.low_time.is_some() && (bytes >= STEP_BYTES || begun.elapsed() >= STEP_TIME) {
+        if tail.low_time.is_some()
+            && (total_bytes >= STEP_BYTES || started_at.elapsed() >= STEP_TIME)
+        {
             break;
         }
 
-        let range = tail.low.saturating_sub(window).max(extent.ranges[index].start)..tail.low;
-        let (records, next) = extent.read(*index, range.clone(), usize::MAX).await?;
-        let read: usize = records.iter().map(size).sum();
-        bytes += read;
-        if next < range.end {
+        let start = tail.low_offset.saturating_sub(window_offsets).max(extent.ranges[index].start);
+        let range = start..tail.low_offset;
+        let (records, next_offset) = extent.read(*index, range.clone(), usize::MAX).await?;
+        let read_bytes: usize = records.iter().map(size).sum();
+        total_bytes += read_bytes;
+        if next_offset < range.end {
             // The newest records of the window did not fit. A window of one offset always fits.
-            window = (records.len() as u64 / 4).max(1);
+            window_offsets = (records.len() as u64 / 4).max(1);
             continue;
         }
 
         let schemas = decoder.resolve(&records).await;
-        let wanted = count - step.rows.len();
-        tail.low = range.start;
+        let wanted_count = count - step.rows.len();
+        tail.low_offset = range.start;
         for record in records.iter().rev() {
             let content = Content::new(record, &schemas);
             tail.low_time = Some(record.timestamp);
             step.has_undecoded |= filter.obstacle(&content).is_some();
             if filter.matches(&content) {
-                tail.matches.insert(0, (record.offset, record.timestamp, row(&content)));
+                let oldest =
+                    Match { offset: record.offset, time: record.timestamp, row: row(&content) };
+                tail.matches.insert(0, oldest);
             }
             // A small record may take long to decode.
-            if tail.matches.len() == wanted || begun.elapsed() >= 2 * STEP_TIME {
-                tail.low = record.offset;
+            if tail.matches.len() == wanted_count || started_at.elapsed() >= 2 * STEP_TIME {
+                tail.low_offset = record.offset;
                 break;
             }
             tokio::task::coop::consume_budget().await;
         }
 
-        if read > window_bytes {
-            window = window.div_ceil(2);
-        } else if tail.matches.len() < wanted && range.end - range.start == window {
+        if read_bytes > window_bytes_max {
+            window_offsets = window_offsets.div_ceil(2);
+        } else if tail.matches.len() < wanted_count && range.end - range.start == window_offsets {
             // Matches are rare, or compaction has left a gap.
-            window = window.saturating_mul(2);
+            window_offsets = window_offsets.saturating_mul(2);
         }
     }
 
     for (range, tail) in extent.ranges.values_mut().zip(tails.values()) {
-        range.end = tail.matches.last().map_or(tail.low, |(offset, ..)| offset + 1);
+        range.end = tail.matches.last().map_or(tail.low_offset, |newest| newest.offset + 1);
     }
     Ok(step)
 }

@@ -58,6 +58,12 @@ struct Kind {
     names_schema: bool,
 }
 
+/// The subjects in which a topic's settings allow the schema of a value to be.
+struct AllowedSubjects {
+    of_type: Option<String>,
+    of_topic: Option<String>,
+}
+
 pub(crate) struct Subjects {
     client: Client,
     choices: Cache<Kind, Choice>,
@@ -92,8 +98,8 @@ impl Subjects {
             return Ok(choice);
         }
 
-        let earlier = self.choices.last_known(&kind).filter(|it| !it.is_unconfirmed);
-        let wait = if earlier.is_some() { OPTIONAL_WAIT } else { wait };
+        let earlier_choice = self.choices.last_known(&kind).filter(|it| !it.is_unconfirmed);
+        let wait = if earlier_choice.is_some() { OPTIONAL_WAIT } else { wait };
         let lookup = Box::pin(self.look_up(&kind, is_validated));
         let choice = if is_validated && !names_schema {
             lookup.await?
@@ -101,17 +107,17 @@ impl Subjects {
             choice
         } else {
             let unconfirmed = Choice { is_unconfirmed: true, ..Choice::default() };
-            earlier.unwrap_or(unconfirmed)
+            earlier_choice.unwrap_or(unconfirmed)
         };
 
-        self.choices.insert(kind, choice.clone(), 0);
+        self.choices.insert_small(kind, choice.clone());
         Ok(choice)
     }
 
     /// Fails only if the cluster is unavailable.
     async fn look_up(&self, kind: &Kind, is_validated: bool) -> Result<Choice, Error> {
-        let key = self.visible(&format!("{}-key", kind.topic)).await?;
-        let value = match self.of_value(kind, is_validated).await {
+        let key = self.visible_schema(&format!("{}-key", kind.topic)).await?;
+        let value = match self.value_schema(kind, is_validated).await {
             Err(EncodeError::Cluster(error)) if error.is_unavailable() => return Err(error),
             Err(_) if !is_validated => None,
             value => value.transpose(),
@@ -119,25 +125,30 @@ impl Subjects {
         Ok(Choice { key, value, is_validated, is_unconfirmed: false })
     }
 
-    async fn of_value(&self, kind: &Kind, is_validated: bool) -> Result<Option<u32>, EncodeError> {
+    async fn value_schema(
+        &self,
+        kind: &Kind,
+        is_validated: bool,
+    ) -> Result<Option<u32>, EncodeError> {
         if kind.names_schema {
             return Ok(None);
         }
-        let (of_type, own) = self.allowed(kind).await?;
+        let AllowedSubjects { of_type, of_topic } = self.allowed_subjects(kind).await?;
         if !is_validated {
             // A type's subject alone does not show that the topic's readers expect a schema.
-            let Some(own) = own else { return Ok(None) };
-            return Ok(match (self.visible(&own).await?, of_type) {
-                (Some(id), Some(of_type)) => self.visible(&of_type).await?.or(Some(id)),
-                (id, _) => id,
-            });
+            let Some(of_topic) = of_topic else { return Ok(None) };
+            let Some(topic_schema) = self.visible_schema(&of_topic).await? else { return Ok(None) };
+            let Some(of_type) = of_type else { return Ok(Some(topic_schema)) };
+            let type_schema = self.visible_schema(&of_type).await?;
+            return Ok(Some(type_schema.unwrap_or(topic_schema)));
         }
 
-        let subjects = Vec::from_iter(of_type.into_iter().chain(own));
+        let subjects = Vec::from_iter(of_type.into_iter().chain(of_topic));
         for subject in &subjects {
-            if let Some(id) = self.visible(subject).await? {
+            if let Some(id) = self.visible_schema(subject).await? {
                 return Ok(Some(id));
             }
+            // The subject is missing or hidden. The error of a read shows which.
             match self.client.schemas().version(subject, VersionAt::Latest).await {
                 Err(error) if error.code() == Some(ErrorCode::UnknownSubject) => {}
                 latest => return Ok(Some(latest?.schema.id)),
@@ -146,8 +157,7 @@ impl Subjects {
         Err(EncodeError::NoSchema { topic: kind.topic.clone(), subjects: subjects.join(" or ") })
     }
 
-    /// The subject of the event type and that of the topic, as far as the topic's settings allow them.
-    async fn allowed(&self, kind: &Kind) -> Result<(Option<String>, Option<String>), EncodeError> {
+    async fn allowed_subjects(&self, kind: &Kind) -> Result<AllowedSubjects, EncodeError> {
         let topic = &kind.topic;
         let event_type = kind.event_type.as_deref();
         let config = match self.client.admin().describe_topic(topic).await {
@@ -159,28 +169,34 @@ impl Subjects {
             let entry = config.iter().find(|entry| entry.key == key && !entry.value.is_empty());
             entry.map(|entry| entry.value.clone())
         };
-        let own = setting("schema-subject");
-        let listed = setting("event-types");
-        let has_types = own.is_none() || listed.is_some();
+        let configured_subject = setting("schema-subject");
+        let type_subject = event_type.map(|name| subject_of(name, kind.version));
 
-        if let Some(listed) = &listed
-            && event_type
-                .map_or_else(|| own.is_none(), |name| listed.split(',').all(|it| it != name))
-        {
-            return Err(EncodeError::EventType { topic: topic.clone(), listed: listed.clone() });
+        if let Some(listed) = setting("event-types") {
+            let is_accepted = match event_type {
+                Some(name) => listed.split(',').any(|listed_name| listed_name == name),
+                None => configured_subject.is_some(),
+            };
+            if !is_accepted {
+                return Err(EncodeError::EventType { topic: topic.clone(), listed });
+            }
+            Ok(AllowedSubjects { of_type: type_subject, of_topic: configured_subject })
+        } else if configured_subject.is_some() {
+            Ok(AllowedSubjects { of_type: None, of_topic: configured_subject })
+        } else {
+            Ok(AllowedSubjects { of_type: type_subject, of_topic: Some(format!("{topic}-value")) })
         }
-
-        let of_type = event_type.filter(|_| has_types).map(|it| subject_of(it, kind.version));
-        Ok((of_type, own.or_else(|| listed.is_none().then(|| format!("{topic}-value")))))
     }
 
     /// The latest schema of a subject, if the caller may see it. Unlike a read of the subject, a list
     /// leaves no denial in the audit log.
-    async fn visible(&self, subject: &str) -> Result<Option<u32>, Error> {
-        let listed = match self.client.schemas().subjects(subject).await {
+    async fn visible_schema(&self, subject: &str) -> Result<Option<u32>, Error> {
+        let subjects = match self.client.schemas().subjects(subject).await {
+            Ok(subjects) => subjects,
             Err(error) if error.is_unavailable() => return Err(error),
-            listed => listed.unwrap_or_default(),
+            // The request was rejected, so the caller cannot see the subject.
+            Err(_) => return Ok(None),
         };
-        Ok(listed.iter().find(|it| it.latest.subject == subject).map(|it| it.latest.id))
+        Ok(subjects.iter().find(|it| it.latest.subject == subject).map(|it| it.latest.id))
     }
 }

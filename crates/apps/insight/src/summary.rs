@@ -124,43 +124,57 @@ impl Summary {
         let mut topics = Vec::new();
         for response in responses {
             let ahead_ms = response.series_end_ms.saturating_sub(summary.series_end_ms);
-            let ahead = usize::try_from(ahead_ms / SUMMARY_STEP_MS).unwrap_or(POINTS);
-            topics.extend(response.topics.into_iter().map(|topic| (topic, ahead)));
-            summary.groups.extend(response.groups.into_iter().map(|it| group(it, ahead)));
+            let steps_ahead = usize::try_from(ahead_ms / SUMMARY_STEP_MS).unwrap_or(POINTS);
+            for load in response.topics {
+                topics.push(TopicPart { load, steps_ahead });
+            }
+            for load in response.groups {
+                let (name, figures) = sum_group(load, steps_ahead);
+                summary.groups.insert(name, figures);
+            }
             if let Some((bytes_in, bytes_out)) = response.bytes_in.zip(response.bytes_out) {
                 let zero = Traffic { bytes_in: Some(0.0), bytes_out: Some(0.0), ..<_>::default() };
                 let traffic = summary.traffic.get_or_insert(zero);
                 add(&mut traffic.bytes_in, bytes_in.current);
                 add(&mut traffic.bytes_out, bytes_out.current);
-                add_series(&mut traffic.ins, &bytes_in.series, ahead);
-                add_series(&mut traffic.outs, &bytes_out.series, ahead);
+                add_series(&mut traffic.ins, &bytes_in.series, steps_ahead);
+                add_series(&mut traffic.outs, &bytes_out.series, steps_ahead);
             }
         }
 
         // Each node's list is sorted, so this only merges them.
-        topics.sort_by(|a, b| a.0.name.cmp(&b.0.name));
-        let by_name = topics.chunk_by(|a, b| a.0.name == b.0.name);
-        summary.topics = by_name.map(|parts| (parts[0].0.name.clone(), topic(parts))).collect();
+        topics.sort_by(|a, b| a.load.name.cmp(&b.load.name));
+        summary.topics = topics
+            .chunk_by(|a, b| a.load.name == b.load.name)
+            .map(|parts| (parts[0].load.name.clone(), sum_topic(parts)))
+            .collect();
         summary
     }
 }
 
-fn topic(parts: &[(TopicLoad, usize)]) -> TopicFigures {
+/// What one node reports about a topic.
+struct TopicPart {
+    load: TopicLoad,
+    /// By how many steps the node's series end later than the summary's.
+    steps_ahead: usize,
+}
+
+fn sum_topic(parts: &[TopicPart]) -> TopicFigures {
     let mut sum = TopicFigures { rate: Some(0.0), ..<_>::default() };
-    let mut led = 0;
-    for (part, ahead) in parts {
-        led += part.led_partitions;
-        sum.partitions = sum.partitions.max(part.partitions);
-        sum.records += part.records;
-        sum.bytes += part.bytes;
-        sum.dead_letters = sum.dead_letters.or(part.dead_letters);
-        if let Some(rate) = &part.rate {
+    let mut led_partitions = 0;
+    for TopicPart { load, steps_ahead } in parts {
+        led_partitions += load.led_partitions;
+        sum.partitions = sum.partitions.max(load.partitions);
+        sum.records += load.records;
+        sum.bytes += load.bytes;
+        sum.dead_letters = sum.dead_letters.or(load.dead_letters);
+        if let Some(rate) = &load.rate {
             add(&mut sum.rate, rate.current);
-            add_series(&mut sum.rates, &rate.series, *ahead);
+            add_series(&mut sum.rates, &rate.series, *steps_ahead);
         }
     }
 
-    sum.is_complete = led == sum.partitions;
+    sum.is_complete = led_partitions == sum.partitions;
     if !sum.is_complete {
         sum.rate = None;
         sum.rates.fill(None);
@@ -168,12 +182,14 @@ fn topic(parts: &[(TopicLoad, usize)]) -> TopicFigures {
     sum
 }
 
-fn group(group: GroupLoad, ahead: usize) -> (String, GroupFigures) {
+fn sum_group(group: GroupLoad, steps_ahead: usize) -> (String, GroupFigures) {
     let mut sum = GroupFigures { members: group.members, is_complete: true, ..<_>::default() };
-    add_series(&mut sum.lags, &group.lag_series, ahead);
+    add_series(&mut sum.lags, &group.lag_series, steps_ahead);
     for topic in group.topics {
-        sum.is_complete &= topic.records.is_some();
-        let Some(records) = topic.records else { continue };
+        let Some(records) = topic.records else {
+            sum.is_complete = false;
+            continue;
+        };
         sum.lag += records;
         sum.lag_ms = sum.lag_ms.max(topic.age_ms);
         sum.topics.insert(topic.topic, Lag { records, ms: topic.age_ms });
@@ -183,16 +199,19 @@ fn group(group: GroupLoad, ahead: usize) -> (String, GroupFigures) {
 
 /// A sum with an unknown part is unknown.
 fn add(sum: &mut Option<f64>, part: Option<f32>) {
-    *sum = sum.zip(part.filter(|it| it.is_finite())).map(|(sum, part)| sum + f64::from(part));
+    *sum = match (*sum, part) {
+        (Some(sum), Some(part)) if part.is_finite() => Some(sum + f64::from(part)),
+        _ => None,
+    };
 }
 
-/// Adds the series of a node, which ends `ahead` steps later than the sum.
-fn add_series(sum: &mut Series, part: &[f32], ahead: usize) {
+/// Adds the series of a node, which ends `steps_ahead` steps later than the sum.
+fn add_series(sum: &mut Series, part: &[f32], steps_ahead: usize) {
     if !part.is_empty() {
         sum.resize(POINTS, Some(0.0));
     }
-    for (at, sum) in sum.iter_mut().enumerate() {
-        add(sum, at.checked_sub(ahead).and_then(|at| part.get(at)).copied());
+    for (index, sum) in sum.iter_mut().enumerate() {
+        add(sum, index.checked_sub(steps_ahead).and_then(|index| part.get(index)).copied());
     }
 }
 

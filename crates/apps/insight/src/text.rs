@@ -9,9 +9,10 @@ pub fn counted(count: impl ToString, noun: &str) -> String {
 
 /// The first characters of a text.
 pub fn cut(text: &str, chars: usize) -> String {
-    text.char_indices()
-        .nth(chars)
-        .map_or_else(|| text.to_owned(), |(at, _)| format!("{}…", &text[..at]))
+    match text.char_indices().nth(chars) {
+        Some((end, _)) => format!("{}…", &text[..end]),
+        None => text.to_owned(),
+    }
 }
 
 /// A word of a command, quoted so that a name cannot run a command in the reader's shell.
@@ -34,11 +35,19 @@ pub fn bytes(count: u64) -> String {
 
 /// A duration in its two largest units.
 pub fn duration(ms: u64) -> String {
-    match ms / 1000 {
-        all @ ..60 => format!("{all}.{}s", ms % 1000 / 100),
-        all @ 60..3_600 => format!("{}m{:02}s", all / 60, all % 60),
-        all @ 3_600..86_400 => format!("{}h{:02}m", all / 3_600, all % 3_600 / 60),
-        all => format!("{}d{:02}h", all / 86_400, all % 86_400 / 3_600),
+    let seconds = ms / 1000;
+    let minutes = seconds / 60;
+    let hours = minutes / 60;
+    let days = hours / 24;
+
+    if days > 0 {
+        format!("{days}d{:02}h", hours % 24)
+    } else if hours > 0 {
+        format!("{hours}h{:02}m", minutes % 60)
+    } else if minutes > 0 {
+        format!("{minutes}m{:02}s", seconds % 60)
+    } else {
+        format!("{seconds}.{}s", ms % 1000 / 100)
     }
 }
 

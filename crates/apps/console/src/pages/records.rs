@@ -9,7 +9,7 @@ use maud::{Markup, html};
 use quipu_client::{End, Start, TimestampMs};
 use quipu_gateway::Result;
 use quipu_insight::extent::{Cursor, Extent, PARTITIONS_MAX};
-use quipu_insight::filter::Content;
+use quipu_insight::filter::{Content, TextKind};
 use quipu_insight::scan;
 
 use crate::assets::icon;
@@ -61,7 +61,8 @@ impl Row {
         }
 
         for path in columns {
-            content.at(path, &mut |text, is_string| {
+            content.at(path, &mut |text, kind| {
+                let is_string = kind == TextKind::String;
                 if fields.iter().all(|it| it.0 != *path) {
                     fields.push((path.clone(), shown::cut(text, CELL_CHARS), is_string));
                 }

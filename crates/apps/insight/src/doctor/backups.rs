@@ -9,13 +9,17 @@ pub const OVERDUE_MS: u64 = 26 * 3_600_000;
 
 /// A cluster that never had a backup may not need one, and gets no finding.
 pub(super) fn finding(views: &Views, now_ms: i64) -> Option<Finding> {
-    let last = views.trusted().filter_map(|cluster| cluster.last_backup_ms).max()?;
-    let age = u64::try_from(now_ms.saturating_sub(last)).ok().filter(|age| *age > OVERDUE_MS)?;
+    let last_backup_ms = views.trusted().filter_map(|cluster| cluster.last_backup_ms).max()?;
+    let age_ms = u64::try_from(now_ms.saturating_sub(last_backup_ms)).ok()?;
+    if age_ms <= OVERDUE_MS {
+        return None;
+    }
+
     Some(Finding::predicate(
         Severity::Warning,
         "backup-overdue",
         Place::Cluster,
-        format!("has had no backup for {}", text::duration(age)),
+        format!("has had no backup for {}", text::duration(age_ms)),
         "read the log of the scheduled job, or run it manually to see its error: quipu backup create \
          LOCATION",
     ))

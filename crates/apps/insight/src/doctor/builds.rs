@@ -19,12 +19,11 @@ impl Builds {
         admin: &Admin,
         nodes: impl IntoIterator<Item = &'a NodeDescription>,
     ) -> Self {
-        let ask = async |node: u64| {
-            let asked = tokio::time::timeout(NODE_WAIT, admin.build_digest(NodeId::new(node)));
-            Some((node, asked.await.ok()?.ok()??))
-        };
-        let asked = nodes.into_iter().filter(|node| node.is_alive).map(|node| ask(node.node_id));
-        Self(futures::future::join_all(asked).await.into_iter().flatten().collect())
+        let queries = nodes
+            .into_iter()
+            .filter(|node| node.is_alive)
+            .map(|node| query_digest(admin, node.node_id));
+        Self(futures::future::join_all(queries).await.into_iter().flatten().collect())
     }
 
     pub fn of(&self, node: u64) -> Option<&str> {
@@ -37,12 +36,23 @@ impl Builds {
         for (node, digest) in &self.0 {
             by_digest.entry(digest).or_default().push(*node);
         }
+        if by_digest.len() <= 1 {
+            return None;
+        }
 
-        let builds = by_digest.iter();
-        let builds: Vec<String> = builds
-            .map(|(it, nodes)| format!("{} on {}", short(it), named("node", nodes)))
+        let builds: Vec<String> = by_digest
+            .iter()
+            .map(|(digest, nodes)| format!("{} on {}", short(digest), named("node", nodes)))
             .collect();
-        (builds.len() > 1).then(|| format!("nodes run different builds: {}", builds.join("; ")))
+        Some(format!("nodes run different builds: {}", builds.join("; ")))
+    }
+}
+
+/// The node with its digest, or `None` if it reports no digest in time.
+async fn query_digest(admin: &Admin, node: u64) -> Option<(u64, String)> {
+    match tokio::time::timeout(NODE_WAIT, admin.build_digest(NodeId::new(node))).await {
+        Ok(Ok(Some(digest))) => Some((node, digest)),
+        _ => None,
     }
 }
 

@@ -18,7 +18,7 @@ pub struct Sample {
     /// The consumer groups, by name.
     pub groups: BTreeMap<String, GroupSample>,
     pub queues: Vec<Status>,
-    /// Those that are unfinished.
+    /// The unfinished transactions.
     pub transactions: Vec<Transaction>,
 }
 
@@ -38,8 +38,10 @@ impl Sample {
         let names = match only {
             Some(names) => names.to_vec(),
             None => match admin.list_groups().await {
+                Ok(groups) => groups.into_iter().map(|it| it.group).collect(),
+                // The findings about nodes and shards report the outage.
                 Err(error) if error.is_unavailable() => Vec::new(),
-                listed => listed?.into_iter().map(|it| it.group).collect(),
+                Err(error) => return Err(error),
             },
         };
 
@@ -78,13 +80,13 @@ pub fn findings(first: &Sample, second: &Sample) -> Vec<Finding> {
     findings.extend(second.queues.iter().flat_map(queues::findings));
     findings.extend(second.transactions.iter().filter_map(transactions::finding));
 
-    let has = |kind: &str| findings.iter().any(|it: &Finding| it.kind == kind);
+    let has_kind = |kind: &str| findings.iter().any(|it: &Finding| it.kind == kind);
     // An isolated node responds to the doctor, so only the nodes know which quorums lack it.
-    let lacks_quorums = has("node-isolated") && !has("no-quorum");
-    for (problem, by) in second.views.reported_problems() {
+    let lacks_quorums = has_kind("node-isolated") && !has_kind("no-quorum");
+    for (problem, reporters) in second.views.reported_problems() {
         let is_needed = lacks_quorums && matches!(problem, Problem::NoMajority { .. });
         if is_needed || !is_diagnosed(problem) {
-            findings.push(reported(problem, by));
+            findings.push(reported_finding(problem, reporters));
         }
     }
     findings.extend(warnings(&second.views));
@@ -96,9 +98,15 @@ pub fn findings(first: &Sample, second: &Sample) -> Vec<Finding> {
 /// The weaknesses that the nodes report in their own settings.
 fn warnings(views: &Views) -> impl Iterator<Item = Finding> {
     views.responses.iter().flat_map(|(node, view)| {
-        view.cluster.warnings.iter().map(move |it| {
-            let severity = if it.is_accepted { Severity::Note } else { Severity::Warning };
-            Finding::new(severity, it.kind.name(), Place::Node(*node), &it.problem, &it.advice)
+        view.cluster.warnings.iter().map(move |warning| {
+            let severity = if warning.is_accepted { Severity::Note } else { Severity::Warning };
+            Finding::new(
+                severity,
+                warning.kind.name(),
+                Place::Node(*node),
+                &warning.problem,
+                &warning.advice,
+            )
         })
     })
 }
@@ -115,12 +123,12 @@ fn is_diagnosed(problem: &Problem) -> bool {
         )
 }
 
-/// The finding that passes on a problem that the nodes `by` report.
-fn reported(problem: &Problem, by: Vec<u64>) -> Finding {
+/// The finding that passes on a problem that nodes report.
+fn reported_finding(problem: &Problem, reporters: Vec<u64>) -> Finding {
     let is_stop = matches!(problem, Problem::ShardStopped { .. });
     let kind = if is_stop { "shard-stopped" } else { "node-reports" };
     let advice = problem.advice().unwrap_or_else(|| general_advice(problem).to_owned());
-    Finding::new(Severity::Error, kind, Place::Nodes(by), problem.what(), advice)
+    Finding::new(Severity::Error, kind, Place::Nodes(reporters), problem.what(), advice)
 }
 
 /// What to do about a problem that has no advice of its own.

@@ -16,30 +16,37 @@ use crate::queues::Status;
 
 const READS_IN_FLIGHT: usize = 4;
 
-/// Examines the flows of these queues, and reads their histories for at most `time`.
-pub async fn findings(client: &Client, queues: &[Status], time: Duration) -> Vec<Finding> {
+/// Examines the flows of these queues, and reads their histories for at most `timeout`.
+pub async fn findings(client: &Client, queues: &[Status], timeout: Duration) -> Vec<Finding> {
     // A failed compensation always has a timer, which repeats its alert.
-    let timers = queues.iter().filter(|it| it.queue.ends_with(".timer"));
-    let set = timers.filter(|it| it.total.unsettled > 0 || !it.unavailable.is_empty());
-    let names = BTreeSet::from_iter(set.filter_map(|it| of_queue(&it.topic, &it.queue)));
+    let names: BTreeSet<&str> = queues
+        .iter()
+        .filter(|queue| queue.queue.ends_with(".timer"))
+        .filter(|queue| queue.total.unsettled > 0 || !queue.unavailable.is_empty())
+        .filter_map(|queue| of_queue(&queue.topic, &queue.queue))
+        .collect();
 
     let bus = Bus::new(client.clone());
-    let deadline = Instant::now() + time;
+    let deadline = Instant::now() + timeout;
     let examine = async |name: &str| {
         let state = Some(FlowState::CompensationFailed);
         let filter = Filter { is_unfinished: true, state, ..Filter::default() };
         match timeout_at(deadline, Box::pin(Flow::new(&bus, name).list(filter))).await {
-            Ok(Ok(listing)) => failed(name, &listing),
-            Ok(Err(error)) => Some(unexamined(name, Some(&error), time)),
-            Err(_) => Some(unexamined(name, None, time)),
+            Ok(Ok(listing)) => failed_compensations(name, &listing),
+            Ok(Err(error)) => Some(unexamined(name, Some(&error), timeout)),
+            Err(_) => Some(unexamined(name, None, timeout)),
         }
     };
 
-    let found = stream::iter(names).map(examine).buffered(READS_IN_FLIGHT);
-    found.filter_map(std::future::ready).collect().await
+    let findings = stream::iter(names).map(examine).buffered(READS_IN_FLIGHT);
+    findings.filter_map(std::future::ready).collect().await
 }
 
-fn failed(flow: &str, listing: &Listing) -> Option<Finding> {
+fn failed_compensations(flow: &str, listing: &Listing) -> Option<Finding> {
+    if listing.instances.is_empty() {
+        return None;
+    }
+
     let keys = Vec::from_iter(listing.instances.iter().map(|it| &it.key));
     let others = if listing.is_truncated { ", at least" } else { "" };
     let what = format!("has a failed compensation in {}{others}", named("instance", &keys));
@@ -47,17 +54,17 @@ fn failed(flow: &str, listing: &Listing) -> Option<Finding> {
         "see `quipu flow get {flow}/KEY`, fix the cause, and then use `quipu flow retry` or `skip`"
     );
     let place = Place::Flow(flow.to_owned());
-    (!keys.is_empty()).then(|| {
-        Finding::predicate(Severity::Warning, "flow-compensation-failed", place, what, advice)
-    })
+    Some(Finding::predicate(Severity::Warning, "flow-compensation-failed", place, what, advice))
 }
 
-/// Without an error, the search has taken more than `time`.
-fn unexamined(flow: &str, error: Option<&Error>, time: Duration) -> Finding {
+/// Without an error, the search has taken more than `timeout`.
+fn unexamined(flow: &str, error: Option<&Error>, timeout: Duration) -> Finding {
     // It is no fault of the cluster that the caller may not read a flow, or that it was deleted.
     let is_harmless = error.is_some_and(|it| it.is_denied() || it.is_not_found());
-    let why =
-        error.map_or_else(|| format!("reading it takes more than {time:?}"), Error::to_string);
+    let why = match error {
+        Some(error) => error.to_string(),
+        None => format!("reading it takes more than {timeout:?}"),
+    };
     Finding::predicate(
         if is_harmless { Severity::Note } else { Severity::Warning },
         "flow-not-examined",

@@ -9,7 +9,7 @@ use quipu_types::dead_letters;
 use super::finding::{Finding, Place, Severity};
 
 /// Number of groups that are described concurrently.
-const AT_ONCE: usize = 16;
+const DESCRIBES_IN_FLIGHT: usize = 16;
 /// A group is not stuck while its oldest unread record is younger than this. Kafka clients commit
 /// only every 5 s by default.
 pub const STUCK_AFTER_MS: u64 = 15_000;
@@ -40,13 +40,12 @@ pub struct AboveEnd {
 }
 
 impl AboveEnd {
-    fn of(it: &GroupPartition) -> Option<Self> {
-        let position = it.committed?;
-        (position > it.end?).then(|| Self {
-            topic: it.topic.clone(),
-            partition: it.partition,
-            position,
-        })
+    fn of(partition: &GroupPartition) -> Option<Self> {
+        let position = partition.committed?;
+        if position <= partition.end? {
+            return None;
+        }
+        Some(Self { topic: partition.topic.clone(), partition: partition.partition, position })
     }
 }
 
@@ -68,21 +67,21 @@ pub(super) async fn sample(
     admin: &Admin,
     names: Vec<String>,
 ) -> quipu_client::Result<BTreeMap<String, GroupSample>> {
-    let mut described = futures::stream::iter(names)
+    let mut responses = futures::stream::iter(names)
         .map(|name| async move { (admin.describe_group(&name).await, name) })
-        .buffer_unordered(AT_ONCE);
+        .buffer_unordered(DESCRIBES_IN_FLIGHT);
 
-    let mut looks = BTreeMap::new();
-    while let Some((described, name)) = described.next().await {
-        match described {
-            Ok(described) => {
-                looks.insert(name, GroupSample::of(&described));
+    let mut samples = BTreeMap::new();
+    while let Some((response, name)) = responses.next().await {
+        match response {
+            Ok(description) => {
+                samples.insert(name, GroupSample::of(&description));
             }
             Err(error) if error.is_not_found() || error.is_unavailable() => {}
             Err(error) => return Err(error),
         }
     }
-    Ok(looks)
+    Ok(samples)
 }
 
 /// What is wrong with groups.
@@ -90,17 +89,13 @@ pub fn findings(
     first: &BTreeMap<String, GroupSample>,
     second: &BTreeMap<String, GroupSample>,
 ) -> Vec<Finding> {
-    let found = second.iter().filter_map(|(name, now)| {
-        let before = first.get(name)?;
-        judge(name, before, now)
-    });
-    found.collect()
+    second.iter().filter_map(|(name, now)| judge(name, first.get(name)?, now)).collect()
 }
 
 fn judge(name: &str, before: &GroupSample, now: &GroupSample) -> Option<Finding> {
-    let grows = now.lag > before.lag;
-    let stands = now.committed <= before.committed;
-    let more = now.lag.saturating_sub(before.lag);
+    let is_lag_growing = now.lag > before.lag;
+    let is_stalled = now.committed <= before.committed;
+    let increase = now.lag.saturating_sub(before.lag);
     let place = Place::Group(name.to_owned());
     let lag = now.lag;
     let records = if lag == 1 { "1 record is".to_owned() } else { format!("{lag} records are") };
@@ -127,21 +122,22 @@ fn judge(name: &str, before: &GroupSample, now: &GroupSample) -> Option<Finding>
 
     // The dead-letter group is not a consumer: its position marks the first open dead letter.
     if name == dead_letters::GROUP {
-        return (lag > 0).then(|| {
-            Finding::new(
-                Severity::Note,
-                "dead-letters",
-                place,
-                "there are dead letters that have not been settled".to_owned(),
-                "quipu dlq list shows where they are; quipu dlq show TOPIC shows why they failed"
-                    .to_owned(),
-            )
-        });
+        if lag == 0 {
+            return None;
+        }
+        return Some(Finding::new(
+            Severity::Note,
+            "dead-letters",
+            place,
+            "there are dead letters that have not been settled".to_owned(),
+            "quipu dlq list shows where they are; quipu dlq show TOPIC shows why they failed"
+                .to_owned(),
+        ));
     }
 
     if now.members == 0 && before.members == 0 && lag > 0 {
-        let (severity, growth) = if grows {
-            (Severity::Warning, format!(", {more} more than a moment ago"))
+        let (severity, growth) = if is_lag_growing {
+            (Severity::Warning, format!(", {increase} more than a moment ago"))
         } else {
             (Severity::Note, String::new())
         };
@@ -156,19 +152,21 @@ fn judge(name: &str, before: &GroupSample, now: &GroupSample) -> Option<Finding>
     }
 
     let is_overdue = now.lag_ms.is_none_or(|age| age >= STUCK_AFTER_MS);
-    (now.members > 0 && grows && stands && is_overdue).then(|| {
-        Finding::predicate(
-            Severity::Warning,
-            "group-stuck",
-            place,
-            format!(
-                "has {}, but makes no progress: {records} unread, {more} more than a \
-                 moment ago",
-                crate::text::counted(now.members, "member")
-            ),
-            format!("quipu group stuck {name} shows where; the log of its service shows why"),
-        )
-    })
+    let is_stuck = now.members > 0 && is_lag_growing && is_stalled && is_overdue;
+    if !is_stuck {
+        return None;
+    }
+    Some(Finding::predicate(
+        Severity::Warning,
+        "group-stuck",
+        place,
+        format!(
+            "has {}, but makes no progress: {records} unread, {increase} more than a \
+             moment ago",
+            crate::text::counted(now.members, "member")
+        ),
+        format!("quipu group stuck {name} shows where; the log of its service shows why"),
+    ))
 }
 
 #[cfg(test)]

@@ -19,8 +19,11 @@ pub async fn findings(views: &Views) -> Vec<Finding> {
 }
 
 async fn check(node: u64, listener: &str, address: &str) -> Option<Finding> {
-    let connected = tokio::time::timeout(NODE_WAIT, TcpStream::connect(address)).await;
-    let why = connected.unwrap_or_else(|late| Err(late.into())).err()?;
+    let why = match tokio::time::timeout(NODE_WAIT, TcpStream::connect(address)).await {
+        Ok(Ok(_)) => return None,
+        Ok(Err(error)) => error,
+        Err(elapsed) => elapsed.into(),
+    };
     Some(Finding::new(
         Severity::Note,
         "kafka-unreachable",

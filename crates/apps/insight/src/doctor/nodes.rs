@@ -12,22 +12,22 @@ use super::views::Views;
 use crate::document;
 
 /// Clock differences below this are ignored.
-const CLOCK_DIFFERENCE_MAX_MS: i64 = 1_000;
+const CLOCK_DIFFERENCE_MAX_MS: u64 = 1_000;
 
 /// What is wrong with nodes. `now_ms` is the cluster's time.
 pub(super) fn findings(views: &Views, now_ms: i64) -> Vec<Finding> {
-    let mut found = Vec::new();
+    let mut findings = Vec::new();
     for node in views.nodes() {
-        found.extend(silent(views, node));
-        found.extend(state_finding(views, node, now_ms));
+        findings.extend(silent(views, node));
+        findings.extend(state_finding(views, node, now_ms));
     }
 
-    found.extend(isolated(views));
-    found.extend(short_of_disk(views));
-    found.extend(clocks(views));
-    found.extend(releases(views));
-    found.extend(revocations(views));
-    found
+    findings.extend(isolated(views));
+    findings.extend(short_of_disk(views));
+    findings.extend(clocks(views));
+    findings.extend(releases(views));
+    findings.extend(revocations(views));
+    findings
 }
 
 /// A revoked certificate can create tokens at a node that lacks the list, and all nodes accept those.
@@ -35,18 +35,21 @@ fn revocations(views: &Views) -> Option<Finding> {
     let counts = views
         .responses
         .iter()
-        .filter_map(|(node, it)| Some((node, it.cluster.revoked_certificates?)));
-    let (best, most) = counts.clone().max_by_key(|(_, count)| *count)?;
-    let behind = Vec::from_iter(counts.filter(|(_, count)| *count < most).map(|(node, _)| *node));
-    (!behind.is_empty()).then(|| {
-        Finding::new(
-            Severity::Warning,
-            "revocations-differ",
-            Place::Nodes(behind),
-            format!("may accept certificates that node {best} has in its revocation list"),
-            "copy the latest list to the file in tls.crl on every node",
-        )
-    })
+        .filter_map(|(node, view)| Some((node, view.cluster.revoked_certificates?)));
+    let (best, count_max) = counts.clone().max_by_key(|(_, count)| *count)?;
+    let outdated_nodes =
+        Vec::from_iter(counts.filter(|(_, count)| *count < count_max).map(|(node, _)| *node));
+    if outdated_nodes.is_empty() {
+        return None;
+    }
+
+    Some(Finding::new(
+        Severity::Warning,
+        "revocations-differ",
+        Place::Nodes(outdated_nodes),
+        format!("may accept certificates that node {best} has in its revocation list"),
+        "copy the latest list to the file in tls.crl on every node",
+    ))
 }
 
 fn silent(views: &Views, node: &NodeDescription) -> Option<Finding> {
@@ -81,65 +84,42 @@ fn silent(views: &Views, node: &NodeDescription) -> Option<Finding> {
 
 /// Finds nodes that respond to the observer but not to some other node.
 fn isolated(views: &Views) -> Vec<Finding> {
-    let mut by_speaker: BTreeMap<u64, Vec<u64>> = BTreeMap::new();
-    for (listener, view) in &views.responses {
+    // For each isolated node, the nodes that cannot reach it.
+    let mut reporters_by_node: BTreeMap<u64, Vec<u64>> = BTreeMap::new();
+    for (reporter, view) in &views.responses {
         if !views.is_trusted(view) {
-            by_speaker.entry(*listener).or_default();
+            reporters_by_node.entry(*reporter).or_default();
             continue;
         }
-        let unheard = view.cluster.nodes.iter().filter(|node| !node.is_alive);
-        for node in unheard.filter(|node| views.responses.contains_key(&node.node_id)) {
-            by_speaker.entry(node.node_id).or_default().push(*listener);
+        for node in &view.cluster.nodes {
+            if !node.is_alive && views.responses.contains_key(&node.node_id) {
+                reporters_by_node.entry(node.node_id).or_default().push(*reporter);
+            }
         }
     }
 
-    let found = by_speaker.into_iter().map(|(speaker, listeners)| {
-        let what = if listeners.is_empty() {
+    let findings = reporters_by_node.into_iter().map(|(node, reporters)| {
+        let what = if reporters.is_empty() {
             "cannot reach the majority".to_owned()
         } else {
-            format!("is unreachable from {}", named("node", &listeners))
+            format!("is unreachable from {}", named("node", &reporters))
         };
         Finding::predicate(
             Severity::Error,
             "node-isolated",
-            Place::Node(speaker),
+            Place::Node(node),
             format!("responds to {}, but {what}", views.observer),
             "check the network between these nodes, and listeners.peer-advertise of the \
              unreachable node; the logs of both show the address that they try",
         )
     });
-    found.collect()
+    findings.collect()
 }
 
 fn state_finding(views: &Views, node: &NodeDescription, now_ms: i64) -> Option<Finding> {
     let id = node.node_id;
     match node.state {
-        "drained" => {
-            let until = node.drained_until_ms.and_then(|until| i64::try_from(until).ok());
-            let is_over = until.is_some_and(|until| until < now_ms);
-            let until = until.map_or_else(
-                || "an unknown time".to_owned(),
-                |until| document::time(TimestampMs::new(until)),
-            );
-            let until = if node.drained_until_restart {
-                format!("its next start or {until}")
-            } else {
-                until
-            };
-
-            let runs = views.responses.contains_key(&id) || views.is_seen_alive(id);
-            let what = match (is_over, runs) {
-                (true, _) => format!("was drained until {until} and still leads no shard"),
-                (false, true) => {
-                    format!("is running, but is drained until {until}: it leads no shard")
-                }
-                (false, false) => format!("is drained until {until}"),
-            };
-
-            let severity = if runs { Severity::Warning } else { Severity::Note };
-            let advice = format!("when its maintenance is done: quipu node undrain {id}");
-            Some(Finding::predicate(severity, "node-drained", Place::Node(id), what, advice))
-        }
+        "drained" => Some(drained(views, node, now_ms)),
         "decommissioning" => Some(Finding::predicate(
             Severity::Note,
             "node-leaves",
@@ -151,8 +131,31 @@ fn state_finding(views: &Views, node: &NodeDescription, now_ms: i64) -> Option<F
     }
 }
 
+fn drained(views: &Views, node: &NodeDescription, now_ms: i64) -> Finding {
+    let id = node.node_id;
+    let until_ms = node.drained_until_ms.and_then(|until_ms| i64::try_from(until_ms).ok());
+    let time = match until_ms {
+        Some(until_ms) => document::time(TimestampMs::new(until_ms)),
+        None => "an unknown time".to_owned(),
+    };
+    let until = if node.drained_until_restart { format!("its next start or {time}") } else { time };
+
+    let is_running = views.is_running(id);
+    let what = if until_ms.is_some_and(|until_ms| until_ms < now_ms) {
+        format!("was drained until {until} and still leads no shard")
+    } else if is_running {
+        format!("is running, but is drained until {until}: it leads no shard")
+    } else {
+        format!("is drained until {until}")
+    };
+
+    let severity = if is_running { Severity::Warning } else { Severity::Note };
+    let advice = format!("when its maintenance is done: quipu node undrain {id}");
+    Finding::predicate(severity, "node-drained", Place::Node(id), what, advice)
+}
+
 fn short_of_disk(views: &Views) -> Vec<Finding> {
-    let full = views.responses.iter().filter_map(|(node, view)| {
+    let findings = views.responses.iter().filter_map(|(node, view)| {
         let full = view.cluster.storage_full?;
         Some(Finding::new(
             Severity::Error,
@@ -167,29 +170,29 @@ fn short_of_disk(views: &Views) -> Vec<Finding> {
              writes resume automatically",
         ))
     });
-    full.collect()
+    findings.collect()
 }
 
 /// Reports the node whose clock is farthest from the median, if the difference is significant.
 fn clocks(views: &Views) -> Option<Finding> {
-    let mut ahead: Vec<(i64, u64)> =
+    let mut clocks: Vec<(i64, u64)> =
         views.responses.iter().map(|(node, view)| (view.clock_ahead_ms, *node)).collect();
-    ahead.sort_unstable();
-    let (middle, other) = *ahead.get(ahead.len().checked_sub(1)? / 2)?;
-    let distance = |ahead: i64| ahead.abs_diff(middle);
-    let (farthest, node) = *ahead.iter().max_by_key(|(ahead, _)| distance(*ahead))?;
+    clocks.sort_unstable();
+    let median_index = clocks.len().checked_sub(1)? / 2;
+    let (median_ms, other) = clocks[median_index];
+    let (farthest_ms, node) =
+        *clocks.iter().max_by_key(|(ahead_ms, _)| ahead_ms.abs_diff(median_ms))?;
+    let difference_ms = farthest_ms.abs_diff(median_ms);
 
-    let uncertainty = views.responses.values().map(|view| view.round_trip.as_millis()).max()?;
-    let uncertainty = u64::try_from(uncertainty).unwrap_or(u64::MAX);
-    let bound = CLOCK_DIFFERENCE_MAX_MS.unsigned_abs().saturating_add(uncertainty);
-    if distance(farthest) <= bound {
+    let round_trip_max = views.responses.values().map(|view| view.round_trip).max()?;
+    let uncertainty_ms = u64::try_from(round_trip_max.as_millis()).unwrap_or(u64::MAX);
+    if difference_ms <= CLOCK_DIFFERENCE_MAX_MS.saturating_add(uncertainty_ms) {
         return None;
     }
 
-    let differs = distance(farthest);
-    let seconds = differs / 1000;
-    let tenths = differs % 1000 / 100;
-    let side = if farthest > middle { "ahead of" } else { "behind" };
+    let seconds = difference_ms / 1000;
+    let tenths = difference_ms % 1000 / 100;
+    let side = if farthest_ms > median_ms { "ahead of" } else { "behind" };
     Some(Finding::new(
         Severity::Warning,
         "clock-differs",
@@ -205,11 +208,15 @@ fn clocks(views: &Views) -> Option<Finding> {
 /// Nodes of one release that run different binaries. Different releases have their own finding.
 pub fn mixed_builds(views: &Views, builds: &Builds) -> Option<Finding> {
     let is_one_release = views.nodes().windows(2).all(|pair| pair[0].version == pair[1].version);
+    if !is_one_release {
+        return None;
+    }
+
     Some(Finding::new(
         Severity::Warning,
         "mixed-builds",
         Place::Cluster,
-        builds.mismatch().filter(|_| is_one_release)?,
+        builds.mismatch()?,
         "compare the digests with SHA256SUMS of the release; install it on the nodes that differ, \
          and restart them",
     ))
@@ -222,16 +229,17 @@ fn releases(views: &Views) -> Vec<Finding> {
         by_release.entry(&node.version).or_default().push(node.node_id);
     }
 
-    let mut found = Vec::new();
-    let told =
-        |(release, nodes): (&&str, &Vec<u64>)| format!("{release} on {}", named("node", nodes));
+    let mut findings = Vec::new();
     if by_release.len() > 1 {
-        let told: Vec<String> = by_release.iter().map(told).collect();
-        found.push(Finding::new(
+        let releases: Vec<String> = by_release
+            .iter()
+            .map(|(release, nodes)| format!("{release} on {}", named("node", nodes)))
+            .collect();
+        findings.push(Finding::new(
             Severity::Warning,
             "mixed-releases",
             Place::Cluster,
-            format!("nodes run different releases: {}", told.join("; ")),
+            format!("nodes run different releases: {}", releases.join("; ")),
             "complete or roll back the upgrade, so that all nodes run the same release; quipu \
              cluster upgrade status",
         ));
@@ -240,7 +248,7 @@ fn releases(views: &Views) -> Vec<Finding> {
     let newest = nodes.iter().map(|node| node.level_max).max().unwrap_or(0);
     let level = views.best().map_or(newest, |cluster| cluster.format_level);
     if newest > level && nodes.iter().all(|node| node.level_max == newest) {
-        found.push(Finding::new(
+        findings.push(Finding::new(
             Severity::Note,
             "not-finalized",
             Place::Cluster,
@@ -248,7 +256,7 @@ fn releases(views: &Views) -> Vec<Finding> {
             "once you no longer need to roll back: quipu cluster upgrade finalize",
         ));
     }
-    found
+    findings
 }
 
 #[cfg(test)]

@@ -26,20 +26,21 @@ const LOST: &str = "queue-lost-records";
 pub(super) async fn sample(admin: &Admin) -> Result<Vec<Status>> {
     match tokio::time::timeout(SAMPLE_WAIT, crate::queues::list(&admin.queues(), None)).await {
         Ok(Err(error)) if error.is_unavailable() => Ok(Vec::new()),
-        listed => listed.unwrap_or_else(|_| Ok(Vec::new())),
+        Ok(result) => result,
+        Err(_elapsed) => Ok(Vec::new()),
     }
 }
 
 pub fn findings(queue: &Status) -> Vec<Finding> {
     let total = &queue.total;
-    let mut found = Vec::new();
+    let mut findings = Vec::new();
     let mut add = |severity, kind, what: String, advice: &str| {
         let place = Place::Queue { topic: queue.topic.clone(), queue: queue.queue.clone() };
-        found.push(Finding::predicate(severity, kind, place, what, advice));
+        findings.push(Finding::predicate(severity, kind, place, what, advice));
     };
 
     let is_long = total.oldest_ready_ms >= WAIT_MS_MAX;
-    let by_wait = if is_long { Severity::Warning } else { Severity::Note };
+    let wait_severity = if is_long { Severity::Warning } else { Severity::Note };
     let waiting =
         format!("{}, and a wait of {}", queue.unsettled(), duration(total.oldest_ready_ms));
     match queue.state {
@@ -51,7 +52,7 @@ pub fn findings(queue: &Status) -> Vec<Finding> {
              handlers, cancel delayed events, or add partitions for new events",
         ),
         State::NoReceiver => add(
-            by_wait,
+            wait_severity,
             WITHOUT_RECEIVER,
             format!("has no receiver: {waiting}"),
             if flows::of_queue(&queue.topic, &queue.queue).is_some() {
@@ -61,7 +62,7 @@ pub fn findings(queue: &Status) -> Vec<Finding> {
             },
         ),
         State::Behind => add(
-            by_wait,
+            wait_severity,
             BEHIND,
             format!("is behind: {waiting}"),
             "add receivers, raise their concurrency, or speed up the handler",
@@ -94,7 +95,7 @@ pub fn findings(queue: &Status) -> Vec<Finding> {
             "raise the topic's retention, or add receivers",
         );
     }
-    found
+    findings
 }
 
 #[cfg(test)]

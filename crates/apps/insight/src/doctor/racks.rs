@@ -28,19 +28,23 @@ pub(super) fn findings(views: &Views) -> Vec<Finding> {
         )];
     }
 
+    // The shards at risk, by the rack and by whether another placement would avoid the risk.
     let mut exposed: BTreeMap<(&str, bool), Vec<u32>> = BTreeMap::new();
     // A shard with fewer than three replicas does not survive the loss of any node.
     for shard in cluster.shards.iter().filter(|it| it.voters.len() >= 3 && it.leaving.is_empty()) {
-        let tolerated = (shard.voters.len() - 1) / 2;
-        let places: usize = racks.values().map(|nodes| nodes.len().min(tolerated)).sum();
+        let tolerated_losses = (shard.voters.len() - 1) / 2;
+        // The number of replicas that the racks can hold if none has more than may be lost.
+        let safe_capacity: usize =
+            racks.values().map(|nodes| nodes.len().min(tolerated_losses)).sum();
+        let is_avoidable = safe_capacity >= shard.voters.len();
         for (rack, nodes) in &racks {
-            if shard.voters.iter().filter(|node| nodes.contains(node)).count() > tolerated {
-                exposed.entry((rack, places >= shard.voters.len())).or_default().push(shard.shard);
+            if shard.voters.iter().filter(|node| nodes.contains(node)).count() > tolerated_losses {
+                exposed.entry((rack, is_avoidable)).or_default().push(shard.shard);
             }
         }
     }
 
-    let found = exposed.into_iter().map(|((rack, is_avoidable), shards)| {
+    let findings = exposed.into_iter().map(|((rack, is_avoidable), shards)| {
         let (severity, advice) = if is_avoidable {
             (Severity::Warning, "spread the replicas over the racks: quipu cluster rebalance")
         } else {
@@ -49,7 +53,7 @@ pub(super) fn findings(views: &Views) -> Vec<Finding> {
         let what = format!("the loss of rack {rack:?} would leave no quorum");
         Finding::new(severity, "rack-risk", Place::Shards(shards), what, advice)
     });
-    found.collect()
+    findings.collect()
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quipu_client::ShardDescription;
-use quipu_types::named;
+use quipu_types::{ShardId, named};
 
 use super::finding::{Finding, Place, Severity};
 use super::views::Views;
@@ -28,15 +28,16 @@ impl AffectedShards {
 
 /// The problems of shards in the second sample, and the replicas that have lagged since the first.
 pub(super) fn findings(first: &Views, second: &Views) -> Vec<Finding> {
-    let mut found = troubles(second);
-    found.extend(lagging(first, second));
-    found
+    let mut findings = troubles(second);
+    findings.extend(lagging(first, second));
+    findings
 }
 
 fn troubles(views: &Views) -> Vec<Finding> {
     let Some(cluster) = views.best() else { return Vec::new() };
+    // The keys are the nodes that are down.
     let mut without_quorum: BTreeMap<Vec<u64>, AffectedShards> = BTreeMap::new();
-    let mut short: BTreeMap<Vec<u64>, AffectedShards> = BTreeMap::new();
+    let mut missing_replicas: BTreeMap<Vec<u64>, AffectedShards> = BTreeMap::new();
     let mut leaderless = AffectedShards::default();
     let mut moving = AffectedShards::default();
 
@@ -52,21 +53,23 @@ fn troubles(views: &Views) -> Vec<Finding> {
         if !has_leader(views, shard.shard) {
             leaderless.add(shard);
         } else if !down.is_empty() {
-            short.entry(down).or_default().add(shard);
+            missing_replicas.entry(down).or_default().add(shard);
         }
     }
 
-    let lost =
-        without_quorum.into_iter().map(|(down, affected)| no_quorum(views, &down, &affected));
-    let short = short.into_iter().map(|(down, affected)| under_replicated(views, &down, &affected));
-    let mut found: Vec<Finding> = lost.chain(short).collect();
-
+    let mut findings = Vec::new();
+    for (down, affected) in &without_quorum {
+        findings.push(no_quorum(views, down, affected));
+    }
+    for (down, affected) in &missing_replicas {
+        findings.push(under_replicated(views, down, affected));
+    }
     if !leaderless.shards.is_empty() {
-        found.push(no_leader(&leaderless));
+        findings.push(no_leader(&leaderless));
     }
     if !moving.shards.is_empty() || !cluster.planned_moves.is_empty() {
         let waiting = cluster.planned_moves.len();
-        found.push(Finding::new(
+        findings.push(Finding::new(
             Severity::Note,
             "replicas-move",
             if moving.shards.is_empty() { Place::Cluster } else { moving.place() },
@@ -74,13 +77,12 @@ fn troubles(views: &Views) -> Vec<Finding> {
             "quipu cluster info shows where they are",
         ));
     }
-    found
+    findings
 }
 
 /// The members of `nodes` that are down, sorted by id.
 fn down_among<'a>(views: &Views, nodes: impl Iterator<Item = &'a u64>) -> Vec<u64> {
-    let is_up = |node: &u64| views.responses.contains_key(node) || views.is_seen_alive(*node);
-    let down: BTreeSet<u64> = nodes.copied().filter(|node| !is_up(node)).collect();
+    let down: BTreeSet<u64> = nodes.copied().filter(|node| !views.is_running(*node)).collect();
     down.into_iter().collect()
 }
 
@@ -88,25 +90,31 @@ fn down_among<'a>(views: &Views, nodes: impl Iterator<Item = &'a u64>) -> Vec<u6
 fn missing_for_quorum(views: &Views, shard: &ShardDescription) -> Option<Vec<u64>> {
     let voters = &shard.voters;
     let down = down_among(views, voters.iter());
-    (!down.is_empty() && 2 * down.len() >= voters.len()).then_some(down)
+    let has_quorum = down.is_empty() || 2 * down.len() < voters.len();
+    if has_quorum { None } else { Some(down) }
 }
 
 /// What to do if these nodes are permanently lost. A node cannot be replaced while one of its
 /// shards has no quorum, unless that shard is empty.
 pub(super) fn remedy_for_loss(views: &Views, nodes: &[u64]) -> String {
-    let blocks = |shard: &&ShardDescription| {
-        let down = missing_for_quorum(views, shard).unwrap_or_default();
-        !shard.is_empty && down.iter().any(|node| nodes.contains(node))
-    };
-    let shards = views.best().into_iter().flat_map(|cluster| &cluster.shards);
-    let blocking: Vec<u32> = shards.filter(blocks).map(|shard| shard.shard).collect();
+    let mut blocking_shards = Vec::new();
+    for shard in views.best().into_iter().flat_map(|cluster| &cluster.shards) {
+        if !shard.is_empty
+            && let Some(down) = missing_for_quorum(views, shard)
+            && down.iter().any(|node| nodes.contains(node))
+        {
+            blocking_shards.push(shard.shard);
+        }
+    }
 
-    match nodes {
-        _ if !blocking.is_empty() => format!(
+    if !blocking_shards.is_empty() {
+        return format!(
             "quipu recover (a node cannot be replaced while there is no quorum in {}; check on the \
              machines first that the cause is not the network)",
-            named("shard", &blocking)
-        ),
+            named("shard", &blocking_shards)
+        );
+    }
+    match nodes {
         [node] => format!("quipu node replace {node} (add a new node first if none is spare)"),
         _ => "quipu node replace NODE".to_owned(),
     }
@@ -114,16 +122,15 @@ pub(super) fn remedy_for_loss(views: &Views, nodes: &[u64]) -> String {
 
 /// Whether any responding node knows of a leader that is alive.
 fn has_leader(views: &Views, shard: u32) -> bool {
-    let known = views.trusted().filter_map(|cluster| {
-        cluster.shards.iter().find(|it| it.shard == shard).and_then(|it| it.leader)
-    });
-    let mut known =
-        known.filter(|node| views.responses.contains_key(node) || views.is_seen_alive(*node));
-    known.next().is_some()
+    views
+        .trusted()
+        .filter_map(|cluster| cluster.shards.iter().find(|it| it.shard == shard)?.leader)
+        .any(|leader| views.is_running(leader))
 }
 
-fn cost(affected: &AffectedShards) -> String {
-    match (affected.shards.contains(&0), affected.partitions) {
+fn impact(affected: &AffectedShards) -> String {
+    let has_metadata_group = affected.shards.contains(&ShardId::METADATA.get());
+    match (has_metadata_group, affected.partitions) {
         (true, 0) => "topics cannot be changed and shards cannot be moved".to_owned(),
         (true, count) => {
             format!("topics cannot be changed, and {count} partitions cannot be written")
@@ -140,7 +147,7 @@ fn no_quorum(views: &Views, down: &[u64], affected: &AffectedShards) -> Finding 
         format!(
             "half or more of the voting replicas are on nodes that do not respond ({}): {}",
             named("node", down),
-            cost(affected)
+            impact(affected)
         ),
         format!(
             "start {} again: a quorum of the replicas is required, and no acknowledged data is \
@@ -156,7 +163,7 @@ fn no_leader(affected: &AffectedShards) -> Finding {
         Severity::Error,
         "no-leader",
         affected.place(),
-        format!("a quorum of the replicas is alive, but there is no leader: {}", cost(affected)),
+        format!("a quorum of the replicas is alive, but there is no leader: {}", impact(affected)),
         "an election takes a few seconds, so check again; if this persists, the logs of the \
          shard's nodes show why no leader is elected (disk, clock pauses, rejected peers)",
     )
@@ -181,23 +188,23 @@ fn under_replicated(views: &Views, down: &[u64], affected: &AffectedShards) -> F
 fn lagging(first: &Views, second: &Views) -> Vec<Finding> {
     let committed = first.committed();
     let nodes = second.responses.keys().filter(|node| first.responses.contains_key(node));
-    let found = nodes.filter_map(|node| {
-        let behind = second.behind(*node, &committed).filter(|behind| !behind.is_empty())?;
-        let shards: Vec<u32> = behind.keys().copied().collect();
-        let most = behind.values().max().copied().unwrap_or(0);
+    let findings = nodes.filter_map(|node| {
+        let lags = second.behind(*node, &committed)?;
+        let lag_max = lags.values().max()?;
+        let shards: Vec<u32> = lags.keys().copied().collect();
         Some(Finding::new(
             Severity::Warning,
             "follower-lags",
             Place::Node(*node),
             format!(
-                "{} lag behind their leaders, by {most} entries or more",
+                "{} lag behind their leaders, by {lag_max} entries or more",
                 named("shard", &shards)
             ),
             "check whether they catch up (quipu cluster info); if not, check the node's disk and \
              its log: a follower that cannot keep up cannot take over when a leader fails",
         ))
     });
-    found.collect()
+    findings.collect()
 }
 
 #[cfg(test)]

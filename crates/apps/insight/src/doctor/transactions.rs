@@ -13,18 +13,24 @@ const AGE_MS_MAX: u64 = 600_000;
 
 /// Returns none after a failure, because other findings report an outage.
 pub async fn sample(admin: &Admin) -> Vec<Transaction> {
-    let listed = tokio::time::timeout(NODE_WAIT, admin.list_transactions()).await;
-    listed.ok().and_then(Result::ok).unwrap_or_default()
+    match tokio::time::timeout(NODE_WAIT, admin.list_transactions()).await {
+        Ok(Ok(transactions)) => transactions,
+        _ => Vec::new(),
+    }
 }
 
-pub(super) fn finding(it: &Transaction) -> Option<Finding> {
-    let advice = if it.state == "open" {
+pub(super) fn finding(transaction: &Transaction) -> Option<Finding> {
+    if transaction.age_ms < STUCK_AFTER_MS {
+        return None;
+    }
+
+    let advice = if transaction.state == "open" {
         format!(
             "readers of its partitions wait until it ends, or times out after {}. Restart its \
              producer if that has died. To discard its records, which a Flink job does not write \
              again: quipu transaction abort {}",
-            duration(it.timeout_ms.into()),
-            quoted(&it.id)
+            duration(transaction.timeout_ms.into()),
+            quoted(&transaction.id)
         )
     } else {
         "its result cannot reach a partition or a group, so make their shards available again; \
@@ -32,11 +38,11 @@ pub(super) fn finding(it: &Transaction) -> Option<Finding> {
             .to_owned()
     };
 
-    let what = format!("is still {} after {}", it.state, duration(it.age_ms));
-    let place = Place::Transaction(it.id.clone());
-    let severity = if it.age_ms >= AGE_MS_MAX { Severity::Warning } else { Severity::Note };
-    (it.age_ms >= STUCK_AFTER_MS)
-        .then(|| Finding::predicate(severity, "transaction-stuck", place, what, advice))
+    let what = format!("is still {} after {}", transaction.state, duration(transaction.age_ms));
+    let place = Place::Transaction(transaction.id.clone());
+    let severity =
+        if transaction.age_ms >= AGE_MS_MAX { Severity::Warning } else { Severity::Note };
+    Some(Finding::predicate(severity, "transaction-stuck", place, what, advice))
 }
 
 #[cfg(test)]

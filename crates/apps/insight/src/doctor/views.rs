@@ -54,11 +54,11 @@ impl Views {
     /// # Errors
     /// If no node responds.
     pub async fn collect(admin: &Admin, observer: Observer) -> quipu_client::Result<Self> {
-        let known = admin.describe_cluster().await?;
-        let asked = known.nodes.iter().map(|node| ask(admin, node.node_id));
+        let first_response = admin.describe_cluster().await?;
+        let queries = first_response.nodes.iter().map(|node| query_view(admin, node.node_id));
         let mut views = Self { observer, ..Self::default() };
-        for (node, answer) in futures::future::join_all(asked).await {
-            match answer {
+        for (node, response) in futures::future::join_all(queries).await {
+            match response {
                 Ok(view) => {
                     views.responses.insert(node, view);
                 }
@@ -71,14 +71,15 @@ impl Views {
         if views.responses.is_empty() {
             // No advertised address works, but a bootstrap address does. Its node stays silent,
             // because clients can neither publish nor read through that address.
-            let view = View { cluster: known, clock_ahead_ms: 0, round_trip: Duration::ZERO };
+            let view =
+                View { cluster: first_response, clock_ahead_ms: 0, round_trip: Duration::ZERO };
             views.responses.insert(view.cluster.answering_node, view);
         }
         Ok(views)
     }
 
-    /// Whether a view counts as evidence about other nodes. That of an isolated node counts only if
-    /// there is no better one.
+    /// Whether a view counts as evidence about other nodes. The view of an isolated node counts
+    /// only if all nodes that respond are isolated.
     pub fn is_trusted(&self, view: &View) -> bool {
         !view.cluster.is_isolated || self.responses.values().all(|it| it.cluster.is_isolated)
     }
@@ -112,16 +113,30 @@ impl Views {
         let reports = self.trusted().filter_map(|cluster| {
             cluster.nodes.iter().find(|it| it.node_id == node).map(|it| it.is_alive)
         });
-        let (yes, no): (Vec<bool>, Vec<bool>) = reports.partition(|is_alive| *is_alive);
-        yes.len() > no.len()
+        let (alive, down): (Vec<bool>, Vec<bool>) = reports.partition(|is_alive| *is_alive);
+        alive.len() > down.len()
+    }
+
+    /// Whether a node responds to the observer or to most other nodes.
+    pub(super) fn is_running(&self, node: u64) -> bool {
+        self.responses.contains_key(&node) || self.is_seen_alive(node)
     }
 
     /// What it means for clients if a node runs, but is silent at its advertised address.
     pub fn out_of_reach(&self, node: &NodeDescription) -> Option<String> {
         let NodeDescription { node_id, address, .. } = node;
-        let reason = self.silent.get(node_id).filter(|_| self.is_seen_alive(*node_id))?;
-        let led = self.best()?.shards.iter().filter(|shard| shard.leader == Some(*node_id));
-        let partitions: u32 = led.map(|shard| shard.partitions).sum();
+        let reason = self.silent.get(node_id)?;
+        if !self.is_seen_alive(*node_id) {
+            return None;
+        }
+
+        let partitions: u32 = self
+            .best()?
+            .shards
+            .iter()
+            .filter(|shard| shard.leader == Some(*node_id))
+            .map(|shard| shard.partitions)
+            .sum();
 
         let observer = self.observer;
         Some(format!(
@@ -133,31 +148,35 @@ impl Views {
 
     /// Each reported problem, with the nodes that report it.
     pub fn reported_problems(&self) -> Vec<(&Problem, Vec<u64>)> {
-        let mut told: Vec<(&Problem, Vec<u64>)> = Vec::new();
+        let mut reports: Vec<(&Problem, Vec<u64>)> = Vec::new();
         for (node, view) in &self.responses {
             let is_trusted = self.is_trusted(view);
-            let counts = |it: &&Problem| is_trusted || !is_inferred(it);
-            for problem in view.cluster.problems.iter().filter(counts) {
-                match told.iter_mut().find(|(known, _)| *known == problem) {
-                    Some((_, by)) => by.push(*node),
-                    None => told.push((problem, vec![*node])),
+            for problem in &view.cluster.problems {
+                if !is_trusted && is_inferred(problem) {
+                    continue;
+                }
+                match reports.iter_mut().find(|(known, _)| *known == problem) {
+                    Some((_, reporters)) => reporters.push(*node),
+                    None => reports.push((problem, vec![*node])),
                 }
             }
         }
-        told
+        reports
     }
 
     /// The committed index of each shard, as its leader reports it.
     pub fn committed(&self) -> BTreeMap<u32, u64> {
-        let led = self.responses.iter().flat_map(|(node, view)| {
-            let led = view.cluster.shards.iter().filter(|shard| shard.leader == Some(*node));
-            led.filter_map(|shard| Some((shard.shard, shard.committed_index?)))
-        });
-
         let mut committed = BTreeMap::new();
-        for (shard, index) in led {
-            let newest: &mut u64 = committed.entry(shard).or_default();
-            *newest = index.max(*newest);
+        for (node, view) in &self.responses {
+            for shard in &view.cluster.shards {
+                if shard.leader == Some(*node)
+                    && let Some(index) = shard.committed_index
+                {
+                    // A deposed leader may still report an older index.
+                    let newest: &mut u64 = committed.entry(shard.shard).or_default();
+                    *newest = index.max(*newest);
+                }
+            }
         }
         committed
     }
@@ -166,13 +185,16 @@ impl Views {
     /// entries. Returns `None` if the node does not respond.
     pub fn behind(&self, node: u64, committed: &BTreeMap<u32, u64>) -> Option<BTreeMap<u32, u64>> {
         let cluster = &self.responses.get(&node)?.cluster;
-        let held = cluster.shards.iter().filter(|shard| shard.replicas.contains(&node));
-        let behind = held.filter_map(|shard| {
-            let target = committed.get(&shard.shard)?;
-            let lacks = target.saturating_sub(shard.committed_index.unwrap_or(0));
-            (lacks > 0).then_some((shard.shard, lacks))
-        });
-        Some(behind.collect())
+
+        let mut lags = BTreeMap::new();
+        for shard in cluster.shards.iter().filter(|shard| shard.replicas.contains(&node)) {
+            let Some(target) = committed.get(&shard.shard) else { continue };
+            let missing_entries = target.saturating_sub(shard.committed_index.unwrap_or(0));
+            if missing_entries > 0 {
+                lags.insert(shard.shard, missing_entries);
+            }
+        }
+        Some(lags)
     }
 }
 
@@ -188,28 +210,29 @@ pub(super) fn is_inferred(problem: &Problem) -> bool {
     )
 }
 
-async fn ask(admin: &Admin, node: u64) -> (u64, Result<View, String>) {
-    let begun = now();
-    let wall_before = wall_ms();
-    let asked = Box::pin(async {
+async fn query_view(admin: &Admin, node: u64) -> (u64, Result<View, String>) {
+    let started_at = now();
+    let wall_before_ms = wall_ms();
+    let query = Box::pin(async {
         admin.check_connection(NodeId::new(node)).await?;
         admin.describe_cluster_at(NodeId::new(node)).await
     });
 
-    let answer = match tokio::time::timeout(NODE_WAIT, asked).await {
+    let response = match tokio::time::timeout(NODE_WAIT, query).await {
         Ok(Ok(cluster)) if cluster.answering_node != node => {
             Err(format!("node {} responds at that address", cluster.answering_node))
         }
         Ok(Ok(cluster)) => {
-            let round_trip = begun.elapsed();
-            let half = i64::try_from(round_trip.as_millis() / 2).unwrap_or(i64::MAX);
-            let clock_ahead_ms = cluster.wall_ms.saturating_sub(wall_before.saturating_add(half));
+            let round_trip = started_at.elapsed();
+            let one_way_ms = i64::try_from(round_trip.as_millis() / 2).unwrap_or(i64::MAX);
+            let clock_ahead_ms =
+                cluster.wall_ms.saturating_sub(wall_before_ms.saturating_add(one_way_ms));
             Ok(View { cluster, clock_ahead_ms, round_trip })
         }
         Ok(Err(error)) => Err(error.to_string()),
         Err(_) => Err(format!("no response within {NODE_WAIT:?}")),
     };
-    (node, answer)
+    (node, response)
 }
 
 #[expect(clippy::disallowed_methods, reason = "clocks are compared in real time")]

@@ -70,7 +70,8 @@ impl Draft {
             "value" => self.value = Content::parse(json)?,
             "partition" | "timestamp" | "headers" if json.get() == "null" => {}
             "partition" => {
-                self.partition = Some(json.get().parse().or(Err("a number from 0 to 4294967295"))?);
+                let index = json.get().parse().map_err(|_| "a number from 0 to 4294967295")?;
+                self.partition = Some(index);
             }
             "timestamp" => {
                 let expected =
@@ -78,6 +79,7 @@ impl Draft {
                 self.timestamp = Some(timestamp(json.get()).ok_or(expected)?);
             }
             "headers" => self.headers = headers(json.get())?,
+            // Only a stored or a received record has these fields.
             "topic" | "offset" | "revision" | "envelope" | "ack" => {}
             "receipt" | "deliveries" | "alone" | "lock_ms" => {}
             "decoded" | "schema_id" | "schema_error" => {}
@@ -98,8 +100,11 @@ impl From<NewRecord> for Draft {
 #[must_use]
 pub fn timestamp(json: &str) -> Option<TimestampMs> {
     let text = serde_json::from_str(json).unwrap_or_else(|_| json.to_owned());
-    let time = text.parse().map(jiff::Timestamp::as_millisecond);
-    time.or_else(|_| text.parse()).ok().map(TimestampMs::new)
+    let ms = match text.parse::<jiff::Timestamp>() {
+        Ok(time) => time.as_millisecond(),
+        Err(_) => text.parse().ok()?,
+    };
+    Some(TimestampMs::new(ms))
 }
 
 fn headers(json: &str) -> Result<Vec<RecordHeader>, String> {
@@ -109,7 +114,10 @@ fn headers(json: &str) -> Result<Vec<RecordHeader>, String> {
     if pairs.len() > RECORD_HEADERS_MAX {
         return Err(format!("at most {RECORD_HEADERS_MAX} headers, not {}", pairs.len()));
     }
-    pairs.into_iter().map(|(name, it)| Ok(RecordHeader::new(name, Content::parse(it)?))).collect()
+    pairs
+        .into_iter()
+        .map(|(name, value)| Ok(RecordHeader::new(name, Content::parse(value)?)))
+        .collect()
 }
 
 #[cfg(test)]

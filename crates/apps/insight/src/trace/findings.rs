@@ -74,16 +74,17 @@ impl Findings {
     /// because any publisher can set them.
     pub(super) fn may_be_dead_letter(&self, record: &Record, topic: &str) -> bool {
         let partition = TopicPartition::new(&*record.topic, record.partition);
-        let is_marked = self.dead_letters.as_ref().is_none_or(|all| all.contains_key(&partition));
+        let holds_dead_letters =
+            self.dead_letters.as_ref().is_none_or(|all| all.contains_key(&partition));
         record.topic.strip_suffix(TOPIC_SUFFIX) == Some(topic)
-            || (is_marked && !self.is_for_another(&record.topic, topic))
+            || (holds_dead_letters && !self.is_for_another(&record.topic, topic))
     }
 
     /// Whether every partition that can hold dead letters of a topic's events was searched.
     pub(super) fn has_all_dead_letters_of(&self, topic: &str) -> bool {
-        let is_for_another = |it: &TopicPartition| self.is_for_another(&it.topic, topic);
-        self.dead_letters.as_ref().is_some_and(|partitions| {
-            partitions.keys().all(|it| self.searched.contains(it) || is_for_another(it))
+        let Some(partitions) = &self.dead_letters else { return false };
+        partitions.keys().all(|partition| {
+            self.searched.contains(partition) || self.is_for_another(&partition.topic, topic)
         })
     }
 }

@@ -97,24 +97,28 @@ impl Report {
         let mut letters = take_dead_letters(&mut events, query, &findings);
 
         let topics: BTreeSet<&str> = events.iter().map(|it| &*it.record.topic).collect();
-        let certain: BTreeSet<&str> =
+        let fully_searched: BTreeSet<&str> =
             topics.into_iter().filter(|topic| findings.has_all_dead_letters_of(topic)).collect();
         // A search for an event's id does not look for its cause.
         let is_trace = matches!(query.key, SearchKey::CorrelationId(_));
 
-        let event = |mut node: Node| {
+        let mut arranged_events = Vec::new();
+        for mut node in tree::arrange(&events) {
             let found = &events[node.event];
-            node.remark = node.remark.filter(|it| is_trace || *it != Remark::CauseNotFound);
+            if !is_trace && node.remark == Some(Remark::CauseNotFound) {
+                node.remark = None;
+            }
+
             let letters = letters.remove(&position(&found.record)).unwrap_or_default();
-            let is_certain = certain.contains(&*found.record.topic);
-            let committed = if is_certain { State::Handled } else { State::Committed };
-            Event::new(found, node, groups(&found.record, letters, &findings, committed))
-        };
-        let events = tree::arrange(&events).into_iter().map(event).collect();
+            let is_fully_searched = fully_searched.contains(&*found.record.topic);
+            let committed = if is_fully_searched { State::Handled } else { State::Committed };
+            let groups = groups(&found.record, letters, &findings, committed);
+            arranged_events.push(Event::new(found, node, groups));
+        }
 
         findings.problems.sort();
         Self {
-            events,
+            events: arranged_events,
             is_complete: findings.stop.is_none() && findings.problems.is_empty(),
             stopped: findings.stop,
             problems: findings.problems,
@@ -154,15 +158,21 @@ impl Event {
     /// What is unusual about the event. `shown` prepares a text that its publisher chose.
     pub fn note(&self, shown: impl Fn(&str) -> String) -> String {
         let cause = shown(self.causation_id.as_deref().unwrap_or_default());
-        let remark = self.remark.and_then(|remark| match remark {
-            Remark::CauseNotFound => Some(format!("cause {cause} not found")),
-            Remark::Cycle => Some(format!("cycle: caused by {cause}")),
-            Remark::Repeated => (!self.is_redriven).then(|| "repeated id".to_owned()),
-        });
-        let redriven = self.is_redriven.then(|| "redriven".to_owned());
-        let letter =
-            self.dead_letter_of.as_deref().map(|of| format!("dead letter of {}", shown(of)));
-        Vec::from_iter([remark, redriven, letter].into_iter().flatten()).join("; ")
+
+        let mut notes = Vec::new();
+        match self.remark {
+            Some(Remark::CauseNotFound) => notes.push(format!("cause {cause} not found")),
+            Some(Remark::Cycle) => notes.push(format!("cycle: caused by {cause}")),
+            Some(Remark::Repeated) if !self.is_redriven => notes.push("repeated id".to_owned()),
+            Some(Remark::Repeated) | None => {}
+        }
+        if self.is_redriven {
+            notes.push("redriven".to_owned());
+        }
+        if let Some(origin) = &self.dead_letter_of {
+            notes.push(format!("dead letter of {}", shown(origin)));
+        }
+        notes.join("; ")
     }
 
     fn new(found: &FoundEvent, node: Node, mut groups: Vec<Group>) -> Self {
@@ -207,17 +217,27 @@ fn take_dead_letters(
     let originals = events.iter().filter(|it| origin(&read(it)).is_none());
     let mut letters: BTreeMap<_, _> = originals.map(|it| (position(&it.record), vec![])).collect();
 
-    events.retain(|event| {
-        let letter = read(event);
-        let is_kept =
-            is_selected(&event.record.topic) || letter.topic.as_deref().is_some_and(is_selected);
-        let is_possible = |origin: &Position| findings.may_be_dead_letter(&event.record, &origin.0);
-        let of_event = origin(&letter).filter(is_possible).and_then(|it| letters.get_mut(&it));
-        let Some(of_event) = of_event else { return is_kept };
-        of_event.push(letter);
-        false
-    });
+    for event in std::mem::take(events) {
+        let letter = read(&event);
+        if let Some((topic, partition, offset)) = origin(&letter)
+            && findings.may_be_dead_letter(&event.record, &topic)
+            && let Some(letters_of_event) = letters.get_mut(&(topic, partition, offset))
+        {
+            letters_of_event.push(letter);
+        } else if is_selected(&event.record.topic)
+            || letter.topic.as_deref().is_some_and(is_selected)
+        {
+            events.push(event);
+        }
+    }
     letters
+}
+
+/// A group and a queue may have the same name.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum ReaderKind {
+    Group,
+    Queue,
 }
 
 /// The state of a record in each group. `committed` is the state below a group's committed offset.
@@ -228,38 +248,48 @@ fn groups(
     committed: State,
 ) -> Vec<Group> {
     // Other groups skip an event that was redriven for one group.
-    let only = record.header(REDRIVE_GROUP).flatten();
+    let redriven_for = record.header(REDRIVE_GROUP).flatten();
     let readers = findings.readers.get(&*record.topic).into_iter().flatten();
 
     let mut groups = BTreeMap::new();
-    for (name, positions) in readers.filter(|(name, _)| only.is_none_or(|it| it == name.as_bytes()))
-    {
-        let is_committed = positions.get(&record.partition).is_some_and(|at| *at > record.offset);
+    for (name, positions) in readers {
+        if redriven_for.is_some_and(|group| group != name.as_bytes()) {
+            continue;
+        }
+        let is_committed =
+            positions.get(&record.partition).is_some_and(|position| *position > record.offset);
         let state = if is_committed { committed } else { State::Waiting };
-        groups.insert((name.clone(), false), (state, None));
+        groups.insert((name.clone(), ReaderKind::Group), (state, None));
     }
     for (name, handling) in findings.queues.get(&position(record)).into_iter().flatten() {
-        groups.insert((name.clone(), true), ((*handling).into(), None));
+        groups.insert((name.clone(), ReaderKind::Queue), ((*handling).into(), None));
     }
 
-    let own = format!("{}{TOPIC_SUFFIX}", record.topic);
+    let default_topic = format!("{}{TOPIC_SUFFIX}", record.topic);
     // The letters are sorted by time, so a group's latest is shown.
     for DeadLetter { record, group, attempts, error, .. } in letters {
-        let stored = TopicPartition::new(&*record.topic, record.partition);
-        let settled = findings.dead_letters.as_ref().and_then(|all| all.get(&stored));
+        let letter_partition = TopicPartition::new(&*record.topic, record.partition);
+        let settled = findings.dead_letters.as_ref().and_then(|all| all.get(&letter_partition));
         let is_settled = settled.is_some_and(|settled| settled.is_settled(record.offset));
         let (topic, partition, offset) = position(&record);
-        let is_unverified = topic != own;
+        let is_unverified = topic != default_topic;
         let letter =
             Letter { topic, partition, offset, is_settled, is_unverified, attempts, error };
         let name = group.unwrap_or_default();
-        let is_queue = groups.contains_key(&(name.clone(), true));
-        groups.insert((name, is_queue), (State::DeadLetter, Some(letter)));
+        let is_queue = groups.contains_key(&(name.clone(), ReaderKind::Queue));
+        let kind = if is_queue { ReaderKind::Queue } else { ReaderKind::Group };
+        groups.insert((name, kind), (State::DeadLetter, Some(letter)));
     }
 
-    let group =
-        |((group, is_queue), (state, dead_letter))| Group { group, is_queue, state, dead_letter };
-    let mut groups: Vec<Group> = groups.into_iter().map(group).collect();
+    let mut groups: Vec<Group> = groups
+        .into_iter()
+        .map(|((group, kind), (state, dead_letter))| Group {
+            group,
+            is_queue: kind == ReaderKind::Queue,
+            state,
+            dead_letter,
+        })
+        .collect();
     groups.sort_by_key(|group| group.state);
     groups
 }

@@ -7,8 +7,8 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::{StreamExt, TryStreamExt, stream};
-use quipu_client::queue::Queue;
-use quipu_client::{Admin, Error, ErrorCode, FoundEvent, GroupDescription, TopicPartition};
+use quipu_client::queue::{Queue, Queues};
+use quipu_client::{Admin, Error, ErrorCode, GroupDescription, TopicPartition};
 use quipu_types::TopicName;
 use quipu_types::dead_letters::{GROUP, Settled};
 use quipu_types::limits::SEARCH_CALLS_MAX;
@@ -47,7 +47,7 @@ struct Search<'a> {
     query: &'a Query,
     findings: &'a RefCell<Findings>,
     /// The shards that did not respond. Their other partitions do not wait for the timeout again.
-    unavailable: RefCell<BTreeSet<u32>>,
+    unavailable_shards: RefCell<BTreeSet<u32>>,
 }
 
 impl<'a> Search<'a> {
@@ -59,7 +59,7 @@ impl<'a> Search<'a> {
         for topic in &query.topics {
             admin.describe_topic(topic).await?;
         }
-        Ok(Self { admin, query, findings, unavailable: RefCell::default() })
+        Ok(Self { admin, query, findings, unavailable_shards: RefCell::default() })
     }
 
     async fn search_partitions(&self) -> Result<(), Error> {
@@ -78,45 +78,55 @@ impl<'a> Search<'a> {
         };
 
         let names = groups.into_iter().map(|it| it.group).filter(|name| name != GROUP);
-        let read = |name: String| async move {
-            match self.admin.describe_group(&name).await {
-                Ok(group) => self.add_group(&name, group),
-                // The group was just deleted.
-                Err(error) if error.is_not_found() => {}
-                Err(error) => self.add_problem(format!("group {name}"), &error),
-            }
-        };
-        stream::iter(names).for_each_concurrent(SEARCH_CALLS_MAX, read).await;
+        stream::iter(names)
+            .for_each_concurrent(SEARCH_CALLS_MAX, |name| self.read_group(name))
+            .await;
+    }
+
+    async fn read_group(&self, name: String) {
+        match self.admin.describe_group(&name).await {
+            Ok(group) => self.add_group(&name, group),
+            // The group was just deleted.
+            Err(error) if error.is_not_found() => {}
+            Err(error) => self.add_problem(format!("group {name}"), &error),
+        }
     }
 
     async fn read_queues(&self) {
         let client = &self.admin.queues();
-        let all = match queues::declared(client, None).await {
-            Ok(all) => all,
+        let queues = match queues::declared(client, None).await {
+            Ok(queues) => queues,
             Err(error) => return self.add_problem("the list of queues".to_owned(), &error),
         };
 
-        let read = async |queue: &Queue| {
-            let delivered =
-                |it: &&FoundEvent| queues::delivers(queue, &it.record, it.event_type.as_deref());
-            let position = |it: &FoundEvent| (it.record.partition, it.record.offset);
-            let positions = Vec::from_iter(
-                self.findings.borrow().events.iter().filter(delivered).map(position),
-            );
+        stream::iter(&queues)
+            .for_each_concurrent(SEARCH_CALLS_MAX, |queue| self.read_queue(client, queue))
+            .await;
+    }
 
-            for (partition, offset) in positions {
-                match client.handling(queue, partition, offset).await {
-                    Ok(handling) => {
-                        let known = &mut self.findings.borrow_mut().queues;
-                        let known = known.entry((queue.topic.clone(), partition, offset));
-                        known.or_default().push((queue.name.clone(), handling));
-                    }
-                    Err(error) if error.is_not_found() || error.is_denied() => break,
-                    Err(error) => return self.add_problem(format!("queue {}", queue.name), &error),
+    /// Finds out what a queue has done with each event that it delivers.
+    async fn read_queue(&self, client: &Queues, queue: &Queue) {
+        let positions: Vec<_> = self
+            .findings
+            .borrow()
+            .events
+            .iter()
+            .filter(|event| queues::delivers(queue, &event.record, event.event_type.as_deref()))
+            .map(|event| (event.record.partition, event.record.offset))
+            .collect();
+
+        for (partition, offset) in positions {
+            match client.handling(queue, partition, offset).await {
+                Ok(handling) => {
+                    let position = (queue.topic.clone(), partition, offset);
+                    let handlings = &mut self.findings.borrow_mut().queues;
+                    handlings.entry(position).or_default().push((queue.name.clone(), handling));
                 }
+                // The queue was just deleted, or the caller may not query it.
+                Err(error) if error.is_not_found() || error.is_denied() => break,
+                Err(error) => return self.add_problem(format!("queue {}", queue.name), &error),
             }
-        };
-        stream::iter(&all).for_each_concurrent(SEARCH_CALLS_MAX, read).await;
+        }
     }
 
     fn add_group(&self, name: &str, group: GroupDescription) {
@@ -124,18 +134,21 @@ impl<'a> Search<'a> {
         for partition in group.partitions {
             let groups = readers.entry(partition.topic).or_default();
             let positions = groups.entry(name.to_owned()).or_default();
-            positions.extend(partition.committed.map(|offset| (partition.partition, offset)));
+            if let Some(offset) = partition.committed {
+                positions.insert(partition.partition, offset);
+            }
         }
     }
 
     async fn read_dead_letter_topics(&self) {
-        let stored = match self.admin.fetch_offsets(GROUP).await {
-            Ok(stored) => stored,
+        let positions = match self.admin.fetch_offsets(GROUP).await {
+            Ok(positions) => positions,
             Err(error) if error.is_not_found() => BTreeMap::new(),
             Err(error) => return self.add_problem("the list of dead letters".to_owned(), &error),
         };
-        let settled =
-            stored.into_iter().map(|(at, it)| (at, Settled::new(it.offset, &it.metadata)));
+        let settled = positions.into_iter().map(|(partition, position)| {
+            (partition, Settled::new(position.offset, &position.metadata))
+        });
         self.findings.borrow_mut().dead_letters = Some(settled.collect());
     }
 
@@ -152,8 +165,10 @@ impl<'a> Search<'a> {
         let mut partitions = Vec::new();
         for topic in topics.iter().filter(|topic| topic.name != TopicName::AUDIT) {
             if self.query.topics.is_empty() || selected.contains(topic.name.as_str()) {
-                let named = |index| TopicPartition::new(topic.name.as_str(), index);
-                partitions.extend(topic.partitions.iter().map(|it| (named(it.index), it.shard)));
+                for partition in &topic.partitions {
+                    let name = TopicPartition::new(topic.name.as_str(), partition.index);
+                    partitions.push((name, partition.shard));
+                }
             }
         }
         Ok(partitions)
@@ -165,7 +180,7 @@ impl<'a> Search<'a> {
         let topic = partition.topic.to_string();
         let mut steps = 0;
 
-        if self.unavailable.borrow().contains(&shard) {
+        if self.unavailable_shards.borrow().contains(&shard) {
             self.add_problem(subject, format_args!("its shard {shard} is unavailable"));
         } else if let Err(error) = self.read_pages(partition, &mut steps).await {
             if error.code() == Some(ErrorCode::Denied) {
@@ -175,7 +190,7 @@ impl<'a> Search<'a> {
                 self.findings.borrow_mut().denied.insert(topic);
             } else {
                 if error.is_unavailable() {
-                    self.unavailable.borrow_mut().insert(shard);
+                    self.unavailable_shards.borrow_mut().insert(shard);
                 }
                 self.add_problem(subject, &error);
             }
@@ -189,7 +204,7 @@ impl<'a> Search<'a> {
     async fn read_pages(&self, partition: TopicPartition, steps: &mut u64) -> Result<(), Error> {
         let Query { key, since, limit, .. } = self.query;
         let mut search = self.admin.search(partition.clone(), key.clone(), *since);
-        let mut offsets = 0_u64;
+        let mut offsets_read = 0_u64;
         let mut undecodable = 0_u64;
 
         while self.is_wanted(&partition.topic) {
@@ -200,13 +215,15 @@ impl<'a> Search<'a> {
             };
             let Some(page) = page else { break };
 
-            offsets = offsets.saturating_add(page.offsets);
+            offsets_read = offsets_read.saturating_add(page.offsets);
             undecodable += u64::from(page.undecodable_batches);
-            let all = offsets.saturating_add(page.offsets_left).max(1);
-            let reached = (offsets.saturating_mul(STEPS) / all).clamp(*steps, STEPS);
+            let offsets_total = offsets_read.saturating_add(page.offsets_left).max(1);
+            let steps_reached =
+                (offsets_read.saturating_mul(STEPS) / offsets_total).clamp(*steps, STEPS);
 
             let mut findings = self.findings.borrow_mut();
-            findings.steps_done += reached - std::mem::replace(steps, reached);
+            findings.steps_done += steps_reached - *steps;
+            *steps = steps_reached;
             findings.records_read += page.records_read;
             findings.events.extend(page.events);
             if findings.events.len() > *limit {

@@ -31,26 +31,26 @@ pub(super) struct Node {
 /// events that it caused. Otherwise the order of `events` is kept.
 pub(super) fn arrange(events: &[FoundEvent]) -> Vec<Node> {
     let mut by_id: BTreeMap<&str, Vec<usize>> = BTreeMap::new();
-    for (at, event) in events.iter().enumerate() {
-        by_id.entry(&event.id).or_default().push(at);
+    for (index, event) in events.iter().enumerate() {
+        by_id.entry(&event.id).or_default().push(index);
     }
 
     // Only the first event with an id is linked to its cause and its effects.
-    let copies = |at: usize| &by_id[events[at].id.as_str()];
-    let cause = |at: usize| Some(by_id.get(events[at].causation_id.as_deref()?)?[0]);
-    let firsts = || (0..events.len()).filter(|at| copies(*at)[0] == *at);
+    let copies = |index: usize| &by_id[events[index].id.as_str()];
+    let cause = |index: usize| Some(by_id.get(events[index].causation_id.as_deref()?)?[0]);
+    let firsts = || (0..events.len()).filter(|index| copies(*index)[0] == *index);
 
-    let mut effects = vec![Vec::new(); events.len()];
-    for at in firsts() {
-        if let Some(cause) = cause(at) {
-            effects[cause].push(at);
+    let mut effects: Vec<Vec<usize>> = vec![Vec::new(); events.len()];
+    for index in firsts() {
+        if let Some(cause) = cause(index) {
+            effects[cause].push(index);
         }
     }
 
     let mut nodes = Vec::new();
     let mut is_shown = vec![false; events.len()];
     // Every event that remains after the trees of the roots is in a cycle or below one.
-    for start in firsts().filter(|at| cause(*at).is_none()).chain(firsts()) {
+    for start in firsts().filter(|index| cause(*index).is_none()).chain(firsts()) {
         if is_shown[start] {
             continue;
         }
@@ -58,15 +58,16 @@ pub(super) fn arrange(events: &[FoundEvent]) -> Vec<Node> {
         while let Some(node) = pending.pop() {
             is_shown[node.event] = true;
             nodes.push(node);
-            let repeated =
-                |event: &usize| Node { event: *event, remark: Some(Remark::Repeated), ..node };
-            nodes.extend(copies(node.event)[1..].iter().map(repeated));
-            let below = effects[node.event].iter().rev().filter(|at| !is_shown[**at]);
-            pending.extend(below.map(|at| Node {
-                event: *at,
-                depth: node.depth + 1,
-                remark: None,
-            }));
+            for &event in &copies(node.event)[1..] {
+                nodes.push(Node { event, remark: Some(Remark::Repeated), ..node });
+            }
+
+            // In reverse, so that the first effect is on top of the stack.
+            for &event in effects[node.event].iter().rev() {
+                if !is_shown[event] {
+                    pending.push(Node { event, depth: node.depth + 1, remark: None });
+                }
+            }
         }
     }
     nodes
@@ -85,6 +86,7 @@ fn root_of(
         }
         event = next;
     }
-    let remark = events[event].causation_id.is_some().then_some(Remark::CauseNotFound);
+    let names_cause = events[event].causation_id.is_some();
+    let remark = if names_cause { Some(Remark::CauseNotFound) } else { None };
     Node { event, depth: 0, remark }
 }
