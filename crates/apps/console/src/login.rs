@@ -201,7 +201,7 @@ fn provider(console: &Console) -> Result<&Provider> {
 
 pub(crate) async fn to_provider(console: &Console, exchange: &Exchange) -> Result<Response> {
     let attempt = Attempt::new(return_path(exchange.query.one("next")?)?);
-    let _turn = exchange.login_turn().await?;
+    let _turn = exchange.acquire_login_permit().await?;
     let url =
         provider(console)?.authorization_url(&attempt, &public(console, "/login/callback")).await?;
     let response = Redirect::to(&url.to_string()).into_response();
@@ -212,7 +212,7 @@ pub(crate) async fn from_provider(console: &Console, exchange: &Exchange) -> Res
     let attempt = Attempt::resume(read(console, exchange, ATTEMPT), &exchange.query)?;
     let next = return_path(Some(attempt.next.clone()))?;
 
-    let turn = exchange.login_turn().await?;
+    let turn = exchange.acquire_login_permit().await?;
     let id_token = provider(console)?
         .redeem(&attempt, &exchange.query, &public(console, "/login/callback"))
         .await?;

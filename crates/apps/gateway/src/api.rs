@@ -30,7 +30,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use crate::exchange::Exchange;
-use crate::limits::{RECEIVE_WAIT_MAX, RECORDS_MAX, SMALL_BODY_BYTES_MAX};
+use crate::limits::{RECEIVE_WAIT_MAX, RECORDS_DEFAULT, RECORDS_MAX, SMALL_BODY_BYTES_MAX};
 use crate::problem::{Problem, Result};
 use crate::route::{self, Route};
 use crate::session::Session;
@@ -44,80 +44,88 @@ const ROUTES: &[Route<Handler>] = &[
     (
         "POST",
         "/v1/topics/{topic}/events",
-        (&["key", "partition", "encode", "create", "after", "at", "handled_by", "wait"], |it| {
-            Box::pin(publish::event(it))
+        (&["key", "partition", "encode", "create", "after", "at", "handled_by", "wait"], |call| {
+            Box::pin(publish::event(call))
         }),
     ),
     (
         "GET",
         "/v1/topics/{topic}/events",
-        (&["from", "after", "partition"], |it| Box::pin(events::stream(it))),
+        (&["from", "after", "partition"], |call| Box::pin(events::stream(call))),
     ),
     (
         "POST",
         "/v1/topics/{topic}/records",
-        (&["encode", "create"], |it| Box::pin(publish::records(it))),
+        (&["encode", "create"], |call| Box::pin(publish::records(call))),
     ),
     (
         "GET",
         "/v1/topics/{topic}/records",
-        (&["from", "until", "after", "limit", "partition"], |it| Box::pin(records::read(it))),
+        (&["from", "until", "after", "limit", "partition"], |call| Box::pin(records::read(call))),
     ),
     (
         "POST",
         "/v1/groups/{group}/receive",
-        (&["topic", "wait", "from", "limit", "partition"], |it| Box::pin(groups::receive(it))),
+        (&["topic", "wait", "from", "limit", "partition"], |call| Box::pin(groups::receive(call))),
     ),
-    ("POST", "/v1/groups/{group}/acks", (&[], |it| Box::pin(groups::acknowledge(it)))),
-    ("GET", "/v1/topics/{topic}/queues", (&[], |it| Box::pin(queues::list(it)))),
+    ("POST", "/v1/groups/{group}/acks", (&[], |call| Box::pin(groups::acknowledge(call)))),
+    ("GET", "/v1/topics/{topic}/queues", (&[], |call| Box::pin(queues::list(call)))),
     (
         "PUT",
         "/v1/topics/{topic}/queues/{queue}",
-        (&["from", "create", "store"], |it| Box::pin(queues::declare(it))),
+        (&["from", "create", "store"], |call| Box::pin(queues::declare(call))),
     ),
-    ("GET", "/v1/topics/{topic}/queues/{queue}", (&[], |it| Box::pin(queues::describe(it)))),
-    ("DELETE", "/v1/topics/{topic}/queues/{queue}", (&[], |it| Box::pin(queues::delete(it)))),
-    ("POST", "/v1/topics/{topic}/queues/{queue}/wait", (&[], |it| Box::pin(receive::wait(it)))),
+    ("GET", "/v1/topics/{topic}/queues/{queue}", (&[], |call| Box::pin(queues::describe(call)))),
+    ("DELETE", "/v1/topics/{topic}/queues/{queue}", (&[], |call| Box::pin(queues::delete(call)))),
+    ("POST", "/v1/topics/{topic}/queues/{queue}/wait", (&[], |call| Box::pin(receive::wait(call)))),
     (
         "POST",
         "/v1/topics/{topic}/queues/{queue}/receive",
-        (&[], |it| Box::pin(receive::receive(it))),
+        (&[], |call| Box::pin(receive::receive(call))),
     ),
-    ("POST", "/v1/topics/{topic}/queues/{queue}/settle", (&[], |it| Box::pin(settle::settle(it)))),
+    (
+        "POST",
+        "/v1/topics/{topic}/queues/{queue}/settle",
+        (&[], |call| Box::pin(settle::settle(call))),
+    ),
     (
         "GET",
         "/v1/topics/{topic}/queues/{queue}/handling",
-        (&["partition", "offset", "wait"], |it| Box::pin(queues::handling(it))),
+        (&["partition", "offset", "wait"], |call| Box::pin(queues::handling(call))),
     ),
-    ("DELETE", "/v1/delayed/{ticket}", (&[], |it| Box::pin(queues::cancel(it)))),
+    ("DELETE", "/v1/delayed/{ticket}", (&[], |call| Box::pin(queues::cancel(call)))),
     (
         "POST",
         "/v1/topics/{topic}/streams/{stream}",
-        (&["encode", "create", "retention"], |it| Box::pin(streams::append(it))),
+        (&["encode", "create", "retention"], |call| Box::pin(streams::append(call))),
     ),
     (
         "GET",
         "/v1/topics/{topic}/streams/{stream}",
-        (&["from", "limit"], |it| Box::pin(it.run(streams::read))),
+        (&["from", "limit"], |call| Box::pin(call.run(streams::read))),
     ),
     (
         "DELETE",
         "/v1/topics/{topic}/streams/{stream}",
-        (&["expected"], |it| Box::pin(streams::delete(it))),
+        (&["expected"], |call| Box::pin(streams::delete(call))),
     ),
-    ("PUT", "/v1/flows/{flow}", (&[], |it| Box::pin(it.run(flows::apply)))),
-    ("GET", "/v1/flows/{flow}", (&[], |it| Box::pin(it.run(flows::describe)))),
-    ("POST", "/v1/flows/{flow}/instances", (&[], |it| Box::pin(it.run(flows::start)))),
+    ("PUT", "/v1/flows/{flow}", (&[], |call| Box::pin(call.run(flows::apply)))),
+    ("GET", "/v1/flows/{flow}", (&[], |call| Box::pin(call.run(flows::describe)))),
+    ("POST", "/v1/flows/{flow}/instances", (&[], |call| Box::pin(call.run(flows::start)))),
     (
         "GET",
         "/v1/flows/{flow}/instances",
-        (&["since", "unfinished", "state", "limit"], |it| Box::pin(it.run(flows::list))),
+        (&["since", "unfinished", "state", "limit"], |call| Box::pin(call.run(flows::list))),
     ),
-    ("GET", "/v1/flows/{flow}/instances/{key}", (&[], |it| Box::pin(it.run(flows::get)))),
-    ("POST", "/v1/flows/{flow}/instances/{key}/{verb}", (&[], |it| Box::pin(it.run(flows::send)))),
-    ("POST", "/v1/flows/{flow}/wait", (&[], |it| Box::pin(tasks::wait(it)))),
-    ("POST", "/v1/flows/{flow}/tasks", (&[], |it| Box::pin(tasks::receive(it)))),
-    ("POST", "/v1/flows/{flow}/results", (&[], |it| Box::pin(tasks::report(it)))),
+    ("GET", "/v1/flows/{flow}/instances/{key}", (&[], |call| Box::pin(call.run(flows::get)))),
+    (
+        "POST",
+        "/v1/flows/{flow}/instances/{key}/{verb}",
+        (&[], |call| Box::pin(call.run(flows::send))),
+    ),
+    ("POST", "/v1/flows/{flow}/wait", (&[], |call| Box::pin(tasks::wait(call)))),
+    ("POST", "/v1/flows/{flow}/tasks", (&[], |call| Box::pin(tasks::receive(call)))),
+    ("POST", "/v1/flows/{flow}/results", (&[], |call| Box::pin(tasks::report(call)))),
 ];
 
 /// An authenticated request.
@@ -128,6 +136,7 @@ struct Call {
     name: String,
     /// The queue, stream or instance in the path, if it has one.
     item: String,
+    /// The action on an instance in the path, if it has one.
     verb: String,
     body: Bytes,
     tasks: TaskGroup,
@@ -155,7 +164,8 @@ pub(crate) async fn respond(
     if exchange.path.starts_with("/v1/topics/") {
         check_topic(&name)?;
     }
-    if exchange.path.split('/').nth(4) == Some("queues") && !item.is_empty() {
+    let is_queue_path = exchange.path.split('/').nth(4) == Some("queues");
+    if is_queue_path && !item.is_empty() {
         quipu_types::queue::check_name(&item)?;
     }
 
@@ -204,32 +214,36 @@ impl Call {
         Ok(key)
     }
 
-    fn creates(&self) -> Result<bool> {
+    fn wants_creation(&self) -> Result<bool> {
         Ok(self.exchange.query.one("create")?.unwrap_or(false))
     }
 
     /// With `create=true`, creates a missing topic, unless a policy sets `auto-create=false`.
-    async fn create(&self, topic: NewTopic) -> Result<()> {
-        let client = &self.session.client;
-        if self.creates()?
-            && let Err(error) = framework::topic(client, &self.name).await
-        {
-            if error.code() != Some(ErrorCode::UnknownTopic)
-                || framework::auto_create(&error) == Some(false)
-            {
-                return Err(error.into());
-            }
-            framework::create_missing(client, topic).await?;
+    async fn create_topic(&self, topic: NewTopic) -> Result<()> {
+        if !self.wants_creation()? {
+            return Ok(());
         }
+
+        let client = &self.session.client;
+        let Err(error) = framework::topic(client, &self.name).await else { return Ok(()) };
+        let is_missing = error.code() == Some(ErrorCode::UnknownTopic);
+        if !is_missing || framework::auto_create(&error) == Some(false) {
+            return Err(error.into());
+        }
+        framework::create_missing(client, topic).await?;
         Ok(())
     }
 
     /// Parses a small body. An empty one stands for `{}`.
-    fn object<'b, T: Deserialize<'b>>(&'b self, example: &str) -> Result<T> {
-        self.object_within(SMALL_BODY_BYTES_MAX, example)
+    fn parse_body<'b, T: Deserialize<'b>>(&'b self, example: &str) -> Result<T> {
+        self.parse_body_within(SMALL_BODY_BYTES_MAX, example)
     }
 
-    fn object_within<'b, T: Deserialize<'b>>(&'b self, limit: usize, example: &str) -> Result<T> {
+    fn parse_body_within<'b, T: Deserialize<'b>>(
+        &'b self,
+        limit: usize,
+        example: &str,
+    ) -> Result<T> {
         let parsed = match self.body.len() {
             0 => serde_json::from_str("{}"),
             bytes if bytes <= limit => serde_json::from_slice(&self.body),
@@ -243,9 +257,9 @@ impl Call {
     /// The parameter `limit`.
     fn limit(&self) -> Result<usize> {
         match self.exchange.query.one("limit") {
-            Ok(None) => Ok(100),
+            Ok(None) => Ok(RECORDS_DEFAULT),
             Ok(Some(limit @ 1..=RECORDS_MAX)) => Ok(limit),
-            Ok(Some(_)) | Err(_) => {
+            _ => {
                 let why = format!("use one number from 1 to {RECORDS_MAX}");
                 Err(Problem::invalid("limit", why).with("limit", RECORDS_MAX))
             }
@@ -254,10 +268,10 @@ impl Call {
 }
 
 fn check_topic(name: &str) -> Result<()> {
-    let checked = TopicName::readable(name).map(drop);
-    checked.map_err(|error| {
+    TopicName::readable(name).map_err(|error| {
         Problem::new(ErrorCode::InvalidTopicName, error.to_string()).with("field", "topic")
-    })
+    })?;
+    Ok(())
 }
 
 fn duration(field: &str, text: &str) -> Result<Duration> {
@@ -267,12 +281,16 @@ fn duration(field: &str, text: &str) -> Result<Duration> {
 
 /// The value of `wait`.
 fn wait_time(text: Option<&str>) -> Result<Duration> {
-    let wait = text.map_or(Some(Duration::ZERO), quipu_types::parse_duration);
-    wait.filter(|wait| *wait <= RECEIVE_WAIT_MAX).ok_or_else(|| {
-        let limit = format!("{RECEIVE_WAIT_MAX:?}");
-        Problem::invalid("wait", format_args!("use a duration of up to {limit}, such as 20s"))
-            .with("limit", limit)
-    })
+    let Some(text) = text else { return Ok(Duration::ZERO) };
+    if let Some(wait) = quipu_types::parse_duration(text)
+        && wait <= RECEIVE_WAIT_MAX
+    {
+        return Ok(wait);
+    }
+
+    let limit = format!("{RECEIVE_WAIT_MAX:?}");
+    let why = format!("use a duration of up to {limit}, such as 20s");
+    Err(Problem::invalid("wait", why).with("limit", limit))
 }
 
 fn document(value: &Value) -> Response {

@@ -48,11 +48,12 @@ pub(crate) fn start(
     respond: impl Fn(Peer, Request) -> BoxFuture<'static, Response> + Send + Sync + 'static,
 ) {
     let responder = Arc::new(Responder { encryption, tls_required, respond: Box::new(respond) });
-    let own = tasks.clone();
+    let connection_tasks = tasks.clone();
     tasks.spawn("accept", OnExit::StopNode, async move {
         loop {
-            let serving = serve(port.accept().await, Arc::clone(&responder), own.clone());
-            own.spawn_graceful("connection", OnExit::Log, Box::pin(serving));
+            let serving =
+                serve(port.accept().await, Arc::clone(&responder), connection_tasks.clone());
+            connection_tasks.spawn_graceful("connection", OnExit::Log, Box::pin(serving));
         }
     });
 }
@@ -70,20 +71,23 @@ async fn serve(connection: Connection, responder: Arc<Responder>, tasks: TaskGro
         let handle = peer.handle.clone();
         Box::pin(async move {
             let response = responding.await;
-            let watch = |body| Body::new(ResponseBody::new(body, Some(handle), None));
-            Ok::<_, Infallible>(response.map(watch))
+            let response =
+                response.map(|body| Body::new(ResponseBody::new(body, Some(handle), None)));
+            Ok::<_, Infallible>(response)
         })
     });
 
-    let serving = http1::Builder::new()
-        .timer(TokioTimer::new())
-        .header_read_timeout(HEAD_WAIT)
-        .max_buf_size(HEAD_BYTES_MAX)
-        .serve_connection(TokioIo::new(stream), respond);
-    let mut serving = Box::pin(serving);
+    let mut serving = Box::pin(
+        http1::Builder::new()
+            .timer(TokioTimer::new())
+            .header_read_timeout(HEAD_WAIT)
+            .max_buf_size(HEAD_BYTES_MAX)
+            .serve_connection(TokioIo::new(stream), respond),
+    );
     // An error means that the client has left, is idle or does not speak HTTP.
     if stopping.run_until_cancelled(&mut serving).await.is_none() {
         serving.as_mut().graceful_shutdown();
+        // A request that takes longer ends with its connection.
         let _ = tokio::time::timeout(STOP_WAIT, serving).await;
     }
 }

@@ -11,6 +11,24 @@ use crate::problem::Problem;
 /// The type of every response.
 pub(crate) const MEDIA_TYPE: &str = "application/vnd.schemaregistry.v1+json";
 
+/// The codes of Confluent's registry that the gateway reports itself.
+pub(crate) mod codes {
+    pub(crate) const BAD_REQUEST: u32 = 400;
+    pub(crate) const UNAUTHORIZED: u32 = 40_101;
+    pub(crate) const FORBIDDEN: u32 = 40_301;
+    pub(crate) const SUBJECT_NOT_FOUND: u32 = 40_401;
+    pub(crate) const SCHEMA_NOT_FOUND: u32 = 40_403;
+    pub(crate) const COMPATIBILITY_NOT_CONFIGURED: u32 = 40_408;
+    pub(crate) const MODE_NOT_CONFIGURED: u32 = 40_409;
+    pub(crate) const INVALID_SCHEMA: u32 = 42_201;
+    pub(crate) const INVALID_VERSION: u32 = 42_202;
+    pub(crate) const INVALID_COMPATIBILITY: u32 = 42_203;
+    pub(crate) const INVALID_MODE: u32 = 42_204;
+    pub(crate) const NOT_PERMITTED: u32 = 42_205;
+    pub(crate) const STORE_ERROR: u32 = 50_001;
+    pub(crate) const TIMEOUT: u32 = 50_002;
+}
+
 /// Confluent's code for each of our codes that has one.
 const CODES: &[(ErrorCode, u32)] = &[
     (ErrorCode::Unauthenticated, 40_101),
@@ -63,16 +81,18 @@ impl ApiError {
     }
 
     fn status(&self) -> StatusCode {
-        let status = if self.code < 1_000 { self.code } else { self.code / 100 };
-        let status = u16::try_from(status).ok().and_then(|it| StatusCode::from_u16(it).ok());
-        status.unwrap_or(StatusCode::INTERNAL_SERVER_ERROR)
+        let number = if self.code < 1_000 { self.code } else { self.code / 100 };
+        u16::try_from(number)
+            .ok()
+            .and_then(|number| StatusCode::from_u16(number).ok())
+            .unwrap_or(StatusCode::INTERNAL_SERVER_ERROR)
     }
 }
 
 impl From<Problem> for ApiError {
     fn from(Problem { status, detail, .. }: Problem) -> Self {
         if status == StatusCode::UNAUTHORIZED {
-            Self::new(40_101, detail)
+            Self::new(codes::UNAUTHORIZED, detail)
         } else {
             Self::of_status(status, detail)
         }
@@ -81,12 +101,13 @@ impl From<Problem> for ApiError {
 
 impl From<Error> for ApiError {
     fn from(error: Error) -> Self {
-        if let Error::Server(rejected) = &error
-            && let Some((_, code)) = CODES.iter().find(|(ours, _)| Some(*ours) == rejected.code)
+        if let Error::Server(rejection) = &error
+            && let Some((_, code)) = CODES.iter().find(|(ours, _)| Some(*ours) == rejection.code)
         {
-            return Self::new(*code, rejected.message.clone());
+            return Self::new(*code, rejection.message.clone());
         }
-        let code = if matches!(error, Error::Timeout(_)) { 50_002 } else { 50_001 };
+        let code =
+            if matches!(error, Error::Timeout(_)) { codes::TIMEOUT } else { codes::STORE_ERROR };
         Self::new(code, error.to_string())
     }
 }

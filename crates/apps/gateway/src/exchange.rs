@@ -33,6 +33,7 @@ pub struct Exchange {
 }
 
 impl Exchange {
+    /// A value that is not UTF-8 is returned as U+FFFD, so that it does not count as absent.
     pub fn header(&self, name: &str) -> Option<&str> {
         self.head
             .headers
@@ -51,7 +52,8 @@ impl Exchange {
 
     /// The handler for this request, and the name in its path.
     pub fn route<'r, H>(&self, routes: &'r [Route<H>]) -> Result<(&'r H, String)> {
-        route::find(routes, &self.head.method, &self.path).map(|(it, [name, ..])| (it, name))
+        let (handler, [name, ..]) = route::find(routes, &self.head.method, &self.path)?;
+        Ok((handler, name))
     }
 
     /// Authenticates the caller by this token, or else by the header `Authorization`.
@@ -63,15 +65,15 @@ impl Exchange {
 
     /// Exchanges an API token, a JWT or an ID token for a browser token.
     pub async fn browser_token(&self, token: &str) -> Result<Secret> {
-        let missing = || Problem::invalid("token", "this cluster has no logins");
-        self.sessions
-            .log_in(self.authorization(Some(token))?.ok_or_else(missing)?, self.peer.address)
-            .await
+        let Some(authorization) = self.authorization(Some(token))? else {
+            return Err(Problem::invalid("token", "this cluster has no logins"));
+        };
+        self.sessions.log_in(authorization, self.peer.address).await
     }
 
     /// Limits the work that is done for one address before it has logged in.
-    pub async fn login_turn(&self) -> Result<OwnedSemaphorePermit> {
-        self.sessions.login_turn(self.peer.address).await
+    pub async fn acquire_login_permit(&self) -> Result<OwnedSemaphorePermit> {
+        self.sessions.acquire_login_permit(self.peer.address).await
     }
 
     /// Closes the caller's session, after its token was revoked.
@@ -86,8 +88,12 @@ impl Exchange {
         self.memory().read(body, "send fewer or smaller records").await
     }
 
+    /// The budget of the principal, or the budget of the port before the login.
     pub(crate) fn memory(&self) -> &Memory {
-        &self.session.get().map_or(&self.sessions.share, |session| &session.share).memory
+        match self.session.get() {
+            Some(session) => &session.share.memory,
+            None => &self.sessions.share.memory,
+        }
     }
 
     fn authorization(&self, token: Option<&str>) -> Result<Option<HeaderValue>> {

@@ -27,6 +27,8 @@ pub(crate) const STOP_WAIT: Duration = Duration::from_secs(2);
 
 /// Maximum number of records in a request or a response of `/v1`.
 pub(crate) const RECORDS_MAX: usize = 1_000;
+/// The number of records in a response if the request has no `limit`.
+pub(crate) const RECORDS_DEFAULT: usize = 100;
 /// Maximum size of the events between two ids of a stream, which a reconnect may repeat.
 pub(crate) const WRITE_BYTES_MAX: usize = 256 << 10;
 /// The records that one request locks. Their documents are larger.

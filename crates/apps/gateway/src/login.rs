@@ -28,19 +28,19 @@ pub(crate) enum Schemes {
 }
 
 impl Logins {
-    /// The `authorization` header for the node. `is_safe` is whether the connection may carry a
+    /// The `authorization` header for the node. `is_private` is whether the connection may carry a
     /// token: the node cannot check that, because it sees only the gateway's connection.
     pub(crate) fn token(
         self,
         headers: &HeaderMap,
-        is_safe: bool,
+        is_private: bool,
         schemes: Schemes,
     ) -> Result<Option<HeaderValue>, Problem> {
         let values: Vec<&HeaderValue> = headers.get_all(AUTHORIZATION).iter().collect();
         let problem = match (self, values.as_slice()) {
             (Self::Ignored, _) | (Self::Optional, []) => return Ok(None),
             (_, []) => "the request has no login",
-            _ if !is_safe => {
+            _ if !is_private => {
                 let message = "a token was sent without TLS: revoke it, and use https://";
                 return Err(Problem::new(ErrorCode::Unauthenticated, message));
             }
@@ -66,12 +66,13 @@ impl Logins {
 /// Converts `Bearer TOKEN` (RFC 6750) or `Basic` (RFC 7617), whose user name is ignored.
 fn bearer(value: &HeaderValue, schemes: Schemes) -> Option<HeaderValue> {
     let (scheme, rest) = value.to_str().ok()?.split_once(' ')?;
-    let decoded;
+    let credentials;
     let token = if scheme.eq_ignore_ascii_case("bearer") {
         rest.trim()
     } else if scheme.eq_ignore_ascii_case("basic") && schemes == Schemes::BearerOrBasic {
-        decoded = String::from_utf8(STANDARD.decode(rest.trim()).ok()?).ok()?;
-        decoded.split_once(':')?.1.trim()
+        credentials = String::from_utf8(STANDARD.decode(rest.trim()).ok()?).ok()?;
+        let (_user, password) = credentials.split_once(':')?;
+        password.trim()
     } else {
         return None;
     };
@@ -88,10 +89,10 @@ fn bearer(value: &HeaderValue, schemes: Schemes) -> Option<HeaderValue> {
 mod tests {
     use super::*;
 
-    fn token(logins: Logins, values: &[&str], is_safe: bool) -> Result<Option<String>, u32> {
+    fn token(logins: Logins, values: &[&str], is_private: bool) -> Result<Option<String>, u32> {
         let header = |value: &&str| (AUTHORIZATION, HeaderValue::from_str(value).unwrap());
         let found = logins
-            .token(&values.iter().map(header).collect(), is_safe, Schemes::BearerOrBasic)
+            .token(&values.iter().map(header).collect(), is_private, Schemes::BearerOrBasic)
             .map_err(crate::error_map::ApiError::from);
         found.map(|it| it.map(|it| it.to_str().unwrap().to_owned())).map_err(|error| error.code)
     }

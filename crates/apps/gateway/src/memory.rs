@@ -12,7 +12,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use crate::limits::{BODY_BYTES_MAX, BODY_WAIT, SMALL_BODY_BYTES_MAX};
 use crate::problem::{Problem, Result};
 
-/// A budget and those that contain it, with one permit per byte.
+/// Nested budgets, the outermost first. Each has one permit per byte.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Memory(Vec<Arc<Semaphore>>);
 
@@ -66,15 +66,17 @@ impl Memory {
         collected.map(Bytes::from_owner)
     }
 
+    /// Adds a chunk to a body, and reserves its memory. Only a request has a size limit, and
+    /// therefore a `remedy`.
     pub(crate) fn append(
         &self,
         mut body: Reserved,
         chunk: &[u8],
         remedy: Option<&str>,
     ) -> Result<Reserved> {
-        let size = body.bytes.len() + chunk.len();
+        let total_bytes = body.bytes.len() + chunk.len();
         if let Some(remedy) = remedy
-            && size > BODY_BYTES_MAX
+            && total_bytes > BODY_BYTES_MAX
         {
             let message = format!("the body has more than {BODY_BYTES_MAX} bytes: {remedy}");
             return Err(Problem::new(ErrorCode::RequestTooLarge, message)
@@ -82,16 +84,18 @@ impl Memory {
                 .with("limit", BODY_BYTES_MAX));
         }
 
-        if size > SMALL_BODY_BYTES_MAX {
-            for (at, budget) in self.0.iter().enumerate() {
-                let held = body.permits.get(at).map_or(0, OwnedSemaphorePermit::num_permits);
-                let missing = u32::try_from(size - held).unwrap_or(u32::MAX);
-                let permit = Arc::clone(budget).try_acquire_many_owned(missing).map_err(|_| {
-                    let message =
-                        "too many large requests and responses are in progress: retry later";
-                    Problem::new(ErrorCode::Overloaded, message)
-                })?;
-                match body.permits.get_mut(at) {
+        if total_bytes > SMALL_BODY_BYTES_MAX {
+            for (index, budget) in self.0.iter().enumerate() {
+                let reserved_bytes =
+                    body.permits.get(index).map_or(0, OwnedSemaphorePermit::num_permits);
+                let missing_bytes = u32::try_from(total_bytes - reserved_bytes).unwrap_or(u32::MAX);
+                let permit =
+                    Arc::clone(budget).try_acquire_many_owned(missing_bytes).map_err(|_| {
+                        let message =
+                            "too many large requests and responses are in progress: retry later";
+                        Problem::new(ErrorCode::Overloaded, message)
+                    })?;
+                match body.permits.get_mut(index) {
                     Some(earlier) => earlier.merge(permit),
                     None => body.permits.push(permit),
                 }

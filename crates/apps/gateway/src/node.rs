@@ -11,7 +11,7 @@ use quipu_client::{Client, ClientBuilder};
 use tokio::sync::OnceCell;
 use tonic::codegen::Service;
 
-use crate::error_map::ApiError;
+use crate::error_map::{ApiError, codes};
 use crate::limits::CALL_WAIT;
 
 /// The node that handles the gateway's requests.
@@ -21,7 +21,7 @@ pub(crate) struct Node {
     channel: OnceCell<Channel>,
     /// The node limits the concurrent calls of a connection. Readers need schemas by id even while
     /// other calls wait for the controller, so they have their own connection.
-    by_id: OnceCell<Channel>,
+    by_id_channel: OnceCell<Channel>,
 }
 
 impl Node {
@@ -29,7 +29,7 @@ impl Node {
         Self {
             builder: builder.request_timeout(CALL_WAIT),
             channel: OnceCell::new(),
-            by_id: OnceCell::new(),
+            by_id_channel: OnceCell::new(),
         }
     }
 
@@ -41,8 +41,9 @@ impl Node {
         from: IpAddr,
         path: &str,
     ) -> Result<Client, ApiError> {
-        let channel = if path.starts_with("/schemas/") { &self.by_id } else { &self.channel };
-        let shared = channel.get_or_try_init(|| Box::pin(self.connect())).await?.clone();
+        let channel =
+            if path.starts_with("/schemas/") { &self.by_id_channel } else { &self.channel };
+        let shared_channel = channel.get_or_try_init(|| Box::pin(self.connect())).await?.clone();
 
         let from = HeaderValue::try_from(from.to_string()).expect("an address is ASCII");
         let channel = Channel::new(move |mut request| {
@@ -50,7 +51,7 @@ impl Node {
                 request.headers_mut().insert(AUTHORIZATION, token.clone());
             }
             request.headers_mut().insert(CLAIMED_ADDRESS, from.clone());
-            shared.clone().call(request)
+            shared_channel.clone().call(request)
         });
         Ok(self.builder.clone().transport(OneNode(channel)).connect().await?)
     }
@@ -59,7 +60,10 @@ impl Node {
         let (bootstrap, transport) = self.builder.prepare().await?;
         let address = bootstrap.addresses().first().map_or("", String::as_str);
         transport.connect(address).await.map_err(|error| {
-            ApiError::new(50_001, format!("cannot connect to the node at {address}: {error}"))
+            ApiError::new(
+                codes::STORE_ERROR,
+                format!("cannot connect to the node at {address}: {error}"),
+            )
         })
     }
 }

@@ -79,7 +79,12 @@ impl Problem {
 
     /// Whether the same request may succeed later.
     pub fn is_transient(&self) -> bool {
-        matches!(self.status.as_u16(), 429 | 503 | 504)
+        matches!(
+            self.status,
+            StatusCode::TOO_MANY_REQUESTS
+                | StatusCode::SERVICE_UNAVAILABLE
+                | StatusCode::GATEWAY_TIMEOUT
+        )
     }
 
     pub(crate) fn document(&self) -> Value {
@@ -96,18 +101,23 @@ impl Problem {
 }
 
 fn status_of(error: &Error) -> StatusCode {
-    match STATUSES.iter().find(|(code, _)| Some(*code) == error.code()) {
-        _ if error.effect() == Effect::Unknown => StatusCode::GATEWAY_TIMEOUT,
-        Some((_, status)) => *status,
-        None if error.is_not_found() => StatusCode::NOT_FOUND,
-        None if error.is_conflict() => StatusCode::CONFLICT,
-        None if error.is_unavailable()
-            || error.retry() != Retry::Never
-            || matches!(error, Error::Closed) =>
-        {
-            StatusCode::SERVICE_UNAVAILABLE
-        }
-        None => StatusCode::BAD_REQUEST,
+    if error.effect() == Effect::Unknown {
+        return StatusCode::GATEWAY_TIMEOUT;
+    }
+    if let Some((_, status)) = STATUSES.iter().find(|(code, _)| Some(*code) == error.code()) {
+        return *status;
+    }
+
+    let is_transient =
+        error.is_unavailable() || error.retry() != Retry::Never || matches!(error, Error::Closed);
+    if error.is_not_found() {
+        StatusCode::NOT_FOUND
+    } else if error.is_conflict() {
+        StatusCode::CONFLICT
+    } else if is_transient {
+        StatusCode::SERVICE_UNAVAILABLE
+    } else {
+        StatusCode::BAD_REQUEST
     }
 }
 
@@ -132,20 +142,24 @@ impl From<Error> for Problem {
             pause,
         };
 
-        if let Error::Server(it) = &error {
+        if let Error::Server(server_error) = &error {
             let remedy = if code == ErrorCode::UnknownTopic {
                 ": `quipu topic create` creates it"
             } else {
                 ""
             };
-            Self { detail: format!("{}{remedy}", it.message), fields: it.fields.clone(), ..problem }
-        } else if let Error::TooLarge(it) = &error {
-            problem.with("field", "value").with("actual", it.actual).with("limit", it.limit)
-        } else if let Error::OffsetOutOfRange(it) = &error {
+            Self {
+                detail: format!("{}{remedy}", server_error.message),
+                fields: server_error.fields.clone(),
+                ..problem
+            }
+        } else if let Error::TooLarge(size) = &error {
+            problem.with("field", "value").with("actual", size.actual).with("limit", size.limit)
+        } else if let Error::OffsetOutOfRange(range) = &error {
             problem
-                .with("partition", it.partition)
-                .with("log_start", it.log_start)
-                .with("high_watermark", it.high_watermark)
+                .with("partition", range.partition)
+                .with("log_start", range.log_start)
+                .with("high_watermark", range.high_watermark)
         } else {
             problem
         }
@@ -174,8 +188,11 @@ impl From<StreamError> for Problem {
 }
 
 fn rejection(error: &impl OperationError) -> Problem {
-    let problem = Problem::new(error.code(), error.to_string());
-    error.fields().into_iter().fold(problem, |it, (name, value)| it.with(name, value))
+    let mut problem = Problem::new(error.code(), error.to_string());
+    for (name, value) in error.fields() {
+        problem = problem.with(name, value);
+    }
+    problem
 }
 
 impl IntoResponse for Problem {
@@ -191,7 +208,11 @@ impl IntoResponse for Problem {
         if self.is_transient() {
             headers.insert(RETRY_AFTER, (self.pause.as_secs() + 1).into());
         }
-        headers.extend(self.fields.get("allow").and_then(|it| Some((ALLOW, it.parse().ok()?))));
+        if let Some(methods) = self.fields.get("allow")
+            && let Ok(value) = HeaderValue::from_str(methods)
+        {
+            headers.insert(ALLOW, value);
+        }
         response
     }
 }

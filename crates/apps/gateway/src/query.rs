@@ -27,8 +27,9 @@ impl Query {
     }
 
     fn decoded(&self, name: &str) -> impl Iterator<Item = Vec<u8>> {
-        let named = self.pairs().filter(move |(key, _)| *key == name);
-        named.map(|(_, value)| percent_decode_str(&value.replace('+', " ")).collect())
+        self.pairs()
+            .filter(move |(key, _)| *key == name)
+            .map(|(_, value)| percent_decode_str(&value.replace('+', " ")).collect())
     }
 
     /// The decoded values of a parameter, which may be repeated.
@@ -48,17 +49,15 @@ impl Query {
 
     /// Parses a parameter that may not be repeated.
     pub fn one<T: FromStr<Err: Display + 'static>>(&self, name: &str) -> Result<Option<T>> {
+        // This rejects a repeated parameter.
         self.bytes(name)?;
         Ok(self.all(name)?.pop())
     }
 
     pub fn all<T: FromStr<Err: Display + 'static>>(&self, name: &str) -> Result<Vec<T>> {
-        let invalid = |error: T::Err| {
-            let is_number = (&error as &dyn Any).is::<ParseIntError>();
-            let advice = if is_number { ": use a whole number" } else { "" };
-            Problem::invalid(name, format_args!("{:.500}{advice}", error.to_string()))
-        };
-        self.values(name).map(|text| text.parse().map_err(invalid)).collect()
+        self.values(name)
+            .map(|text| text.parse::<T>().map_err(|error| invalid_value(name, &error)))
+            .collect()
     }
 
     /// Rejects unknown parameters, because a misspelled one would silently have no effect.
@@ -103,6 +102,12 @@ impl Query {
         })?;
         Ok(usize::try_from(number).ok())
     }
+}
+
+fn invalid_value<E: Display + 'static>(name: &str, error: &E) -> Problem {
+    let is_number = (error as &dyn Any).is::<ParseIntError>();
+    let advice = if is_number { ": use a whole number" } else { "" };
+    Problem::invalid(name, format_args!("{:.500}{advice}", error.to_string()))
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ use quipu_connections::Hosts;
 use tonic::codegen::Service as _;
 
 use crate::connections::Peer;
-use crate::error_map::{ApiError, MEDIA_TYPE};
+use crate::error_map::{ApiError, MEDIA_TYPE, codes};
 use crate::limits::MEMORY_BYTES;
 use crate::login::{Logins, Schemes};
 use crate::memory::Memory;
@@ -69,9 +69,9 @@ impl Service {
         // A web page has no token, and with TLS the browser compares its name with the certificate.
         if !peer.is_encrypted && self.logins != Logins::Required {
             let host = head.headers.get(HOST).map(HeaderValue::as_bytes);
-            let misdirected =
-                |why: String| ApiError::of_status(StatusCode::MISDIRECTED_REQUEST, why);
-            self.hosts.check(host, peer.address).map_err(misdirected)?;
+            self.hosts
+                .check(host, peer.address)
+                .map_err(|why| ApiError::of_status(StatusCode::MISDIRECTED_REQUEST, why))?;
         }
         check_origin(&head)?;
 
@@ -97,10 +97,11 @@ impl Service {
 
         let (mut head, body) = response.into_parts();
         if !head.status.is_success() {
-            return match head.headers.get(CONTENT_TYPE) {
-                Some(given) if given == MEDIA_TYPE => Ok(Response::from_parts(head, body)),
-                Some(_) | None => Err(ApiError::of_router(head.status)),
-            };
+            // A handler's error has the registry's media type, and the router's error does not.
+            if head.headers.get(CONTENT_TYPE).is_some_and(|given| given == MEDIA_TYPE) {
+                return Ok(Response::from_parts(head, body));
+            }
+            return Err(ApiError::of_router(head.status));
         }
         head.headers.insert(CONTENT_TYPE, HeaderValue::from_static(MEDIA_TYPE));
         Ok(Response::from_parts(head, self.memory.hold(body).await?.into()))
@@ -114,21 +115,21 @@ fn check_origin(head: &Parts) -> Result<(), ApiError> {
         return Ok(());
     }
     let message = "the request has an Origin header, and web pages may not change the registry";
-    Err(ApiError::new(40_301, message))
+    Err(ApiError::new(codes::FORBIDDEN, message))
 }
 
 fn check_body_type(head: &Parts) -> Result<(), ApiError> {
-    let given = head.headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
-    let given = given.and_then(|text| text.split(';').next()).unwrap_or_default().trim();
-    let is_known = BODY_TYPES.iter().any(|known| known.eq_ignore_ascii_case(given));
+    let header = head.headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
+    let media_type = header.and_then(|text| text.split(';').next()).unwrap_or_default().trim();
+    let is_known = BODY_TYPES.iter().any(|known| known.eq_ignore_ascii_case(media_type));
     if is_known || !matches!(head.method, Method::POST | Method::PUT) {
         return Ok(());
     }
-    let message = format!("the Content-Type is \"{given:.64}\": use {MEDIA_TYPE}");
+    let message = format!("the Content-Type is \"{media_type:.64}\": use {MEDIA_TYPE}");
     Err(ApiError::of_status(StatusCode::UNSUPPORTED_MEDIA_TYPE, message))
 }
 
-/// The path alone. Confluent's registry treats `/subjects/` as `/subjects`.
+/// Confluent's registry treats `/subjects/` as `/subjects`. The query is dropped with the slash.
 fn without_final_slash(uri: &Uri) -> Uri {
     let path = uri.path().strip_suffix('/').filter(|path| !path.is_empty());
     path.and_then(|path| path.parse().ok()).unwrap_or_else(|| uri.clone())

@@ -15,10 +15,10 @@ pub(crate) fn find<'r, H>(
     path: &str,
 ) -> Result<(&'r H, [String; 3])> {
     let method = if method == Method::HEAD { "GET" } else { method.as_str() };
-    let mut allowed = Vec::new();
-    for (own, pattern, handler) in routes {
-        let Some(names) = matched(pattern, path) else { continue };
-        if *own == method {
+    let mut allowed_methods = Vec::new();
+    for (route_method, pattern, handler) in routes {
+        let Some(names) = match_path(pattern, path) else { continue };
+        if *route_method == method {
             // The path and the query may contain event data, so they are never logged.
             tracing::debug!(method, route = pattern, "HTTP request");
             let [Ok(first), Ok(second), Ok(third)] =
@@ -28,30 +28,35 @@ pub(crate) fn find<'r, H>(
             };
             return Ok((handler, [first, second, third].map(String::from)));
         }
-        allowed.push(*own);
+        allowed_methods.push(*route_method);
     }
 
-    if allowed.is_empty() {
+    if allowed_methods.is_empty() {
         let why =
             "nothing is here: the console starts at /, and /v1/openapi.yaml describes the API";
         return Err(Problem::invalid("path", why).status(StatusCode::NOT_FOUND));
     }
-    let problem = Problem::invalid("method", format_args!("use {}", allowed.join(" or ")));
-    Err(problem.status(StatusCode::METHOD_NOT_ALLOWED).with("allow", allowed.join(", ")))
+    let problem = Problem::invalid("method", format_args!("use {}", allowed_methods.join(" or ")));
+    Err(problem.status(StatusCode::METHOD_NOT_ALLOWED).with("allow", allowed_methods.join(", ")))
 }
 
-fn matched<'p>(pattern: &str, path: &'p str) -> Option<[&'p str; 3]> {
+/// The variable segments of a path that has this pattern. The unused ones are empty.
+fn match_path<'p>(pattern: &str, path: &'p str) -> Option<[&'p str; 3]> {
     let mut names = [""; 3];
     let mut segments = path.split('/');
-    let mut free = names.iter_mut();
+    let mut free_slots = names.iter_mut();
 
     for expected in pattern.split('/') {
         let segment = segments.next()?;
         if expected.starts_with('{') && !segment.is_empty() {
-            *free.next()? = segment;
+            *free_slots.next()? = segment;
         } else if expected != segment {
             return None;
         }
     }
-    segments.next().is_none().then_some(names)
+
+    if segments.next().is_some() {
+        return None;
+    }
+    Some(names)
 }

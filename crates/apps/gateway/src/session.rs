@@ -73,10 +73,11 @@ impl Session {
             return true;
         }
 
-        if let Some(known) = self.verdicts.lock().get(permission) {
-            return *known;
+        if let Some(is_allowed) = self.verdicts.lock().get(permission) {
+            return *is_allowed;
         }
         let Ok(verdict) = self.client.admin().test_access(None, permission).await else {
+            // The node checks the permission anyway when the caller acts.
             return true;
         };
 
@@ -105,12 +106,14 @@ impl Session {
         if flows.len() >= FLOWS_MAX && !flows.contains_key(name) {
             flows.clear();
         }
-        let new = || Flow::new(&Bus::new(self.client.clone()), name);
-        Ok(flows.entry(name.to_owned()).or_insert_with(new).clone())
+        let flow = flows
+            .entry(name.to_owned())
+            .or_insert_with(|| Flow::new(&Bus::new(self.client.clone()), name));
+        Ok(flow.clone())
     }
 
     /// The permit for a request that waits for events.
-    pub(crate) fn stream(&self) -> Result<OwnedSemaphorePermit> {
+    pub(crate) fn stream_permit(&self) -> Result<OwnedSemaphorePermit> {
         Arc::clone(&self.streams)
             .try_acquire_owned()
             .map_err(|_| too_many(STREAMS_MAX, "streams of this credential"))
@@ -127,12 +130,24 @@ fn too_many(limit: usize, what: &str) -> Problem {
     Problem::new(ErrorCode::Throttled, detail).with("limit", limit)
 }
 
-/// The hash of a token, and the address that its calls claim for the audit log.
-type Key = (Option<[u8; 32]>, Option<IpAddr>);
+/// Identifies a session.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+struct Key {
+    /// `None` for anonymous callers.
+    token_hash: Option<[u8; 32]>,
+    /// The address that the session's calls claim for the audit log.
+    address: Option<IpAddr>,
+}
+
+enum Lookup {
+    Open(Arc<Session>),
+    /// A session has to be opened under this key.
+    Missing(Key),
+}
 
 struct Entry {
     session: Arc<Session>,
-    used: Instant,
+    used_at: Instant,
 }
 
 impl Entry {
@@ -171,32 +186,39 @@ impl Sessions {
         token: Option<HeaderValue>,
         address: IpAddr,
     ) -> Result<Arc<Session>> {
-        let hash = token.as_ref().map(|token| Sha256::digest(token.as_bytes()).into());
-        if let Ok(session) = self.find((hash, Some(address))) {
+        let token_hash = token.as_ref().map(|token| Sha256::digest(token.as_bytes()).into());
+        let wanted_key = Key { token_hash, address: Some(address) };
+        if let Lookup::Open(session) = self.find(wanted_key) {
             return Ok(session);
         }
 
-        let _turn = self.login_turn(address).await?;
-        let key = match self.find((hash, Some(address))) {
-            Ok(session) => return Ok(session),
-            Err(key) => key,
+        let _permit = self.acquire_login_permit(address).await?;
+        // Another request may have opened the session while this one waited.
+        let key = match self.find(wanted_key) {
+            Lookup::Open(session) => return Ok(session),
+            Lookup::Missing(key) => key,
         };
 
-        let client = self.builder_for(token, key.1).await?.connect().await?;
+        let client = self.builder_for(token, key.address).await?.connect().await?;
         let identity = client.admin().who_am_i().await?;
         self.insert(key, client, identity)
     }
 
-    /// An open session, or the key for a new one. The streams of a client claim one address, so the
-    /// first addresses of a token get a session each. The others share one that claims no address.
-    fn find(&self, key: Key) -> Result<Arc<Session>, Key> {
+    /// The streams of a client claim one address, so the first addresses of a token get a session
+    /// each. Its further addresses share one session that claims no address.
+    fn find(&self, mut key: Key) -> Lookup {
         let mut open = self.open.lock();
-        let has_own = open.contains_key(&key)
-            || open.keys().filter(|it| it.0 == key.0).count() < ADDRESSES_MAX;
-        let key = if has_own { key } else { (key.0, None) };
-        let entry = open.get_mut(&key).ok_or(key)?;
-        entry.used = Instant::now();
-        Ok(Arc::clone(&entry.session))
+        if !open.contains_key(&key) {
+            let address_count =
+                open.keys().filter(|other| other.token_hash == key.token_hash).count();
+            if address_count >= ADDRESSES_MAX {
+                key.address = None;
+            }
+        }
+
+        let Some(entry) = open.get_mut(&key) else { return Lookup::Missing(key) };
+        entry.used_at = Instant::now();
+        Lookup::Open(Arc::clone(&entry.session))
     }
 
     fn insert(&self, key: Key, client: Client, identity: Identity) -> Result<Arc<Session>> {
@@ -205,14 +227,15 @@ impl Sessions {
             return Ok(Arc::clone(&entry.session));
         }
 
-        let is_own = |entry: &Entry| entry.session.identity.principal == identity.principal;
+        let has_same_principal =
+            |entry: &Entry| entry.session.identity.principal == identity.principal;
         let share = self
             .shares
             .lock()
             .entry(identity.principal.clone())
             .or_insert_with(|| self.share.for_principal())
             .clone();
-        evict(&mut open, &is_own, PRINCIPAL.sessions, "credentials of this principal")?;
+        evict(&mut open, &has_same_principal, PRINCIPAL.sessions, "credentials of this principal")?;
         evict(&mut open, &|_| true, PORT.sessions, "credentials")?;
 
         let session = Arc::new(Session {
@@ -231,30 +254,35 @@ impl Sessions {
             verdicts: <_>::default(),
             flows: <_>::default(),
         });
-        open.insert(key, Entry { session: Arc::clone(&session), used: Instant::now() });
+        open.insert(key, Entry { session: Arc::clone(&session), used_at: Instant::now() });
         Ok(session)
     }
 
     /// Exchanges a token for a browser token.
     pub(crate) async fn log_in(&self, token: HeaderValue, address: IpAddr) -> Result<Secret> {
-        let _turn = self.login_turn(address).await?;
-        Ok(self.builder_for(Some(token), Some(address)).await?.log_in().await?.1)
+        let _permit = self.acquire_login_permit(address).await?;
+        let builder = self.builder_for(Some(token), Some(address)).await?;
+        let (_, browser_token) = builder.log_in().await?;
+        Ok(browser_token)
     }
 
-    pub(crate) async fn login_turn(&self, address: IpAddr) -> Result<OwnedSemaphorePermit> {
-        let turns = {
+    pub(crate) async fn acquire_login_permit(
+        &self,
+        address: IpAddr,
+    ) -> Result<OwnedSemaphorePermit> {
+        let semaphore = {
             let mut logins = self.logins.lock();
-            logins.retain(|_, turns| turns.strong_count() > 0);
+            logins.retain(|_, semaphore| semaphore.strong_count() > 0);
             let known = logins.get(&address).and_then(Weak::upgrade);
-            let turns = known.unwrap_or_else(|| Arc::new(Semaphore::new(LOGINS_MAX)));
-            logins.insert(address, Arc::downgrade(&turns));
-            turns
+            let semaphore = known.unwrap_or_else(|| Arc::new(Semaphore::new(LOGINS_MAX)));
+            logins.insert(address, Arc::downgrade(&semaphore));
+            semaphore
         };
 
-        let turn = tokio::time::timeout(CLUSTER_WAIT / 2, turns.acquire_owned()).await;
-        turn.ok()
-            .and_then(Result::ok)
-            .ok_or_else(|| too_many(LOGINS_MAX, "logins from this address"))
+        match tokio::time::timeout(CLUSTER_WAIT / 2, semaphore.acquire_owned()).await {
+            Ok(Ok(permit)) => Ok(permit),
+            _ => Err(too_many(LOGINS_MAX, "logins from this address")),
+        }
     }
 
     /// Closes a session whose credential a node has rejected.
@@ -265,11 +293,13 @@ impl Sessions {
     /// Closes the sessions that are no longer used, and clears the caches of the others.
     pub(crate) fn sweep(&self) {
         self.shares.lock().retain(|_, share| share.is_used());
-        self.open.lock().retain(|_, entry| {
+
+        let mut open = self.open.lock();
+        for entry in open.values() {
             entry.session.verdicts.lock().clear();
             entry.session.flows.lock().clear();
-            !entry.is_idle() || entry.used.elapsed() < IDLE_WAIT
-        });
+        }
+        open.retain(|_, entry| !entry.is_idle() || entry.used_at.elapsed() < IDLE_WAIT);
     }
 
     async fn builder_for(
@@ -279,9 +309,15 @@ impl Sessions {
     ) -> Result<ClientBuilder> {
         let prepare = || async { self.builder.prepare().await.map(|(_, transport)| transport) };
         let inner = Arc::clone(self.transport.get_or_try_init(prepare).await?);
-        let mut headers = HeaderMap::from_iter(token.map(|token| (AUTHORIZATION, token)));
-        let address = address.and_then(|address| HeaderValue::try_from(address.to_string()).ok());
-        headers.extend(address.map(|address| (HeaderName::from_static(CLAIMED_ADDRESS), address)));
+
+        let mut headers = HeaderMap::new();
+        if let Some(token) = token {
+            headers.insert(AUTHORIZATION, token);
+        }
+        if let Some(address) = address {
+            let value = HeaderValue::try_from(address.to_string()).expect("an address is ASCII");
+            headers.insert(HeaderName::from_static(CLAIMED_ADDRESS), value);
+        }
         Ok(self.builder.clone().transport(WithHeaders { inner, headers }))
     }
 }
@@ -296,7 +332,7 @@ fn evict(
     if open.values().filter(|entry| selects(entry)).count() >= limit {
         let idle = open.iter().filter(|(_, entry)| selects(entry) && entry.is_idle());
         let (&key, _) =
-            idle.min_by_key(|(_, entry)| entry.used).ok_or_else(|| too_many(limit, what))?;
+            idle.min_by_key(|(_, entry)| entry.used_at).ok_or_else(|| too_many(limit, what))?;
         open.remove(&key);
     }
     Ok(())
@@ -330,7 +366,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn the_logins_of_one_address_take_turns_and_delay_no_other_address() {
         let sessions = Sessions::new(Client::builder("quipu://unused"));
-        let turn = |last| sessions.login_turn([10, 0, 0, last].into());
+        let turn = |last| sessions.acquire_login_permit([10, 0, 0, last].into());
         let mut held =
             futures::future::try_join_all((0..LOGINS_MAX).map(|_| turn(1))).await.unwrap();
         assert_eq!(turn(1).await.unwrap_err().status, 429);

@@ -11,7 +11,7 @@ use crate::limits::{CALL_WAIT, PORT, PRINCIPAL, Resources};
 use crate::memory::Memory;
 use crate::problem::{Problem, Result};
 
-/// The semaphores of the principal, followed by those of the port. Clones share them.
+/// Each list has the principal's semaphore, followed by the port's. Clones share them.
 #[derive(Clone, Default)]
 pub(crate) struct Share {
     jobs: Vec<Arc<Semaphore>>,
@@ -34,11 +34,11 @@ impl Share {
     }
 
     fn part(&self, size: &Resources) -> Self {
-        let within =
+        let nested_in =
             |outer: &[Arc<Semaphore>], size| [&[Arc::new(Semaphore::new(size))], outer].concat();
         Self {
-            jobs: within(&self.jobs, size.jobs),
-            cores: within(&self.cores, size.cores),
+            jobs: nested_in(&self.jobs, size.jobs),
+            cores: nested_in(&self.cores, size.cores),
             memory: self.memory.part(size.bytes),
         }
     }
@@ -49,25 +49,27 @@ impl Share {
         &self,
         job: impl FnOnce() -> LocalBoxFuture<'static, Result<T>> + Send + 'static,
     ) -> Result<T> {
-        let turn = tokio::time::timeout(CALL_WAIT, acquire(&self.jobs)).await.map_err(|_| {
-            Problem::new(
-                ErrorCode::Overloaded,
-                "too many reads are in progress at this node: retry later",
-            )
-        })?;
+        let job_permits =
+            tokio::time::timeout(CALL_WAIT, acquire(&self.jobs)).await.map_err(|_| {
+                Problem::new(
+                    ErrorCode::Overloaded,
+                    "too many reads are in progress at this node: retry later",
+                )
+            })?;
 
         let cores = self.cores.clone();
         let runtime = tokio::runtime::Handle::current();
         let running = tokio::task::spawn_blocking(move || {
             runtime.block_on(async {
-                let _turn = turn;
+                let _job_permits = job_permits;
                 let mut job = job();
                 loop {
-                    let core = acquire(&cores).await;
+                    let core_permits = acquire(&cores).await;
                     if let Poll::Ready(result) = futures::poll!(&mut job) {
                         return result;
                     }
-                    drop(core);
+                    drop(core_permits);
+                    // Sleep until the job's waker is called.
                     futures::pending!();
                 }
             })

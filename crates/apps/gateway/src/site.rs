@@ -53,8 +53,9 @@ pub struct PublicUrl {
 impl PublicUrl {
     /// Splits a URL without a final slash.
     pub fn new(url: &str) -> Self {
-        let (origin, path) =
-            url.split_at(url.match_indices('/').nth(2).map_or(url.len(), |(at, _)| at));
+        // The first two slashes follow the scheme.
+        let path_start = url.match_indices('/').nth(2).map_or(url.len(), |(index, _)| index);
+        let (origin, path) = url.split_at(path_start);
         Self { origin: origin.to_owned(), path: path.to_owned() }
     }
 }
@@ -99,8 +100,9 @@ impl Service {
 
         let is_api = exchange.path.split('/').nth(1) == Some("v1");
         let origin = exchange.head.headers.get("origin");
-        let listed = origin.filter(|it| is_api && self.site.origins.iter().any(|own| own == *it));
-        let target = Target { is_api, is_listed: listed.is_some() };
+        let is_listed = is_api
+            && origin.is_some_and(|origin| self.site.origins.iter().any(|listed| listed == origin));
+        let target = Target { is_api, is_listed };
         let mut response = self.route(&exchange, body, target).await.into_response();
         if response.status() == StatusCode::UNAUTHORIZED {
             exchange.log_out();
@@ -110,7 +112,7 @@ impl Service {
         for (name, value) in HEADERS {
             headers.entry(name).or_insert_with(|| HeaderValue::from_static(value));
         }
-        if let Some(origin) = listed {
+        if is_listed && let Some(origin) = origin {
             headers.insert("access-control-allow-origin", origin.clone());
             headers
                 .insert("access-control-expose-headers", HeaderValue::from_static("retry-after"));
@@ -130,11 +132,8 @@ impl Service {
     ) -> Result<Response> {
         // A page whose name was made to resolve to this machine has no token.
         if exchange.logins != Logins::Required {
-            let checked = self
-                .gateway
-                .hosts
-                .check(exchange.header("host").map(str::as_bytes), exchange.peer.address);
-            checked.map_err(|why| {
+            let host = exchange.header("host").map(str::as_bytes);
+            self.gateway.hosts.check(host, exchange.peer.address).map_err(|why| {
                 Problem::invalid("Host", why).status(StatusCode::MISDIRECTED_REQUEST)
             })?;
         }
@@ -167,18 +166,20 @@ impl Service {
         }
 
         let scheme = if exchange.is_encrypted() { "https" } else { "http" };
-        let own = format!("{scheme}://{}", exchange.header("host").unwrap_or_default());
+        let own_origin = format!("{scheme}://{}", exchange.header("host").unwrap_or_default());
         exchange
             .header("origin")
-            .is_none_or(|origin| origin == own || origin == self.site.url.origin)
+            .is_none_or(|origin| origin == own_origin || origin == self.site.url.origin)
     }
 }
 
 /// A proxy may or may not have removed the path of the public URL.
 fn local_path<'p>(path: &'p str, prefix: &str) -> &'p str {
-    let path =
-        path.strip_prefix(prefix).filter(|it| it.is_empty() || it.starts_with('/')).unwrap_or(path);
-    let path = path.trim_end_matches('/');
+    let below_prefix = match path.strip_prefix(prefix) {
+        Some(rest) if rest.is_empty() || rest.starts_with('/') => rest,
+        _ => path,
+    };
+    let path = below_prefix.trim_end_matches('/');
     if path.is_empty() { "/" } else { path }
 }
 

@@ -23,6 +23,8 @@ use crate::limits::{KEEP_ALIVE, RECORDS_MAX, WRITE_BYTES_MAX};
 use crate::problem::{Problem, Result};
 
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// An empty comment, which keeps proxies from closing an idle stream.
+const KEEP_ALIVE_COMMENT: &str = ":\n\n";
 
 struct Stream {
     call: Call,
@@ -30,27 +32,26 @@ struct Stream {
     from: Start,
     /// The next records to send. `None` until `from` is resolved.
     cursor: Option<Cursor>,
+    has_sent_start: bool,
     writes: mpsc::Sender<Bytes>,
 }
 
 pub(super) async fn stream(call: Call) -> Result<Response> {
     let query = &call.exchange.query;
-    let last = call
-        .exchange
-        .header("last-event-id")
-        .filter(|id| !id.is_empty())
-        .map(str::parse)
-        .transpose();
-    let cursor =
-        last.map_err(|why| Problem::invalid("Last-Event-ID", why))?.or(query.one("after")?);
+    let last_event_id: Option<Cursor> = match call.exchange.header("last-event-id") {
+        None | Some("") => None,
+        Some(id) => Some(id.parse().map_err(|why| Problem::invalid("Last-Event-ID", why))?),
+    };
+    let cursor = last_event_id.or(query.one("after")?);
     let partitions = query.all("partition")?;
     let from = query.one("from")?.unwrap_or(Start::Latest);
 
-    let permit = call.session.stream()?;
+    let permit = call.session.stream_permit()?;
     let tasks = call.tasks.clone();
-    let (writes, written) = mpsc::channel(1);
-    let mut stream = Stream { call, partitions, from, cursor, writes: writes.clone() };
-    if let Err(problem) = stream.check().await
+    let (writes, receiver) = mpsc::channel(1);
+    let mut stream =
+        Stream { call, partitions, from, cursor, has_sent_start: false, writes: writes.clone() };
+    if let Err(problem) = stream.refresh_extent().await
         && !problem.is_transient()
     {
         return Err(problem);
@@ -65,10 +66,12 @@ pub(super) async fn stream(call: Call) -> Result<Response> {
         drop(permit);
     });
 
-    let body = futures::stream::unfold(written, |mut written| async move {
-        let write =
-            timeout(KEEP_ALIVE, written.recv()).await.unwrap_or_else(|_| Some(":\n\n".into()))?;
-        Some((Ok::<_, Infallible>(write), written))
+    let body = futures::stream::unfold(receiver, |mut receiver| async move {
+        let chunk = match timeout(KEEP_ALIVE, receiver.recv()).await {
+            Ok(chunk) => chunk?,
+            Err(_) => Bytes::from(KEEP_ALIVE_COMMENT),
+        };
+        Some((Ok::<_, Infallible>(chunk), receiver))
     });
 
     // Without the second header, nginx holds events back until its buffer is full.
@@ -79,12 +82,13 @@ pub(super) async fn stream(call: Call) -> Result<Response> {
 
 impl Stream {
     /// Returns what the topic holds, and resolves `from` at the first call.
-    async fn check(&mut self) -> Result<Extent> {
+    async fn refresh_extent(&mut self) -> Result<Extent> {
         let extent =
             Extent::of(&self.call.session.client, &self.call.name, &self.partitions).await?;
         self.call.require(&format!("subscribe:{}", self.call.name)).await?;
         if self.cursor.is_none() {
             let start = extent.find(self.from).await?;
+            // This only checks that the topic has these offsets.
             page::resume(&mut extent.clone(), &start).await?;
             self.cursor = Some(start);
         }
@@ -92,10 +96,9 @@ impl Stream {
     }
 
     async fn run(&mut self) {
-        let mut is_first = true;
         let mut was_gone = false;
         loop {
-            let Err(problem) = self.follow(&mut is_first).await else {
+            let Err(problem) = self.follow().await else {
                 was_gone = false;
                 continue;
             };
@@ -104,22 +107,23 @@ impl Stream {
             let is_gone = problem.status == StatusCode::GONE;
             if !problem.is_transient() && (!is_gone || was_gone) {
                 let event = format!("event: problem\ndata: {}\n\n", problem.document());
+                // Sending fails only if the client has left, which also ends the task.
                 let _ = self.writes.send(event.into()).await;
                 return;
             }
 
             was_gone = is_gone;
-            let _ =
-                self.writes.send(format!(": waiting: {}\n\n", problem.code.name()).into()).await;
+            let comment = format!(": waiting: {}\n\n", problem.code.name());
+            let _ = self.writes.send(comment.into()).await;
             tokio::time::sleep(RETRY_PAUSE).await;
         }
     }
 
     /// Catches up, and then sends records as they arrive. Returns after [`KEEP_ALIVE`], so that the
     /// next round finds added partitions.
-    async fn follow(&mut self, is_first: &mut bool) -> Result<()> {
-        let mut extent = self.check().await?;
-        let cursor = self.cursor.as_ref().expect("the check sets it");
+    async fn follow(&mut self) -> Result<()> {
+        let mut extent = self.refresh_extent().await?;
+        let cursor = self.cursor.as_ref().expect("`refresh_extent` sets it");
         // A failure of this lookup is no reason for a reset.
         extent.pass_open_transactions(cursor).await?;
         if let Err(problem) = page::resume(&mut extent, cursor).await {
@@ -127,7 +131,8 @@ impl Stream {
                 .await?;
         }
 
-        if std::mem::take(is_first) {
+        if !self.has_sent_start {
+            self.has_sent_start = true;
             // Some libraries ignore the id of an event without data, so this one has empty data.
             let text = format!("retry: {}\nevent: start\ndata\n", RETRY_PAUSE.as_millis());
             self.write(text, extent.starts()).await?;
@@ -137,8 +142,8 @@ impl Stream {
         }
 
         let mut reader = page::tail(&self.call.session, &extent).await?;
-        let until = Instant::now() + KEEP_ALIVE;
-        while let Ok(mut next) = timeout_at(until, reader.next()).await {
+        let deadline = Instant::now() + KEEP_ALIVE;
+        while let Ok(mut next) = timeout_at(deadline, reader.next()).await {
             let mut records = Vec::new();
             let mut bytes = 0;
             while let Some(record) = next {
@@ -152,13 +157,15 @@ impl Stream {
                     // Large reads take turns, so that many streams cannot hold much memory.
                     return Ok(());
                 }
-                extent.ranges.entry(record.partition).and_modify(|it| it.end = record.offset + 1);
+                if let Some(range) = extent.ranges.get_mut(&record.partition) {
+                    range.end = record.offset + 1;
+                }
                 records.push(record);
                 next = reader.next().now_or_never().flatten();
             }
 
             self.send(&mut extent, records).await?;
-            if !extent.is_empty() || Instant::now() >= until {
+            if !extent.is_empty() || Instant::now() >= deadline {
                 break;
             }
         }
@@ -178,12 +185,12 @@ impl Stream {
         for line in page::take(&self.call.session, extent, RECORDS_MAX, fetched).await? {
             if !text.is_empty() {
                 if text.len() - write_start + line.json.len() > WRITE_BYTES_MAX {
-                    let _ = writeln!(text, "id: {cursor}");
+                    writeln!(text, "id: {cursor}").expect("writing to a String cannot fail");
                     write_start = text.len();
                 }
                 text.push('\n');
             }
-            let _ = writeln!(text, "data: {}", line.json);
+            writeln!(text, "data: {}", line.json).expect("writing to a String cannot fail");
             cursor.offsets.insert(line.partition, line.offset + 1);
         }
 
@@ -192,10 +199,11 @@ impl Stream {
 
     /// Ends the last event of `text` with an id, and waits until the client has taken it.
     async fn write(&mut self, mut text: String, cursor: Cursor) -> Result<()> {
-        let _ = write!(text, "id: {cursor}\n\n");
-        let held = self.call.exchange.memory().hold(text.into()).await?;
+        write!(text, "id: {cursor}\n\n").expect("writing to a String cannot fail");
+        let chunk = self.call.exchange.memory().hold(text.into()).await?;
         // If the client has left, the task is about to end.
-        let _ = self.writes.send(held).await;
+        let _ = self.writes.send(chunk).await;
+        // The channel has one slot, which is free again once the body has read the chunk.
         let _ = self.writes.reserve().await;
         self.cursor = Some(cursor);
         Ok(())

@@ -44,7 +44,7 @@ pub(super) async fn describe(call: Call) -> Result<Response> {
 
 pub(super) async fn start(call: Call) -> Result<Response> {
     let Start { input, key, tenant } =
-        call.object_within(FLOW_BODY_BYTES_MAX, r#"{"key":"4711","input":{}}"#)?;
+        call.parse_body_within(FLOW_BODY_BYTES_MAX, r#"{"key":"4711","input":{}}"#)?;
     check_integers(&call.body)?;
 
     let key = key.as_deref().or(call.idempotency_key()?);
@@ -61,15 +61,15 @@ pub(super) async fn start(call: Call) -> Result<Response> {
         start.await
     };
 
-    let id = trace(&call).scope(Box::pin(starting)).await?;
+    let id = trace_context(&call).scope(Box::pin(starting)).await?;
     Ok(document(&json!({ "id": id, "key": id.split_once('/').map(|(_, key)| key) })))
 }
 
 /// The request's `traceparent`, `ce-correlationid` and `ce-causationid`.
-fn trace(call: &Call) -> TraceContext {
+fn trace_context(call: &Call) -> TraceContext {
     let headers = publish::headers(&call.exchange);
     let context = TraceContext::of_headers(&headers);
-    match publish::text(&headers, "ce_causationid") {
+    match publish::header_text(&headers, "ce_causationid") {
         Some(cause) => context.with_causation_id(cause),
         None => context,
     }
@@ -85,22 +85,22 @@ pub(super) async fn list(call: Call) -> Result<Response> {
         limit: call.limit()?,
     };
 
-    let listing = tokio::time::timeout(CALL_WAIT, Box::pin(flow.list(filter))).await;
-    let listing = listing.map_err(|_| {
+    let Ok(listing) = tokio::time::timeout(CALL_WAIT, Box::pin(flow.list(filter))).await else {
         let detail =
             format!("the flow's events were not read in {CALL_WAIT:?}: pass a later `since`");
-        Problem::new(ErrorCode::DeadlineExceeded, detail).status(StatusCode::SERVICE_UNAVAILABLE)
-    })?;
+        return Err(Problem::new(ErrorCode::DeadlineExceeded, detail)
+            .status(StatusCode::SERVICE_UNAVAILABLE));
+    };
     Ok(document(&json!(listing?)))
 }
 
 pub(super) async fn get(call: Call) -> Result<Response> {
-    Ok(document(&json!(call.flow()?.get(&id(&call)).await?)))
+    Ok(document(&json!(call.flow()?.get(&instance_id(&call)).await?)))
 }
 
 pub(super) async fn send(call: Call) -> Result<Response> {
     let example = r#"{"name":"approved","data":{}} to signal, {"reason":"…"} to cancel or terminate, and nothing to retry or skip"#;
-    let Arguments { name, data, reason } = call.object_within(FLOW_BODY_BYTES_MAX, example)?;
+    let Arguments { name, data, reason } = call.parse_body_within(FLOW_BODY_BYTES_MAX, example)?;
     check_integers(&call.body)?;
 
     let verb = match (call.verb.as_str(), name, data, reason) {
@@ -112,11 +112,11 @@ pub(super) async fn send(call: Call) -> Result<Response> {
         _ => return Err(Problem::invalid("verb", format_args!("send {example}"))),
     };
 
-    let state = call.flow()?.send(&id(&call), verb, call.idempotency_key()?).await?;
+    let state = call.flow()?.send(&instance_id(&call), verb, call.idempotency_key()?).await?;
     Ok(document(&json!({ "state": state })))
 }
 
 /// The whole id, because a key may itself begin with the flow's name.
-fn id(call: &Call) -> String {
+fn instance_id(call: &Call) -> String {
     format!("{}/{}", call.name, call.item)
 }

@@ -28,44 +28,53 @@ pub(super) async fn receive(call: Call) -> Result<Response> {
 
     let deadline = Instant::now() + wait;
     let stopping = call.tasks.token();
-    let (lines, extent, skipped) = loop {
-        let (mut extent, skipped) = unread(&call, &topic).await?;
-        let had_lag = skipped > 0 || !extent.is_empty();
-        let lines = page::take(&call.session, &mut extent, limit, Vec::new()).await?;
+    let (lines, Unread { extent, skipped_count }) = loop {
+        let mut unread = find_unread(&call, &topic).await?;
+        let had_lag = unread.skipped_count > 0 || !unread.extent.is_empty();
+        let lines = page::take(&call.session, &mut unread.extent, limit, Vec::new()).await?;
         if lines.is_empty() && had_lag {
             // The unread offsets have no records any more, so no ack can pass them.
-            advance(&call, &extent.starts()).await?;
+            advance_positions(&call, &unread.extent.starts()).await?;
+        }
+        if !lines.is_empty() || unread.skipped_count > 0 || Instant::now() >= deadline {
+            break (lines, unread);
         }
 
-        if lines.is_empty() && skipped == 0 && Instant::now() < deadline {
-            let _permit = call.session.stream()?;
-            let mut reader = page::tail(&call.session, &extent).await?;
-            if let Ok(Some(Some(next))) =
-                timeout_at(deadline, stopping.run_until_cancelled(reader.next())).await
-            {
-                next?;
-                continue;
-            }
-        }
-        break (lines, extent, skipped);
+        // Wait for a new record. The next round reads it from the group's positions.
+        let _permit = call.session.stream_permit()?;
+        let mut reader = page::tail(&call.session, &unread.extent).await?;
+        let waiting = timeout_at(deadline, stopping.run_until_cancelled(reader.next()));
+        let Ok(Some(Some(new_record))) = waiting.await else {
+            // The deadline has passed, the node is stopping, or the reader has ended.
+            break (lines, unread);
+        };
+        new_record?;
     };
 
-    let mark = mark(&call.name);
+    let token_prefix = token_prefix(&call.name);
     let records = lines.into_iter().map(|line| {
         let ack = Cursor { topic: extent.id, offsets: [(line.partition, line.offset + 1)].into() };
         format!(
-            "{},\"ack\":\"{mark}{ack}\"}}",
+            "{},\"ack\":\"{token_prefix}{ack}\"}}",
             line.json.strip_suffix('}').expect("a document is an object")
         )
     });
 
-    let skipped = if skipped > 0 { format!(",\"skipped\":{skipped}") } else { String::new() };
+    let skipped =
+        if skipped_count > 0 { format!(",\"skipped\":{skipped_count}") } else { String::new() };
     let body = format!("{{\"records\":[{}]{skipped}}}\n", Vec::from_iter(records).join(","));
     Ok(json(call.exchange.memory().hold(body.into()).await?))
 }
 
-/// What the group has not read, and how many of its unread offsets were deleted.
-async fn unread(call: &Call, topic: &str) -> Result<(Extent, u64)> {
+/// What a group has not read of a topic.
+struct Unread {
+    extent: Extent,
+    /// The number of unread offsets that were deleted.
+    skipped_count: u64,
+}
+
+/// Stores the group's first positions if it has none.
+async fn find_unread(call: &Call, topic: &str) -> Result<Unread> {
     let client = &call.session.client;
     let group = &call.name;
     let query = &call.exchange.query;
@@ -78,43 +87,49 @@ async fn unread(call: &Call, topic: &str) -> Result<(Extent, u64)> {
                 format!("group {group:?} has {members} member(s): stop them, or use another group");
             return Err(Problem::new(ErrorCode::GroupNotEmpty, detail));
         }
-        Err(error) if !error.is_not_found() => return Err(error.into()),
-        Ok(_) | Err(_) => {}
+        Ok(0) => {}
+        Err(error) if error.is_not_found() => {}
+        Err(error) => return Err(error.into()),
     }
 
     call.require(&format!("join:{group}")).await?;
     call.require(&format!("subscribe:{topic}")).await?;
 
-    // In this order, a concurrent ack cannot put a position above the end.
-    let stored =
-        admin.fetch_offsets(group).await?.into_iter().filter(|(at, _)| *at.topic == *topic);
-    let mut offsets: BTreeMap<u32, u64> =
-        stored.map(|(at, it)| (at.partition, it.offset)).collect();
+    // The positions are read before the ends, so that a concurrent ack cannot put a position above
+    // its end.
+    let mut offsets = BTreeMap::new();
+    for (partition, position) in admin.fetch_offsets(group).await? {
+        if *partition.topic == *topic {
+            offsets.insert(partition.partition, position.offset);
+        }
+    }
     let partitions = query.all("partition")?;
     let mut extent = Extent::of(client, topic, &partitions).await?;
 
     if offsets.is_empty() {
-        // This fixes `from`, also for the callers that read other partitions, and makes the group and
-        // its lag visible before the first ack.
+        // This only checks that the topic has the offsets of `from`.
         page::resume(&mut extent.clone(), &extent.find(from).await?).await?;
+
+        // Storing positions fixes `from`, also for the callers that read other partitions, and
+        // makes the group and its lag visible before the first ack.
         offsets = positions(client, topic, from, |_| {}).await?;
-        advance(call, &Cursor { topic: extent.id, offsets: offsets.clone() }).await?;
+        advance_positions(call, &Cursor { topic: extent.id, offsets: offsets.clone() }).await?;
         extent = Extent::of(client, topic, &partitions).await?;
     }
 
     let mut start = extent.starts();
-    let mut skipped = 0;
-    for (partition, first) in &mut start.offsets {
-        let stored = offsets.get(partition).copied().unwrap_or(*first);
-        skipped += first.saturating_sub(stored);
-        *first = stored.max(*first);
+    let mut skipped_count = 0;
+    for (partition, start_offset) in &mut start.offsets {
+        let position = offsets.get(partition).copied().unwrap_or(*start_offset);
+        skipped_count += start_offset.saturating_sub(position);
+        *start_offset = position.max(*start_offset);
     }
 
     page::resume(&mut extent, &start).await?;
-    Ok((extent, skipped))
+    Ok(Unread { extent, skipped_count })
 }
 
-async fn advance(call: &Call, to: &Cursor) -> Result<()> {
+async fn advance_positions(call: &Call, to: &Cursor) -> Result<()> {
     let positions =
         to.offsets.iter().map(|(partition, offset)| (to.topic, *partition, *offset)).collect();
     Ok(framework::advance_offsets(&call.session.client, &call.name, positions).await?)
@@ -129,11 +144,10 @@ struct Acks<'a> {
 
 pub(super) async fn acknowledge(call: Call) -> Result<Response> {
     check_group(&call.name)?;
-    let invalid = |why: String| {
+    let Acks { ack } = serde_json::from_slice(&call.body).map_err(|error| {
+        let why = error.to_string();
         Problem::invalid("body", format_args!(r#"{why:.200}: send {{"ack":["TOKEN"]}}"#))
-    };
-    let Acks { ack } =
-        serde_json::from_slice(&call.body).map_err(|error| invalid(error.to_string()))?;
+    })?;
     if ack.len() > RECORDS_MAX {
         let why =
             format!("send at most {RECORDS_MAX} tokens; the last one of each partition is enough");
@@ -141,13 +155,13 @@ pub(super) async fn acknowledge(call: Call) -> Result<Response> {
     }
 
     let mut positions = BTreeMap::new();
-    let mark = mark(&call.name);
-    for (at, token) in ack.iter().enumerate() {
+    let token_prefix = token_prefix(&call.name);
+    for (index, token) in ack.iter().enumerate() {
         let cursor: Cursor = token
-            .strip_prefix(&mark)
+            .strip_prefix(&token_prefix)
             .ok_or("it is not a token of this group: pass one from its `receive`, unchanged")
             .and_then(str::parse)
-            .map_err(|why| Problem::invalid(&format!("ack[{at}]"), why))?;
+            .map_err(|why| Problem::invalid(&format!("ack[{index}]"), why))?;
         for (partition, offset) in cursor.offsets {
             let furthest = positions.entry((cursor.topic, partition)).or_insert(offset);
             *furthest = offset.max(*furthest);
@@ -163,7 +177,7 @@ pub(super) async fn acknowledge(call: Call) -> Result<Response> {
 }
 
 /// The start of a group's tokens, so that a token cannot move another group by mistake.
-fn mark(group: &str) -> String {
+fn token_prefix(group: &str) -> String {
     format!("{:.8x}.", Sha256::digest(group))
 }
 

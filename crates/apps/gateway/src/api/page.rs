@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quipu_client::{Error, OffsetOutOfRange, Reader, Record};
+use quipu_insight::decode::Decoder;
 use quipu_insight::document::Document;
 use quipu_insight::extent::{Cursor, Extent};
 use quipu_insight::scan::STEP_TIME;
@@ -13,6 +14,10 @@ use tokio::time::Instant;
 use crate::limits::{BODY_BYTES_MAX, CLUSTER_WAIT};
 use crate::problem::{Problem, Result};
 use crate::session::Session;
+
+/// The size and the wait of a fetch that waits for new records.
+const TAIL_FETCH_BYTES: usize = 64 << 10;
+const TAIL_FETCH_WAIT: Duration = Duration::from_secs(2);
 
 /// A record as a JSON object on one line.
 pub(super) struct Line {
@@ -24,11 +29,11 @@ pub(super) struct Line {
 /// Starts an extent at a cursor, or fails if that would skip records.
 pub(super) async fn resume(extent: &mut Extent, cursor: &Cursor) -> Result<()> {
     extent.pass_open_transactions(cursor).await?;
-    let kept = extent.ranges.clone();
+    let retained_ranges = extent.ranges.clone();
     extent.start_at(cursor)?;
-    for (partition, range) in kept {
-        if let Some(&offset) =
-            cursor.offsets.get(&partition).filter(|it| !(range.start..=range.end).contains(it))
+    for (partition, range) in retained_ranges {
+        if let Some(&offset) = cursor.offsets.get(&partition)
+            && !(range.start..=range.end).contains(&offset)
         {
             let topic = extent.topic.clone();
             let log_start = range.start;
@@ -48,46 +53,14 @@ pub(super) async fn take(
     session: &Session,
     extent: &mut Extent,
     limit: usize,
-    mut fetched: Vec<Record>,
+    fetched: Vec<Record>,
 ) -> Result<Vec<Line>> {
     let decoder = session.decoder.clone();
     let mut rest = extent.clone();
 
     let reading = session.run(move || {
         Box::pin(async move {
-            let begun = Instant::now();
-            let mut lines = Vec::new();
-            let mut bytes = 0;
-            while !rest.is_empty()
-                && lines.len() < limit
-                && (lines.is_empty() || begun.elapsed() < STEP_TIME)
-            {
-                let mut after = rest.clone();
-                let is_read = fetched.is_empty();
-                let records = if is_read {
-                    after.take(limit - lines.len()).await?
-                } else {
-                    std::mem::take(&mut fetched)
-                };
-
-                let schemas = decoder.resolve(&records).await;
-                for record in &records {
-                    let json = serde_json::to_string(&Document::decoded(record, &schemas))
-                        .expect("a document is JSON");
-                    bytes += json.len();
-                    if bytes > BODY_BYTES_MAX && !lines.is_empty() {
-                        return Ok((lines, rest));
-                    }
-                    rest.ranges
-                        .entry(record.partition)
-                        .and_modify(|it| it.start = record.offset + 1);
-                    lines.push(Line { partition: record.partition, offset: record.offset, json });
-                }
-                if is_read {
-                    // This also passes the offsets that compaction has emptied.
-                    rest = after;
-                }
-            }
+            let lines = take_lines(&decoder, &mut rest, limit, fetched).await?;
             Ok((lines, rest))
         })
     });
@@ -97,19 +70,76 @@ pub(super) async fn take(
     Ok(lines)
 }
 
+/// The job of [`take`]. It advances the extent past each record that it returns.
+async fn take_lines(
+    decoder: &Decoder,
+    extent: &mut Extent,
+    limit: usize,
+    mut fetched: Vec<Record>,
+) -> Result<Vec<Line>> {
+    let started_at = Instant::now();
+    let mut lines = Vec::new();
+    let mut total_bytes = 0;
+
+    while !extent.is_empty()
+        && lines.len() < limit
+        && (lines.is_empty() || started_at.elapsed() < STEP_TIME)
+    {
+        let mut extent_after_read = extent.clone();
+        let needs_read = fetched.is_empty();
+        let records = if needs_read {
+            extent_after_read.take(limit - lines.len()).await?
+        } else {
+            std::mem::take(&mut fetched)
+        };
+
+        let schemas = decoder.resolve(&records).await;
+        for record in &records {
+            let json = serde_json::to_string(&Document::decoded(record, &schemas))
+                .expect("a document is JSON");
+            total_bytes += json.len();
+            if total_bytes > BODY_BYTES_MAX && !lines.is_empty() {
+                return Ok(lines);
+            }
+            if let Some(range) = extent.ranges.get_mut(&record.partition) {
+                range.start = record.offset + 1;
+            }
+            lines.push(Line { partition: record.partition, offset: record.offset, json });
+        }
+
+        if needs_read {
+            // This also passes the offsets that compaction has emptied.
+            *extent = extent_after_read;
+        }
+    }
+    Ok(lines)
+}
+
 /// The documents that fit into a response, and at least one.
-pub(super) fn fitting(documents: impl Iterator<Item = impl Serialize>) -> Vec<String> {
-    let mut bytes = 0;
-    let lines = documents.map(|it| serde_json::to_string(&it).expect("a document is JSON"));
-    Vec::from_iter(lines.take_while(|line| {
-        bytes += line.len();
-        bytes <= BODY_BYTES_MAX || bytes == line.len()
-    }))
+pub(super) fn serialize_page(documents: impl Iterator<Item = impl Serialize>) -> Vec<String> {
+    let mut lines = Vec::new();
+    let mut total_bytes = 0;
+    for document in documents {
+        let line = serde_json::to_string(&document).expect("a document is JSON");
+        total_bytes += line.len();
+        if total_bytes > BODY_BYTES_MAX && !lines.is_empty() {
+            break;
+        }
+        lines.push(line);
+    }
+    lines
 }
 
 /// A reader for the records after the extent, which holds as little as it can.
 pub(super) async fn tail(session: &Session, extent: &Extent) -> Result<Reader> {
-    let reader = session.client.reader(&extent.topic).partitions(extent.ranges.keys().copied());
-    let reader = reader.start_offsets(extent.ends().offsets).buffer_bytes(1).fetch_bytes(64 << 10);
-    Ok(reader.max_wait(Duration::from_secs(2)).give_up_after(CLUSTER_WAIT).open().await?)
+    let builder = session
+        .client
+        .reader(&extent.topic)
+        .partitions(extent.ranges.keys().copied())
+        .start_offsets(extent.ends().offsets)
+        .buffer_bytes(1)
+        .fetch_bytes(TAIL_FETCH_BYTES)
+        .max_wait(TAIL_FETCH_WAIT)
+        .give_up_after(CLUSTER_WAIT);
+    Ok(builder.open().await?)
 }

@@ -26,6 +26,26 @@ use crate::session::is_for_deleted_topic;
 
 /// The `source` of a typed event whose request has no `ce-source`.
 const SOURCE: &str = "http";
+/// The most that the records of one request may hold after encoding.
+const ENCODED_BYTES_MAX: usize = 2 * READ_BYTES_MAX;
+/// curl and `fetch` send these content types unless they are given one.
+const DEFAULT_CONTENT_TYPES: [&[u8]; 2] =
+    [b"application/x-www-form-urlencoded", b"text/plain;charset=UTF-8"];
+
+/// How keys and values are stored.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Encoding {
+    /// Encoded with their schema, if they have one.
+    BySchema,
+    /// As they were sent.
+    Verbatim,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum TopicKind {
+    Plain,
+    Store,
+}
 
 pub(super) async fn event(call: Call) -> Result<Response> {
     let Call { exchange, session, name, body, .. } = &call;
@@ -37,25 +57,29 @@ pub(super) async fn event(call: Call) -> Result<Response> {
         headers: headers(exchange),
     };
     if let Some(key) = call.idempotency_key()? {
-        identify(&mut draft, key)?;
+        set_event_id(&mut draft, key)?;
     }
     draft = add_envelope(draft, name)?;
 
     let due = due(exchange)?;
     let handled_by = handled_by(exchange)?;
-    let encodes = encodes(exchange)?;
+    let encoding = encoding(exchange)?;
     // A new topic would have no queue.
     if due.is_none() && handled_by.is_none() {
-        create(&call).await?;
+        create_topic(&call).await?;
     }
 
-    let is_store = is_store(&call).await?;
-    if encodes {
+    let topic_kind = topic_kind(&call).await?;
+    if encoding == Encoding::BySchema {
         let encoder = session.encoder(name, &draft.headers).await?;
         if !encoder.is_identity() {
-            draft = session
-                .run(|| Box::pin(async move { Ok(encoder.encode(&mut draft).map(|()| draft)?) }))
-                .await?;
+            let job = session.run(|| {
+                Box::pin(async move {
+                    encoder.encode(&mut draft)?;
+                    Ok(draft)
+                })
+            });
+            draft = job.await?;
         }
     }
 
@@ -70,16 +94,16 @@ pub(super) async fn event(call: Call) -> Result<Response> {
         let event_type =
             exchange.header("ce-type").map(|it| percent_decode(it.as_bytes()).decode_utf8_lossy());
         let handler = queues.handler(name, &queue, event_type.as_deref()).await?;
-        let permit = if wait.is_zero() { None } else { Some(session.stream()?) };
+        let permit = if wait.is_zero() { None } else { Some(session.stream_permit()?) };
         awaited = Some((handler, wait, permit));
         record = record.header(quipu_events::HANDLED_BY, queue);
     }
 
     let receipt = session.publish(record).await?;
     // The event is stored, so nothing below may fail.
-    let mut stored = position(&receipt, is_store);
+    let mut result = position(&receipt, topic_kind);
     if due.is_some() {
-        stored["ticket"] = json!(queues.ticket(&receipt).await.ok());
+        result["ticket"] = json!(queues.ticket(&receipt).await.ok());
     }
 
     if let Some((queue, wait, _permit)) = awaited {
@@ -90,12 +114,13 @@ pub(super) async fn event(call: Call) -> Result<Response> {
         } else {
             call.tasks.token().run_until_cancelled(waiting).await
         };
-        stored["handling"] = json!(handling.unwrap_or(Handling::Pending));
+        result["handling"] = json!(handling.unwrap_or(Handling::Pending));
     }
-    Ok(document(&stored))
+    Ok(document(&result))
 }
 
-fn due(exchange @ Exchange { query, .. }: &Exchange) -> Result<Option<Due>> {
+fn due(exchange: &Exchange) -> Result<Option<Due>> {
+    let query = &exchange.query;
     if exchange.header("quipu-due").is_some() {
         return Err(Problem::invalid("quipu-due", "use ?after=10m or ?at=2027-01-01T09:00Z"));
     }
@@ -120,31 +145,37 @@ fn handled_by(Exchange { query, .. }: &Exchange) -> Result<Option<(String, Durat
 }
 
 /// Only a store can serve a request that has an `Idempotency-Key`.
-async fn create(call: &Call) -> Result<()> {
-    let new = if call.idempotency_key()?.is_some() { NewTopic::store } else { NewTopic::new };
-    call.create(new(&call.name)).await
+async fn create_topic(call: &Call) -> Result<()> {
+    let topic = if call.idempotency_key()?.is_some() {
+        NewTopic::store(&call.name)
+    } else {
+        NewTopic::new(&call.name)
+    };
+    call.create_topic(topic).await
 }
 
-/// Fails if the request needs a store, and the topic is none.
-async fn is_store(call: &Call) -> Result<bool> {
+/// Fails if the request needs a store, and the topic is not a store.
+async fn topic_kind(call: &Call) -> Result<TopicKind> {
     let has_key = call.idempotency_key()?.is_some();
     match framework::topic(&call.session.client, &call.name).await {
-        Ok(topic) if has_key && !topic.is_store => {
+        Ok(topic) if topic.is_store => Ok(TopicKind::Store),
+        Ok(_) if has_key => {
             let why = "only a store (streams=on) recognises a repeated request: omit the header, \
                        and give the event a ce-id by which its consumers can";
             Err(Problem::invalid("Idempotency-Key", why))
         }
-        // A policy may let the producer create it.
-        Err(error) if !has_key && error.is_not_found() => Ok(false),
-        found => Ok(found?.is_store),
+        Ok(_) => Ok(TopicKind::Plain),
+        // A policy may let the producer create the topic.
+        Err(error) if !has_key && error.is_not_found() => Ok(TopicKind::Plain),
+        Err(error) => Err(error.into()),
     }
 }
 
 /// Gives an event the id that follows from the `Idempotency-Key`.
-fn identify(draft: &mut Draft, id: &str) -> Result<()> {
-    match text(&draft.headers, ID_HEADER) {
+fn set_event_id(draft: &mut Draft, id: &str) -> Result<()> {
+    match header_text(&draft.headers, ID_HEADER) {
         None => draft.headers.push(RecordHeader::new(ID_HEADER, Some(id.to_owned().into()))),
-        Some(own) if own == id => {}
+        Some(existing_id) if existing_id == id => {}
         Some(_) => {
             let why = "the event has its own id, by which the store recognises it: remove one";
             return Err(Problem::invalid("Idempotency-Key", why));
@@ -163,142 +194,152 @@ pub(super) fn add_envelope(draft: Draft, topic: &str) -> Result<Draft> {
     Ok(record.map_err(|error| Problem::invalid("ce-*", error))?.into())
 }
 
-pub(super) fn text<'h>(headers: &'h [RecordHeader], key: &str) -> Option<&'h str> {
+pub(super) fn header_text<'h>(headers: &'h [RecordHeader], key: &str) -> Option<&'h str> {
     str::from_utf8(headers.iter().find(|it| it.key() == key)?.value()?).ok()
 }
 
-/// Whether values are encoded with their schema.
-pub(super) fn encodes(exchange: &Exchange) -> Result<bool> {
-    Ok(exchange.query.one("encode")?.unwrap_or(true))
+/// The parameter `encode`.
+pub(super) fn encoding(exchange: &Exchange) -> Result<Encoding> {
+    match exchange.query.one::<bool>("encode")? {
+        None | Some(true) => Ok(Encoding::BySchema),
+        Some(false) => Ok(Encoding::Verbatim),
+    }
 }
 
 /// Converts the HTTP binding of `CloudEvents` to its Kafka binding.
 pub(super) fn headers(exchange: &Exchange) -> Vec<RecordHeader> {
     let is_typed = exchange.header("ce-type").is_some();
-    let converted = exchange.head.headers.iter().filter_map(|(name, value)| {
+    let mut headers = Vec::new();
+    for (name, value) in &exchange.head.headers {
         let name = name.as_str();
         let value = value.as_bytes();
         if let Some(attribute) = name.strip_prefix("ce-") {
-            return Some(RecordHeader::new(
-                format!("ce_{attribute}"),
-                Some(percent_decode(value).collect()),
-            ));
+            let decoded_value = percent_decode(value).collect();
+            headers.push(RecordHeader::new(format!("ce_{attribute}"), Some(decoded_value)));
+            continue;
         }
 
-        // curl and `fetch` send these two types unless they are given one.
-        let is_chosen = ![&b"application/x-www-form-urlencoded"[..], b"text/plain;charset=UTF-8"]
-            .contains(&value);
         let is_kept = match name {
             "content-type" => {
+                let is_chosen = !DEFAULT_CONTENT_TYPES.contains(&value);
                 (is_typed && is_chosen) || value.starts_with(b"application/cloudevents")
             }
             _ => [TRACEPARENT, TRACESTATE].contains(&name),
         };
-        is_kept.then(|| RecordHeader::new(name, Some(Bytes::copy_from_slice(value))))
-    });
-    converted.collect()
+        if is_kept {
+            headers.push(RecordHeader::new(name, Some(Bytes::copy_from_slice(value))));
+        }
+    }
+    headers
 }
 
 pub(super) async fn records(call: Call) -> Result<Response> {
-    create(&call).await?;
-    let is_store = is_store(&call).await?;
+    create_topic(&call).await?;
+    let topic_kind = topic_kind(&call).await?;
     let call = Arc::new(call);
-    let own = Arc::clone(&call);
+    let job_call = Arc::clone(&call);
     let parsing = call.session.run(|| {
         Box::pin(async move {
-            parse(&own, encodes(&own.exchange)?, "line", own.body.split(|it| *it == b'\n'), Ok)
-                .await
+            let encoding = encoding(&job_call.exchange)?;
+            let lines = job_call.body.split(|byte| *byte == b'\n');
+            parse(&job_call, encoding, "line", lines, Ok).await
         })
     });
     let drafts = parsing.await?;
 
-    let mut results = store(&call, &drafts, is_store).await?;
+    let mut results = store(&call, &drafts, topic_kind).await?;
     if results.iter().all(|result| result.as_ref().is_err_and(is_for_deleted_topic)) {
-        results = store(&call, &drafts, is_store).await?;
+        // The session remembered a deleted topic. Another topic may have its name now.
+        results = store(&call, &drafts, topic_kind).await?;
     }
-    Ok(report(&results, is_store))
+    Ok(report(&results, topic_kind))
 }
 
-async fn store(call: &Call, drafts: &[Draft], is_store: bool) -> Result<Vec<Result<Receipt>>> {
+async fn store(
+    call: &Call,
+    drafts: &[Draft],
+    topic_kind: TopicKind,
+) -> Result<Vec<Result<Receipt>>> {
     let producer = &call.session.producer;
     producer.prepare(&call.name).await?;
     let deadline = Instant::now() + CALL_WAIT;
     let mut deliveries = Vec::new();
-    let late =
-        || Problem::new(ErrorCode::Overloaded, "earlier records are not stored yet: retry later");
 
     for draft in drafts {
         let submitting = Box::pin(producer.submit(draft.clone().into_record(call.name.as_str())));
         let submitted = if Instant::now() >= deadline {
             None
-        } else if is_store {
+        } else if topic_kind == TopicKind::Store {
             // An append has its own timeout, and only its result says whether it had an effect.
             Some(submitting.await)
         } else {
             tokio::time::timeout_at(deadline, submitting).await.ok()
         };
-        deliveries.push(submitted.ok_or_else(late).and_then(|delivery| Ok(delivery?)));
+        deliveries.push(match submitted {
+            Some(delivery) => delivery.map_err(Problem::from),
+            None => Err(Problem::new(
+                ErrorCode::Overloaded,
+                "earlier records are not stored yet: retry later",
+            )),
+        });
     }
 
     let mut results = Vec::new();
     for delivery in deliveries {
-        results.push(async { Ok(delivery?.await?) }.await);
+        let result = match delivery {
+            Ok(delivery) => delivery.await.map_err(Problem::from),
+            Err(problem) => Err(problem),
+        };
+        results.push(result);
     }
     Ok(results)
 }
 
 /// Parses, completes and encodes every document before one is sent, so that an invalid body stores
-/// nothing. An error calls a document `unit`.
+/// nothing. `unit` is the word for a document in errors, such as `line`.
 pub(super) async fn parse(
     call: &Call,
-    encodes: bool,
+    encoding: Encoding,
     unit: &str,
     documents: impl Iterator<Item = &[u8]>,
     complete: impl Fn(Draft) -> Result<Draft>,
 ) -> Result<Vec<Draft>> {
     let key = call.idempotency_key()?;
-    let too_large = |limit: usize, what| {
-        let detail =
-            format!("the body has more than {limit} {what}: split it into several requests");
-        Problem::new(ErrorCode::RequestTooLarge, detail).with("field", "body").with("limit", limit)
-    };
 
     let mut drafts = Vec::new();
-    let mut bytes = 0;
-    for (line, number) in documents.zip(1..).filter(|it| !it.0.trim_ascii().is_empty()) {
+    let mut encoded_bytes = 0;
+    for (line, number) in documents.zip(1..) {
+        if line.trim_ascii().is_empty() {
+            continue;
+        }
         if drafts.len() == RECORDS_MAX {
             return Err(too_large(RECORDS_MAX, "records"));
         }
 
-        let parsed = async {
-            let mut draft = Draft::parse(line).map_err(|it| {
-                let field = if it.field.is_empty() { "body" } else { &it.field };
-                Problem::new(ErrorCode::Malformed, it.to_string()).with("field", field)
+        let parsing = async {
+            let mut draft = Draft::parse(line).map_err(|error| {
+                let field = if error.field.is_empty() { "body" } else { &error.field };
+                Problem::new(ErrorCode::Malformed, error.to_string()).with("field", field)
             })?;
             if let Some(key) = key {
-                identify(&mut draft, &format!("{key}/{number}"))?;
+                set_event_id(&mut draft, &format!("{key}/{number}"))?;
             }
             draft = complete(draft)?;
-            if encodes {
+            if encoding == Encoding::BySchema {
                 call.session.encoder(&call.name, &draft.headers).await?.encode(&mut draft)?;
             }
             Ok(draft)
         };
-        let draft = parsed.await.map_err(|mut problem: Problem| {
+        let draft = parsing.await.map_err(|mut problem: Problem| {
             problem.detail = format!("{unit} {number}: {}", problem.detail);
             problem.with(unit, number)
         })?;
 
-        // The defaults of a schema can make a value much larger than its JSON.
-        bytes += draft.key.iter().chain(&draft.value).map(Bytes::len).sum::<usize>();
-        // So can the headers that every event of an append gets.
-        bytes += draft
-            .headers
-            .iter()
-            .map(|it| it.key().len() + it.value().map_or(0, Bytes::len))
-            .sum::<usize>();
-        if bytes > 2 * READ_BYTES_MAX {
-            return Err(too_large(2 * READ_BYTES_MAX, "bytes after encoding"));
+        // The defaults of a schema can make a record much larger than its JSON. So can the headers
+        // that every event of an append gets.
+        encoded_bytes += draft_bytes(&draft);
+        if encoded_bytes > ENCODED_BYTES_MAX {
+            return Err(too_large(ENCODED_BYTES_MAX, "bytes after encoding"));
         }
         drafts.push(draft);
     }
@@ -312,43 +353,61 @@ pub(super) async fn parse(
     Ok(drafts)
 }
 
+fn draft_bytes(draft: &Draft) -> usize {
+    let key_bytes = draft.key.as_ref().map_or(0, Bytes::len);
+    let value_bytes = draft.value.as_ref().map_or(0, Bytes::len);
+    let header_bytes: usize = draft
+        .headers
+        .iter()
+        .map(|header| header.key().len() + header.value().map_or(0, Bytes::len))
+        .sum();
+    key_bytes + value_bytes + header_bytes
+}
+
+fn too_large(limit: usize, what: &str) -> Problem {
+    let detail = format!("the body has more than {limit} {what}: split it into several requests");
+    Problem::new(ErrorCode::RequestTooLarge, detail).with("field", "body").with("limit", limit)
+}
+
 /// The result of each record. Unless all are stored, the response is the problem of the first failure.
-fn report(results: &[Result<Receipt>], is_store: bool) -> Response {
-    let shown = |result: &Result<Receipt>| {
-        result
-            .as_ref()
-            .map_or_else(|it| json!({ "error": it.document() }), |it| position(it, is_store))
-    };
-    let listed = Value::from_iter(results.iter().map(shown));
+fn report(results: &[Result<Receipt>], topic_kind: TopicKind) -> Response {
+    let result_list = Value::from_iter(results.iter().map(|result| match result {
+        Ok(receipt) => position(receipt, topic_kind),
+        Err(problem) => json!({ "error": problem.document() }),
+    }));
 
     let Some(mut problem) = results.iter().find_map(|result| result.clone().err()) else {
-        return document(&json!({ "results": listed }));
+        return document(&json!({ "results": result_list }));
     };
 
-    let stored = results.iter().flatten().count();
-    if !results.iter().all(|result| result.as_ref().is_err_and(|it| it.effect == Effect::None)) {
+    let stored_count = results.iter().flatten().count();
+    let had_no_effect = results
+        .iter()
+        .all(|result| result.as_ref().is_err_and(|problem| problem.effect == Effect::None));
+    if !had_no_effect {
         problem.effect = Effect::Unknown;
     }
     problem.detail = format!(
-        "{stored} of {} records are stored, see `results`; the first failure: {}",
+        "{stored_count} of {} records are stored, see `results`; the first failure: {}",
         results.len(),
         problem.detail
     );
 
     let mut document = problem.document();
-    document["results"] = listed;
-    let mut response = problem.into_response().map(|_| format!("{document}\n").into());
-    if stored > 0 {
+    document["results"] = result_list;
+    let mut response = problem.into_response();
+    *response.body_mut() = format!("{document}\n").into();
+    if stored_count > 0 {
         // Libraries that obey this header would store those records again.
         response.headers_mut().remove(RETRY_AFTER);
     }
     response
 }
 
-pub(super) fn position(receipt: &Receipt, is_store: bool) -> Value {
+pub(super) fn position(receipt: &Receipt, topic_kind: TopicKind) -> Value {
     let Receipt { topic, partition, offset, is_duplicate, .. } = receipt;
     let mut position = json!({ "topic": topic, "partition": partition, "offset": offset });
-    if is_store {
+    if topic_kind == TopicKind::Store {
         position["is_duplicate"] = json!(is_duplicate);
     }
     position

@@ -23,37 +23,38 @@ pub(super) async fn describe(call: Call) -> Result<Response> {
 }
 
 pub(super) async fn declare(call: Call) -> Result<Response> {
-    let given: BTreeMap<String, Value> = call.object(r#"{"lock":"1m","max-deliveries":3}"#)?;
+    let given_settings: BTreeMap<String, Value> =
+        call.parse_body(r#"{"lock":"1m","max-deliveries":3}"#)?;
     let start = call.exchange.query.one("from")?.unwrap_or(Start::Earliest);
-    let mut new = NewQueue::new(&*call.name, &*call.item).start(start);
-    for (key, value) in given {
+    let mut new_queue = NewQueue::new(&*call.name, &*call.item).start(start);
+    for (key, value) in given_settings {
         let why = "use a text, a number, or a list of texts without commas";
-        let value = setting(&value).ok_or_else(|| Problem::invalid(&key, why))?;
-        new.settings.insert(key, value);
+        let value = setting_text(&value).ok_or_else(|| Problem::invalid(&key, why))?;
+        new_queue.settings.insert(key, value);
     }
 
     // Invalid settings must not create the topic.
-    quipu_types::queue::QueueSettings::parse(&new.settings)
+    quipu_types::queue::QueueSettings::parse(&new_queue.settings)
         .and_then(|settings| settings.dead_letter_topic(&call.name))?;
     let is_store = call.exchange.query.one("store")?.unwrap_or(false);
-    if is_store && !call.creates()? {
+    if is_store && !call.wants_creation()? {
         return Err(Problem::invalid("store", "it is for a new store: add create=true"));
     }
 
-    let topic = if is_store { NewTopic::store } else { NewTopic::new };
-    call.create(topic(&call.name)).await?;
-    let Declared { queue, is_new } = call.session.client.queues().declare(new).await?;
-    let shown = json!({ "queue": queue.name, "topic": queue.topic, "settings": queue.settings });
+    let topic = if is_store { NewTopic::store(&call.name) } else { NewTopic::new(&call.name) };
+    call.create_topic(topic).await?;
+    let Declared { queue, is_new } = call.session.client.queues().declare(new_queue).await?;
+    let body = json!({ "queue": queue.name, "topic": queue.topic, "settings": queue.settings });
     let status = if is_new { StatusCode::CREATED } else { StatusCode::OK };
-    Ok((status, document(&shown)).into_response())
+    Ok((status, document(&body)).into_response())
 }
 
-fn setting(value: &Value) -> Option<String> {
+fn setting_text(value: &Value) -> Option<String> {
     match value {
         Value::String(text) => Some(text.clone()),
         Value::Number(number) => Some(number.to_string()),
         Value::Array(items) => {
-            let texts = items.iter().map(|it| it.as_str().filter(|text| !text.contains(',')));
+            let texts = items.iter().map(|item| item.as_str().filter(|text| !text.contains(',')));
             Some(texts.collect::<Option<Vec<_>>>()?.join(","))
         }
         Value::Null | Value::Bool(_) | Value::Object(_) => None,
@@ -73,9 +74,10 @@ pub(super) async fn handling(call: Call) -> Result<Response> {
     let offset: u64 = query.one("offset")?.ok_or_else(|| missing("offset"))?;
     let wait = wait_time(query.one::<String>("wait")?.as_deref())?;
 
-    let _permit = call.session.stream()?;
+    let _permit = call.session.stream_permit()?;
     let queues = client.queues();
     let queue = queues.get(&call.name, &call.item).await?;
+    // The wait needs only the position in the receipt.
     let receipt = Receipt {
         topic: queue.topic.as_str().into(),
         partition,

@@ -43,39 +43,50 @@ struct Delivery<'r> {
     lock_ms: u128,
 }
 
-/// Locks that the caller has not got. Dropping them defers their records, so no delivery counts.
-pub(super) struct Unsent {
+/// Locks that the caller has not received. Dropping them defers their records, so that the
+/// deliveries do not count.
+pub(super) struct UnsentLocks {
     call: Arc<Call>,
     pub(super) receipts: Vec<Receipt>,
 }
 
-/// The body of a response and its locks, unless there is nothing to report.
-pub(super) type Taken = Option<(Bytes, Unsent)>;
+/// The body of a response, and the locks that it passes to the caller.
+pub(super) struct PreparedResponse {
+    body: Bytes,
+    locks: UnsentLocks,
+}
 
-impl Unsent {
+/// The job that turns locked records into a response.
+type Preparing = LocalBoxFuture<'static, Result<Option<PreparedResponse>>>;
+
+impl UnsentLocks {
     pub(super) fn new(call: &Arc<Call>, receipts: impl IntoIterator<Item = Receipt>) -> Self {
         Self { call: Arc::clone(call), receipts: Vec::from_iter(receipts) }
     }
 
     /// `lines` are the documents of the locked records, and `error` concerns another record.
+    /// Returns `None` if there is nothing to report.
     pub(super) async fn respond(
         self,
         field: &str,
         lines: &[String],
         error: Option<Problem>,
-    ) -> Result<Taken> {
+    ) -> Result<Option<PreparedResponse>> {
         if lines.is_empty() && error.is_none() {
             return Ok(None);
         }
 
-        let error = error.map(|it| format!(",\"error\":{}", it.document())).unwrap_or_default();
-        let body = format!("{{\"{field}\":[{}]{error}}}\n", lines.join(","));
+        let error_field = match error {
+            Some(problem) => format!(",\"error\":{}", problem.document()),
+            None => String::new(),
+        };
+        let body = format!("{{\"{field}\":[{}]{error_field}}}\n", lines.join(","));
         let body = self.call.exchange.memory().hold(body.into()).await?;
-        Ok(Some((body, self)))
+        Ok(Some(PreparedResponse { body, locks: self }))
     }
 }
 
-impl Drop for Unsent {
+impl Drop for UnsentLocks {
     fn drop(&mut self) {
         let deferred = Vec::from_iter(self.receipts.iter().map(|it| it.defer(Duration::ZERO)));
         if !deferred.is_empty() {
@@ -88,7 +99,7 @@ impl Drop for Unsent {
 }
 
 pub(super) async fn wait(call: Call) -> Result<Response> {
-    let Wait { wait } = call.object(r#"{"wait":"20s"}"#)?;
+    let Wait { wait } = call.parse_body(r#"{"wait":"20s"}"#)?;
     wait_for(&call, &[(call.name.clone(), call.item.clone())], wait).await
 }
 
@@ -98,7 +109,7 @@ pub(super) async fn wait_for(
     wait: Option<String>,
 ) -> Result<Response> {
     let mut receiver = receiver(call, queues);
-    let is_ready = ready(call, &mut receiver, wait_time(wait.as_deref())?).await?;
+    let is_ready = wait_until_ready(call, &mut receiver, wait_time(wait.as_deref())?).await?;
     let body = json!({ "is_ready": is_ready });
     Ok(if is_ready { document(&body) } else { with_unreached(body, &receiver) })
 }
@@ -112,10 +123,10 @@ fn with_unreached(mut body: serde_json::Value, receiver: &Receiver) -> Response 
 }
 
 pub(super) async fn receive(call: Call) -> Result<Response> {
-    let Receive { max, wait } = call.object(r#"{"max":10,"wait":"20s"}"#)?;
+    let Receive { max, wait } = call.parse_body(r#"{"max":10,"wait":"20s"}"#)?;
     let queues = [(call.name.clone(), call.item.clone())];
     let max = checked_max(max)?;
-    poll(call, &queues, max, wait, "records", |call, it| Box::pin(take(call, it))).await
+    poll(call, &queues, max, wait, "records", |call, locked| Box::pin(take(call, locked))).await
 }
 
 pub(super) fn checked_max(max: Option<usize>) -> Result<usize> {
@@ -133,30 +144,33 @@ pub(super) async fn poll(
     max: usize,
     wait: Option<String>,
     field: &str,
-    take: fn(Arc<Call>, Vec<Locked>) -> LocalBoxFuture<'static, Result<Taken>>,
+    take: fn(Arc<Call>, Vec<Locked>) -> Preparing,
 ) -> Result<Response> {
     let deadline = Instant::now() + wait_time(wait.as_deref())?;
     let call = Arc::new(call);
     loop {
         let mut receiver = receiver(&call, queues);
-        let own = Arc::clone(&call);
-        if !ready(&call, &mut receiver, deadline - Instant::now()).await? {
+        let job_call = Arc::clone(&call);
+        if !wait_until_ready(&call, &mut receiver, deadline - Instant::now()).await? {
             return Ok(with_unreached(json!({ field: [] }), &receiver));
         }
 
         // Waiting uses no job of the principal, and nothing is locked before a job is free.
         let taking = call.session.run(move || {
-            Box::pin(async move { take(own, receiver.receive(max, Duration::ZERO).await?).await })
+            Box::pin(async move {
+                let locked = receiver.receive(max, Duration::ZERO).await?;
+                take(job_call, locked).await
+            })
         });
-        if let Some((body, mut unsent)) = taking.await? {
-            unsent.receipts.clear();
+        if let Some(PreparedResponse { body, mut locks }) = taking.await? {
+            // The caller holds the locks from now on, so they must not be deferred.
+            locks.receipts.clear();
             return Ok(json(body));
         }
         if Instant::now() >= deadline {
-            break;
+            return Ok(document(&json!({ field: [] })));
         }
     }
-    Ok(document(&json!({ field: [] })))
 }
 
 fn receiver(call: &Call, queues: &[(String, String)]) -> Receiver {
@@ -173,38 +187,41 @@ fn holder(agent: Option<&str>, address: IpAddr) -> String {
     format!("{}{address}", &name[..end])
 }
 
-async fn ready(call: &Call, receiver: &mut Receiver, wait: Duration) -> Result<bool> {
-    let _permit = if wait.is_zero() { None } else { Some(call.session.stream()?) };
+/// Returns whether a record became ready before `wait` passed or the node began to stop.
+async fn wait_until_ready(call: &Call, receiver: &mut Receiver, wait: Duration) -> Result<bool> {
+    let _permit = if wait.is_zero() { None } else { Some(call.session.stream_permit()?) };
     let ready = call.tasks.token().run_until_cancelled(Box::pin(receiver.ready(wait))).await;
     Ok(ready.unwrap_or(Ok(false))?)
 }
 
-async fn take(call: Arc<Call>, locked: Vec<Locked>) -> Result<Taken> {
+async fn take(call: Arc<Call>, locked: Vec<Locked>) -> Result<Option<PreparedResponse>> {
     let (exhausted, locked): (Vec<_>, Vec<_>) = locked.into_iter().partition(|it| it.is_exhausted);
-    let mut held = Unsent::new(&call, locked.iter().map(|it| it.receipt.clone()));
+    let mut locks = UnsentLocks::new(&call, locked.iter().map(|it| it.receipt.clone()));
 
     if locked.is_empty() || !exhausted.is_empty() {
-        // Their locks could expire while the dead letters are written.
-        drop(held);
+        // Defer the other records, whose locks could expire while the dead letters are written.
+        drop(locks);
         let writer = &call.session.dead_letters;
-        let stored =
+        let storing =
             join_all(exhausted.iter().map(|it| writer.settle(it, Failure::lock_expired())));
-        let error = stored.await.into_iter().find_map(Result::err).map(settle::unstored);
-        return Unsent::new(&call, []).respond("records", &[], error).await;
+        let error =
+            storing.await.into_iter().find_map(Result::err).map(settle::dead_letter_problem);
+        return UnsentLocks::new(&call, []).respond("records", &[], error).await;
     }
 
     let records = Vec::from_iter(locked.iter().map(|it| it.record.clone()));
     let schemas = call.session.decoder.resolve(&records).await;
-    let lines = page::fitting(locked.iter().map(|it| Delivery {
-        record: Document::decoded(&it.record, &schemas),
-        receipt: settle::print_receipt(it),
-        deliveries: it.deliveries,
-        alone: it.is_alone,
-        lock_ms: it.lock_time.as_millis(),
+    let lines = page::serialize_page(locked.iter().map(|lock| Delivery {
+        record: Document::decoded(&lock.record, &schemas),
+        receipt: settle::print_receipt(lock),
+        deliveries: lock.deliveries,
+        alone: lock.is_alone,
+        lock_ms: lock.lock_time.as_millis(),
     }));
 
-    drop(Unsent::new(&call, held.receipts.split_off(lines.len())));
-    held.respond("records", &lines, None).await
+    // Defer the records that do not fit into the response.
+    drop(UnsentLocks::new(&call, locks.receipts.split_off(lines.len())));
+    locks.respond("records", &lines, None).await
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use std::time::Duration;
 use axum::response::Response;
 use futures::{StreamExt, stream};
 use quipu_client::queue::{Locked, Receipt, Settlement};
-use quipu_client::{Effect, ErrorCode, framework};
+use quipu_client::{Client, Effect, ErrorCode, framework};
 use quipu_insight::extent::Extent;
 use quipu_types::queue::{QueueSettings, SettleOutcome, Verdict, checked_pause};
 use quipu_worker::Failure;
@@ -33,7 +33,7 @@ struct Item {
 }
 
 /// A valid [`Item`].
-struct Checked {
+struct CheckedItem {
     settlement: Settlement,
     deliveries: u32,
     failure: Failure,
@@ -51,7 +51,7 @@ fn parse_receipt(queue: &str, text: &str) -> Option<(Receipt, u32)> {
 
 pub(super) async fn settle(call: Call) -> Result<Response> {
     let call = Arc::new(call);
-    let mut seen = BTreeSet::new();
+    let mut seen_receipts = BTreeSet::new();
     let items: Vec<&RawValue> = serde_json::from_slice(&call.body).map_err(malformed)?;
     if items.len() > RECORDS_MAX {
         let why = format!("send at most {RECORDS_MAX} verdicts");
@@ -59,14 +59,23 @@ pub(super) async fn settle(call: Call) -> Result<Response> {
     }
 
     let topics = framework::topics_of(&call.session.client, &call.name).await?;
-    let items = Vec::from_iter(items.iter().map(|it| check(it, &call.item, &topics, &mut seen)));
+    let items =
+        Vec::from_iter(items.iter().map(|it| check(it, &call.item, &topics, &mut seen_receipts)));
     let settlements = Vec::from_iter(items.iter().flatten().map(|it| it.settlement.clone()));
     let mut outcomes = call.session.client.queues().settle(&settlements).await.into_iter();
 
-    let finishing = Vec::from_iter(items.into_iter().map(|item| {
-        let applied = item.and_then(|it| Ok((it, outcomes.next().expect("one for each")?)));
-        finish(Arc::clone(&call), applied)
-    }));
+    let mut finishing = Vec::new();
+    for item in items {
+        // Only the valid items were sent, so only they have an outcome.
+        let applied = match item {
+            Ok(item) => match outcomes.next().expect("one for each") {
+                Ok(outcome) => Ok((item, outcome)),
+                Err(error) => Err(Problem::from(error)),
+            },
+            Err(problem) => Err(problem),
+        };
+        finishing.push(finish(Arc::clone(&call), applied));
+    }
     let results: Vec<_> = stream::iter(finishing).buffered(DEAD_LETTERS_MAX).collect().await;
 
     let results = results.into_iter().map(|result| match result {
@@ -88,8 +97,8 @@ fn check(
     item: &RawValue,
     queue: &str,
     topics: &[Arc<str>],
-    seen: &mut BTreeSet<Receipt>,
-) -> Result<Checked> {
+    seen_receipts: &mut BTreeSet<Receipt>,
+) -> Result<CheckedItem> {
     if item.get().len() > SMALL_BODY_BYTES_MAX {
         let why =
             format!("a verdict has more than {SMALL_BODY_BYTES_MAX} bytes: shorten its error");
@@ -116,23 +125,24 @@ fn check(
     let error = error.as_deref().unwrap_or("the receiver gave no reason");
     let failure =
         Failure::new(error_type.as_deref().unwrap_or("http"), error).metadata(metadata)?;
-    if !seen.insert(receipt.clone()) {
+    if !seen_receipts.insert(receipt.clone()) {
         return Err(invalid("the receipt is in the list twice: send one verdict for it"));
     }
-    Ok(Checked { settlement: Settlement { receipt, verdict, pause }, deliveries, failure })
+    Ok(CheckedItem { settlement: Settlement { receipt, verdict, pause }, deliveries, failure })
 }
 
 /// Only a dead letter needs a job of the principal, so reads never delay an ack or a renewal.
 async fn finish(
     call: Arc<Call>,
-    applied: Result<(Checked, SettleOutcome)>,
+    applied: Result<(CheckedItem, SettleOutcome)>,
 ) -> Result<&'static str> {
     let (item, outcome) = applied?;
     match (outcome, item.settlement.verdict) {
         (SettleOutcome::Exhausted, Verdict::Nack | Verdict::Reject) => {
             let session = Arc::clone(&call.session);
-            let storing = session.run(|| Box::pin(dead_letter(call, item)));
-            storing.await.map(|()| "dead_letter").map_err(unstored)
+            let storing = session.run(|| Box::pin(store_dead_letter(call, item)));
+            storing.await.map_err(dead_letter_problem)?;
+            Ok("dead_letter")
         }
         (SettleOutcome::Done | SettleOutcome::Exhausted, _) => Ok("done"),
         (SettleOutcome::AlreadySettled, _) => Ok("already_settled"),
@@ -147,45 +157,55 @@ pub(super) fn lock_lost() -> Problem {
     )
 }
 
-async fn dead_letter(call: Arc<Call>, item: Checked) -> Result<()> {
-    let Checked { settlement, deliveries, failure } = item;
-    let client = &call.session.client;
+async fn store_dead_letter(call: Arc<Call>, item: CheckedItem) -> Result<()> {
+    let CheckedItem { settlement, deliveries, failure } = item;
     let receipt = settlement.receipt;
-    let queues = client.queues();
-    let reading = async {
-        let Receipt { topic, queue, partition, offset, .. } = &receipt;
-        // The request may have waited for its job until another receiver got the record.
-        let renewed = queues.settle_one(receipt.renew()).await?;
-        if matches!(renewed, SettleOutcome::LockLost | SettleOutcome::AlreadySettled) {
-            return Err(Problem::new(ErrorCode::LockLost, "its lock has ended"));
+
+    match read_exhausted(&call.session.client, &receipt, deliveries).await {
+        Ok(locked) => {
+            call.session.dead_letters.settle(&locked, failure).await?;
+            Ok(())
         }
-
-        let settings = QueueSettings::parse(&queues.get(topic, queue).await?.settings)?;
-        let extent = Extent::of(client, topic, &[*partition]).await?;
-        let record = extent.read(*partition, *offset..offset + 1, 1).await?.0.pop();
-        let missing = || Problem::new(ErrorCode::InvalidRecord, "the record cannot be read");
-        Ok(Locked {
-            record: record.ok_or_else(missing)?,
-            receipt: receipt.clone(),
-            deliveries,
-            is_exhausted: true,
-            is_alone: false,
-            lock_time: settings.lock,
-            dead_letters: settings.dead_letters.into(),
-        })
-    };
-
-    match reading.await {
-        Ok(locked) => Ok(call.session.dead_letters.settle(&locked, failure).await.map(drop)?),
         Err(problem) => {
-            // Otherwise the caller could ack a record that has no dead letter.
+            // End the lock, or the caller could ack a record that has no dead letter. If this
+            // fails too, the lock expires.
+            let queues = call.session.client.queues();
             let _ = queues.settle_one(receipt.defer(Duration::ZERO)).await;
             Err(problem)
         }
     }
 }
 
-pub(super) fn unstored(error: impl Into<Problem>) -> Problem {
+/// Renews the lock of an exhausted record, and reads the record from the log.
+async fn read_exhausted(client: &Client, receipt: &Receipt, deliveries: u32) -> Result<Locked> {
+    let Receipt { topic, queue, partition, offset, .. } = receipt;
+    let queues = client.queues();
+
+    // The request may have waited for its job until another receiver got the record.
+    let renewal = queues.settle_one(receipt.renew()).await?;
+    if matches!(renewal, SettleOutcome::LockLost | SettleOutcome::AlreadySettled) {
+        return Err(Problem::new(ErrorCode::LockLost, "its lock has ended"));
+    }
+
+    let settings = QueueSettings::parse(&queues.get(topic, queue).await?.settings)?;
+    let extent = Extent::of(client, topic, &[*partition]).await?;
+    let (mut records, _) = extent.read(*partition, *offset..offset + 1, 1).await?;
+    let Some(record) = records.pop() else {
+        return Err(Problem::new(ErrorCode::InvalidRecord, "the record cannot be read"));
+    };
+
+    Ok(Locked {
+        record,
+        receipt: receipt.clone(),
+        deliveries,
+        is_exhausted: true,
+        is_alone: false,
+        lock_time: settings.lock,
+        dead_letters: settings.dead_letters.into(),
+    })
+}
+
+pub(super) fn dead_letter_problem(error: impl Into<Problem>) -> Problem {
     let mut problem = error.into();
     problem.detail.insert_str(0, "a record stays in its queue until its dead letter is stored: ");
     problem.effect = Effect::Unknown;

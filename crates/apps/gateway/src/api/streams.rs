@@ -12,7 +12,8 @@ use serde::Deserialize;
 use serde_json::json;
 use serde_json::value::RawValue;
 
-use super::{Call, document, json, page, publish};
+use super::publish::{self, Encoding, TopicKind};
+use super::{Call, document, json, page};
 use crate::limits::BODY_BYTES_MAX;
 use crate::problem::{Problem, Result};
 
@@ -30,55 +31,55 @@ pub(super) async fn append(call: Call) -> Result<Response> {
     check_name(&call.item)?;
     let mut store = NewTopic::store(&*call.name);
     if let Some(retention) = call.exchange.query.one::<String>("retention")? {
-        if !call.creates()? {
+        if !call.wants_creation()? {
             return Err(Problem::invalid("retention", "it is for a new store: add create=true"));
         }
         store = store.set("retention-time", retention);
     }
 
-    let encodes = publish::encodes(&call.exchange)?;
+    let encoding = publish::encoding(&call.exchange)?;
     let call = Arc::new(call);
-    let parsed = |encodes: bool| {
-        let own = Arc::clone(&call);
-        call.session.run(move || Box::pin(async move { parse(&own, encodes).await }))
+    let parse_in_job = |encoding: Encoding| {
+        let job_call = Arc::clone(&call);
+        call.session.run(move || Box::pin(async move { parse(&job_call, encoding).await }))
     };
 
     // Encoding would look a missing store up for each event.
     match framework::topic(&call.session.client, &call.name).await {
         Ok(_) => {}
-        Err(error) if error.is_not_found() && call.creates()? => {
+        Err(error) if error.is_not_found() && call.wants_creation()? => {
             // An invalid body must not create it.
-            parsed(false).await?;
-            call.create(store).await?;
+            parse_in_job(Encoding::Verbatim).await?;
+            call.create_topic(store).await?;
         }
         Err(error) => return Err(error.into()),
     }
 
-    let (expected, events) = parsed(encodes).await?;
+    let (expected, events) = parse_in_job(encoding).await?;
     let streams = call.session.client.streams();
     let appended = streams.append(&call.name, &call.item, expected, events).await?;
 
-    let mut stored = publish::position(&appended.receipt, true);
-    stored["first_revision"] = json!(appended.first_revision);
-    stored["last_revision"] = json!(appended.last_revision);
-    Ok(document(&stored))
+    let mut result = publish::position(&appended.receipt, TopicKind::Store);
+    result["first_revision"] = json!(appended.first_revision);
+    result["last_revision"] = json!(appended.last_revision);
+    Ok(document(&result))
 }
 
-async fn parse(call: &Call, encodes: bool) -> Result<(Expected, Vec<NewRecord>)> {
+async fn parse(call: &Call, encoding: Encoding) -> Result<(Expected, Vec<NewRecord>)> {
     let Append { expected, events } =
-        call.object_within(BODY_BYTES_MAX, r#"{"expected":0,"events":[{"value":{}}]}"#)?;
+        call.parse_body_within(BODY_BYTES_MAX, r#"{"expected":0,"events":[{"value":{}}]}"#)?;
     let expected = expected.get().trim_matches('"').parse()?;
     check_count(events.len())?;
 
-    let shared = publish::headers(&call.exchange);
+    let request_headers = publish::headers(&call.exchange);
     let documents = events.iter().map(|it| it.get().as_bytes());
-    let drafts = publish::parse(call, encodes, "event", documents, |mut draft| {
+    let drafts = publish::parse(call, encoding, "event", documents, |mut draft| {
         if draft.partition.is_some() || draft.timestamp.is_some() {
             let why = "the store chooses the partition and the timestamp: remove them";
             return Err(Problem::invalid("events", why));
         }
-        for header in &shared {
-            if draft.headers.iter().all(|own| own.key() != header.key()) {
+        for header in &request_headers {
+            if draft.headers.iter().all(|existing| existing.key() != header.key()) {
                 draft.headers.push(header.clone());
             }
         }
@@ -91,7 +92,8 @@ pub(super) async fn read(call: Call) -> Result<Response> {
     let query = &call.exchange.query;
     let from = match query.one::<String>("from")?.as_deref() {
         Some("last") => None,
-        text => Some(text.unwrap_or("1").parse::<u64>().map_err(|_| {
+        None => Some(1),
+        Some(text) => Some(text.parse::<u64>().map_err(|_| {
             Problem::invalid("from", "use a revision, which counts from 1, or `last`")
         })?),
     };
@@ -105,7 +107,7 @@ pub(super) async fn read(call: Call) -> Result<Response> {
     };
 
     let schemas = session.decoder.resolve(&page.events).await;
-    let lines = page::fitting(page.events.iter().map(|it| Document::decoded(it, &schemas)));
+    let lines = page::serialize_page(page.events.iter().map(|it| Document::decoded(it, &schemas)));
     let last = page.events[..lines.len()].last();
     let head = page.head;
     let events = lines.join(",");

@@ -1,7 +1,6 @@
 //! The worker of a flow, except for its actions, which the caller runs between two requests.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
@@ -9,13 +8,13 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use futures::{StreamExt, stream};
 use quipu_client::ErrorCode;
-use quipu_client::queue::{Locked, Receipt};
+use quipu_client::queue::{Locked, Receipt, Settlement};
 use quipu_types::queue::SettleOutcome;
 use quipu_workflow::{Outcome, Task, check_integers};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::receive::{self, Taken, Unsent};
+use super::receive::{self, PreparedResponse, UnsentLocks};
 use super::{Call, duration, settle};
 use crate::limits::{BODY_BYTES_MAX, FLOW_BODY_BYTES_MAX, INSTANCES_MAX, TASKS_MAX};
 use crate::problem::{Problem, Result};
@@ -64,18 +63,20 @@ enum Report {
 }
 
 pub(super) async fn wait(call: Call) -> Result<Response> {
-    let (Poll { wait, .. }, queues) = queues(&call).await?;
+    let (Poll { wait, .. }, queues) = parse_poll(&call).await?;
     receive::wait_for(&call, &queues, wait).await
 }
 
 pub(super) async fn receive(call: Call) -> Result<Response> {
-    let (Poll { max, wait, .. }, queues) = queues(&call).await?;
+    let (Poll { max, wait, .. }, queues) = parse_poll(&call).await?;
     let max = receive::checked_max(max)?.min(TASKS_MAX);
-    receive::poll(call, &queues, max, wait, "tasks", |call, it| Box::pin(take(call, it))).await
+    receive::poll(call, &queues, max, wait, "tasks", |call, locked| Box::pin(take(call, locked)))
+        .await
 }
 
-async fn queues(call: &Call) -> Result<(Poll, Vec<(String, String)>)> {
-    let poll: Poll = call.object(r#"{"actions":["assign_bed"],"wait":"20s"}"#)?;
+/// Parses the body, and finds the topic and the name of each queue to poll.
+async fn parse_poll(call: &Call) -> Result<(Poll, Vec<(String, String)>)> {
+    let poll: Poll = call.parse_body(r#"{"actions":["assign_bed"],"wait":"20s"}"#)?;
     let flow = call.flow()?;
     let queues = flow.queues(&poll.actions).await?;
     // Otherwise the caller would run actions whose results it cannot store.
@@ -84,7 +85,7 @@ async fn queues(call: &Call) -> Result<(Poll, Vec<(String, String)>)> {
 }
 
 /// Runs the timers and settles the obsolete tasks. The response has the other tasks.
-async fn take(call: Arc<Call>, locked: Vec<Locked>) -> Result<Taken> {
+async fn take(call: Arc<Call>, locked: Vec<Locked>) -> Result<Option<PreparedResponse>> {
     let flow = call.flow()?;
     let writer = &call.session.dead_letters;
     let mut prepared = stream::iter(&locked)
@@ -92,29 +93,32 @@ async fn take(call: Arc<Call>, locked: Vec<Locked>) -> Result<Taken> {
         .buffered(INSTANCES_MAX)
         .zip(stream::iter(&locked));
 
-    let mut held = Unsent::new(&call, []);
-    let mut surplus = Unsent::new(&call, []);
+    let mut locks = UnsentLocks::new(&call, []);
+    // The tasks that do not fit into the response. They are deferred when this is dropped.
+    let mut surplus_locks = UnsentLocks::new(&call, []);
     let mut lines = Vec::new();
-    let mut bytes = 0;
+    let mut total_bytes = 0;
     let mut failure = None;
 
     while let Some((task, Locked { receipt, lock_time, .. })) = prepared.next().await {
         match task {
-            Ok(Some(_)) if bytes > BODY_BYTES_MAX => surplus.receipts.push(receipt.clone()),
+            Ok(Some(_)) if total_bytes > BODY_BYTES_MAX => {
+                surplus_locks.receipts.push(receipt.clone())
+            }
             Ok(Some(task)) => {
-                held.receipts.push(receipt.clone());
+                locks.receipts.push(receipt.clone());
                 let receipt = print_receipt(receipt, &task);
                 let lock_ms = lock_time.as_millis();
                 let line = serde_json::to_string(&Delivery { task, receipt, lock_ms })
                     .expect("a task is JSON");
-                bytes += line.len();
+                total_bytes += line.len();
                 lines.push(line);
             }
             Ok(None) => {}
             Err(error) => failure = Some(error.into()),
         }
     }
-    held.respond("tasks", &lines, failure).await
+    locks.respond("tasks", &lines, failure).await
 }
 
 /// The receipt names the lock, the instance and the task, so that any node can store the result.
@@ -123,14 +127,29 @@ fn print_receipt(lock: &Receipt, task: &Task) -> String {
     parts.map(|it| URL_SAFE_NO_PAD.encode(it)).join(".")
 }
 
-fn parse_receipt(text: &str, store: &str) -> Result<(Receipt, String, String)> {
-    let mut parts =
-        text.splitn(4, '.').map(|it| String::from_utf8(URL_SAFE_NO_PAD.decode(it).ok()?).ok());
-    let mut parse = || {
-        let lock = Receipt::parse(parts.next()??, &parts.next()??).ok()?;
-        (*lock.topic == *store).then_some((lock, parts.next()??, parts.next()??))
-    };
-    parse().ok_or_else(|| {
+/// The parts of the text that [`print_receipt`] returns.
+struct TaskReceipt {
+    lock: Receipt,
+    instance_key: String,
+    task_id: String,
+}
+
+fn decode_receipt(text: &str) -> Option<TaskReceipt> {
+    let mut parts = text.splitn(4, '.');
+    let queue = decode_part(parts.next()?)?;
+    let lock_text = decode_part(parts.next()?)?;
+    let instance_key = decode_part(parts.next()?)?;
+    let task_id = decode_part(parts.next()?)?;
+    let lock = Receipt::parse(queue, &lock_text).ok()?;
+    Some(TaskReceipt { lock, instance_key, task_id })
+}
+
+fn decode_part(part: &str) -> Option<String> {
+    String::from_utf8(URL_SAFE_NO_PAD.decode(part).ok()?).ok()
+}
+
+fn parse_receipt(text: &str, store: &str) -> Result<TaskReceipt> {
+    decode_receipt(text).filter(|receipt| *receipt.lock.topic == *store).ok_or_else(|| {
         let why = "it is not a receipt of this flow: pass one from `tasks`, unchanged";
         Problem::new(ErrorCode::InvalidReceipt, why).with("field", "receipt")
     })
@@ -138,33 +157,35 @@ fn parse_receipt(text: &str, store: &str) -> Result<(Receipt, String, String)> {
 
 pub(super) async fn report(call: Call) -> Result<Response> {
     let example = r#"{"receipt":"…","result":"succeeded","output":{}}"#;
-    let (receipt, outcome) = match call.object_within(FLOW_BODY_BYTES_MAX, example)? {
+    let (receipt, outcome) = match call.parse_body_within(FLOW_BODY_BYTES_MAX, example)? {
         Report::Succeeded { receipt, output } => (receipt, Outcome::Succeeded(output)),
         Report::Failed { receipt, error, is_final } => {
             (receipt, Outcome::Failed { error, is_final })
         }
         Report::Unknown { receipt, error } => (receipt, Outcome::Unknown { error }),
-        Report::Renew { receipt } => return keep(&call, &receipt, None).await,
+        Report::Renew { receipt } => {
+            let lock = parse_receipt(&receipt, call.flow()?.store())?.lock;
+            return settle_lock(&call, lock.renew()).await;
+        }
         Report::Defer { receipt, pause } => {
             let pause = duration("pause", pause.as_deref().unwrap_or("1s"))?;
-            return keep(&call, &receipt, Some(pause)).await;
+            let lock = parse_receipt(&receipt, call.flow()?.store())?.lock;
+            return settle_lock(&call, lock.defer(pause)).await;
         }
     };
 
     check_integers(&call.body)?;
     let flow = call.flow()?;
-    let (lock, key, task) = parse_receipt(&receipt, flow.store())?;
+    let TaskReceipt { lock, instance_key, task_id } = parse_receipt(&receipt, flow.store())?;
     call.run(|_| async move {
-        flow.report(&key, &task, &lock, outcome).await?;
+        flow.report(&instance_key, &task_id, &lock, outcome).await?;
         Ok(StatusCode::NO_CONTENT.into_response())
     })
     .await
 }
 
-/// Defers a task, or without a pause renews its lock. Neither waits for a job of the principal.
-async fn keep(call: &Call, receipt: &str, pause: Option<Duration>) -> Result<Response> {
-    let (lock, ..) = parse_receipt(receipt, call.flow()?.store())?;
-    let settlement = pause.map_or_else(|| lock.renew(), |pause| lock.defer(pause));
+/// Defers a task or renews its lock. Neither waits for a job of the principal.
+async fn settle_lock(call: &Call, settlement: Settlement) -> Result<Response> {
     match call.session.client.queues().settle_one(settlement).await? {
         SettleOutcome::Done | SettleOutcome::Exhausted => {
             Ok(StatusCode::NO_CONTENT.into_response())

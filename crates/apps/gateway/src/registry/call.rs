@@ -13,7 +13,7 @@ use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::{Value, json};
 
-use crate::error_map::ApiError;
+use crate::error_map::{ApiError, codes};
 use crate::memory::Memory;
 use crate::query::Query;
 
@@ -36,7 +36,7 @@ pub(crate) struct Call {
 }
 
 /// A schema in the body of a request.
-pub(super) struct Submitted {
+pub(super) struct SubmittedSchema {
     pub(super) source: SchemaSource,
     pub(super) id: Option<u32>,
     pub(super) version: Option<u32>,
@@ -81,31 +81,35 @@ impl Call {
     /// Parses the body. `code` is the error for valid JSON that has the wrong fields.
     pub(super) fn body<T: DeserializeOwned>(&self, code: u32) -> Result<T, ApiError> {
         serde_json::from_slice(&self.body).map_err(|error| {
-            let code = if error.is_data() { code } else { 400 };
+            let code = if error.is_data() { code } else { codes::BAD_REQUEST };
             ApiError::new(code, format!("the body is invalid: {:.200}", error.to_string()))
         })
     }
 
-    pub(super) fn submitted(&self) -> Result<Submitted, ApiError> {
-        let body: SchemaBody = self.body(42_201)?;
+    pub(super) fn submitted_schema(&self) -> Result<SubmittedSchema, ApiError> {
+        let body: SchemaBody = self.body(codes::INVALID_SCHEMA)?;
         // Dropping a rule, such as one that encrypts a field, would go unnoticed.
         if body.metadata.iter().chain(&body.rule_set).flatten().any(|(_, value)| value.is_some()) {
             let message = "metadata and ruleSet are not supported: remove them from the request";
-            return Err(ApiError::new(42_201, message));
+            return Err(ApiError::new(codes::INVALID_SCHEMA, message));
         }
 
-        let format = body.schema_type.map(|text| parsed(&text, 42_201)).transpose()?;
+        let format =
+            body.schema_type.map(|text| parse_value(&text, codes::INVALID_SCHEMA)).transpose()?;
         let mut source = SchemaSource::new(format.unwrap_or_default(), body.schema);
         for ReferenceBody { name, subject, version } in body.references.unwrap_or_default() {
             // Confluent's API has -1 for the latest version, and the client has 0.
-            let version =
-                if version == -1 { 0 } else { positive(version).ok_or_else(no_version)? };
+            let version = if version == -1 {
+                0
+            } else {
+                positive(version).ok_or_else(invalid_reference_version)?
+            };
             source.references.push(SchemaReference { name, subject, version });
         }
 
         let id = body.id.and_then(positive);
         let version = body.version.and_then(positive);
-        Ok(Submitted { source, id, version })
+        Ok(SubmittedSchema { source, id, version })
     }
 }
 
@@ -114,12 +118,18 @@ fn positive(number: i32) -> Option<u32> {
     u32::try_from(number).ok().filter(|number| *number > 0)
 }
 
-fn no_version() -> ApiError {
-    ApiError::new(42_201, "the version of a reference must be at least 1, or -1 for the latest")
+fn invalid_reference_version() -> ApiError {
+    ApiError::new(
+        codes::INVALID_SCHEMA,
+        "the version of a reference must be at least 1, or -1 for the latest",
+    )
 }
 
 /// Parses a value of the request, or fails with `code`.
-pub(super) fn parsed<T: FromStr<Err = InvalidValue>>(text: &str, code: u32) -> Result<T, ApiError> {
+pub(super) fn parse_value<T: FromStr<Err = InvalidValue>>(
+    text: &str,
+    code: u32,
+) -> Result<T, ApiError> {
     text.parse().map_err(|invalid: InvalidValue| ApiError::new(code, invalid.to_string()))
 }
 

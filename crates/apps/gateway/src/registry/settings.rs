@@ -7,8 +7,8 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 
-use super::call::{Call, Reply, parsed};
-use crate::error_map::ApiError;
+use super::call::{Call, Reply, parse_value};
+use crate::error_map::{ApiError, codes};
 
 /// `None` means the whole registry.
 type Subject = Option<Path<String>>;
@@ -37,12 +37,12 @@ fn name(subject: &Subject) -> Option<&str> {
     subject.as_ref().map(|Path(name)| name.as_str())
 }
 
-fn has_config(own: &SchemaSettings) -> bool {
-    own.compatibility.is_some() || own.policy.is_some()
+fn has_config(settings: &SchemaSettings) -> bool {
+    settings.compatibility.is_some() || settings.policy.is_some()
 }
 
-fn has_mode(own: &SchemaSettings) -> bool {
-    own.mode.is_some()
+fn has_mode(settings: &SchemaSettings) -> bool {
+    settings.mode.is_some()
 }
 
 /// Reads the settings. Fails with `code` for a subject that only inherits what `is_set` checks.
@@ -53,15 +53,15 @@ async fn read(
     code: u32,
 ) -> Result<DescribedSettings, ApiError> {
     let settings = call.schemas().settings(name(subject)).await?;
-    match name(subject) {
-        Some(name) if !is_set(&settings.own) && !call.query.flag("defaultToGlobal") => {
-            let message = format!(
-                "subject {name:?} inherits this setting: add ?defaultToGlobal=true to read it"
-            );
-            Err(ApiError::new(code, message))
-        }
-        Some(_) | None => Ok(settings),
+    if let Some(name) = name(subject)
+        && !is_set(&settings.own)
+        && !call.query.flag("defaultToGlobal")
+    {
+        let message =
+            format!("subject {name:?} inherits this setting: add ?defaultToGlobal=true to read it");
+        return Err(ApiError::new(code, message));
     }
+    Ok(settings)
 }
 
 async fn change(call: &Call, subject: &Subject, change: SettingsChange) -> Result<(), ApiError> {
@@ -76,11 +76,11 @@ fn config_json(DescribedSettings { effective, .. }: DescribedSettings) -> Json<V
 }
 
 pub(super) async fn config(Extension(call): Extension<Call>, subject: Subject) -> Reply {
-    read(&call, &subject, has_config, 40_408).await.map(config_json)
+    read(&call, &subject, has_config, codes::COMPATIBILITY_NOT_CONFIGURED).await.map(config_json)
 }
 
 pub(super) async fn set_config(Extension(call): Extension<Call>, subject: Subject) -> Reply {
-    let body: ConfigBody = call.body(42_203)?;
+    let body: ConfigBody = call.body(codes::INVALID_COMPATIBILITY)?;
     let unsupported = [
         ("alias", body.alias),
         ("compatibilityGroup", body.compatibility_group),
@@ -90,41 +90,56 @@ pub(super) async fn set_config(Extension(call): Extension<Call>, subject: Subjec
         ("overrideRuleSet", body.override_rule_set),
     ];
     if let Some((field, _)) = unsupported.iter().find(|(_, value)| value.is_some()) {
-        return Err(ApiError::new(42_205, format!("{field} is not supported: remove it")));
+        return Err(ApiError::new(
+            codes::NOT_PERMITTED,
+            format!("{field} is not supported: remove it"),
+        ));
     }
 
     let level = body.compatibility.or(body.compatibility_level);
     let set = SchemaSettings {
-        compatibility: level.map(|text| parsed(&text, 42_203)).transpose()?,
-        policy: body.compatibility_policy.map(|text| parsed(&text, 42_203)).transpose()?,
+        compatibility: level
+            .map(|text| parse_value(&text, codes::INVALID_COMPATIBILITY))
+            .transpose()?,
+        policy: body
+            .compatibility_policy
+            .map(|text| parse_value(&text, codes::INVALID_COMPATIBILITY))
+            .transpose()?,
         ..SchemaSettings::default()
     };
     if set.is_empty() {
         let message = "the body sets nothing: send compatibility or compatibilityPolicy";
-        return Err(ApiError::new(42_203, message));
+        return Err(ApiError::new(codes::INVALID_COMPATIBILITY, message));
     }
 
     change(&call, &subject, SettingsChange { set, ..SettingsChange::default() }).await?;
-    let level = set.compatibility.map(|level| ("compatibility", level.name()));
-    let policy = set.policy.map(|policy| ("compatibilityPolicy", policy.name()));
-    Ok(Json(level.into_iter().chain(policy).collect()))
+
+    let mut response = json!({});
+    if let Some(level) = set.compatibility {
+        response["compatibility"] = level.name().into();
+    }
+    if let Some(policy) = set.policy {
+        response["compatibilityPolicy"] = policy.name().into();
+    }
+    Ok(Json(response))
 }
 
 /// Responds with the settings before the change.
 pub(super) async fn reset_config(Extension(call): Extension<Call>, subject: Subject) -> Reply {
-    let before = read(&call, &subject, has_config, 40_401).await?;
+    let old_settings = read(&call, &subject, has_config, codes::SUBJECT_NOT_FOUND).await?;
     let reset = vec![SchemaSettingKey::Compatibility, SchemaSettingKey::Policy];
     change(&call, &subject, SettingsChange { reset, ..SettingsChange::default() }).await?;
-    Ok(config_json(before))
+    Ok(config_json(old_settings))
 }
 
 pub(super) async fn mode(Extension(call): Extension<Call>, subject: Subject) -> Reply {
-    let settings = read(&call, &subject, has_mode, 40_409).await?;
+    let settings = read(&call, &subject, has_mode, codes::MODE_NOT_CONFIGURED).await?;
     Ok(Json(json!({ "mode": settings.effective.mode })))
 }
 
 pub(super) async fn set_mode(Extension(call): Extension<Call>, subject: Subject) -> Reply {
-    let mode = parsed(&call.body::<ModeBody>(42_204)?.mode, 42_204)?;
+    let body: ModeBody = call.body(codes::INVALID_MODE)?;
+    let mode = parse_value(&body.mode, codes::INVALID_MODE)?;
     let set = SchemaSettings { mode: Some(mode), ..SchemaSettings::default() };
     let force = call.query.flag("force");
     change(&call, &subject, SettingsChange { set, reset: Vec::new(), force }).await?;
@@ -133,8 +148,8 @@ pub(super) async fn set_mode(Extension(call): Extension<Call>, subject: Subject)
 
 /// Responds with the mode before the change.
 pub(super) async fn reset_mode(Extension(call): Extension<Call>, subject: Subject) -> Reply {
-    let before = read(&call, &subject, has_mode, 40_401).await?;
+    let old_settings = read(&call, &subject, has_mode, codes::SUBJECT_NOT_FOUND).await?;
     let reset = vec![SchemaSettingKey::Mode];
     change(&call, &subject, SettingsChange { reset, ..SettingsChange::default() }).await?;
-    Ok(Json(json!({ "mode": before.effective.mode })))
+    Ok(Json(json!({ "mode": old_settings.effective.mode })))
 }
