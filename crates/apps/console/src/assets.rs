@@ -8,6 +8,7 @@ use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use axum::response::{IntoResponse, Response};
 use maud::{Markup, PreEscaped, html};
 
+/// The name, the media type and the content of each file.
 const FILES: [(&str, &str, &[u8]); 6] = [
     ("console.css", "text/css", include_bytes!("../assets/console.css")),
     ("console.js", "text/javascript", include_bytes!("../assets/console.js")),
@@ -17,7 +18,7 @@ const FILES: [(&str, &str, &[u8]); 6] = [
     ("LICENSES.txt", "text/plain; charset=utf-8", include_bytes!("../assets/LICENSES.txt")),
 ];
 
-/// It changes with the files, so browsers can keep them.
+/// The path of the files. It changes with their content, so browsers can cache them forever.
 static FOLDER: LazyLock<String> = LazyLock::new(|| {
     let mut hasher = DefaultHasher::new();
     for (_, _, bytes) in &FILES {
@@ -32,7 +33,7 @@ pub(crate) fn url(name: &str) -> String {
 
 pub(crate) fn respond(path: &str) -> Response {
     let (folder, name) = path.rsplit_once('/').unwrap_or_default();
-    let Some((_, media_type, bytes)) = FILES.into_iter().find(|file| file.0 == name) else {
+    let Some((_, media_type, bytes)) = FILES.into_iter().find(|(file, ..)| *file == name) else {
         return StatusCode::NOT_FOUND.into_response();
     };
 

@@ -17,7 +17,7 @@ use quipu_gateway::{Problem, Result};
 
 use crate::parts::{self, Tone};
 use crate::url::Url;
-use crate::viewer::{Page, Reply, Viewer};
+use crate::viewer::{Page, Refresh, Reply, Viewer};
 
 /// What a submitted form leads to.
 enum Outcome {
@@ -56,14 +56,16 @@ impl<'v> Change<'v> {
     async fn run(self, act: impl AsyncFnOnce(bool) -> Result<Outcome>) -> Result<Reply> {
         let step = self.viewer.text("step");
         let is_submitted = self.fields.is_none() || ["preview", "apply"].contains(&step.as_str());
-        let outcome = if is_submitted {
-            act(self.viewer.is_post && step == "apply").await.map(Some)
-        } else {
-            Ok(None)
-        };
-        self.render(outcome)
+        if !is_submitted {
+            return self.render(Ok(None));
+        }
+
+        let is_confirmed = self.viewer.is_post && step == "apply";
+        let outcome = act(is_confirmed).await;
+        self.render(outcome.map(Some))
     }
 
+    /// Without an outcome, renders the form for the input.
     fn render(self, outcome: Result<Option<Outcome>>) -> Result<Reply> {
         let status = match &outcome {
             Err(problem) if problem.status == StatusCode::UNAUTHORIZED => {
@@ -128,7 +130,7 @@ impl<'v> Change<'v> {
                 }
             }
         };
-        Ok(Reply::Page(Page { status, title: self.title, body, every: None }))
+        Ok(Reply::Page(Page { status, title: self.title, body, refresh: Refresh::Never }))
     }
 }
 
@@ -165,13 +167,14 @@ fn hidden(name: &str, value: impl std::fmt::Display) -> Markup {
 
 /// The lines `NAME=VALUE` of a field.
 fn pairs(viewer: &Viewer, field: &str) -> Result<Vec<(String, String)>> {
-    let pair = |line: &str| {
+    let mut pairs = Vec::new();
+    for line in viewer.text(field).lines().filter(|line| !line.trim().is_empty()) {
         let (name, value) = line.split_once('=').ok_or_else(|| {
             Problem::invalid(field, format_args!("write \"{line:.80}\" as NAME=VALUE"))
         })?;
-        Ok((name.trim().to_owned(), value.trim().to_owned()))
-    };
-    viewer.text(field).lines().filter(|line| !line.trim().is_empty()).map(pair).collect()
+        pairs.push((name.trim().to_owned(), value.trim().to_owned()));
+    }
+    Ok(pairs)
 }
 
 /// The field in which the viewer types the name of what is to be deleted.

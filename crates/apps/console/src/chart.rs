@@ -1,7 +1,5 @@
 //! Charts as SVG. They start at zero, leave a gap for an unknown value, and show values on hover.
 
-use std::fmt::Write as _;
-
 use maud::{Markup, html};
 use quipu_insight::summary::{POINTS, STEP};
 
@@ -9,6 +7,8 @@ use crate::shown;
 
 /// The height of a drawing in its own units. The style sheet stretches it.
 const HEIGHT: f64 = 100.0;
+/// The newest points of a history are drawn even if they are unknown.
+const POINTS_MIN: usize = 4;
 
 /// The history of a figure and its current value, in the space of a word. The scale reaches at least
 /// `floor`, so that noise does not look like a peak.
@@ -16,7 +16,7 @@ pub(crate) fn trend(history: &[Option<f64>], now: Option<f64>, floor: f64) -> Ma
     let values = values(history, now);
     html! {
         svg.trend viewBox=(view_box(&values)) preserveAspectRatio="none" aria-hidden="true" {
-            (line(&values, top(&values).max(floor)))
+            (line(&values, scale_max(&values).max(floor)))
         }
     }
 }
@@ -29,7 +29,7 @@ pub(crate) fn chart(
     unit: fn(f64) -> String,
 ) -> Markup {
     let values = values(history, now);
-    let ago = |at: usize| match (values.len() - 1 - at) as u64 * STEP.as_secs() {
+    let ago = |index: usize| match (values.len() - 1 - index) as u64 * STEP.as_secs() {
         0 => "now".to_owned(),
         seconds => format!("{} ago", shown::age(seconds * 1_000)),
     };
@@ -38,10 +38,10 @@ pub(crate) fn chart(
         figure.chart {
             figcaption {
                 span.label { (title) }
-                span.value { (shown::known(now.map(unit))) }
+                span.value { (shown::or_unknown(now.map(unit))) }
             }
             div.axis {
-                span { (unit(top(&values))) }
+                span { (unit(scale_max(&values))) }
             }
             svg
                 viewBox=(view_box(&values))
@@ -49,14 +49,14 @@ pub(crate) fn chart(
                 role="img"
                 aria-label=(title)
             {
-                (line(&values, top(&values)))
-                @for (at, value) in values.iter().enumerate() {
+                (line(&values, scale_max(&values)))
+                @for (index, value) in values.iter().enumerate() {
                     @let shown_value = value.map_or_else(|| "unknown".to_owned(), unit);
                     rect.hover
-                        x=(at as f64 - 0.5)
+                        x=(index as f64 - 0.5)
                         width="1"
                         height=(HEIGHT)
-                        data-tip={ (shown_value) ", " (ago(at)) } {}
+                        data-tip={ (shown_value) ", " (ago(index)) } {}
                 }
             }
             div.axis {
@@ -69,35 +69,36 @@ pub(crate) fn chart(
 
 /// The history is shorter on a node that has just started, so that its line fills the space.
 fn values(history: &[Option<f64>], now: Option<f64>) -> Vec<Option<f64>> {
-    let unknown = history.iter().take(POINTS - 4).take_while(|it| it.is_none()).count();
-    history[unknown..].iter().copied().chain([now]).collect()
+    let unknown_count =
+        history.iter().take(POINTS - POINTS_MIN).take_while(|it| it.is_none()).count();
+    history[unknown_count..].iter().copied().chain([now]).collect()
 }
 
 fn view_box(values: &[Option<f64>]) -> String {
     format!("0 0 {} {HEIGHT}", (values.len() - 1).max(1))
 }
 
-fn top(values: &[Option<f64>]) -> f64 {
+fn scale_max(values: &[Option<f64>]) -> f64 {
     values.iter().flatten().copied().fold(1.0, f64::max)
 }
 
-fn line(values: &[Option<f64>], top: f64) -> Markup {
+fn line(values: &[Option<f64>], scale_max: f64) -> Markup {
     let mut stroke = String::new();
     let mut area = String::new();
-    let mut first = 0;
+    let mut start_x = 0;
     for run in values.split(Option::is_none) {
-        let points = run
+        let points: String = run
             .iter()
             .flatten()
-            .zip(first..)
-            .map(|(it, x)| format!("{x},{:.1} ", HEIGHT * (1.0 - it / top)));
-        let points: String = points.collect();
+            .zip(start_x..)
+            .map(|(value, x)| format!("{x},{:.1} ", HEIGHT * (1.0 - value / scale_max)))
+            .collect();
         if !run.is_empty() {
             // The last step draws a single point as a dot.
-            let _ = write!(stroke, "M{points}h0.001");
-            let _ = write!(area, "M{first},{HEIGHT} {points}V{HEIGHT}z");
+            stroke += &format!("M{points}h0.001");
+            area += &format!("M{start_x},{HEIGHT} {points}V{HEIGHT}z");
         }
-        first += run.len() + 1;
+        start_x += run.len() + 1;
     }
 
     html! {
@@ -107,10 +108,10 @@ fn line(values: &[Option<f64>], top: f64) -> Markup {
 }
 
 /// A share of a whole, as a short bar.
-pub(crate) fn meter(part: u64, whole: u64) -> Markup {
+pub(crate) fn meter(part: u64, total: u64) -> Markup {
     html! {
         svg.meter
-            viewBox={ "0 0 " (whole.max(1)) " 1" }
+            viewBox={ "0 0 " (total.max(1)) " 1" }
             preserveAspectRatio="none"
             aria-hidden="true"
         {

@@ -9,7 +9,7 @@ use quipu_gateway::Problem;
 use crate::Console;
 use crate::assets::{self, icon};
 use crate::parts::{self, Tone};
-use crate::viewer::{Page, Viewer};
+use crate::viewer::{Page, Refresh, Viewer};
 
 /// The label, the path and the icon of each section.
 const SECTIONS: [(&str, &str, &str); 10] = [
@@ -73,7 +73,7 @@ fn brand() -> Markup {
 }
 
 /// A page for a caller that is not logged in.
-pub(crate) fn alone(title: &str, body: &Markup) -> Markup {
+pub(crate) fn standalone_page(title: &str, body: &Markup) -> Markup {
     let content = html! {
         main.alone {
             (brand())
@@ -92,19 +92,24 @@ pub(crate) fn failure(problem: &Problem) -> Page {
         }
         (parts::problem(problem))
     };
-    Page { status: problem.status, title, body, every: problem.is_transient().then_some(2) }
+    let refresh = if problem.is_transient() { Refresh::LIVE } else { Refresh::Never };
+    Page { status: problem.status, title, body, refresh }
+}
+
+fn lacks_roles(identity: &Identity) -> bool {
+    identity.enforcement == "require" && identity.roles.is_empty() && identity.scopes.is_empty()
 }
 
 /// Without this notice, the cluster would look empty.
-async fn without_roles(viewer: &Viewer) -> Markup {
-    let has_none =
-        |it: &Identity| it.enforcement == "require" && it.roles.is_empty() && it.scopes.is_empty();
-    // The session's identity may be older than a role.
-    let current =
-        if has_none(&viewer.session.identity) { viewer.admin.who_am_i().await.ok() } else { None };
+async fn missing_roles_notice(viewer: &Viewer) -> Markup {
+    if !lacks_roles(&viewer.session.identity) {
+        return html! {};
+    }
+    // The session's identity may be older than a role. After an error, only the notice is missing.
+    let Ok(identity) = viewer.admin.who_am_i().await else { return html! {} };
 
     html! {
-        @if let Some(identity) = current.filter(has_none) {
+        @if lacks_roles(&identity) {
             (Tone::Warning.notice(html! {
                 strong { "You have no roles, so you see nothing of this cluster" }
                 p.muted {
@@ -123,14 +128,14 @@ pub(crate) async fn page(viewer: &Viewer, page: &Page) -> Markup {
     let may_inspect = viewer.session.may("inspect").await;
     let section = viewer.path.split('/').nth(1).unwrap_or_default();
 
-    let sections = SECTIONS.iter().filter(|it| may_inspect || it.1 != "/nodes");
+    let sections = SECTIONS.iter().filter(|(_, path, _)| may_inspect || *path != "/nodes");
     let body = html! {
         a.skip href="#main" { "Skip to the content" }
         nav.sidebar aria-label="Sections" {
             (brand())
-            @for (label, path, picture) in sections {
+            @for (label, path, icon_name) in sections {
                 a href=(path) aria-current=[(path[1..] == *section).then_some("page")] {
-                    (icon(picture))
+                    (icon(icon_name))
                     span { (label) }
                 }
             }
@@ -189,7 +194,10 @@ pub(crate) async fn page(viewer: &Viewer, page: &Page) -> Markup {
                 span { "UTC" }
             }
         }
-        main #main data-every=[page.every] { (without_roles(viewer).await) (page.body) }
+        main #main data-every=[page.refresh.seconds()] {
+            (missing_roles_notice(viewer).await)
+            (page.body)
+        }
         aside #panel aria-label="Record" hidden {
             button.close type="button" aria-label="Close" data-close { (icon("close")) }
             div {}

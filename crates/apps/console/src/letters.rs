@@ -13,57 +13,57 @@ use crate::viewer::Viewer;
 
 /// The number of open dead letters that a page or a change covers.
 pub(crate) const LETTERS_MAX: usize = 1_000;
-/// Large dead letters end it earlier.
+/// A page or a change also ends after this many bytes of dead letters.
 const BYTES_MAX: usize = 64 << 20;
 
 pub(crate) struct Letters {
     pub(crate) extent: Extent,
     settled: BTreeMap<u32, Settled>,
-    count: usize,
-    bytes: usize,
+    read_count: usize,
+    read_bytes: usize,
 }
 
 impl Letters {
     pub(crate) async fn open(viewer: &Viewer, topic: &str) -> Result<Self> {
-        let stored = viewer
-            .admin
-            .fetch_offsets(GROUP)
-            .await?
-            .into_iter()
-            .filter(|(at, _)| *at.topic == *topic);
-        let settled: BTreeMap<_, _> =
-            stored.map(|(at, it)| (at.partition, Settled::new(it.offset, &it.metadata))).collect();
+        let mut settled = BTreeMap::new();
+        for (partition, position) in viewer.admin.fetch_offsets(GROUP).await? {
+            if *partition.topic == *topic {
+                settled
+                    .insert(partition.partition, Settled::new(position.offset, &position.metadata));
+            }
+        }
 
         let mut extent = Extent::of(viewer.client(), topic, &[]).await?;
         let offsets = settled.iter().map(|(partition, it)| (*partition, it.first_open())).collect();
         extent.start_at(&Cursor { topic: extent.id, offsets })?;
-        Ok(Self { extent, settled, count: 0, bytes: 0 })
+        Ok(Self { extent, settled, read_count: 0, read_bytes: 0 })
     }
 
-    /// Whether a limit was reached.
-    pub(crate) fn is_cut(&self) -> bool {
-        self.count == LETTERS_MAX || self.bytes >= BYTES_MAX
+    pub(crate) fn has_reached_limit(&self) -> bool {
+        self.read_count == LETTERS_MAX || self.read_bytes >= BYTES_MAX
     }
 
     /// Whether the topic is known to hold dead letters.
-    pub(crate) fn is_marked(&self) -> bool {
+    pub(crate) fn is_dead_letter_topic(&self) -> bool {
         !self.settled.is_empty()
     }
 
-    /// The next ones, or `None` at the end or at a limit.
-    pub(crate) async fn next(&mut self) -> Result<Option<Vec<DeadLetter>>> {
-        if self.extent.is_empty() || self.is_cut() {
+    /// The next open dead letters, or `None` at the end or at a limit.
+    pub(crate) async fn next_batch(&mut self) -> Result<Option<Vec<DeadLetter>>> {
+        if self.extent.is_empty() || self.has_reached_limit() {
             return Ok(None);
         }
 
         let mut records = self.extent.take(LETTERS_MAX).await?;
-        records.retain(|it| {
-            self.settled.get(&it.partition).is_none_or(|settled| !settled.is_settled(it.offset))
+        records.retain(|record| {
+            self.settled
+                .get(&record.partition)
+                .is_none_or(|settled| !settled.is_settled(record.offset))
         });
-        records.truncate(LETTERS_MAX - self.count);
+        records.truncate(LETTERS_MAX - self.read_count);
 
-        self.count += records.len();
-        self.bytes += records.iter().map(quipu_insight::extent::size).sum::<usize>();
+        self.read_count += records.len();
+        self.read_bytes += records.iter().map(quipu_insight::extent::size).sum::<usize>();
         Ok(Some(records.into_iter().map(DeadLetter::read).collect()))
     }
 }
@@ -83,22 +83,11 @@ impl Cause {
         let text = |text: Option<&str>| shown::cut(text.unwrap_or_default(), 255);
         let error = text(letter.error.as_deref().or(Some("no error was recorded")));
 
-        let mut is_code = false;
-        let words = error.split_whitespace().map(|word| {
-            let names_code =
-                ["http", "status", "code"].iter().any(|it| word.to_lowercase().starts_with(it));
-            let is_id = !std::mem::replace(&mut is_code, names_code)
-                && word.contains(|it: char| it.is_ascii_digit());
-            if is_id { "…" } else { word }
-        });
-
-        let group = text(letter.group.as_deref());
-        let topic = text(letter.topic.as_deref());
         Self {
-            group,
-            topic,
+            group: text(letter.group.as_deref()),
+            topic: text(letter.topic.as_deref()),
             error_type: text(letter.error_type.as_deref()),
-            error: Vec::from_iter(words).join(" "),
+            error: mask_ids(&error),
         }
     }
 
@@ -106,4 +95,18 @@ impl Cause {
     pub(crate) fn id(&self) -> String {
         format!("{:.16x}", Sha256::digest(format!("{self:?}")))
     }
+}
+
+/// Replaces the words that have digits, except for status codes as in `HTTP 503`.
+fn mask_ids(message: &str) -> String {
+    let mut words = Vec::new();
+    let mut expects_code = false;
+    for word in message.split_whitespace() {
+        let is_id = !expects_code && word.contains(|letter: char| letter.is_ascii_digit());
+        words.push(if is_id { "…" } else { word });
+
+        let lower_case = word.to_lowercase();
+        expects_code = ["http", "status", "code"].iter().any(|label| lower_case.starts_with(label));
+    }
+    words.join(" ")
 }

@@ -13,10 +13,14 @@ use crate::parts::{self, Tone};
 use crate::url::Url;
 use crate::{Console, layout, routes};
 
-/// The purpose of a cookie, and its lifetime in seconds.
-type Cookie = (&'static str, u32);
-const SESSION: Cookie = ("session", 12 * 3_600);
-const ATTEMPT: Cookie = ("login", 600);
+#[derive(Clone, Copy)]
+struct Cookie {
+    purpose: &'static str,
+    lifetime_seconds: u32,
+}
+
+const SESSION: Cookie = Cookie { purpose: "session", lifetime_seconds: 12 * 3_600 };
+const ATTEMPT: Cookie = Cookie { purpose: "login", lifetime_seconds: 600 };
 /// A longer return path would not fit into a cookie.
 const RETURN_BYTES_MAX: usize = 2_500;
 
@@ -24,51 +28,57 @@ fn is_secure(console: &Console, exchange: &Exchange) -> bool {
     exchange.is_encrypted() || console.url.origin.starts_with("https:")
 }
 
-fn name(console: &Console, exchange: &Exchange, cookie: Cookie) -> String {
+fn cookie_name(console: &Console, exchange: &Exchange, cookie: Cookie) -> String {
     let prefix = if is_secure(console, exchange) { "__Host-" } else { "" };
-    format!("{prefix}quipu-{}-{}", cookie.0, console.cluster_id)
+    format!("{prefix}quipu-{}-{}", cookie.purpose, console.cluster_id)
 }
 
-fn read<'e>(console: &Console, exchange: &'e Exchange, cookie: Cookie) -> Option<&'e str> {
-    let name = name(console, exchange, cookie);
+fn read_cookie<'e>(console: &Console, exchange: &'e Exchange, cookie: Cookie) -> Option<&'e str> {
+    let name = cookie_name(console, exchange, cookie);
     // Other programs on this host may have set cookies that are not text.
     let mut pairs = exchange
         .head
         .headers
         .get_all(COOKIE)
         .iter()
-        .flat_map(|it| it.as_bytes().split(|it| *it == b';'));
+        .flat_map(|header| header.as_bytes().split(|byte| *byte == b';'));
     pairs.find_map(|pair| str::from_utf8(pair).ok()?.trim().strip_prefix(&name)?.strip_prefix('='))
 }
 
 /// Sets a cookie. An empty value deletes it.
-fn set(
+fn set_cookie(
     console: &Console,
     exchange: &Exchange,
     cookie: Cookie,
     value: &str,
     response: Response,
 ) -> Response {
-    let name = name(console, exchange, cookie);
-    let seconds = if value.is_empty() { 0 } else { cookie.1 };
+    let name = cookie_name(console, exchange, cookie);
+    let seconds = if value.is_empty() { 0 } else { cookie.lifetime_seconds };
     let secure = if is_secure(console, exchange) { "; Secure" } else { "" };
     let header =
         format!("{name}={value}; Max-Age={seconds}; Path=/; HttpOnly; SameSite=Lax{secure}");
     (AppendHeaders([(SET_COOKIE, header)]), response).into_response()
 }
 
+fn delete_cookie(
+    console: &Console,
+    exchange: &Exchange,
+    cookie: Cookie,
+    response: Response,
+) -> Response {
+    set_cookie(console, exchange, cookie, "", response)
+}
+
 pub(crate) fn token<'e>(console: &Console, exchange: &'e Exchange) -> Option<&'e str> {
-    read(console, exchange, SESSION)
+    read_cookie(console, exchange, SESSION)
 }
 
 /// Accepts only a page of the console, so that a login cannot lead to another site.
 fn return_path(given: Option<String>) -> Result<String> {
     let given = given.unwrap_or_else(|| "/".to_owned());
-    let segments = Vec::from_iter(given.split('?').next().unwrap_or_default().split('/'));
-    let fits = |(own, it): (&str, &&str)| own == *it || (own.starts_with('{') && !it.is_empty());
-    let is_route = routes().any(|(_, path)| {
-        path.split('/').count() == segments.len() && path.split('/').zip(&segments).all(fits)
-    });
+    let path = given.split('?').next().unwrap_or_default();
+    let is_route = routes().any(|(_, pattern)| matches_pattern(path, pattern));
 
     let is_plain = given.len() <= RETURN_BYTES_MAX
         && given.bytes().all(|it| it.is_ascii_graphic() && it != b'\\');
@@ -78,18 +88,29 @@ fn return_path(given: Option<String>) -> Result<String> {
     Ok(given)
 }
 
+/// Whether a path has the segments of a route, in which `{NAME}` stands for any segment.
+fn matches_pattern(path: &str, pattern: &str) -> bool {
+    if path.split('/').count() != pattern.split('/').count() {
+        return false;
+    }
+    path.split('/').zip(pattern.split('/')).all(|(segment, expected)| {
+        segment == expected || (expected.starts_with('{') && !segment.is_empty())
+    })
+}
+
 /// The form in place of a page.
 pub(crate) fn required(console: &Console, exchange: &Exchange, problem: &Problem) -> Response {
     let query = exchange.head.uri.query().map(|it| format!("?{it}")).unwrap_or_default();
     let next =
         return_path(Some(format!("{}{query}", exchange.path))).unwrap_or_else(|_| "/".to_owned());
-    let problem = token(console, exchange).map(|_| problem);
+    // A browser without a token has done nothing wrong, and sees no error.
+    let problem = if token(console, exchange).is_some() { Some(problem) } else { None };
     let response =
         (StatusCode::UNAUTHORIZED, form(console, exchange, &next, problem)).into_response();
 
     // Without its cookie, the browser is anonymous again. Otherwise the next login replaces it.
     if exchange.logins == Logins::Optional {
-        set(console, exchange, SESSION, "", response)
+        delete_cookie(console, exchange, SESSION, response)
     } else {
         response
     }
@@ -111,7 +132,7 @@ pub(crate) fn form(
             @if console.provider.is_some() {
                 // A link, because the policy `form-action` would block the redirect of a form.
                 a.button.primary
-                    href=(Url::new(&public(console, "/login/provider")).with("next", next))
+                    href=(Url::new(&public_url(console, "/login/provider")).with("next", next))
                 {
                     "Log in with your company account"
                 }
@@ -136,7 +157,10 @@ pub(crate) fn form(
             ))
         }
     };
-    console.html(problem.map_or(StatusCode::OK, |it| it.status), layout::alone("Log in", &body))
+    console.html(
+        problem.map_or(StatusCode::OK, |it| it.status),
+        layout::standalone_page("Log in", &body),
+    )
 }
 
 pub(crate) async fn with_token(
@@ -148,7 +172,9 @@ pub(crate) async fn with_token(
     let next = return_path(fields.one("next")?)?;
     let token = fields.one::<String>("token")?.unwrap_or_default();
     Ok(match browser_token(exchange, token.trim()).await {
-        Ok(token) => set(console, exchange, SESSION, token.expose(), console.redirect(&next)),
+        Ok(token) => {
+            set_cookie(console, exchange, SESSION, token.expose(), console.redirect(&next))
+        }
         Err(problem) => form(console, exchange, &next, Some(&problem)),
     })
 }
@@ -167,16 +193,17 @@ async fn browser_token(exchange: &Exchange, token: &str) -> Result<Secret> {
     if is_for_browser { Ok(Secret::new(token)) } else { Err(problem) }
 }
 
-pub(crate) async fn log_out(console: &Console, exchange: &Exchange) -> Result<Response> {
-    let revoking = async {
-        let Some(token) = token(console, exchange) else { return Ok(()) };
-        let session = exchange.authenticate(Some(token)).await?;
-        exchange.log_out();
-        let id = session.identity.credential.trim_start_matches("token ");
-        Ok::<_, Problem>(session.client.admin().revoke_token(id).await?)
-    };
+async fn revoke_token(console: &Console, exchange: &Exchange) -> Result<()> {
+    let Some(token) = token(console, exchange) else { return Ok(()) };
+    let session = exchange.authenticate(Some(token)).await?;
+    exchange.log_out();
 
-    let response = match revoking.await {
+    let id = session.identity.credential.trim_start_matches("token ");
+    Ok(session.client.admin().revoke_token(id).await?)
+}
+
+pub(crate) async fn log_out(console: &Console, exchange: &Exchange) -> Result<Response> {
+    let response = match revoke_token(console, exchange).await {
         Err(mut problem) if problem.status != StatusCode::UNAUTHORIZED => {
             problem.detail = format!(
                 "this browser is logged out, but its token could not be revoked: {}",
@@ -184,12 +211,13 @@ pub(crate) async fn log_out(console: &Console, exchange: &Exchange) -> Result<Re
             );
             form(console, exchange, "/", Some(&problem))
         }
-        Ok(()) | Err(_) => console.redirect("/login"),
+        // A token that is no longer accepted needs no revocation.
+        _ => console.redirect("/login"),
     };
-    Ok(set(console, exchange, SESSION, "", response))
+    Ok(delete_cookie(console, exchange, SESSION, response))
 }
 
-fn public(console: &Console, path: &str) -> String {
+fn public_url(console: &Console, path: &str) -> String {
     format!("{}{}{path}", console.url.origin, console.url.path)
 }
 
@@ -201,26 +229,27 @@ fn provider(console: &Console) -> Result<&Provider> {
 
 pub(crate) async fn to_provider(console: &Console, exchange: &Exchange) -> Result<Response> {
     let attempt = Attempt::new(return_path(exchange.query.one("next")?)?);
-    let _turn = exchange.acquire_login_permit().await?;
-    let url =
-        provider(console)?.authorization_url(&attempt, &public(console, "/login/callback")).await?;
+    let _permit = exchange.acquire_login_permit().await?;
+    let url = provider(console)?
+        .authorization_url(&attempt, &public_url(console, "/login/callback"))
+        .await?;
     let response = Redirect::to(&url.to_string()).into_response();
-    Ok(set(console, exchange, ATTEMPT, &attempt.to_cookie(), response))
+    Ok(set_cookie(console, exchange, ATTEMPT, &attempt.to_cookie(), response))
 }
 
 pub(crate) async fn from_provider(console: &Console, exchange: &Exchange) -> Result<Response> {
-    let attempt = Attempt::resume(read(console, exchange, ATTEMPT), &exchange.query)?;
+    let attempt = Attempt::resume(read_cookie(console, exchange, ATTEMPT), &exchange.query)?;
     let next = return_path(Some(attempt.next.clone()))?;
 
-    let turn = exchange.acquire_login_permit().await?;
+    let permit = exchange.acquire_login_permit().await?;
     let id_token = provider(console)?
-        .redeem(&attempt, &exchange.query, &public(console, "/login/callback"))
+        .redeem(&attempt, &exchange.query, &public_url(console, "/login/callback"))
         .await?;
-    drop(turn);
+    drop(permit);
 
     let token = exchange.browser_token(id_token.expose()).await?;
-    let response = set(console, exchange, SESSION, token.expose(), console.redirect(&next));
-    Ok(set(console, exchange, ATTEMPT, "", response))
+    let response = set_cookie(console, exchange, SESSION, token.expose(), console.redirect(&next));
+    Ok(delete_cookie(console, exchange, ATTEMPT, response))
 }
 
 #[cfg(test)]

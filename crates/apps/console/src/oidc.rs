@@ -39,13 +39,21 @@ fn rejected(why: impl Into<String>) -> Problem {
     Problem::new(ErrorCode::Unauthenticated, why)
 }
 
+fn random_text() -> String {
+    let mut bytes = [0; 32];
+    getrandom::fill(&mut bytes).expect("the operating system provides random bytes");
+    URL_SAFE_NO_PAD.encode(bytes)
+}
+
+/// The claims of a JWT, without a check of its signature.
+fn unverified_claims(token: &str) -> Option<Value> {
+    let payload = token.split('.').nth(1)?;
+    serde_json::from_slice(&URL_SAFE_NO_PAD.decode(payload).ok()?).ok()
+}
+
 impl Attempt {
     pub(crate) fn new(next: String) -> Self {
-        let [state, nonce, verifier] = [[0; 32]; 3].map(|mut bytes| {
-            getrandom::fill(&mut bytes).expect("the operating system provides random bytes");
-            URL_SAFE_NO_PAD.encode(bytes)
-        });
-        Self { state, nonce, verifier, next }
+        Self { state: random_text(), nonce: random_text(), verifier: random_text(), next }
     }
 
     pub(crate) fn to_cookie(&self) -> String {
@@ -58,24 +66,24 @@ impl Attempt {
         )
     }
 
+    fn from_cookie(cookie: &str) -> Option<Self> {
+        let [state, nonce, verifier, encoded_next]: [String; 4] =
+            Vec::from_iter(cookie.split('.').map(str::to_owned)).try_into().ok()?;
+        let next = String::from_utf8(URL_SAFE_NO_PAD.decode(encoded_next).ok()?).ok()?;
+        Some(Self { state, nonce, verifier, next })
+    }
+
     /// The attempt in the cookie, if the provider's response belongs to it.
     pub(crate) fn resume(cookie: Option<&str>, response: &Query) -> Result<Self> {
-        let attempt = cookie.and_then(|cookie| {
-            let [state, nonce, verifier, next]: [String; 4] =
-                Vec::from_iter(cookie.split('.').map(str::to_owned)).try_into().ok()?;
-            Some(Self {
-                state,
-                nonce,
-                verifier,
-                next: String::from_utf8(URL_SAFE_NO_PAD.decode(next).ok()?).ok()?,
-            })
-        });
+        if let Some(attempt) = cookie.and_then(Self::from_cookie)
+            && response.values("state").eq([attempt.state.as_str()])
+        {
+            return Ok(attempt);
+        }
 
         let why = "the state of this login is wrong: it took over 10 minutes, \
                    or was started in another tab or browser; log in again";
-        attempt
-            .filter(|it| response.values("state").eq([it.state.as_str()]))
-            .ok_or_else(|| rejected(why))
+        Err(rejected(why))
     }
 }
 
@@ -107,8 +115,8 @@ impl Provider {
             return Err(rejected(format!("the identity provider refused the login: {why:.300}")));
         };
 
-        let discovered = self.discover().await?;
-        let mut request = Request::post(self.endpoint(&discovered, "token_endpoint")?)
+        let metadata = self.discover().await?;
+        let mut request = Request::post(self.endpoint(&metadata, "token_endpoint")?)
             .header(CONTENT_TYPE, "application/x-www-form-urlencoded");
         let mut form = Url::new("")
             .with("grant_type", "authorization_code")
@@ -116,29 +124,27 @@ impl Provider {
             .with("redirect_uri", callback)
             .with("code_verifier", &attempt.verifier);
 
-        let methods = discovered["token_endpoint_auth_methods_supported"].as_array();
+        let methods = metadata["token_endpoint_auth_methods_supported"].as_array();
+        let accepts_basic =
+            methods.is_none_or(|methods| methods.iter().any(|it| it == "client_secret_basic"));
         match (self.client_secret)().map_err(|why| self.unavailable(&why))? {
-            Some(secret)
-                if methods.is_none_or(|all| all.iter().any(|it| it == "client_secret_basic")) =>
-            {
+            Some(secret) if accepts_basic => {
                 let pair = format!("{}:{}", encoded(&self.client_id), encoded(secret.expose()));
                 request = request.header(AUTHORIZATION, format!("Basic {}", STANDARD.encode(pair)));
             }
-            secret => {
-                form = form
-                    .with("client_id", &self.client_id)
-                    .with_all("client_secret", secret.as_ref().map(Secret::expose))
+            Some(secret) => {
+                form =
+                    form.with("client_id", &self.client_id).with("client_secret", secret.expose());
             }
+            None => form = form.with("client_id", &self.client_id),
         }
 
-        let tokens = self.send(request.body(form.to_string().split_off(1))).await?;
+        // A form is encoded as the query of a URL, without the `?`.
+        let body = form.to_string().split_off(1);
+        let tokens = self.send(request.body(body)).await?;
         let token = tokens["id_token"].as_str().unwrap_or_default();
-        let claims = token
-            .split('.')
-            .nth(1)
-            .and_then(|it| serde_json::from_slice(&URL_SAFE_NO_PAD.decode(it).ok()?).ok());
-        let claims: Value =
-            claims.ok_or_else(|| self.unavailable("its response has no ID token"))?;
+        let claims = unverified_claims(token)
+            .ok_or_else(|| self.unavailable("its response has no ID token"))?;
 
         if claims["nonce"] != attempt.nonce || claims["iss"] != self.issuer {
             return Err(rejected(
@@ -150,15 +156,15 @@ impl Provider {
 
     async fn discover(&self) -> Result<Value> {
         let url = format!("{}/.well-known/openid-configuration", self.issuer.trim_end_matches('/'));
-        let discovered = self.send(Request::get(url).body(String::new())).await?;
-        if discovered["issuer"] != self.issuer {
-            return Err(self.unavailable(&format!("it calls itself {}", discovered["issuer"])));
+        let metadata = self.send(Request::get(url).body(String::new())).await?;
+        if metadata["issuer"] != self.issuer {
+            return Err(self.unavailable(&format!("it calls itself {}", metadata["issuer"])));
         }
-        Ok(discovered)
+        Ok(metadata)
     }
 
-    fn endpoint<'d>(&self, discovered: &'d Value, name: &str) -> Result<&'d str> {
-        let url = discovered[name].as_str().filter(|url| {
+    fn endpoint<'d>(&self, metadata: &'d Value, name: &str) -> Result<&'d str> {
+        let url = metadata[name].as_str().filter(|url| {
             url.starts_with("https://") && url.bytes().all(|it| it.is_ascii_graphic())
         });
         url.ok_or_else(|| self.unavailable(&format!("it has no https URL as its {name}")))
@@ -167,6 +173,7 @@ impl Provider {
     async fn send(&self, request: axum::http::Result<Request<String>>) -> Result<Value> {
         let request = request.map_err(|error| self.unavailable(&error.to_string()))?;
         let (status, body) = (self.https)(request).await.map_err(|why| self.unavailable(&why))?;
+        // A body that is not JSON becomes null, which lacks every field that the callers require.
         let body: Value = serde_json::from_slice(&body).unwrap_or_default();
 
         if body["error"] == "invalid_grant" {

@@ -2,7 +2,8 @@
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
-use maud::{Markup, Render, html};
+use axum::http::StatusCode;
+use maud::{Markup, PreEscaped, Render, html};
 use quipu_client::Effect;
 use quipu_gateway::{Problem, Result};
 use quipu_insight::summary::Summary;
@@ -69,7 +70,7 @@ pub(crate) fn handling(state: State) -> Markup {
 pub(crate) fn header(
     parent: Option<(&str, &str)>,
     title: &str,
-    line: &str,
+    command_line: &str,
     buttons: impl Render,
 ) -> Markup {
     html! {
@@ -81,15 +82,19 @@ pub(crate) fn header(
                 }
                 span.mono[parent.is_some()] { (title) }
             }
-            div.buttons { (command(line)) (buttons) }
+            div.buttons { (command(command_line)) (buttons) }
         }
     }
 }
 
-pub(crate) fn command(line: &str) -> Markup {
+pub(crate) fn command(command_line: &str) -> Markup {
     html! {
-        button.command type="button" data-copy=(line) data-tip={ "Copy: " (line) } {
-            code { (line) }
+        button.command
+            type="button"
+            data-copy=(command_line)
+            data-tip={ "Copy: " (command_line) }
+        {
+            code { (command_line) }
             (icon("copy"))
         }
     }
@@ -101,8 +106,10 @@ pub(crate) fn table(
     columns: &[&str],
     rows: impl IntoIterator<Item = Vec<Markup>>,
 ) -> Markup {
-    let columns = columns.iter().map(|it| it.split_once('|').unwrap_or((it, "")));
-    let columns = Vec::from_iter(columns.map(|(head, class)| (html! { (head) }, class)));
+    let columns = Vec::from_iter(columns.iter().map(|column| {
+        let (head, classes) = column.split_once('|').unwrap_or((column, ""));
+        (html! { (head) }, classes)
+    }));
     table_with(label, &columns, rows.into_iter().collect())
 }
 
@@ -113,7 +120,8 @@ pub(crate) fn table_with(
 ) -> Markup {
     // With an id, a row keeps the focus when a refresh moves it.
     let id = |cells: &[Markup]| {
-        BuildHasherDefault::<DefaultHasher>::new().hash_one((label, &cells[0].0))
+        let PreEscaped(first_cell) = &cells[0];
+        BuildHasherDefault::<DefaultHasher>::new().hash_one((label, first_cell))
     };
     html! {
         table aria-label=(label) {
@@ -147,25 +155,30 @@ pub(crate) fn figure(label: &str, value: impl Render, below: impl Render) -> Mar
     }
 }
 
-/// Links, each with whether it is the current one.
-pub(crate) fn tabs(label: &str, tabs: impl IntoIterator<Item = (Markup, Url, bool)>) -> Markup {
+pub(crate) struct Tab {
+    pub(crate) label: Markup,
+    pub(crate) url: Url,
+    pub(crate) is_current: bool,
+}
+
+pub(crate) fn tabs(label: &str, tabs: impl IntoIterator<Item = Tab>) -> Markup {
     html! {
         nav.tabs aria-label=(label) {
-            @for (text, url, is_current) in tabs {
-                a href=(url) aria-current=[is_current.then_some("page")] { (text) }
+            @for tab in tabs {
+                a href=(tab.url) aria-current=[tab.is_current.then_some("page")] { (tab.label) }
             }
         }
     }
 }
 
 /// What stands in place of an empty list: the reason, and the command that fills it.
-pub(crate) fn empty(picture: &str, title: &str, text: &str, line: &str) -> Markup {
+pub(crate) fn empty(icon_name: &str, title: &str, text: &str, command_line: &str) -> Markup {
     html! {
         div.empty {
-            (icon(picture))
+            (icon(icon_name))
             h2 { (title) }
             p { (text) }
-            @if !line.is_empty() { (command(line)) }
+            @if !command_line.is_empty() { (command(command_line)) }
         }
     }
 }
@@ -174,8 +187,8 @@ pub(crate) fn empty(picture: &str, title: &str, text: &str, line: &str) -> Marku
 pub(crate) fn sentence(text: &str) -> Markup {
     html! {
         span.sentence.verbatim[text.starts_with("quipu ")] {
-            @for (at, part) in text.split('`').enumerate() {
-                @if at % 2 == 1 {
+            @for (index, part) in text.split('`').enumerate() {
+                @if index % 2 == 1 {
                     code { (part) }
                 } @else {
                     (part)
@@ -193,7 +206,7 @@ pub(crate) fn problem(problem: &Problem) -> Markup {
             @if problem.effect == Effect::Unknown {
                 " The request may have taken effect: check before you repeat it."
             }
-            @if problem.status == 404 {
+            @if problem.status == StatusCode::NOT_FOUND {
                 " Check the name, or "
                 a href="/search" { "see all names" }
                 "."
@@ -209,7 +222,7 @@ pub(crate) fn problem(problem: &Problem) -> Markup {
 }
 
 /// Names the nodes that a summary lacks.
-pub(crate) fn silent(summary: &Summary) -> Markup {
+pub(crate) fn incomplete_notice(summary: &Summary) -> Markup {
     html! {
         @if !summary.silent.is_empty() {
             (Tone::Warning.notice(html! {
@@ -247,7 +260,7 @@ pub(crate) fn name_filter(viewer: &Viewer, label: &str) -> Markup {
 }
 
 /// The box that opens a page with the parameter `key`.
-pub(crate) fn opener(page: &Url, label: &str) -> Markup {
+pub(crate) fn key_form(page: &Url, label: &str) -> Markup {
     html! {
         form.field action=(page) {
             (icon("search"))
@@ -263,13 +276,14 @@ pub(crate) fn opener(page: &Url, label: &str) -> Markup {
     }
 }
 
-pub(crate) fn is_wanted(viewer: &Viewer) -> impl Fn(&str) -> bool {
+/// The predicate of [`name_filter`].
+pub(crate) fn name_predicate(viewer: &Viewer) -> impl Fn(&str) -> bool {
     let wanted = viewer.text("q").trim().to_lowercase();
     move |name| wanted.is_empty() || name.to_lowercase().contains(&wanted)
 }
 
 /// Keeps the items of the requested page, and returns the links to its neighbours.
-pub(crate) fn paged<T>(viewer: &Viewer, items: &mut Vec<T>) -> Result<Markup> {
+pub(crate) fn keep_page<T>(viewer: &Viewer, items: &mut Vec<T>) -> Result<Markup> {
     let total = items.len();
     let url = viewer.url(&["q", "sort", "topic", "state", "from"]);
     let pages = total.div_ceil(ROWS).max(1);

@@ -72,15 +72,22 @@ const CHANGES: &[(&str, Handler)] = &[
     ("/register-schema", |it| Box::pin(changes::schemas::register(it))),
 ];
 
-/// Each handler, and whether it belongs to a change.
-static ROUTES: LazyLock<Vec<Route<(Handler, bool)>>> = LazyLock::new(|| {
-    let kinds =
-        [("GET", PAGES, false), ("GET", CHANGES, true), ("POST", CHANGES, true)].into_iter();
-    kinds
-        .flat_map(|(method, list, is_change)| {
-            list.iter().map(move |it| (method, it.0, (it.1, is_change)))
-        })
-        .collect()
+struct Endpoint {
+    handler: Handler,
+    is_change: bool,
+}
+
+static ROUTES: LazyLock<Vec<Route<Endpoint>>> = LazyLock::new(|| {
+    let mut routes = Vec::new();
+    for &(path, handler) in PAGES {
+        routes.push(("GET", path, Endpoint { handler, is_change: false }));
+    }
+    for method in ["GET", "POST"] {
+        for &(path, handler) in CHANGES {
+            routes.push((method, path, Endpoint { handler, is_change: true }));
+        }
+    }
+    routes
 });
 
 /// The method and the path of every route that needs a login.
@@ -109,7 +116,8 @@ pub(crate) async fn respond(
         } else if problem.status == StatusCode::UNAUTHORIZED {
             login::required(&console, &exchange, &problem)
         } else {
-            console.html(problem.status, layout::alone("Error", &parts::problem(&problem)))
+            console
+                .html(problem.status, layout::standalone_page("Error", &parts::problem(&problem)))
         }
     })
 }
@@ -119,7 +127,7 @@ async fn page(console: &Arc<Console>, exchange: &Arc<Exchange>, body: Body) -> R
     let console = Arc::clone(console);
     let exchange = Arc::clone(exchange);
     let body = exchange.read(body).await?;
-    let own = Arc::clone(&session);
+    let job_session = Arc::clone(&session);
     let is_post = !exchange.is_safe();
 
     let rendering = session.run(move || {
@@ -130,9 +138,10 @@ async fn page(console: &Arc<Console>, exchange: &Arc<Exchange>, body: Body) -> R
                 exchange.query.clone()
             };
             let mut viewer = Viewer {
-                admin: own.client.admin(),
-                session: own,
+                admin: job_session.client.admin(),
+                session: job_session,
                 path: exchange.path.clone(),
+                // `handle` sets it. The page for an unknown path needs a viewer too.
                 name: String::new(),
                 query,
                 is_post,
@@ -147,7 +156,7 @@ async fn page(console: &Arc<Console>, exchange: &Arc<Exchange>, body: Body) -> R
 }
 
 async fn handle(exchange: &Exchange, viewer: &mut Viewer) -> Result<Reply> {
-    let ((handler, is_change), name) = exchange.route(&ROUTES)?;
+    let (Endpoint { handler, is_change }, name) = exchange.route(&ROUTES)?;
     viewer.name = name;
     if *is_change && viewer.is_read_only {
         let detail = "this console is read-only (console.read-only): use the quipu command";

@@ -1,5 +1,6 @@
 //! The records that a URL selects: one by its position, or a time range, partitions and filters.
 
+use std::ops::RangeInclusive;
 use std::str::FromStr;
 
 use axum::http::StatusCode;
@@ -24,16 +25,18 @@ impl FromStr for Position {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let parsed = text.split_once('/').and_then(|(topic, rest)| {
-            let (partition, offset) = rest.split_once('@')?;
-            Some(Self {
-                topic: topic.to_owned(),
-                partition: partition.parse().ok()?,
-                offset: offset.parse().ok()?,
-            })
-        });
-        parsed.ok_or("use a position such as fees/3@17")
+        parse_position(text).ok_or("use a position such as fees/3@17")
     }
+}
+
+fn parse_position(text: &str) -> Option<Position> {
+    let (topic, rest) = text.split_once('/')?;
+    let (partition, offset) = rest.split_once('@')?;
+    Some(Position {
+        topic: topic.to_owned(),
+        partition: partition.parse().ok()?,
+        offset: offset.parse().ok()?,
+    })
 }
 
 /// The record at the position in the parameter `at`.
@@ -41,25 +44,25 @@ pub(crate) async fn record(viewer: &Viewer) -> Result<Record> {
     let Position { topic, partition, offset } =
         viewer.text("at").parse().map_err(|why| Problem::invalid("at", why))?;
     let extent = Extent::of(viewer.client(), &topic, &[partition]).await?;
-    let kept = &extent.ranges[&partition];
-    let found = if kept.contains(&offset) {
-        extent.read(partition, offset..offset + 1, 1).await?.0.pop()
-    } else {
-        None
-    };
+    let retained = &extent.ranges[&partition];
+    if retained.contains(&offset) {
+        let (mut records, _) = extent.read(partition, offset..offset + 1, 1).await?;
+        if let Some(record) = records.pop() {
+            return Ok(record);
+        }
+    }
 
-    found.ok_or_else(|| {
-        let why = if offset < kept.end {
-            "retention or compaction has removed it, or a transaction has left a gap".to_owned()
-        } else {
-            format!("the next offset is {}", kept.end)
-        };
-        let detail = format!("there is no record at {topic}/{partition}@{offset}: {why}");
-        Problem::new(ErrorCode::OffsetOutOfRange, detail).status(StatusCode::NOT_FOUND)
-    })
+    let why = if offset < retained.end {
+        "retention or compaction has removed it, or a transaction has left a gap".to_owned()
+    } else {
+        format!("the next offset is {}", retained.end)
+    };
+    let detail = format!("there is no record at {topic}/{partition}@{offset}: {why}");
+    Err(Problem::new(ErrorCode::OffsetOutOfRange, detail).status(StatusCode::NOT_FOUND))
 }
 
-/// At most one more than a filter accepts, because the link that removes one repeats the others.
+/// The terms of the filter. Their number is bounded, because the link that removes a term repeats
+/// all others. One term too many is kept, so that the filter reports its limit.
 pub(crate) fn terms(viewer: &Viewer) -> Vec<String> {
     viewer.query.values("q").filter(|term| !term.trim().is_empty()).take(TERMS_MAX + 1).collect()
 }
@@ -74,36 +77,47 @@ pub(crate) fn position<T: FromStr<Err: std::fmt::Display>>(
     name: &str,
 ) -> Result<Option<T>> {
     let text = viewer.text(name).trim().to_owned();
-    let parse = || text.parse().or_else(|error| format!("@{text}").parse().or(Err(error)));
-    (!text.is_empty()).then(parse).transpose().map_err(|error| Problem::invalid(name, error))
+    if text.is_empty() {
+        return Ok(None);
+    }
+
+    match text.parse::<T>() {
+        Ok(position) => Ok(Some(position)),
+        Err(error) => match format!("@{text}").parse::<T>() {
+            Ok(position) => Ok(Some(position)),
+            Err(_) => Err(Problem::invalid(name, error)),
+        },
+    }
 }
 
 /// The partitions in a list such as `0-3,7`. It may be empty.
 pub(crate) fn partitions(viewer: &Viewer) -> Result<Vec<u32>> {
+    let invalid = || {
+        let why = format!("list at most {PARTITIONS_MAX}, such as 0-3,7");
+        Problem::invalid("partitions", why)
+    };
+
     let mut partitions = Vec::new();
     for part in viewer.text("partitions").split(',').filter(|part| !part.trim().is_empty()) {
-        let (first, last) = part.split_once('-').unwrap_or((part, part));
-        let range = first
-            .trim()
-            .parse::<u32>()
-            .ok()
-            .zip(last.trim().parse().ok())
-            .filter(|(first, last)| first <= last);
-
-        partitions
-            .extend(range.iter().flat_map(|(first, last)| *first..=*last).take(PARTITIONS_MAX + 1));
-        if range.is_none() || partitions.len() > PARTITIONS_MAX {
-            return Err(Problem::invalid(
-                "partitions",
-                format_args!("list at most {PARTITIONS_MAX}, such as 0-3,7"),
-            ));
+        let range = parse_range(part).ok_or_else(invalid)?;
+        partitions.extend(range.take(PARTITIONS_MAX + 1));
+        if partitions.len() > PARTITIONS_MAX {
+            return Err(invalid());
         }
     }
     Ok(partitions)
 }
 
-/// Everything in the selected partitions. The default is all of them, or else the first ones.
-async fn whole(viewer: &Viewer) -> Result<Extent> {
+/// Parses `0-3` or `7`.
+fn parse_range(text: &str) -> Option<RangeInclusive<u32>> {
+    let (first, last) = text.split_once('-').unwrap_or((text, text));
+    let first: u32 = first.trim().parse().ok()?;
+    let last: u32 = last.trim().parse().ok()?;
+    if first <= last { Some(first..=last) } else { None }
+}
+
+/// Everything in the selected partitions. The default is all partitions, up to [`PARTITIONS_MAX`].
+async fn full_extent(viewer: &Viewer) -> Result<Extent> {
     let mut partitions = partitions(viewer)?;
     if partitions.is_empty()
         && framework::topic(viewer.client(), &viewer.name).await?.partitions() as usize
@@ -118,7 +132,7 @@ async fn whole(viewer: &Viewer) -> Result<Extent> {
 pub(crate) async fn extent(viewer: &Viewer) -> Result<Extent> {
     let from = position(viewer, "from")?;
     let until = position(viewer, "until")?;
-    let mut extent = whole(viewer).await?;
+    let mut extent = full_extent(viewer).await?;
     extent.narrow(from.unwrap_or(Start::Earliest), until.unwrap_or(End::Latest)).await?;
     Ok(extent)
 }

@@ -10,8 +10,10 @@ use crate::url::Url;
 /// Such as `1,204,000`.
 pub(crate) fn number(count: impl ToString) -> String {
     let mut digits = count.to_string();
-    for at in (1..digits.len().saturating_sub(2)).rev().step_by(3) {
-        digits.insert(at, ',');
+    let mut group_end = digits.len();
+    while group_end > 3 {
+        group_end -= 3;
+        digits.insert(group_end, ',');
     }
     digits
 }
@@ -22,7 +24,7 @@ pub(crate) fn counted(count: impl ToString, noun: &str) -> String {
 }
 
 #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "the cast saturates")]
-pub(crate) fn whole(value: f64) -> u64 {
+pub(crate) fn round(value: f64) -> u64 {
     value.round() as u64
 }
 
@@ -30,12 +32,12 @@ pub(crate) fn rate(records: f64) -> String {
     if records > 0.0 && records < 10.0 {
         format!("{:.1}/s", records.max(0.1))
     } else {
-        format!("{}/s", number(whole(records)))
+        format!("{}/s", number(round(records)))
     }
 }
 
 pub(crate) fn byte_rate(bytes: f64) -> String {
-    format!("{}/s", text::bytes(whole(bytes)))
+    format!("{}/s", text::bytes(round(bytes)))
 }
 
 /// A duration in its largest unit.
@@ -56,13 +58,23 @@ pub(crate) fn time(at: TimestampMs) -> Markup {
 }
 
 /// A figure that is not known is never shown as 0.
-pub(crate) fn known(value: Option<String>) -> Markup {
-    html! {
-        @if let Some(value) = value {
-            (value)
-        } @else {
-            span.muted data-tip="No node has reported this figure" { "unknown" }
-        }
+pub(crate) fn unknown() -> Markup {
+    html! { span.muted data-tip="No node has reported this figure" { "unknown" } }
+}
+
+pub(crate) fn or_unknown(value: Option<String>) -> Markup {
+    match value {
+        Some(value) => html! { (value) },
+        None => unknown(),
+    }
+}
+
+/// A figure that was computed even if some of its parts are not known.
+pub(crate) fn if_known(is_known: bool, value: String) -> Markup {
+    if is_known {
+        html! { (value) }
+    } else {
+        unknown()
     }
 }
 
@@ -93,8 +105,8 @@ pub(crate) fn record(topic: &str, partition: u32, offset: u64, label: impl maud:
 
 pub(crate) fn list(items: impl IntoIterator<Item = Markup>) -> Markup {
     html! {
-        @for (at, item) in items.into_iter().enumerate() {
-            @if at > 0 { ", " }
+        @for (index, item) in items.into_iter().enumerate() {
+            @if index > 0 { ", " }
             (item)
         }
     }

@@ -78,6 +78,11 @@ impl Url {
         self.with_all(name, [value])
     }
 
+    /// Adds a parameter with the value 1 if the flag is set.
+    pub(crate) fn with_flag(self, name: &str, is_set: bool) -> Self {
+        if is_set { self.with(name, 1) } else { self }
+    }
+
     pub(crate) fn with_all(&self, name: &str, values: impl IntoIterator<Item: Display>) -> Self {
         let mut url = self.0.clone();
         for value in values.into_iter().map(|it| it.to_string()).filter(|it| !it.is_empty()) {

@@ -38,18 +38,58 @@ pub(crate) struct Page {
     pub(crate) status: StatusCode,
     pub(crate) title: String,
     pub(crate) body: Markup,
-    /// The seconds between two refreshes.
-    pub(crate) every: Option<u32>,
+    pub(crate) refresh: Refresh,
+}
+
+/// How often the script loads a page again.
+#[derive(Clone, Copy)]
+pub(crate) enum Refresh {
+    Never,
+    EverySeconds(u32),
+}
+
+impl Refresh {
+    pub(crate) const LIVE: Self = Self::EverySeconds(2);
+    /// For pages that read records.
+    pub(crate) const MODERATE: Self = Self::EverySeconds(5);
+    pub(crate) const SLOW: Self = Self::EverySeconds(15);
+
+    pub(crate) const fn seconds(self) -> Option<u32> {
+        match self {
+            Self::Never => None,
+            Self::EverySeconds(seconds) => Some(seconds),
+        }
+    }
+}
+
+/// The appearance of a button.
+#[derive(Clone, Copy)]
+pub(crate) enum Style {
+    Plain,
+    Primary,
+    Quiet,
+    Danger,
+}
+
+impl Style {
+    const fn class(self) -> &'static str {
+        match self {
+            Self::Plain => "",
+            Self::Primary => "primary",
+            Self::Quiet => "quiet",
+            Self::Danger => "danger",
+        }
+    }
 }
 
 impl Reply {
-    pub(crate) fn page(title: &str, every: Option<u32>, body: Markup) -> Result<Self> {
-        Ok(Self::Page(Page { status: StatusCode::OK, title: title.to_owned(), body, every }))
+    pub(crate) fn page(title: &str, refresh: Refresh, body: Markup) -> Result<Self> {
+        Ok(Self::Page(Page { status: StatusCode::OK, title: title.to_owned(), body, refresh }))
     }
 
     /// A page whose figures stay current.
     pub(crate) fn live(title: &str, body: Markup) -> Result<Self> {
-        Self::page(title, Some(2), body)
+        Self::page(title, Refresh::LIVE, body)
     }
 }
 
@@ -73,8 +113,8 @@ impl Viewer {
     }
 
     /// This page with only the named parameters.
-    pub(crate) fn url(&self, kept: &[&str]) -> Url {
-        Url::new(&self.path).keep(&self.query, kept)
+    pub(crate) fn url(&self, names: &[&str]) -> Url {
+        Url::new(&self.path).keep(&self.query, names)
     }
 
     /// Passes the named parameters on to the next submission of a form.
@@ -88,23 +128,30 @@ impl Viewer {
         }
     }
 
+    /// Why the viewer cannot make a change that needs these permissions.
+    async fn obstacle(&self, permissions: &[String]) -> Option<String> {
+        if self.is_read_only {
+            return Some("This console is read-only".to_owned());
+        }
+        for permission in permissions {
+            if !self.session.may(permission).await {
+                return Some(format!("Needs the permission {permission}"));
+            }
+        }
+        None
+    }
+
     /// A button that opens a change, or that names the permission which the viewer lacks.
     pub(crate) async fn button(
         &self,
         label: &str,
-        class: &str,
+        style: Style,
         url: &Url,
-        needs: &[String],
+        permissions: &[String],
     ) -> Markup {
-        let mut why = self.is_read_only.then(|| "This console is read-only".to_owned());
-        for permission in needs {
-            if why.is_none() && !self.session.may(permission).await {
-                why = Some(format!("Needs the permission {permission}"));
-            }
-        }
-
+        let obstacle = self.obstacle(permissions).await;
         html! {
-            @if let Some(why) = why {
+            @if let Some(why) = obstacle {
                 button.button
                     type="button"
                     aria-disabled="true"
@@ -114,7 +161,7 @@ impl Viewer {
                     (label)
                 }
             } @else {
-                a.button.(class) href=(url) data-dialog { (label) }
+                a.button.(style.class()) href=(url) data-dialog { (label) }
             }
         }
     }

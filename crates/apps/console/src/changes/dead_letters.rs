@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use maud::{Markup, html};
 use quipu_gateway::{Problem, Result};
+use quipu_insight::decode::Resolved;
 use quipu_insight::filter::Content;
 use quipu_worker::{Audience, DeadLetter, DeadLetters, Unread};
 
@@ -20,74 +21,103 @@ use crate::viewer::{Reply, Viewer};
 const TRACES_MAX: usize = 10;
 
 /// The open dead letters that a request selects.
-struct Selected {
+struct Selection {
     letters: Letters,
     cause: String,
-    /// Partitions and offsets. Empty selects all.
-    listed: BTreeSet<(u32, u64)>,
-    /// For a preview: the places of those that would be settled, and their number by cause.
-    places: Vec<String>,
+    /// The partitions and offsets in the request. An empty set selects all.
+    requested: BTreeSet<(u32, u64)>,
+    /// For a preview: the positions of the dead letters to settle, and their number by cause.
+    positions: Vec<String>,
     counts: BTreeMap<Cause, usize>,
 }
 
-impl Selected {
+/// A change that failed after it had settled a part of a batch.
+struct Interruption {
+    settled_count: usize,
+    error: quipu_client::Error,
+}
+
+/// Parses a partition and an offset, such as `0@17`.
+fn parse_position(text: &str) -> Option<(u32, u64)> {
+    let (partition, offset) = text.split_once('@')?;
+    Some((partition.parse().ok()?, offset.parse().ok()?))
+}
+
+fn stopped_after(count: usize, mut problem: Problem) -> Problem {
+    problem.detail =
+        format!("stopped after {}: {}", shown::counted(count, "event"), problem.detail);
+    problem
+}
+
+/// A link to the trace of a dead letter's event, if it has an envelope.
+fn trace_link(DeadLetter { record, .. }: &DeadLetter) -> Option<Markup> {
+    let envelope = Content::new(record, &Resolved::default()).envelope()?;
+    let key = record.key.as_deref().and_then(|key| str::from_utf8(key).ok());
+    let label = shown::cut(key.unwrap_or(&envelope.correlation_id), 40);
+    Some(shown::link(&Url::trace(&envelope.correlation_id), &label))
+}
+
+impl Selection {
     async fn open(viewer: &Viewer, is_confirmed: bool) -> Result<Self> {
-        let place = |text: &str| {
-            text.split_once('@')
-                .and_then(|(partition, offset)| partition.parse().ok().zip(offset.parse().ok()))
-        };
-        let listed: Option<BTreeSet<(u32, u64)>> =
-            viewer.text("letters").split_terminator(',').map(place).collect();
-        let listed = listed
-            .filter(|it| !is_confirmed || !it.is_empty())
-            .ok_or_else(|| Problem::invalid("letters", "list them as 0@17,0@18"))?;
+        let invalid = || Problem::invalid("letters", "list them as 0@17,0@18");
+        let mut requested = BTreeSet::new();
+        for text in viewer.text("letters").split_terminator(',') {
+            requested.insert(parse_position(text).ok_or_else(invalid)?);
+        }
+        // A confirmed change acts only on what its preview has listed.
+        if is_confirmed && requested.is_empty() {
+            return Err(invalid());
+        }
 
         let mut letters = Letters::open(viewer, &viewer.name).await?;
         if is_confirmed {
             check_same_topic(&viewer.text("id"), letters.extent.id)?;
         }
 
-        if !listed.is_empty() {
+        if !requested.is_empty() {
+            // Read only from the first to the last requested offset of each partition.
             for (partition, range) in letters.extent.ranges.iter_mut() {
-                let within = listed.range((*partition, range.start)..(*partition, range.end));
-                let offsets = Vec::from_iter(within.map(|it| it.1));
-                *range = offsets
-                    .first()
-                    .zip(offsets.last())
-                    .map_or(0..0, |(first, last)| *first..last + 1);
+                let within = requested.range((*partition, range.start)..(*partition, range.end));
+                let offsets = Vec::from_iter(within.map(|(_, offset)| *offset));
+                *range = match (offsets.first(), offsets.last()) {
+                    (Some(&first), Some(&last)) => first..last + 1,
+                    _ => 0..0,
+                };
             }
         }
 
         Ok(Self {
             letters,
             cause: viewer.text("cause"),
-            listed,
-            places: Vec::new(),
+            requested,
+            positions: Vec::new(),
             counts: BTreeMap::new(),
         })
     }
 
-    async fn next(&mut self) -> Result<Option<Vec<DeadLetter>>> {
-        while let Some(mut next) = self.letters.next().await? {
-            next.retain(|it| {
-                self.listed.is_empty()
-                    || self.listed.contains(&(it.record.partition, it.record.offset))
-            });
-            next.retain(|it| self.cause.is_empty() || Cause::of(it).id() == self.cause);
-            if !next.is_empty() {
-                return Ok(Some(next));
+    fn selects(&self, letter: &DeadLetter) -> bool {
+        let position = (letter.record.partition, letter.record.offset);
+        let is_requested = self.requested.is_empty() || self.requested.contains(&position);
+        is_requested && (self.cause.is_empty() || Cause::of(letter).id() == self.cause)
+    }
+
+    async fn next_batch(&mut self) -> Result<Option<Vec<DeadLetter>>> {
+        while let Some(mut batch) = self.letters.next_batch().await? {
+            batch.retain(|letter| self.selects(letter));
+            if !batch.is_empty() {
+                return Ok(Some(batch));
             }
         }
         Ok(None)
     }
 
     fn include(&mut self, letter: &DeadLetter) {
-        self.places.push(format!("{}@{}", letter.record.partition, letter.record.offset));
+        self.positions.push(format!("{}@{}", letter.record.partition, letter.record.offset));
         *self.counts.entry(Cause::of(letter)).or_default() += 1;
     }
 
     fn preview(&self, verb: &str, notes: &Markup) -> Outcome {
-        if self.places.is_empty() {
+        if self.positions.is_empty() {
             let preview = html! {
                 p { "There is no open dead letter to " (verb.to_lowercase()) "." }
                 (notes)
@@ -97,61 +127,53 @@ impl Selected {
 
         let preview = html! {
             div.scroll tabindex="0" {
-                @for (it, count) in &self.counts {
+                @for (cause, count) in &self.counts {
                     p {
                         strong { (shown::counted(count, "event")) }
                         " of "
-                        code { (it.topic) }
+                        code { (cause.topic) }
                         ", failed in "
-                        code { (it.group) }
+                        code { (cause.group) }
                     }
-                    p.error { (it.error) }
+                    p.error { (cause.error) }
                 }
             }
             (notes)
-            (hidden("letters", self.places.join(",")))
+            (hidden("letters", self.positions.join(",")))
             (hidden("id", self.letters.extent.id))
         };
-        let button = format!("{verb} {}", shown::counted(self.places.len(), "event"));
+        let button = format!("{verb} {}", shown::counted(self.positions.len(), "event"));
         Outcome::Preview(preview, Some(button))
     }
 
-    /// Settles all of them. The error of `settle` has the number that it has settled.
+    /// Settles all selected dead letters. `past_tense` is the verb for the result.
     async fn settle(
         mut self,
-        done: &str,
-        settle: impl AsyncFn(&[DeadLetter]) -> Result<(), (usize, quipu_client::Error)>,
+        past_tense: &str,
+        settle: impl AsyncFn(&[DeadLetter]) -> Result<(), Interruption>,
     ) -> Result<Outcome> {
         let mut count = 0;
         let mut traces = Vec::new();
-        let after = |count: usize, mut problem: Problem| {
-            problem.detail =
-                format!("stopped after {}: {}", shown::counted(count, "event"), problem.detail);
-            problem
-        };
 
-        while let Some(next) = self.next().await.map_err(|problem| after(count, problem))? {
-            settle(&next).await.map_err(|(more, error)| after(count + more, error.into()))?;
-            count += next.len();
-            for DeadLetter { record, .. } in next.iter().take(TRACES_MAX - traces.len()) {
-                let Some(envelope) = Content::new(record, &<_>::default()).envelope() else {
-                    continue;
-                };
-                let key = record.key.as_deref().and_then(|key| str::from_utf8(key).ok());
-                traces.push(shown::link(
-                    &Url::trace(&envelope.correlation_id),
-                    &shown::cut(key.unwrap_or(&envelope.correlation_id), 40),
-                ));
+        while let Some(batch) =
+            self.next_batch().await.map_err(|problem| stopped_after(count, problem))?
+        {
+            if let Err(Interruption { settled_count, error }) = settle(&batch).await {
+                return Err(stopped_after(count + settled_count, error.into()));
             }
+            count += batch.len();
+
+            let missing_traces = TRACES_MAX - traces.len();
+            traces.extend(batch.iter().take(missing_traces).filter_map(trace_link));
         }
 
-        let others = if count < self.listed.len() {
+        let others = if count < self.requested.len() {
             " The others were no longer open at their offsets."
         } else {
             ""
         };
         let text = html! {
-            (done) " " (shown::counted(count, "event")) "." (others)
+            (past_tense) " " (shown::counted(count, "event")) "." (others)
             @if !traces.is_empty() {
                 p { "See what became of " (shown::list(traces)) "." }
             }
@@ -162,16 +184,19 @@ impl Selected {
 
 pub(crate) async fn discard(viewer: &Viewer) -> Result<Reply> {
     let act = async |is_confirmed: bool| {
-        let mut selected = Selected::open(viewer, is_confirmed).await?;
-        let dead = DeadLetters::new(viewer.client());
+        let mut selected = Selection::open(viewer, is_confirmed).await?;
+        let dead_letters = DeadLetters::new(viewer.client());
         if is_confirmed {
             return selected
-                .settle("Discarded", async |it| dead.discard(it).await.map_err(|error| (0, error)))
+                .settle("Discarded", async |batch| {
+                    let result = dead_letters.discard(batch).await;
+                    result.map_err(|error| Interruption { settled_count: 0, error })
+                })
                 .await;
         }
 
-        while let Some(next) = selected.next().await? {
-            for letter in &next {
+        while let Some(batch) = selected.next_batch().await? {
+            for letter in &batch {
                 selected.include(letter);
             }
         }
@@ -183,31 +208,37 @@ pub(crate) async fn discard(viewer: &Viewer) -> Result<Reply> {
 }
 
 pub(crate) async fn redrive(viewer: &Viewer) -> Result<Reply> {
-    let dead = DeadLetters::new(viewer.client()).sources(viewer.query.values("source"));
+    let dead_letters = DeadLetters::new(viewer.client()).sources(viewer.query.values("source"));
     let audience = if viewer.has("all") { Audience::AllGroups } else { Audience::OwnGroup };
 
     let act = async |is_confirmed: bool| {
-        let mut selected = Selected::open(viewer, is_confirmed).await?;
+        let mut selected = Selection::open(viewer, is_confirmed).await?;
         if is_confirmed {
             return selected
-                .settle("Redrove", async |it| {
-                    dead.redrive_for(it, audience).await.map_err(|it| (it.settled, it.error))
+                .settle("Redrove", async |batch| {
+                    let result = dead_letters.redrive_for(batch, audience).await;
+                    result.map_err(|failure| Interruption {
+                        settled_count: failure.settled,
+                        error: failure.error,
+                    })
                 })
                 .await;
         }
 
-        let mut readers = dead.readers(audience);
-        let mut obstacles = BTreeMap::new();
-        while let Some(next) = selected.next().await? {
-            for letter in &next {
-                let has_event = dead.finds_event(letter).await?;
+        let mut readers = dead_letters.readers(audience);
+        // By their message. `None` stands for an event that can no longer be read.
+        let mut obstacles: BTreeMap<Option<String>, (usize, Option<Unread>)> = BTreeMap::new();
+        while let Some(batch) = selected.next_batch().await? {
+            for letter in &batch {
+                let has_event = dead_letters.finds_event(letter).await?;
                 let unread = if has_event { readers.why_unread(letter).await? } else { None };
                 if has_event && matches!(unread, None | Some(Unread::NoMembers { .. })) {
                     selected.include(letter);
                 }
                 if !has_event || unread.is_some() {
                     let reason = unread.as_ref().map(ToString::to_string);
-                    obstacles.entry(reason).or_insert((0, unread)).0 += 1;
+                    let (count, _) = obstacles.entry(reason).or_insert((0, unread));
+                    *count += 1;
                 }
             }
         }
@@ -242,23 +273,23 @@ pub(crate) async fn redrive(viewer: &Viewer) -> Result<Reply> {
 /// Why dead letters would not be handled, and the way around it.
 fn obstacle(viewer: &Viewer, count: usize, unread: Option<&Unread>) -> Markup {
     let url = viewer.url(&["cause", "letters", "source", "all"]);
-    let left = format!("{} left out: ", shown::counted(count, "event"));
+    let left_out = format!("{} left out: ", shown::counted(count, "event"));
     html! {
         @match unread {
             None => {
-                (left)
+                (left_out)
                 "the dead letter has only the position of an event that can no longer be read."
             }
             Some(Unread::NoMembers { group }) => {
                 (shown::group(group)) " has no members. The events wait until its service starts."
             }
             Some(why @ Unread::NoGroup { .. }) => {
-                (left)
+                (left_out)
                 (why) ". "
                 a href=(url.with("all", 1)) data-dialog { "Send them to all groups" }
             }
             Some(why @ (Unread::OtherSource { topic, .. } | Unread::NotInSource { topic })) => {
-                (left)
+                (left_out)
                 (why) ". "
                 a href=(url.with("source", topic)) data-dialog {
                     "Accept " (topic) " as their source"

@@ -16,8 +16,8 @@ use crate::viewer::{Reply, Viewer};
 pub(crate) async fn send(viewer: &Viewer) -> Result<Reply> {
     let flow = viewer.session.flow(&viewer.name)?;
     let key = viewer.text("key");
-    let name = viewer.text("verb");
-    let fields = match name.as_str() {
+    let verb_name = viewer.text("verb");
+    let fields = match verb_name.as_str() {
         "signal" => Some(html! {
             (input("Signal", "signal", &viewer.text("signal"), "approved"))
             (area("Data", "data", &viewer.text("data"), "JSON", 4))
@@ -28,13 +28,13 @@ pub(crate) async fn send(viewer: &Viewer) -> Result<Reply> {
     let target = viewer.hidden(&["key", "verb"]);
 
     let act = async |is_confirmed: bool| {
-        let verb = verb(viewer)?;
+        let verb = parse_verb(viewer)?;
         let instance = flow.get_even_if_undefined(&key).await?;
 
         // An instance may run further steps after the preview, but the verb must mean the same.
-        let seen =
+        let state_token =
             format!("{} {}", instance.state, instance.failed_step.as_deref().unwrap_or_default());
-        if is_confirmed && viewer.text("seen") != seen {
+        if is_confirmed && viewer.text("seen") != state_token {
             let why =
                 "the instance has changed since the preview, so nothing was sent: start again";
             return Err(Problem::invalid("seen", why).status(StatusCode::CONFLICT));
@@ -46,7 +46,7 @@ pub(crate) async fn send(viewer: &Viewer) -> Result<Reply> {
             return Ok(Outcome::done(text, Some(Url::instance(flow.name(), &key))));
         }
 
-        let is_allowed = instance.verbs.contains(&name.as_str());
+        let is_allowed = instance.verbs.contains(&verb_name.as_str());
         let outcome = if is_allowed { effect(&verb) } else { "is not possible in that state" };
         let preview = html! {
             dl {
@@ -69,18 +69,21 @@ pub(crate) async fn send(viewer: &Viewer) -> Result<Reply> {
             }
             (Tone::Warning.notice(format!("This {outcome}.")))
             @if fields.is_none() { (target) }
-            (hidden("seen", seen))
+            (hidden("seen", state_token))
         };
-        Ok(Outcome::Preview(preview, is_allowed.then(|| label(&name).to_owned())))
+        Ok(Outcome::Preview(preview, is_allowed.then(|| label(&verb_name).to_owned())))
     };
 
-    let change =
-        Change::new(viewer, label(&name), fields.as_ref().map(|it| html! { (target) (it) }));
-    let is_destructive = !["signal", "retry"].contains(&name.as_str());
+    let change = Change::new(
+        viewer,
+        label(&verb_name),
+        fields.as_ref().map(|fields| html! { (target) (fields) }),
+    );
+    let is_destructive = !["signal", "retry"].contains(&verb_name.as_str());
     Change { is_destructive, ..change }.run(act).await
 }
 
-fn verb(viewer: &Viewer) -> Result<Verb> {
+fn parse_verb(viewer: &Viewer) -> Result<Verb> {
     Ok(match viewer.text("verb").as_str() {
         "signal" => {
             let data = viewer.get("data")?.unwrap_or_else(|| serde_json::json!({}));

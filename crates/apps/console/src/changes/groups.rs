@@ -16,7 +16,7 @@ use crate::viewer::{Reply, Viewer};
 
 pub(crate) async fn reset(viewer: &Viewer) -> Result<Reply> {
     let group = in_full(&viewer.admin, &viewer.name).await?;
-    let chosen = viewer.text("topic");
+    let chosen_topic = viewer.text("topic");
     let mut topics = BTreeSet::from_iter(
         group.partitions.iter().map(|it| it.topic.as_str()).filter(|it| !it.is_empty()),
     );
@@ -30,7 +30,7 @@ pub(crate) async fn reset(viewer: &Viewer) -> Result<Reply> {
                 select name="topic" {
                     option value="" { "All topics of the group" }
                     @for topic in &topics {
-                        option selected[*topic == chosen] { (topic) }
+                        option selected[*topic == chosen_topic] { (topic) }
                     }
                 }
             }
@@ -38,7 +38,7 @@ pub(crate) async fn reset(viewer: &Viewer) -> Result<Reply> {
         }
     };
 
-    topics.retain(|topic| chosen.is_empty() || *topic == chosen);
+    topics.retain(|topic| chosen_topic.is_empty() || *topic == chosen_topic);
     let act = async |is_confirmed: bool| {
         if !is_confirmed {
             return preview(viewer, &group, &topics).await;
@@ -48,10 +48,8 @@ pub(crate) async fn reset(viewer: &Viewer) -> Result<Reply> {
         if moves.is_empty() {
             return Err(Problem::invalid("move", "no position would change"));
         }
-        check_same_topic(
-            &viewer.text("id"),
-            ids(viewer, moves.iter().map(|it| it.topic.as_str()).collect()).await?,
-        )?;
+        let moved_topics = moves.iter().map(|position| position.topic.as_str()).collect();
+        check_same_topic(&viewer.text("id"), topic_ids(viewer, moved_topics).await?)?;
 
         let done = format!("Moved {} of {}.", shown::counted(moves.len(), "position"), viewer.name);
         let offsets = moves.into_iter().map(|it| (it.topic, it.partition, it.offset));
@@ -66,12 +64,20 @@ pub(crate) async fn reset(viewer: &Viewer) -> Result<Reply> {
 }
 
 /// The current ids of topics, as one text.
-async fn ids(viewer: &Viewer, topics: BTreeSet<&str>) -> Result<String> {
+async fn topic_ids(viewer: &Viewer, topics: BTreeSet<&str>) -> Result<String> {
     let mut ids = String::new();
     for topic in topics {
         ids += &framework::current_topic(viewer.client(), topic).await?.id.to_string();
     }
     Ok(ids)
+}
+
+/// The position of a partition before and after a reset.
+struct Move<'t> {
+    topic: &'t str,
+    partition: u32,
+    before: u64,
+    after: u64,
 }
 
 async fn preview(
@@ -83,46 +89,51 @@ async fn preview(
     let partitions = selection::partitions(viewer)?;
 
     let mut moves = Vec::new();
-    let mut again = 0;
-    let mut skipped = 0;
+    let mut repeated_count = 0;
+    let mut skipped_count = 0;
     for topic in topics {
+        // The client may have cached fewer partitions.
         framework::current_topic(viewer.client(), topic).await?;
-        let after = positions(viewer.client(), topic, to, |_| {}).await?;
-        for it in group.partitions.iter().filter(|it| {
-            it.topic == *topic && (partitions.is_empty() || partitions.contains(&it.partition))
-        }) {
-            let before = it.committed.max(it.log_start).unwrap_or(0);
-            let Some(&after) = after.get(&it.partition) else { continue };
-            again += before.saturating_sub(after);
-            skipped += after.saturating_sub(before);
-            moves.push((*topic, it.partition, before, after));
+        let targets = positions(viewer.client(), topic, to, |_| {}).await?;
+
+        for current in group.partitions.iter().filter(|it| it.topic == *topic) {
+            let partition = current.partition;
+            if !partitions.is_empty() && !partitions.contains(&partition) {
+                continue;
+            }
+            let Some(&after) = targets.get(&partition) else { continue };
+
+            let before = current.committed.max(current.log_start).unwrap_or(0);
+            repeated_count += before.saturating_sub(after);
+            skipped_count += after.saturating_sub(before);
+            moves.push(Move { topic, partition, before, after });
         }
     }
 
-    let button = match (again, skipped) {
+    let button = match (repeated_count, skipped_count) {
         (0, 0) => {
             return Ok(Outcome::Preview(Tone::Note.notice("No position would change."), None));
         }
-        (_, 0) => format!("Read {} again", shown::counted(again, "record")),
-        (0, _) => format!("Skip {}", shown::counted(skipped, "record")),
+        (_, 0) => format!("Read {} again", shown::counted(repeated_count, "record")),
+        (0, _) => format!("Skip {}", shown::counted(skipped_count, "record")),
         _ => format!(
             "Skip {}, and read {} again",
-            shown::counted(skipped, "record"),
-            shown::number(again)
+            shown::counted(skipped_count, "record"),
+            shown::number(repeated_count)
         ),
     };
 
-    let rows = moves.iter().map(|(topic, partition, before, after)| {
+    let rows = moves.iter().map(|Move { topic, partition, before, after }| {
         row![format!("{topic}/{partition}"), shown::number(before), shown::number(after)]
     });
     let preview = html! {
         div.scroll tabindex="0" {
             (parts::table("Positions", &["Partition|mono", "Now|num m", "Afterwards|num m"], rows))
         }
-        @for (topic, partition, _, after) in &moves {
+        @for Move { topic, partition, after, .. } in &moves {
             (hidden("move", format!("{topic}/{partition}@{after}")))
         }
-        (hidden("id", ids(viewer, moves.iter().map(|it| it.0).collect()).await?))
+        (hidden("id", topic_ids(viewer, moves.iter().map(|it| it.topic).collect()).await?))
         @if group.summary.members > 0 {
             (hidden("fence", 1))
             (Tone::Warning.notice(format!(

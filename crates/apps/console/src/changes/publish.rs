@@ -1,7 +1,7 @@
 //! Publishes one event.
 
 use maud::html;
-use quipu_client::{NewRecord, Record, framework};
+use quipu_client::{NewRecord, Record, RecordHeader, framework};
 use quipu_gateway::{Problem, Result};
 use quipu_insight::decode::Form;
 use quipu_insight::document::Draft;
@@ -18,7 +18,7 @@ use crate::{selection, shown};
 /// The `source` of a typed event.
 const SOURCE: &str = "console";
 /// The beginnings of the headers that identify one event, and which a similar event must not repeat.
-const OWN_HEADERS: [&str; 12] = [
+const IDENTITY_HEADERS: [&str; 12] = [
     "ce_id",
     "ce_type",
     "ce_time",
@@ -33,15 +33,30 @@ const OWN_HEADERS: [&str; 12] = [
     "__",
 ];
 
+/// The texts in the form.
+struct EventFields {
+    key: String,
+    event_type: String,
+    value: String,
+    headers: String,
+}
+
 pub(crate) async fn publish(viewer: &Viewer) -> Result<Reply> {
     // The hidden fields of a preview must be those that it shows, also if a link has both parameters.
-    let [key, event_type, value, headers] = if viewer.has("at") && !viewer.has("step") {
-        similar(viewer).await?
+    let is_prefilled = viewer.has("at") && !viewer.has("step");
+    let EventFields { key, event_type, value, headers } = if is_prefilled {
+        similar_fields(viewer).await?
     } else {
-        ["key", "type", "value", "headers"].map(|it| viewer.text(it))
+        EventFields {
+            key: viewer.text("key"),
+            event_type: viewer.text("type"),
+            value: viewer.text("value"),
+            headers: viewer.text("headers"),
+        }
     };
 
     let subject = format!("{}-value", viewer.name);
+    // After an error, the form only lacks its hint about the schema.
     let subjects = viewer.client().schemas().subjects(&subject).await.unwrap_or_default();
     let has_schema = subjects.iter().any(|it| it.latest.subject == subject);
 
@@ -66,31 +81,31 @@ pub(crate) async fn publish(viewer: &Viewer) -> Result<Reply> {
     };
 
     let act = async |is_confirmed: bool| {
-        let record = record(viewer).await?;
+        let record = build_record(viewer).await?;
         if !is_confirmed {
             return Ok(preview(viewer, record).await);
         }
 
         let receipt = viewer.session.publish(record).await?;
-        let at = format!(
+        let position = format!(
             "{}/{}@{}",
             receipt.topic,
             receipt.partition,
             receipt.offset.unwrap_or_default()
         );
         Ok(Outcome::done(
-            format!("Published {at}."),
-            Some(Url::topic(&receipt.topic).with("open", at)),
+            format!("Published {position}."),
+            Some(Url::topic(&receipt.topic).with("open", position)),
         ))
     };
     Change::new(viewer, format!("Publish to {}", viewer.name), Some(fields)).run(act).await
 }
 
 /// The fields for an event like a stored one.
-async fn similar(viewer: &Viewer) -> Result<[String; 4]> {
+async fn similar_fields(viewer: &Viewer) -> Result<EventFields> {
     let record = selection::record(viewer).await?;
-    let content =
-        Content::new(&record, &viewer.session.decoder.resolve(std::slice::from_ref(&record)).await);
+    let schemas = viewer.session.decoder.resolve(std::slice::from_ref(&record)).await;
+    let content = Content::new(&record, &schemas);
     if content.key.iter().chain(&content.value).any(|it| matches!(it.form, Form::Hex)) {
         return Err(Problem::invalid(
             "at",
@@ -98,19 +113,25 @@ async fn similar(viewer: &Viewer) -> Result<[String; 4]> {
         ));
     }
 
-    let headers =
-        record.headers.iter().filter(|it| OWN_HEADERS.iter().all(|own| !it.key().starts_with(own)));
-    let headers = headers
-        .filter_map(|it| Some(format!("{}={}", it.key(), str::from_utf8(it.value()?).ok()?)));
-    let headers =
-        Vec::from_iter(headers.filter(|line| !line.contains(char::is_control))).join("\n");
-
-    let [key, value] =
-        [content.key, content.value].map(|it| it.map(|it| it.text).unwrap_or_default());
-    Ok([key, record.header_text("ce_type").unwrap_or_default().to_owned(), value, headers])
+    let header_lines = Vec::from_iter(record.headers.iter().filter_map(header_line));
+    Ok(EventFields {
+        key: content.key.map(|key| key.text).unwrap_or_default(),
+        event_type: record.header_text("ce_type").unwrap_or_default().to_owned(),
+        value: content.value.map(|value| value.text).unwrap_or_default(),
+        headers: header_lines.join("\n"),
+    })
 }
 
-async fn record(viewer: &Viewer) -> Result<NewRecord> {
+/// A header as `NAME=VALUE`, unless it identifies its event or is not one line of text.
+fn header_line(header: &RecordHeader) -> Option<String> {
+    if IDENTITY_HEADERS.iter().any(|prefix| header.key().starts_with(prefix)) {
+        return None;
+    }
+    let line = format!("{}={}", header.key(), str::from_utf8(header.value()?).ok()?);
+    if line.contains(char::is_control) { None } else { Some(line) }
+}
+
+async fn build_record(viewer: &Viewer) -> Result<NewRecord> {
     let mut record = NewRecord::new(viewer.name.as_str(), viewer.text("value"));
     record.key = viewer.get::<String>("key")?.map(Into::into);
     record.partition = viewer.get("partition")?;
@@ -123,7 +144,7 @@ async fn record(viewer: &Viewer) -> Result<NewRecord> {
 
     if viewer.has("type") {
         record = quipu_events::add_envelope(record, SOURCE, viewer.text("type").trim())
-            .map_err(|it| Problem::invalid("type", it))?;
+            .map_err(|error| Problem::invalid("type", error))?;
     }
 
     let mut draft = Draft::from(record);
@@ -136,6 +157,7 @@ async fn preview(
     viewer: &Viewer,
     NewRecord { topic, key, value, headers, .. }: NewRecord,
 ) -> Outcome {
+    // The record has no position yet, and decoding needs none.
     let record = Record {
         topic,
         partition: 0,
@@ -145,11 +167,13 @@ async fn preview(
         value,
         headers,
     };
-    let content =
-        Content::new(&record, &viewer.session.decoder.resolve(std::slice::from_ref(&record)).await);
+    let schemas = viewer.session.decoder.resolve(std::slice::from_ref(&record)).await;
+    let content = Content::new(&record, &schemas);
 
-    let size =
-        record.value.as_ref().map_or_else(|| "none".to_owned(), |it| text::bytes(it.len() as u64));
+    let size = match &record.value {
+        Some(value) => text::bytes(value.len() as u64),
+        None => "none".to_owned(),
+    };
     let form = content.value.as_ref().map(|it| &it.form);
     let preview = html! {
         dl {

@@ -7,7 +7,7 @@ use quipu_insight::flows::queue_warning;
 use quipu_insight::queues::{RESET_EFFECT, Status};
 
 use super::{Change, Outcome, check_typed_name, hidden, input, typed_name};
-use crate::pages::queues::named;
+use crate::pages::queues::requested_queue;
 use crate::parts::{self, Tone, row};
 use crate::selection::{self, Position};
 use crate::shown;
@@ -15,8 +15,8 @@ use crate::url::Url;
 use crate::viewer::{Reply, Viewer};
 
 /// A confirmed change fails if the queue was reset or created again since its preview.
-async fn previewed(viewer: &Viewer, is_confirmed: bool) -> Result<Status> {
-    let queue = named(viewer).await?;
+async fn previewed_queue(viewer: &Viewer, is_confirmed: bool) -> Result<Status> {
+    let queue = requested_queue(viewer).await?;
     if is_confirmed && viewer.text("id") != queue.queue_id {
         let why = "the queue was reset since the preview, so nothing was changed: start again";
         return Err(Problem::invalid("id", why).status(StatusCode::CONFLICT));
@@ -33,7 +33,7 @@ pub(crate) async fn reset(viewer: &Viewer) -> Result<Reply> {
     };
 
     let act = async |is_confirmed: bool| {
-        let queue = previewed(viewer, is_confirmed).await?;
+        let queue = previewed_queue(viewer, is_confirmed).await?;
         let topic = &queue.topic;
         if is_confirmed {
             let moves: Vec<Position> = viewer.query.all("move")?;
@@ -55,19 +55,19 @@ pub(crate) async fn reset(viewer: &Viewer) -> Result<Reply> {
             count => format!("Start again with {}", shown::counted(count, "record")),
         };
 
-        let rows = moves.iter().map(|it| {
+        let rows = moves.iter().map(|change| {
             row![
-                format!("{topic}/{}", it.partition),
-                shown::number(it.start),
-                shown::known(it.unsettled_before.map(shown::number)),
-                shown::number(it.unsettled_after)
+                format!("{topic}/{}", change.partition),
+                shown::number(change.start),
+                shown::or_unknown(change.unsettled_before.map(shown::number)),
+                shown::number(change.unsettled_after)
             ]
         });
         let columns = ["Partition|mono", "Start|num s", "Unsettled|num s", "Afterwards|num m"];
         let preview = html! {
             div.scroll tabindex="0" { (parts::table("Starts", &columns, rows)) }
-            @for it in &moves {
-                (hidden("move", format!("{topic}/{}@{}", it.partition, it.start)))
+            @for change in &moves {
+                (hidden("move", format!("{topic}/{}@{}", change.partition, change.start)))
             }
             (hidden("id", &queue.queue_id))
             (Tone::Warning.notice(format!("This {RESET_EFFECT}.")))
@@ -83,7 +83,7 @@ pub(crate) async fn reset(viewer: &Viewer) -> Result<Reply> {
 pub(crate) async fn delete(viewer: &Viewer) -> Result<Reply> {
     let name = &viewer.name;
     let act = async |is_confirmed: bool| {
-        let queue = previewed(viewer, is_confirmed).await?;
+        let queue = previewed_queue(viewer, is_confirmed).await?;
         if is_confirmed {
             check_typed_name(viewer)?;
             viewer.client().queues().delete(&queue.topic, name).await?;

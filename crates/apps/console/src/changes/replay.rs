@@ -3,6 +3,8 @@
 //! The form holds the whole state: `start` and `end` are the offsets that remain, `total` is the number
 //! of matches, and `copied` how many are done. While the matches are counted, `counting` is how far.
 
+use std::collections::BTreeMap;
+
 use maud::{Markup, html};
 use quipu_gateway::{Problem, Result};
 use quipu_insight::extent::{Cursor, Extent};
@@ -20,18 +22,20 @@ struct State {
     end: Cursor,
     total: u64,
     copied: u64,
+    /// Where counting continues. `None` once the total is known.
+    counting: Option<Cursor>,
 }
 
 pub(crate) async fn replay(viewer: &Viewer) -> Result<Reply> {
     let name = &viewer.name;
     let terms = selection::terms(viewer);
-    let summary = if viewer.text("step") == "apply" {
-        Summary::default()
+    // The fields are hidden while the copy runs, so its steps do not look the groups up.
+    let groups = if viewer.text("step") == "apply" {
+        BTreeMap::new()
     } else {
-        Summary::named(viewer.client(), std::slice::from_ref(name), &[]).await?
+        Summary::named(viewer.client(), std::slice::from_ref(name), &[]).await?.groups
     };
-    let groups = summary.groups;
-    let rewind = |group: &String| {
+    let rewind_link = |group: &String| {
         let url = Url::group(group)
             .join("reset")
             .with("topic", name)
@@ -53,37 +57,25 @@ pub(crate) async fn replay(viewer: &Viewer) -> Result<Reply> {
         @if !groups.is_empty() {
             p.muted {
                 "Or rewind a group, so that it reads the events again: "
-                (shown::list(groups.keys().map(rewind)))
+                (shown::list(groups.keys().map(rewind_link)))
             }
         }
     };
 
     Change::new(viewer, format!("Replay {name}"), Some(fields))
-        .run(async |is_confirmed| step(viewer, is_confirmed).await)
+        .run(async |is_confirmed| run_step(viewer, is_confirmed).await)
         .await
 }
 
-async fn step(viewer: &Viewer, is_confirmed: bool) -> Result<Outcome> {
-    let total = viewer.get("total")?.unwrap_or(0);
-    let copied = viewer.get::<i64>("copied")?.map_or(0, i64::unsigned_abs);
-    let (mut state, counting) = match (viewer.get("start")?, viewer.get("end")?) {
-        // A link can claim any total, so what remains is counted again.
-        (Some(start), Some(end)) if !viewer.is_post => {
-            (State { start: Cursor::clone(&start), end, total: copied, copied }, Some(start))
-        }
-        (Some(start), Some(end)) => (State { start, end, total, copied }, viewer.get("counting")?),
-        _ if is_confirmed => return Err(Problem::invalid("start", "preview the replay first")),
-        _ => {
-            let extent = selection::extent(viewer).await?;
-            (
-                State { start: extent.starts(), end: extent.ends(), total: 0, copied: 0 },
-                Some(extent.starts()),
-            )
-        }
+async fn run_step(viewer: &Viewer, is_confirmed: bool) -> Result<Outcome> {
+    let mut state = match State::from_request(viewer)? {
+        Some(state) => state,
+        None if is_confirmed => return Err(Problem::invalid("start", "preview the replay first")),
+        None => State::new(&selection::extent(viewer).await?),
     };
 
-    if let Some(counting) = counting {
-        let mut replay = open(viewer, &counting, &state.end).await?;
+    if let Some(counting) = &state.counting {
+        let mut replay = open_replay(viewer, counting, &state.end).await?;
         state.total = state.total.saturating_add(replay.count().await?);
         if !replay.extent.is_empty() {
             let text = format!(
@@ -100,9 +92,10 @@ async fn step(viewer: &Viewer, is_confirmed: bool) -> Result<Outcome> {
         }
     } else if is_confirmed {
         // After a failure, the form keeps its state, so that the viewer can repeat this step only.
-        return Ok(copy(viewer, &mut state)
-            .await
-            .unwrap_or_else(|problem| state.preview(viewer, &parts::problem(&problem))));
+        return match copy(viewer, &mut state).await {
+            Ok(outcome) => Ok(outcome),
+            Err(problem) => Ok(state.preview(viewer, &parts::problem(&problem))),
+        };
     }
 
     let permission = format!("publish:{}", viewer.text("target").trim());
@@ -115,30 +108,27 @@ async fn step(viewer: &Viewer, is_confirmed: bool) -> Result<Outcome> {
     Ok(state.preview(viewer, &html! {}))
 }
 
-async fn open(viewer: &Viewer, start: &Cursor, end: &Cursor) -> Result<Replay> {
+async fn open_replay(viewer: &Viewer, start: &Cursor, end: &Cursor) -> Result<Replay> {
     // Unlike a page, a replay must not default to the first partitions of a large topic.
     let mut extent =
         Extent::of(viewer.client(), &viewer.name, &selection::partitions(viewer)?).await?;
     extent.start_at(start)?;
     extent.end_at(end)?;
 
-    Ok(Replay::new(
-        viewer.client(),
-        viewer.session.decoder.clone(),
-        extent,
-        selection::filter(viewer)?,
-        viewer.text("target").trim(),
-    )
-    .await?)
+    let decoder = viewer.session.decoder.clone();
+    let filter = selection::filter(viewer)?;
+    let target = viewer.text("target");
+    Ok(Replay::new(viewer.client(), decoder, extent, filter, target.trim()).await?)
 }
 
 async fn copy(viewer: &Viewer, state: &mut State) -> Result<Outcome> {
-    let mut replay = open(viewer, &state.start, &state.end).await?;
+    let mut replay = open_replay(viewer, &state.start, &state.end).await?;
     let target = viewer.text("target").trim().to_owned();
-    state.copied = state.copied.saturating_add(replay.copy(&viewer.session.producer).await?);
+    let copied_now = replay.copy(&viewer.session.producer).await?;
+    state.copied = state.copied.saturating_add(copied_now);
     state.start = replay.extent.starts();
 
-    let State { start, end, total, copied } = &*state;
+    let State { start, end, total, copied, .. } = &*state;
     if replay.extent.is_empty() {
         let missing = if copied < total {
             " Retention or compaction has removed the others since the preview."
@@ -171,6 +161,29 @@ async fn copy(viewer: &Viewer, state: &mut State) -> Result<Outcome> {
 }
 
 impl State {
+    fn new(extent: &Extent) -> Self {
+        let counting = Some(extent.starts());
+        Self { start: extent.starts(), end: extent.ends(), total: 0, copied: 0, counting }
+    }
+
+    /// Returns `None` for the first request of a replay.
+    fn from_request(viewer: &Viewer) -> Result<Option<Self>> {
+        let total = viewer.get("total")?.unwrap_or(0);
+        let copied = viewer.get::<i64>("copied")?.map_or(0, i64::unsigned_abs);
+        let start = viewer.get::<Cursor>("start")?;
+        let end = viewer.get::<Cursor>("end")?;
+        let Some((start, end)) = start.zip(end) else { return Ok(None) };
+
+        if viewer.is_post {
+            let counting = viewer.get("counting")?;
+            return Ok(Some(Self { start, end, total, copied, counting }));
+        }
+
+        // A link can claim any total, so what remains is counted again.
+        let counting = Some(start.clone());
+        Ok(Some(Self { start, end, total: copied, copied, counting }))
+    }
+
     fn fields(&self) -> Markup {
         html! {
             (hidden("start", &self.start))
@@ -181,7 +194,7 @@ impl State {
     }
 
     fn preview(&self, viewer: &Viewer, notice: &Markup) -> Outcome {
-        let left = self.total.saturating_sub(self.copied);
+        let remaining = self.total.saturating_sub(self.copied);
         let target = viewer.text("target");
 
         let preview = html! {
@@ -216,8 +229,8 @@ impl State {
             }
             (self.fields())
         };
-        let button =
-            (left > 0).then(|| format!("Copy {} to {target}", shown::counted(left, "event")));
+        let button = (remaining > 0)
+            .then(|| format!("Copy {} to {target}", shown::counted(remaining, "event")));
         Outcome::Preview(preview, button)
     }
 }

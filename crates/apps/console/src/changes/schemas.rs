@@ -11,6 +11,32 @@ use crate::parts::{self, Tone};
 use crate::url::Url;
 use crate::viewer::{Reply, Viewer};
 
+/// The values in the form.
+struct SchemaFields {
+    format: SchemaFormat,
+    text: String,
+    references: String,
+}
+
+impl SchemaFields {
+    fn from_source(source: &SchemaSource) -> Self {
+        let references = source
+            .references
+            .iter()
+            .map(|it| format!("{}={}:{}\n", it.name, it.subject, it.version))
+            .collect();
+        Self { format: source.format, text: source.text.clone(), references }
+    }
+
+    fn from_request(viewer: &Viewer) -> Result<Self> {
+        Ok(Self {
+            format: viewer.get("format")?.unwrap_or(SchemaFormat::Avro),
+            text: viewer.text("schema"),
+            references: viewer.text("references"),
+        })
+    }
+}
+
 pub(crate) async fn register(viewer: &Viewer) -> Result<Reply> {
     let schemas = viewer.client().schemas();
     let subject = viewer.text("subject").trim().to_owned();
@@ -18,24 +44,12 @@ pub(crate) async fn register(viewer: &Viewer) -> Result<Reply> {
     let latest = if subject.is_empty() {
         None
     } else {
-        schemas.version(&subject, VersionAt::Latest).await.ok()
+        schemas.version(&subject, VersionAt::Latest).await.ok().map(|latest| latest.schema.source)
     };
-    let latest = latest.map(|it| it.schema.source);
 
-    let (format, text, references) = match latest.as_ref().filter(|_| !viewer.is_post) {
-        Some(it) => (
-            it.format,
-            it.text.clone(),
-            it.references
-                .iter()
-                .map(|it| format!("{}={}:{}\n", it.name, it.subject, it.version))
-                .collect(),
-        ),
-        None => (
-            viewer.get("format")?.unwrap_or(SchemaFormat::Avro),
-            viewer.text("schema"),
-            viewer.text("references"),
-        ),
+    let SchemaFields { format, text, references } = match &latest {
+        Some(source) if !viewer.is_post => SchemaFields::from_source(source),
+        _ => SchemaFields::from_request(viewer)?,
     };
 
     let fields = html! {
@@ -57,12 +71,12 @@ pub(crate) async fn register(viewer: &Viewer) -> Result<Reply> {
     let act = async |is_confirmed: bool| {
         let mut source = SchemaSource::new(format, &text);
         for (name, target) in pairs(viewer, "references")? {
-            let target = target
+            let (subject, version) = target
                 .rsplit_once(':')
-                .and_then(|(subject, version)| Some((subject, version.parse().ok()?)));
-            let (subject, version) = target.ok_or_else(|| {
-                Problem::invalid("references", "write each as NAME=SUBJECT:VERSION")
-            })?;
+                .and_then(|(subject, version)| Some((subject, version.parse().ok()?)))
+                .ok_or_else(|| {
+                    Problem::invalid("references", "write each as NAME=SUBJECT:VERSION")
+                })?;
             source = source.reference(&name, subject, version);
         }
 
@@ -85,23 +99,24 @@ async fn check(
     latest: Option<&SchemaSource>,
 ) -> Result<Outcome> {
     let schemas = viewer.client().schemas();
-    let checked = schemas.check(SchemaCheck::new(subject, source.clone())).await?;
+    let verdict = schemas.check(SchemaCheck::new(subject, source.clone())).await?;
     let changes =
         diff::changes(&latest.map(diff::readable).unwrap_or_default(), &diff::readable(&source));
-    if let Ok(known) = schemas.look_up(subject, source).await {
-        let text = format!("This is already version {} of {subject}.", known.version.version);
+    // If the lookup fails, the schema counts as new. Registering a known one changes nothing.
+    if let Ok(existing) = schemas.look_up(subject, source).await {
+        let text = format!("This is already version {} of {subject}.", existing.version.version);
         return Ok(Outcome::Preview(Tone::Note.notice(text), None));
     }
 
-    let level = checked.compatibility.name().to_lowercase();
+    let level = verdict.compatibility.name().to_lowercase();
     let permission = format!("create:schema.{subject}");
     let may_register = viewer.session.may(&permission).await;
     let preview = html! {
-        @if !checked.findings.is_empty() {
+        @if !verdict.findings.is_empty() {
             (Tone::Broken.notice(html! {
                 strong { "Not compatible (" (level) ")" }
-                @for it in checked.findings.iter().take(10) {
-                    (parts::sentence(&it.message))
+                @for finding in verdict.findings.iter().take(10) {
+                    (parts::sentence(&finding.message))
                 }
             }))
         } @else if latest.is_some() {
@@ -114,6 +129,6 @@ async fn check(
             p.muted { "Registering it needs the permission " (permission) "." }
         }
     };
-    let is_offered = may_register && checked.findings.is_empty();
+    let is_offered = may_register && verdict.findings.is_empty();
     Ok(Outcome::Preview(preview, is_offered.then(|| format!("Register under {subject}"))))
 }

@@ -1,5 +1,7 @@
 //! Creates a topic, changes one of its settings, or deletes it.
 
+use std::num::NonZeroU32;
+
 use maud::html;
 use quipu_client::{NewTopic, TopicChange, TopicDescription};
 use quipu_gateway::Result;
@@ -32,10 +34,9 @@ pub(crate) async fn create(viewer: &Viewer) -> Result<Reply> {
     };
 
     let act = async |is_confirmed: bool| {
-        let count =
-            |name| viewer.get::<std::num::NonZeroU32>(name).map(|it| it.map_or(0, u32::from));
-        let partitions = count("partitions")?;
-        let replication = count("replication")?;
+        // A count of 0 selects the default.
+        let partitions = viewer.get::<NonZeroU32>("partitions")?.map_or(0, NonZeroU32::get);
+        let replication = viewer.get::<NonZeroU32>("replication")?.map_or(0, NonZeroU32::get);
         let config = pairs(viewer, "settings")?.into_iter().collect();
 
         let topic = viewer
@@ -55,8 +56,8 @@ pub(crate) async fn create(viewer: &Viewer) -> Result<Reply> {
             ));
         }
 
-        let settings = topic.config.iter().filter(|it| {
-            !it.is_default || ["retention-time", "min-insync"].contains(&it.key.as_str())
+        let settings = topic.config.iter().filter(|entry| {
+            !entry.is_default || ["retention-time", "min-insync"].contains(&entry.key.as_str())
         });
         let preview = html! {
             dl {
@@ -64,11 +65,11 @@ pub(crate) async fn create(viewer: &Viewer) -> Result<Reply> {
                 dd { (topic.partitions.len()) }
                 dt { "Replicas" }
                 dd { (topic.replication) }
-                @for it in settings {
-                    dt { (it.key) }
+                @for entry in settings {
+                    dt { (entry.key) }
                     dd {
-                        (it.value)
-                        @if let Some(pattern) = &it.policy {
+                        (entry.value)
+                        @if let Some(pattern) = &entry.policy {
                             span.muted { " from the policy " (pattern) }
                         }
                     }
@@ -95,23 +96,23 @@ pub(crate) async fn alter(viewer: &Viewer) -> Result<Reply> {
         p.muted { "Leave it empty to use the policy or the default." }
     };
 
-    let setting = |topic: TopicDescription| {
+    let value_in = |topic: TopicDescription| {
         topic.config.into_iter().find(|it| it.key == key).map(|it| it.value).unwrap_or_default()
     };
     let act = async |is_confirmed: bool| {
-        let change = TopicChange { validate_only: !is_confirmed, ..TopicChange::new(name) };
-        let change = if value.is_empty() { change.reset(&key) } else { change.set(&key, &value) };
-        let after = setting(viewer.admin.alter_topic(change.clone()).await?);
+        let base = TopicChange { validate_only: !is_confirmed, ..TopicChange::new(name) };
+        let change = if value.is_empty() { base.reset(&key) } else { base.set(&key, &value) };
+        let new_value = value_in(viewer.admin.alter_topic(change.clone()).await?);
         if is_confirmed {
-            return Ok(Outcome::done(format!("{key} is now {after}."), None));
+            return Ok(Outcome::done(format!("{key} is now {new_value}."), None));
         }
 
         let preview = html! {
             dl {
                 dt { "Now" }
-                dd.mono { (setting(viewer.admin.describe_topic(name).await?)) }
+                dd.mono { (value_in(viewer.admin.describe_topic(name).await?)) }
                 dt { "Afterwards" }
-                dd.mono { (after) }
+                dd.mono { (new_value) }
             }
             @if viewer.admin.deletes_sooner(change).await? {
                 (Tone::Warning.notice(
@@ -144,11 +145,10 @@ pub(crate) async fn delete(viewer: &Viewer) -> Result<Reply> {
 
         let summary = Summary::named(viewer.client(), std::slice::from_ref(name), &[]).await?;
         let queues = quipu_insight::queues::declared(&viewer.client().queues(), Some(name)).await?;
-        let records = summary
-            .topics
-            .get(name)
-            .filter(|it| it.is_complete)
-            .map_or_else(|| "all records".to_owned(), |it| shown::counted(it.records, "record"));
+        let records = match summary.topics.get(name) {
+            Some(figures) if figures.is_complete => shown::counted(figures.records, "record"),
+            _ => "all records".to_owned(),
+        };
 
         let preview = html! {
             (Tone::Warning.notice(html! {

@@ -13,12 +13,12 @@ use crate::viewer::{Reply, Viewer};
 pub(crate) async fn abort(viewer: &Viewer) -> Result<Reply> {
     let id = &viewer.name;
     let act = async |is_confirmed: bool| {
-        let all = viewer.admin.list_transactions().await?;
-        let open = all.iter().find(|it| it.id == *id && it.state == "open");
-        let seen = open.map(|it| format!("{} {}", it.producer_id, it.number));
+        let transactions = viewer.admin.list_transactions().await?;
+        let open = transactions.iter().find(|it| it.id == *id && it.state == "open");
+        let transaction_key = open.map(|it| format!("{} {}", it.producer_id, it.number));
 
         if is_confirmed {
-            if seen != Some(viewer.text("seen")) {
+            if transaction_key != Some(viewer.text("seen")) {
                 let why = "the transaction of the preview has ended, so nothing was aborted";
                 return Err(Problem::invalid("seen", why).status(StatusCode::CONFLICT));
             }
@@ -26,7 +26,7 @@ pub(crate) async fn abort(viewer: &Viewer) -> Result<Reply> {
             return Ok(Outcome::done(format!("Aborted the transaction of {id}."), None));
         }
 
-        let Some((open, seen)) = open.zip(seen) else {
+        let Some((open, transaction_key)) = open.zip(transaction_key) else {
             let preview = html! {
                 p {
                     code { (id) }
@@ -48,7 +48,7 @@ pub(crate) async fn abort(viewer: &Viewer) -> Result<Reply> {
                 dd { (participants(open)) }
             }
             (Tone::Warning.notice(warning))
-            (hidden("seen", seen))
+            (hidden("seen", transaction_key))
         };
         Ok(Outcome::Preview(preview, Some("Abort the transaction".to_owned())))
     };

@@ -11,17 +11,17 @@ use quipu_types::dead_letters::GROUP;
 use quipu_worker::DeadLetter;
 
 use crate::letters::{Cause, Letters};
-use crate::parts::{self, ROWS, Tone, row};
+use crate::parts::{self, ROWS, Tab, Tone, row};
 use crate::shown;
 use crate::url::Url;
-use crate::viewer::{Reply, Viewer};
+use crate::viewer::{Refresh, Reply, Style, Viewer};
 
 /// The dead letters that are listed for each error, unless the viewer selects that error.
 const EXAMPLES: usize = 5;
 
 /// The dead letters with one cause.
 #[derive(Default)]
-struct Found {
+struct Occurrences {
     count: usize,
     /// The message of the first one.
     error: Option<String>,
@@ -40,29 +40,32 @@ pub(super) fn topics(summary: &Summary) -> Vec<(&str, u64)> {
 pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
     let summary = Summary::all(viewer.client()).await?;
     let topics = topics(&summary);
-    let name =
-        if viewer.name.is_empty() { topics.first().map_or("", |it| it.0) } else { &viewer.name };
-    let line = if name.is_empty() {
+    let name = if viewer.name.is_empty() {
+        topics.first().map_or("", |(topic, _)| *topic)
+    } else {
+        &viewer.name
+    };
+    let command = if name.is_empty() {
         "quipu dlq list".to_owned()
     } else {
         format!("quipu dlq show {}", shown::quoted(name))
     };
 
-    let listed = topics.iter().filter(|it| it.1 > 0 || it.0 == name).take(ROWS);
+    let listed = topics.iter().filter(|(topic, open)| *open > 0 || *topic == name).take(ROWS);
     let tabs = listed.map(|(topic, open)| {
         let label = html! {
             span.mono { (topic) }
             span.count { (shown::number(open)) }
         };
-        (label, Url::dead_letters(topic), *topic == name)
+        Tab { label, url: Url::dead_letters(topic), is_current: *topic == name }
     });
 
     let permission = format!("subscribe:{name}");
     let body = html! {
-        (parts::header(None, "Dead letters", &line, ""))
-        (parts::silent(&summary))
+        (parts::header(None, "Dead letters", &command, ""))
+        (parts::incomplete_notice(&summary))
         @if name.is_empty() {
-            @if summary.is_complete() { (none()) }
+            @if summary.is_complete() { (empty_notice()) }
         } @else {
             (parts::tabs("Dead-letter topics", tabs))
             @if viewer.session.may(&permission).await {
@@ -77,94 +80,93 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
             }
         }
     };
-    Reply::page("Dead letters", Some(5), body)
+    Reply::page("Dead letters", Refresh::MODERATE, body)
 }
 
-fn none() -> Markup {
+fn empty_notice() -> Markup {
     let text = "When a service fails to handle an event, the event waits here with its error \
                 until you send it again or discard it. This covers the topics that you may see.";
     parts::empty("good", "No open dead letters", text, "")
 }
 
 /// The permissions for sending the dead letters of a topic again.
-pub(super) fn to_redrive(source: &str) -> [String; 2] {
+pub(super) fn redrive_permissions(source: &str) -> [String; 2] {
     [format!("join:{GROUP}"), format!("publish:{source}")]
 }
 
 async fn causes(viewer: &Viewer, topic: &str) -> Result<Markup> {
     let mut letters = Letters::open(viewer, topic).await?;
-    let mut causes = BTreeMap::<Cause, Found>::new();
+    let mut causes = BTreeMap::<Cause, Occurrences>::new();
     let url = Url::dead_letters(topic);
     let selected = viewer.text("cause");
 
-    while let Some(next) = letters.next().await? {
-        let records = Vec::from_iter(next.iter().map(|it| it.record.clone()));
+    while let Some(batch) = letters.next_batch().await? {
+        let records = Vec::from_iter(batch.iter().map(|it| it.record.clone()));
         let schemas = viewer.session.decoder.resolve(&records).await;
-        for letter in &next {
+        for letter in &batch {
             let cause = Cause::of(letter);
             let is_selected = cause.id() == selected;
-            let needs = to_redrive(&cause.topic);
-            let found = causes.entry(cause).or_default();
-            if found.count == 0 {
-                found.error = letter.error.as_deref().map(|it| shown::cut(it, 500));
+            let needs = redrive_permissions(&cause.topic);
+            let occurrences = causes.entry(cause).or_default();
+            if occurrences.count == 0 {
+                occurrences.error = letter.error.as_deref().map(|it| shown::cut(it, 500));
             }
-            found.count += 1;
+            occurrences.count += 1;
 
-            if found.rows.len() < EXAMPLES || is_selected {
-                let one = url.join("redrive").with(
+            if occurrences.rows.len() < EXAMPLES || is_selected {
+                let redrive_url = url.join("redrive").with(
                     "letters",
                     format_args!("{}@{}", letter.record.partition, letter.record.offset),
                 );
-                found.rows.push(cells(
-                    letter,
-                    &Content::new(&letter.record, &schemas),
-                    &viewer.button("Redrive", "quiet", &one, &needs).await,
-                ));
+                let content = Content::new(&letter.record, &schemas);
+                let button = viewer.button("Redrive", Style::Quiet, &redrive_url, &needs).await;
+                occurrences.rows.push(cells(letter, &content, &button));
             }
         }
     }
 
     let mut causes = Vec::from_iter(causes);
-    causes.sort_by_key(|(_, found)| Reverse(found.count));
-    let read: usize = causes.iter().map(|(_, found)| found.count).sum();
+    causes.sort_by_key(|(_, occurrences)| Reverse(occurrences.count));
+    let read_count: usize = causes.iter().map(|(_, occurrences)| occurrences.count).sum();
 
     Ok(html! {
         @if let [(first, _), _, ..] = &causes[..] {
             div.tools {
                 span.muted.grow {
-                    (shown::counted(read, "dead letter")) " with " (causes.len())
+                    (shown::counted(read_count, "dead letter")) " with " (causes.len())
                     " different errors"
                 }
-                @let needs = to_redrive(&first.topic);
-                (viewer.button("Redrive all", "", &url.join("redrive"), &needs).await)
+                @let needs = redrive_permissions(&first.topic);
+                (viewer.button("Redrive all", Style::Plain, &url.join("redrive"), &needs).await)
             }
         }
-        @if letters.is_cut() {
+        @if letters.has_reached_limit() {
             (Tone::Note.notice(format!(
                 "These are the first {}. Any others appear when these are settled.",
-                shown::number(read)
+                shown::number(read_count)
             )))
         }
-        @if !letters.is_marked() && read > 0 {
+        @if !letters.is_dead_letter_topic() && read_count > 0 {
             (Tone::Warning.notice(
                 "No worker has stored dead letters in this topic, so these may be ordinary events.",
             ))
         }
-        @if causes.is_empty() { (none()) }
-        @for (cause, found) in causes.into_iter().take(ROWS) {
-            (section(viewer, &url, &cause, found).await)
+        @if causes.is_empty() { (empty_notice()) }
+        @for (cause, occurrences) in causes.into_iter().take(ROWS) {
+            (section(viewer, &url, &cause, occurrences).await)
         }
     })
 }
 
-async fn section(viewer: &Viewer, url: &Url, cause: &Cause, found: Found) -> Markup {
+async fn section(viewer: &Viewer, url: &Url, cause: &Cause, occurrences: Occurrences) -> Markup {
     let id = cause.id();
-    let needs = to_redrive(&cause.topic);
-    let is_cut = found.rows.len() < found.count;
+    let needs = redrive_permissions(&cause.topic);
+    let discard_needs = [format!("join:{GROUP}")];
+    let is_cut = occurrences.rows.len() < occurrences.count;
 
     let discard = url.join("discard").with("cause", &id);
     let redrive = url.join("redrive").with("cause", &id);
-    let redrive_label = format!("Redrive {}", shown::counted(found.count, "event"));
+    let redrive_label = format!("Redrive {}", shown::counted(occurrences.count, "event"));
     let columns =
         ["Failed|time", "Key|mono l", "Event|mono", "Attempts|num l wide", "Actions|num l"];
 
@@ -173,7 +175,7 @@ async fn section(viewer: &Viewer, url: &Url, cause: &Cause, found: Found) -> Mar
             div.heading {
                 div {
                     h2 {
-                        (Tone::Broken.status(shown::number(found.count)))
+                        (Tone::Broken.status(shown::number(occurrences.count)))
                         @if cause.error_type.is_empty() {
                             "failed"
                         } @else {
@@ -190,16 +192,16 @@ async fn section(viewer: &Viewer, url: &Url, cause: &Cause, found: Found) -> Mar
                     }
                 }
                 div.buttons {
-                    (viewer.button("Discard", "", &discard, &needs[..1]).await)
-                    (viewer.button(&redrive_label, "primary", &redrive, &needs).await)
+                    (viewer.button("Discard", Style::Plain, &discard, &discard_needs).await)
+                    (viewer.button(&redrive_label, Style::Primary, &redrive, &needs).await)
                 }
             }
-            p.error { (found.error.as_ref().unwrap_or(&cause.error)) }
-            (parts::table(&cause.error, &columns, found.rows))
+            p.error { (occurrences.error.as_ref().unwrap_or(&cause.error)) }
+            (parts::table(&cause.error, &columns, occurrences.rows))
             @if is_cut {
                 p.progress {
                     a href={ (url.with("cause", &id)) "#cause-" (id) } {
-                        "Show all " (shown::number(found.count))
+                        "Show all " (shown::number(occurrences.count))
                     }
                 }
             }
@@ -210,7 +212,7 @@ async fn section(viewer: &Viewer, url: &Url, cause: &Cause, found: Found) -> Mar
 fn cells(letter: &DeadLetter, content: &Content<'_>, redrive: &Markup) -> Vec<Markup> {
     let record = &letter.record;
     let [key, value] = [&content.key, &content.value]
-        .map(|it| it.as_ref().map(|it| shown::cut(&it.text, 160)).unwrap_or_default());
+        .map(|part| part.as_ref().map(|part| shown::cut(&part.text, 160)).unwrap_or_default());
     row![
         shown::record(
             &record.topic,

@@ -9,34 +9,41 @@ use quipu_insight::{doctor, flows, queues};
 use quipu_workflow::{Filter, Flow, FlowState, Listing, Summary};
 
 use super::overview::finding;
-use crate::parts::{self, ROWS, Tone, row};
+use crate::parts::{self, ROWS, Tab, Tone, row};
 use crate::url::Url;
-use crate::viewer::{Reply, Viewer};
+use crate::viewer::{Refresh, Reply, Viewer};
 use crate::{selection, shown};
 
 /// How long a list may read the flow's history.
 pub(super) const READ_TIME: Duration = Duration::from_secs(5);
 const INSTANCES_MAX: usize = 20 * ROWS;
-/// The recent instances are those of this many events in each partition.
-const RECENT: u64 = 250;
+/// An instance is recent if it has one of this many newest events of its partition.
+const RECENT_EVENTS: u64 = 250;
 const DAY: Duration = Duration::from_secs(86_400);
+/// The label of each period, and its parameter `from`.
+const PERIODS: [(&str, &str); 3] =
+    [("the last hour", "-1h"), ("the last day", ""), ("all time", "start")];
 
 pub(crate) async fn list(viewer: &Viewer) -> Result<Reply> {
     let header = parts::header(None, "Flows", "quipu flow list", "");
     let queues = queues::list(&viewer.client().queues(), None).await?;
-    let mut all = flows::list(viewer.client(), &queues).await?;
-    if all.is_empty() {
+    let mut statuses = flows::list(viewer.client(), &queues).await?;
+    if statuses.is_empty() {
         let text =
             "A flow is a saga: it runs steps, and undoes them in reverse order if one fails.";
         let empty = parts::empty("flows", "No flows yet", text, "quipu flow apply admission.yaml");
         return Reply::live("Flows", html! { (header) (empty) });
     }
 
-    all.sort_by_key(|it| it.state.urgency());
-    let pager = parts::paged(viewer, &mut all)?;
-    let rows = all.iter().map(|it| {
-        let link = shown::link(&Url::flow(&it.flow), &it.flow);
-        row![link, super::queues::state(it.state), shown::known(it.tasks(shown::number))]
+    statuses.sort_by_key(|it| it.state.urgency());
+    let pager = parts::keep_page(viewer, &mut statuses)?;
+    let rows = statuses.iter().map(|status| {
+        let link = shown::link(&Url::flow(&status.flow), &status.flow);
+        row![
+            link,
+            super::queues::state(status.state),
+            shown::or_unknown(status.tasks(shown::number))
+        ]
     });
 
     let findings = doctor::flows::findings(viewer.client(), &queues, READ_TIME).await;
@@ -56,23 +63,26 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
     let url = Url::flow(name);
 
     let is_unfinished = viewer.text("state") == "unfinished";
-    let wanted: Option<FlowState> = if is_unfinished { None } else { viewer.get("state")? };
-    let (since, flags) = match wanted {
-        _ if is_unfinished => (None, " --unfinished".to_owned()),
+    let wanted_state: Option<FlowState> = if is_unfinished { None } else { viewer.get("state")? };
+    let (default_since, flags) = match wanted_state {
         Some(state) => (Some(Start::Ago(DAY)), format!(" --state {state}")),
-        None => (Some(Start::Last(RECENT)), String::new()),
+        None if is_unfinished => (None, " --unfinished".to_owned()),
+        None => (Some(Start::Last(RECENT_EVENTS)), String::new()),
     };
-    let since = selection::position(viewer, "from")?.or(since);
-    let filter = Filter { since, is_unfinished, state: wanted, limit: INSTANCES_MAX };
+    let since = selection::position(viewer, "from")?.or(default_since);
+    let filter = Filter { since, is_unfinished, state: wanted_state, limit: INSTANCES_MAX };
 
-    let tab = |label: Markup, state: &str| {
-        (label, url.with("state", state), viewer.text("state") == state)
+    let tab = |label: Markup, state: &str| Tab {
+        label,
+        url: url.with("state", state),
+        is_current: viewer.text("state") == state,
     };
-    let ended = FlowState::ALL.into_iter().filter(|it| it.is_finished());
-    let tabs = [tab(html! { "Recent" }, ""), tab(html! { "Unfinished" }, "unfinished")];
-    let tabs = tabs.into_iter().chain(ended.map(|it| tab(word(it), &it.to_string())));
-    let periods = [("the last hour", "-1h"), ("the last day", ""), ("all time", "start")];
-    let periods = periods.map(|(label, from)| {
+    let mut tabs = vec![tab(html! { "Recent" }, ""), tab(html! { "Unfinished" }, "unfinished")];
+    for state in FlowState::ALL.into_iter().filter(|state| state.is_finished()) {
+        tabs.push(tab(word(state), &state.to_string()));
+    }
+
+    let periods = PERIODS.map(|(label, from)| {
         let target = viewer.url(&["state"]).with("from", from);
         html! {
             a.button.on[viewer.text("from") == from] href=(target) { (parts::sentence(label)) }
@@ -81,9 +91,9 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
 
     let queues = html! { a.button href=(Url::topic(flow.store()).join("queues")) { "Queues" } };
     let instances = instances(viewer, &flow, filter).await?;
-    let line = format!("quipu flow list {name}{flags}");
+    let command = format!("quipu flow list {name}{flags}");
     let body = html! {
-        (parts::header(Some(("Flows", "/flows")), name, &line, queues))
+        (parts::header(Some(("Flows", "/flows")), name, &command, queues))
         p.muted {
             "Version " (version)
             @for text in definition.name.iter().chain(&definition.description) {
@@ -92,45 +102,46 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
         }
         (parts::tabs("Instances", tabs))
         div #tools .tools {
-            (parts::opener(&url.join("instance"), "Open an instance by its key"))
-            @if wanted.is_some() {
-                @for it in periods { (it) }
+            (parts::key_form(&url.join("instance"), "Open an instance by its key"))
+            @if wanted_state.is_some() {
+                @for period in periods { (period) }
             }
         }
         (instances)
     };
-    Reply::page(name, Some(5), body)
+    Reply::page(name, Refresh::MODERATE, body)
 }
 
 /// Unless a state is selected, all failed compensations come first, however old they are.
 async fn instances(viewer: &Viewer, flow: &Flow, filter: Filter) -> Result<Markup> {
-    let state = Some(FlowState::CompensationFailed);
-    let failed = filter.state.is_none().then_some(Filter {
-        since: None,
-        is_unfinished: true,
-        state,
-        ..filter
-    });
+    let mut filters = Vec::new();
+    if filter.state.is_none() {
+        let state = Some(FlowState::CompensationFailed);
+        filters.push(Filter { since: None, is_unfinished: true, state, ..filter });
+    }
+    filters.push(filter);
 
-    let mut all = Vec::<Summary>::new();
+    let mut summaries = Vec::<Summary>::new();
     let mut is_cut = false;
-    let mut is_slow = false;
-    for filter in failed.into_iter().chain([filter]) {
+    let mut has_timed_out = false;
+    for filter in filters {
         let Ok(listing) = tokio::time::timeout(READ_TIME, Box::pin(flow.list(filter))).await else {
-            is_slow = true;
+            has_timed_out = true;
             continue;
         };
         let Listing { mut instances, is_truncated } = listing?;
-        instances.retain(|new| all.iter().all(|it| it.key != new.key));
-        all.extend(instances);
+        instances.retain(|new| summaries.iter().all(|known| known.key != new.key));
+        summaries.extend(instances);
         is_cut |= is_truncated;
     }
 
-    let pager = parts::paged(viewer, &mut all)?;
-    let rows = all.iter().map(|it| {
-        let link = shown::link(&Url::instance(flow.name(), &it.key), &it.key);
-        let [step, tenant] = [&it.step, &it.tenant].map(|it| it.as_deref().unwrap_or_default());
-        row![link, status(it.state), step, tenant, it.version, shown::time(it.updated_at)]
+    let pager = parts::keep_page(viewer, &mut summaries)?;
+    let rows = summaries.iter().map(|instance| {
+        let link = shown::link(&Url::instance(flow.name(), &instance.key), &instance.key);
+        let step = instance.step.as_deref().unwrap_or_default();
+        let tenant = instance.tenant.as_deref().unwrap_or_default();
+        let changed_at = shown::time(instance.updated_at);
+        row![link, status(instance.state), step, tenant, instance.version, changed_at]
     });
     let columns = [
         "Instance",
@@ -142,16 +153,16 @@ async fn instances(viewer: &Viewer, flow: &Flow, filter: Filter) -> Result<Marku
     ];
 
     Ok(html! {
-        @if is_slow {
+        @if has_timed_out {
             (Tone::Warning.notice(
                 "This list is incomplete, because the history could not be read in time. \
                  Choose a shorter period, or use the command.",
             ))
         }
-        @if !all.is_empty() {
+        @if !summaries.is_empty() {
             (parts::table("Instances", &columns, rows))
             (pager)
-        } @else if !is_slow {
+        } @else if !has_timed_out {
             (parts::empty(
                 "flows",
                 "No such instances",

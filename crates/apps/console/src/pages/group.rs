@@ -12,7 +12,7 @@ use quipu_insight::summary::{GroupFigures, Summary};
 use super::{groups, transactions};
 use crate::parts::{self, Tone, figure, row};
 use crate::url::Url;
-use crate::viewer::{Reply, Viewer};
+use crate::viewer::{Reply, Style, Viewer};
 use crate::{chart, shown};
 
 const MEMBERS_MAX: usize = 200;
@@ -30,39 +30,31 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
 
     let summary = Summary::named(viewer.client(), &[], std::slice::from_ref(name)).await?;
     let mut partitions = Vec::from_iter(group.partitions.iter().filter(|it| !it.topic.is_empty()));
-    partitions.sort_by_key(|it| Reverse(it.lag_ms.filter(|_| is_behind(it))));
+    partitions.sort_by_key(|it| Reverse(if is_behind(it) { it.lag_ms } else { None }));
 
-    // The totals come from the same response as the partitions, so that they add up.
     let measured = summary.groups.get(name).cloned().unwrap_or_default();
-    let figures = GroupFigures {
-        members: group.summary.members,
-        is_complete: !partitions.is_empty() && partitions.iter().all(|it| it.lag.is_some()),
-        lag: partitions.iter().filter_map(|it| it.lag).sum(),
-        lag_ms: partitions
-            .iter()
-            .filter(|it| it.lag > Some(0))
-            .map(|it| it.lag_ms.unwrap_or(measured.lag_ms))
-            .max()
-            .unwrap_or(0),
-        topics: partitions.iter().map(|it| (it.topic.clone(), <_>::default())).collect(),
-        ..measured
-    };
+    let figures = sum_partitions(&group, &partitions, measured);
 
-    let worst =
-        partitions.iter().copied().find(|it| is_behind(it) && figures.lag_ms >= STUCK_AFTER_MS);
+    let worst = if figures.lag_ms >= STUCK_AFTER_MS {
+        partitions.iter().copied().find(|it| is_behind(it))
+    } else {
+        None
+    };
     let (tone, state) = groups::state(&figures);
-    let pager = parts::paged(viewer, &mut partitions)?;
+    let pager = parts::keep_page(viewer, &mut partitions)?;
 
-    let needs = [format!("reset:{name}")]
-        .into_iter()
-        .chain(partitions.first().map(|it| format!("subscribe:{}", it.topic)));
+    let mut reset_needs = vec![format!("reset:{name}")];
+    if let Some(partition) = partitions.first() {
+        reset_needs.push(format!("subscribe:{}", partition.topic));
+    }
+    let delete_needs = [format!("forget:{name}")];
     let buttons = html! {
-        (viewer.button("Delete", "", &url.join("delete"), &[format!("forget:{name}")]).await)
-        (viewer.button("Reset", "primary", &url.join("reset"), &Vec::from_iter(needs)).await)
+        (viewer.button("Delete", Style::Plain, &url.join("delete"), &delete_needs).await)
+        (viewer.button("Reset", Style::Primary, &url.join("reset"), &reset_needs).await)
     };
 
-    let line = format!("quipu group describe {}", shown::quoted(name));
-    let lag = shown::known(figures.is_complete.then(|| shown::number(figures.lag)));
+    let command = format!("quipu group describe {}", shown::quoted(name));
+    let lag = shown::if_known(figures.is_complete, shown::number(figures.lag));
     let oldest = if figures.lag > 0 { shown::age(figures.lag_ms) } else { "–".to_owned() };
     let columns = [
         "Partition",
@@ -72,10 +64,11 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
         "Owner|l wide",
         "Reason|lines",
     ];
+    let rows = partitions.iter().map(|partition| partition_cells(&group, partition));
 
     let body = html! {
-        (parts::header(Some(("Groups", "/groups")), name, &line, buttons))
-        (parts::silent(&summary))
+        (parts::header(Some(("Groups", "/groups")), name, &command, buttons))
+        (parts::incomplete_notice(&summary))
         @if let Some(worst) = worst {
             @if let Some(delay) = transactions::as_cause(viewer, worst).await {
                 (Tone::Warning.notice(delay))
@@ -88,14 +81,14 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
             (figure("Oldest unread", oldest, "since it was published"))
             (figure("Catches up", groups::outlook(&figures), "at the pace of the last minute"))
         }
-        (chart::chart("Lag", &figures.lags, groups::current(&figures), |it| {
-            shown::counted(shown::whole(it), "record")
+        (chart::chart("Lag", &figures.lags, groups::current(&figures), |lag| {
+            shown::counted(shown::round(lag), "record")
         }))
         h2 {
             "Partitions"
             span.muted { "of the topics that you may see" }
         }
-        (parts::table("Partitions", &columns, partitions.iter().map(|it| partition(&group, it))))
+        (parts::table("Partitions", &columns, rows))
         (pager)
         h2 {
             "Members"
@@ -112,7 +105,7 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
             (parts::table(
                 "Members",
                 &["Member|mono", "Service", "Host|mono", "State|l", "Partitions|num s"],
-                group.members.iter().take(MEMBERS_MAX).map(member),
+                group.members.iter().take(MEMBERS_MAX).map(member_cells),
             ))
             @if group.members.len() > MEMBERS_MAX {
                 p.muted { "And " (group.members.len() - MEMBERS_MAX) " more." }
@@ -120,6 +113,28 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
         }
     };
     Reply::live(name, body)
+}
+
+/// Replaces the totals of `measured` by the sums of the partitions, so that the page adds up.
+fn sum_partitions(
+    group: &GroupDescription,
+    partitions: &[&GroupPartition],
+    measured: GroupFigures,
+) -> GroupFigures {
+    GroupFigures {
+        members: group.summary.members,
+        is_complete: !partitions.is_empty() && partitions.iter().all(|it| it.lag.is_some()),
+        lag: partitions.iter().filter_map(|it| it.lag).sum(),
+        lag_ms: partitions
+            .iter()
+            .filter(|it| it.lag > Some(0))
+            .map(|it| it.lag_ms.unwrap_or(measured.lag_ms))
+            .max()
+            .unwrap_or(0),
+        // The state depends only on whether there are topics.
+        topics: partitions.iter().map(|it| (it.topic.clone(), <_>::default())).collect(),
+        ..measured
+    }
 }
 
 fn is_behind(partition: &GroupPartition) -> bool {
@@ -145,11 +160,11 @@ fn cause(group: &GroupDescription, worst: &GroupPartition, pace: Option<f64>) ->
     let idle_ms =
         worst.committed_at_ms.map(|at| u64::try_from(framework::wall().get() - at).unwrap_or(0));
 
-    let active =
+    let active_owner =
         owner(group, worst).filter(|it| it.is_connected && !it.revoking.contains(&name(worst)));
 
     html! {
-        @match active {
+        @match active_owner {
             Some(owner) if idle_ms.is_some_and(|ms| ms < STUCK_AFTER_MS) => {
                 strong {
                     "The consumer "
@@ -195,28 +210,29 @@ fn cause(group: &GroupDescription, worst: &GroupPartition, pace: Option<f64>) ->
     }
 }
 
-fn partition(group: &GroupDescription, it: &GroupPartition) -> Vec<Markup> {
-    let position = it.committed.map_or_else(|| "none".to_owned(), shown::number);
-    let lag = match (it.lag, it.lag_ms) {
+fn partition_cells(group: &GroupDescription, partition: &GroupPartition) -> Vec<Markup> {
+    let position = partition.committed.map_or_else(|| "none".to_owned(), shown::number);
+    let lag = match (partition.lag, partition.lag_ms) {
         (Some(lag), Some(ms)) => groups::lag(lag, ms),
         (Some(lag), None) => html! { (shown::number(lag)) },
-        (None, _) => shown::known(None),
+        (None, _) => shown::unknown(),
     };
-    let stuck = if is_behind(it) { why(group, it) } else { None };
+    let stuck = if is_behind(partition) { why(group, partition) } else { None };
+    let url = Url::topic(&partition.topic).with("partitions", partition.partition);
 
     row![
-        shown::link(&Url::topic(&it.topic).with("partitions", it.partition), &name(it)),
+        shown::link(&url, &name(partition)),
         lag,
         html! {
-            @if it.lag > Some(0) {
-                (next_record(it, &position))
+            @if partition.lag > Some(0) {
+                (next_record(partition, &position))
             } @else {
                 span.mono { (position) }
             }
         },
-        html! { span.mono { (shown::known(it.end.map(shown::number))) } },
+        html! { span.mono { (shown::or_unknown(partition.end.map(shown::number))) } },
         html! {
-            @if let Some(owner) = owner(group, it) {
+            @if let Some(owner) = owner(group, partition) {
                 span data-tip=(owner.member_id) { (owner.client) }
             } @else {
                 span.muted { "none" }
@@ -226,11 +242,11 @@ fn partition(group: &GroupDescription, it: &GroupPartition) -> Vec<Markup> {
     ]
 }
 
-fn member(it: &GroupMember) -> Vec<Markup> {
-    let state = if it.is_connected {
+fn member_cells(member: &GroupMember) -> Vec<Markup> {
+    let state = if member.is_connected {
         Tone::Good.status("Connected")
     } else {
         Tone::Warning.status("Not connected")
     };
-    row![it.member_id, it.client, it.host, state, it.assigned.len()]
+    row![member.member_id, member.client, member.host, state, member.assigned.len()]
 }

@@ -14,30 +14,40 @@ use crate::{chart, shown};
 /// A steady lag varies by the records that arrive between two commits. This is Kafka's default
 /// interval.
 const COMMIT_INTERVAL_MS: f64 = 5_000.0;
+/// The pace is measured over at most this many steps of a series, which is a minute.
+const PACE_STEPS: u32 = 4;
+/// The number of topics that a row names.
+const TOPICS_SHOWN: usize = 3;
+/// The scale of a trend reaches at least this lag.
+const TREND_FLOOR: f64 = 20.0;
 
 pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
     let summary = Summary::all(viewer.client()).await?;
     let buttons = html! { a.button href="/transactions" { "Transactions" } };
     let body = html! {
         (parts::header(None, "Groups", "quipu group list", buttons))
-        (parts::silent(&summary))
-        (listed(viewer, &summary, "TOPIC").await?)
+        (parts::incomplete_notice(&summary))
+        (list_section(viewer, &summary, "TOPIC").await?)
     };
     Reply::live("Groups", body)
 }
 
 /// One page of a summary's groups, with their trends. `topic` is for the example of an empty list.
-pub(super) async fn listed(viewer: &Viewer, summary: &Summary, topic: &str) -> Result<Markup> {
+pub(super) async fn list_section(
+    viewer: &Viewer,
+    summary: &Summary,
+    topic: &str,
+) -> Result<Markup> {
     if summary.groups.is_empty() {
         return Ok(table(summary, topic));
     }
 
-    let is_wanted = parts::is_wanted(viewer);
+    let is_wanted = parts::name_predicate(viewer);
     let mut names = Vec::from_iter(
-        by_lag(summary).into_iter().map(|it| it.0).filter(|it| is_wanted(it)).cloned(),
+        by_lag(summary).into_iter().map(|(name, _)| name).filter(|name| is_wanted(name)).cloned(),
     );
     let count = names.len();
-    let pager = parts::paged(viewer, &mut names)?;
+    let pager = parts::keep_page(viewer, &mut names)?;
 
     Ok(html! {
         div #tools .tools {
@@ -55,8 +65,10 @@ pub(super) async fn listed(viewer: &Viewer, summary: &Summary, topic: &str) -> R
 /// with every refresh.
 pub(super) fn by_lag(summary: &Summary) -> Vec<(&String, &GroupFigures)> {
     let mut groups = Vec::from_iter(&summary.groups);
-    groups
-        .sort_by_key(|(_, it)| Reverse((state(it).0 != Tone::Good).then_some((it.lag_ms, it.lag))));
+    groups.sort_by_key(|(_, group)| {
+        let lag = if tone(group) == Tone::Good { None } else { Some((group.lag_ms, group.lag)) };
+        Reverse(lag)
+    });
     groups
 }
 
@@ -74,16 +86,15 @@ pub(super) fn table(summary: &Summary, topic: &str) -> Markup {
     let rows = by_lag(summary).into_iter().map(|(name, group)| {
         let (tone, word) = state(group);
         let topics = html! {
-            (shown::list(group.topics.keys().take(3).map(|it| shown::topic(it))))
-            @if group.topics.len() > 3 { ", …" }
+            (shown::list(group.topics.keys().take(TOPICS_SHOWN).map(|it| shown::topic(it))))
+            @if group.topics.len() > TOPICS_SHOWN { ", …" }
         };
-        let lag =
-            if tone != Tone::Note { lag(group.lag, group.lag_ms) } else { shown::known(None) };
+        let lag = if tone != Tone::Note { lag(group.lag, group.lag_ms) } else { shown::unknown() };
         row![
             shown::group(name),
             tone.status(word),
             lag,
-            chart::trend(&group.lags, current(group), 20.0),
+            chart::trend(&group.lags, current(group), TREND_FLOOR),
             outlook(group),
             group.members,
             topics
@@ -103,18 +114,27 @@ pub(super) fn table(summary: &Summary, topic: &str) -> Markup {
 }
 
 pub(super) fn current(group: &GroupFigures) -> Option<f64> {
-    group.is_complete.then_some(group.lag as f64)
+    if group.is_complete { Some(group.lag as f64) } else { None }
 }
 
 pub(super) fn state(group: &GroupFigures) -> (Tone, &'static str) {
-    match group.lag {
-        // Its topics may be hidden from the viewer.
-        _ if !group.is_complete || group.topics.is_empty() => (Tone::Note, "Unknown"),
-        0 if group.members == 0 => (Tone::Good, "Idle"),
-        _ if group.lag == 0 || group.lag_ms < STUCK_AFTER_MS => (Tone::Good, "Keeping up"),
-        _ if group.members == 0 => (Tone::Warning, "No members"),
-        _ => (Tone::Warning, "Behind"),
+    // The group's topics may be hidden from the viewer.
+    if !group.is_complete || group.topics.is_empty() {
+        (Tone::Note, "Unknown")
+    } else if group.lag == 0 && group.members == 0 {
+        (Tone::Good, "Idle")
+    } else if group.lag == 0 || group.lag_ms < STUCK_AFTER_MS {
+        (Tone::Good, "Keeping up")
+    } else if group.members == 0 {
+        (Tone::Warning, "No members")
+    } else {
+        (Tone::Warning, "Behind")
     }
+}
+
+pub(super) fn tone(group: &GroupFigures) -> Tone {
+    let (tone, _) = state(group);
+    tone
 }
 
 /// The unread records, and the age of the oldest.
@@ -131,24 +151,31 @@ pub(super) fn lag(records: u64, ms: u64) -> Markup {
 
 /// By how many records per second the lag has shrunk in the last minute. Zero if it is steady.
 pub(super) fn pace(group: &GroupFigures) -> Option<f64> {
-    let mut recent =
-        group.lags.iter().rev().zip(0..5).skip(1).filter_map(|(lag, steps)| Some(((*lag)?, steps)));
-    let now = group.lag as f64;
-    let (then, steps) = recent.next_back().filter(|_| group.is_complete)?;
+    let lag = current(group)?;
 
-    let noise = 1.0 + COMMIT_INTERVAL_MS * now / group.lag_ms.max(1) as f64;
+    // The oldest known point among those 1 to `PACE_STEPS` steps before the newest point.
+    let (earlier_lag, steps) = (1..=PACE_STEPS).rev().find_map(|steps| {
+        let point = *group.lags.iter().nth_back(steps as usize)?;
+        Some((point?, steps))
+    })?;
+
+    let noise = 1.0 + COMMIT_INTERVAL_MS * lag / group.lag_ms.max(1) as f64;
     // The newest point is on average half a step old.
     let seconds = (f64::from(steps) + 0.5) * STEP.as_secs_f64();
-    Some(if (then - now).abs() > noise { (then - now) / seconds } else { 0.0 })
+    let decrease = earlier_lag - lag;
+    Some(if decrease.abs() > noise { decrease / seconds } else { 0.0 })
 }
 
 /// When the lag will be zero, at that pace.
 pub(super) fn outlook(group: &GroupFigures) -> Markup {
+    if tone(group) == Tone::Good {
+        return html! { span.muted { "–" } };
+    }
+
     html! {
         @match pace(group) {
-            _ if state(group).0 == Tone::Good => span.muted { "–" },
             Some(pace) if pace > 0.0 => {
-                "in " (shown::age(shown::whole(1e3 * group.lag as f64 / pace)))
+                "in " (shown::age(shown::round(1e3 * group.lag as f64 / pace)))
             }
             Some(pace) if pace < 0.0 => "no, lag grows",
             Some(_) => "no, lag steady",

@@ -13,7 +13,7 @@ use super::record::value_tree;
 use crate::parts::{self, Tone, figure};
 use crate::shown;
 use crate::url::Url;
-use crate::viewer::{Reply, Viewer};
+use crate::viewer::{Refresh, Reply, Style, Viewer};
 
 /// The attempts of a step that are shown.
 const ATTEMPTS_MAX: usize = 20;
@@ -41,8 +41,8 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
     let buttons = html! {
         @for verb in instance.verbs.iter().rev() {
             @let url = parent.join("send").with("key", key).with("verb", verb);
-            @let class = if *verb == "retry" { "primary" } else { "" };
-            (viewer.button(label(verb), class, &url, &needs).await)
+            @let style = if *verb == "retry" { Style::Primary } else { Style::Plain };
+            (viewer.button(label(verb), style, &url, &needs).await)
         }
     };
 
@@ -53,10 +53,10 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
             (shown::counted(instance.history.len(), "event"))
         }
     };
-    let line = format!("quipu flow get {}", shown::quoted(id));
+    let command = format!("quipu flow get {}", shown::quoted(id));
 
     let body = html! {
-        (parts::header(Some((flow.name(), &parent.to_string())), key, &line, buttons))
+        (parts::header(Some((flow.name(), &parent.to_string())), key, &command, buttons))
         (reason(&instance))
         div.figures.compact {
             (figure("State", status(*state), ""))
@@ -77,7 +77,8 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
         h2 { "Input" }
         (value_tree(&instance.input.to_string()))
     };
-    Reply::page(id, (!state.is_finished()).then_some(2), body)
+    let refresh = if state.is_finished() { Refresh::Never } else { Refresh::LIVE };
+    Reply::page(id, refresh, body)
 }
 
 fn reason(instance: &Instance) -> Markup {
@@ -99,13 +100,13 @@ fn reason(instance: &Instance) -> Markup {
                 @if let Some(error) = &instance.error {
                     strong { (parts::sentence(&shown::cut(error, TEXT_CHARS))) }
                 }
-                @for it in &instance.waits {
+                @for wait in &instance.waits {
                     p.state {
-                        @if let Some(step) = flows::waiting_step(instance, it) {
+                        @if let Some(step) = flows::waiting_step(instance, wait) {
                             code { (step) }
                         }
-                        (parts::sentence(&it.message))
-                        @if let Some(until) = it.until {
+                        (parts::sentence(&wait.message))
+                        @if let Some(until) = wait.until {
                             span { "(until " (shown::time(until)) ")" }
                         }
                     }
@@ -115,49 +116,65 @@ fn reason(instance: &Instance) -> Markup {
     }
 }
 
+/// A row of the time axis: a step, or its compensation.
+struct Lane<'i> {
+    step: &'i StepStatus,
+    is_undo: bool,
+}
+
 /// The steps in the order of the definition, and then the compensations in the order of their start.
 fn steps(instance: &Instance) -> Markup {
     let attempts = attempts::of(instance);
     let axis = Axis::new(&attempts);
-    let mut lanes = Vec::from_iter(instance.steps.iter().map(|it| (it, false)));
-    for undo in attempts.iter().filter(|it| it.is_undo) {
-        if !lanes.iter().any(|(step, is_undo)| *is_undo && step.id == undo.step) {
-            lanes.extend(instance.steps.iter().find(|it| it.id == undo.step).map(|it| (it, true)));
+
+    let mut lanes = Vec::from_iter(instance.steps.iter().map(|step| Lane { step, is_undo: false }));
+    for undo in attempts.iter().filter(|attempt| attempt.is_undo) {
+        let has_lane = lanes.iter().any(|lane| lane.is_undo && lane.step.id == undo.step);
+        if !has_lane && let Some(step) = instance.steps.iter().find(|step| step.id == undo.step) {
+            lanes.push(Lane { step, is_undo: true });
         }
     }
 
     html! {
-        @for (step, is_undo) in lanes {
-            @let own = Vec::from_iter(
-                attempts.iter().filter(|it| it.step == step.id && it.is_undo == is_undo),
-            );
-            (lane(instance, step, is_undo, &own, &axis))
+        @for lane in lanes {
+            (render_lane(instance, lane, &attempts, &axis))
         }
         (axis.legend())
     }
 }
 
-fn lane(
+/// The error with which a step has failed, after all its attempts.
+fn step_failure<'i>(instance: &'i Instance, step: &StepStatus) -> Option<&'i str> {
+    for entry in instance.history.iter().rev() {
+        if entry.event.step() == Some(&step.id)
+            && let FlowEvent::StepFailed { error, .. } = &entry.event
+        {
+            return Some(error.as_str());
+        }
+    }
+    None
+}
+
+fn render_lane(
     instance: &Instance,
-    step: &StepStatus,
-    is_undo: bool,
-    all: &[&Attempt<'_>],
+    Lane { step, is_undo }: Lane<'_>,
+    all_attempts: &[Attempt<'_>],
     axis: &Axis,
 ) -> Markup {
-    let events =
-        instance.history.iter().map(|it| &it.event).filter(|it| it.step() == Some(&step.id));
-    let failure = events.rev().find_map(|it| match (it, is_undo) {
-        (FlowEvent::StepFailed { error, .. }, false) => Some(error),
-        _ => None,
-    });
+    let attempts: Vec<&Attempt<'_>> = all_attempts
+        .iter()
+        .filter(|attempt| attempt.step == step.id && attempt.is_undo == is_undo)
+        .collect();
+    let failure = if is_undo { None } else { step_failure(instance, step) };
 
     let (tone, state) = match step.state {
         StepState::Compensated if is_undo => (Tone::Good, step.state),
         StepState::CompensationFailed if is_undo => (Tone::Broken, step.state),
         state if is_undo => (Tone::Note, state),
-        // The step's own state is that of its compensation, if it has one.
+        // `step.state` is the state of the compensation, if there is one. The result of the step
+        // itself then follows from the history.
         _ if failure.is_some() => (Tone::Broken, StepState::Failed),
-        _ if all.iter().any(|it| it.tone == Tone::Good) => (Tone::Good, StepState::Succeeded),
+        _ if attempts.iter().any(|it| it.tone == Tone::Good) => (Tone::Good, StepState::Succeeded),
         StepState::Succeeded => (Tone::Good, step.state),
         StepState::Pending | StepState::Running | StepState::Skipped => (Tone::Note, step.state),
         StepState::Failed
@@ -168,14 +185,18 @@ fn lane(
         | StepState::CompensationSkipped => (Tone::Note, StepState::Cancelled),
     };
 
-    let attempts = &all[all.len().saturating_sub(ATTEMPTS_MAX)..];
-    let error =
-        failure.map(String::as_str).or_else(|| attempts.iter().rev().find_map(|it| it.error));
-    let error = if tone == Tone::Good { None } else { error };
+    let latest_attempts = &attempts[attempts.len().saturating_sub(ATTEMPTS_MAX)..];
+    let error = if tone == Tone::Good {
+        None
+    } else {
+        failure.or_else(|| latest_attempts.iter().rev().find_map(|attempt| attempt.error))
+    };
     let label = if state == StepState::Pending { word("not started") } else { word(state) };
-    let action = all.last().map(|it| it.action).or(step.action.as_deref()).unwrap_or("none");
-    let took =
-        all.first().zip(all.last()).map(|(first, last)| shown::age(last.end.abs_diff(first.start)));
+    let action = attempts.last().map(|it| it.action).or(step.action.as_deref()).unwrap_or("none");
+    let duration = attempts
+        .first()
+        .zip(attempts.last())
+        .map(|(first, last)| shown::age(last.end.abs_diff(first.start)));
 
     // A refresh keeps a lane open or closed, so a lane that has just failed needs a new id.
     html! {
@@ -193,11 +214,11 @@ fn lane(
                         span.muted { " in " (parent) }
                     }
                 }
-                (axis.bars(attempts))
+                (axis.bars(latest_attempts))
                 (tone.status(label))
                 span.num.muted {
-                    @if all.len() > 1 { (all.len()) " attempts, " }
-                    (took.unwrap_or_default())
+                    @if attempts.len() > 1 { (attempts.len()) " attempts, " }
+                    (duration.unwrap_or_default())
                 }
             }
             @if let Some(error) = error {

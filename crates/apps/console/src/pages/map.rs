@@ -13,23 +13,27 @@ use crate::letters::Letters;
 use crate::parts::{self, Tone};
 use crate::shown;
 use crate::url::Url;
-use crate::viewer::{Reply, Viewer};
+use crate::viewer::{Refresh, Reply, Viewer};
 
 /// The entries of a column. The rest are counted.
-const SHOWN: usize = 25;
+const ENTRIES_MAX: usize = 25;
 /// The distance between two entries in pixels, as in the style sheet.
-const PITCH: usize = 64;
+const PITCH_PIXELS: usize = 64;
 /// The dead-letter topics that are read to count dead letters by group.
 const COUNTED_TOPICS: usize = 5;
 
-/// Pairs of a service and a topic.
-type Edges = BTreeSet<(String, String)>;
+/// A service that publishes to a topic, or handles it.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Edge {
+    service: String,
+    topic: String,
+}
 
 #[derive(Default)]
 struct Graph {
     summary: Summary,
-    publishes: Edges,
-    handles: Edges,
+    publishes: BTreeSet<Edge>,
+    handles: BTreeSet<Edge>,
     /// The event types of each topic.
     types: BTreeMap<String, BTreeSet<String>>,
     /// The groups of each handling service.
@@ -57,64 +61,84 @@ struct Column<'g> {
 impl Graph {
     async fn load(viewer: &Viewer) -> Result<Self> {
         let mut graph = Self { summary: Summary::all(viewer.client()).await?, ..Self::default() };
-        for it in
-            viewer.client().schemas().announcements().await?.into_iter().map(|it| it.announcement)
-        {
-            if graph.summary.topics.contains_key(it.topic.as_str()) {
-                graph.types.entry(it.topic.to_string()).or_default().insert(it.event_type);
-                let edges = if it.is_handler { &mut graph.handles } else { &mut graph.publishes };
-                edges.insert((it.service, it.topic.to_string()));
+        graph.add_announcements(viewer).await?;
+        graph.add_groups(viewer).await;
+        graph.add_queues(viewer).await?;
+        graph.count_dead_letters(viewer).await?;
+        Ok(graph)
+    }
+
+    async fn add_announcements(&mut self, viewer: &Viewer) -> Result<()> {
+        for stored in viewer.client().schemas().announcements().await? {
+            let announcement = stored.announcement;
+            let topic = announcement.topic.to_string();
+            if !self.summary.topics.contains_key(&topic) {
+                continue;
             }
+
+            self.types.entry(topic.clone()).or_default().insert(announcement.event_type);
+            let edges =
+                if announcement.is_handler { &mut self.handles } else { &mut self.publishes };
+            edges.insert(Edge { service: announcement.service, topic });
         }
+        Ok(())
+    }
 
-        // A group with another name than its service is recognised by its members.
-        let services =
-            BTreeSet::from_iter(graph.handles.iter().map(|(service, _)| service.clone()));
-        let unnamed = graph.summary.groups.iter().filter(|(name, it)| {
-            it.members > 0 && !services.is_empty() && !services.contains(*name)
+    /// A group with another name than its service is recognised by its members. If it cannot be
+    /// described, it appears under its own name.
+    async fn add_groups(&mut self, viewer: &Viewer) {
+        let services = BTreeSet::from_iter(self.handles.iter().map(|edge| edge.service.clone()));
+        let unnamed = self.summary.groups.iter().filter(|(name, group)| {
+            group.members > 0 && !services.is_empty() && !services.contains(*name)
         });
-        let described =
-            join_all(unnamed.take(SHOWN).map(|(name, _)| viewer.admin.describe_group(name))).await;
+        let descriptions =
+            join_all(unnamed.take(ENTRIES_MAX).map(|(name, _)| viewer.admin.describe_group(name)))
+                .await;
 
-        for (name, group) in &graph.summary.groups {
-            let members = described
+        for (name, group) in &self.summary.groups {
+            let members = descriptions
                 .iter()
                 .flatten()
                 .filter(|it| it.summary.group == *name)
                 .flat_map(|it| &it.members);
             let service =
                 members.map(|it| &it.client).find(|it| services.contains(*it)).unwrap_or(name);
-            graph.handles.extend(group.topics.keys().map(|topic| (service.clone(), topic.clone())));
-            graph.groups.entry(service.clone()).or_default().push(name.clone());
+            for topic in group.topics.keys() {
+                self.handles.insert(Edge { service: service.clone(), topic: topic.clone() });
+            }
+            self.groups.entry(service.clone()).or_default().push(name.clone());
         }
+    }
 
-        // A queue has no members, so it belongs to a service only if it has the same name.
-        // The queues of a flow are one handler.
+    /// A queue has no members, so it belongs to a service only if it has the same name. The queues
+    /// of a flow are one handler.
+    async fn add_queues(&mut self, viewer: &Viewer) -> Result<()> {
         for queue in queues::list(&viewer.client().queues(), None).await? {
             let flow = quipu_insight::flows::of_queue(&queue.topic, &queue.queue);
             let service = flow.unwrap_or(&queue.queue).to_owned();
-            graph.handles.insert((service.clone(), queue.topic.clone()));
-            graph.queues.entry(service).or_default().push(queue);
+            self.handles.insert(Edge { service: service.clone(), topic: queue.topic.clone() });
+            self.queues.entry(service).or_default().push(queue);
         }
+        Ok(())
+    }
 
-        for (topic, _) in super::dead_letters::topics(&graph.summary)
-            .into_iter()
-            .filter(|it| it.1 > 0)
-            .take(COUNTED_TOPICS)
-        {
-            if graph.summary.topics[topic].is_complete
-                && viewer.session.may(&format!("subscribe:{topic}")).await
-            {
-                let mut letters = Letters::open(viewer, topic).await?;
-                while let Some(next) = letters.next().await? {
-                    for group in next.into_iter().filter_map(|it| it.group) {
-                        *graph.dead_letters.entry(group).or_default() += 1;
-                    }
+    async fn count_dead_letters(&mut self, viewer: &Viewer) -> Result<()> {
+        let topics = super::dead_letters::topics(&self.summary);
+        for (topic, _) in topics.into_iter().filter(|(_, open)| *open > 0).take(COUNTED_TOPICS) {
+            let is_readable = self.summary.topics[topic].is_complete
+                && viewer.session.may(&format!("subscribe:{topic}")).await;
+            if !is_readable {
+                continue;
+            }
+
+            let mut letters = Letters::open(viewer, topic).await?;
+            while let Some(batch) = letters.next_batch().await? {
+                for group in batch.into_iter().filter_map(|letter| letter.group) {
+                    *self.dead_letters.entry(group).or_default() += 1;
                 }
             }
         }
-
-        Ok(graph)
+        Ok(())
     }
 
     fn rate(&self, topic: &str) -> f64 {
@@ -122,14 +146,11 @@ impl Graph {
     }
 
     /// The busiest topics among these edges, by name.
-    fn topics<'g>(
-        &self,
-        title: &'static str,
-        edges: impl Iterator<Item = &'g (String, String)>,
-    ) -> Column<'g> {
-        let mut names = Vec::from_iter(BTreeSet::from_iter(edges.map(|(_, topic)| topic.as_str())));
+    fn topics<'g>(&self, title: &'static str, edges: impl Iterator<Item = &'g Edge>) -> Column<'g> {
+        let mut names = Vec::from_iter(BTreeSet::from_iter(edges.map(|edge| edge.topic.as_str())));
         names.sort_by(|a, b| self.rate(b).total_cmp(&self.rate(a)));
-        let omitted = names.drain(names.len().min(SHOWN)..).len();
+        let omitted = names.len().saturating_sub(ENTRIES_MAX);
+        names.truncate(ENTRIES_MAX);
         names.sort_unstable();
         Column { title, kind: Kind::Topics, names, omitted }
     }
@@ -143,7 +164,7 @@ impl Graph {
         };
 
         let mut rows = BTreeMap::<&str, Vec<usize>>::new();
-        for (service, topic) in edges {
+        for Edge { service, topic } in edges {
             if let Some(row) = topics.names.iter().position(|it| it == topic) {
                 rows.entry(service).or_default().push(row);
             }
@@ -153,9 +174,12 @@ impl Graph {
             |name: &str| rows[name].iter().map(|row| self.rate(topics.names[*row])).sum::<f64>();
         let mut names = Vec::from_iter(rows.keys().copied());
         names.sort_by(|a, b| rate(b).total_cmp(&rate(a)));
-        let omitted = names.drain(names.len().min(SHOWN)..).len();
-        names
-            .sort_by_key(|name| (100 * rows[name].iter().sum::<usize>() / rows[name].len(), *name));
+        let omitted = names.len().saturating_sub(ENTRIES_MAX);
+        names.truncate(ENTRIES_MAX);
+        names.sort_by_key(|name| {
+            let mean_row_hundredths = 100 * rows[name].iter().sum::<usize>() / rows[name].len();
+            (mean_row_hundredths, *name)
+        });
         Column { title, kind, names, omitted }
     }
 
@@ -167,55 +191,67 @@ impl Graph {
             return vec![self.services(Kind::Publishers, &topics), topics, handlers];
         }
 
-        let read = self.topics("Reads", self.handles.iter().filter(|it| it.0 == centre));
-        let written =
-            self.topics("Publishes to", self.publishes.iter().filter(|it| it.0 == centre));
-        let own =
+        let read = self.topics("Reads", self.handles.iter().filter(|edge| edge.service == centre));
+        let written = self
+            .topics("Publishes to", self.publishes.iter().filter(|edge| edge.service == centre));
+        let service_column =
             Column { title: "Service", kind: Kind::Handlers, names: vec![centre], omitted: 0 };
         let handlers = self.services(Kind::Handlers, &written);
-        vec![self.services(Kind::Publishers, &read), read, own, written, handlers]
+        vec![self.services(Kind::Publishers, &read), read, service_column, written, handlers]
+    }
+
+    fn topic_entry(&self, name: &str) -> Markup {
+        let types = Vec::from_iter(self.types.get(name).into_iter().flatten().map(String::as_str));
+        let rate = self.summary.topics.get(name).and_then(|topic| topic.rate);
+        html! {
+            div.entry.topic {
+                p {
+                    (shown::topic(name))
+                    span.muted.wide { (shown::or_unknown(rate.map(shown::rate))) }
+                }
+                p.muted {
+                    span { (types.join(", ")) }
+                }
+            }
+        }
     }
 
     fn entry(&self, kind: Kind, name: &str, is_centre: bool) -> Markup {
-        if kind == Kind::Topics {
-            let types =
-                Vec::from_iter(self.types.get(name).into_iter().flatten().map(String::as_str))
-                    .join(", ");
-            let rate =
-                shown::known(self.summary.topics.get(name).and_then(|it| it.rate).map(shown::rate));
-            return html! {
-                div.entry.topic {
-                    p {
-                        (shown::topic(name))
-                        span.muted.wide { (rate) }
-                    }
-                    p.muted {
-                        span { (types) }
-                    }
+        match kind {
+            Kind::Topics => self.topic_entry(name),
+            Kind::Handlers => self.handler_entry(name, is_centre),
+            Kind::Publishers => html! {
+                div.entry.centre[is_centre] {
+                    p { (shown::link(&Url::service(name), name)) }
                 }
-            };
+            },
         }
+    }
 
-        let groups = self.groups.get(name).filter(|_| kind == Kind::Handlers).into_iter().flatten();
-        let queues = self.queues.get(name).filter(|_| kind == Kind::Handlers).into_iter().flatten();
-        let queue = queues.min_by_key(|it| it.state);
-        let readers = BTreeSet::from_iter(groups.clone().chain(queue.map(|it| &it.queue)));
-        let dead: usize = readers.into_iter().filter_map(|it| self.dead_letters.get(it)).sum();
-        let worst = groups.map(|it| (it, &self.summary.groups[it])).max_by_key(|(_, it)| it.lag_ms);
+    /// A service, with its most urgent queue, its slowest group and its dead letters.
+    fn handler_entry(&self, name: &str, is_centre: bool) -> Markup {
+        let groups = self.groups.get(name).into_iter().flatten();
+        let queue = self.queues.get(name).into_iter().flatten().min_by_key(|queue| queue.state);
+        let readers = BTreeSet::from_iter(groups.clone().chain(queue.map(|queue| &queue.queue)));
+        let dead_count: usize =
+            readers.into_iter().filter_map(|reader| self.dead_letters.get(reader)).sum();
+        let worst = groups
+            .map(|group| (group, &self.summary.groups[group]))
+            .max_by_key(|(_, figures)| figures.lag_ms);
 
         html! {
             div.entry.centre[is_centre] {
                 p { (shown::link(&Url::service(name), name)) }
                 @if worst.is_some() || queue.is_some() {
                     p {
-                        @if let Some(it) = queue {
-                            a.wide[dead > 0] href=(Url::queue(&it.topic, &it.queue)) {
-                                (super::queues::state(it.state))
+                        @if let Some(queue) = queue {
+                            a.wide[dead_count > 0] href=(Url::queue(&queue.topic, &queue.queue)) {
+                                (super::queues::state(queue.state))
                             }
                         }
                         @if let Some((group, figures)) = worst {
                             @let (tone, word) = super::groups::state(figures);
-                            a.wide[dead > 0] href=(Url::group(group)) {
+                            a.wide[dead_count > 0] href=(Url::group(group)) {
                                 (tone.status(if tone == Tone::Warning {
                                     format!(
                                         "{} behind, {}",
@@ -227,9 +263,9 @@ impl Graph {
                                 }))
                             }
                         }
-                        @if dead > 0 {
+                        @if dead_count > 0 {
                             a href="/dead-letters" {
-                                (Tone::Broken.status(shown::counted(dead, "dead letter")))
+                                (Tone::Broken.status(shown::counted(dead_count, "dead letter")))
                             }
                         }
                     }
@@ -242,20 +278,20 @@ impl Graph {
     fn lines(&self, left: &Column<'_>, right: &Column<'_>, rows: usize) -> Markup {
         let y = |column: &Column<'_>, name: &str| {
             let row = column.names.iter().position(|it| *it == name)?;
-            Some((rows - column.names.len() + 2 * row + 1) * PITCH / 2)
+            Some((rows - column.names.len() + 2 * row + 1) * PITCH_PIXELS / 2)
         };
         let is_read = left.kind == Kind::Topics;
         let edges = if is_read { &self.handles } else { &self.publishes };
 
         html! {
             svg.edges
-                viewBox={ "0 0 100 " (rows * PITCH) }
-                height=(rows * PITCH)
+                viewBox={ "0 0 100 " (rows * PITCH_PIXELS) }
+                height=(rows * PITCH_PIXELS)
                 preserveAspectRatio="none"
                 role="img"
                 aria-label="Connections"
             {
-                @for (service, topic) in edges {
+                @for Edge { service, topic } in edges {
                     @let (from, to) = if is_read { (topic, service) } else { (service, topic) };
                     @if let (Some(start), Some(end)) = (y(left, from), y(right, to)) {
                         @let width = 1.25 + 2.0 * (1.0 + self.rate(topic)).log10();
@@ -281,7 +317,7 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
 
     let body = html! {
         (parts::header(parent, title, "quipu catalog build", ""))
-        (parts::silent(&graph.summary))
+        (parts::incomplete_notice(&graph.summary))
         @if columns.len() < 2 {
             (parts::empty(
                 "map",
@@ -292,8 +328,8 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
             ))
         } @else {
             div.map {
-                @for (at, column) in columns.iter().enumerate() {
-                    @if at > 0 { (graph.lines(&columns[at - 1], column, rows)) }
+                @for (index, column) in columns.iter().enumerate() {
+                    @if index > 0 { (graph.lines(&columns[index - 1], column, rows)) }
                     section {
                         h2.label {
                             (column.title)
@@ -315,5 +351,5 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
             "Services report their own names, and Kafka and HTTP producers are unknown."
         }
     };
-    Reply::page(title, Some(5), body)
+    Reply::page(title, Refresh::MODERATE, body)
 }

@@ -3,6 +3,7 @@
 use maud::{Markup, html};
 use quipu_client::{ClusterDescription, NodeDescription, ShardDescription};
 use quipu_gateway::Result;
+use quipu_types::ShardId;
 
 use crate::parts::{self, Tone, figure, row};
 use crate::viewer::{Reply, Viewer};
@@ -10,15 +11,15 @@ use crate::{chart, shown};
 
 pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
     let cluster = viewer.admin.describe_cluster().await?;
-    let alive = cluster.nodes.iter().filter(|node| node.is_alive).count();
-    let moving = cluster.shards.iter().filter(|shard| !shard.leaving.is_empty()).count();
+    let alive_count = cluster.nodes.iter().filter(|node| node.is_alive).count();
+    let moving_count = cluster.shards.iter().filter(|shard| !shard.leaving.is_empty()).count();
 
     let mut shards =
         Vec::from_iter(cluster.shards.iter().map(|shard| (state(&cluster, shard), shard)));
     shards.sort_by_key(|((tone, _), _)| *tone == Tone::Good);
-    let pager = parts::paged(viewer, &mut shards)?;
-    let shards = shards.into_iter().map(|((tone, state), it)| {
-        let replicas = it.replicas.iter().map(|id| {
+    let pager = parts::keep_page(viewer, &mut shards)?;
+    let shard_rows = shards.into_iter().map(|((tone, state), shard)| {
+        let replicas = shard.replicas.iter().map(|id| {
             html! {
                 (shown::node(*id))
                 @if !is_alive(&cluster, *id) {
@@ -28,15 +29,15 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
         });
         row![
             html! {
-                (it.shard)
-                @if it.shard == 0 {
+                (shard.shard)
+                @if shard.shard == ShardId::METADATA.get() {
                     span.muted { " metadata" }
                 }
             },
             tone.status(state),
-            it.leader.map(shown::node).unwrap_or_default(),
+            shard.leader.map(shown::node).unwrap_or_default(),
             shown::list(replicas),
-            shown::number(it.partitions)
+            shown::number(shard.partitions)
         ]
     });
 
@@ -67,19 +68,19 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
         div.figures {
             (figure(
                 "Nodes up",
-                format!("{alive} of {}", cluster.nodes.len()),
+                format!("{alive_count} of {}", cluster.nodes.len()),
                 html! { "as node " (cluster.answering_node) " sees it" },
             ))
             (figure("Controller", controller, "leads the metadata"))
             (figure("Shards", cluster.shards.len(), "replicated by Raft"))
-            (figure("Moves", moving, planned))
+            (figure("Moves", moving_count, planned))
         }
-        (parts::table("Nodes", &columns, cluster.nodes.iter().map(|it| node(&cluster, it))))
+        (parts::table("Nodes", &columns, cluster.nodes.iter().map(|it| node_cells(&cluster, it))))
         h2 {
             "Shards"
             span.muted { "Each is one Raft group with its partitions." }
         }
-        (parts::table("Shards", &shard_columns, shards))
+        (parts::table("Shards", &shard_columns, shard_rows))
         (pager)
         p.progress {
             "Cluster "
@@ -95,29 +96,34 @@ fn is_alive(cluster: &ClusterDescription, id: u64) -> bool {
 }
 
 fn state(cluster: &ClusterDescription, shard: &ShardDescription) -> (Tone, String) {
-    let alive = shard.replicas.iter().filter(|id| is_alive(cluster, **id)).count();
-    let all = shard.replicas.len();
-    match shard.leaving.first() {
-        _ if shard.leader.is_none() => (Tone::Broken, "No leader".to_owned()),
-        Some(node) => (Tone::Note, format!("Moving off node {node}")),
-        None if alive == all => (Tone::Good, "All replicas up".to_owned()),
-        None => (
-            if 2 * alive > all { Tone::Warning } else { Tone::Broken },
-            format!("{alive} of {all} replicas up"),
-        ),
+    if shard.leader.is_none() {
+        return (Tone::Broken, "No leader".to_owned());
     }
+    if let Some(node) = shard.leaving.first() {
+        return (Tone::Note, format!("Moving off node {node}"));
+    }
+
+    let alive_count = shard.replicas.iter().filter(|id| is_alive(cluster, **id)).count();
+    let replica_count = shard.replicas.len();
+    if alive_count == replica_count {
+        return (Tone::Good, "All replicas up".to_owned());
+    }
+    let tone = if 2 * alive_count > replica_count { Tone::Warning } else { Tone::Broken };
+    (tone, format!("{alive_count} of {replica_count} replicas up"))
 }
 
-fn node(cluster: &ClusterDescription, node: &NodeDescription) -> Vec<Markup> {
+fn node_cells(cluster: &ClusterDescription, node: &NodeDescription) -> Vec<Markup> {
     // Without the metadata, as in `quipu node list`.
-    let data = || cluster.shards.iter().filter(|it| it.shard != 0);
-    let leads = data().filter(|it| it.leader == Some(node.node_id)).count();
-    let replicas = data().filter(|it| it.replicas.contains(&node.node_id)).count();
+    let data_shards = || cluster.shards.iter().filter(|it| it.shard != ShardId::METADATA.get());
+    let leads = data_shards().filter(|it| it.leader == Some(node.node_id)).count();
+    let replicas = data_shards().filter(|it| it.replicas.contains(&node.node_id)).count();
 
-    let state = match node.state {
-        _ if !node.is_alive => Tone::Broken.status("Down"),
-        "active" => Tone::Good.status("Up"),
-        other => Tone::Note.status(format!("Up, {other}")),
+    let state = if !node.is_alive {
+        Tone::Broken.status("Down")
+    } else if node.state == "active" {
+        Tone::Good.status("Up")
+    } else {
+        Tone::Note.status(format!("Up, {}", node.state))
     };
     let name = html! { strong id={ "node-" (node.node_id) } { "node " (node.node_id) } };
     row![
@@ -127,7 +133,7 @@ fn node(cluster: &ClusterDescription, node: &NodeDescription) -> Vec<Markup> {
         node.rack,
         node.version,
         leads,
-        chart::meter(leads as u64, data().count() as u64),
+        chart::meter(leads as u64, data_shards().count() as u64),
         replicas
     ]
 }

@@ -8,6 +8,7 @@ use quipu_gateway::Result;
 use quipu_insight::doctor::backups::OVERDUE_MS;
 use quipu_insight::doctor::cluster::{self, Sample};
 use quipu_insight::doctor::finding::{Finding, Phrasing, Place, Severity};
+use quipu_insight::doctor::flows;
 use quipu_insight::doctor::queues::KINDS as QUEUE_KINDS;
 use quipu_insight::doctor::views::Observer;
 use quipu_insight::summary::{GroupFigures, Summary};
@@ -21,7 +22,7 @@ use crate::viewer::{Reply, Viewer};
 use crate::{chart, shown};
 
 /// The length of the lists, and the number of groups that are diagnosed.
-const SHOWN: usize = 5;
+const ITEMS_MAX: usize = 5;
 /// The time between the two samples of a diagnosis.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// After this time, the page is shown without the age of the last backup.
@@ -29,12 +30,11 @@ const BACKUP_WAIT: Duration = Duration::from_secs(1);
 
 pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
     let summary = Summary::all(viewer.client()).await?;
-    let behind = Summary::named(viewer.client(), &[], &furthest_behind(&summary)).await?;
+    let lagging_groups = Summary::named(viewer.client(), &[], &furthest_behind(&summary)).await?;
     let may_inspect = viewer.session.may("inspect").await;
-    let described = Box::pin(tokio::time::timeout(BACKUP_WAIT, viewer.admin.describe_cluster()));
-    let cluster = if may_inspect { described.await.ok().and_then(|it| it.ok()) } else { None };
+    let cluster = if may_inspect { describe_cluster(viewer).await } else { None };
 
-    let without = if summary.silent.is_empty() {
+    let title_suffix = if summary.silent.is_empty() {
         String::new()
     } else {
         format!(", without {}", named("node", &summary.silent))
@@ -55,7 +55,7 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
                 }))
             }
         } @else {
-            (parts::silent(&summary))
+            (parts::incomplete_notice(&summary))
         }
         (totals(&summary, cluster.as_ref()))
         @if summary.topics.is_empty() {
@@ -69,13 +69,13 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
             div.columns {
                 @if let Some(traffic) = &summary.traffic {
                     (chart::chart(
-                        &format!("Traffic in{without}"),
+                        &format!("Traffic in{title_suffix}"),
                         &traffic.ins,
                         traffic.bytes_in,
                         shown::byte_rate,
                     ))
                     (chart::chart(
-                        &format!("Traffic out{without}"),
+                        &format!("Traffic out{title_suffix}"),
                         &traffic.outs,
                         traffic.bytes_out,
                         shown::byte_rate,
@@ -87,31 +87,45 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
                 "Groups furthest behind"
                 a href="/groups" { "All groups" }
             }
-            (groups::table(&behind, "TOPIC"))
+            (groups::table(&lagging_groups, "TOPIC"))
         }
     };
     Reply::live("Overview", body)
 }
 
+/// Returns `None` after a failure, which the findings report.
+async fn describe_cluster(viewer: &Viewer) -> Option<ClusterDescription> {
+    match Box::pin(tokio::time::timeout(BACKUP_WAIT, viewer.admin.describe_cluster())).await {
+        Ok(Ok(cluster)) => Some(cluster),
+        _ => None,
+    }
+}
+
 fn furthest_behind(summary: &Summary) -> Vec<String> {
-    groups::by_lag(summary).into_iter().take(SHOWN).map(|(name, _)| name.clone()).collect()
+    groups::by_lag(summary).into_iter().take(ITEMS_MAX).map(|(name, _)| name.clone()).collect()
 }
 
 fn totals(summary: &Summary, cluster: Option<&ClusterDescription>) -> Markup {
     let topics = || summary.topics.values();
-    let complete = |value: String| shown::known(topics().all(|it| it.is_complete).then_some(value));
-    let behind = summary.groups.values().filter(|it| groups::state(it).0 == Tone::Warning).count();
+    let is_complete = topics().all(|topic| topic.is_complete);
+    let complete = |value: String| shown::if_known(is_complete, value);
+    let behind_count =
+        summary.groups.values().filter(|it| groups::tone(it) == Tone::Warning).count();
     let open: u64 = topics().filter_map(|it| it.dead_letters).sum();
-    let rate = topics()
-        .filter_map(|it| it.rate)
-        .reduce(|a, b| a + b)
-        .or_else(|| summary.topics.is_empty().then_some(0.0));
+    let rate = if summary.topics.is_empty() {
+        Some(0.0)
+    } else {
+        topics().filter_map(|topic| topic.rate).reduce(|a, b| a + b)
+    };
 
     let topics_link = html! { a href="/topics" { (shown::number(summary.topics.len())) } };
     let partitions = shown::counted(topics().map(|it| it.partitions).sum::<u32>(), "partition");
     let records = complete(shown::number(topics().map(|it| it.records).sum::<u64>()));
     let size = complete(text::bytes(topics().map(|it| it.bytes).sum()));
-    let written = rate.map_or_else(|| shown::known(None), |it| complete(shown::rate(it)));
+    let written = match rate {
+        Some(rate) => complete(shown::rate(rate)),
+        None => shown::unknown(),
+    };
 
     html! {
         div.figures.totals {
@@ -123,8 +137,8 @@ fn totals(summary: &Summary, cluster: Option<&ClusterDescription>) -> Markup {
                     "Groups",
                     html! { a href="/groups" { (shown::number(summary.groups.len())) } },
                     html! {
-                        @if behind > 0 {
-                            (Tone::Warning.status(format!("{behind} behind")))
+                        @if behind_count > 0 {
+                            (Tone::Warning.status(format!("{behind_count} behind")))
                         } @else if summary.is_complete() {
                             "none behind"
                         }
@@ -136,8 +150,8 @@ fn totals(summary: &Summary, cluster: Option<&ClusterDescription>) -> Markup {
                     html! { @if open > 0 { (Tone::Broken.status("open")) } @else { "open" } },
                 ))
             } @else {
-                (figure("Groups", shown::known(None), ""))
-                (figure("Dead letters", shown::known(None), ""))
+                (figure("Groups", shown::unknown(), ""))
+                (figure("Dead letters", shown::unknown(), ""))
             }
             @if let Some(cluster) = cluster { (last_backup(cluster)) }
         }
@@ -145,8 +159,8 @@ fn totals(summary: &Summary, cluster: Option<&ClusterDescription>) -> Markup {
 }
 
 fn last_backup(cluster: &ClusterDescription) -> Markup {
-    let Some(last) = cluster.last_backup_ms else { return figure("Last backup", "never", "") };
-    let age = u64::try_from(cluster.time_ms.saturating_sub(last)).unwrap_or(0);
+    let Some(last_ms) = cluster.last_backup_ms else { return figure("Last backup", "never", "") };
+    let age = u64::try_from(cluster.time_ms.saturating_sub(last_ms)).unwrap_or(0);
     let below = html! {
         @if age > OVERDUE_MS {
             (Tone::Warning.status("overdue"))
@@ -159,7 +173,10 @@ fn last_backup(cluster: &ClusterDescription) -> Markup {
 
 fn dead_letters(summary: &Summary) -> Markup {
     let open = Vec::from_iter(
-        super::dead_letters::topics(summary).into_iter().filter(|(_, open)| *open > 0).take(SHOWN),
+        super::dead_letters::topics(summary)
+            .into_iter()
+            .filter(|(_, open)| *open > 0)
+            .take(ITEMS_MAX),
     );
     html! {
         @if !open.is_empty() {
@@ -197,22 +214,16 @@ pub(crate) async fn findings(viewer: &Viewer) -> Result<Reply> {
     findings.retain(|it| !["group-stuck", "group-without-members"].contains(&it.kind));
     if second.views.has_majority() {
         let summary = Summary::named(viewer.client(), &[], &names).await?;
-        findings
-            .extend(groups::by_lag(&summary).into_iter().filter_map(|(name, it)| behind(name, it)));
+        findings.extend(
+            groups::by_lag(&summary).into_iter().filter_map(|(name, it)| lag_finding(name, it)),
+        );
     }
-    findings.extend(
-        quipu_insight::doctor::flows::findings(
-            viewer.client(),
-            &second.queues,
-            super::flows::READ_TIME,
-        )
-        .await,
-    );
+    let read_time = super::flows::READ_TIME;
+    findings.extend(flows::findings(viewer.client(), &second.queues, read_time).await);
 
     findings.sort_by_key(|it| it.severity);
     for kind in QUEUE_KINDS {
-        let mut places = 0..SHOWN;
-        findings.retain(|it| it.kind != kind || places.next().is_some());
+        truncate_kind(&mut findings, kind);
     }
 
     let worst = findings.first().filter(|it| it.severity != Severity::Note);
@@ -238,20 +249,34 @@ pub(crate) async fn findings(viewer: &Viewer) -> Result<Reply> {
     }))
 }
 
-fn behind(name: &str, group: &GroupFigures) -> Option<Finding> {
-    let (severity, growth) = match groups::pace(group) {
-        _ if groups::state(group).0 != Tone::Warning => return None,
-        Some(..0.0) => (Severity::Warning, ", and its lag grows"),
-        Some(_) | None => (Severity::Note, ""),
-    };
+/// Keeps only the first findings of a kind, and all findings of other kinds.
+fn truncate_kind(findings: &mut Vec<Finding>, kind: &str) {
+    let mut count = 0;
+    findings.retain(|finding| {
+        if finding.kind != kind {
+            return true;
+        }
+        count += 1;
+        count <= ITEMS_MAX
+    });
+}
+
+fn lag_finding(name: &str, group: &GroupFigures) -> Option<Finding> {
+    if groups::tone(group) != Tone::Warning {
+        return None;
+    }
+
+    let is_growing = groups::pace(group).is_some_and(|pace| pace < 0.0);
+    let severity = if is_growing { Severity::Warning } else { Severity::Note };
+    let growth = if is_growing { ", and its lag grows" } else { "" };
 
     let what = format!("is {} behind{growth}", shown::age(group.lag_ms));
-    let advice = if group.members == 0 {
+    let hint = if group.members == 0 {
         "it has no members: start its service, or delete the group"
     } else {
         "its page shows where, and why"
     };
-    let advice = format!("{}; {advice}.", shown::counted(group.lag, "unread record"));
+    let advice = format!("{}; {hint}.", shown::counted(group.lag, "unread record"));
     Some(Finding::predicate(severity, "group-behind", Place::Group(name.to_owned()), what, advice))
 }
 

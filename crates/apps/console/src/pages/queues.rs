@@ -9,7 +9,7 @@ use quipu_insight::queues::{self, Figures, State, Status};
 use crate::parts::{self, Tone, figure, row};
 use crate::shown;
 use crate::url::Url;
-use crate::viewer::{Reply, Viewer};
+use crate::viewer::{Reply, Style, Viewer};
 
 /// The columns of [`cells`].
 const COLUMNS: [&str; 7] = [
@@ -24,44 +24,49 @@ const COLUMNS: [&str; 7] = [
 
 pub(crate) async fn list(viewer: &Viewer) -> Result<Reply> {
     let header = parts::header(None, "Queues", "quipu queue list", "");
-    Reply::live("Queues", html! { (header) (listed(viewer, None).await?) })
+    Reply::live("Queues", html! { (header) (list_section(viewer, None).await?) })
 }
 
 /// One page of the queues of a topic, or of all.
-pub(super) async fn listed(viewer: &Viewer, topic: Option<&str>) -> Result<Markup> {
-    let mut all = queues::list(&viewer.client().queues(), topic).await?;
-    if all.is_empty() {
-        let line = format!("quipu queue create reviews --topic {}", topic.unwrap_or("TOPIC"));
+pub(super) async fn list_section(viewer: &Viewer, topic: Option<&str>) -> Result<Markup> {
+    let mut statuses = queues::list(&viewer.client().queues(), topic).await?;
+    if statuses.is_empty() {
+        let command = format!("quipu queue create reviews --topic {}", topic.unwrap_or("TOPIC"));
         let text = "A queue shares records among receivers, and retries each record by itself.";
-        return Ok(parts::empty("queues", "No queues yet", text, &line));
+        return Ok(parts::empty("queues", "No queues yet", text, &command));
     }
 
-    let is_wanted = parts::is_wanted(viewer);
-    all.retain(|it| is_wanted(&it.queue));
-    all.sort_by_key(|it| it.state.urgency());
-    let count = all.len();
-    let pager = parts::paged(viewer, &mut all)?;
+    let is_wanted = parts::name_predicate(viewer);
+    statuses.retain(|it| is_wanted(&it.queue));
+    statuses.sort_by_key(|it| it.state.urgency());
+    let count = statuses.len();
+    let pager = parts::keep_page(viewer, &mut statuses)?;
 
-    let rows = all.iter().map(|it| {
-        let known = |text| shown::known(it.unavailable.is_empty().then_some(text));
+    let rows = statuses.iter().map(|queue| {
+        let known = |text| shown::if_known(queue.unavailable.is_empty(), text);
         let count = |count: u64| known(shown::number(count));
-        let Figures { unsettled, locked, delayed, retrying, .. } = it.total;
+        let Figures { unsettled, locked, delayed, retrying, .. } = queue.total;
         row![
-            shown::queue(&it.topic, &it.queue),
-            shown::topic(&it.topic),
-            state(it.state),
+            shown::queue(&queue.topic, &queue.queue),
+            shown::topic(&queue.topic),
+            state(queue.state),
             count(unsettled),
             count(locked),
             count(delayed),
             count(retrying),
-            known(wait(&it.total))
+            known(oldest_wait(&queue.total))
         ]
     });
 
     let columns = [
-        &["Queue|whole", "Topic|whole", "State|m", "Unsettled|num s"],
-        &COLUMNS[2..5],
-        &COLUMNS[6..],
+        "Queue|whole",
+        "Topic|whole",
+        "State|m",
+        "Unsettled|num s",
+        "Locked|num s wide",
+        "Delayed|num s wide",
+        "Retrying|num s wide",
+        "Wait|num s",
     ];
     Ok(html! {
         div #tools .tools {
@@ -69,21 +74,23 @@ pub(super) async fn listed(viewer: &Viewer, topic: Option<&str>) -> Result<Marku
             span.muted { (shown::counted(count, "queue")) ", most urgent first" }
         }
         @if count > 0 {
-            (parts::table("Queues", &columns.concat(), rows))
+            (parts::table("Queues", &columns, rows))
             (pager)
         }
     })
 }
 
 /// The queue that the path and the parameter `topic` name.
-pub(crate) async fn named(viewer: &Viewer) -> Result<Status> {
-    let missing =
-        || Problem::new(ErrorCode::UnknownQueue, "the address lacks the parameter `topic`");
-    let topic: String = viewer.get("topic")?.ok_or_else(missing)?;
+pub(crate) async fn requested_queue(viewer: &Viewer) -> Result<Status> {
+    let Some(topic) = viewer.get::<String>("topic")? else {
+        let detail = "the address lacks the parameter `topic`";
+        return Err(Problem::new(ErrorCode::UnknownQueue, detail));
+    };
     Ok(queues::get(&viewer.client().queues(), &topic, &viewer.name).await?)
 }
 
-/// The page of the queues with the name in the path, if there are any.
+/// The page of the queues with the name in the path. Returns `None` if there are none or they
+/// cannot be listed, and the caller then reports its own error.
 pub(super) async fn by_name(viewer: &Viewer) -> Option<Url> {
     match &viewer.client().queues().list(None, Some(&viewer.name)).await.ok()?[..] {
         [] => None,
@@ -99,41 +106,44 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
         return Ok(Reply::Redirect(url));
     }
 
-    let queue = named(viewer).await?;
+    let queue = requested_queue(viewer).await?;
     let Status { queue: name, topic, total, .. } = &queue;
     let url = |change| Url::new("/queues").join(name).join(change).with("topic", topic);
-    let to_reset = [format!("reset:{name}"), format!("subscribe:{topic}")];
+    let reset_needs = [format!("reset:{name}"), format!("subscribe:{topic}")];
+    let delete_needs = [format!("forget:{name}")];
     let buttons = html! {
-        (viewer.button("Delete", "", &url("delete"), &[format!("forget:{name}")]).await)
-        (viewer.button("Reset", "primary", &url("reset"), &to_reset).await)
+        (viewer.button("Delete", Style::Plain, &url("delete"), &delete_needs).await)
+        (viewer.button("Reset", Style::Primary, &url("reset"), &reset_needs).await)
     };
 
     let mut partitions = Vec::from_iter(&queue.partitions);
-    let pager = parts::paged(viewer, &mut partitions)?;
-    let partitions = partitions.iter().map(|it| {
-        let url = Url::topic(topic).with("partitions", it.partition);
-        [row![shown::link(&url, &format!("{topic}/{}", it.partition))], cells(&it.figures)].concat()
+    let pager = parts::keep_page(viewer, &mut partitions)?;
+    let partitions = partitions.iter().map(|partition| {
+        let url = Url::topic(topic).with("partitions", partition.partition);
+        let mut row = vec![shown::link(&url, &format!("{topic}/{}", partition.partition))];
+        row.extend(cells(&partition.figures));
+        row
     });
     let reasons = queue.reasons().map(|(state, count, why)| row![state, shown::number(count), why]);
-    let known = |text| shown::known(queue.unavailable.is_empty().then_some(text));
-    let line = format!("quipu queue describe {} --topic {topic}", shown::quoted(name));
+    let known = |text| shown::if_known(queue.unavailable.is_empty(), text);
+    let command = format!("quipu queue describe {} --topic {topic}", shown::quoted(name));
 
     let body = html! {
-        (parts::header(Some(("Queues", "/queues")), name, &line, buttons))
+        (parts::header(Some(("Queues", "/queues")), name, &command, buttons))
         @if let Some(gap) = queue.gap() {
             (Tone::Warning.notice(parts::sentence(&gap)))
         }
-        @for it in findings(&queue) {
+        @for finding in findings(&queue) {
             (Tone::Warning.notice(html! {
-                strong { "The queue " (it.what) }
-                p.muted { (parts::sentence(&format!("{}.", it.advice))) }
+                strong { "The queue " (finding.what) }
+                p.muted { (parts::sentence(&format!("{}.", finding.advice))) }
             }))
         }
         div.figures {
             (figure("State", state(queue.state), html! { "on " (shown::topic(topic)) }))
             (figure("Unsettled", known(shown::number(total.unsettled)), "records"))
             (figure("Locked", known(shown::number(total.locked)), "held by receivers"))
-            (figure("Wait", known(wait(total)), "of the oldest ready record"))
+            (figure("Wait", known(oldest_wait(total)), "of the oldest ready record"))
         }
         @if total.unsettled > 0 {
             h2 { "Why records wait" }
@@ -157,18 +167,18 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
 fn oldest(queue: &Status) -> Markup {
     let topic = &queue.topic;
     let entries = queue.oldest();
-    let rows = entries.iter().map(|(partition, it)| {
-        let position = format!("{topic}/{partition}@{}", it.offset);
+    let rows = entries.iter().map(|(partition, entry)| {
+        let position = format!("{topic}/{partition}@{}", entry.offset);
         row![
-            shown::record(topic, *partition, it.offset, position),
-            it.condition(),
-            it.deliveries,
+            shown::record(topic, *partition, entry.offset, position),
+            entry.condition(),
+            entry.deliveries,
             html! {
-                @if let Some(until) = &it.until {
+                @if let Some(until) = &entry.until {
                     time datetime=(until) { (until) }
                 }
             },
-            it.holder.as_deref().unwrap_or_default(),
+            entry.holder.as_deref().unwrap_or_default(),
         ]
     });
 
@@ -183,10 +193,10 @@ fn oldest(queue: &Status) -> Markup {
 
 fn cells(figures: &Figures) -> Vec<Markup> {
     let counts = figures.counts().map(|it| html! { span.muted[it == 0] { (shown::number(it)) } });
-    counts.into_iter().chain(row![wait(figures)]).collect()
+    counts.into_iter().chain(row![oldest_wait(figures)]).collect()
 }
 
-fn wait(figures: &Figures) -> String {
+fn oldest_wait(figures: &Figures) -> String {
     if figures.ready > 0 { shown::age(figures.oldest_ready_ms) } else { "–".to_owned() }
 }
 

@@ -5,7 +5,7 @@ use maud::{Markup, html};
 use quipu_client::{Record, TopicPartition};
 use quipu_gateway::Result;
 use quipu_insight::decode::{Decoded, Form};
-use quipu_insight::filter::Content;
+use quipu_insight::filter::{Content, TextKind};
 use quipu_insight::json::{DEPTH_MAX, Json};
 use quipu_insight::summary::Summary;
 use quipu_insight::{document, flows, queues, text};
@@ -17,7 +17,7 @@ use crate::assets::icon;
 use crate::letters::Letters;
 use crate::parts::{self, Tone};
 use crate::url::Url;
-use crate::viewer::{Reply, Viewer};
+use crate::viewer::{Refresh, Reply, Style, Viewer};
 use crate::{selection, shown};
 
 /// How much of a value is shown. A field counts as at least [`FIELD_BYTES`], for its markup.
@@ -27,27 +27,29 @@ const FIELD_BYTES: usize = 100;
 const SHORT_CHARS: usize = 400;
 const GROUPS_MAX: usize = 20;
 const HEADERS_MAX: usize = 100;
+/// The levels of a tree that are expanded at first.
+const OPEN_LEVELS: usize = 3;
 
 pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
     let record = selection::record(viewer).await?;
     let schemas = viewer.session.decoder.resolve(std::slice::from_ref(&record)).await;
     let content = Content::new(&record, &schemas);
-    let at = viewer.text("at");
+    let position = viewer.text("at");
     let topic = Url::topic(&record.topic);
     let envelope = content.envelope();
     let letter = DeadLetter::read(record.clone());
-    let mut tree = Tree { topic: Some(topic.clone()), left: SHOWN_BYTES };
+    let mut tree = Tree { topic: Some(topic.clone()), remaining_bytes: SHOWN_BYTES };
 
-    let publish = topic.join("publish").with("at", &at);
+    let publish = topic.join("publish").with("at", &position);
     let needs = [format!("publish:{}", record.topic)];
-    let similar = viewer.button("Publish similar", "", &publish, &needs).await;
+    let similar = viewer.button("Publish similar", Style::Plain, &publish, &needs).await;
     let (queues, groups, form) = futures::join!(
         Box::pin(queues(viewer, &record)),
         Box::pin(groups(viewer, &record)),
         Box::pin(form(viewer, content.value.as_ref()))
     );
 
-    let line = format!(
+    let command = format!(
         "quipu replay {} -p {} --from {} -n 1 -o json",
         record.topic, record.partition, record.offset
     );
@@ -60,7 +62,7 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
                 }
                 (similar)
                 @if record.value.is_some() {
-                    a.button href=(Url::new("/record/value").with("at", &at)) download {
+                    a.button href=(Url::new("/record/value").with("at", &position)) download {
                         (icon("download")) "Download"
                     }
                 }
@@ -78,14 +80,14 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
                     dt { "Key" }
                     dd.leaf.mono {
                         (shown::cut(&key.text, SHORT_CHARS))
-                        (tree.filter("key", &Json::new(&key.text).text()))
+                        (tree.filter_link("key", &Json::new(&key.text).text()))
                     }
                 }
                 @if let Some(envelope) = &envelope {
                     dt { "Type" }
                     dd.leaf {
                         (envelope.event_type)
-                        (tree.filter("type", &envelope.event_type))
+                        (tree.filter_link("type", &envelope.event_type))
                     }
                     @if let Some(source) = &envelope.source {
                         dt { "Source" }
@@ -94,13 +96,13 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
                 }
                 @if let Some(stream) = super::stores::stream_of(&record) {
                     @let store = letter.topic.as_deref().unwrap_or(&record.topic);
-                    @match flows::of_topic(store).filter(|_| store.ends_with(".events")) {
-                        Some(flow) => {
+                    @match flows::of_topic(store) {
+                        Some(flow) if store.ends_with(".events") => {
                             @let url = Url::instance(flow, stream);
                             dt { "Instance" }
                             dd { (shown::link(&url, &format!("{flow}/{stream}"))) }
                         }
-                        None => {
+                        _ => {
                             dt { "Stream" }
                             dd { (shown::link(&Url::stream(store, stream), stream)) }
                         }
@@ -124,7 +126,7 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
                 }
             }
             @if let Some(value) = &content.value {
-                (tree.whole(value, content.json()))
+                (tree.render(value, content.json()))
             }
             @for readers in [groups, queues] {
                 (readers.unwrap_or_else(|problem| parts::problem(&problem)))
@@ -142,14 +144,14 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
                         @let value =
                             header.value().map_or_else(|| "null".to_owned(), |it| readable(it));
                         @let text = shown::cut(&value, SHORT_CHARS);
-                        (tree.leaf(&name, &format!("header.{name}"), &text, true))
+                        (tree.leaf(&name, &format!("header.{name}"), &text, TextKind::String))
                     }
                 }
             }
-            (parts::command(&line))
+            (parts::command(&command))
         }
     };
-    Reply::page(&at, None, body)
+    Reply::page(&position, Refresh::Never, body)
 }
 
 pub(crate) async fn download(viewer: &Viewer) -> Result<Reply> {
@@ -158,11 +160,10 @@ pub(crate) async fn download(viewer: &Viewer) -> Result<Reply> {
 }
 
 fn readable(bytes: &[u8]) -> String {
-    let text = str::from_utf8(bytes).ok().filter(|it| !it.contains('\0'));
-    text.map_or_else(
-        || format!("(hex {})", document::hex(&bytes[..bytes.len().min(SHORT_CHARS)])),
-        str::to_owned,
-    )
+    match str::from_utf8(bytes) {
+        Ok(text) if !text.contains('\0') => text.to_owned(),
+        _ => format!("(hex {})", document::hex(&bytes[..bytes.len().min(SHORT_CHARS)])),
+    }
 }
 
 /// How the value was decoded.
@@ -175,11 +176,12 @@ async fn form(viewer: &Viewer, value: Option<&Decoded>) -> Markup {
             Some(Form::Hex) => "binary, as hex",
             Some(Form::Schema { id, format }) => {
                 (super::schemas::format_name(*format)) ", "
+                // After an error, the schema is named by its id.
                 @let versions = viewer.client().schemas().versions_of_id(*id).await;
                 @match versions.unwrap_or_default().first() {
-                    Some(it) => {
-                        a href=(Url::subject(&it.subject).with("version", it.version)) {
-                            (it.subject) " v" (it.version)
+                    Some(found) => {
+                        a href=(Url::subject(&found.subject).with("version", found.version)) {
+                            (found.subject) " v" (found.version)
                         }
                     }
                     None => { "schema " (id) }
@@ -209,18 +211,19 @@ async fn groups(viewer: &Viewer, record: &Record) -> Result<Markup> {
                 }
             }
             ul.pairs {
-                @for (name, stored) in groups.keys().zip(positions) {
+                @for (name, response) in groups.keys().zip(positions) {
                     li {
                         (shown::group(name))
-                        @match stored.map(|all| {
-                            all.get(&partition).is_some_and(|it| it.offset > record.offset)
-                        }) {
-                            _ if failed.contains(name) => {
-                                a href=(dead_letters) { (Tone::Broken.status("dead letter")) }
+                        @if failed.contains(name) {
+                            a href=(dead_letters) { (Tone::Broken.status("dead letter")) }
+                        } @else if let Ok(stored) = response {
+                            @if stored.get(&partition).is_some_and(|it| it.offset > record.offset) {
+                                span data-tip=(tip) { (Tone::Good.status("committed")) }
+                            } @else {
+                                (Tone::Note.status("waiting"))
                             }
-                            Ok(true) => span data-tip=(tip) { (Tone::Good.status("committed")) },
-                            Ok(false) => (Tone::Note.status("waiting")),
-                            Err(_) => (shown::known(None)),
+                        } @else {
+                            (shown::unknown())
                         }
                     }
                 }
@@ -233,26 +236,31 @@ async fn groups(viewer: &Viewer, record: &Record) -> Result<Markup> {
 async fn queues(viewer: &Viewer, record: &Record) -> Result<Markup> {
     let client = viewer.client().queues();
     let event_type = record.header(TYPE_HEADER).flatten().and_then(|it| str::from_utf8(it).ok());
-    let mut all = queues::declared(&client, Some(&record.topic)).await?;
-    all.retain(|it| queues::delivers(it, record, event_type));
+    let mut delivering = queues::declared(&client, Some(&record.topic)).await?;
+    delivering.retain(|it| queues::delivers(it, record, event_type));
 
-    let first = all.iter().take(GROUPS_MAX);
+    let first = delivering.iter().take(GROUPS_MAX);
     let states =
         join_all(first.map(|it| client.handling(it, record.partition, record.offset))).await;
 
     Ok(html! {
-        @if !all.is_empty() {
+        @if !delivering.is_empty() {
             h2 {
                 "Queues"
-                @if all.len() > GROUPS_MAX {
-                    a href=(Url::topic(&record.topic).join("queues")) { "All " (all.len()) }
+                @if delivering.len() > GROUPS_MAX {
+                    a href=(Url::topic(&record.topic).join("queues")) {
+                        "All " (delivering.len())
+                    }
                 }
             }
             ul.pairs {
-                @for (it, state) in all.iter().zip(states) {
+                @for (queue, state) in delivering.iter().zip(states) {
                     li {
-                        (shown::queue(&it.topic, &it.name))
-                        (state.map_or_else(|_| shown::known(None), |it| parts::handling(it.into())))
+                        (shown::queue(&queue.topic, &queue.name))
+                        @match state {
+                            Ok(handling) => (parts::handling(handling.into())),
+                            Err(_) => (shown::unknown()),
+                        }
                     }
                 }
             }
@@ -263,17 +271,22 @@ async fn queues(viewer: &Viewer, record: &Record) -> Result<Markup> {
 /// The groups that have the record among the first open dead letters of its topic.
 async fn failed_groups(viewer: &Viewer, record: &Record) -> Result<Vec<String>> {
     let topic = format!("{}{TOPIC_SUFFIX}", record.topic);
-    let mut groups = Vec::new();
     let summary = Summary::named(viewer.client(), std::slice::from_ref(&topic), &[]).await?;
-    if summary.topics.values().any(|it| it.dead_letters > Some(0))
-        && viewer.session.may(&format!("subscribe:{topic}")).await
-    {
-        let mut letters = Letters::open(viewer, &topic).await?;
-        while let Some(next) = letters.next().await? {
-            let own = next.into_iter().filter(|it| {
-                it.partition.zip(it.offset) == Some((record.partition, record.offset))
-            });
-            groups.extend(own.filter_map(|it| it.group));
+    let has_open = summary.topics.values().any(|figures| figures.dead_letters > Some(0));
+    if !has_open || !viewer.session.may(&format!("subscribe:{topic}")).await {
+        return Ok(Vec::new());
+    }
+
+    let mut groups = Vec::new();
+    let mut letters = Letters::open(viewer, &topic).await?;
+    while let Some(batch) = letters.next_batch().await? {
+        for letter in batch {
+            if letter.partition == Some(record.partition)
+                && letter.offset == Some(record.offset)
+                && let Some(group) = letter.group
+            {
+                groups.push(group);
+            }
         }
     }
     Ok(groups)
@@ -289,7 +302,7 @@ pub(super) fn field_path(name: &str) -> String {
 /// JSON that is not the value of a record.
 pub(super) fn value_tree(json: &str) -> Markup {
     let value = Decoded { form: Form::Json, text: json.to_owned(), schema_error: None };
-    Tree { topic: None, left: SHOWN_BYTES }.whole(&value, Some(Json::new(json)))
+    Tree { topic: None, remaining_bytes: SHOWN_BYTES }.render(&value, Some(Json::new(json)))
 }
 
 /// Renders a value as a tree, whose fields can become filters and columns.
@@ -297,11 +310,11 @@ struct Tree {
     /// The page of those filters and columns.
     topic: Option<Url>,
     /// The bytes that may still be shown.
-    left: usize,
+    remaining_bytes: usize,
 }
 
 impl Tree {
-    fn whole(&mut self, value: &Decoded, json: Option<Json<'_>>) -> Markup {
+    fn render(&mut self, value: &Decoded, json: Option<Json<'_>>) -> Markup {
         html! {
             @if let Some(why) = &value.schema_error {
                 (Tone::Warning.notice(html! { "The schema was not applied: " (why) }))
@@ -319,10 +332,10 @@ impl Tree {
                 }
                 @match json.filter(|it| !it.is_scalar()) {
                     Some(json) => (self.members(json, None, 0)),
-                    None => pre { (self.take(&value.text)) },
+                    None => pre { (self.take_text(&value.text)) },
                 }
             }
-            @if self.left == 0 {
+            @if self.remaining_bytes == 0 {
                 p.muted {
                     "The value is longer."
                     @if self.topic.is_some() { " Download it to see the rest." }
@@ -331,29 +344,30 @@ impl Tree {
         }
     }
 
-    fn take(&mut self, text: &str) -> String {
-        let shown = shown::cut(text, self.left);
-        self.left = self.left.saturating_sub(shown.len().max(FIELD_BYTES));
+    /// Cuts a text to what may still be shown, and counts it as shown.
+    fn take_text(&mut self, text: &str) -> String {
+        let shown = shown::cut(text, self.remaining_bytes);
+        self.remaining_bytes = self.remaining_bytes.saturating_sub(shown.len().max(FIELD_BYTES));
         shown
     }
 
     fn members(&mut self, json: Json<'_>, path: Option<&str>, depth: usize) -> Markup {
         let mut members = Vec::new();
         json.members(&mut |name, member| {
-            if self.left == 0 {
+            if self.remaining_bytes == 0 {
                 return;
             }
 
             let name = shown::cut(name, SHORT_CHARS);
             let path = path.map_or_else(|| field_path(&name), |path| format!("{path}.{name}"));
-            self.left = self.left.saturating_sub(path.len());
+            self.remaining_bytes = self.remaining_bytes.saturating_sub(path.len());
             members.push(if member.is_scalar() || depth + 1 == DEPTH_MAX {
-                let text = self.take(&member.text());
-                self.leaf(&name, &path, &text, member.is_string())
+                let text = self.take_text(&member.text());
+                self.leaf(&name, &path, &text, TextKind::of(member))
             } else {
                 html! {
-                    details open[depth < 3] {
-                        summary { (self.take(&name)) }
+                    details open[depth < OPEN_LEVELS] {
+                        summary { (self.take_text(&name)) }
                         (self.members(member, Some(&path), depth + 1))
                     }
                 }
@@ -361,19 +375,19 @@ impl Tree {
         });
 
         html! {
-            @if members.is_empty() && self.left > 0 {
-                div.leaf { (self.take(&json.text())) }
+            @if members.is_empty() && self.remaining_bytes > 0 {
+                div.leaf { (self.take_text(&json.text())) }
             }
             @for member in members { (member) }
         }
     }
 
-    fn leaf(&self, name: &str, path: &str, text: &str, is_string: bool) -> Markup {
+    fn leaf(&self, name: &str, path: &str, text: &str, kind: TextKind) -> Markup {
         html! {
             div.leaf {
                 span.muted { (name) }
-                span.literal[!is_string] { (text) }
-                (self.filter(path, text))
+                span.literal[kind == TextKind::Literal] { (text) }
+                (self.filter_link(path, text))
                 @if let Some(topic) = &self.topic {
                     a.add
                         href=(topic.with("col", path))
@@ -387,21 +401,24 @@ impl Tree {
         }
     }
 
-    fn filter(&self, path: &str, text: &str) -> Markup {
+    fn filter_link(&self, path: &str, text: &str) -> Markup {
+        let Some(topic) = &self.topic else { return html! {} };
+        if text.len() > SHORT_CHARS {
+            return html! {};
+        }
+
         let is_plain =
             !text.is_empty() && !text.contains(|it: char| it.is_whitespace() || it == '"');
         let term =
             if is_plain { format!("{path} = {text}") } else { format!("{path} = \"{text}\"") };
 
         html! {
-            @if let Some(topic) = self.topic.as_ref().filter(|_| text.len() <= SHORT_CHARS) {
-                a.add
-                    href=(topic.with("q", term))
-                    aria-label={ "Filter by " (path) }
-                    data-tip="Show only records with this value"
-                {
-                    (icon("filter"))
-                }
+            a.add
+                href=(topic.with("q", term))
+                aria-label={ "Filter by " (path) }
+                data-tip="Show only records with this value"
+            {
+                (icon("filter"))
             }
         }
     }

@@ -3,8 +3,6 @@
 //! A response has the rows of one step of the search. If it has `data-next`, the script requests the
 //! next step, and joins the rows. `before` is where a step starts, and `after` where the live view ends.
 
-use std::cmp::Reverse;
-
 use maud::{Markup, html};
 use quipu_client::{End, Start, TimestampMs};
 use quipu_gateway::Result;
@@ -12,14 +10,16 @@ use quipu_insight::extent::{Cursor, Extent, PARTITIONS_MAX};
 use quipu_insight::filter::{Content, TextKind};
 use quipu_insight::scan;
 
+use super::topic::TopicPage;
 use crate::assets::icon;
 use crate::parts::{self, ROWS, Tone};
 use crate::url::Url;
-use crate::viewer::{Reply, Viewer};
+use crate::viewer::{Refresh, Reply, Viewer};
 use crate::{selection, shown};
 
 /// The parameters that stay when the viewer turns the page.
 const VIEW: [&str; 5] = ["from", "until", "partitions", "q", "col"];
+/// The label of each time range, and its parameter `from`.
 const RANGES: [(&str, &str); 5] = [
     ("All time", ""),
     ("Last 15 minutes", "@-15m"),
@@ -30,6 +30,8 @@ const RANGES: [(&str, &str); 5] = [
 /// The number of fields that become columns by themselves, and with those that the viewer adds.
 const AUTOMATIC_COLUMNS: usize = 4;
 const COLUMNS_MAX: usize = 12;
+/// A narrow screen hides the automatic columns after this many.
+const NARROW_COLUMNS: usize = 3;
 const CELL_CHARS: usize = 160;
 
 /// What the table needs of a record.
@@ -39,38 +41,43 @@ struct Row {
     time: TimestampMs,
     key: Option<String>,
     event_type: Option<String>,
-    /// The path of each field, its text, and whether it is a string.
-    fields: Vec<(String, String, bool)>,
+    fields: Vec<Field>,
     value: Option<String>,
+}
+
+struct Field {
+    path: String,
+    text: String,
+    kind: TextKind,
 }
 
 impl Row {
     fn new(content: &Content<'_>, columns: &[String]) -> Self {
         let record = content.record;
-        let mut fields = Vec::new();
+        let mut fields: Vec<Field> = Vec::new();
         if let Some(json) = content.json().filter(|it| !it.is_array()) {
             json.scalars(1, &mut |name, value| {
                 if fields.len() < COLUMNS_MAX && name.len() <= CELL_CHARS {
-                    fields.push((
-                        super::record::field_path(name),
-                        shown::cut(&value.text(), CELL_CHARS),
-                        value.is_string(),
-                    ));
+                    fields.push(Field {
+                        path: super::record::field_path(name),
+                        text: shown::cut(&value.text(), CELL_CHARS),
+                        kind: TextKind::of(value),
+                    });
                 }
             });
         }
 
         for path in columns {
             content.at(path, &mut |text, kind| {
-                let is_string = kind == TextKind::String;
-                if fields.iter().all(|it| it.0 != *path) {
-                    fields.push((path.clone(), shown::cut(text, CELL_CHARS), is_string));
+                if fields.iter().all(|field| field.path != *path) {
+                    let text = shown::cut(text, CELL_CHARS);
+                    fields.push(Field { path: path.clone(), text, kind });
                 }
             });
         }
 
-        let [key, value] = [&content.key, &content.value]
-            .map(|it| Some(shown::cut(&it.as_ref()?.text, CELL_CHARS)));
+        let key = content.key.as_ref().map(|key| shown::cut(&key.text, CELL_CHARS));
+        let value = content.value.as_ref().map(|value| shown::cut(&value.text, CELL_CHARS));
         let event_type = content.envelope().map(|it| it.event_type);
         Self {
             partition: record.partition,
@@ -83,42 +90,47 @@ impl Row {
         }
     }
 
-    fn field(&self, path: &str) -> Option<&(String, String, bool)> {
-        self.fields.iter().find(|it| it.0 == path)
+    fn field(&self, path: &str) -> Option<&Field> {
+        self.fields.iter().find(|field| field.path == path)
     }
 
     fn cells(&self, topic: &str, columns: &[String]) -> Vec<Markup> {
-        // A record of another shape must not look empty.
-        let shows_value = |column: &String| {
-            let first = columns.iter().find(|it| !["key", "type"].contains(&it.as_str()));
-            first == Some(column) && columns.iter().all(|it| self.field(it).is_none())
-        };
-        let cell = |column: &String| {
-            html! {
-                @match column.as_str() {
-                    "key" => (self.key.as_deref().unwrap_or_default()),
-                    "type" => (self.event_type.as_deref().unwrap_or_default()),
-                    _ if self.value.is_none() => span.muted { "(deleted)" },
-                    "value" => (self.value.as_deref().unwrap_or_default()),
-                    path => {
-                        @match self.field(path) {
-                            Some((_, text, is_string)) => span.literal[!is_string] { (text) },
-                            None if shows_value(column) => {
-                                span.muted { (self.value.as_deref().unwrap_or_default()) }
-                            }
-                            None => {}
-                        }
-                    }
-                }
-            }
+        let link = shown::record(topic, self.partition, self.offset, shown::time(self.time));
+        let mut cells = vec![link];
+        cells.extend(columns.iter().map(|column| self.cell(column, columns)));
+        cells.push(html! { (self.partition) "@" (self.offset) });
+        cells
+    }
+
+    fn cell(&self, column: &str, columns: &[String]) -> Markup {
+        if column == "key" {
+            return html! { (self.key.as_deref().unwrap_or_default()) };
+        }
+        if column == "type" {
+            return html! { (self.event_type.as_deref().unwrap_or_default()) };
+        }
+        let Some(value) = &self.value else {
+            return html! { span.muted { "(deleted)" } };
         };
 
-        let first = shown::record(topic, self.partition, self.offset, shown::time(self.time));
-        [first]
-            .into_iter()
-            .chain(columns.iter().map(cell))
-            .chain([html! { (self.partition) "@" (self.offset) }])
-            .collect()
+        html! {
+            @if column == "value" {
+                (value)
+            } @else if let Some(field) = self.field(column) {
+                span.literal[field.kind == TextKind::Literal] { (field.text) }
+            } @else if self.fallback_column(columns) == Some(column) {
+                span.muted { (value) }
+            }
+        }
+    }
+
+    /// The column that shows the whole value if the record has none of the fields, so that a record
+    /// of another shape does not look empty.
+    fn fallback_column<'c>(&self, columns: &'c [String]) -> Option<&'c str> {
+        if columns.iter().any(|column| self.field(column).is_some()) {
+            return None;
+        }
+        columns.iter().map(String::as_str).find(|column| !matches!(*column, "key" | "type"))
     }
 }
 
@@ -126,7 +138,7 @@ impl Row {
 fn automatic_columns(rows: &[Row]) -> Vec<String> {
     let count = |path: &str| rows.iter().filter(|row| row.field(path).is_some()).count();
     let mut paths: Vec<&str> = Vec::new();
-    for (path, ..) in rows.iter().flat_map(|row| &row.fields) {
+    for Field { path, .. } in rows.iter().flat_map(|row| &row.fields) {
         if !paths.contains(&path.as_str()) && 2 * count(path) > rows.len() {
             paths.push(path);
         }
@@ -134,24 +146,28 @@ fn automatic_columns(rows: &[Row]) -> Vec<String> {
 
     // A field that repeats the key comes last.
     paths.sort_by_key(|path| {
-        Reverse(
-            rows.iter()
-                .any(|row| row.field(path).is_some_and(|it| Some(&it.1) != row.key.as_ref())),
-        )
+        rows.iter()
+            .all(|row| row.field(path).is_none_or(|field| Some(&field.text) == row.key.as_ref()))
     });
     paths.truncate(AUTOMATIC_COLUMNS);
 
-    let fixed = [
-        ("key", rows.iter().any(|it| it.key.is_some())),
-        ("type", rows.iter().any(|it| it.event_type.is_some())),
-        ("value", paths.is_empty() && !rows.is_empty()),
-    ];
-    fixed.into_iter().filter(|it| it.1).map(|it| it.0).chain(paths).map(str::to_owned).collect()
+    let mut columns = Vec::new();
+    if rows.iter().any(|row| row.key.is_some()) {
+        columns.push("key");
+    }
+    if rows.iter().any(|row| row.event_type.is_some()) {
+        columns.push("type");
+    }
+    if paths.is_empty() && !rows.is_empty() {
+        columns.push("value");
+    }
+    columns.extend(paths);
+    columns.into_iter().map(str::to_owned).collect()
 }
 
 pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
     let verb = if viewer.has("live") { "sub" } else { "replay" };
-    let (topic, _, head) = super::topic::head(viewer, verb).await?;
+    let TopicPage { topic, head, .. } = TopicPage::load(viewer, verb).await?;
     let permission = format!("subscribe:{}", topic.name);
     if !viewer.session.may(&permission).await {
         let why = format!("Reading them needs the permission {permission}.");
@@ -159,17 +175,18 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
             (head)
             (parts::empty("lock", "You may not read these records", &why, ""))
         };
-        return Reply::page(&topic.name, None, body);
+        return Reply::page(&topic.name, Refresh::Never, body);
     }
 
     let volume = Url::topic(&topic.name).join("volume").keep(&viewer.query, &VIEW);
+    let refresh = if viewer.has("live") { Refresh::SLOW } else { Refresh::Never };
     let body = html! {
         (head)
         (tools(viewer, topic.partitions.len()))
-        div #volume data-src=(volume) data-every=[viewer.has("live").then_some(15)] data-lazy {}
+        div #volume data-src=(volume) data-every=[refresh.seconds()] data-lazy {}
         (step(viewer).await.unwrap_or_else(|problem| parts::problem(&problem)))
     };
-    Reply::page(&topic.name, None, body)
+    Reply::page(&topic.name, Refresh::Never, body)
 }
 
 pub(crate) async fn rows(viewer: &Viewer) -> Result<Reply> {
@@ -177,8 +194,22 @@ pub(crate) async fn rows(viewer: &Viewer) -> Result<Reply> {
 }
 
 /// The parameters of the view, except some.
-fn without(names: &[&str]) -> Vec<&'static str> {
+fn view_without(names: &[&str]) -> Vec<&'static str> {
     VIEW.into_iter().chain(["live"]).filter(|name| !names.contains(name)).collect()
+}
+
+/// The values of the menu of partitions. An empty one selects all. A large topic has only ranges.
+fn partition_options(partitions: usize) -> Vec<String> {
+    if partitions > PARTITIONS_MAX {
+        return (0..partitions)
+            .step_by(PARTITIONS_MAX)
+            .map(|first| format!("{first}-{}", partitions.min(first + PARTITIONS_MAX) - 1))
+            .collect();
+    }
+
+    let mut options = vec![String::new()];
+    options.extend((0..partitions).map(|index| index.to_string()));
+    options
 }
 
 fn tools(viewer: &Viewer, partitions: usize) -> Markup {
@@ -186,29 +217,21 @@ fn tools(viewer: &Viewer, partitions: usize) -> Markup {
     let chosen = viewer.text("partitions");
     let is_live = viewer.has("live");
 
-    let ranges = (0..partitions)
-        .step_by(PARTITIONS_MAX)
-        .map(|first| format!("{first}-{}", partitions.min(first + PARTITIONS_MAX) - 1));
-    let mut options: Vec<String> = if partitions > PARTITIONS_MAX {
-        ranges.collect()
-    } else {
-        [String::new()].into_iter().chain((0..partitions).map(|it| it.to_string())).collect()
-    };
+    let mut options = partition_options(partitions);
     if !chosen.is_empty() && !options.contains(&chosen) {
         options.push(chosen.clone());
     }
 
-    let others = |term: &String| {
-        viewer.url(&without(&["q"])).with_all("q", terms.iter().filter(|it| *it != term))
+    let url_without_term = |term: &String| {
+        viewer.url(&view_without(&["q"])).with_all("q", terms.iter().filter(|it| *it != term))
     };
-    let toggled =
-        viewer.url(&without(&["live", "until"])).with_all("live", (!is_live).then_some(1));
+    let toggle_url = viewer.url(&view_without(&["live", "until"])).with_flag("live", !is_live);
 
     html! {
         div.tools {
             (time_menu(viewer))
             form action=(viewer.path) data-submit {
-                (viewer.hidden(&without(&["partitions"])))
+                (viewer.hidden(&view_without(&["partitions"])))
                 select name="partitions" aria-label="Partitions" {
                     @for option in options {
                         option value=(option) selected[option == chosen] {
@@ -222,14 +245,14 @@ fn tools(viewer: &Viewer, partitions: usize) -> Markup {
                 }
             }
             @for term in &terms {
-                a.chip href=(others(term)) aria-label={ "Remove the filter " (term) } {
+                a.chip href=(url_without_term(term)) aria-label={ "Remove the filter " (term) } {
                     span { (term) }
                     (icon("close"))
                 }
             }
             form.field.grow action=(viewer.path) {
                 (icon("filter"))
-                (viewer.hidden(&without(&[])))
+                (viewer.hidden(&view_without(&[])))
                 input
                     type="search"
                     name="q"
@@ -237,7 +260,7 @@ fn tools(viewer: &Viewer, partitions: usize) -> Markup {
                     autocomplete="off"
                     placeholder="Any text, key = permit-1, or amount > 100";
             }
-            a.button.on[is_live] href=(toggled) {
+            a.button.on[is_live] href=(toggle_url) {
                 @if is_live {
                     (icon("pause")) "Pause"
                 } @else {
@@ -251,15 +274,15 @@ fn tools(viewer: &Viewer, partitions: usize) -> Markup {
 fn time_menu(viewer: &Viewer) -> Markup {
     let from = viewer.text("from");
     let until = viewer.text("until");
-    let kept = without(&["from", "until"]);
-    let range = RANGES.iter().find(|it| it.1 == from && until.is_empty());
+    let kept = view_without(&["from", "until"]);
+    let range = RANGES.iter().find(|(_, start)| *start == from && until.is_empty());
 
     html! {
         details.menu {
             summary.button {
                 (icon("clock"))
                 @match (range, from.parse(), until.parse()) {
-                    (Some(range), ..) => (range.0),
+                    (Some((label, _)), ..) => (label),
                     (_, Ok(Start::Timestamp(from)), Ok(End::Timestamp(until))) => {
                         (shown::time(from)) " to " (shown::time(until))
                     }
@@ -300,33 +323,36 @@ struct Progress {
     rest: Extent,
     /// Where this step started.
     start: Cursor,
-    /// The offsets above it.
+    /// The number of offsets above `start`.
     newer: u64,
+    /// The number of offsets that were searched.
     searched: u64,
+    /// The number of matches.
     found: usize,
+    /// The time back to which the search has come.
     reached: Option<TimestampMs>,
 }
 
 async fn step(viewer: &Viewer) -> Result<Markup> {
     let filter = selection::filter(viewer)?;
     let mut rest = selection::extent(viewer).await?;
-    let whole = rest.len();
+    let total_offsets = rest.len();
     let is_live = viewer.has("live");
     if let Some(before) = viewer.get::<Cursor>("before")? {
         rest.end_at(&before)?;
     }
-    let newer = whole - rest.len();
+    let newer = total_offsets - rest.len();
     if let Some(after) = viewer.get::<Cursor>("after")? {
         rest.start_at(&after)?;
     }
 
     let start = rest.ends();
-    let size = rest.len();
+    let step_offsets = rest.len();
     let found = viewer.get::<usize>("found")?.unwrap_or(0);
 
-    let listed = |name| Vec::from_iter(viewer.query.values(name).take(COLUMNS_MAX));
-    let mut automatic = listed("auto");
-    let added = listed("col");
+    let columns_in = |name| Vec::from_iter(viewer.query.values(name).take(COLUMNS_MAX));
+    let mut automatic = columns_in("auto");
+    let added = columns_in("col");
     let paths = Vec::from_iter(
         automatic
             .iter()
@@ -346,7 +372,8 @@ async fn step(viewer: &Viewer) -> Result<Markup> {
     let columns =
         Vec::from_iter(automatic.iter().filter(|it| !added.contains(it)).chain(&added).cloned());
 
-    let searched = viewer.get::<u64>("searched")?.unwrap_or(0).saturating_add(size - rest.len());
+    let searched =
+        viewer.get::<u64>("searched")?.unwrap_or(0).saturating_add(step_offsets - rest.len());
     let progress = Progress {
         rest,
         start,
@@ -359,9 +386,9 @@ async fn step(viewer: &Viewer) -> Result<Markup> {
     let has_undecoded = step.has_undecoded || viewer.has("undecoded");
     let next = Url::topic(&viewer.name)
         .join("rows")
-        .keep(&viewer.query, &without(&[]))
+        .keep(&viewer.query, &view_without(&[]))
         .with_all("auto", &automatic)
-        .with_all("undecoded", has_undecoded.then_some(1))
+        .with_flag("undecoded", has_undecoded)
         .with("found", progress.found);
 
     let table = html! {
@@ -377,56 +404,64 @@ async fn step(viewer: &Viewer) -> Result<Markup> {
     };
 
     if is_live {
-        live(viewer, &progress, size, &next, &table)
+        live(viewer, &progress, step_offsets, &next, &table)
     } else {
         Ok(paused(viewer, &progress, &next, &table))
     }
 }
 
 fn table(viewer: &Viewer, columns: &[String], added: &[String], rows: &[Row]) -> Markup {
-    let url = Url::topic(&viewer.name).keep(&viewer.query, &without(&["col"]));
-    let head = |(at, column): (usize, &String)| match column.as_str() {
-        _ if added.contains(column) => {
-            let url = url.with_all("col", added.iter().filter(|it| *it != column));
+    let url = Url::topic(&viewer.name).keep(&viewer.query, &view_without(&["col"]));
+
+    let mut heads = vec![(html! { "Time" }, "time")];
+    for (index, column) in columns.iter().enumerate() {
+        if added.contains(column) {
+            let url = url.with_all("col", added.iter().filter(|other| *other != column));
             let label = html! {
                 a.mono href=(url) aria-label={ "Remove the column " (column) } {
                     (column)
                     (icon("close"))
                 }
             };
-            (label, "mono")
+            heads.push((label, "mono"));
+        } else {
+            heads.push(automatic_head(index, column));
         }
+    }
+    heads.push((html! { "Position" }, "num m mono muted wide"));
+
+    let rows = rows.iter().map(|row| row.cells(&viewer.name, columns)).collect();
+    parts::table_with("Records", &heads, rows)
+}
+
+/// The label and the classes of a column that the viewer has not added.
+fn automatic_head(index: usize, column: &str) -> (Markup, &'static str) {
+    match column {
         "key" => (html! { "Key" }, "mono"),
         "type" => (html! { "Type" }, ""),
         "value" => (html! { "Value" }, "mono half"),
-        _ => (html! { span.mono { (column) } }, if at < 3 { "mono" } else { "mono wide" }),
-    };
-
-    let heads = [(html! { "Time" }, "time")]
-        .into_iter()
-        .chain(columns.iter().enumerate().map(head))
-        .chain([(html! { "Position" }, "num m mono muted wide")]);
-    parts::table_with(
-        "Records",
-        &Vec::from_iter(heads),
-        rows.iter().map(|row| row.cells(&viewer.name, columns)).collect(),
-    )
+        _ => {
+            let classes = if index < NARROW_COLUMNS { "mono" } else { "mono wide" };
+            (html! { span.mono { (column) } }, classes)
+        }
+    }
 }
 
-/// `size` is the number of offsets that arrived since the previous step.
+/// `step_offsets` is the number of offsets that arrived since the previous step.
 fn live(
     viewer: &Viewer,
     progress: &Progress,
-    size: u64,
+    step_offsets: u64,
     next: &Url,
     table: &Markup,
 ) -> Result<Markup> {
-    let total =
-        |name, more| viewer.get::<u64>(name).map(|it| it.map_or(0, |it| it.saturating_add(more)));
-    let arrived = total("arrived", size)?;
-    let passed = total("passed", progress.rest.len())?;
+    // The first step has no totals, and its records are not new.
+    let arrived =
+        viewer.get::<u64>("arrived")?.map_or(0, |total| total.saturating_add(step_offsets));
+    let skipped =
+        viewer.get::<u64>("passed")?.map_or(0, |total| total.saturating_add(progress.rest.len()));
 
-    let next = next.with("after", &progress.start).with("arrived", arrived).with("passed", passed);
+    let next = next.with("after", &progress.start).with("arrived", arrived).with("passed", skipped);
 
     Ok(html! {
         section #results data-live data-next=(next) {
@@ -434,8 +469,8 @@ fn live(
                 span.pulse {}
                 span {
                     "Live: " (shown::counted(arrived, "new record"))
-                    @if passed > 0 {
-                        ", of which " (shown::number(passed)) " arrived too fast to be shown"
+                    @if skipped > 0 {
+                        ", of which " (shown::number(skipped)) " arrived too fast to be shown"
                     }
                 }
             }
@@ -448,10 +483,17 @@ fn paused(viewer: &Viewer, progress: &Progress, next: &Url, table: &Markup) -> M
     let Progress { rest, start, newer, searched, found, reached } = progress;
     let page = Url::topic(&viewer.name).keep(&viewer.query, &VIEW);
     let is_first = !viewer.has("searched");
-    let next = (*found < ROWS && !rest.is_empty())
-        .then(|| next.with("before", rest.ends()).with("searched", searched));
+    let next = if *found < ROWS && !rest.is_empty() {
+        Some(next.with("before", rest.ends()).with("searched", searched))
+    } else {
+        None
+    };
     // The address gets the start of the page, so that a reload or a link shows the same rows.
-    let pinned = (is_first && (*found > 0 || next.is_some())).then(|| page.with("before", start));
+    let pinned = if is_first && (*found > 0 || next.is_some()) {
+        Some(page.with("before", start))
+    } else {
+        None
+    };
     let is_filtered = !selection::terms(viewer).is_empty();
     let is_narrowed = ["from", "until", "partitions", "before"].iter().any(|it| viewer.has(it));
 

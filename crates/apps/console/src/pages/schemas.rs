@@ -5,10 +5,10 @@ use quipu_client::schemas::{SchemaFormat, VersionAt};
 use quipu_gateway::Result;
 use quipu_insight::diff;
 
-use crate::parts::{self, figure, row};
+use crate::parts::{self, Tab, figure, row};
 use crate::shown;
 use crate::url::Url;
-use crate::viewer::{Reply, Viewer};
+use crate::viewer::{Refresh, Reply, Style, Viewer};
 
 /// How many of the versions around the current one get a tab, on each side.
 const NEIGHBOURS: usize = 10;
@@ -25,25 +25,30 @@ pub(crate) const fn format_name(format: SchemaFormat) -> &'static str {
 pub(crate) async fn list(viewer: &Viewer) -> Result<Reply> {
     let mut subjects = viewer.client().schemas().subjects("").await?;
     let is_empty = subjects.is_empty();
-    let is_wanted = parts::is_wanted(viewer);
+    let is_wanted = parts::name_predicate(viewer);
     subjects.retain(|it| is_wanted(&it.latest.subject));
     let count = subjects.len();
-    let pager = parts::paged(viewer, &mut subjects)?;
+    let pager = parts::keep_page(viewer, &mut subjects)?;
 
-    let rows = subjects.iter().map(|it| {
-        let name = &it.latest.subject;
-        let format = html! { span.count { (format_name(it.format)) } };
+    let rows = subjects.iter().map(|subject| {
+        let name = &subject.latest.subject;
+        let format = html! { span.count { (format_name(subject.format)) } };
         row![
             shown::link(&Url::subject(name), name),
             format,
-            it.effective.compatibility.name().to_lowercase(),
-            format!("v{}", it.latest.version),
-            it.latest.id
+            subject.effective.compatibility.name().to_lowercase(),
+            format!("v{}", subject.latest.version),
+            subject.latest.id
         ]
     });
 
     let register = viewer
-        .button("Register schema", "primary", &Url::new("/register-schema"), &["create".to_owned()])
+        .button(
+            "Register schema",
+            Style::Primary,
+            &Url::new("/register-schema"),
+            &["create".to_owned()],
+        )
         .await;
     let body = html! {
         (parts::header(None, "Schemas", "quipu schema list", register))
@@ -68,49 +73,49 @@ pub(crate) async fn list(viewer: &Viewer) -> Result<Reply> {
             (pager)
         }
     };
-    Reply::page("Schemas", Some(15), body)
+    Reply::page("Schemas", Refresh::SLOW, body)
 }
 
 pub(crate) async fn subject(viewer: &Viewer) -> Result<Reply> {
     let schemas = viewer.client().schemas();
     let name = &viewer.name;
-    let shown = schemas.version(name, viewer.get("version")?.unwrap_or(VersionAt::Latest)).await?;
+    let selected =
+        schemas.version(name, viewer.get("version")?.unwrap_or(VersionAt::Latest)).await?;
     let versions = schemas.versions(name).await?;
     let settings = schemas.settings(Some(name)).await?.effective;
 
-    let number = shown.version.version;
-    let source = &shown.schema.source;
+    let number = selected.version.version;
+    let source = &selected.schema.source;
     let text = diff::readable(source);
-    let at = versions.partition_point(|it| it.version < number);
-    let previous = match at.checked_sub(1) {
+    let index = versions.partition_point(|it| it.version < number);
+    let previous = match index.checked_sub(1) {
         Some(before) => {
             Some(schemas.version(name, VersionAt::Number(versions[before].version)).await?)
         }
         None => None,
     };
 
-    let tabs = versions.iter().take(at + NEIGHBOURS).skip(at.saturating_sub(NEIGHBOURS)).rev();
-    let tabs = tabs.map(|it| {
-        (
-            html! { "v" (it.version) },
-            Url::subject(name).with("version", it.version),
-            it.version == number,
-        )
+    let neighbours =
+        versions.iter().take(index + NEIGHBOURS).skip(index.saturating_sub(NEIGHBOURS));
+    let tabs = neighbours.rev().map(|neighbour| Tab {
+        label: html! { "v" (neighbour.version) },
+        url: Url::subject(name).with("version", neighbour.version),
+        is_current: neighbour.version == number,
     });
 
     let url = Url::new("/register-schema").with("subject", name);
-    let register = viewer.button("Check or register a version", "primary", &url, &[]).await;
-    let line = format!("quipu schema show {}", shown::quoted(name));
+    let register = viewer.button("Check or register a version", Style::Primary, &url, &[]).await;
+    let command = format!("quipu schema show {}", shown::quoted(name));
     let references = shown::list(source.references.iter().map(|it| {
         shown::link(&Url::subject(&it.subject).with("version", it.version), &it.subject)
     }));
 
     let body = html! {
-        (parts::header(Some(("Schemas", "/schemas")), name, &line, register))
+        (parts::header(Some(("Schemas", "/schemas")), name, &command, register))
         div.figures.compact {
             (figure("Format", format_name(source.format), ""))
             (figure("Compatibility", settings.compatibility.name().to_lowercase(), ""))
-            (figure("Schema id", shown.schema.id, ""))
+            (figure("Schema id", selected.schema.id, ""))
             @if !source.references.is_empty() {
                 (figure("References", "", references))
             }
@@ -132,7 +137,7 @@ pub(crate) async fn subject(viewer: &Viewer) -> Result<Reply> {
             }
         }
     };
-    Reply::page(name, None, body)
+    Reply::page(name, Refresh::Never, body)
 }
 
 /// Lines that start with `+`, `-` or a space.

@@ -15,11 +15,28 @@ use crate::parts::{self, ROWS};
 use crate::selection::Position;
 use crate::shown;
 use crate::url::Url;
-use crate::viewer::{Reply, Viewer};
+use crate::viewer::{Refresh, Reply, Viewer};
 
 const SUGGESTIONS: usize = 8;
 /// How long the records of all topics are searched for a text.
 const SCAN_TIME: Duration = Duration::from_secs(3);
+
+/// A name that contains the text.
+struct Hit {
+    name: String,
+    kind: String,
+    icon_name: &'static str,
+    url: Url,
+}
+
+/// What one step of a search has found in a topic.
+enum TopicSearch {
+    /// The position of the newest match.
+    Found(String),
+    NotFound,
+    /// Not all records were examined.
+    Incomplete,
+}
 
 pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
     let text = viewer.text("q").trim().to_owned();
@@ -30,29 +47,31 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
             .with("until", offset.saturating_add(1))
             .with("open", &text);
         return Ok(if is_suggestion {
-            Reply::Part(hit("topics", &text, "record", &url))
+            Reply::Part(hit_link("topics", &text, "record", &url))
         } else {
             Reply::Redirect(url)
         });
     }
 
-    let mut hits = Vec::from_iter(names(viewer).await?);
-    hits.sort_by_key(|((name, _), _)| (*name != text, name.len()));
-    let mut exact = hits.iter().filter(|((name, _), _)| *name == text);
-    match (exact.next(), exact.next()) {
-        _ if is_suggestion || text.is_empty() => {}
-        (Some((_, (_, url))), None) => return Ok(Reply::Redirect(url.clone())),
-        _ if hits.is_empty() => return Ok(Reply::Redirect(Url::trace(&text))),
-        _ => {}
+    let mut hits = find_names(viewer).await?;
+    hits.sort_by_key(|hit| (hit.name != text, hit.name.len()));
+    if !is_suggestion && !text.is_empty() {
+        if hits.is_empty() {
+            return Ok(Reply::Redirect(Url::trace(&text)));
+        }
+        let exact_hits = Vec::from_iter(hits.iter().filter(|hit| hit.name == text));
+        if let [only] = exact_hits[..] {
+            return Ok(Reply::Redirect(only.url.clone()));
+        }
     }
 
     let limit = if is_suggestion { SUGGESTIONS } else { ROWS };
     let list = html! {
-        @for ((name, kind), (picture, url)) in hits.iter().take(limit) {
-            (hit(picture, name, kind, url))
+        @for hit in hits.iter().take(limit) {
+            (hit_link(hit.icon_name, &hit.name, &hit.kind, &hit.url))
         }
         @if !text.is_empty() {
-            (hit("trace", &text, "event id, correlation id or key", &Url::trace(&text)))
+            (hit_link("trace", &text, "event id, correlation id or key", &Url::trace(&text)))
         }
     };
     if is_suggestion {
@@ -66,25 +85,27 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
         }
         div.hits { (list) }
     };
-    Reply::page("Search", None, body)
+    Reply::page("Search", Refresh::Never, body)
 }
 
-/// The icon and the page of each matching name and its kind.
-async fn names(viewer: &Viewer) -> Result<BTreeMap<(String, String), (&'static str, Url)>> {
+/// The hits, sorted by name and kind.
+async fn find_names(viewer: &Viewer) -> Result<Vec<Hit>> {
     let schemas = viewer.client().schemas();
-    let is_wanted = parts::is_wanted(viewer);
+    let is_wanted = parts::name_predicate(viewer);
     let mut hits = BTreeMap::new();
     let queues = viewer.client().queues();
-    let (queues, summary, subjects, announced) = futures::try_join!(
+    let (queues, summary, subjects, announcements) = futures::try_join!(
         quipu_insight::queues::declared(&queues, None),
         Summary::all(viewer.client()),
         schemas.subjects(""),
         schemas.announcements()
     )?;
 
-    let mut add = |name: &str, kind: &str, picture, url: &dyn Fn(&str) -> Url| {
+    let mut add = |name: &str, kind: &str, icon_name, url: &dyn Fn(&str) -> Url| {
         if is_wanted(name) {
-            hits.insert((name.to_owned(), kind.to_owned()), (picture, url(name)));
+            let hit =
+                Hit { name: name.to_owned(), kind: kind.to_owned(), icon_name, url: url(name) };
+            hits.insert((hit.name.clone(), hit.kind.clone()), hit);
         }
     };
     for name in summary.topics.keys() {
@@ -102,39 +123,57 @@ async fn names(viewer: &Viewer) -> Result<BTreeMap<(String, String), (&'static s
         }
     }
 
-    for it in &queues {
-        add(&it.name, &format!("queue of {}", it.topic), "queues", &|name| {
-            Url::queue(&it.topic, name)
+    for queue in &queues {
+        add(&queue.name, &format!("queue of {}", queue.topic), "queues", &|name| {
+            Url::queue(&queue.topic, name)
         });
     }
-    for it in &subjects {
-        add(&it.latest.subject, "subject", "schemas", &Url::subject);
+    for subject in &subjects {
+        add(&subject.latest.subject, "subject", "schemas", &Url::subject);
     }
-    for it in announced.iter().map(|it| &it.announcement) {
-        add(&it.service, "service", "map", &Url::service);
-        add(&it.event_type, &format!("type in {}", it.topic), "filter", &|name| {
-            Url::topic(it.topic.as_str()).with("q", format_args!("type = {name}"))
-        });
+    for announcement in announcements.iter().map(|it| &it.announcement) {
+        add(&announcement.service, "service", "map", &Url::service);
+        add(
+            &announcement.event_type,
+            &format!("type in {}", announcement.topic),
+            "filter",
+            &|name| {
+                Url::topic(announcement.topic.as_str()).with("q", format_args!("type = {name}"))
+            },
+        );
     }
 
-    Ok(hits)
+    Ok(hits.into_values().collect())
 }
 
-fn hit(picture: &str, name: &str, kind: &str, url: &Url) -> Markup {
+fn hit_link(icon_name: &str, name: &str, kind: &str, url: &Url) -> Markup {
     html! {
         a.hit href=(url) {
-            (icon(picture))
+            (icon(icon_name))
             span.mono { (name) }
             span.muted { (kind) }
         }
     }
 }
 
+async fn search_topic(viewer: &Viewer, topic: &str, filter: &Filter) -> Result<TopicSearch> {
+    let mut extent = Extent::of(viewer.client(), topic, &[]).await?;
+    let position =
+        |it: &Content<'_>| format!("{topic}/{}@{}", it.record.partition, it.record.offset);
+    let mut step = scan::newest(&mut extent, &viewer.session.decoder, filter, 1, position).await?;
+
+    Ok(match step.rows.pop() {
+        Some(position) => TopicSearch::Found(position),
+        None if extent.is_empty() && !step.has_undecoded => TopicSearch::NotFound,
+        None => TopicSearch::Incomplete,
+    })
+}
+
 /// For a text that is neither a name nor an id: the topics whose newest records contain it, and those
 /// that are too large to search here.
 pub(super) async fn in_topics(viewer: &Viewer, text: &str) -> Result<Markup> {
-    let topics = Summary::all(viewer.client()).await?.topics.into_iter();
-    let mut topics = Vec::from_iter(topics.filter(|(_, it)| it.records > 0 || !it.is_complete));
+    let mut topics = Vec::from_iter(Summary::all(viewer.client()).await?.topics);
+    topics.retain(|(_, figures)| figures.records > 0 || !figures.is_complete);
     topics.sort_by_key(|(_, it)| it.records);
 
     let term = format!("\"{text}\"");
@@ -143,38 +182,35 @@ pub(super) async fn in_topics(viewer: &Viewer, text: &str) -> Result<Markup> {
 
     let mut found = Vec::new();
     let mut unsearched = Vec::new();
-    let mut denied = 0;
+    let mut denied_count = 0;
     for (name, topic) in &topics {
         let url = Url::topic(name).with("q", &term);
         let has_time = Instant::now() < deadline;
         if has_time && !viewer.session.may(&format!("subscribe:{name}")).await {
-            denied += 1;
+            denied_count += 1;
             continue;
         }
 
-        let scan = async {
-            if !has_time {
-                return None;
+        let search = if has_time {
+            match timeout_at(deadline, Box::pin(search_topic(viewer, name, &filter))).await {
+                Ok(Ok(search)) => search,
+                // The topic's own page searches again, and shows any error.
+                _ => TopicSearch::Incomplete,
             }
-            let mut extent = Extent::of(viewer.client(), name, &[]).await.ok()?;
-            let position =
-                |it: &Content<'_>| format!("{name}/{}@{}", it.record.partition, it.record.offset);
-            let mut step = scan::newest(&mut extent, &viewer.session.decoder, &filter, 1, position)
-                .await
-                .ok()?;
-            Some((step.rows.pop(), extent.is_empty() && !step.has_undecoded))
+        } else {
+            TopicSearch::Incomplete
         };
-        match timeout_at(deadline, Box::pin(scan)).await.ok().flatten() {
-            Some((Some(at), _)) => {
-                found.push(hit("topics", name, &format!("newest at {at}"), &url.with("open", &at)))
+
+        match search {
+            TopicSearch::Found(position) => {
+                let note = format!("newest at {position}");
+                found.push(hit_link("topics", name, &note, &url.with("open", &position)));
             }
-            Some((None, true)) => {}
-            Some((None, false)) | None => unsearched.push(hit(
-                "search",
-                name,
-                &format!("search {}", shown::counted(topic.records, "record")),
-                &url,
-            )),
+            TopicSearch::NotFound => {}
+            TopicSearch::Incomplete => {
+                let note = format!("search {}", shown::counted(topic.records, "record"));
+                unsearched.push(hit_link("search", name, &note, &url));
+            }
         }
     }
 
@@ -182,9 +218,9 @@ pub(super) async fn in_topics(viewer: &Viewer, text: &str) -> Result<Markup> {
         @if !found.is_empty() {
             h2 { "Not an id, but a key or a text in" }
             div.hits {
-                @for it in found { (it) }
+                @for link in found { (link) }
             }
-        } @else if denied > 0 && denied == topics.len() {
+        } @else if denied_count > 0 && denied_count == topics.len() {
             (parts::empty(
                 "lock",
                 "You may not search events",
@@ -202,7 +238,7 @@ pub(super) async fn in_topics(viewer: &Viewer, text: &str) -> Result<Markup> {
         @if !unsearched.is_empty() {
             h2 { "Not searched to the end" }
             div.hits {
-                @for it in unsearched.iter().rev().take(ROWS) { (it) }
+                @for link in unsearched.iter().rev().take(ROWS) { (link) }
             }
         }
     })

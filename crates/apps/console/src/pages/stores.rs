@@ -15,39 +15,42 @@ use quipu_types::dead_letters::REDRIVE_COUNT;
 use super::record::value_tree;
 use crate::parts::{self, ROWS, Tone, row};
 use crate::url::Url;
-use crate::viewer::{Reply, Viewer};
+use crate::viewer::{Refresh, Reply, Viewer};
 use crate::{selection, shown};
 
 /// The end of the name of the store that has the snapshots of another.
-const SNAPSHOTS: &str = ".snapshots";
+const SNAPSHOTS_SUFFIX: &str = ".snapshots";
 /// The streams of this many records are listed.
-const NEWEST: usize = 10 * ROWS;
+const RECORDS_MAX: usize = 10 * ROWS;
 /// How much of an event the timeline shows. The side panel has the rest.
 const VALUE_CHARS: usize = 300;
 
 pub(crate) async fn list(viewer: &Viewer) -> Result<Reply> {
     let header = parts::header(None, "Stores", "quipu topic list", "");
-    let (mut all, summary) =
+    let (mut stores, summary) =
         futures::try_join!(viewer.admin.list_topics(), Summary::all(viewer.client()))?;
-    let is_own = |name: &str| flows::of_topic(name).is_none() && !name.ends_with(SNAPSHOTS);
-    all.retain(|it| it.is_store() && is_own(&it.name));
-    if all.is_empty() {
+    stores.retain(|topic| {
+        let is_auxiliary =
+            flows::of_topic(&topic.name).is_some() || topic.name.ends_with(SNAPSHOTS_SUFFIX);
+        topic.is_store() && !is_auxiliary
+    });
+    if stores.is_empty() {
         let text = "A store keeps the events of each aggregate as a stream with revisions.";
-        let line = "quipu topic create patients --config streams=on";
-        let empty = parts::empty("stores", "No stores yet", text, line);
+        let command = "quipu topic create patients --config streams=on";
+        let empty = parts::empty("stores", "No stores yet", text, command);
         return Reply::live("Stores", html! { (header) (empty) });
     }
 
-    let is_wanted = parts::is_wanted(viewer);
-    all.retain(|it| is_wanted(&it.name));
-    let pager = parts::paged(viewer, &mut all)?;
-    let rows = all.iter().map(|it| {
-        let figures = summary.topics.get(&it.name).filter(|it| it.is_complete);
+    let is_wanted = parts::name_predicate(viewer);
+    stores.retain(|it| is_wanted(&it.name));
+    let pager = parts::keep_page(viewer, &mut stores)?;
+    let rows = stores.iter().map(|store| {
+        let figures = summary.topics.get(&store.name).filter(|figures| figures.is_complete);
         row![
-            shown::link(&Url::store(&it.name), &it.name),
-            shown::known(figures.and_then(|it| it.rate).map(shown::rate)),
-            shown::known(figures.map(|it| shown::number(it.records))),
-            shown::known(figures.map(|it| text::bytes(it.bytes))),
+            shown::link(&Url::store(&store.name), &store.name),
+            shown::or_unknown(figures.and_then(|it| it.rate).map(shown::rate)),
+            shown::or_unknown(figures.map(|it| shown::number(it.records))),
+            shown::or_unknown(figures.map(|it| text::bytes(it.bytes))),
         ]
     });
 
@@ -55,7 +58,7 @@ pub(crate) async fn list(viewer: &Viewer) -> Result<Reply> {
     let body = html! {
         (header)
         div #tools .tools { (parts::name_filter(viewer, "Filter by name")) }
-        @if !all.is_empty() {
+        @if !stores.is_empty() {
             (parts::table("Stores", &columns, rows))
             (pager)
         }
@@ -69,12 +72,12 @@ pub(crate) async fn store(viewer: &Viewer) -> Result<Reply> {
         return Ok(Reply::Redirect(Url::topic(name)));
     }
 
-    let row = |it: &Content<'_>| {
-        let record = it.record;
-        let stream = stream_of(it.record)?;
+    let row = |content: &Content<'_>| {
+        let record = content.record;
+        let stream = stream_of(content.record)?;
         let last = html! {
             @if record.is_stream_event() {
-                (event_type(it))
+                (event_type(content))
             } @else {
                 (Tone::Note.status("deleted"))
             }
@@ -85,20 +88,26 @@ pub(crate) async fn store(viewer: &Viewer) -> Result<Reply> {
     };
 
     let mut extent = selection::extent(viewer).await?;
-    let mut seen = BTreeSet::new();
     let decoder = &viewer.session.decoder;
-    let all = Filter::default();
-    let rows = scan::newest(&mut extent, decoder, &all, NEWEST, row).await?.rows.into_iter();
-    let rows = rows.flatten().filter_map(|(stream, row)| seen.insert(stream).then_some(row));
-    let rows = Vec::from_iter(rows.take(ROWS));
+    let step = scan::newest(&mut extent, decoder, &Filter::default(), RECORDS_MAX, row).await?;
+
+    let mut rows = Vec::new();
+    let mut seen_streams = BTreeSet::new();
+    for (stream, cells) in step.rows.into_iter().flatten() {
+        let is_newest_of_stream = seen_streams.insert(stream);
+        if is_newest_of_stream {
+            rows.push(cells);
+        }
+    }
+    rows.truncate(ROWS);
 
     let records = html! { a.button href=(Url::topic(name)) { "All records" } };
-    let line = format!("quipu stream read {name} STREAM");
+    let command = format!("quipu stream read {name} STREAM");
     let columns = ["Stream", "Revision|num s", "Last event", "Time|time mono"];
     let body = html! {
-        (parts::header(Some(("Stores", "/stores")), name, &line, records))
+        (parts::header(Some(("Stores", "/stores")), name, &command, records))
         div #tools .tools {
-            (parts::opener(&Url::store(name).join("stream"), "Open a stream by its name"))
+            (parts::key_form(&Url::store(name).join("stream"), "Open a stream by its name"))
             span.muted { "The streams of the newest events" }
         }
         @if rows.is_empty() {
@@ -112,13 +121,16 @@ pub(crate) async fn store(viewer: &Viewer) -> Result<Reply> {
             (parts::table("Streams", &columns, rows))
         }
     };
-    Reply::page(name, None, body)
+    Reply::page(name, Refresh::Never, body)
 }
 
 /// The stream of a record in a store.
 pub(super) fn stream_of(record: &Record) -> Option<&str> {
     let is_original = record.revision().is_some() && record.header(REDRIVE_COUNT).is_none();
-    str::from_utf8(record.key.as_deref()?).ok().filter(|_| is_original)
+    if !is_original {
+        return None;
+    }
+    str::from_utf8(record.key.as_deref()?).ok()
 }
 
 fn event_type(content: &Content<'_>) -> String {
@@ -139,13 +151,15 @@ pub(crate) async fn stream(viewer: &Viewer) -> Result<Reply> {
 
     let mut from =
         viewer.get("from")?.unwrap_or_else(|| head.saturating_sub(count - 1)).clamp(1, head);
-    let read = |from| streams.read(store, &name, from, u32::try_from(ROWS).unwrap_or(0));
+    let events_max = u32::try_from(ROWS).expect("a page has few rows");
+    let read = |from| streams.read(store, &name, from, events_max);
     let mut page = read(from).await;
-    let retained = match &page {
-        Err(Error::Server(it)) => it.fields.get("first").and_then(|it| it.parse().ok()),
-        Ok(_) | Err(_) => None,
+    // If the events were removed, the error has the first retained revision.
+    let first_retained = match &page {
+        Err(Error::Server(error)) => error.fields.get("first").and_then(|it| it.parse().ok()),
+        _ => None,
     };
-    if let Some(first) = retained {
+    if let Some(first) = first_retained {
         from = first;
         page = read(first).await;
     }
@@ -154,10 +168,10 @@ pub(crate) async fn stream(viewer: &Viewer) -> Result<Reply> {
     let url = Url::stream(store, &name);
     let last = events.last().and_then(Record::revision).unwrap_or(head);
     let schemas = viewer.session.decoder.resolve(&events).await;
-    let line = format!("quipu stream read {store} {}", shown::quoted(&name));
+    let command = format!("quipu stream read {store} {}", shown::quoted(&name));
 
     let body = html! {
-        (parts::header(Some((store, &Url::store(store).to_string())), &name, &line, ""))
+        (parts::header(Some((store, &Url::store(store).to_string())), &name, &command, ""))
         div.beside {
             section {
                 h2 {
@@ -176,7 +190,7 @@ pub(crate) async fn stream(viewer: &Viewer) -> Result<Reply> {
                     @if last < head {
                         a.button href=(url.with("from", last + 1)) { "Newer events" }
                     }
-                    @if retained.is_some() {
+                    @if first_retained.is_some() {
                         span.muted { "Older events are no longer retained." }
                     } @else if from > 1 {
                         a.button href=(url.with("from", from.saturating_sub(count).max(1))) {
@@ -189,7 +203,7 @@ pub(crate) async fn stream(viewer: &Viewer) -> Result<Reply> {
             section { (snapshot(viewer, &name, head).await) }
         }
     };
-    Reply::page(&name, None, body)
+    Reply::page(&name, Refresh::Never, body)
 }
 
 fn event(content: &Content<'_>) -> Markup {
@@ -201,14 +215,14 @@ fn event(content: &Content<'_>) -> Markup {
                 p {
                     strong { (shown::record(topic, *partition, *offset, event_type(content))) }
                     span.muted { (shown::time(*timestamp)) }
-                    @if let Some(it) = content.envelope() {
-                        @if let Some(user) = &it.user {
+                    @if let Some(envelope) = content.envelope() {
+                        @if let Some(user) = &envelope.user {
                             span.muted { "by " (user) }
                         }
-                        @if let Some(tenant) = &it.tenant {
+                        @if let Some(tenant) = &envelope.tenant {
                             span.muted.wide { "tenant " (tenant) }
                         }
-                        a.button.quiet href=(Url::trace(&it.correlation_id)) { "Trace" }
+                        a.button.quiet href=(Url::trace(&envelope.correlation_id)) { "Trace" }
                     }
                 }
                 @if let Some(value) = &content.value {
@@ -221,33 +235,21 @@ fn event(content: &Content<'_>) -> Markup {
 
 /// The console cannot compute the current state, because the fold is the application's code.
 async fn snapshot(viewer: &Viewer, stream: &str, head: u64) -> Markup {
-    let store = format!("{}{SNAPSHOTS}", viewer.name);
-    let mut why = "This stream has none. An aggregate saves one every 100 events.".to_owned();
+    let store = format!("{}{SNAPSHOTS_SUFFIX}", viewer.name);
     let last = match viewer.client().streams().last(&store, stream).await {
         Ok(mut page) => page.events.pop(),
         Err(error) if error.is_not_found() => None,
-        Err(error) => {
-            why = error.to_string();
-            None
-        }
+        Err(error) => return missing_snapshot(&error.to_string()),
     };
     let Some(record) = last else {
-        return html! {
-            h2 { "Latest snapshot" }
-            p.muted { (parts::sentence(&why)) }
-        };
+        return missing_snapshot("This stream has none. An aggregate saves one every 100 events.");
     };
 
     let value = String::from_utf8_lossy(record.value.as_deref().unwrap_or_default());
-    let [tag, revision, state] = ["tag", "revision", "state"].map(|name| {
-        let mut found = String::new();
-        Json::new(&value).members(&mut |it, member| {
-            if it == name {
-                found = member.text().into_owned();
-            }
-        });
-        found
-    });
+    let json = Json::new(&value);
+    let tag = member_text(json, "tag");
+    let revision = member_text(json, "revision");
+    let state = member_text(json, "state");
 
     let label = if tag.is_empty() { "(no tag)".to_owned() } else { shown::cut(&tag, 40) };
     html! {
@@ -262,4 +264,22 @@ async fn snapshot(viewer: &Viewer, stream: &str, head: u64) -> Markup {
             p.muted { "It has no revision, so a load ignores it." }
         }
     }
+}
+
+fn missing_snapshot(why: &str) -> Markup {
+    html! {
+        h2 { "Latest snapshot" }
+        p.muted { (parts::sentence(why)) }
+    }
+}
+
+/// The text of an object's field. It is empty if the field is missing.
+fn member_text(object: Json<'_>, wanted: &str) -> String {
+    let mut text = String::new();
+    object.members(&mut |name, member| {
+        if name == wanted {
+            text = member.text().into_owned();
+        }
+    });
+    text
 }

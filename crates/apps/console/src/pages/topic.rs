@@ -7,9 +7,9 @@ use quipu_gateway::Result;
 use quipu_insight::summary::Summary;
 use quipu_insight::text;
 
-use crate::parts::{self, Tone, figure, row};
+use crate::parts::{self, Tab, Tone, figure, row};
 use crate::url::Url;
-use crate::viewer::{Reply, Viewer};
+use crate::viewer::{Refresh, Reply, Style, Viewer};
 use crate::{chart, selection, shown};
 
 async fn summary(viewer: &Viewer) -> Result<Summary> {
@@ -17,12 +17,23 @@ async fn summary(viewer: &Viewer) -> Result<Summary> {
 }
 
 /// A topic, and the part of the page that all its tabs share.
-pub(super) async fn head(
-    viewer: &Viewer,
-    verb: &str,
-) -> Result<(TopicDescription, Summary, Markup)> {
-    let topic = viewer.admin.describe_topic(&viewer.name).await?;
-    let summary = summary(viewer).await?;
+pub(super) struct TopicPage {
+    pub(super) topic: TopicDescription,
+    summary: Summary,
+    pub(super) head: Markup,
+}
+
+impl TopicPage {
+    /// `verb` is the command that shows the same as the tab, such as `topic describe`.
+    pub(super) async fn load(viewer: &Viewer, verb: &str) -> Result<Self> {
+        let topic = viewer.admin.describe_topic(&viewer.name).await?;
+        let summary = summary(viewer).await?;
+        let head = head(viewer, verb, &topic, &summary).await;
+        Ok(Self { topic, summary, head })
+    }
+}
+
+async fn head(viewer: &Viewer, verb: &str, topic: &TopicDescription, summary: &Summary) -> Markup {
     let name = &topic.name;
     let url = Url::topic(&topic.name);
 
@@ -32,8 +43,8 @@ pub(super) async fn head(
         @if topic.is_store() {
             a.button href=(Url::store(name)) { "Streams" }
         }
-        (viewer.button("Replay", "", &replay, &[format!("subscribe:{name}")]).await)
-        (viewer.button("Publish", "primary", &publish, &[format!("publish:{name}")]).await)
+        (viewer.button("Replay", Style::Plain, &replay, &[format!("subscribe:{name}")]).await)
+        (viewer.button("Publish", Style::Primary, &publish, &[format!("publish:{name}")]).await)
     };
 
     let tabs = [
@@ -42,12 +53,13 @@ pub(super) async fn head(
         ("Queues", url.join("queues")),
         ("Partitions", url.join("partitions")),
         ("Settings", url.join("settings")),
-    ];
+    ]
+    .map(|(label, url)| {
+        let is_current = url.to_string() == viewer.path;
+        Tab { label: html! { (label) }, url, is_current }
+    });
 
-    let tabs =
-        tabs.map(|(label, url)| (html! { (label) }, url.clone(), url.to_string() == viewer.path));
-
-    let head = html! {
+    html! {
         (parts::header(Some(("Topics", "/topics")), name, &format!("quipu {verb} {name}"), buttons))
         @if topic.awaits_approval() {
             (Tone::Warning.notice(html! {
@@ -55,10 +67,9 @@ pub(super) async fn head(
                 code { "quipu topic approve " (name) " --ticket ID" }
             }))
         }
-        div #figures data-src=(url.join("figures")) data-every="2" { (figures_of(name, &summary)) }
+        div #figures data-src=(url.join("figures")) data-every="2" { (figures_of(name, summary)) }
         (parts::tabs("Topic", tabs))
-    };
-    Ok((topic, summary, head))
+    }
 }
 
 pub(crate) async fn figures(viewer: &Viewer) -> Result<Reply> {
@@ -67,22 +78,26 @@ pub(crate) async fn figures(viewer: &Viewer) -> Result<Reply> {
 
 fn figures_of(name: &str, summary: &Summary) -> Markup {
     let Some(topic) = summary.topics.get(name) else { return html! {} };
-    let complete = |value: String| shown::known(topic.is_complete.then_some(value));
+    let complete = |value: String| shown::if_known(topic.is_complete, value);
+    let worst_lag = if topic.is_complete {
+        super::topics::worst_lags(summary).get(name).copied()
+    } else {
+        None
+    };
 
     html! {
-        (parts::silent(summary))
+        (parts::incomplete_notice(summary))
         div.figures.compact {
             (figure("Records", complete(shown::number(topic.records)), ""))
             (figure("Size", complete(text::bytes(topic.bytes)), ""))
             (figure(
                 "Written",
-                shown::known(topic.rate.map(shown::rate)),
+                shown::or_unknown(topic.rate.map(shown::rate)),
                 chart::trend(&topic.rates, topic.rate, 1.0),
             ))
-            @if let Some((ms, records, group)) =
-                super::topics::worst_lags(summary).get(name).filter(|_| topic.is_complete)
-            {
-                (figure("Worst lag", super::groups::lag(*records, *ms), shown::group(group)))
+            @if let Some(lag) = worst_lag {
+                @let value = super::groups::lag(lag.records, lag.ms);
+                (figure("Worst lag", value, shown::group(lag.group)))
             }
             @if let Some(open) = topic.dead_letters {
                 (figure(
@@ -96,43 +111,43 @@ fn figures_of(name: &str, summary: &Summary) -> Markup {
 }
 
 pub(crate) async fn groups(viewer: &Viewer) -> Result<Reply> {
-    let (topic, summary, head) = head(viewer, "topic describe").await?;
+    let TopicPage { topic, summary, head } = TopicPage::load(viewer, "topic describe").await?;
     let body = html! {
         (head)
-        (super::groups::listed(viewer, &summary, &topic.name).await?)
+        (super::groups::list_section(viewer, &summary, &topic.name).await?)
     };
     Reply::live(&topic.name, body)
 }
 
 pub(crate) async fn queues(viewer: &Viewer) -> Result<Reply> {
-    let (topic, _, head) = head(viewer, "queue list --topic").await?;
-    let listed = super::queues::listed(viewer, Some(&topic.name)).await?;
+    let TopicPage { topic, head, .. } = TopicPage::load(viewer, "queue list --topic").await?;
+    let listed = super::queues::list_section(viewer, Some(&topic.name)).await?;
     Reply::live(&topic.name, html! { (head) (listed) })
 }
 
 pub(crate) async fn partitions(viewer: &Viewer) -> Result<Reply> {
-    let (mut topic, _, head) = head(viewer, "topic describe").await?;
+    let TopicPage { mut topic, head, .. } = TopicPage::load(viewer, "topic describe").await?;
     leaders::complete_topics(&viewer.admin, std::slice::from_mut(&mut topic)).await;
-    let largest = topic.partitions.iter().filter_map(|it| it.size_bytes).max().unwrap_or(0);
-    let pager = parts::paged(viewer, &mut topic.partitions)?;
+    let largest_bytes = topic.partitions.iter().filter_map(|it| it.size_bytes).max().unwrap_or(0);
+    let pager = parts::keep_page(viewer, &mut topic.partitions)?;
 
-    let rows = topic.partitions.iter().map(|it| {
+    let rows = topic.partitions.iter().map(|partition| {
         row![
             shown::link(
-                &Url::topic(&topic.name).with("partitions", it.index),
-                &it.index.to_string()
+                &Url::topic(&topic.name).with("partitions", partition.index),
+                &partition.index.to_string()
             ),
-            it.leader.map_or_else(|| Tone::Broken.status("None"), shown::node),
+            partition.leader.map_or_else(|| Tone::Broken.status("None"), shown::node),
             html! {
-                (shown::list(it.replicas.iter().copied().map(shown::node)))
-                @if let Some(shard) = it.moving_to {
+                (shown::list(partition.replicas.iter().copied().map(shown::node)))
+                @if let Some(shard) = partition.moving_to {
                     " " (Tone::Note.status(format!("moving to shard {shard}")))
                 }
             },
-            shown::known(it.log_start.map(shown::number)),
-            shown::known(it.high_watermark.map(shown::number)),
-            shown::known(it.size_bytes.map(text::bytes)),
-            chart::meter(it.size_bytes.unwrap_or(0), largest),
+            shown::or_unknown(partition.log_start.map(shown::number)),
+            shown::or_unknown(partition.high_watermark.map(shown::number)),
+            shown::or_unknown(partition.size_bytes.map(text::bytes)),
+            chart::meter(partition.size_bytes.unwrap_or(0), largest_bytes),
         ]
     });
 
@@ -154,7 +169,7 @@ pub(crate) async fn partitions(viewer: &Viewer) -> Result<Reply> {
 }
 
 pub(crate) async fn settings(viewer: &Viewer) -> Result<Reply> {
-    let (topic, _, head) = head(viewer, "topic describe").await?;
+    let TopicPage { topic, head, .. } = TopicPage::load(viewer, "topic describe").await?;
     let name = &topic.name;
     let url = Url::topic(&topic.name);
 
@@ -171,16 +186,17 @@ pub(crate) async fn settings(viewer: &Viewer) -> Result<Reply> {
             }
         };
         let alter = url.join("alter").with("key", &entry.key).with("value", &entry.value);
-        let button = viewer.button("Change", "quiet", &alter, &[format!("alter:{name}")]).await;
+        let button =
+            viewer.button("Change", Style::Quiet, &alter, &[format!("alter:{name}")]).await;
         rows.push(row![entry.key, entry.value, origin, button]);
     }
 
     let needs = [format!("delete:{name}")];
-    let delete = viewer.button("Delete topic", "danger", &url.join("delete"), &needs).await;
+    let delete = viewer.button("Delete topic", Style::Danger, &url.join("delete"), &needs).await;
     let body = html! {
         (head)
         (parts::table("Settings", &["Setting|mono", "Value|mono", "Set by", "Action|num s"], rows))
         div.pager { (delete) }
     };
-    Reply::page(name, None, body)
+    Reply::page(name, Refresh::Never, body)
 }

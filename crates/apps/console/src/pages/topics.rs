@@ -11,58 +11,63 @@ use quipu_insight::text;
 use super::groups;
 use crate::parts::{self, Tone, row};
 use crate::url::Url;
-use crate::viewer::{Reply, Viewer};
+use crate::viewer::{Reply, Style, Viewer};
 use crate::{chart, shown};
 
-/// The age and the size of a lag, and its group.
-type Lag<'s> = (u64, u64, &'s str);
+/// The lag of one group in a topic. Lags are ordered by their age first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct GroupLag<'s> {
+    pub(super) ms: u64,
+    pub(super) records: u64,
+    pub(super) group: &'s str,
+}
 
 pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
     let summary = Summary::all(viewer.client()).await?;
     let lags = worst_lags(&summary);
-    let is_wanted = parts::is_wanted(viewer);
+    let is_wanted = parts::name_predicate(viewer);
     let sort = viewer.text("sort");
 
     let mut topics = Vec::from_iter(summary.topics.iter().filter(|(name, _)| is_wanted(name)));
-    topics.sort_by_key(|(name, it)| {
+    topics.sort_by_key(|(name, figures)| {
         Reverse(match sort.as_str() {
-            "rate" => shown::whole(it.rate.unwrap_or(0.0) * 1e3),
-            "records" => it.records,
-            "size" => it.bytes,
-            "lag" => lags.get(name.as_str()).map_or(0, |lag| lag.0),
+            "rate" => shown::round(figures.rate.unwrap_or(0.0) * 1e3),
+            "records" => figures.records,
+            "size" => figures.bytes,
+            "lag" => lags.get(name.as_str()).map_or(0, |lag| lag.ms),
             _ => 0,
         })
     });
     let count = topics.len();
-    let pager = parts::paged(viewer, &mut topics)?;
+    let pager = parts::keep_page(viewer, &mut topics)?;
 
-    let trends =
-        Summary::named(viewer.client(), &Vec::from_iter(topics.iter().map(|it| it.0.clone())), &[])
-            .await?;
-    let rows = topics.iter().map(|(name, it)| {
-        cells(name, trends.topics.get(*name).unwrap_or(it), lags.get(name.as_str()), &summary)
+    let names = Vec::from_iter(topics.iter().map(|&(name, _)| name.clone()));
+    let trends = Summary::named(viewer.client(), &names, &[]).await?;
+    let rows = topics.iter().map(|(name, figures)| {
+        let figures = trends.topics.get(*name).unwrap_or(figures);
+        cells(name, figures, lags.get(name.as_str()), &summary)
     });
 
-    let by = |label: &str, key: &str| {
+    let sort_link = |label: &str, key: &str| {
         let url = viewer.url(&["q"]).with("sort", key);
         html! { a href=(url) aria-current=[(sort == key).then_some("true")] { (label) } }
     };
     let columns = [
-        (by("Name", ""), ""),
-        (by("Written", "rate"), "num s"),
+        (sort_link("Name", ""), ""),
+        (sort_link("Written", "rate"), "num s"),
         (html! { "Trend" }, "m wide"),
-        (by("Records", "records"), "num m"),
-        (by("Size", "size"), "num s"),
+        (sort_link("Records", "records"), "num m"),
+        (sort_link("Size", "size"), "num s"),
         (html! { "Partitions" }, "num s wide"),
-        (by("Worst lag", "lag"), "num l"),
+        (sort_link("Worst lag", "lag"), "num l"),
     ];
 
     let create = viewer
-        .button("Create topic", "primary", &Url::new("/create-topic"), &["create".to_owned()])
+        .button("Create topic", Style::Primary, &Url::new("/create-topic"), &["create".to_owned()])
         .await;
     let body = html! {
         (parts::header(None, "Topics", "quipu topic list", create))
-        (parts::silent(&summary))
+        (parts::incomplete_notice(&summary))
         @if summary.topics.is_empty() {
             (parts::empty(
                 "topics",
@@ -82,12 +87,13 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
     Reply::live("Topics", body)
 }
 
-pub(super) fn worst_lags(summary: &Summary) -> BTreeMap<&str, Lag<'_>> {
-    let mut worst = BTreeMap::<&str, Lag<'_>>::new();
+pub(super) fn worst_lags(summary: &Summary) -> BTreeMap<&str, GroupLag<'_>> {
+    let mut worst = BTreeMap::<&str, GroupLag<'_>>::new();
     for (group, figures) in &summary.groups {
         for (topic, lag) in &figures.topics {
-            let known = worst.entry(topic).or_default();
-            *known = (*known).max((lag.ms, lag.records, group));
+            let candidate = GroupLag { ms: lag.ms, records: lag.records, group };
+            let worst_so_far = worst.entry(topic).or_insert(candidate);
+            *worst_so_far = candidate.max(*worst_so_far);
         }
     }
     worst
@@ -96,33 +102,31 @@ pub(super) fn worst_lags(summary: &Summary) -> BTreeMap<&str, Lag<'_>> {
 fn cells(
     name: &str,
     topic: &TopicFigures,
-    lag: Option<&Lag<'_>>,
+    lag: Option<&GroupLag<'_>>,
     summary: &Summary,
 ) -> Vec<Markup> {
-    let complete = |value: String| shown::known(topic.is_complete.then_some(value));
-    let lag = match (lag, topic.dead_letters) {
-        _ if !topic.is_complete => Tone::Broken.status("No leader"),
-        (_, Some(open @ 1..)) => {
-            html! {
-                a href=(Url::dead_letters(name)) {
-                    (Tone::Broken.status(shown::counted(open, "dead letter")))
-                }
+    let complete = |value: String| shown::if_known(topic.is_complete, value);
+    let lag = if !topic.is_complete {
+        Tone::Broken.status("No leader")
+    } else if let Some(open @ 1..) = topic.dead_letters {
+        html! {
+            a href=(Url::dead_letters(name)) {
+                (Tone::Broken.status(shown::counted(open, "dead letter")))
             }
         }
-        _ if !summary.has_all_groups => shown::known(None),
-        (Some((ms, records, group)), _) => {
-            html! {
-                a.plain href=(Url::group(group)) data-tip={ "Group " (group) } {
-                    (groups::lag(*records, *ms))
-                }
+    } else if !summary.has_all_groups {
+        shown::unknown()
+    } else if let Some(lag) = lag {
+        html! {
+            a.plain href=(Url::group(lag.group)) data-tip={ "Group " (lag.group) } {
+                (groups::lag(lag.records, lag.ms))
             }
         }
-        (None, _) => {
-            html! { span.muted data-tip="No group that you may see reads this topic" { "–" } }
-        }
+    } else {
+        html! { span.muted data-tip="No group that you may see reads this topic" { "–" } }
     };
 
-    let rate = shown::known(topic.rate.map(shown::rate));
+    let rate = shown::or_unknown(topic.rate.map(shown::rate));
     let trend = chart::trend(&topic.rates, topic.rate, 1.0);
     row![
         shown::topic(name),

@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::parts::{self, Tone, figure, row};
 use crate::url::Url;
-use crate::viewer::{Reply, Viewer};
+use crate::viewer::{Refresh, Reply, Style, Viewer};
 use crate::{selection, shown};
 
 const SEARCH_TIME: Duration = Duration::from_secs(10);
@@ -28,6 +28,7 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
 
     let mut report = search(viewer, SearchKey::CorrelationId(id.clone()), deadline).await?;
     if report.events.is_empty() {
+        // The text may be the id of an event, which leads to its trace.
         let is_complete = report.is_complete;
         report = search(viewer, SearchKey::EventId(id.clone()), deadline).await?;
         report.is_complete &= is_complete;
@@ -40,9 +41,9 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
         }
     }
 
-    let line = format!("quipu trace {} --since all", shown::quoted(&id));
+    let command = format!("quipu trace {} --since all", shown::quoted(&id));
     let body = html! {
-        (parts::header(Some(("Trace", "/search")), &id, &line, ""))
+        (parts::header(Some(("Trace", "/search")), &id, &command, ""))
         @if !report.is_complete {
             (Tone::Warning.notice(incomplete(viewer, &report)))
         }
@@ -59,7 +60,7 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
             }
         }
     };
-    Reply::page("Trace", None, body)
+    Reply::page("Trace", Refresh::Never, body)
 }
 
 async fn search(viewer: &Viewer, key: SearchKey, deadline: Instant) -> Result<Report> {
@@ -95,38 +96,16 @@ fn incomplete(viewer: &Viewer, report: &Report) -> Markup {
 }
 
 async fn events(viewer: &Viewer, events: &[Event]) -> Markup {
-    let first = events.iter().map(|it| it.timestamp).min().expect("there are events");
-    let after = |event: &Event| event.timestamp.get().abs_diff(first.get());
-    let whole = events.iter().map(after).max().unwrap_or(0);
-    let x = |event: &Event| format!("{:.1}%", 100.0 * after(event) as f64 / whole.max(1) as f64);
+    let started_at = events.iter().map(|it| it.timestamp).min().expect("there are events");
+    let elapsed_ms = |event: &Event| event.timestamp.get().abs_diff(started_at.get());
+    let duration_ms = events.iter().map(elapsed_ms).max().unwrap_or(0);
+    let x = |event: &Event| {
+        format!("{:.1}%", 100.0 * elapsed_ms(event) as f64 / duration_ms.max(1) as f64)
+    };
 
     let mut rows = Vec::new();
     for event in events {
         let cause = events.iter().find(|it| Some(&it.id) == event.causation_id.as_ref());
-        let name = shown::record(
-            &event.topic,
-            event.partition,
-            event.offset,
-            event.r#type.as_deref().unwrap_or("(no type)"),
-        );
-        let tree = html! {
-            div.branch {
-                @for _ in 0..event.depth.min(INDENT_MAX) {
-                    span.indent {}
-                }
-                div {
-                    (name) " "
-                    span.muted { (event.note(|it| shown::cut(it, 40))) }
-                    p.muted {
-                        @if let Some(source) = &event.source {
-                            (shown::link(&Url::service(source), source)) " to "
-                        }
-                        (shown::topic(&event.topic))
-                    }
-                }
-            }
-        };
-
         let axis = html! {
             svg.span aria-hidden="true" {
                 line x1=(x(cause.unwrap_or(event))) x2=(x(event)) y1="50%" y2="50%" {}
@@ -141,27 +120,50 @@ async fn events(viewer: &Viewer, events: &[Event]) -> Markup {
                 p.muted { "and " (event.groups_omitted) " more" }
             }
         };
-        rows.push(row![tree, axis, format!("+{}", shown::age(after(event))), groups]);
+        rows.push(row![branch(event), axis, format!("+{}", shown::age(elapsed_ms(event))), groups]);
     }
 
     let services = BTreeSet::from_iter(events.iter().filter_map(|it| it.source.as_ref()));
-    let open = events
+    let open_count = events
         .iter()
-        .flat_map(|it| &it.groups)
-        .filter(|it| it.dead_letter.as_ref().is_some_and(|it| !it.is_settled))
+        .flat_map(|event| &event.groups)
+        .filter(|group| group.dead_letter.as_ref().is_some_and(|letter| !letter.is_settled))
         .count();
 
-    let dead_letters = html! { @if open > 0 { (Tone::Broken.status(open)) } @else { "0" } };
+    let dead_letters =
+        html! { @if open_count > 0 { (Tone::Broken.status(open_count)) } @else { "0" } };
     let columns = ["Event|third lines", "Time", "After|num s", "Groups and queues|third lines"];
 
     html! {
         div.figures {
-            (figure("Events", events.len(), html! { "from " (shown::time(first)) }))
+            (figure("Events", events.len(), html! { "from " (shown::time(started_at)) }))
             (figure("Services", services.len(), "that published them"))
-            (figure("Duration", shown::age(whole), "first to last event"))
+            (figure("Duration", shown::age(duration_ms), "first to last event"))
             (figure("Dead letters", dead_letters, "open"))
         }
         (parts::table("Events", &columns, rows))
+    }
+}
+
+/// An event's type, source and topic, indented below its cause.
+fn branch(event: &Event) -> Markup {
+    let event_type = event.r#type.as_deref().unwrap_or("(no type)");
+    html! {
+        div.branch {
+            @for _ in 0..event.depth.min(INDENT_MAX) {
+                span.indent {}
+            }
+            div {
+                (shown::record(&event.topic, event.partition, event.offset, event_type)) " "
+                span.muted { (event.note(|text| shown::cut(text, 40))) }
+                p.muted {
+                    @if let Some(source) = &event.source {
+                        (shown::link(&Url::service(source), source)) " to "
+                    }
+                    (shown::topic(&event.topic))
+                }
+            }
+        }
     }
 }
 
@@ -185,8 +187,8 @@ async fn state(viewer: &Viewer, event: &Event, group: &Group) -> Markup {
                     @let url = Url::dead_letters(&letter.topic)
                         .join("redrive")
                         .with("letters", format!("{}@{}", letter.partition, letter.offset));
-                    @let needs = super::dead_letters::to_redrive(&event.topic);
-                    (viewer.button("Redrive", "quiet", &url, &needs).await)
+                    @let needs = super::dead_letters::redrive_permissions(&event.topic);
+                    (viewer.button("Redrive", Style::Quiet, &url, &needs).await)
                 }
             }
         }

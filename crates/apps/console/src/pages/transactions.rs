@@ -12,28 +12,35 @@ use quipu_insight::groups::name;
 use crate::parts::{self, row};
 use crate::shown;
 use crate::url::Url;
-use crate::viewer::{Reply, Viewer};
+use crate::viewer::{Reply, Style, Viewer};
 
 /// How many topics and groups a row names.
 const PARTICIPANTS_SHOWN: usize = 4;
 
 pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
-    let mut all = viewer.admin.list_transactions().await?;
-    all.sort_by_key(|it| Reverse(it.age_ms));
-    let pager = parts::paged(viewer, &mut all)?;
+    let mut transactions = viewer.admin.list_transactions().await?;
+    transactions.sort_by_key(|it| Reverse(it.age_ms));
+    let pager = parts::keep_page(viewer, &mut transactions)?;
 
     let mut rows = Vec::new();
-    for it in &all {
-        let abort = Url::new("/transactions").join(&it.id).join("abort");
-        let needs = [format!("reset:{}", it.id)];
+    for transaction in &transactions {
+        let abort = Url::new("/transactions").join(&transaction.id).join("abort");
+        let needs = [format!("reset:{}", transaction.id)];
         let button = html! {
-            @if it.state == "open" {
-                (viewer.button("Abort", "quiet", &abort, &needs).await)
+            @if transaction.state == "open" {
+                (viewer.button("Abort", Style::Quiet, &abort, &needs).await)
             }
         };
-        let age = shown::age(it.age_ms);
-        let timeout = shown::age(it.timeout_ms.into());
-        rows.push(row![it.id, it.state, age, timeout, participants(it), button]);
+        let age = shown::age(transaction.age_ms);
+        let timeout = shown::age(transaction.timeout_ms.into());
+        rows.push(row![
+            transaction.id,
+            transaction.state,
+            age,
+            timeout,
+            participants(transaction),
+            button
+        ]);
     }
 
     let columns = [
@@ -60,36 +67,45 @@ pub(crate) async fn page(viewer: &Viewer) -> Result<Reply> {
     Reply::live("Transactions", body)
 }
 
-pub(crate) fn participants(it: &Transaction) -> Markup {
-    let topics = it.topics.iter().map(|it| {
+pub(crate) fn participants(transaction: &Transaction) -> Markup {
+    let topics = transaction.topics.iter().map(|entry| {
         html! {
-            (shown::topic(&it.topic)) " (" (shown::counted(it.partitions.len(), "partition")) ")"
+            (shown::topic(&entry.topic))
+            " (" (shown::counted(entry.partitions.len(), "partition")) ")"
         }
     });
-    let groups = it.groups.iter().map(|it| html! { "group " (shown::group(it)) });
-    let more = (it.topics.len() + it.groups.len()).saturating_sub(PARTICIPANTS_SHOWN);
+    let groups = transaction.groups.iter().map(|name| html! { "group " (shown::group(name)) });
+    let omitted_count =
+        (transaction.topics.len() + transaction.groups.len()).saturating_sub(PARTICIPANTS_SHOWN);
 
     html! {
         (shown::list(topics.chain(groups).take(PARTICIPANTS_SHOWN)))
-        @if more > 0 { ", and " (more) " more" }
+        @if omitted_count > 0 { ", and " (omitted_count) " more" }
     }
 }
 
+fn includes(transaction: &Transaction, partition: &GroupPartition) -> bool {
+    transaction.topics.iter().any(|entry| {
+        entry.topic == partition.topic && entry.partitions.contains(&partition.partition)
+    })
+}
+
 /// The oldest transaction in a partition, if it is old enough to explain a group's lag there.
-pub(super) async fn as_cause(viewer: &Viewer, behind: &GroupPartition) -> Option<Markup> {
-    let delays = |it: &Transaction| {
-        let mut topics = it.topics.iter().filter(|it| it.topic == behind.topic);
-        it.age_ms >= STUCK_AFTER_MS && topics.any(|it| it.partitions.contains(&behind.partition))
-    };
-    let it = sample(&viewer.admin).await.into_iter().filter(delays).max_by_key(|it| it.age_ms)?;
+pub(super) async fn as_cause(viewer: &Viewer, partition: &GroupPartition) -> Option<Markup> {
+    let oldest = sample(&viewer.admin)
+        .await
+        .into_iter()
+        .filter(|it| it.age_ms >= STUCK_AFTER_MS && includes(it, partition))
+        .max_by_key(|it| it.age_ms)?;
 
     Some(html! {
         strong {
-            "The transaction " (shown::link(&Url::new("/transactions"), &it.id)) " is still "
-            (it.state) " after " (shown::age(it.age_ms))
+            "The transaction " (shown::link(&Url::new("/transactions"), &oldest.id)) " is still "
+            (oldest.state) " after " (shown::age(oldest.age_ms))
         }
         p.muted {
-            "Until it ends, consumers receive nothing after its first record in " (name(behind)) "."
+            "Until it ends, consumers receive nothing after its first record in "
+            (name(partition)) "."
         }
     })
 }

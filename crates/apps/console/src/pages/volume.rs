@@ -13,6 +13,7 @@ use crate::{selection, shown};
 const BARS: i64 = 30;
 /// Each bar is a lookup in each partition.
 const PARTITIONS_MAX: usize = 100;
+const LOOKUPS_IN_FLIGHT: usize = 8;
 
 pub(crate) async fn part(viewer: &Viewer) -> Result<Reply> {
     let extent = selection::extent(viewer).await?;
@@ -21,34 +22,37 @@ pub(crate) async fn part(viewer: &Viewer) -> Result<Reply> {
         return Ok(Reply::Part(html! {}));
     }
 
-    let mut first = selection::position::<Start>(viewer, "from")?.and_then(|it| it.timestamp(now));
-    if first.is_none() {
+    let mut start = selection::position::<Start>(viewer, "from")?.and_then(|it| it.timestamp(now));
+    if start.is_none() {
         let partitions = Vec::from_iter(extent.ranges.keys().copied());
         let oldest = viewer
             .admin
             .list_offsets(&viewer.name, &partitions, OffsetAt::Timestamp(TimestampMs::new(0)))
             .await?;
-        first = oldest.into_values().filter_map(|found| found?.timestamp).min();
+        start = oldest.into_values().filter_map(|found| found?.timestamp).min();
     }
-    let end = selection::position::<End>(viewer, "until")?
+    let end_ms = selection::position::<End>(viewer, "until")?
         .and_then(|it| it.timestamp(now))
         .unwrap_or(now)
         .get();
-    let first = first.unwrap_or(now).get().min(end);
+    let start_ms = start.unwrap_or(now).get().min(end_ms);
 
     let time = |bar: i64| {
-        let width = end.saturating_sub(first) / BARS + 1;
-        TimestampMs::new(first.saturating_add(width.saturating_mul(bar)))
+        let width_ms = end_ms.saturating_sub(start_ms) / BARS + 1;
+        TimestampMs::new(start_ms.saturating_add(width_ms.saturating_mul(bar)))
     };
-    let found =
-        stream::iter(0..=BARS).map(|bar| extent.find(Start::Timestamp(time(bar)))).buffered(8);
-    let sums: Vec<u64> =
-        found.map_ok(|cursor| cursor.offsets.values().sum::<u64>()).try_collect().await?;
-    let counts = Vec::from_iter(sums.windows(2).map(|pair| pair[1].saturating_sub(pair[0])));
-    let top = counts.iter().copied().fold(1, u64::max);
+    // The difference between the sums at two times is the number of records between them.
+    let offset_sums: Vec<u64> = stream::iter(0..=BARS)
+        .map(|bar| extent.find(Start::Timestamp(time(bar))))
+        .buffered(LOOKUPS_IN_FLIGHT)
+        .map_ok(|cursor| cursor.offsets.values().sum::<u64>())
+        .try_collect()
+        .await?;
+    let counts = Vec::from_iter(offset_sums.windows(2).map(|pair| pair[1].saturating_sub(pair[0])));
+    let count_max = counts.iter().copied().fold(1, u64::max);
 
     let page = Url::topic(&viewer.name).keep(&viewer.query, &["partitions", "q", "col"]);
-    let at = |bar| format!("@{}", document::time(time(bar)));
+    let position = |bar| format!("@{}", document::time(time(bar)));
     Ok(Reply::Part(html! {
         // The time menu offers the same to the keyboard.
         svg.bars
@@ -57,10 +61,10 @@ pub(crate) async fn part(viewer: &Viewer) -> Result<Reply> {
             aria-hidden="true"
         {
             @for (bar, count) in (0..).zip(counts) {
-                @let height = (count * 40).div_ceil(top);
+                @let height = (count * 40).div_ceil(count_max);
                 a
                     tabindex="-1"
-                    href=(page.with("from", at(bar)).with("until", at(bar + 1)))
+                    href=(page.with("from", position(bar)).with("until", position(bar + 1)))
                     data-tip={ (shown::counted(count, "record")) " from " }
                     data-time=(document::time(time(bar)))
                 {

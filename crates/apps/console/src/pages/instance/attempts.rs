@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use maud::{Markup, html};
-use quipu_workflow::{Entry, FlowEvent, Instance, Purpose};
+use quipu_workflow::{FlowEvent, Instance, Purpose};
 
 use crate::parts::Tone;
 use crate::shown;
@@ -25,16 +25,19 @@ pub(super) struct Attempt<'i> {
 pub(super) fn of(instance: &Instance) -> Vec<Attempt<'_>> {
     let results = BTreeMap::from_iter(instance.history.iter().map(|it| (it.event.task(), it)));
     let mut attempts = Vec::new();
-    for (at, entry) in instance.history.iter().enumerate() {
+    for (index, entry) in instance.history.iter().enumerate() {
         let FlowEvent::Task(task) = &entry.event else { continue };
-        let Some(step) = task.step.as_deref().filter(|_| task.purpose != Purpose::Reminder) else {
+        let Some(step) = task.step.as_deref() else { continue };
+        if task.purpose == Purpose::Reminder {
             continue;
-        };
+        }
 
         // A task without a result ends when its step or the instance moves on.
-        let moves_on = |it: &&Entry| it.event.step() == Some(step) || it.state != entry.state;
-        let result = results.get(&Some(entry.revision)).copied();
-        let result = result.or_else(|| instance.history[at + 1..].iter().find(moves_on));
+        let result = results.get(&Some(entry.revision)).copied().or_else(|| {
+            instance.history[index + 1..]
+                .iter()
+                .find(|later| later.event.step() == Some(step) || later.state != entry.state)
+        });
         let (tone, error) = match result.map(|it| &it.event) {
             Some(
                 FlowEvent::StepSucceeded { .. }
@@ -45,11 +48,11 @@ pub(super) fn of(instance: &Instance) -> Vec<Attempt<'_>> {
                 (Tone::Broken, Some(error.as_str()))
             }
             Some(FlowEvent::AttemptUnknown { error, .. }) => (Tone::Warning, Some(error.as_str())),
-            Some(_) | None => (Tone::Note, None),
+            _ => (Tone::Note, None),
         };
 
         let is_undo = task.purpose == Purpose::Undo;
-        let due = task.due.filter(|_| is_undo || task.purpose == Purpose::Run);
+        let due = if is_undo || task.purpose == Purpose::Run { task.due } else { None };
         let end = result.map_or(instance.now, |it| it.time).get();
         let start = due.unwrap_or(entry.time).get().min(end);
         attempts.push(Attempt { step, action: &task.action, is_undo, start, end, tone, error });
@@ -61,6 +64,7 @@ pub(super) fn of(instance: &Instance) -> Vec<Attempt<'_>> {
 pub(super) struct Axis {
     /// The position of each time, in percent.
     positions: BTreeMap<i64, f64>,
+    /// The start and the end of each period that is drawn narrow.
     folds: Vec<(i64, i64)>,
 }
 
@@ -72,18 +76,22 @@ impl Axis {
     fn of_times(times: &BTreeSet<i64>) -> Self {
         let periods = || times.iter().copied().zip(times.iter().copied().skip(1));
         let length = |(start, end): (i64, i64)| end.abs_diff(start);
-        let longest = (periods().map(length).sum::<u64>() / 5).max(FOLD_MS_MIN);
-        let narrow = periods().map(length).filter(|it| *it <= longest).sum::<u64>() / 8 + 1;
-        let width = |it| (if length(it) > longest { narrow } else { length(it) }) as f64;
-        let whole = periods().map(width).sum::<f64>();
+        let unfolded_ms_max = (periods().map(length).sum::<u64>() / 5).max(FOLD_MS_MIN);
+        // A fold gets an eighth of the width of all unfolded periods.
+        let fold_width =
+            periods().map(length).filter(|it| *it <= unfolded_ms_max).sum::<u64>() / 8 + 1;
+        let width = |period| {
+            (if length(period) > unfolded_ms_max { fold_width } else { length(period) }) as f64
+        };
+        let total_width = periods().map(width).sum::<f64>();
 
         let mut x = 0.0;
         let mut positions = BTreeMap::from_iter(times.first().map(|it| (*it, x)));
-        for period in periods() {
-            x += 100.0 * width(period) / whole;
-            positions.insert(period.1, x);
+        for (start, end) in periods() {
+            x += 100.0 * width((start, end)) / total_width;
+            positions.insert(end, x);
         }
-        Self { positions, folds: periods().filter(|it| length(*it) > longest).collect() }
+        Self { positions, folds: periods().filter(|it| length(*it) > unfolded_ms_max).collect() }
     }
 
     fn x(&self, time: i64) -> String {
@@ -111,8 +119,8 @@ impl Axis {
                 @for (start, end) in &self.folds {
                     (line("fold", *start, *end, None))
                 }
-                @for it in attempts {
-                    (line(it.tone.name(), it.start, it.end, it.error))
+                @for attempt in attempts {
+                    (line(attempt.tone.name(), attempt.start, attempt.end, attempt.error))
                 }
             }
         }
