@@ -194,7 +194,7 @@ impl PortTls {
     ) -> Result<ReloadOutcome, FileError> {
         for (rejected_files, error) in rejections {
             let shares_certificate = rejected_files.certificate == self.files.certificate;
-            let shares_ca = rejected_files.ca == self.files.ca;
+            let shares_ca = self.files.ca.is_some() && rejected_files.ca == self.files.ca;
             if shares_certificate || shares_ca {
                 return Err(error.clone());
             }

@@ -108,6 +108,25 @@ fn ports_that_share_files_reload_them_together_or_not_at_all() {
 }
 
 #[test]
+fn ports_with_different_certificates_and_no_ca_reload_independently() {
+    let dir = tempfile::tempdir().unwrap();
+    let ca = authority();
+    let now = Timestamp::now();
+    let clients = Usage::Clients { hosts: Vec::new(), requires_certificate: false };
+    let renewed_files = Files { ca: None, ..write_node(dir.path(), &ca, 1) };
+    let damaged_files = Files { ca: None, ..write_node(dir.path(), &ca, 2) };
+    let renewed = PortTls::load(renewed_files, clients.clone(), now).unwrap();
+    let damaged = PortTls::load(damaged_files.clone(), clients, now).unwrap();
+
+    write_node(dir.path(), &ca, 1);
+    std::fs::write(&damaged_files.key, "not a key").unwrap();
+    let outcomes = PortTls::reload(&[&renewed, &damaged], now);
+
+    assert_eq!(outcomes[0], Ok(ReloadOutcome::Changed));
+    assert_eq!(outcomes[1].as_ref().unwrap_err().path, damaged_files.key);
+}
+
+#[test]
 fn no_certificate_is_skipped_because_of_what_an_editor_did_to_the_file() {
     let (dir, ca) = (tempfile::tempdir().unwrap(), authority());
     let path = write_node(dir.path(), &ca, 1).certificate;
