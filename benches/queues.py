@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Measures queues on three nodes with default settings. RabbitMQ needs Go and Debian's rabbitmq-server.
+"""Measures queues on three nodes with default settings. RabbitMQ needs Go and micromamba.
 
     cargo xtask setup --release && cargo build --release && cargo build --release -p quipu-benches --bin queue_pace
     python3 benches/queues.py --baseline OLDER_QUIPU [receive] [publish] [memory]
@@ -18,11 +18,13 @@ from functools import partial
 from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parents[1] / "tests/kafka"))
+import install
 import node
 from cluster import NODES, Cluster
-from node import ROOT, until
+from node import ROOT, Fixture, until
 
-RABBITMQ = Path("/usr/lib/rabbitmq/bin")
+RABBITMQ = "4.2.5"
+ERLANG = "27.3.4"
 
 
 def cluster_of(binary: Path) -> Cluster:
@@ -47,7 +49,15 @@ def compare(args, contenders: dict, ratios: list[tuple[str, str]]) -> None:
         report(f"{ours} / {theirs}", [a / b for a, b in zip(rates[ours], rates[theirs])], 2)
 
 
-def start_rabbitmq(cluster: Cluster) -> str:
+def install_rabbitmq() -> Path:
+    def create(directory: Path) -> None:
+        options = ["--quiet", "--yes", "--prefix", directory / "env", "--channel", "conda-forge"]
+        install.require("micromamba", "create", *options, f"rabbitmq-server={RABBITMQ}", f"erlang={ERLANG}")
+
+    return install.cached(f"rabbitmq-{RABBITMQ}-{ERLANG}", [], create) / "env"
+
+
+def start_rabbitmq(cluster: Fixture) -> str:
     """Starts three nodes with their own name service, and returns the address of the last."""
 
     def free_port() -> str:
@@ -57,20 +67,22 @@ def start_rabbitmq(cluster: Cluster) -> str:
         with socket.socket() as probe:
             return probe.connect_ex(("127.0.0.1", int(port))) == 0
 
+    prefix = install_rabbitmq()
+    cluster.environment["PATH"] = f"{prefix}/lib/rabbitmq/sbin:{prefix}/bin:{cluster.environment['PATH']}"
     cluster.environment |= {"ERL_EPMD_PORT": free_port(), "ERL_EPMD_ADDRESS": "127.0.0.1"}
     cluster.start(["epmd"])
     for number in NODES:
         port, base = free_port(), f"{cluster.home}/rabbitmq-{number}"
         lines = [f"listeners.tcp.1 = 127.0.0.1:{port}", "distribution.listener.interface = 127.0.0.1"]
-        lines += ["cluster_formation.classic_config.nodes.1 = r1@localhost"]
+        lines += [f"cluster_formation.classic_config.nodes.{it} = r{it}@localhost" for it in NODES[:number]]
         Path(f"{base}.conf").write_text("\n".join(lines) + "\n")
         paths = ("CONF_ENV_FILE", "ENABLED_PLUGINS_FILE", "MNESIA_BASE", "LOG_BASE")
         settings = {name: f"{base}-{name}" for name in paths}
         settings |= {"CONFIG_FILE": f"{base}.conf", "NODENAME": f"r{number}@localhost", "DIST_PORT": free_port()}
-        cluster.start([RABBITMQ / "rabbitmq-server"], **{f"RABBITMQ_{name}": it for name, it in settings.items()})
+        cluster.start(["rabbitmq-server"], **{f"RABBITMQ_{name}": it for name, it in settings.items()})
         until("RabbitMQ", partial(listens, port))
-    cluster.run([RABBITMQ / "rabbitmqctl", "--node=r1@localhost", "await_online_nodes", "3"])
-    print("RabbitMQ", *cluster.run([RABBITMQ / "rabbitmqctl", "version"]))
+    cluster.run(["rabbitmqctl", "--node=r1@localhost", "await_online_nodes", "3"])
+    print("RabbitMQ", *cluster.run(["rabbitmqctl", "version"]))
     return f"127.0.0.1:{port}"
 
 
