@@ -74,8 +74,7 @@ Usage: cargo xtask <verb>
           build, then play the scenarios of examples/ on three secure nodes while nodes are
           killed; arguments go to pytest
   fuzz    run fuzz targets under libFuzzer: [--seconds N] [TARGET…]. Default: all, 120 s each
-  bench   build and benchmark against other systems. micro: benchmarks inside a node.
-          --help builds the benchmark, then lists its options
+  bench   compare a release build with Kafka, NATS and RabbitMQ. --help lists its options
   planted enable each planted defect in turn and check that the suites detect it; --only NAME
   deploy  check charts, Compose files, units, images and packages; see --help
   alerts  check the alerts and dashboards, also on three nodes; see --help

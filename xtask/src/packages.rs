@@ -50,7 +50,7 @@ const TESTING: Packages = &[
 ];
 
 /// The Kafka clients of the quick tests.
-const KAFKA_CLIENTS: Packages = &[
+pub(crate) const KAFKA_CLIENTS: Packages = &[
     ("kcat", &["/usr/bin/kcat"]),
     ("python3-confluent-kafka", &["/usr/lib/python3/dist-packages/confluent_kafka"]),
 ];

@@ -138,6 +138,12 @@ pub(crate) const PARTS: &[Part] = &[
         ],
     },
     Part {
+        name: "benchmark",
+        about: "a smoke test of the comparison with Kafka, NATS and RabbitMQ",
+        inputs: &["benches", "tests/kafka"],
+        steps: &[Step::Python(&python::BENCHMARK, &["--smoke"])],
+    },
+    Part {
         name: "packages",
         about: "the chart, Compose, the unit, the deb and the image",
         inputs: EVERYTHING,

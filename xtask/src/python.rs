@@ -1,5 +1,7 @@
 //! The test suites that are written in Python, and what each needs.
 
+use std::path::Path;
+
 use anyhow::{Context, Result, bail, ensure};
 
 use crate::jobs::Job;
@@ -27,6 +29,7 @@ pub(crate) const RESTORE_DRILL: PythonSuite = suite("tests/backup/run.py", EXAMP
 pub(crate) const DEPLOY: PythonSuite = suite("deploy/tests/run.py", &[], packages::LINTIAN);
 pub(crate) const ALERTS: PythonSuite = suite("deploy/prometheus/tests/run.py", &[], &[]);
 pub(crate) const KUBERNETES: PythonSuite = suite("deploy/tests/kubernetes/run.py", &[], &[]);
+pub(crate) const BENCHMARK: PythonSuite = suite("benches/versus.py", &[], &[]);
 /// Tests that the other suites report what they cannot run.
 pub(crate) const OUTCOMES: PythonSuite = suite("tests/kafka/test_suite_outcome.py", &[], &[]);
 
@@ -70,9 +73,13 @@ impl PythonSuite {
         if !needs_no_build {
             self.prepare()?;
         }
+        self.run_against(&debug::program("quipu"), args)
+    }
 
+    /// The same with a `quipu` that the caller has built.
+    pub(crate) fn run_against(&self, quipu: &Path, args: &[&str]) -> Result<()> {
         let mut python = run::command("python3");
-        python.arg(self.path).args(args).env("QUIPU_BIN", debug::program("quipu"));
+        python.arg(self.path).args(args).env("QUIPU_BIN", quipu);
         python.envs(inputs::seed_variables(inputs::seed()?));
         let status = python.status().context("start python3")?;
         if status.code() == Some(not_run::EXIT_CODE.into()) {

@@ -14,7 +14,7 @@ use anyhow::{Context, Result, ensure};
 use crate::{clones, rocksdb};
 
 /// The cargo subcommands that compile.
-const COMPILING: &[&str] = &["bench", "build", "clippy", "doc", "fuzz", "run", "test"];
+const COMPILING: &[&str] = &["build", "clippy", "doc", "fuzz", "run", "test"];
 
 /// The root of the checkout. It is read from cargo's environment at run time, because clones that
 /// share a target directory also share this program.
@@ -168,9 +168,9 @@ pub(crate) fn cargo_command(args: &[&str]) -> Command {
     let mut command = command("nice");
     command.args(["-n", if only_compiles { "19" } else { "0" }, "cargo"]).args(args);
 
-    let is_release = args.first() == Some(&"bench")
-        || args.iter().any(|word| ["-r", "--release", "--profile=release"].contains(word))
-        || args.windows(2).any(|pair| pair == ["--profile", "release"]);
+    let is_release =
+        args.iter().any(|word| ["-r", "--release", "--profile=release"].contains(word))
+            || args.windows(2).any(|pair| pair == ["--profile", "release"]);
     if is_release {
         command.envs(rocksdb::RELEASE.environment());
     } else {
