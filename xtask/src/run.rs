@@ -219,8 +219,13 @@ pub(crate) fn now() -> Instant {
     Instant::now()
 }
 
-/// Prints a progress line for the user.
-#[expect(clippy::print_stderr, reason = "xtask prints progress for the user")]
+/// Prints a progress line for the user. The task continues if its output has no reader any more.
+#[cfg_attr(test, expect(clippy::print_stderr, reason = "the test harness captures it"))]
 pub(crate) fn say(line: &str) {
+    #[cfg(not(test))]
+    let _ = writeln!(std::io::stderr(), "{line}");
+
+    // The test harness captures only what the macros print.
+    #[cfg(test)]
     eprintln!("{line}");
 }

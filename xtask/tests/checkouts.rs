@@ -211,6 +211,14 @@ fn setup_replaces_its_own_earlier_setting_but_not_the_choice_of_the_user() -> Re
 }
 
 #[test]
+fn help_succeeds_although_its_output_has_no_reader() -> Result<()> {
+    let home = Home::new()?;
+    let (_, unread) = std::io::pipe()?;
+    assert!(home.archive("first")?.xtask(&["help"]).stderr(unread).status()?.success());
+    Ok(())
+}
+
+#[test]
 fn help_and_mistyped_flags_build_nothing() -> Result<()> {
     let home = Home::new()?;
     let checkout = home.repository("first")?;
