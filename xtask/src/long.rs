@@ -10,14 +10,14 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 
 use crate::inputs::Key;
-use crate::jobs::Run;
+use crate::jobs::{Job, Run};
 use crate::not_run::{self, Incomplete};
 use crate::parts::{PARTS, Part, TIME_MAX};
-use crate::report::{JobReport, Outcome, Report};
+use crate::report::{Outcome, Report};
 use crate::results::{self, Results, Row};
 use crate::status::Status;
 use crate::watch::Limit;
-use crate::{gate, run};
+use crate::{debug, gate, run};
 
 /// The verb with which this program runs in the clone. Its first argument is the file of results.
 pub(crate) const IN_CLONE: &str = "long-set";
@@ -83,7 +83,8 @@ pub(crate) fn test(args: &[&str]) -> Result<()> {
     Ok(())
 }
 
-/// Runs the chosen parts in this checkout, and appends a row for each to `results`.
+/// Runs the chosen parts in this checkout, and appends a row for each to `results`. A part that
+/// cannot be built has tested nothing, so it gets no row, and keeps the logs of its last run.
 pub(crate) fn test_here(results: &Path, args: &[&str]) -> Result<()> {
     let choice = Choice::parse(args)?;
     let status = Status::read(results)?;
@@ -93,11 +94,23 @@ pub(crate) fn test_here(results: &Path, args: &[&str]) -> Result<()> {
     let queue = queue(&status, &choice, is_interrupted);
 
     let mut outcomes = Vec::new();
+    let mut unprepared = Vec::new();
     for (part, key) in &queue {
         if expected_time(&status.results, part) > left {
             continue;
         }
-        let mut row = run_part(part, key)?;
+
+        run::say(&format!("\npart {} ({key}): {}", part.name, part.about));
+        debug::build(&[]).context("no part can run")?;
+        let jobs = match part.prepare() {
+            Ok(jobs) => jobs,
+            Err(error) => {
+                unprepared.push(format!("{}: {error:#}", part.name));
+                continue;
+            }
+        };
+
+        let mut row = run_part(part, key, &jobs)?;
         // A row from a machine whose clock was ahead must not hide this one.
         if let Some(newest) = status.results.of(part.name).next() {
             row.date = row.date.max(newest.date.clone());
@@ -109,12 +122,16 @@ pub(crate) fn test_here(results: &Path, args: &[&str]) -> Result<()> {
     }
 
     run::say(&format!("\n{}", Status::read(results)?.table()));
+    if !outcomes.is_empty() {
+        run::say(&format!("commit the new rows of {}", results::FILE));
+    }
+    ensure!(unprepared.is_empty(), "these parts cannot be built:\n{}", unprepared.join("\n"));
+
     let Some(outcome) = outcomes.into_iter().max() else {
         let times = queue.iter().map(|(part, _)| expected_time(&status.results, part));
         let Some(shortest) = times.min() else { return Ok(()) };
         bail!("no part fits: the shortest needs --minutes {}", shortest.as_secs().div_ceil(60));
     };
-    run::say(&format!("commit the new rows of {}", results::FILE));
     match outcome {
         Outcome::Passed => Ok(()),
         Outcome::Skipped => bail!(Incomplete),
@@ -150,8 +167,7 @@ fn expected_time(results: &Results, part: &Part) -> Duration {
     passed.map_or(TIME_MAX, |row| Duration::from_secs(row.seconds).min(TIME_MAX))
 }
 
-fn run_part(part: &Part, key: &Key) -> Result<Row> {
-    run::say(&format!("\npart {} ({key}): {}", part.name, part.about));
+fn run_part(part: &Part, key: &Key, jobs: &[Job]) -> Result<Row> {
     let mark = unfinished_mark(part, key)?;
     if !mark.exists() {
         run::empty_dir(&logs(part))?;
@@ -160,15 +176,11 @@ fn run_part(part: &Part, key: &Key) -> Result<Row> {
 
     let dir = run::in_target_dir(&logs(part));
     let mut run = Run::new(dir, key.seed()?, Limit::Deadline(run::now()));
-    let report = match part.prepare() {
-        Ok(jobs) => {
-            let spent: f64 = jobs.iter().map(|job| job.report(&run).seconds).sum();
-            let left = TIME_MAX.saturating_sub(Duration::from_secs_f64(spent));
-            run.limit = Limit::Deadline(run::now() + left);
-            Report(jobs.iter().map(|job| job.run(&run)).collect())
-        }
-        Err(error) => Report(vec![JobReport::of_error("preparation", &error)]),
-    };
+    let spent: f64 = jobs.iter().map(|job| job.report(&run).seconds).sum();
+    let left = TIME_MAX.saturating_sub(Duration::from_secs_f64(spent));
+    run.limit = Limit::Deadline(run::now() + left);
+
+    let report = Report(jobs.iter().map(|job| job.run(&run)).collect());
     report.print(&run)?;
 
     let seconds: f64 = report.0.iter().map(|job| job.seconds).sum();

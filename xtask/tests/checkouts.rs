@@ -219,6 +219,22 @@ fn help_succeeds_although_its_output_has_no_reader() -> Result<()> {
 }
 
 #[test]
+fn a_broken_build_stops_the_long_set_without_a_row() -> Result<()> {
+    let home = Home::new()?;
+    let checkout = home.repository("first")?;
+    checkout.write(LIBRARY, "not Rust")?;
+    let results = checkout.home.join("results.tsv");
+
+    let mut long_set = checkout.xtask(&["long-set"]);
+    let (succeeded, printed) = run(long_set.arg(&results).arg("--all"))?;
+
+    assert!(!succeeded);
+    assert_eq!(printed.matches("could not compile").count(), 1, "{printed}");
+    assert!(!results.exists());
+    Ok(())
+}
+
+#[test]
 fn help_and_mistyped_flags_build_nothing() -> Result<()> {
     let home = Home::new()?;
     let checkout = home.repository("first")?;
