@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use quipu_failpoint_names::{Finder, PLANTS};
+use quipu_failpoint_names::{Finder, PLANTS, Plant};
 
 use crate::inputs::{Inputs, Key};
 use crate::jobs::Job;
@@ -162,9 +162,12 @@ pub(crate) const PARTS: &[Part] = &[
     planted("planted-1", "planted defects that tests without real nodes must detect"),
     planted("planted-2", "planted defects that tests on real nodes must detect"),
     planted("planted-3", "planted defects that chaos runs must detect"),
-    planted("planted-4", "planted defects that chaos runs with transactions must detect"),
-    seeded("planted-5", "planted defects that the simulator must detect without clients"),
-    seeded("planted-6", "planted defects that the simulator must detect with clients"),
+    seeded("planted-4", "planted defects that the simulator must detect without clients"),
+    seeded("planted-5", "planted defects that the simulator must detect with clients"),
+    planted("planted-6", "a planted defect of transactions: abandoned connections"),
+    planted("planted-7", "a planted defect of transactions: batches outside a transaction"),
+    planted("planted-8", "a planted defect of transactions: lost aborted ranges"),
+    planted("planted-9", "a planted defect of transactions: reads of open transactions"),
     Part { name: "fuzz", about: "every fuzz target", inputs: &[], steps: &[Step::Fuzzers] },
 ];
 
@@ -202,8 +205,8 @@ fn part_of_test(suite: &str, test: &str) -> &'static str {
         CHAOS => "chaos-2",
         PROCESSES if starts_with_any(&["cluster::", "groups::", "storage::"]) => "processes-1",
         PROCESSES => "processes-2",
-        SIMULATOR if starts_with_any(&["l0::planted", "l1::planted"]) => "planted-5",
-        SIMULATOR if test.starts_with("l2::planted") => "planted-6",
+        SIMULATOR if starts_with_any(&["l0::planted", "l1::planted"]) => "planted-4",
+        SIMULATOR if test.starts_with("l2::planted") => "planted-5",
         SIMULATOR if starts_with_any(&["l1::", "l2::"]) => "seeds-2",
         // It compiles programs, and compares the compiler's messages.
         _ if test.starts_with("signatures::") => "static",
@@ -212,13 +215,19 @@ fn part_of_test(suite: &str, test: &str) -> &'static str {
 }
 
 /// The part that runs `cargo xtask planted` for a defect, unless a long test plants it.
-fn part_of_plant(finder: Finder) -> Option<&'static str> {
-    match finder {
+fn part_of_plant(plant: &Plant) -> Option<&'static str> {
+    match plant.finder {
         // The simulator's own test repeats only one seed without the defect, and not all of them.
         Finder::Test("seeds", test) if test.starts_with("l2::") => None,
         Finder::Test("processes", _) => Some("planted-2"),
         Finder::Chaos(_) | Finder::Reads => Some("planted-3"),
-        Finder::Transactions => Some("planted-4"),
+        // The search for one of these can take all the time of a part.
+        Finder::Transactions => match plant.name {
+            "plant.transaction.connection-unchecked" => Some("planted-6"),
+            "plant.transaction.entry-unchecked" => Some("planted-7"),
+            "plant.transaction.ranges-not-installed" => Some("planted-8"),
+            _ => Some("planted-9"),
+        },
         Finder::Test(..) => Some("planted-1"),
     }
 }
@@ -268,7 +277,7 @@ impl Step {
             }
             Self::Plants => {
                 debug::build(&["--tests"])?;
-                let plants = PLANTS.iter().filter(|it| part_of_plant(it.finder) == Some(part));
+                let plants = PLANTS.iter().filter(|it| part_of_plant(it) == Some(part));
                 Ok(plants.map(|plant| Job::Xtask(vec!["planted", "--only", plant.name])).collect())
             }
             Self::Fuzzers => {
@@ -315,8 +324,8 @@ mod tests {
             ("crates/sdk/events: events", "signatures::a", "static"),
             (SIMULATOR, "l0::a", "seeds-1"),
             (SIMULATOR, "l2::a", "seeds-2"),
-            (SIMULATOR, "l1::planted_faults_are_found", "planted-5"),
-            (SIMULATOR, "l2::planted_faults_are_found", "planted-6"),
+            (SIMULATOR, "l1::planted_faults_are_found", "planted-4"),
+            (SIMULATOR, "l2::planted_faults_are_found", "planted-5"),
             ("crates/a/new: crate", "a", "seeds-1"),
         ];
         for (suite, test, part) in cases {
@@ -329,11 +338,19 @@ mod tests {
     fn every_defect_is_in_a_part_that_plants_defects() {
         let of_simulator = include_str!("../../crates/testing/sim/src/l2/plant.rs");
         for plant in PLANTS {
-            let is_planted = match part_of_plant(plant.finder) {
+            let is_planted = match part_of_plant(plant) {
                 Some(part) => steps_of(part).iter().any(|step| matches!(step, Step::Plants)),
                 None => of_simulator.contains(&format!("{:?}", plant.name)),
             };
             assert!(is_planted, "{}", plant.name);
+        }
+    }
+
+    #[test]
+    fn a_defect_of_transactions_has_a_part_of_its_own() {
+        for plant in PLANTS.iter().filter(|it| it.finder == Finder::Transactions) {
+            let in_part = PLANTS.iter().filter(|it| part_of_plant(it) == part_of_plant(plant));
+            assert_eq!(in_part.count(), 1, "{}", plant.name);
         }
     }
 

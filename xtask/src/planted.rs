@@ -18,6 +18,9 @@ use crate::{chaos, debug, not_run, run};
 
 /// Maximum number of chaos runs for detecting one defect, which needs a fault at the right moment.
 const RUNS_MAX: u64 = 20;
+/// The same for a run with transactions, which has two minutes of load. With a further minute for
+/// each, these runs and the one without the defect fit into a part of the long set.
+const TRANSACTION_RUNS_MAX: u64 = 12;
 /// A test that prints nothing for this long is taken to hang.
 const SILENCE_MAX: Duration = Duration::from_secs(30 * 60);
 /// The variable with the failpoints of a test's own process.
@@ -114,9 +117,9 @@ fn search(count: usize, mut run: impl FnMut(usize, bool) -> Result<Verdict>) -> 
 }
 
 fn checks(finder: Finder, suites: &[Suite]) -> Vec<Check> {
-    let chaos_runs = |args: &[&'static str]| {
+    let chaos_runs = |count: u64, args: &[&'static str]| {
         let with_seed = |seed| Check::Chaos { args: args.to_vec(), seed, allows_exits: true };
-        (1..=RUNS_MAX).map(with_seed).collect()
+        (1..=count).map(with_seed).collect()
     };
 
     match finder {
@@ -124,10 +127,13 @@ fn checks(finder: Finder, suites: &[Suite]) -> Vec<Check> {
             let args = vec!["--begin=usual", "--loopback", "--time=8", "--faults=pause-one"];
             vec![Check::Chaos { args, seed: 1, allows_exits: false }]
         }
-        Finder::Chaos(faults) => chaos_runs(&["--begin=usual", "--time=40", "--faults", faults]),
+        Finder::Chaos(faults) => {
+            chaos_runs(RUNS_MAX, &["--begin=usual", "--time=40", "--faults", faults])
+        }
         Finder::Transactions => {
             let faults = "--faults=kill,isolate-leader,move-partition";
-            chaos_runs(&["--begin=transactions", "--time=120", "--rate=250", faults])
+            let args = ["--begin=transactions", "--time=120", "--rate=250", faults];
+            chaos_runs(TRANSACTION_RUNS_MAX, &args)
         }
         Finder::Test(target, filter) => {
             let mut checks = Vec::new();
