@@ -13,6 +13,15 @@ const SEEDS: u64 = 40;
 const SEEDS_TO_FIND: u64 = 200;
 /// Number of seeds that are run twice.
 const SEEDS_TWICE: u64 = 4;
+/// How often each event must happen per seed that has an event store.
+const STORE_FREQUENCIES: &[(Event, u64)] = &[
+    (Event::StreamAppended, 30),
+    (Event::StreamDuplicate, 5),
+    (Event::StreamConflict, 10),
+    (Event::StreamRead, 30),
+    (Event::SlotChanged, 1),
+    (Event::Adopted, 1),
+];
 
 fn run(seed: u64) -> Result<Census, Failure> {
     run_seeds(program(), seed..seed + 1, 1, None, &|| {})
@@ -36,18 +45,6 @@ fn run_with_queues(offsets: Range<u64>) {
     run_series(offsets, |at| 4 * at + 3, &frequencies);
 }
 
-fn run_with_store(offsets: Range<u64>, nth: fn(u64) -> u64) {
-    let frequencies = [
-        (Event::StreamAppended, 30),
-        (Event::StreamDuplicate, 5),
-        (Event::StreamConflict, 10),
-        (Event::StreamRead, 30),
-        (Event::SlotChanged, 1),
-        (Event::Adopted, 1),
-    ];
-    run_series(offsets, nth, &frequencies);
-}
-
 #[test]
 fn records_that_leaders_compress_are_stored_once_and_in_order() {
     run_series(0..2, |at| 8 * at + 5, &[(Event::Compressed, 5)]);
@@ -56,13 +53,20 @@ fn records_that_leaders_compress_are_stored_once_and_in_order() {
 #[test]
 fn streams_are_linearizable() {
     // These two seeds detect all planted defects of streams. The long test has varying ones.
-    run_with_store(0..2, |at| if at % 2 == 0 { 6 } else { 30 });
+    let mut census = Census::default();
+    for seed in [6, 30] {
+        census.merge(&run(seed).unwrap_or_else(|failure| panic!("{failure}")));
+    }
+
+    for &(event, frequency) in STORE_FREQUENCIES {
+        assert!(census.of(event) >= 2 * frequency, "{event:?} is too rare:\n{census}");
+    }
 }
 
 #[test]
 #[ignore = "long: a wide range of seeds"]
 fn streams_are_linearizable_in_many_seeds() {
-    run_with_store(0..SEEDS, |at| 8 * at + 6);
+    run_series(0..SEEDS, |at| 8 * at + 6, STORE_FREQUENCIES);
 }
 
 #[test]
