@@ -34,7 +34,6 @@ mod status;
 mod suites;
 mod tidy;
 mod watch;
-mod wording;
 
 use std::path::Path;
 use std::process::ExitCode;

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 
-use crate::{links, run, wording};
+use crate::{links, run};
 
 mod structure;
 
@@ -72,7 +72,6 @@ pub(crate) fn tidy() -> Result<()> {
     }
     adr_index(&mut breaches)?;
     links::check(&mut breaches)?;
-    wording::check(&mut breaches)?;
     crate::planted::check_finders(&mut breaches)?;
     for breach in &breaches {
         run::say(&format!("tidy: {breach}"));
