@@ -33,6 +33,12 @@ pub(crate) fn build(targets: &[&str]) -> Result<()> {
     run::cargo(&build_arguments(targets))
 }
 
+/// The same for the programs of the chaos suite.
+pub(crate) fn build_chaos() -> Result<()> {
+    packages::install_for_chaos()?;
+    build(&["--bin=quipu-chaos", "--bin=chaos-service"])
+}
+
 /// The path of a program that has been built.
 pub(crate) fn program(name: &str) -> PathBuf {
     run::in_target_dir("debug").join(name)

@@ -5,10 +5,8 @@
 
 mod bench;
 mod book;
-mod chaos;
 mod clones;
 mod debug;
-mod demo;
 mod failures;
 mod fuzz;
 mod gate;
@@ -38,7 +36,7 @@ mod watch;
 use std::path::Path;
 use std::process::ExitCode;
 
-use anyhow::Result;
+use anyhow::{Context, Result, ensure};
 
 use crate::not_run::Incomplete;
 
@@ -116,11 +114,11 @@ fn dispatch(verb: &str, rest: &[&str]) -> Result<bool> {
     let is_help = |word: &str| matches!(word, "--help" | "-h");
     let wants_help = verb == "help" || is_help(verb) || rest.iter().any(|word| is_help(word));
     match (verb, rest) {
-        ("chaos", _) => chaos::chaos(rest)?,
+        ("chaos", _) => chaos(rest)?,
         ("bench", _) => bench::bench(rest)?,
         ("release", _) => release::release(rest)?,
         _ if wants_help => run::say(USAGE),
-        ("demo", _) => demo::demo(rest)?,
+        ("demo", _) => demo(rest)?,
         ("fuzz", _) => fuzz::fuzz(rest)?,
         ("planted", _) => planted::planted(rest)?,
         ("test", []) => quick::test(&quick::Choice::All)?,
@@ -143,6 +141,29 @@ fn dispatch(verb: &str, rest: &[&str]) -> Result<bool> {
         _ => return Ok(false),
     }
     Ok(true)
+}
+
+fn demo(args: &[&str]) -> Result<()> {
+    ensure!(matches!(args, [] | ["--keep", _]), "usage: cargo xtask demo [--keep DIR]");
+    packages::install()?;
+    run::say("building the demonstration (takes minutes the first time)");
+    progress::cargo(&debug::build_arguments(&["--bin=quipu-demo"]))?;
+
+    let status = debug::command("quipu-demo").args(args).status().context("start quipu-demo")?;
+    ensure!(status.success(), "the demonstration failed: {status}");
+    run::say(&format!(
+        "\nTo try the commands in the README with this build, which is not optimised:\n  \
+         export PATH=\"{}:$PATH\"",
+        run::in_target_dir("debug").display()
+    ));
+    Ok(())
+}
+
+fn chaos(args: &[&str]) -> Result<()> {
+    debug::build_chaos()?;
+    let status = debug::command("quipu-chaos").args(args).status().context("start quipu-chaos")?;
+    ensure!(status.success(), "the chaos run found a violation or was inconclusive: {status}");
+    Ok(())
 }
 
 fn check(targets: lints::Targets) -> Result<()> {

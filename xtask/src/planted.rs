@@ -14,7 +14,7 @@ use crate::jobs::{Job, Run};
 use crate::report::Outcome;
 use crate::suites::{self, Suite, Tests};
 use crate::watch::Limit;
-use crate::{chaos, debug, not_run, run};
+use crate::{debug, not_run, run};
 
 /// Maximum number of chaos runs for detecting one defect, which needs a fault at the right moment.
 const RUNS_MAX: u64 = 20;
@@ -65,7 +65,7 @@ enum Search {
 /// Plants each defect in turn, or only the named ones, and runs its checks until one detects it.
 pub(crate) fn planted(args: &[&str]) -> Result<()> {
     let plants = chosen(args)?;
-    chaos::build()?;
+    debug::build_chaos()?;
     let suites = suites::build(&["--tests"], Tests::All)?;
 
     let mut rows = vec!["\n| defect | result | seconds |\n|---|---|---:|".to_owned()];
