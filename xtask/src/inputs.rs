@@ -83,7 +83,7 @@ pub(crate) fn seed_variables(seed: u64) -> [(&'static str, String); 2] {
     [SEED, "PROPTEST_RNG_SEED"].map(|variable| (variable, seed.to_string()))
 }
 
-fn contains(path: &str, file: &str) -> bool {
+pub(crate) fn contains(path: &str, file: &str) -> bool {
     path == "." || std::path::Path::new(file).starts_with(path)
 }
 

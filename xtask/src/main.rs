@@ -22,7 +22,6 @@ mod planted;
 mod progress;
 mod python;
 mod quick;
-mod reach;
 mod release;
 mod report;
 mod results;
@@ -32,6 +31,7 @@ mod status;
 mod suites;
 mod tidy;
 mod watch;
+mod workspace;
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -122,7 +122,7 @@ fn dispatch(verb: &str, rest: &[&str]) -> Result<bool> {
         ("fuzz", _) => fuzz::fuzz(rest)?,
         ("planted", _) => planted::planted(rest)?,
         ("test", []) => quick::test(&quick::Choice::All)?,
-        ("test", ["--changed"]) => quick::test(&reach::changed()?)?,
+        ("test", ["--changed"]) => quick::test(&quick::Choice::changed()?)?,
         ("test", ["--long" | "--all", ..]) => long::test(rest)?,
         ("test", _) => quick::cargo_test(rest)?,
         ("status", []) => status::print_table()?,

@@ -47,10 +47,10 @@ enum Step {
 
 const EVERYTHING: &[&str] = &["."];
 /// The tests on real processes also run the commands of the documents.
-const OF_PROCESSES: &[&str] = &["tests", "docs", "examples", "deploy", "README.md"];
+pub(crate) const OF_PROCESSES: &[&str] = &["tests", "docs", "examples", "deploy", "README.md"];
 const OF_KAFKA: &[&str] = &["tests/kafka", "docs", "examples", "README.md"];
 const OF_APPS: &[&str] = &["tests", "clients", "docs", "examples", "README.md"];
-const OF_DEPLOY: &[&str] = &["deploy", "docs", "tests/kafka"];
+pub(crate) const OF_DEPLOY: &[&str] = &["deploy", "docs", "tests/kafka"];
 const OF_PLANTS: &[&str] = &["tests", "jepsen"];
 
 /// Parts that have never run start in this order.

@@ -12,7 +12,7 @@ use crate::python::{self, PythonSuite};
 use crate::report::{JobReport, Outcome, Report};
 use crate::suites::{self, PROCESSES, Tests};
 use crate::watch::Limit;
-use crate::{debug, inputs, not_run, packages, run};
+use crate::{debug, inputs, not_run, packages, parts, run, workspace};
 
 /// A job that prints nothing for this long is taken to hang. The slowest test needs two minutes.
 const SILENCE_MAX: Duration = Duration::from_secs(10 * 60);
@@ -34,6 +34,25 @@ const PYTHON: &[(&str, &PythonSuite, &[&str])] = &[
     ("deploy", &python::ALERTS, &["--offline"]),
 ];
 
+/// What the tests of a folder read or start, although cargo does not know of it.
+const FURTHER_INPUTS: &[(&str, &[&str])] = &[
+    ("tests", parts::OF_PROCESSES),
+    ("tests", BINARY),
+    ("deploy", parts::OF_DEPLOY),
+    ("deploy", BINARY),
+    ("jepsen", BINARY),
+    ("crates/apps/cli", DOCUMENTS),
+    ("crates/apps/quipu", DOCUMENTS),
+    ("crates/sdk/client", DOCUMENTS),
+    // It selects the examples in the documentation of all crates.
+    ("crates/sdk/client", &["crates/sdk"]),
+];
+const BINARY: &[&str] = &["crates/apps/quipu"];
+const DOCUMENTS: &[&str] = &["docs", "README.md"];
+
+/// The branches with which `--changed` compares. The first that exists is used.
+const BASES: [&str; 3] = ["@{upstream}", "origin/main", "main"];
+
 /// The packages whose quick tests run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Choice {
@@ -43,12 +62,46 @@ pub(crate) enum Choice {
 }
 
 impl Choice {
+    /// The packages that the changes of this branch can affect, whether they are committed or not.
+    pub(crate) fn changed() -> Result<Self> {
+        let diverged = |name| Some((name, run::output("git", &["merge-base", "HEAD", name]).ok()?));
+        let Some((branch, base)) = BASES.into_iter().find_map(diverged) else {
+            run::say("there is no branch to compare with, so all quick tests run");
+            return Ok(Self::All);
+        };
+
+        // A file that was moved affects the package that it left, too.
+        let mut files = run::git_paths(&["diff", "--name-only", "--no-renames", &base])?;
+        files.extend(run::git_paths(&["ls-files", "--others", "--exclude-standard"])?);
+        run::say(&format!("files that differ from {branch}: {}", files.len()));
+
+        let packages = affected_by(&files)?;
+        let names = Vec::from_iter(packages.iter().map(String::as_str)).join(", ");
+        run::say(&format!("affected packages: {}", if names.is_empty() { "none" } else { &names }));
+        Ok(Self::Packages(packages))
+    }
+
     fn has(&self, package: &str) -> bool {
         match self {
             Self::All => true,
             Self::Packages(packages) => packages.contains(package),
         }
     }
+}
+
+/// The folders whose test results the files can affect.
+fn affected_by(files: &[String]) -> Result<BTreeSet<String>> {
+    let compiled = workspace::affected_by(files)?;
+    let has_changed =
+        |path: &&str| files.iter().chain(&compiled).any(|it| inputs::contains(path, it));
+
+    let mut folders = compiled.clone();
+    for &(folder, paths) in FURTHER_INPUTS {
+        if paths.iter().any(has_changed) {
+            folders.insert(folder.to_owned());
+        }
+    }
+    Ok(folders)
 }
 
 /// Builds and runs the tests, then reports the timings, the failures and what did not run.
@@ -177,6 +230,33 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let run = Run::new(dir.path().into(), 0, Limit::Silence(SILENCE_MAX));
         run_beside(Some(&script("pass")), &run, compile).0.iter().map(JobReport::outcome).collect()
+    }
+
+    fn affects(file: &str, folder: &str) -> bool {
+        affected_by(&[file.to_owned()]).unwrap().contains(folder)
+    }
+
+    #[test]
+    fn a_change_affects_the_tests_that_compile_start_or_read_it() {
+        let journal = "crates/storage/journal/src/lib.rs";
+        for folder in
+            ["crates/storage/journal", "crates/server/listener", "deploy", "jepsen", "tests"]
+        {
+            assert!(affects(journal, folder), "{folder}");
+        }
+        assert!(affects("crates/testing/testkit/src/lib.rs", "examples/rust"));
+        assert!(affects("proto/access.proto", "crates/sdk/client"));
+        assert!(affects("docs/tutorial.md", "crates/sdk/client"));
+        assert!(affects(".cargo/config.toml", "crates/base/derive"));
+    }
+
+    #[test]
+    fn a_change_affects_no_other_tests() {
+        assert!(!affects("crates/storage/journal/src/lib.rs", "crates/base/types"));
+        assert!(!affects("docs/tutorial.md", "jepsen"));
+
+        let files = ["xtask/src/main.rs", "LICENSE"].map(String::from);
+        assert_eq!(Vec::from_iter(affected_by(&files).unwrap()), ["xtask"]);
     }
 
     #[test]

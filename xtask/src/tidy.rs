@@ -1,10 +1,10 @@
 //! Project rules that the compiler does not check. Each message says how to fix the violation.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 
+use crate::workspace::{self, Package};
 use crate::{links, run};
 
 mod structure;
@@ -20,23 +20,26 @@ pub(crate) const GENERATED: &[(&str, &[&str])] = &[
 ];
 
 /// The folders of `crates/`, each with the other folders that its crates may depend on.
-const FOLDERS: &[(&str, &[&str])] = &[
+const LAYERS: &[(&str, &[&str])] = &[
     ("base", &[]),
     ("model", &["base"]),
     ("storage", &["base", "model"]),
     ("cluster", &["base", "model", "storage"]),
     ("server", &["base", "model", "storage", "cluster"]),
     ("sdk", &["base", "model"]),
-    ("apps", &["base", "model", "storage", "server", "sdk"]),
+    ("apps", &["base", "model", "storage", "sdk"]),
     ("testing", &["base", "model", "storage", "cluster", "server", "sdk", "apps"]),
 ];
 
+/// The crate that may depend on the layer `server` in addition.
+const BINARY: &str = "quipu";
+
 /// External packages, each with the only crate that may use it.
 const EXCLUSIVE_DEPENDENCIES: &[(&str, &str)] =
-    &[("openraft", "consensus"), ("rocksdb", "kv"), ("object_store", "objects")];
+    &[("openraft", "quipu-consensus"), ("rocksdb", "quipu-kv"), ("object_store", "quipu-objects")];
 
 /// External packages that only tests may use, each with the crate to use instead.
-const TEST_DEPENDENCIES: &[(&str, &str)] = &[("kafka-protocol", "kafka-wire")];
+const TEST_DEPENDENCIES: &[(&str, &str)] = &[("kafka-protocol", "quipu-kafka-wire")];
 
 /// The code of the replicated state machines, as the starts of its paths.
 const STATE_MACHINES: &[&str] = &[
@@ -54,18 +57,18 @@ const NOT_IN_STATE_MACHINES: &[&str] =
 /// Checks all rules and reports every violation.
 pub(crate) fn tidy() -> Result<()> {
     let mut breaches = Vec::new();
-    let folders = folders()?;
-    let manifests = manifests(&folders)?;
-    layers(&manifests, &mut breaches)?;
-    check_directions(&manifests, &folders, &mut breaches);
-    check_exclusive_dependencies(&manifests, &mut breaches);
+    let packages = workspace::packages()?;
+    for package in &packages {
+        let Some(layer) = package.layer() else { continue };
+        check_directions(package, layer, &packages, &mut breaches);
+        check_external_dependencies(package, &mut breaches);
+        structure::check(&package.folder, &mut breaches)?;
+    }
+
     for dir in ["crates", "tests", "jepsen"] {
         for file in sources(&run::root().join(dir))? {
             source(&file, &mut breaches)?;
         }
-    }
-    for (name, folder) in &folders {
-        structure::check(&format!("{folder}/{name}"), &mut breaches)?;
     }
     for start in STATE_MACHINES.iter().filter(|start| !run::root().join(start).exists()) {
         breaches.push(format!("{start} has moved: correct STATE_MACHINES in xtask/src/tidy.rs"));
@@ -73,6 +76,7 @@ pub(crate) fn tidy() -> Result<()> {
     adr_index(&mut breaches)?;
     links::check(&mut breaches)?;
     crate::planted::check_finders(&mut breaches)?;
+
     for breach in &breaches {
         run::say(&format!("tidy: {breach}"));
     }
@@ -80,105 +84,38 @@ pub(crate) fn tidy() -> Result<()> {
     Ok(())
 }
 
-/// Maps each crate's name to the names of its normal dependencies.
-pub(crate) type Manifests = BTreeMap<String, BTreeSet<String>>;
-
-/// Maps each crate's name to its folder in `crates/`.
-pub(crate) type Folders = BTreeMap<String, String>;
-
-pub(crate) fn folders() -> Result<Folders> {
-    let mut folders = Folders::new();
-    for path in run::files()? {
-        if let ["crates", folder, name, "Cargo.toml"] = Vec::from_iter(path.split('/'))[..] {
-            folders.insert(name.to_owned(), folder.to_owned());
-        }
-    }
-    Ok(folders)
-}
-
-fn manifests(folders: &Folders) -> Result<Manifests> {
-    let read = |(name, folder): (&String, &String)| {
-        let path = run::root().join(format!("crates/{folder}/{name}/Cargo.toml"));
-        let text =
-            std::fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))?;
-        Ok((name.clone(), dependencies(&text)))
+/// Checks that every dependency stays in its layer, or points to one that [`LAYERS`] allows.
+fn check_directions(package: &Package, layer: &str, all: &[Package], breaches: &mut Vec<String>) {
+    let Some((_, below)) = LAYERS.iter().find(|(known, _)| *known == layer) else {
+        breaches.push(format!("crates/{layer} is not a layer: see ARCHITECTURE.md"));
+        return;
     };
-    folders.iter().map(read).collect()
-}
-
-fn dependencies(manifest: &str) -> BTreeSet<String> {
-    let section = manifest.split("[dependencies]").nth(1).unwrap_or_default();
-    section
-        .lines()
-        .take_while(|line| !line.starts_with('['))
-        .filter_map(|line| line.split(['.', '=', ' ']).next())
-        .filter(|name| !name.is_empty() && !name.starts_with('#'))
-        .map(str::to_owned)
-        .collect()
-}
-
-/// Maps each crate's name to the crates that it depends on, as listed in ARCHITECTURE.md.
-pub(crate) fn listed_layers() -> Result<Manifests> {
-    let text = std::fs::read_to_string(run::root().join("ARCHITECTURE.md"))?;
-    let list = text.split("```layers").nth(1).and_then(|rest| rest.split("```").next());
-    let lines = list.context("ARCHITECTURE.md has no ```layers block")?.lines();
-    let arrows = lines.filter_map(|line| line.split_once("->"));
-    let layer = |(name, below): (&str, &str)| {
-        (name.trim().to_owned(), below.split_whitespace().map(str::to_owned).collect())
-    };
-    Ok(arrows.map(layer).collect())
-}
-
-/// Checks that the dependencies between our crates are exactly those listed in ARCHITECTURE.md.
-fn layers(manifests: &Manifests, breaches: &mut Vec<String>) -> Result<()> {
-    let listed = listed_layers()?;
-    for (name, dependencies) in manifests {
-        let ours = dependencies.iter().filter_map(|dependency| dependency.strip_prefix("quipu-"));
-        let ours: BTreeSet<String> = ours.map(str::to_owned).collect();
-        match listed.get(name) {
-            Some(expected) if *expected == ours => {}
-            expected => breaches.push(format!(
-                "the crate {name} depends on {ours:?}, but ARCHITECTURE.md lists \
-                 {expected:?}: remove the dependency, or list it there and give the reason in the \
-                 commit message"
-            )),
-        }
+    let mut allowed = [below, &[layer][..]].concat();
+    if package.name == BINARY {
+        allowed.push("server");
     }
-    Ok(())
-}
 
-/// Checks that every dependency stays in its folder, or points to one that [`FOLDERS`] allows.
-fn check_directions(manifests: &Manifests, folders: &Folders, breaches: &mut Vec<String>) {
-    for (name, folder) in folders {
-        let Some((_, allowed)) = FOLDERS.iter().find(|(known, _)| known == folder) else {
-            breaches.push(format!("crates/{folder} is not a layer: see ARCHITECTURE.md"));
-            continue;
-        };
-        let ours = manifests[name].iter().filter_map(|it| it.strip_prefix("quipu-"));
-        for (used, its_folder) in ours.filter_map(|used| folders.get_key_value(used)) {
-            if its_folder != folder && !allowed.contains(&its_folder.as_str()) {
-                breaches.push(format!(
-                    "crates/{folder}/{name} depends on crates/{its_folder}/{used}, but {folder} \
-                     may depend only on {allowed:?}: move the shared code to one of those"
-                ));
-            }
+    for used in all.iter().filter(|it| package.dependencies.contains(&it.name)) {
+        if !used.layer().is_some_and(|it| allowed.contains(&it)) {
+            breaches.push(format!(
+                "{} depends on {}, but may depend only on {allowed:?}: move the shared code to \
+                 one of those",
+                package.folder, used.folder
+            ));
         }
     }
 }
 
-fn check_exclusive_dependencies(manifests: &Manifests, breaches: &mut Vec<String>) {
-    for (package, door) in EXCLUSIVE_DEPENDENCIES {
-        let others = manifests
-            .iter()
-            .filter(|(name, dependencies)| name != door && dependencies.contains(*package));
-        for (name, _) in others {
-            breaches.push(format!("the crate {name} uses {package}: go through {door}"));
+fn check_external_dependencies(package: &Package, breaches: &mut Vec<String>) {
+    let name = &package.name;
+    for &(external, owner) in EXCLUSIVE_DEPENDENCIES {
+        if name != owner && package.dependencies.contains(external) {
+            breaches.push(format!("{name} uses {external}: go through {owner}"));
         }
     }
-    for (package, instead) in TEST_DEPENDENCIES {
-        for (name, _) in manifests.iter().filter(|(_, uses)| uses.contains(*package)) {
-            breaches
-                .push(format!("the crate {name} uses {package} outside its tests: use {instead}"));
+    for &(external, instead) in TEST_DEPENDENCIES {
+        if package.dependencies.contains(external) {
+            breaches.push(format!("{name} uses {external} outside its tests: use {instead}"));
         }
     }
 }
@@ -288,16 +225,38 @@ mod tests {
         assert_eq!(nondeterminism("crates/sdk/client/src/call.rs", text), [""; 0]);
     }
 
-    #[test]
-    fn a_server_crate_may_not_depend_on_the_sdk() {
-        let crates =
-            [("types", "base", ""), ("client", "sdk", "types"), ("broker", "server", "client")];
-        let folders = crates.map(|(name, folder, _)| (name.to_owned(), folder.to_owned())).into();
-        let uses =
-            |(name, _, used): (&str, _, _)| (name.to_owned(), [format!("quipu-{used}")].into());
+    /// Whether the rules accept a new dependency of one of our crates.
+    fn may_use(user: &str, used: &str) -> bool {
+        let mut others = workspace::packages().unwrap();
+        let mut user = others.remove(others.iter().position(|it| it.name == user).unwrap());
+        user.dependencies = [used.to_owned()].into();
+
         let mut breaches = Vec::new();
-        check_directions(&crates.map(uses).into(), &folders, &mut breaches);
-        assert_eq!(breaches.len(), 1, "{breaches:?}");
-        assert!(breaches[0].starts_with("crates/server/broker depends on crates/sdk/client"));
+        check_directions(&user, user.layer().unwrap(), &others, &mut breaches);
+        check_external_dependencies(&user, &mut breaches);
+        breaches.is_empty()
+    }
+
+    #[test]
+    fn dependencies_point_only_to_lower_layers() {
+        assert!(may_use("quipu-broker", "quipu-node"));
+        assert!(!may_use("quipu-node", "quipu-broker"));
+        assert!(!may_use("quipu-broker", "quipu-client"));
+        assert!(!may_use("quipu-broker", "xtask"));
+    }
+
+    #[test]
+    fn no_client_but_the_binary_uses_the_server() {
+        assert!(may_use("quipu", "quipu-broker"));
+        for client in ["quipu-cli", "quipu-client"] {
+            assert!(!may_use(client, "quipu-broker"), "{client}");
+            assert!(!may_use(client, "quipu-node"), "{client}");
+        }
+    }
+
+    #[test]
+    fn only_its_owner_uses_an_exclusive_dependency() {
+        assert!(may_use("quipu-kv", "rocksdb"));
+        assert!(!may_use("quipu-shard", "rocksdb"));
     }
 }

@@ -50,7 +50,6 @@ impl Home {
         let library = format!("pub fn name() -> &'static str {{ {name:?} }}");
         for (path, text) in [
             ("Cargo.toml", "[workspace]\nresolver = \"3\"\nmembers = [\"crates/apps/cli\"]"),
-            ("ARCHITECTURE.md", "```layers\ncli ->\n```"),
             (".gitignore", "Cargo.lock\n.cargo"),
             ("crates/apps/cli/Cargo.toml", MANIFEST),
             (LIBRARY, &library),

@@ -17,9 +17,9 @@ type Name = Vec<String>;
 /// For each module with a file of its own, the names that it uses.
 type Uses = BTreeMap<Name, Vec<Name>>;
 
-/// Checks the crate in `crates/<name>`, where the name includes the folder.
-pub(super) fn check(name: &str, breaches: &mut Vec<String>) -> Result<()> {
-    let root = crate::run::root().join("crates").join(name).join("src");
+/// Checks the crate in this folder of the checkout.
+pub(super) fn check(folder: &str, breaches: &mut Vec<String>) -> Result<()> {
+    let root = crate::run::root().join(folder).join("src");
     let mut files = BTreeMap::new();
     for path in super::sources(&root)? {
         let relative = path.strip_prefix(&root)?;
@@ -33,7 +33,7 @@ pub(super) fn check(name: &str, breaches: &mut Vec<String>) -> Result<()> {
     let is_breach = |cycle: &_| Vec::len(cycle) > CYCLE_FILES_MAX;
     for cycle in cycles(&files).into_iter().filter(is_breach) {
         breaches.push(format!(
-            "crates/{name}: {} depend on each other, at most {CYCLE_FILES_MAX} files may: move \
+            "{folder}: {} depend on each other, at most {CYCLE_FILES_MAX} files may: move \
              what they share into a file of its own",
             cycle.join(", ")
         ));
