@@ -128,7 +128,7 @@ impl Cluster {
                 has_kafka: state.has_transactions(),
                 clock,
                 files_max: None,
-                child: None,
+                process: None,
                 ended: None,
             })
         });
@@ -183,7 +183,7 @@ impl Cluster {
             has_kafka: node.has_kafka,
             clock: None,
             files_max: None,
-            child: None,
+            process: None,
             ended: None,
         })
     }

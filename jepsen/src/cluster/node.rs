@@ -1,18 +1,16 @@
 //! One `quipu serve` process, on loopback or in its own network namespace.
 
 use std::collections::BTreeMap;
-use std::fs::File;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::ExitStatus;
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow, bail, ensure};
-use parking_lot::Mutex;
-use quipu_testkit::{FakeClock, signal, until};
+use anyhow::{Context, Result, bail, ensure};
+use quipu_testkit::{FakeClock, NodeProcess, signal, until};
 
 use super::JOURNAL_FILE_BYTES;
-use super::command::run;
+use super::command::{run, text};
 use super::disk::Disk;
 
 /// Timeout for a process to pause after a signal. A thread that is in `fsync` stops only when the
@@ -28,6 +26,9 @@ pub(crate) struct Node {
     pub(super) id: u64,
     /// The file that receives the output of the process.
     pub(super) log: PathBuf,
+    /// Present while the node runs. Declared before `disk`, so that it is killed before the disk is
+    /// unmounted.
+    pub(super) process: Option<NodeProcess>,
     pub(super) disk: Disk,
     pub(super) ports: Ports,
     /// The node's bootstrap list, which includes the node itself.
@@ -44,7 +45,6 @@ pub(crate) struct Node {
     pub(super) clock: Option<FakeClock>,
     /// The limit of open files for the next process. `None` inherits the suite's limit.
     pub(crate) files_max: Option<u64>,
-    pub(super) child: Option<Child>,
     /// The exit status of the last process, if it exited on its own.
     pub(crate) ended: Option<ExitStatus>,
 }
@@ -90,11 +90,19 @@ impl Node {
     }
 
     pub(crate) fn pid(&self) -> Option<u32> {
-        self.child.as_ref().map(Child::id)
+        self.process.as_ref()?.pid()
+    }
+
+    fn running_pid(&self) -> Result<u32> {
+        self.pid().with_context(|| format!("node {} is not running", self.id))
+    }
+
+    fn take_process(&mut self) -> Result<NodeProcess> {
+        self.process.take().with_context(|| format!("node {} is not running", self.id))
     }
 
     pub(crate) const fn runs(&self) -> bool {
-        self.child.is_some()
+        self.process.is_some()
     }
 
     /// Starts the process on the node's data directory. The output is appended to the node's log.
@@ -104,65 +112,50 @@ impl Node {
 
     /// Starts the process on the given data directory.
     pub(crate) fn start_on(&mut self, data: &Path) -> Result<()> {
-        ensure!(self.child.is_none(), "node {} is already running", self.id);
-        let log = File::options().create(true).append(true).open(&self.log)?;
-        let mut command = self.command()?;
-        command.arg("serve");
-        command.args(["--set", &format!("node.data-dir={}", data.display())]);
-        for setting in self.own_settings().iter().chain(&self.security) {
-            command.args(["--set", setting]);
+        ensure!(!self.runs(), "node {} is already running", self.id);
+
+        let Ports { client, metrics, .. } = self.ports;
+        let mut process =
+            NodeProcess::new(self.id, self.disk.dir().into(), client, metrics, self.flags());
+        process.set_binary(self.program.clone());
+        process.add_prefix(&self.before);
+        if let Some(limit) = self.files_max {
+            process.limit_files(limit.try_into()?);
         }
-        for setting in &self.settings {
-            command.args(["--set", setting]);
+        for (name, path) in self.clock.iter().flat_map(FakeClock::variables) {
+            process.set_variable(name, text(path)?);
         }
-        if self.has_kafka {
-            command.args(["--set", &format!("listeners.kafka={}", self.ports.kafka)]);
-        }
-        // The user's own `QUIPU_` variables must not reach the nodes.
-        for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("QUIPU_")) {
-            command.env_remove(name);
-        }
-        if let Some(clock) = &self.clock {
-            clock.apply_to(&mut command);
-        }
-        let planted = quipu_testkit::failpoints_of(self.id);
-        command.envs(planted.map(|spec| (quipu_failpoint::VARIABLE, spec)));
-        command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
-        self.child = Some(command.spawn().context("start quipu serve")?);
+
+        process.start_on(data, &self.log)?;
+        self.process = Some(process);
         self.ended = None;
         Ok(())
     }
 
-    /// The settings that the node always needs.
-    fn own_settings(&self) -> [String; 6] {
+    /// All settings of the next process, except for its data directory.
+    fn flags(&self) -> Vec<String> {
         let peers: Vec<String> = self.peers.iter().map(|(id, at)| format!("{id}@{at}")).collect();
-        [
+        let mut flags = vec![
             format!("node.id={}", self.id),
             format!("cluster.bootstrap={}", peers.join(",")),
             format!("listeners.client={}", self.ports.client),
             format!("listeners.peer={}", self.ports.peer),
             format!("listeners.metrics={}", self.ports.metrics),
             "log.format=text".to_owned(),
-        ]
-    }
+        ];
 
-    fn command(&self) -> Result<Command> {
-        let mut command_line = self.before.clone();
-        if let Some(limit) = self.files_max {
-            command_line.extend(["prlimit".to_owned(), format!("--nofile={limit}:{limit}")]);
+        flags.extend_from_slice(&self.security);
+        flags.extend(self.settings.iter().map(|&setting| setting.to_owned()));
+        if self.has_kafka {
+            flags.push(format!("listeners.kafka={}", self.ports.kafka));
         }
-        let Some((first, rest)) = command_line.split_first() else {
-            return Ok(Command::new(&self.program));
-        };
-        let mut command = Command::new(first);
-        command.args(rest).arg(&self.program);
-        Ok(command)
+        flags
     }
 
     /// The number of sockets that the process has open. Other open files are not counted, because
     /// their number grows with the load.
     pub(crate) fn open_sockets(&self) -> Result<u64> {
-        let pid = self.pid().with_context(|| format!("node {} is not running", self.id))?;
+        let pid = self.running_pid()?;
         let files = std::fs::read_dir(format!("/proc/{pid}/fd"))?;
         let targets = files.flatten().filter_map(|file| std::fs::read_link(file.path()).ok());
         Ok(u64::try_from(targets.filter(|it| it.to_string_lossy().starts_with("socket:")).count())?)
@@ -170,7 +163,7 @@ impl Node {
 
     /// The peak memory use of the process, in bytes.
     pub(crate) fn memory_peak(&self) -> Result<u64> {
-        let pid = self.pid().with_context(|| format!("node {} is not running", self.id))?;
+        let pid = self.running_pid()?;
         let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
         let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
         let peak = peak
@@ -182,7 +175,7 @@ impl Node {
     /// The number of established TCP connections to this node from an IPv4 address.
     pub(crate) fn connections_from(&self, address: IpAddr) -> Result<usize> {
         const ESTABLISHED: &str = "01";
-        let pid = self.pid().with_context(|| format!("node {} is not running", self.id))?;
+        let pid = self.running_pid()?;
         let IpAddr::V4(address) = address else { bail!("{address} is not an IPv4 address") };
         let remote = format!("{:08X}:", u32::from_ne_bytes(address.octets()));
         let table = std::fs::read_to_string(format!("/proc/{pid}/net/tcp"))?;
@@ -202,31 +195,22 @@ impl Node {
 
     /// Kills the process and waits for it.
     pub(crate) fn kill(&mut self) -> Result<()> {
-        let mut child =
-            self.child.take().ok_or_else(|| anyhow!("node {} is not running", self.id))?;
-        child.kill()?;
-        child.wait()?;
-        Ok(())
+        self.take_process()?.kill()
     }
 
     /// Sends SIGTERM to the process, and kills the process if it has not exited after `wait`.
     pub(crate) async fn terminate(&mut self, wait: Duration) -> Result<()> {
-        signal::terminate(self.pid().with_context(|| format!("node {} is not running", self.id))?)?;
-        let child = Mutex::new(&mut self.child);
-        let ended = until("the node to exit", wait, || async {
-            let mut child = child.lock();
-            let running = child.as_mut().context("the process is not running")?;
-            running.try_wait()?.context("the process is still running")?;
-            **child = None;
-            Ok(())
-        })
-        .await;
-        if self.child.is_some() { self.kill() } else { ended }
+        signal::terminate(self.running_pid()?)?;
+        let mut process = self.take_process()?;
+        if process.wait_exit(wait).await.is_err() {
+            process.kill()?;
+        }
+        Ok(())
     }
 
     /// Pauses the process (SIGSTOP) and resolves once it has stopped.
     pub(crate) async fn pause(&self) -> Result<()> {
-        let pid = self.pid().with_context(|| format!("node {} is not running", self.id))?;
+        let pid = self.running_pid()?;
         signal::pause(pid)?;
         until("the process to pause", SIGNAL_WAIT, || async {
             ensure!(is_stopped(pid), "the process is still running");
@@ -242,26 +226,19 @@ impl Node {
 
     /// Whether the process has exited on its own. If so, it counts as not running from then on.
     pub(crate) fn has_died(&mut self) -> bool {
-        let Some(child) = self.child.as_mut() else { return false };
-        match child.try_wait() {
-            Ok(None) => false,
-            ended => {
-                self.ended = ended.unwrap_or_default();
-                self.child = None;
-                true
-            }
-        }
+        let Some(mut process) = self.process.take_if(NodeProcess::has_died) else { return false };
+        self.ended = process.exit_status();
+        true
     }
 
     /// Waits until the process exits on its own. Returns false if it is still running after `wait`.
     pub(crate) async fn ends_within(&mut self, wait: Duration) -> bool {
-        let node = Mutex::new(self);
-        let ended = until("the node to exit", wait, || async {
-            let mut node = node.lock();
-            ensure!(!node.runs() || node.has_died(), "the process is still running");
-            Ok(())
-        });
-        ended.await.is_ok()
+        let Some(process) = &mut self.process else { return true };
+        let Ok(status) = process.wait_exit(wait).await else { return false };
+
+        self.process = None;
+        self.ended = Some(status);
+        true
     }
 
     /// Describes the last exit: the exit status and the last log line.
@@ -275,8 +252,7 @@ impl Node {
     /// Sets the process's limit of open files, either to the number of currently open files plus a
     /// margin or to an exact value. Returns the previous limit.
     pub(crate) fn limit_files(&self, limit: FileLimit) -> Result<u64> {
-        let Some(pid) = self.pid() else { bail!("node {} is not running", self.id) };
-        let pid = pid.to_string();
+        let pid = self.running_pid()?.to_string();
         let shown = ["--pid", &pid, "--nofile", "--output", "SOFT", "--noheadings", "--raw"];
         let before = run("prlimit", &shown)?.trim().parse()?;
         let to = match limit {
@@ -290,7 +266,7 @@ impl Node {
     /// Limits the process's address space to its current size plus `spare`, or removes the limit if
     /// `spare` is `None`. Returns whether the change took effect.
     pub(crate) fn limit_memory(&self, spare: Option<u64>) -> Result<bool> {
-        let Some(pid) = self.pid() else { bail!("node {} is not running", self.id) };
+        let pid = self.running_pid()?;
         let limit = match spare {
             Some(spare) => (spare + memory(pid)?).to_string(),
             None => "unlimited".to_owned(),
@@ -329,15 +305,6 @@ pub(crate) enum FileLimit {
     Spare(u64),
     /// Exactly this many.
     Exactly(u64),
-}
-
-impl Drop for Node {
-    fn drop(&mut self) {
-        if self.runs() {
-            // SIGKILL also terminates a paused process.
-            let _ = self.kill();
-        }
-    }
 }
 
 fn open_files(pid: &str) -> Result<u64> {

@@ -91,11 +91,6 @@ impl FakeClock {
         Ok(std::fs::read_to_string(&self.file)?.trim().parse()?)
     }
 
-    /// Configures a command so that its process uses this clock.
-    pub fn apply_to(&self, command: &mut Command) {
-        command.envs(self.variables());
-    }
-
     /// The environment variables that make a process use this clock.
     #[must_use]
     pub fn variables(&self) -> [(&'static str, &Path); 2] {
@@ -112,7 +107,7 @@ impl FakeClock {
             return Ok(false);
         }
         let mut date = Command::new("date");
-        self.apply_to(date.arg("+%s"));
+        date.arg("+%s").envs(self.variables());
         let told = date.output().context("run `date` with the fake clock")?;
         ensure!(told.status.success(), "date exited with {}", told.status);
         let told: i64 = String::from_utf8(told.stdout)?.trim().parse()?;
@@ -142,7 +137,7 @@ mod tests {
     /// Starts a process that uses the clock and runs until its input ends.
     fn process_with_clock(clock: &FakeClock) -> Result<std::process::Child> {
         let mut command = Command::new("cat");
-        clock.apply_to(&mut command);
+        command.envs(clock.variables());
         let piped = std::process::Stdio::piped;
         let mut child = command.stdin(piped()).stdout(piped()).spawn()?;
         let (input, output) = (child.stdin.as_mut(), child.stdout.as_mut());

@@ -32,7 +32,7 @@ pub use image::Image;
 pub use kafka::{KafkaConnection, TransactionRequest, TransactionalProducer};
 pub use ledger::{Ledger, Verdict, read_all};
 pub use network::Network;
-pub use node::{NodeProcess, failpoints_of, quipu_binary};
+pub use node::{NodeProcess, quipu_binary};
 pub use not_run::{not_run, skips_without};
 pub use shared::SharedCluster;
 pub use until::until;

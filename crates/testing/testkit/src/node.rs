@@ -1,5 +1,6 @@
 //! One server process.
 
+use std::ffi::OsString;
 use std::fs::File;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -7,6 +8,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
+use parking_lot::Mutex;
 use rustix::process::Signal;
 
 use crate::{signal, until};
@@ -25,8 +27,8 @@ pub struct NodeProcess {
     variables: Vec<(String, String)>,
     /// Whether the process's standard error goes to a pipe that has no reader.
     is_unread: bool,
-    /// The limit on the process's open files and connections, if one is set.
-    files_max: Option<u32>,
+    /// The words before the executable in the command line.
+    prefix: Vec<String>,
     /// The executable, if it is not [`quipu_binary`].
     binary: Option<PathBuf>,
     child: Option<Child>,
@@ -51,7 +53,7 @@ impl NodeProcess {
             failpoints: None,
             variables: Vec::new(),
             is_unread: false,
-            files_max: None,
+            prefix: Vec::new(),
             binary: None,
             child: None,
         }
@@ -120,9 +122,15 @@ impl NodeProcess {
         self.failpoints = Some(failpoints.to_owned());
     }
 
+    /// From the next start on, starts the process through this command, which must replace itself
+    /// with its arguments, as `nsenter` does.
+    pub fn add_prefix(&mut self, command: &[String]) {
+        self.prefix.extend_from_slice(command);
+    }
+
     /// Limits the number of open files and connections of the process, from the next start on.
     pub fn limit_files(&mut self, files: u32) {
-        self.files_max = Some(files);
+        self.add_prefix(&["prlimit".to_owned(), format!("--nofile={files}:{files}")]);
     }
 
     /// Uses another executable from the next start on.
@@ -147,26 +155,29 @@ impl NodeProcess {
     /// # Errors
     /// If the process is already running or cannot be started.
     pub fn start(&mut self) -> Result<()> {
+        std::fs::create_dir_all(&self.dir)?;
+        self.start_on(&self.dir.join("data"), &self.dir.join("log"))
+    }
+
+    /// Starts the process with a data directory and a log that need not be in its directory.
+    ///
+    /// # Errors
+    /// If the process is already running or cannot be started.
+    pub fn start_on(&mut self, data: &Path, log: &Path) -> Result<()> {
         if self.child.is_some() {
             bail!("node {} is already running", self.id);
         }
-        std::fs::create_dir_all(&self.dir)?;
-        let log = File::options().create(true).append(true).open(self.dir.join("log"))?;
-        let binary = self.binary.clone().map_or_else(quipu_binary, Ok)?;
-        let mut command = match self.files_max {
-            None => Command::new(binary),
-            Some(files) => {
-                let mut shell = Command::new("sh");
-                shell.args(["-c", &format!("ulimit -n {files}; exec \"$0\" \"$@\"")]);
-                shell.arg(binary);
-                shell
-            }
-        };
-        command.arg("serve");
-        command.args(["--set", &format!("node.data-dir={}", self.dir.join("data").display())]);
+        let log = File::options().create(true).append(true).open(log)?;
+
+        let mut words = Vec::from_iter(self.prefix.iter().map(OsString::from));
+        words.push(self.binary.clone().map_or_else(quipu_binary, Ok)?.into());
+        let mut command = Command::new(&words[0]);
+        command.args(&words[1..]).arg("serve");
+        command.args(["--set", &format!("node.data-dir={}", data.display())]);
         for flag in &self.flags {
             command.args(["--set", flag]);
         }
+
         // The user's own `QUIPU_` variables must not reach the nodes.
         for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("QUIPU_")) {
             command.env_remove(name);
@@ -174,6 +185,7 @@ impl NodeProcess {
         let failpoints = self.failpoints.take().or_else(|| failpoints_of(self.id));
         command.envs(self.variables.iter().map(|(name, value)| (name, value)));
         command.envs(failpoints.map(|armed| (quipu_failpoint::VARIABLE, armed)));
+
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         if self.is_unread {
             let (_, unread) = std::io::pipe()?;
@@ -214,9 +226,9 @@ impl NodeProcess {
     /// If the process is still running after `wait`.
     pub async fn wait_exit(&mut self, wait: Duration) -> Result<ExitStatus> {
         let what = format!("node {} to exit", self.id);
-        let child = std::cell::RefCell::new(&mut self.child);
+        let child = Mutex::new(&mut self.child);
         until(&what, wait, || async {
-            let mut child = child.borrow_mut();
+            let mut child = child.lock();
             let running = child.as_mut().ok_or_else(|| anyhow!("the process is not running"))?;
             let status =
                 running.try_wait()?.ok_or_else(|| anyhow!("the process is still running"))?;
@@ -257,6 +269,11 @@ impl NodeProcess {
     pub fn has_died(&mut self) -> bool {
         self.child.as_mut().is_some_and(|child| !matches!(child.try_wait(), Ok(None)))
     }
+
+    /// The exit status, if the process [has died](Self::has_died).
+    pub fn exit_status(&mut self) -> Option<ExitStatus> {
+        self.child.as_mut()?.try_wait().ok()?
+    }
 }
 
 impl Drop for NodeProcess {
@@ -271,8 +288,7 @@ impl Drop for NodeProcess {
 
 /// The failpoints that the user requested for a node in `QUIPU_NODE_FAILPOINTS`. They apply to
 /// every node, or, with a prefix such as `1:`, to that node only.
-#[must_use]
-pub fn failpoints_of(node: u64) -> Option<String> {
+fn failpoints_of(node: u64) -> Option<String> {
     let spec = std::env::var("QUIPU_NODE_FAILPOINTS").ok()?;
     match spec.split_once(':') {
         Some((id, spec)) => (id == node.to_string()).then(|| spec.to_owned()),
