@@ -10,7 +10,6 @@ mod fairness;
 mod faults;
 mod growth;
 pub(crate) mod harness;
-mod load;
 mod members;
 mod pipes;
 mod positions;

@@ -2,19 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use quipu_client::{Client, NewTopic};
 use quipu_testkit::{KafkaConnection, Ledger, dataset, until};
 use serde_json::Value;
-use tokio::sync::watch;
-use tokio::task::JoinHandle;
 
 use crate::cli::operator::{Ended, Operator};
 use crate::kafka::requests::metadata_request;
-use crate::load::paced;
+use crate::load::Load;
 
 const TOPIC: &str = "permits";
 const DELIVERY_WAIT: Duration = Duration::from_secs(60);
@@ -131,34 +128,11 @@ impl Local {
     }
 }
 
-/// A continuous load.
-struct Load {
-    ledger: Arc<Ledger>,
-    stop: watch::Sender<bool>,
-    task: JoinHandle<Result<()>>,
-}
-
-impl Load {
-    async fn start(client: &Client) -> Result<Self> {
-        client.admin().create_topic(NewTopic::new(TOPIC).partitions(6)).await?;
-        let ledger = Arc::new(Ledger::new(TOPIC, dataset::lines(64)?));
-        let (stop, stopped) = watch::channel(false);
-        let producer = client.producer().delivery_timeout(DELIVERY_WAIT).build()?;
-        let pace = Duration::from_millis(5);
-        let task = tokio::spawn(paced(producer, Arc::clone(&ledger), pace, stopped));
-        Ok(Self { ledger, stop, task })
-    }
-
-    async fn end(self, client: &Client) -> Result<()> {
-        self.stop.send_replace(true);
-        self.task.await??;
-        let failed = self.ledger.failed();
-        ensure!(failed.is_empty(), "{} records failed: {:?}", failed.len(), failed.first());
-        let verdict = self.ledger.verify(client).await?;
-        ensure!(verdict.acked > 100, "too little load: {verdict:?}");
-        ensure!(verdict.duplicated == 0 && verdict.read == verdict.acked, "{verdict:?}");
-        Ok(())
-    }
+async fn start_load(client: &Client) -> Result<Load> {
+    client.admin().create_topic(NewTopic::new(TOPIC).partitions(6)).await?;
+    let producer = client.producer().delivery_timeout(DELIVERY_WAIT).build()?;
+    let ledger = Ledger::new(TOPIC, dataset::lines(64)?);
+    Ok(Load::start(producer, ledger, Duration::from_millis(5)))
 }
 
 /// Waits until the cluster is healthy and every node is active. The responding node may be the last
@@ -178,7 +152,7 @@ async fn every_node_is_restarted_under_load_and_nothing_is_lost() -> Result<()> 
     let mut local = Local::up("3").await?;
     let before = local.note_pids().await?;
     let client = local.client().await?;
-    let load = Load::start(&client).await?;
+    let mut load = start_load(&client).await?;
 
     local.restart(&["1", "2", "3"]).await?;
     let after = local.note_pids().await?;
@@ -186,7 +160,9 @@ async fn every_node_is_restarted_under_load_and_nothing_is_lost() -> Result<()> 
         ensure!(before[&node] != after[&node], "node {node} was not restarted");
     }
     is_well(&client).await?;
-    load.end(&client).await?;
+    load.end().await?;
+    let verdict = load.verify(&client).await?;
+    ensure!(verdict.acked > 100, "too little load: {verdict:?}");
 
     // Restart only the named node.
     local.restart(&["2"]).await?;

@@ -3,8 +3,9 @@
 use anyhow::{Context, Result, ensure};
 use quipu_client::NewTopic;
 
-use crate::groups::harness::{Log, Member, cluster, handles_all, is_drained, publish, value};
-use crate::groups::load::Load;
+use crate::groups::harness::{
+    Log, Member, cluster, handles_all, is_drained, keep_publishing, publish, value,
+};
 
 const STEADY: &str = "court.filed";
 const GROUP: &str = "archive";
@@ -25,7 +26,7 @@ async fn a_pattern_continues_while_topics_are_created_and_deleted_under_load() -
     let member = || readers.subscribe_glob("court.*").group(GROUP);
     let one = Member::start("one", member(), &log).await?;
     let two = Member::start("two", member(), &log).await?;
-    let load = Load::start(&client, STEADY, 0)?;
+    let mut load = keep_publishing(&client, STEADY, 0)?;
     for round in 0..ROUNDS {
         client.admin().create_topic(NewTopic::new(FLEETING).partitions(2)).await?;
         let first = 2 * round * PART;

@@ -7,9 +7,9 @@ use quipu_client::Start;
 use quipu_testkit::until;
 
 use crate::groups::harness::{
-    Handled, Log, Member, WAIT, handles_all, is_drained, key, owners, publish, shared,
+    Handled, Log, Member, WAIT, handles_all, is_drained, keep_publishing, key, owners, publish,
+    shared,
 };
-use crate::groups::load::Load;
 
 const BEFORE: u32 = 2;
 const AFTER: u32 = 6;
@@ -30,7 +30,7 @@ async fn a_group_picks_up_partitions_that_are_added_under_load() -> Result<()> {
     let one = Member::start("one", member(), &log).await?;
     let two = Member::start("two", member(), &log).await?;
     owners(&client, group, 2).await?;
-    let load = Load::start(&client, topic, OLD)?;
+    let mut load = keep_publishing(&client, topic, OLD)?;
     reads(&log, BEFORE).await?;
     let grown = client.admin().add_partitions(topic, AFTER).await?;
     ensure!((grown.before, grown.is_changed) == (BEFORE, true), "{grown:?}");

@@ -6,12 +6,15 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use futures::StreamExt;
 use quipu_client::{
     Client, Consumer, ConsumerBuilder, Message, NewRecord, NewTopic, Producer, TopicPartition,
 };
 use quipu_testkit::{Cluster, ClusterOptions, SharedCluster, until};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
+
+use crate::load::Paced;
 
 /// Enough for sessions, elections and restarts on a busy machine.
 pub(crate) const WAIT: Duration = Duration::from_secs(90);
@@ -160,7 +163,7 @@ pub(crate) async fn publish(
 }
 
 /// Like [`publish`], with an existing producer.
-pub(crate) async fn publish_by(
+async fn publish_by(
     producer: &Producer,
     topic: &str,
     numbers: Range<usize>,
@@ -168,6 +171,27 @@ pub(crate) async fn publish_by(
     let record = |number| NewRecord::new(topic, value(topic, number)).key(key(number));
     deliver(producer, numbers.clone().map(record)).await?;
     Ok(numbers.map(|number| value(topic, number)).collect())
+}
+
+/// Publishes numbered records from `first` on, slowly enough to leave CPU for the members. The
+/// result has all values, each of which was acknowledged.
+pub(crate) fn keep_publishing(
+    client: &Client,
+    topic: &str,
+    first: usize,
+) -> Result<Paced<BTreeSet<String>>> {
+    const RECORDS_PER_TICK: usize = 20;
+    let producer = producer(client)?;
+    let topic = topic.to_owned();
+
+    Ok(Paced::start(Duration::from_millis(50), |mut ticks| async move {
+        let mut values = BTreeSet::new();
+        while ticks.next().await.is_some() {
+            let next = first + values.len();
+            values.extend(publish_by(&producer, &topic, next..next + RECORDS_PER_TICK).await?);
+        }
+        Ok(values)
+    }))
 }
 
 /// The key of a numbered record.

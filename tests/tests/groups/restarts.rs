@@ -6,8 +6,9 @@ use anyhow::{Result, ensure};
 use quipu_client::Client;
 use quipu_testkit::until;
 
-use crate::groups::harness::{Log, WAIT, committed, handles_all, is_drained, shared};
-use crate::groups::load::Load;
+use crate::groups::harness::{
+    Log, WAIT, committed, handles_all, is_drained, keep_publishing, shared,
+};
 use crate::groups::process::{Process, Role};
 use crate::groups::watch::Watch;
 use crate::groups::windows::Windows;
@@ -29,7 +30,7 @@ async fn a_consumer_that_is_restarted_under_load_continues_where_it_was() -> Res
     let role = Role { servers: &servers, topic, group, session: SESSION, instance };
     let log = Log::default();
     let mut windows = Windows::default();
-    let load = Load::start(&client, topic, 0)?;
+    let mut load = keep_publishing(&client, topic, 0)?;
     let watch = Watch::start(&client, group);
     for number in 0..RESTARTS {
         let name = format!("process {number}");

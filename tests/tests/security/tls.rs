@@ -4,11 +4,11 @@ mod chain;
 mod client;
 mod client_port;
 mod files;
-mod load;
 mod nodes;
 mod openssl;
 pub(crate) mod peer_port;
 mod rollout;
+mod service;
 mod timed;
 mod wire;
 

@@ -8,10 +8,10 @@
 //! failpoints lists with a reason.
 
 mod cases;
-mod load;
 mod reach;
 mod rig;
 mod trimmed;
+mod workload;
 
 use std::collections::BTreeSet;
 

@@ -1,7 +1,6 @@
 //! A cluster under continuous load, and the operations that the tests perform on it.
 
 use std::os::unix::process::ExitStatusExt;
-use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -10,10 +9,8 @@ use quipu_client::{
     Admin, Client, ClusterDescription, Codec, NewTopic, NodeId, ShardId, TopicDescription,
 };
 use quipu_testkit::{Cluster, ClusterOptions, Ledger, dataset, failpoints, until};
-use tokio::sync::watch;
-use tokio::task::JoinHandle;
 
-use crate::load::paced;
+use crate::load::Load;
 
 /// Timeout for replicas to move on a busy machine.
 pub(crate) const MOVE_WAIT: Duration = Duration::from_secs(120);
@@ -45,9 +42,7 @@ const SETTINGS: [&str; 5] = [
 pub(crate) struct Rig {
     pub(crate) cluster: Cluster,
     pub(crate) client: Client,
-    ledger: Arc<Ledger>,
-    stop: watch::Sender<bool>,
-    load: JoinHandle<Result<()>>,
+    load: Load,
 }
 
 impl Rig {
@@ -72,12 +67,10 @@ impl Rig {
             Cluster::start_with(ClusterOptions { nodes, settings, ..<_>::default() }).await?;
         let client = cluster.client().await?;
         client.admin().create_topic(NewTopic::new(TOPIC).partitions(PARTITIONS)).await?;
-        let ledger = Arc::new(Ledger::new(TOPIC, lines));
-        let (stop, stopped) = watch::channel(false);
         let producer =
             client.producer().compression(Codec::None).delivery_timeout(DELIVERY_WAIT).build()?;
-        let load = tokio::spawn(paced(producer, Arc::clone(&ledger), PACE, stopped));
-        let mut rig = Self { cluster, client, ledger, stop, load };
+        let load = Load::start(producer, Ledger::new(TOPIC, lines), PACE);
+        let mut rig = Self { cluster, client, load };
         rig.goes_on().await?;
         Ok(rig)
     }
@@ -104,9 +97,10 @@ impl Rig {
 
     /// Waits until more records are acknowledged.
     pub(crate) async fn goes_on(&mut self) -> Result<()> {
-        let before = self.ledger.acked();
+        let before = self.load.ledger.acked();
         until("records to be acknowledged", DELIVERY_WAIT, async || {
-            ensure!(self.ledger.acked() > before + 20, "{} are acknowledged", self.ledger.acked());
+            let acked = self.load.ledger.acked();
+            ensure!(acked > before + 20, "{acked} are acknowledged");
             Ok(())
         })
         .await
@@ -237,13 +231,9 @@ impl Rig {
 
     /// Stops the load and checks that every record was acknowledged and is at its offset on all
     /// nodes that should have it.
-    pub(crate) async fn end(self) -> Result<()> {
-        self.stop.send_replace(true);
-        self.load.await??;
-        let failed = self.ledger.failed();
-        ensure!(failed.is_empty(), "{} records failed: {:?}", failed.len(), failed.first());
-        let verdict = self.ledger.verify(&self.client).await?;
-        ensure!(verdict.duplicated == 0 && verdict.read == verdict.acked, "{verdict:?}");
+    pub(crate) async fn end(mut self) -> Result<()> {
+        self.load.end().await?;
+        self.load.verify(&self.client).await?;
         until("equal replicas", MOVE_WAIT, async || {
             let admin = self.client.admin();
             let topic = admin.describe_topic(TOPIC).await?;

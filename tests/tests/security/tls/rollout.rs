@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 use quipu_client::{AccessChange, Client, NewTopic, Role, User};
 use quipu_testkit::{metrics, until};
 
-use super::load::Load;
+use super::service::Service;
 use super::{
     CLIENT, FALLBACKS, FAST_RELOAD, PEER, RELOADS, cert, certificate_in, impatient, is_shut_out,
     mentions, presents, replace,
@@ -17,7 +17,7 @@ const TOPIC: &str = "permits";
 const OPEN_TOPIC: &str = "fees";
 
 /// Starts a service that logs in with a certificate, and has only the rights that it needs.
-async fn secure_load(secured: &Secured) -> Result<Load> {
+async fn secure_load(secured: &Secured) -> Result<Service> {
     cert(secured, "user clerk").await?;
     let admin = secured.admin_client().await?.admin();
     admin.create_topic(NewTopic::new(TOPIC).partitions(6)).await?;
@@ -25,7 +25,7 @@ async fn secure_load(secured: &Secured) -> Result<Load> {
     let role = Role { name: "clerk".to_owned(), allow, ..Role::default() };
     let user = User { name: "clerk".to_owned(), roles: vec![role.name.clone()], ..User::default() };
     admin.change_access(vec![AccessChange::SetRole(role), AccessChange::SetUser(user)]).await?;
-    Load::start(secured.client(secured.certificate("user-clerk")).await?, TOPIC).await
+    Service::start(secured.client(secured.certificate("user-clerk")).await?, TOPIC).await
 }
 
 async fn restart(secured: &mut Secured, node: u64, settings: &[&str]) -> Result<()> {
@@ -44,7 +44,7 @@ async fn two_rolling_restarts_close_an_open_cluster_under_load() -> Result<()> {
     secured.cluster.wait_healthy().await?;
     let client = secured.cluster.client().await?;
     client.admin().create_topic(NewTopic::new(OPEN_TOPIC).partitions(6)).await?;
-    let mut open = Load::start(client, OPEN_TOPIC).await?;
+    let mut open = Service::start(client, OPEN_TOPIC).await?;
     for node in NODES {
         secured.configure_tls(node);
         restart(&mut secured, node, &["tls.client=accept"]).await?;
@@ -113,7 +113,7 @@ async fn trust(secured: &Secured, authorities: &[u8]) -> Result<()> {
 }
 
 /// Restarts a node, so that the other nodes and the service must connect with their current files.
-async fn reconnect(secured: &mut Secured, node: u64, load: &mut Load) -> Result<()> {
+async fn reconnect(secured: &mut Secured, node: u64, load: &mut Service) -> Result<()> {
     restart(secured, node, &[]).await?;
     secured.wait_healthy().await?;
     load.progresses().await

@@ -1,6 +1,6 @@
 //! All failpoints, and how to drive a node to each of them.
 
-use crate::storage::crash_points::load::Size;
+use crate::storage::crash_points::workload::Size;
 
 /// A node's role in the shard under test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -7,9 +7,9 @@ use quipu_client::{Client, NewRecord, NewTopic, NodeId, ShardId};
 use quipu_testkit::{NodeProcess, failpoints, until};
 
 use crate::storage::crash_points::cases::{Case, Drive, Role, Subject};
-use crate::storage::crash_points::load::{Load, Size};
 use crate::storage::crash_points::rig::Rig;
 use crate::storage::crash_points::trimmed;
+use crate::storage::crash_points::workload::{Size, Workload};
 
 /// Timeout for a node to respond.
 const ARM_WAIT: Duration = Duration::from_secs(60);
@@ -30,7 +30,7 @@ pub(crate) async fn crash(
     case: &Case,
     role: Role,
     topic: &str,
-    load: &Load,
+    load: &Workload,
 ) -> Result<u64> {
     if case.drive == Drive::Trim {
         return trimmed::crash(rig, case, role).await;
@@ -67,7 +67,13 @@ pub(crate) async fn crash(
 }
 
 /// Crashes a node at a failpoint that it reaches only sometimes, retrying as needed.
-async fn tried(rig: &mut Rig, case: &Case, role: Role, topic: &str, load: &Load) -> Result<u64> {
+async fn tried(
+    rig: &mut Rig,
+    case: &Case,
+    role: Role,
+    topic: &str,
+    load: &Workload,
+) -> Result<u64> {
     let spec = format!("{}=crash", case.point);
     for _ in 0..TRIES {
         let target = rig.pick(case.subject, role, topic).await?;
@@ -175,7 +181,7 @@ async fn come_and_go(client: &Client, topic: &str, size: Size) -> Result<()> {
 
 /// Crashes the leader with entries that no other node has. When the old leader restarts, the new
 /// leader has conflicting entries at those indexes.
-async fn ahead(rig: &mut Rig, case: &Case, topic: &str, load: &Load) -> Result<u64> {
+async fn ahead(rig: &mut Rig, case: &Case, topic: &str, load: &Workload) -> Result<u64> {
     for _ in 0..TRIES {
         let leader = dies_alone(rig, topic, load).await?;
         for id in others(rig, leader) {
@@ -197,7 +203,7 @@ async fn ahead(rig: &mut Rig, case: &Case, topic: &str, load: &Load) -> Result<u
 
 /// Crashes the leader with entries that only it has flushed. The other nodes are paused and stay
 /// paused.
-async fn dies_alone(rig: &mut Rig, topic: &str, load: &Load) -> Result<u64> {
+async fn dies_alone(rig: &mut Rig, topic: &str, load: &Workload) -> Result<u64> {
     for _ in 0..TRIES {
         let leader = rig.leader(Subject::Records, topic).await?;
         for id in others(rig, leader) {
@@ -231,7 +237,7 @@ async fn lag(
     target: u64,
     role: Role,
     topic: &str,
-    load: &Load,
+    load: &Workload,
     spec: &str,
 ) -> Result<()> {
     match role {

@@ -8,8 +8,8 @@ use quipu_client::{Client, NewTopic};
 use quipu_testkit::{Cluster, ClusterOptions, NodeProcess, replicas, until};
 
 use crate::storage::crash_points::cases::{Case, Drive, Role, Subject};
-use crate::storage::crash_points::load::{GROUP, Load, Size};
 use crate::storage::crash_points::reach;
+use crate::storage::crash_points::workload::{GROUP, Size, Workload};
 
 /// Timeout for a node to reach a failpoint under a load that drives it there.
 const CRASH_WAIT: Duration = Duration::from_secs(120);
@@ -37,7 +37,7 @@ pub(crate) struct Rig {
     pub(crate) client: Client,
     number: usize,
     /// The data of earlier cases, which must survive later crashes.
-    kept: Vec<Load>,
+    kept: Vec<Workload>,
 }
 
 impl Rig {
@@ -61,7 +61,7 @@ impl Rig {
         let topic = format!("case-{}", self.number);
         let new = NewTopic::new(topic.as_str()).set("segment-bytes", "1MiB");
         self.client.admin().create_topic(new).await?;
-        let mut load = Load::start(&self.client, &topic, size(case.drive))?;
+        let mut load = Workload::start(&self.client, &topic, size(case.drive))?;
         load.goes_on(1).await?;
         let target = reach::crash(self, case, role, &topic, &load).await?;
         self.cluster.node(target).start()?;
@@ -129,7 +129,7 @@ impl Rig {
     }
 
     /// Kills a node and continues the load until that node is far behind.
-    pub(crate) async fn leave_behind(&mut self, id: u64, load: &Load) -> Result<()> {
+    pub(crate) async fn leave_behind(&mut self, id: u64, load: &Workload) -> Result<()> {
         self.cluster.node(id).kill()?;
         load.goes_on(RECORDS_MISSED).await
     }

@@ -8,9 +8,9 @@ use quipu_client::{NewTopic, NodeId};
 use quipu_testkit::{NodeProcess, replicas};
 
 use crate::storage::crash_points::cases::{Case, Role, Subject};
-use crate::storage::crash_points::load::{Load, Size};
 use crate::storage::crash_points::reach::{forever, while_driven};
 use crate::storage::crash_points::rig::Rig;
+use crate::storage::crash_points::workload::{Size, Workload};
 
 const TOPIC: &str = "trimmed";
 
@@ -19,7 +19,7 @@ const TOPIC: &str = "trimmed";
 pub(crate) async fn crash(rig: &mut Rig, case: &Case, role: Role) -> Result<u64> {
     let new = NewTopic::new(TOPIC).set("segment-bytes", "1MiB");
     rig.client.admin().create_topic(new).await?;
-    let mut load = Load::start(&rig.client, TOPIC, Size::Bulk)?;
+    let mut load = Workload::start(&rig.client, TOPIC, Size::Bulk)?;
     load.goes_on(1).await?;
     let target = rig.pick(Subject::Records, role, TOPIC).await?;
     let log_start = Arc::<AtomicU64>::default();

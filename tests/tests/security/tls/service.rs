@@ -8,47 +8,46 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use quipu_client::{Client, Consumer, Rebalance, Start};
 use quipu_testkit::{Ledger, dataset, until};
-use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use crate::load::paced;
+use crate::load::Load;
 use crate::security::secured::WAIT;
 
-pub(super) struct Load {
+pub(super) struct Service {
     client: Client,
-    ledger: Arc<Ledger>,
+    load: Load,
     consumed: Arc<AtomicUsize>,
     /// How often the consumer had to give up partitions.
     rebalances: Arc<AtomicUsize>,
-    stop: watch::Sender<bool>,
-    /// The producer and the consumer. The consumer ends only with an error.
-    tasks: JoinSet<Result<()>>,
+    /// It ends only with an error.
+    consumer: JoinSet<Result<()>>,
 }
 
-impl Load {
+impl Service {
     /// Starts the service. Its group has the name of the topic.
     pub(super) async fn start(client: Client, topic: &str) -> Result<Self> {
-        let ledger = Arc::new(Ledger::new(topic, dataset::lines(64)?));
-        let (consumed, rebalances) = (Arc::default(), Arc::<AtomicUsize>::default());
+        let rebalances = Arc::<AtomicUsize>::default();
         let counter = Arc::clone(&rebalances);
         let group = client.subscribe([topic]).group(topic).start_at(Start::Earliest);
         let group = group.on_rebalance(move |change| {
             counter.fetch_add((!matches!(change, Rebalance::Assigned(_))).into(), Ordering::SeqCst);
         });
-        let stop = watch::Sender::new(false);
-        let mut tasks = JoinSet::new();
-        tasks.spawn(consume(group.join().await?, Arc::clone(&consumed)));
+        let consumed = Arc::default();
+        let mut consumer = JoinSet::new();
+        consumer.spawn(consume(group.join().await?, Arc::clone(&consumed)));
+
         let producer = client.producer().delivery_timeout(WAIT).build()?;
-        let pace = Duration::from_millis(10);
-        tasks.spawn(paced(producer, Arc::clone(&ledger), pace, stop.subscribe()));
-        let mut load = Self { client, ledger, consumed, rebalances, stop, tasks };
-        load.progresses().await?;
-        Ok(load)
+        let ledger = Ledger::new(topic, dataset::lines(64)?);
+        let load = Load::start(producer, ledger, Duration::from_millis(10));
+
+        let mut service = Self { client, load, consumed, rebalances, consumer };
+        service.progresses().await?;
+        Ok(service)
     }
 
     /// Waits until 50 more records are published and consumed.
     pub(super) async fn progresses(&mut self) -> Result<()> {
-        self.consumes(self.ledger.acked() + 50).await
+        self.consumes(self.load.ledger.acked() + 50).await
     }
 
     async fn consumes(&mut self, count: usize) -> Result<()> {
@@ -60,7 +59,8 @@ impl Load {
         });
         tokio::select! {
             biased;
-            Some(ended) = self.tasks.join_next() => bail!("the service stopped: {ended:?}"),
+            Some(failure) = self.load.failure() => bail!("the producer stopped: {failure}"),
+            Some(ended) = self.consumer.join_next() => bail!("the consumer stopped: {ended:?}"),
             reached = reached => reached,
         }
     }
@@ -68,13 +68,10 @@ impl Load {
     /// Stops the service, and checks that every record was stored once and consumed once, without
     /// an error and without a rebalance.
     pub(super) async fn end(mut self) -> Result<()> {
-        self.stop.send_replace(true);
-        self.tasks.join_next().await.context("the producer")???;
-        let failed = self.ledger.failed();
-        ensure!(failed.is_empty(), "{} records failed: {:?}", failed.len(), failed.first());
-        let verdict = self.ledger.verify(&self.client).await?;
-        ensure!(verdict.read == verdict.acked, "{verdict:?}");
-        self.consumes(self.ledger.acked()).await?;
+        self.load.end().await?;
+        self.load.verify(&self.client).await?;
+
+        self.consumes(self.load.ledger.acked()).await?;
         let rebalances = self.rebalances.load(Ordering::SeqCst);
         ensure!(rebalances == 0, "the consumer gave up its partitions {rebalances} times");
         Ok(())
