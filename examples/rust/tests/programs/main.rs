@@ -7,7 +7,6 @@ mod program;
 mod sagas;
 mod services;
 mod tutorial;
-mod versions;
 
 // The tutorial's own test.
 #[expect(dead_code, reason = "its `main` runs only in the example program")]

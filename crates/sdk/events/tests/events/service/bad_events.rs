@@ -61,6 +61,26 @@ async fn an_old_version_is_converted_and_a_panic_of_the_conversion_makes_a_dead_
 }
 
 #[tokio::test(start_paused = true)]
+async fn two_releases_share_a_topic_and_each_event_keeps_its_published_version() {
+    let bus = bus().await;
+    let note = async |filed: FiledV2, meta: Meta| {
+        Ok(Noted(format!("version {}, share {}", meta.version, filed.share)))
+    };
+    let _new = Service::new(&bus).group("new").on(note).start();
+    let _old = Service::new(&bus).group("old").on(score).start();
+
+    bus.publish(filed(4)).await.unwrap();
+    bus.publish(FiledV2 { case: "A-1".into(), share: 9 }).await.unwrap();
+
+    assert_eq!(bus.next::<Noted>().await.0, "version 1, share 25");
+    assert_eq!(bus.next::<Noted>().await.0, "version 2, share 9");
+    assert_eq!(bus.next::<Scored>().await, Scored(4));
+    dead_letter(&bus, "cases.dlq").await;
+    let failed = events(&bus, "cases.dlq").await;
+    assert_eq!(Vec::from_iter(failed.iter().map(|event| event.meta().version)), [2]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_newer_version_becomes_a_dead_letter_that_the_next_release_handles() {
     let bus = bus().await;
     let old = Service::new(&bus).unknown_types(UnknownTypes::Skip).on(score).start();
