@@ -4,7 +4,6 @@ import re
 import shutil
 import stat
 import subprocess
-import sys
 import tempfile
 import time
 import urllib.error
@@ -14,6 +13,7 @@ from pathlib import Path
 import yaml
 
 import container
+import install
 import live_node
 from runner import DEPLOY, ROOT, Context, ensure
 
@@ -23,8 +23,8 @@ FILES = {"etc/ssl/certs/ca-certificates.crt", "etc/passwd", "etc/group", "etc/ns
 
 
 def tool(name: str) -> str:
-    """A program of the virtual environment."""
-    return str(Path(sys.executable).parent / name)
+    """A program of the suite's Python packages."""
+    return str(install.packages(DEPLOY / "tests/requirements.txt") / "bin" / name)
 
 
 def instructions(text: str) -> list[tuple[str, str]]:

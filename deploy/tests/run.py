@@ -6,8 +6,8 @@
 Suites: helm, compose, image, systemd, package; all of them by default.
 
 The checks compare with the sources in this checkout and with the `quipu` binary in QUIPU_BIN, or in
-~/.cache/quipu/target/debug by default. Python packages are installed once, in a virtual environment
-under ~/.cache/quipu, and cert-manager's CRDs once, as a Go module.
+~/.cache/quipu/target/debug by default. Python packages are installed once, under
+~/.cache/quipu, and cert-manager's CRDs once, as a Go module.
 """
 
 import argparse
@@ -38,7 +38,7 @@ def main() -> int:
     suites = options.suites or SUITES
     outcome = Outcome("the deploy suite")
     with outcome.attempt(", ".join(options.suites)):
-        install.enter_venv("deploy", HERE / "requirements.txt")
+        install.activate(HERE / "requirements.txt")
         runner.run(outcome, suites, options.update, options.only, options.skip)
     return outcome.close()
 

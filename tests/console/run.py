@@ -27,7 +27,7 @@ def install_tools() -> str:
     """Makes the Python packages importable, and returns the source of axe-core."""
     install.CACHE = install.CACHE.with_name("console")
     install.require("chromium", "--version")
-    sys.path.insert(1, install.python(HERE / "requirements.txt")[1].removeprefix("PYTHONPATH="))
+    install.activate(HERE / "requirements.txt")
     modules = install.node(HERE / "package.json")[1].removeprefix("NODE_PATH=")
     return Path(modules, "axe-core/axe.min.js").read_text(encoding="utf-8")
 

@@ -61,26 +61,23 @@ def cached(name: str, sources: list[Path], install: Callable[[Path], None]) -> P
     return directory
 
 
-def python(requirements: Path) -> list:
-    """The command that starts Python with the required packages."""
+def packages(requirements: Path) -> Path:
+    """The directory with the required Python packages."""
 
     def install(directory: Path) -> None:
         require(sys.executable, "-m", "pip", "install", "--no-deps", "--target", directory, "-r", requirements)
 
-    directory = cached(f"python{sys.version_info.major}.{sys.version_info.minor}", [requirements], install)
-    return ["env", f"PYTHONPATH={directory}", sys.executable]
+    return cached(f"python{sys.version_info.major}.{sys.version_info.minor}", [requirements], install)
 
 
-def enter_venv(name: str, requirements: Path) -> None:
-    """Starts this program again in a virtual environment with the required packages, unless it runs there."""
+def python(requirements: Path) -> list:
+    """The command that starts Python with the required packages."""
+    return ["env", f"PYTHONPATH={packages(requirements)}", sys.executable]
 
-    def install(directory: Path) -> None:
-        require(sys.executable, "-m", "venv", directory)
-        require(directory / "bin/python", "-m", "pip", "install", "--no-deps", "-r", requirements)
 
-    venv = cached(f"venv{sys.version_info.major}.{sys.version_info.minor}-{name}", [requirements], install)
-    if Path(sys.prefix).resolve() != venv.resolve():
-        os.execv(venv / "bin/python", [venv / "bin/python", *sys.argv])
+def activate(requirements: Path) -> None:
+    """Lets this program import the required packages."""
+    sys.path.insert(1, str(packages(requirements)))
 
 
 def node(manifest: Path) -> list:

@@ -22,7 +22,7 @@ signal.signal(signal.SIGTERM, signal.default_int_handler)
 outcome = Outcome("the scenario suite")
 with outcome.attempt():
     for folder in ("clients/python/tests", "tests/sinks"):
-        sys.path.insert(1, install.python(ROOT / folder / "requirements.txt")[1].removeprefix("PYTHONPATH="))
+        install.activate(ROOT / folder / "requirements.txt")
     sys.path.insert(1, str(ROOT / "clients/python/src"))
     import pytest
 

@@ -204,7 +204,7 @@ def main() -> int:
     outcome = Outcome("the sink suite")
     with outcome.attempt():
         install.require("curl", "--version")
-        sys.path.insert(1, install.python(HERE / "requirements.txt")[1].removeprefix("PYTHONPATH="))
+        install.activate(HERE / "requirements.txt")
         for test in chosen:
             with outcome.attempt(test.__name__), Cluster(secure=True) as cluster:
                 with outcome.test(test.__name__, cluster.output):

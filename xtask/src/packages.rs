@@ -46,6 +46,7 @@ const TESTING: Packages = &[
     ("curl", &["/usr/bin/curl"]),
     ("postgresql", &["/usr/lib/postgresql/*/bin/initdb"]),
     ("procps", &["/usr/bin/ps", "/bin/ps"]),
+    ("python3-pip", &["/usr/bin/pip3"]),
     ("python3-venv", &["/usr/lib/python3*/ensurepip"]),
 ];
 

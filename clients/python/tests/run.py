@@ -28,7 +28,7 @@ def run(python: object, *arguments: object, path: str) -> int:
 
 outcome = Outcome("the suite of the Python package")
 with outcome.attempt(), tempfile.TemporaryDirectory() as scratch:
-    tools = install.python(REQUIREMENTS)[1].removeprefix("PYTHONPATH=")
+    tools = str(install.packages(REQUIREMENTS))
     install.require(sys.executable, "-m", "venv", f"{scratch}/venv", env=os.environ | {"PYTHONPATH": ""})
     python = f"{scratch}/venv/bin/python"
     # This builds the sdist, and the wheel from the sdist.

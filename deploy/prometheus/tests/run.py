@@ -105,7 +105,7 @@ def main():
     given = arguments()
     report = Report("the alert suite")
     with report.attempt():
-        install.enter_venv("prometheus", HERE / "requirements.txt")
+        install.activate(HERE / "requirements.txt")
         install_packages()
         import offline
 

@@ -127,7 +127,7 @@ def call(*words: object) -> int:
             raise
 
 
-def with_cluster(is_kept: bool) -> int:
+def with_cluster(python: list, is_kept: bool) -> int:
     """Starts Kubernetes unless it was kept, and runs this program again inside."""
     signals = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
     for number in signals:
@@ -140,7 +140,7 @@ def with_cluster(is_kept: bool) -> int:
             return 1
         if is_kept:
             KEPT.touch()
-        return call("run", sys.executable, "-u", __file__, "--inside", *sys.argv[1:])
+        return call("run", *python, "-u", __file__, "--inside", *sys.argv[1:])
     except KeyboardInterrupt:
         return 130
     finally:
@@ -158,7 +158,7 @@ def outside(options: argparse.Namespace) -> int:
         raise CannotRun(f"it needs {', '.join(missing)}")
     if not options.down and not BINARY.is_file():
         sys.exit(f"{BINARY} does not exist: run `cargo xtask kubernetes`, or set QUIPU_BIN")
-    install.enter_venv("kubernetes", HERE / "requirements.txt")
+    python = install.python(HERE / "requirements.txt")
     HOME.mkdir(parents=True, exist_ok=True)
     with open(HOME / "lock", "w") as lock:
         try:
@@ -166,7 +166,7 @@ def outside(options: argparse.Namespace) -> int:
         except BlockingIOError:
             print("waiting for another run that uses Kubernetes", flush=True)
             fcntl.flock(lock, fcntl.LOCK_EX)
-        return call("down") if options.down else with_cluster(options.up)
+        return call("down") if options.down else with_cluster(python, options.up)
 
 
 def main() -> int:
