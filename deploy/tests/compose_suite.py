@@ -8,6 +8,7 @@ import ssl
 import subprocess
 import tempfile
 import time
+import urllib.request
 from contextlib import ExitStack, closing
 from http.client import HTTPSConnection
 from pathlib import Path
@@ -16,7 +17,7 @@ import check_jsonschema
 import jsonschema
 import yaml
 
-import live_node
+from node import Node, Process, free_ports
 from runner import DEPLOY, ROOT, Context, ensure
 from suite_outcome import CannotRun
 
@@ -24,6 +25,8 @@ HERE = DEPLOY / "compose"
 SCHEMA = Path(check_jsonschema.__file__).parent / "builtin_schemas/vendor/compose-spec.json"
 #: Sets of files that are started together.
 STACKS = {"dev": ["dev"], "cluster": ["cluster"], "observability": ["cluster", "observability"]}
+#: Timeout for a node to become ready.
+READY_WAIT = 60
 VARIABLE = re.compile(r"\$\{([A-Z_]+)(?::-([^}]*))?\}")
 
 
@@ -264,15 +267,19 @@ def check_same_in_both(context: Context) -> None:
 
 def check_dev_serves(context: Context) -> None:
     """the node that dev.yaml starts becomes healthy and accepts an event"""
-    flags = tuple(stack(["dev"])["services"]["quipu"]["command"][1:])
-    with live_node.running(context.product, flags) as node:
-        health = load("dev")["services"]["quipu"]["healthcheck"]["test"][2:]
+    flags = stack(["dev"])["services"]["quipu"]["command"][1:]
+    flags += ["--set=listeners.http=127.0.0.1:0", "--set=listeners.kafka-external=127.0.0.1:0", "--set=http.node-addresses="]
+    health = load("dev")["services"]["quipu"]["healthcheck"]["test"][2:]
+    with Node(*flags) as node:
         # Poll, as a container engine does: the gRPC health status lags by up to half a second.
-        deadline = time.monotonic() + live_node.READY_WAIT
-        while (asked := node.quipu(*health)).returncode != 0:
+        deadline = time.monotonic() + READY_WAIT
+        while (asked := context.product.run(*health, env=node.environment)).returncode != 0:
             ensure(time.monotonic() < deadline, f"its health: {asked.stdout}{asked.stderr}")
             time.sleep(0.1)
-        answer = node.quipu("pub", "fees", "120", "--create")
+        with urllib.request.urlopen(f"http://{node.listeners['metrics']}/health/ready", timeout=READY_WAIT) as response:
+            ensure(response.status == 200, f"its readiness: {response.status}")
+
+        answer = context.product.run("pub", "fees", "120", "--create", env=node.environment)
         ensure(answer.returncode == 0, answer.stderr)
 
 
@@ -280,7 +287,7 @@ def check_cluster_serves(context: Context) -> None:
     """cluster.yaml creates certificates, also at a second start; its nodes become healthy, serve cli, HTTP and Kafka clients, and reject a client without a login"""
     project = stack(["cluster"])
     services, nodes = project["services"], ("quipu-1", "quipu-2", "quipu-3")
-    free = iter(live_node.free_ports(12))
+    free = iter(free_ports(12))
     ports = {str(port): next(free) for port in (9192, 9193, 9194, 9094, 9095, 9096)}
     peers = {name: f"127.0.0.1:{next(free)}" for name in nodes}
     http = {name: f"127.0.0.1:{next(free)}" for name in nodes}
@@ -309,16 +316,16 @@ def check_cluster_serves(context: Context) -> None:
                 ensure(done.returncode == 0, f"{name}: {done.stderr}")
             authorities.add((directory / "ca/ca.crt").read_text())
         ensure(len(authorities) == 1, "the second start replaced the CA")
-        log = running.enter_context(open(directory / "log", "ab"))
+
+        processes = {}
         small = {"QUIPU_CLUSTER__SHARDS_PER_NODE": "1", "QUIPU_STORAGE__MIN_FREE": "64MiB", "QUIPU_JOURNAL__FILE_BYTES": "4MiB"}
         for name in nodes:
-            process = subprocess.Popen([context.product.binary, *services[name]["command"]], env=environment(name) | small, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
-            running.callback(process.wait)
-            running.callback(process.kill)
-        deadline = time.monotonic() + live_node.READY_WAIT
+            processes[name] = Process([context.product.binary, *services[name]["command"]], directory, environment(name) | small)
+            running.callback(processes[name].kill)
+        deadline = time.monotonic() + READY_WAIT
         for name in nodes:
             while (asked := run(name, services[name]["healthcheck"]["test"][2:])).returncode != 0:
-                ensure(time.monotonic() < deadline, f"{name}: {asked.stdout}{asked.stderr}{(directory / 'log').read_text()[-2000:]}")
+                ensure(time.monotonic() < deadline, f"{name}: {asked.stdout}{asked.stderr}{processes[name].output()}")
                 time.sleep(0.1)
         for words in (services["cli"]["command"], ["pub", "fees", "120", "--create"]):
             answer = run("cli", words)
@@ -336,7 +343,7 @@ def check_cluster_serves(context: Context) -> None:
         brokers = [f"127.0.0.1:{ports[port]}" for port in ("9094", "9095", "9096")]
         files = {"ca": env["QUIPU_TLS_CA"], "certificate": env["QUIPU_TLS_CERT"], "key": env["QUIPU_TLS_KEY"]}
         kcat = ["kcat", "-L", "-b", brokers[0], "-Xsecurity.protocol=SSL", *(f"-Xssl.{key}.location={path}" for key, path in files.items())]
-        deadline = time.monotonic() + live_node.READY_WAIT
+        deadline = time.monotonic() + READY_WAIT
         while True:
             listed = subprocess.run(kcat, capture_output=True, text=True)
             if all(f" at {broker}" in listed.stdout for broker in brokers):

@@ -14,7 +14,7 @@ import yaml
 
 import container
 import install
-import live_node
+from node import free_ports
 from runner import DEPLOY, ROOT, Context, ensure
 
 DOCKERFILE = DEPLOY / "Dockerfile"
@@ -144,7 +144,7 @@ def check_root(context: Context) -> None:
 def check_runs(context: Context) -> None:
     """in that root, read-only, as user 10001 and unprivileged, a node serves and the command works"""
     container.need_root()
-    client, peer, metrics = live_node.free_ports(3)
+    client, peer, metrics = free_ports(3)
     with container.rootfs(context.product.binary) as root, tempfile.TemporaryDirectory(prefix="quipu-data-") as name:
         directory = Path(name)
         data, scratch, hosts = directory / "data", directory / "tmp", directory / "hosts"

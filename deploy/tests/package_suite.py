@@ -10,7 +10,7 @@ import tempfile
 from functools import cache
 from pathlib import Path
 
-import live_node
+from node import free_ports
 from runner import DEPLOY, ROOT, Context, ensure
 from scratch_system import System, system
 from suite_outcome import CannotRun
@@ -243,7 +243,7 @@ def check_purge_spares_another_installation(context: Context) -> None:
 def check_life(context: Context) -> None:
     """the deb on a real system: installing starts nothing; the unit serves; upgrading keeps data and restarts; removing keeps data; purging deletes it"""
     old, new = artifacts(context.product.binary, OLD, "old"), artifacts(context.product.binary, NEW, "new")
-    client, peer, metrics = live_node.free_ports(3)
+    client, peer, metrics = free_ports(3)
     asked = "cat /run/quipu-test/asked 2>/dev/null; : > /run/quipu-test/asked"
     with system(Path(SCRATCH.name)) as copy:
         copy.write("/usr/bin/systemctl", (DEPLOY / "tests/systemctl.py").read_text(), "755")

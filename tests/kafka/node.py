@@ -30,6 +30,13 @@ def until(what: str, condition: Callable):
     return value
 
 
+def free_ports(count: int) -> list[int]:
+    """Ports that are unused now, for a test that has no fixture to reserve them."""
+    with ExitStack() as stack:
+        listeners = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(count)]
+        return [it.getsockname()[1] for it in listeners]
+
+
 def assert_equal(actual: object, expected: object) -> None:
     assert actual == expected, f"expected {expected!r:.2000}\nbut got {actual!r:.2000}"
 
@@ -226,12 +233,16 @@ class Fixture:
 
 
 class Node(Fixture):
-    """A development node on free ports."""
+    """A development node on free ports, which replace those in its `flags`."""
+
+    def __init__(self, *flags: str):
+        self.flags = flags
 
     def start_nodes(self) -> None:
-        listeners = self.reserve_listeners()
+        self.listeners = listeners = self.reserve_listeners()
         settings = [*SETTINGS, *(f"listeners.{name}={address}" for name, address in listeners.items())]
-        command = ["quipu", "dev", "--dir", self.home / "data", *(f"--set={it}" for it in settings)]
+        settings += [f"listeners.client-advertise={listeners['client']}"]
+        command = ["quipu", "dev", "--dir", self.home / "data", *self.flags, *(f"--set={it}" for it in settings)]
         self.nodes[1] = process = Process(command, self.home, self.environment)
         self.brokers[1] = listeners["kafka"]
         self.environment["QUIPU_SERVERS"] = listeners["client"]

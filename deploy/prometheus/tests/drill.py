@@ -35,14 +35,14 @@ def check(lab, report):
     lab.faulty_orders(130)
     begun = time.monotonic()
     lab.bend(failing=0.05, outage=1)
-    lab.node("kill", 3)
+    lab.cluster.kill(3)
     fired = {}
     wait_until(begun + max(FIRES.values()), lambda: note(lab, fired, begun))
     report.check("alerts fire within their windows", late(fired))
 
     lab.bend(failing=0, outage=0, handler=0.0005)
     lab.run("dlq", "discard", "orders.dlq", "--yes")
-    lab.node("start", 3)
+    lab.restart(3)
     mended = time.monotonic()
     cleared = {}
     wait_until(mended + CLEARS, lambda: note_clear(lab, cleared, mended))
@@ -114,7 +114,8 @@ def receive(lab):
         def log_message(self, *_):
             pass
 
-    server = ThreadingHTTPServer(("127.0.0.1", lab.port + 83), Handler)
+    server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
+    lab.receiver = f"http://127.0.0.1:{server.server_port}/"
     threading.Thread(target=server.serve_forever, daemon=True).start()
     return messages
 
@@ -125,7 +126,7 @@ def alertmanager(lab):
     config["route"] |= {"group_wait": "1s", "group_interval": "5s"}
     for receiver in config["receivers"]:
         for webhook in receiver["webhook_configs"]:
-            webhook["url"] = f"http://127.0.0.1:{lab.port + 83}/"
+            webhook["url"] = lab.receiver
     (lab.dir / "alertmanager.yml").write_text(yaml.safe_dump(config))
     lab.start(["prometheus-alertmanager", f"--config.file={lab.dir}/alertmanager.yml", f"--storage.path={lab.dir}/alerts",
                f"--web.listen-address={lab.alertmanager[7:]}", "--cluster.listen-address="], "alertmanager.log")

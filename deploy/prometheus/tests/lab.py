@@ -8,21 +8,19 @@ the rest; a service that publishes orders and mails their customers
 """
 
 import json
-import os
-import shutil
 import ssl
 import subprocess
-import tempfile
 import threading
 import time
-import tomllib
 import urllib.error
 import urllib.parse
 import urllib.request
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import yaml
+from cluster import Cluster
+from node import QUIPU
 
 SCRAPE_SECONDS = 1
 HERE = Path(__file__).resolve().parent
@@ -30,44 +28,28 @@ DEPLOY = HERE.parent
 RULES = DEPLOY.parent / "helm/quipu/files/rules.yaml"
 
 
-class Lab:
-    def __init__(self, quipu, port):
-        self.quipu, self.port = str(quipu), port
-        self.dir = Path(tempfile.mkdtemp(prefix="quipu-lab-"))
-        self.environment = os.environ | {"XDG_CONFIG_HOME": str(self.dir / "config")}
-        self.processes, self.service, self.is_up = [], None, False
-        self.prometheus = f"http://127.0.0.1:{port + 80}"
-        self.alertmanager = f"http://127.0.0.1:{port + 81}"
-        self.service_page = f"127.0.0.1:{port + 82}"
-        self.rules_page = f"127.0.0.1:{port + 84}"
+class HttpCluster(Cluster):
+    def reserve_listeners(self):
+        return super().reserve_listeners() | {"http": self.reserve_address()}
 
+
+class Lab:
     def __enter__(self):
-        try:
+        with ExitStack() as self.resources:
             self._cluster()
             self._load()
             self._workflows()
             self._prometheus()
-        except BaseException:
-            self.__exit__()
-            raise
+            self.resources = self.resources.pop_all()
         return self
 
     def __exit__(self, *_):
-        for process in self.processes:
-            process.terminate()
-        for process in self.processes:
-            try:
-                process.wait(10)
-            except subprocess.TimeoutExpired:
-                process.kill()
-        if self.is_up:
-            self.run("local", "down", "--purge", "--dir", self.dir / "cluster")
-        shutil.rmtree(self.dir, ignore_errors=True)
+        self.resources.close()
 
     # The cluster.
 
     def run(self, *words, **more):
-        words = [self.quipu, *map(str, words)]
+        words = ["quipu", *map(str, words)]
         done = subprocess.run(words, capture_output=True, text=True, env=self.environment, timeout=120, **more)
         if done.returncode:
             raise RuntimeError(f"{' '.join(words)}: {done.stderr.strip()}")
@@ -79,24 +61,34 @@ class Lab:
     def start(self, words, log, **more):
         with open(self.dir / log, "wb") as out:
             process = subprocess.Popen([str(word) for word in words], stdout=out, stderr=out, env=self.environment, **more)
-        self.processes.append(process)
+        self.resources.callback(process.wait)
+        self.resources.callback(process.kill)
         return process
 
-    def node(self, verb, number):
-        self.run("local", verb, number, "--dir", self.dir / "cluster")
+    def restart(self, node):
+        """Starts a node that was killed, and waits until it is ready."""
+        self.cluster.start_node(node)
+        url = f"http://{self.cluster.listeners[node]['metrics']}/health/ready"
+        wait_for(f"node {node}", 120, lambda: urllib.request.urlopen(url, timeout=10).status == 200)
 
     def nodes(self, port="metrics"):
         """The address of each node's metrics port, or of another of its ports."""
-        layout = json.loads((self.dir / "cluster/cluster.json").read_text())
-        return [node[port] for node in layout["nodes"]]
+        return [listeners[port] for listeners in self.cluster.listeners.values()]
 
     def _cluster(self):
-        self.is_up = True
         # Checkpoint often, so that the checkpoint panels have data within a minute. Also avoid an alert if
-        # this machine's disk is nearly full.
-        self.run("local", "up", "--nodes", 3, "--port", self.port, "--dir", self.dir / "cluster",
-                 "--set", "storage.checkpoint-interval=5s", "--set", "storage.min-free=64MiB",
-                 "--set", "canary.interval=1s", "--secure")
+        # this machine's disk is nearly full. The alerts assume the defaults of all other settings.
+        cluster = HttpCluster(secure=True)
+        cluster.settings = ["storage.checkpoint-interval=5s", "storage.min-free=64MiB", "canary.interval=1s",
+                            "cluster.shards-per-node=1"]
+        self.cluster = self.resources.enter_context(cluster)
+        self.dir = cluster.home
+        self.environment = cluster.environment
+
+        self.prometheus = f"http://{cluster.reserve_address()}"
+        self.alertmanager = f"http://{cluster.reserve_address()}"
+        self.service_page = cluster.reserve_address()
+        self.rules_page = cluster.reserve_address()
 
     def _load(self):
         for topic, partitions, *settings in [
@@ -104,9 +96,9 @@ class Lab:
         ]:
             self.run("topic", "create", topic, "--partitions", partitions, *settings)
         self.run("backup", "create", self.dir / "backups")
-        self.start([self.quipu, "bench", "--topic", "court.case.filed", "--rate", 300, "--record-bytes", "256B",
+        self.start(["quipu", "bench", "--topic", "court.case.filed", "--rate", 300, "--record-bytes", "256B",
                     "--warmup", "0s", "--duration", "24h"], "load.log")
-        self.start([self.quipu, "sub", "court.case.filed", "--group", "docket", "-o", "raw"], "docket.log")
+        self.start(["quipu", "sub", "court.case.filed", "--group", "docket", "-o", "raw"], "docket.log")
         lines = "".join(f'{{"amount":{amount}}}\n' for amount in range(400))
         self.run("pub", "fees", input=lines)
         self.run("sub", "fees", "--group", "archive", "--from", "start", "-n", 150)
@@ -114,12 +106,8 @@ class Lab:
         self.run("pub", "audit", input=lines)
         self.run("topic", "trim", "audit", "--partition", 0, "--before", 100, "--yes")
         self.run("sub", "audit", "--group", "auditors", "--from", "start", "-n", 300)
-        admin = self.dir / "cluster/certs/user-admin"
-        files = {"QUIPU_TLS_CA": "ca.crt", "QUIPU_TLS_CERT": "tls.crt", "QUIPU_TLS_KEY": "tls.key"}
-        self.environment |= {name: str(admin / file) for name, file in files.items()}
-        program, servers = Path(self.quipu).parent / "orders-service", ",".join(self.nodes("client"))
-        self.service = self.start([program, f"quipus://{servers}", self.port + 82], "orders.log",
-                                  stdin=subprocess.PIPE, text=True)
+        service = [QUIPU.with_name("orders-service"), self.environment["QUIPU_SERVERS"], self.service_page.split(":")[1]]
+        self.service = self.start(service, "orders.log", stdin=subprocess.PIPE, text=True)
 
     def _workflows(self):
         flow, rules = self.dir / "review.yml", self.dir / "rules.yml"
@@ -127,8 +115,8 @@ class Lab:
         rules.write_text("[{when: PermitFiled, then: [{flow: review}]}]")
         self.run("flow", "apply", flow)
         self.run("topic", "create", "permits", "--partitions", 1)
-        process = self.start([self.quipu, "rules", "run", rules, "--topic=permits", "--metrics", self.rules_page], "rules.log")
-        address = tomllib.loads(min(self.dir.glob("cluster/*/quipu.toml")).read_text())["listeners"]["http"]
+        process = self.start(["quipu", "rules", "run", rules, "--topic=permits", "--metrics", self.rules_page], "rules.log")
+        address = self.nodes("http")[0]
         token = self.run("token", "create", "--user=admin").split()[0]
         headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/json"}
         tls = ssl.create_default_context(cafile=self.environment["QUIPU_TLS_CA"])

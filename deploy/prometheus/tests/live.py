@@ -236,7 +236,7 @@ def throughput(lab):
 
 def while_dead(lab):
     """Kills a node under load. The nodes that take over must report its partitions from the next scrape."""
-    lab.node("kill", DEAD)
+    lab.cluster.kill(DEAD)
     up = f'sum(up{{job="quipu"}}) == {len(lab.nodes()) - 1}'
     try:
         wait_for("a scrape to miss the node", TIMEOUT_SECONDS, lambda: lab.query(up))
@@ -244,7 +244,7 @@ def while_dead(lab):
     except TimeoutError as error:
         return [str(error)]
     problems = settled(lag, lab) + settled(throughput, lab)
-    lab.node("start", DEAD)
+    lab.restart(DEAD)
     return problems
 
 

@@ -7,13 +7,12 @@ cluster of three nodes under load.
     deploy/prometheus/tests/run.py --drill             and break things: alerts fire, and clear
 
 Installs what it needs: pinned Python packages in ~/.cache/quipu, and as root Debian's prometheus and
-prometheus-alertmanager. Starts nothing that outlives it, and listens on loopback alone.
+prometheus-alertmanager. Starts nothing that outlives it, and listens on loopback alone. The nodes
+are started from QUIPU_BIN, or else from the debug build.
 """
 
 import argparse
-import os
 import shutil
-import socket
 import sys
 from pathlib import Path
 
@@ -45,39 +44,8 @@ def install_packages():
         print(reason, flush=True)
 
 
-def quipu_binary(given):
-    target = Path(os.environ.get("CARGO_TARGET_DIR", Path.home() / ".cache/quipu/target"))
-    given = given or os.environ.get("QUIPU_BIN")
-    found = [Path(given)] if given else [target / "debug/quipu", target / "release/quipu"]
-    for path in found:
-        if path.exists():
-            return path
-    sys.exit(f"there is no {found[0]}: cargo build --bin quipu, or --quipu PATH")
-
-
-def free_ports():
-    """The first of a hundred unused ports. Another checkout may be running its tests concurrently."""
-    for number in range(100):
-        first = 20000 + 100 * ((os.getpid() + number) % 100)
-        if all(is_free(port) for port in range(first, first + 100)):
-            return first
-    sys.exit("there are no hundred free ports in a row")
-
-
-def is_free(port):
-    with socket.socket() as listener:
-        listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        try:
-            listener.bind(("127.0.0.1", port))
-        except OSError:
-            return False
-    return True
-
-
 def arguments():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--quipu", metavar="PATH", help="the binary; default: QUIPU_BIN, else the debug build")
-    parser.add_argument("--port", type=int, help="the first of a hundred ports; default: free ones")
     parser.add_argument("--offline", action="store_true", help="only what needs no cluster")
     parser.add_argument("--drill", action="store_true", help="break things and wait for alerts: 14 minutes more")
     given = parser.parse_args()
@@ -91,7 +59,7 @@ def check_cluster(given, report):
     from lab import Lab
 
     install.require("prometheus", "--version")
-    with Lab(quipu_binary(given.quipu), given.port or free_ports()) as lab:
+    with Lab() as lab:
         live.check(lab, report)
         if given.drill:
             import drill
