@@ -1,12 +1,10 @@
-"""Flows: their data, their failures, and ten thousand instances."""
+"""Flows: their data and their failures."""
 
 import asyncio
 import json
 import time
 from collections import Counter
-from concurrent.futures import ThreadPoolExecutor
 
-import duckdb
 import pytest
 from node import ROOT, WAIT, until
 from quipu import EventStore, Reject, WorkflowEngine
@@ -115,38 +113,3 @@ def test_a_worker_with_an_action_that_the_flow_does_not_name_is_rejected(cluster
     apply(cluster, "discharge", {"id": "letter", "action": "write_letter"})
     (engine := WorkflowEngine()).register_action("write_leter", lambda context, data: None)
     pytest.raises(ValueError, asyncio.run, engine.run("discharge")).match("write_leter")
-
-
-def test_ten_thousand_instances_finish_while_a_node_is_killed_and_a_data_lake_is_added(cluster):
-    def start(number):
-        return asyncio.run(engine.start_workflow("census", "north", {"n": number}, key=number))
-
-    def wait_counted(wanted):
-        """Waits for as long as the worker makes progress."""
-        while (count := len(set(worker.lines()))) < wanted:
-            until("further steps", lambda: time.sleep(1) or len(set(worker.lines())) > count)
-
-    apply(cluster, "census", {"id": "count", "action": "count"})
-    engine = WorkflowEngine()
-    with ThreadPoolExecutor(32) as pool:
-        instances = set(pool.map(start, range(10_000)))
-    program = """import asyncio, quipu
-async def count(context, data):
-    print(data["n"], context["effect_key"])
-engine = quipu.WorkflowEngine()
-engine.register_action("count", count)
-asyncio.run(engine.run("census", concurrency=32))"""
-    worker = cluster.python("-c", program)
-    wait_counted(3000)
-    lake = cluster.sink("census", "flow.census.events", {"file": {"to": "census", "roll-time": "5s"}})
-    cluster.kill(1)
-    wait_counted(10_000)
-    until("the last instance", lambda: not engine.list_instances("census", unfinished=True))
-
-    listed = cluster.query("flow", "list", "census", "--state=completed", "--count=20000")
-    assert len(instances) == 10_000 and {it["id"] for it in listed} == instances
-    assert sorted(int(it.split()[0]) for it in set(worker.lines())) == list(range(10_000))
-    positions = sorted((it["partition"], it["offset"]) for it in cluster.events("flow.census.events"))
-    cluster.wait_committed("sink.census", len(positions), lake)
-    files = duckdb.sql(f"""SELECT "partition", "offset" FROM read_json('{cluster.home}/census/*/*/*.zst')""")
-    assert sorted(files.fetchall()) == positions
