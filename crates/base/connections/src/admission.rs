@@ -6,7 +6,7 @@
 //! thousand services that reconnect together are admitted gradually. Opening connections that send
 //! nothing are evicted in favor of waiting connections.
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -63,9 +63,9 @@ pub(crate) struct Admission<S> {
     /// Addresses with waiting connections, in the order in which they are served.
     round_robin: VecDeque<IpAddr>,
     last_refusal: Option<Refusal>,
-    /// Number of connections that were closed before their first request but have not yet
+    /// The connections that were closed before their first request but have not yet
     /// terminated, and so still hold descriptors.
-    ending_count: usize,
+    ending: HashSet<Id>,
 }
 
 /// The record of a connection that was closed or rejected, either because a limit was reached or
@@ -150,7 +150,7 @@ impl<S> Admission<S> {
             addresses: HashMap::new(),
             round_robin: VecDeque::new(),
             last_refusal: None,
-            ending_count: 0,
+            ending: HashSet::new(),
         }
     }
 
@@ -335,7 +335,7 @@ impl<S> Admission<S> {
     /// Whether another connection may be accepted now. Closing is slower than accepting, so without
     /// this limit, closed connections that still hold descriptors could accumulate.
     pub(crate) fn may_accept(&self) -> bool {
-        self.ending_count < ENDING_MAX
+        self.ending.len() < ENDING_MAX
     }
 
     /// Records that a connection has terminated. Called once for each admitted connection.
@@ -346,7 +346,7 @@ impl<S> Admission<S> {
             if self.opening.contains_key(&id) {
                 self.close(id, Reason::Ended);
             }
-            self.ending_count = self.ending_count.saturating_sub(1);
+            self.ending.remove(&id);
         }
     }
 
@@ -426,7 +426,7 @@ impl<S> Admission<S> {
             self.release_address(waiting.address);
         } else if let Some(opening) = self.opening.remove(&id) {
             opening.shared_state.close(reason);
-            self.ending_count += 1;
+            self.ending.insert(id);
             if let Some(entry) = self.addresses.get_mut(&opening.address) {
                 entry.opening -= 1;
             }

@@ -187,9 +187,27 @@ fn nothing_is_accepted_while_many_closed_connections_have_not_ended() {
     let admitted = serve(&mut port, NOW);
     assert!(port.may_accept());
     port.expire(NOW + FIRST_REQUEST_WAIT);
-    assert!(!port.may_accept(), "{} closed connections have not terminated", port.ending_count);
+    assert!(!port.may_accept(), "{} closed connections have not terminated", port.ending.len());
     admitted.iter().for_each(|connection| port.record_ended(connection.id));
-    assert_eq!((port.may_accept(), port.ending_count), (true, 0));
+    assert_eq!((port.may_accept(), port.ending.len()), (true, 0));
+}
+
+#[test]
+fn the_end_of_a_client_that_did_not_read_is_not_mistaken_for_that_of_a_silent_one() {
+    let mut port = port(70, 70);
+    for _ in 0..=ENDING_MAX {
+        port.arrive(address(1), "", NOW).unwrap();
+    }
+    let not_reading = serve(&mut port, NOW).remove(0);
+    port.record_opened(not_reading.id);
+    not_reading.shared_state.unread.add_piece(NOW);
+
+    let later = NOW + Duration::from_secs(40);
+    assert_eq!(port.expire(later), ENDING_MAX);
+    assert_eq!(port.sweep(later).unwrap().closed_count, 1);
+    port.record_ended(not_reading.id);
+
+    assert!(!port.may_accept());
 }
 
 #[test]
