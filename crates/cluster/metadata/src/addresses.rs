@@ -30,10 +30,16 @@ impl AddressBook for Addresses {
             return Vec::new();
         }
         let image = self.images.image();
-        let registered = image.nodes.get(&node).map(|record| record.address_peer.clone());
-        let configured = self.bootstrap.get(&node).cloned();
-        let configured = configured.filter(|address| registered.as_ref() != Some(address));
-        registered.into_iter().chain(configured).collect()
+        let mut addresses = Vec::new();
+        if let Some(record) = image.nodes.get(&node) {
+            addresses.push(record.address_peer.clone());
+        }
+        if let Some(configured) = self.bootstrap.get(&node)
+            && !addresses.contains(configured)
+        {
+            addresses.push(configured.clone());
+        }
+        addresses
     }
 
     fn is_removed(&self, node: NodeId) -> bool {

@@ -79,13 +79,11 @@ impl Admission {
             .get(&node)
             .filter(|later| !self.is_registered(sender) && !later.is_copy_of(sender))
             .map(|later| (later.incarnation, later.starts.current()));
-        let known = [registered, later];
-        let missing = known
-            .into_iter()
-            .flatten()
-            .find(|(number, start)| !sender.starts.follows(*number, *start));
-        if let Some((known, _)) = missing {
-            return Err(Rejection::Conflict(IdentityConflict::OldDirectory { node, known, given }));
+        for (known, start) in [registered, later].into_iter().flatten() {
+            if !sender.starts.follows(known, start) {
+                let conflict = IdentityConflict::OldDirectory { node, known, given };
+                return Err(Rejection::Conflict(conflict));
+            }
         }
 
         // A sender can claim any node id, so only ids of cluster members are remembered.
@@ -129,7 +127,7 @@ impl HelloPolicy for Admission {
     fn is_registered(&self, sender: &PeerIdentity) -> bool {
         let image = self.images.image();
         image.nodes.get(&sender.node).is_some_and(|record| {
-            (record.directory, record.start) == (sender.directory, sender.starts.current())
+            record.directory == sender.directory && record.start == sender.starts.current()
         })
     }
 }

@@ -41,7 +41,7 @@ impl Announcements {
         &mut self,
         announcements: Vec<Announcement>,
         day: u32,
-        exists: impl Fn(&TopicName) -> bool,
+        topic_exists: impl Fn(&TopicName) -> bool,
     ) {
         for announcement in announcements.into_iter().take(PER_REQUEST_MAX) {
             if announcement.check().is_ok() && self.last_day(&announcement) < Some(day) {
@@ -49,21 +49,25 @@ impl Announcements {
             }
         }
         if self.0.len() > STORED_MAX {
-            self.evict(exists);
+            self.evict(topic_exists);
         }
     }
 
     /// Removes the rows of topics that do not exist, and then the oldest rows of the topics that have
     /// the most rows. A client that makes many announcements therefore displaces only its own.
-    fn evict(&mut self, exists: impl Fn(&TopicName) -> bool) {
+    fn evict(&mut self, topic_exists: impl Fn(&TopicName) -> bool) {
         let mut rows = Vec::from(self.clone());
+        // The rank of a row is its position among the rows of its topic, newest first.
         let mut ranked = Vec::with_capacity(rows.len());
-        for of_topic in rows.chunk_by_mut(|left, right| left.0.topic == right.0.topic) {
-            of_topic.sort_by_key(|(_, day)| Reverse(*day));
-            ranked.extend(of_topic.iter().cloned().enumerate());
+        for topic_rows in rows.chunk_by_mut(|(left, _), (right, _)| left.topic == right.topic) {
+            topic_rows.sort_by_key(|(_, day)| Reverse(*day));
+            ranked.extend(topic_rows.iter().cloned().enumerate());
         }
 
-        ranked.sort_by_cached_key(|(rank, (it, day))| (!exists(&it.topic), *rank, Reverse(*day)));
+        // The rows to keep sort first.
+        ranked.sort_by_cached_key(|(rank, (announcement, day))| {
+            (!topic_exists(&announcement.topic), *rank, Reverse(*day))
+        });
         for (_, (announcement, _)) in ranked.iter().skip(STORED_MAX) {
             self.0.remove(announcement);
         }

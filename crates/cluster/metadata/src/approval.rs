@@ -95,7 +95,7 @@ impl TopicRecord {
         self.approval.as_ref().is_some_and(|approval| approval.ticket.is_none())
     }
 
-    fn approved(&self, ticket: Ticket) -> Self {
+    fn with_ticket(&self, ticket: Ticket) -> Self {
         let mut topic = self.clone();
         if let Some(approval) = &mut topic.approval {
             Arc::make_mut(approval).ticket = Some(ticket);
@@ -116,10 +116,19 @@ pub(crate) fn required(
     }
 
     // A worker creates its dead-letter topic when it needs it, and would stop if it had to wait.
-    let source = name.as_str().strip_suffix(TOPIC_SUFFIX).filter(|it| !it.ends_with(TOPIC_SUFFIX));
-    let source = source.and_then(|source| image.topic(&TopicName::new(source).ok()?));
-    let is_covered = source.is_some_and(|source| !source.awaits_approval());
-    (!is_covered).then(|| Arc::new(Approval { requested_by, ticket: None }))
+    if dead_letter_source(image, name).is_some_and(|source| !source.awaits_approval()) {
+        return None;
+    }
+    Some(Arc::new(Approval { requested_by, ticket: None }))
+}
+
+/// The topic whose dead letters the topic `name` holds, unless that is a dead-letter topic too.
+fn dead_letter_source<'a>(image: &'a Image, name: &TopicName) -> Option<&'a Arc<TopicRecord>> {
+    let source = name.as_str().strip_suffix(TOPIC_SUFFIX)?;
+    if source.ends_with(TOPIC_SUFFIX) {
+        return None;
+    }
+    image.topic(&TopicName::new(source).ok()?)
 }
 
 /// Approves a topic, and its dead-letter topic if that waits too. Repeating it changes nothing.
@@ -143,13 +152,15 @@ pub(crate) fn approve(
         return Err(ApprovalRefusal::SamePrincipal(name, ticket.approved_by).into());
     }
 
-    let topic = topic.approved(ticket.clone());
+    let topic = topic.with_ticket(ticket.clone());
     image.insert_topic(Arc::new(topic.clone()));
 
-    let dead_letters = TopicName::new(&format!("{name}{TOPIC_SUFFIX}")).ok();
-    let dead_letters = dead_letters.and_then(|name| image.topic(&name));
-    if let Some(waiting) = dead_letters.filter(|it| it.awaits_approval()) {
-        let approved = waiting.approved(ticket);
+    // If the suffix makes the name too long, the topic has no dead-letter topic.
+    if let Ok(dead_letter_name) = TopicName::new(&format!("{name}{TOPIC_SUFFIX}"))
+        && let Some(dead_letter_topic) = image.topic(&dead_letter_name)
+        && dead_letter_topic.awaits_approval()
+    {
+        let approved = dead_letter_topic.with_ticket(ticket);
         image.insert_topic(Arc::new(approved));
     }
     Ok(topic)

@@ -20,10 +20,10 @@ pub(crate) fn record(heads: &mut Arc<AuditHeads>, head: Head) {
 
     let heads = Arc::make_mut(heads);
     heads.insert(head.chain, head);
-    let of_node: Vec<ChainId> =
+    let node_chains: Vec<ChainId> =
         heads.keys().filter(|chain| chain.node == head.chain.node).copied().collect();
-    if of_node.len() > CHAINS_PER_NODE_MAX {
-        heads.remove(&of_node[0]);
+    if node_chains.len() > CHAINS_PER_NODE_MAX {
+        heads.remove(&node_chains[0]);
     }
 }
 

@@ -11,30 +11,29 @@ pub const DEFAULT_CONCURRENT_MOVES: u32 = 2;
 /// Weight of a partition, where an empty shard weighs 1. An empty shard costs only its heartbeats.
 const PARTITION_WEIGHT: u64 = 16;
 /// How far a node's load may deviate from the average before replicas are rebalanced automatically.
-/// Some tolerance is needed because every new topic skews the load a little. Unit: percent.
-const TOLERANCE: u64 = 25;
+/// Some tolerance is needed because every new topic skews the load a little.
+const TOLERANCE_PERCENT: u64 = 25;
 
 /// Returns the moves that balance the load across reachable nodes. Empty if the cluster is
 /// balanced.
 #[must_use]
 pub fn plan(image: &Image, is_reachable: impl Fn(NodeId) -> bool) -> Vec<ReplicaMove> {
-    placement::rebalance(&sites(image, is_reachable), &shards(image))
+    placement::rebalance(&sites(image, is_reachable), &weighted_shards(image))
 }
 
 /// Whether the load is uneven enough to justify automatic rebalancing.
 #[must_use]
 pub(crate) fn is_uneven(image: &Image, is_reachable: impl Fn(NodeId) -> bool) -> bool {
-    let shards = shards(image);
+    let shards = weighted_shards(image);
     let load = |node: NodeId| -> u64 {
-        let held = shards.iter().filter(|shard| shard.nodes.contains(&node));
-        held.map(|shard| shard.weight).sum()
+        shards.iter().filter(|shard| shard.nodes.contains(&node)).map(|shard| shard.weight).sum()
     };
     let loads: Vec<u64> =
         sites(image, is_reachable).into_iter().map(|site| load(site.node)).collect();
 
-    let count = u64::try_from(loads.len()).unwrap_or(u64::MAX).max(1);
-    let average = loads.iter().sum::<u64>() / count;
-    loads.iter().any(|load| load.abs_diff(average) * 100 > average * TOLERANCE)
+    let node_count = u64::try_from(loads.len()).unwrap_or(u64::MAX).max(1);
+    let average = loads.iter().sum::<u64>() / node_count;
+    loads.iter().any(|load| load.abs_diff(average) * 100 > average * TOLERANCE_PERCENT)
 }
 
 /// Whether the replicas of any shard could be spread better over the racks.
@@ -46,21 +45,21 @@ pub(crate) fn is_crowded(image: &Image, is_reachable: impl Fn(NodeId) -> bool) -
 
 /// The reachable nodes that may hold replicas.
 pub(crate) fn sites(image: &Image, is_reachable: impl Fn(NodeId) -> bool) -> Vec<Site> {
-    let hosts = image.hosts().filter(|(node, _)| is_reachable(*node));
-    hosts.map(|(node, record)| Site { node, rack: record.rack.clone() }).collect()
-}
-
-fn shards(image: &Image) -> Vec<WeightedShard> {
-    let shards = image.shards.iter();
-    shards
-        .map(|(shard, record)| WeightedShard {
-            shard: *shard,
-            nodes: record.nodes(),
-            weight: 1 + PARTITION_WEIGHT * count(image.partition_count(*shard)),
-        })
+    image
+        .hosts()
+        .filter(|(node, _)| is_reachable(*node))
+        .map(|(node, record)| Site { node, rack: record.rack.clone() })
         .collect()
 }
 
-fn count(items: usize) -> u64 {
-    u64::try_from(items).unwrap_or(u64::MAX / PARTITION_WEIGHT - 1)
+fn weighted_shards(image: &Image) -> Vec<WeightedShard> {
+    image
+        .shards
+        .iter()
+        .map(|(shard, record)| WeightedShard {
+            shard: *shard,
+            nodes: record.nodes(),
+            weight: 1 + PARTITION_WEIGHT * image.partition_count(*shard) as u64,
+        })
+        .collect()
 }

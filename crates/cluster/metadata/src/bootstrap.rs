@@ -95,7 +95,7 @@ struct Node {
     clock: Clock,
     settings: Settings,
     /// When each peer started rejecting this node, as monotonic time since the clock's start.
-    rejected: BTreeMap<NodeId, Duration>,
+    rejected_since: BTreeMap<NodeId, Duration>,
 }
 
 impl Bootstrap {
@@ -114,13 +114,13 @@ impl Bootstrap {
         let admission = Admission::new(identity.clone(), images.clone());
         consensus.set_hello_policy(Arc::new(admission));
         calls::serve_transfers(&consensus);
-        status::answer(&consensus, &identity, &images, &settings.bootstrap);
+        status::serve(&consensus, &identity, &images, &settings.bootstrap);
         let metadata = Metadata::new(images.clone(), Arc::clone(&consensus), clock.clone());
-        rebuild::answer(&consensus, &metadata, &clock);
-        introduction::answer(&consensus, &identity, &metadata, &clock, &settings);
+        rebuild::serve(&consensus, &metadata, &clock);
+        introduction::serve(&consensus, &identity, &metadata, &clock, &settings);
 
-        let rejected = BTreeMap::new();
-        let mut node = Node { identity, consensus, clock, settings, rejected };
+        let mut node =
+            Node { identity, consensus, clock, settings, rejected_since: BTreeMap::new() };
         node.connect(&images);
         if node.identity.is_member() {
             node.wait_until_no_duplicate(&images, &mut phase).await?;
@@ -154,8 +154,9 @@ impl Bootstrap {
         tasks.spawn("rebuild-watch", OnExit::StopNode, watch);
 
         let identity = node.identity.clone();
-        let noted = tokio::task::spawn_blocking(move || identity.note_registered());
-        noted.await.map_err(|_| BootstrapError::Stopping)??;
+        tokio::task::spawn_blocking(move || identity.note_registered())
+            .await
+            .map_err(|_| BootstrapError::Stopping)??;
 
         level::keeper::spawn_level_recorder(node.identity.clone(), &metadata, &tasks);
         let fatal = tasks.fatal().clone();
@@ -169,11 +170,14 @@ impl Bootstrap {
 
 impl Node {
     fn connect(&self, images: &Images) {
-        let configured = self.settings.bootstrap.iter().map(|(node, _)| *node);
         let image = images.image();
-        let configured = configured.filter(|node| !image.removed.contains_key(node));
-        for node in configured.chain(image.nodes.keys().copied()) {
-            self.consensus.connect_peer(node);
+        for (node, _) in &self.settings.bootstrap {
+            if !image.removed.contains_key(node) {
+                self.consensus.connect_peer(*node);
+            }
+        }
+        for node in image.nodes.keys() {
+            self.consensus.connect_peer(*node);
         }
     }
 
@@ -194,9 +198,10 @@ impl Node {
         let (cluster, founders) = self.discover(phase).await?;
 
         let identity = self.identity.clone();
-        let adopted =
-            tokio::task::spawn_blocking(move || identity.adopt_cluster(cluster, founders));
-        adopted.await.map_err(|_| BootstrapError::Stopping)??;
+
+        tokio::task::spawn_blocking(move || identity.adopt_cluster(cluster, founders))
+            .await
+            .map_err(|_| BootstrapError::Stopping)??;
         self.consensus.adopt_cluster(cluster);
         tracing::info!(%cluster, "this node belongs to a cluster");
         Ok(())
@@ -253,10 +258,11 @@ impl Node {
     /// replicas that were lost.
     async fn wait_for_own_replicas(&self, images: &Images) {
         let node = self.identity.node();
-        let own = self.identity.replica();
+        let own_replica = self.identity.replica();
         let mut images = images.watch();
-        let is_known = images.wait_for(|image| image.metadata_replica(node) == Some(own));
-        if is_known.await.is_err() {
+        let current_image =
+            images.wait_for(|image| image.metadata_replica(node) == Some(own_replica));
+        if current_image.await.is_err() {
             tracing::debug!("the metadata group has stopped; the node is shutting down");
         }
     }
@@ -278,52 +284,56 @@ impl Node {
     /// generally not enough, because the rejecting peer may itself be at fault.
     fn check_rejections(&mut self, stage: NodeStage, image: &Image) -> Result<(), BootstrapError> {
         let now = self.clock.monotonic();
-        let others = self.others(image);
-        let rejection = |peer: PeerStatus| Some((peer.node, peer.rejected_by?));
-        let mut peers = self.consensus.peers();
+        let others = self.other_nodes(image);
 
-        peers.retain(|peer| {
+        let mut rejecting_peers = self.consensus.peers();
+        rejecting_peers.retain(|peer| {
             others.contains(&peer.node)
                 && peer.rejected_by.as_ref().is_some_and(Rejection::is_final)
         });
-        let is_removed = peers.iter().all(PeerStatus::reports_removal);
-        let rejections: Vec<(NodeId, Rejection)> =
-            peers.into_iter().filter_map(rejection).collect();
+        let is_removed = rejecting_peers.iter().all(PeerStatus::reports_removal);
+        let rejections: Vec<(NodeId, Rejection)> = rejecting_peers
+            .into_iter()
+            .filter_map(|peer| Some((peer.node, peer.rejected_by?)))
+            .collect();
 
-        let since = |node: &NodeId| self.rejected.get(node).copied().unwrap_or(now);
-        self.rejected = rejections.iter().map(|(node, _)| (*node, since(node))).collect();
-        let is_permanent =
-            |node: &NodeId| now.saturating_sub(self.rejected[node]) >= PERMANENT_REJECTION_AFTER;
-
-        // This process may be running on a copy of the data directory. Peers may have admitted this
-        // process at first, and have started to reject it since the legitimate process connected.
-        let is_copy = |(node, why): &&(NodeId, Rejection)| {
-            stage == NodeStage::Starting && is_permanent(node) && why.is_duplicate()
-        };
-        if let Some((_, why)) = rejections.iter().find(is_copy) {
-            return Err(BootstrapError::Duplicate { why: why.clone() });
+        let previous = std::mem::take(&mut self.rejected_since);
+        for (node, _) in &rejections {
+            self.rejected_since.insert(*node, previous.get(node).copied().unwrap_or(now));
         }
 
-        let permanent_rejections = rejections.iter().filter(|(node, _)| is_permanent(node)).count();
-        let stage = if is_removed { NodeStage::Removed } else { stage };
-        match rejections.into_iter().next() {
-            Some((node, why)) if stage.must_stop(permanent_rejections, others.len()) => {
-                Err(BootstrapError::RejectedByPeer { node, why })
+        let mut permanent_rejections = 0;
+        for (node, why) in &rejections {
+            if now.saturating_sub(self.rejected_since[node]) < PERMANENT_REJECTION_AFTER {
+                continue;
             }
-            Some(_) | None => Ok(()),
+            // This process may be running on a copy of the data directory. Peers may have admitted
+            // it at first, and have started to reject it since the legitimate process connected.
+            if stage == NodeStage::Starting && why.is_duplicate() {
+                return Err(BootstrapError::Duplicate { why: why.clone() });
+            }
+            permanent_rejections += 1;
         }
+
+        let stage = if is_removed { NodeStage::Removed } else { stage };
+        if stage.must_stop(permanent_rejections, others.len())
+            && let Some((node, why)) = rejections.into_iter().next()
+        {
+            return Err(BootstrapError::RejectedByPeer { node, why });
+        }
+        Ok(())
     }
 
     /// The peers whose rejections count: current members and nodes in the bootstrap list, except
     /// removed nodes. A node without a cluster also counts every peer that treats it as a member.
-    fn others(&self, image: &Image) -> BTreeSet<NodeId> {
+    fn other_nodes(&self, image: &Image) -> BTreeSet<NodeId> {
         let configured = self.settings.bootstrap.iter().map(|(node, _)| *node);
         let mut others: BTreeSet<NodeId> = configured.chain(image.nodes.keys().copied()).collect();
         if !self.identity.is_member() {
             others.extend(self.consensus.peers().into_iter().map(|peer| peer.node));
         }
-        let own = self.identity.node();
-        others.retain(|node| *node != own && !image.removed.contains_key(node));
+        let own_id = self.identity.node();
+        others.retain(|node| *node != own_id && !image.removed.contains_key(node));
         others
     }
 }
@@ -352,18 +362,21 @@ enum NodeStage {
 impl NodeStage {
     /// Whether `rejections` out of `others` peers are enough to stop this node.
     const fn must_stop(self, rejections: usize, others: usize) -> bool {
-        let all = match self {
+        let counted_nodes = match self {
             Self::Starting | Self::Removed => others,
             Self::Serving => others + 1,
         };
-        2 * rejections > all
+        2 * rejections > counted_nodes
     }
 }
 
 /// Returns the founders that become voters. The remaining founders become learners.
 fn voters(founders: &[Founder]) -> Vec<(ReplicaId, NodeId)> {
-    let voters = founders.iter().take(voters_wanted(founders.len()));
-    voters.map(|founder| (ReplicaId::new(founder.node.get()), founder.node)).collect()
+    founders
+        .iter()
+        .take(voters_wanted(founders.len()))
+        .map(|founder| (ReplicaId::new(founder.node.get()), founder.node))
+        .collect()
 }
 
 fn is_nil(cluster: ClusterId) -> bool {

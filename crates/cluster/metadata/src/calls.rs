@@ -40,10 +40,11 @@ async fn transfer(consensus: Weak<Consensus>, payload: Bytes) -> Result<Bytes, S
     let (shard, to) =
         <(ShardId, ReplicaId)>::decode(payload).ok_or("the payload is not a transfer")?;
     let consensus = consensus.upgrade().ok_or("the node is shutting down")?;
-    let group = consensus.group(shard);
-    let group = group.ok_or_else(|| format!("shard {shard} has no replica here"))?;
-    let transferred = group.transfer_leadership(to).await;
-    transferred.map(|()| Bytes::new()).map_err(|error| error.to_string())
+    let group =
+        consensus.group(shard).ok_or_else(|| format!("shard {shard} has no replica here"))?;
+
+    group.transfer_leadership(to).await.map_err(|error| error.to_string())?;
+    Ok(Bytes::new())
 }
 
 /// Registers the handler that confirms whether a leader on this node still has a quorum.
@@ -62,12 +63,12 @@ async fn confirm(
 ) -> Result<Bytes, String> {
     let shard = ShardId::decode(payload).ok_or("the payload is not a shard")?;
     let consensus = consensus.upgrade().ok_or("the node is shutting down")?;
-    let group = consensus.group(shard);
-    let group = group.ok_or_else(|| format!("shard {shard} has no replica here"))?;
+    let group =
+        consensus.group(shard).ok_or_else(|| format!("shard {shard} has no replica here"))?;
 
     let deadline = Deadline::after(&clock, CONFIRM_WAIT);
-    let confirmed = group.ensure_linearizable(deadline).await;
-    confirmed.map(|()| Bytes::new()).map_err(|error| error.to_string())
+    group.ensure_linearizable(deadline).await.map_err(|error| error.to_string())?;
+    Ok(Bytes::new())
 }
 
 /// Requests that the leader of a shard confirm its quorum with its followers. The node `without`
@@ -79,16 +80,22 @@ pub(crate) async fn confirm_majority(
     without: NodeId,
     deadline: Deadline,
 ) -> Result<(), String> {
-    let none = |why: &str| {
+    let no_majority = |why: &str| {
         format!(
             "no majority of shard {shard} is available without node {without} ({why}): start the \
              other nodes that host it"
         )
     };
 
-    let leader = consensus.leader_hint(shard).map(|hint| hint.node);
-    let leader = leader.filter(|leader| *leader != without).ok_or_else(|| none("no leader"))?;
-    let wait = deadline.earlier(Deadline::after(clock, CONFIRM_WAIT));
-    let confirmed = consensus.call(leader, CONFIRM_LEADER, shard.encode(), wait).await;
-    confirmed.map(drop).map_err(|error| none(&error.to_string()))
+    let leader = consensus
+        .leader_hint(shard)
+        .map(|hint| hint.node)
+        .filter(|leader| *leader != without)
+        .ok_or_else(|| no_majority("no leader"))?;
+    let call_deadline = deadline.earlier(Deadline::after(clock, CONFIRM_WAIT));
+    consensus
+        .call(leader, CONFIRM_LEADER, shard.encode(), call_deadline)
+        .await
+        .map_err(|error| no_majority(&error.to_string()))?;
+    Ok(())
 }

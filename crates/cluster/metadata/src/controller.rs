@@ -70,10 +70,10 @@ impl Controller {
             let is_controller =
                 raft_status.borrow_and_update().role == Role::Leader { is_ready: true };
             let can_decide = is_controller && self.consensus.has_majority(&self.group);
-            metrics::controller_is_leader(can_decide);
+            metrics::set_controller_is_leader(can_decide);
 
             if is_controller {
-                self.act(&image).await;
+                self.form_or_grow_cluster(&image).await;
                 drain.step(&self, &image, &liveness).await;
                 voters::step(&self, &image, &liveness).await;
                 moves::step(&self, &image, &liveness).await;
@@ -103,13 +103,13 @@ impl Controller {
         let consensus = &self.consensus;
         let now = self.clock.monotonic();
         let nodes = image.nodes.iter().map(|(node, record)| (*node, record.start));
-        let alive = liveness.observe(nodes, |node| consensus.is_alive(node), now);
-        metrics::cluster_nodes(alive, image.nodes.len().saturating_sub(alive));
+        let alive_count = liveness.observe(nodes, |node| consensus.is_alive(node), now);
+        metrics::set_cluster_nodes(alive_count, image.nodes.len().saturating_sub(alive_count));
     }
 
-    async fn act(&self, image: &Image) {
+    async fn form_or_grow_cluster(&self, image: &Image) {
         if !image.is_formed() {
-            self.form().await;
+            self.form_cluster().await;
             return;
         }
         self.add_learners(image).await;
@@ -120,7 +120,7 @@ impl Controller {
 
     /// Proposes the cluster's first command. The founders were agreed on before the Raft group was
     /// formed.
-    async fn form(&self) {
+    async fn form_cluster(&self) {
         let command = Command::FormCluster {
             cluster: self.identity.cluster(),
             founders: self.identity.founders(),
@@ -138,11 +138,12 @@ impl Controller {
         let Some(leadership) = self.group.leadership() else { return };
         let members: Vec<ReplicaId> =
             self.group.members().iter().map(|member| member.replica).collect();
-        let replicas =
-            image.nodes.keys().filter_map(|node| Some((image.metadata_replica(*node)?, *node)));
-        let missing = replicas.filter(|(replica, _)| !members.contains(replica));
 
-        for (replica, node) in missing.filter(|(_, node)| self.consensus.is_alive(*node)) {
+        for &node in image.nodes.keys() {
+            let Some(replica) = image.metadata_replica(node) else { continue };
+            if members.contains(&replica) || !self.consensus.is_alive(node) {
+                continue;
+            }
             match self.group.add_learner(leadership, replica, node).await {
                 Ok(()) => tracing::info!(%node, "added node to the metadata group as a learner"),
                 Err(ChangeMembersError::NotLeader { .. } | ChangeMembersError::Stopped) => return,
@@ -184,13 +185,12 @@ fn class_to_grow(image: &Image) -> Option<u8> {
     // Leaderships are balanced by weight, so some nodes may permanently lead fewer than
     // `shards_per_node` shards. Cap the total number of shards. Otherwise new shards would be
     // created for those nodes indefinitely.
-    let share = usize::try_from(image.shards_per_node).unwrap_or(usize::MAX);
-    let enough = share.saturating_mul(image.hosts().count());
-    let lacks = |class: &u8| {
-        image.shards_of_class(*class).count() < enough
+    let per_node = usize::try_from(image.shards_per_node).unwrap_or(usize::MAX);
+    let shards_max = per_node.saturating_mul(image.hosts().count());
+    classes.into_iter().find(|class| {
+        image.shards_of_class(*class).count() < shards_max
             && !state_machine::missing_shards(image, *class, Rule::LeastLoaded).is_empty()
-    };
-    classes.into_iter().find(lacks)
+    })
 }
 
 #[cfg(test)]

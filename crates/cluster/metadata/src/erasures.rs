@@ -23,12 +23,15 @@ const ITEMS_MAX: usize = 120_000;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Erasures {
+    /// Oldest first.
     kept: Vec<Arc<Erasure>>,
     /// Counts the rounds of all erasures.
     round: u64,
     /// The placement for which the nodes in `done` have reported.
     placement: u32,
+    /// The nodes that have finished the current round.
     done: BTreeSet<NodeId>,
+    /// Whether a node has found records in the current round.
     has_found: bool,
 }
 
@@ -92,10 +95,13 @@ impl Erasures {
     /// # Errors
     /// [`ErasureRefusal`].
     pub fn admit(&self, keys: &KeyHashes) -> Result<Option<&Arc<Erasure>>, ErasureRefusal> {
-        match (self.all().find(|it| it.keys == *keys), self.open()) {
-            (None, Some(open)) => Err(ErasureRefusal::InProgress { id: open.id }),
-            (earlier, _) => Ok(earlier),
+        if let Some(earlier) = self.all().find(|erasure| erasure.keys == *keys) {
+            return Ok(Some(earlier));
         }
+        if let Some(open) = self.open() {
+            return Err(ErasureRefusal::InProgress { id: open.id });
+        }
+        Ok(None)
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -106,32 +112,41 @@ impl Erasures {
         let id = self.kept.last().map_or(0, |it| it.id).saturating_add(1);
         self.kept.push(Arc::new(Erasure { id, completed: None, findings: Vec::new(), ..erasure }));
 
-        let items = |it: &Arc<Erasure>| {
-            let partitions: usize = it.topics.values().map(|topic| topic.ends.len()).sum();
-            it.keys.count() + partitions + it.findings.len()
-        };
-        while self.kept.len() > KEPT_MAX
-            || self.kept.len() > 1 && self.all().map(items).sum::<usize>() > ITEMS_MAX
-        {
+        while self.kept.len() > KEPT_MAX || (self.kept.len() > 1 && self.item_count() > ITEMS_MAX) {
             self.kept.remove(0);
         }
     }
 
-    fn add_findings(&mut self, id: u64, findings: Vec<Finding>) {
-        let open = self.kept.last_mut().filter(|it| it.id == id && !it.is_complete());
-        let Some(Erasure { findings: all, .. }) = open.map(Arc::make_mut) else { return };
+    /// The keys, partitions and findings of all erasures.
+    fn item_count(&self) -> usize {
+        let mut count = 0;
+        for erasure in self.all() {
+            let partitions: usize = erasure.topics.values().map(|topic| topic.ends.len()).sum();
+            count += erasure.keys.count() + partitions + erasure.findings.len();
+        }
+        count
+    }
 
-        self.has_found |= findings.iter().any(|it| it.records > 0);
-        all.extend(findings);
-        all.sort_by_key(|it| (it.partition, it.node));
+    fn add_findings(&mut self, id: u64, findings: Vec<Finding>) {
+        let Some(newest) = self.kept.last_mut() else { return };
+        if newest.id != id || newest.is_complete() {
+            return;
+        }
+        let stored = &mut Arc::make_mut(newest).findings;
+
+        self.has_found |= findings.iter().any(|finding| finding.records > 0);
+        stored.extend(findings);
+        stored.sort_by_key(|finding| (finding.partition, finding.node));
         // A node that was interrupted finds some of the same records again.
-        all.dedup_by(|new, old| {
+        stored.dedup_by(|new, old| {
             let is_same = (new.partition, new.node) == (old.partition, old.node);
             if is_same {
                 old.records = old.records.max(new.records);
                 old.undecodable = old.undecodable.max(new.undecodable);
                 let ranges = old.range.into_iter().chain(new.range);
-                old.range = ranges.reduce(|a, b| (a.0.min(b.0), a.1.max(b.1)));
+                old.range = ranges.reduce(|(old_first, old_last), (new_first, new_last)| {
+                    (old_first.min(new_first), old_last.max(new_last))
+                });
             }
             is_same
         });
@@ -140,10 +155,11 @@ impl Erasures {
     fn end_round(&mut self, now: TimestampMs) {
         self.round = self.round.wrapping_add(1);
         self.done.clear();
-        if !std::mem::take(&mut self.has_found)
+        if !self.has_found
             && let Some(open) = self.kept.last_mut()
         {
             Arc::make_mut(open).completed = Some(now);
         }
+        self.has_found = false;
     }
 }

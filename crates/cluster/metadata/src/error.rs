@@ -21,7 +21,7 @@ pub enum MetadataError {
     #[op(ControllerUnavailable, effect = None, retry = SOON)]
     ControllerUnavailable,
     /// Too few voters of the metadata group responded before the deadline.
-    #[error("the metadata group has no majority: {missing}{}", may_happen(*.effect))]
+    #[error("the metadata group has no majority: {missing}{}", effect_suffix(*.effect))]
     #[op(ControllerUnavailable, effect = *effect, retry = SOON)]
     NoMajority {
         /// The voters that do not respond.
@@ -49,7 +49,7 @@ pub enum MetadataError {
     Unreadable(String),
 }
 
-const fn may_happen(effect: Effect) -> &'static str {
+const fn effect_suffix(effect: Effect) -> &'static str {
     match effect {
         Effect::None => "",
         Effect::Unknown => "; the change may still happen",

@@ -34,6 +34,9 @@ const PAUSE: Duration = Duration::from_millis(25);
 /// node keeps its connections open.
 const ATTEMPT_WAIT: Duration = Duration::from_secs(3);
 
+/// One of this many attempts ignores the last known leader, which may be stale.
+const OTHER_NODE_EVERY: usize = 4;
+
 /// A handle to the metadata of the cluster, usable on any node. Cheap to clone.
 #[derive(Clone)]
 pub struct Metadata {
@@ -123,9 +126,12 @@ impl Metadata {
         let image = self.image();
         let group = self.inner.consensus.group(ShardId::METADATA);
         let members = group.map(|group| group.members()).unwrap_or_default();
-        let rebuilt = image.nodes.iter().filter(|(_, record)| record.rebuilt.is_some());
-        let left = rebuilt.map(|(node, _)| (*node, replicas_left(&image, &members, *node)));
-        left.filter(|(_, left)| *left > 0).collect()
+        image
+            .nodes
+            .keys()
+            .map(|node| (*node, replicas_left(&image, &members, *node)))
+            .filter(|(_, lost_replicas)| *lost_replicas > 0)
+            .collect()
     }
 
     /// The last known leader of the metadata group.
@@ -149,44 +155,48 @@ impl Metadata {
         command: Command,
         deadline: Deadline,
     ) -> Result<Outcome, MetadataError> {
-        self.settle(command, deadline).await.map_err(|failed| failed.error)
+        self.propose_with_retries(command, deadline).await.map_err(|failure| failure.error)
     }
 
-    async fn settle(&self, command: Command, deadline: Deadline) -> Result<Outcome, Failed> {
+    async fn propose_with_retries(
+        &self,
+        command: Command,
+        deadline: Deadline,
+    ) -> Result<Outcome, Failure> {
         let bytes = command.encode();
         // Whether an earlier attempt may have taken effect.
         let mut may_have_applied = false;
-        let mut leader = None;
+        let mut redirected_to = None;
         let mut attempt = 0;
         loop {
-            if let Some(node) = leader.take().or_else(|| self.candidate(attempt)) {
+            if let Some(node) = redirected_to.take().or_else(|| self.candidate(attempt)) {
                 let clock = &self.inner.clock;
-                let attempt = deadline.earlier(Deadline::after(clock, ATTEMPT_WAIT));
+                let attempt_deadline = deadline.earlier(Deadline::after(clock, ATTEMPT_WAIT));
                 let consensus = &self.inner.consensus;
-                let reply =
-                    consensus.forward(node, ShardId::METADATA, bytes.clone(), attempt).await;
+                let reply = consensus
+                    .forward(node, ShardId::METADATA, bytes.clone(), attempt_deadline)
+                    .await;
                 match reply {
                     Ok(reply) => {
                         return self.handle_response(&reply.0, may_have_applied, deadline).await;
                     }
                     Err(ProposeError::TooLarge { bytes, max }) => {
-                        return Err(Failed::new(
-                            MetadataError::TooLarge { bytes, max },
-                            may_have_applied,
-                        ));
+                        let error = MetadataError::TooLarge { bytes, max };
+                        return Err(Failure { error, may_have_applied });
                     }
                     Err(error) => {
                         tracing::debug!(%node, %error, "a metadata change was not accepted; retrying");
                         may_have_applied |= error.effect() == Effect::Unknown;
-                        leader = named_leader(&error, node);
+                        redirected_to = named_leader(&error, node);
                     }
                 }
             }
 
             if deadline.is_past(&self.inner.clock) {
-                return Err(Failed::new(self.deadline_error(may_have_applied), may_have_applied));
+                let error = self.deadline_error(may_have_applied);
+                return Err(Failure { error, may_have_applied });
             }
-            if leader.is_none() {
+            if redirected_to.is_none() {
                 tokio::time::sleep(PAUSE.min(deadline.remaining(&self.inner.clock))).await;
             }
             attempt += 1;
@@ -208,8 +218,12 @@ impl Metadata {
     #[must_use]
     pub fn missing_voters(&self) -> Option<MissingVoters> {
         let group = self.inner.consensus.group(ShardId::METADATA)?;
-        let voters = group.members().into_iter().filter(|member| member.is_voter);
-        let voters: Vec<NodeId> = voters.map(|member| member.node).collect();
+        let voters: Vec<NodeId> = group
+            .members()
+            .into_iter()
+            .filter(|member| member.is_voter)
+            .map(|member| member.node)
+            .collect();
         MissingVoters::among(&voters, |node| self.inner.consensus.is_alive(node))
     }
 
@@ -218,13 +232,20 @@ impl Metadata {
     /// the leader does not know its address yet. Some attempts therefore go to the other nodes in
     /// turn, which redirect the request to the leader.
     fn candidate(&self, attempt: usize) -> Option<NodeId> {
-        let last_known = if attempt % 4 == 3 { None } else { self.controller() };
-        last_known.or_else(|| {
-            let peers = self.inner.consensus.peers();
-            let connected: Vec<NodeId> =
-                peers.iter().filter(|peer| peer.is_connected).map(|peer| peer.node).collect();
-            connected.get((attempt + attempt / 4) % connected.len().max(1)).copied()
-        })
+        let ignores_leader = (attempt + 1).is_multiple_of(OTHER_NODE_EVERY);
+        if !ignores_leader && let Some(leader) = self.controller() {
+            return Some(leader);
+        }
+
+        let mut peers = self.inner.consensus.peers();
+        peers.retain(|peer| peer.is_connected);
+        if peers.is_empty() {
+            return None;
+        }
+        // Without the second term, the attempts that ignore the leader would all go to the same one
+        // of two or four peers.
+        let turn = attempt + attempt / OTHER_NODE_EVERY;
+        Some(peers[turn % peers.len()].node)
     }
 
     async fn handle_response(
@@ -232,15 +253,18 @@ impl Metadata {
         reply: &[u8],
         may_have_applied: bool,
         deadline: Deadline,
-    ) -> Result<Outcome, Failed> {
-        let response = CommandResponse::decode(reply)
-            .map_err(|reason| Failed::new(MetadataError::Unreadable(reason), true))?;
+    ) -> Result<Outcome, Failure> {
+        let response = CommandResponse::decode(reply).map_err(|reason| Failure {
+            error: MetadataError::Unreadable(reason),
+            may_have_applied: true,
+        })?;
         match response.result {
             Ok(outcome) => {
+                // The change has succeeded, even if the local image does not show it in time.
                 self.wait_for(response.version, deadline).await;
                 Ok(outcome)
             }
-            Err(refusal) => Err(Failed::new(refusal.into(), may_have_applied)),
+            Err(refusal) => Err(Failure { error: refusal.into(), may_have_applied }),
         }
     }
 
@@ -248,8 +272,8 @@ impl Metadata {
     /// deadline.
     pub async fn wait_for(&self, version: MetadataVersion, deadline: Deadline) -> bool {
         let mut images = self.watch();
-        let is_here = images.wait_for(|image| image.version >= version);
-        deadline.timeout(&self.inner.clock, is_here).await.is_ok_and(|image| image.is_ok())
+        let new_enough_image = images.wait_for(|image| image.version >= version);
+        deadline.timeout(&self.inner.clock, new_enough_image).await.is_ok_and(|image| image.is_ok())
     }
 
     /// Sets the policy that topics matching a pattern inherit, replacing any previous policy for
@@ -275,16 +299,19 @@ impl Metadata {
         pattern: TopicPattern,
         deadline: Deadline,
     ) -> Result<Policy, MetadataError> {
-        let known = self.image().policies.get(&pattern).map(<[Setting]>::to_vec);
+        let old_settings = self.image().policies.get(&pattern).map(<[Setting]>::to_vec);
         let command = Command::DeletePolicy { pattern: pattern.clone() };
-        let unknown = MetadataError::Refused(Refusal::UnknownPolicy { pattern: pattern.clone() });
-        match (self.settle(command, deadline).await, known) {
+        let unknown_policy =
+            MetadataError::Refused(Refusal::UnknownPolicy { pattern: pattern.clone() });
+        match (self.propose_with_retries(command, deadline).await, old_settings) {
             (Ok(outcome), _) => outcome.try_into(),
             // An earlier attempt deleted the policy.
-            (Err(failed), Some(settings)) if failed.may_have_applied && failed.error == unknown => {
+            (Err(failure), Some(settings))
+                if failure.may_have_applied && failure.error == unknown_policy =>
+            {
                 Ok(Policy { pattern, settings })
             }
-            (Err(failed), _) => Err(failed.error),
+            (Err(failure), _) => Err(failure.error),
         }
     }
 
@@ -318,12 +345,13 @@ impl Metadata {
     /// # Errors
     /// The refusal that the metadata group would return.
     pub fn preview_finalize_level(&self, level: FormatLevel) -> Result<FormatLevel, MetadataError> {
-        self.check(Command::FinalizeLevel { level })?.try_into()
+        self.dry_run(Command::FinalizeLevel { level })?.try_into()
     }
 
     /// Returns the outcome that a command would have.
-    fn check(&self, command: Command) -> Result<Outcome, MetadataError> {
-        Ok(self.apply_to_copy(command)?.1)
+    fn dry_run(&self, command: Command) -> Result<Outcome, MetadataError> {
+        let (_, outcome) = self.apply_to_copy(command)?;
+        Ok(outcome)
     }
 
     /// Applies a command to a copy of the image.
@@ -366,21 +394,15 @@ impl Metadata {
 }
 
 /// A failure, and whether any attempt may have taken effect.
-struct Failed {
+struct Failure {
     error: MetadataError,
     may_have_applied: bool,
 }
 
-impl Failed {
-    const fn new(error: MetadataError, may_have_applied: bool) -> Self {
-        Self { error, may_have_applied }
-    }
-}
-
 /// The leader that the error redirects to, unless it is the node that was just tried.
-fn named_leader(error: &ProposeError, asked: NodeId) -> Option<NodeId> {
+fn named_leader(error: &ProposeError, tried_node: NodeId) -> Option<NodeId> {
     match error {
-        ProposeError::NotLeader { leader } => leader.filter(|node| *node != asked),
+        ProposeError::NotLeader { leader } => leader.filter(|node| *node != tried_node),
         ProposeError::LeadershipLost
         | ProposeError::TooLarge { .. }
         | ProposeError::Invalid { .. }

@@ -95,19 +95,21 @@ impl Identity {
         cluster: Option<ClusterId>,
     ) -> Result<Self, IdentityError> {
         let node = node.into();
-        if let Some(node) = node.filter(|node| !(1..=NODE_ID_MAX).contains(&node.get())) {
+        if let Some(node) = node
+            && !(1..=NODE_ID_MAX).contains(&node.get())
+        {
             return Err(IdentityError::InvalidNodeId { node, max: NODE_ID_MAX });
         }
 
-        let refused = |error| IdentityError::Io { path: dir.to_owned(), error };
-        disk.create_dir_all(dir).map_err(refused)?;
+        disk.create_dir_all(dir)
+            .map_err(|error| IdentityError::Io { path: dir.to_owned(), error })?;
         let lock = lock(&*disk, dir)?;
 
         let path = dir.join(VERSION_FILE);
         let start = StartId::new(Uuid::new_v4());
         let file = match file::read(&*disk, &path)? {
             Some(file) => {
-                let file = file.started(dir, node, cluster, start)?;
+                let file = file.record_start(dir, node, cluster, start)?;
                 let is_member = file.cluster != ClusterId::default();
                 // During a rebuild, the old journal may have been moved away before the new one
                 // exists.
@@ -135,16 +137,16 @@ impl Identity {
     }
 
     fn write(&self, file: &VersionFile) -> Result<(), IdentityError> {
-        let written = write_atomic(&*self.inner.disk, &self.inner.path, &file.encode());
-        written.map_err(|error| IdentityError::Io { path: self.inner.path.clone(), error })
+        write_atomic(&*self.inner.disk, &self.inner.path, &file.encode())
+            .map_err(|error| IdentityError::Io { path: self.inner.path.clone(), error })
     }
 
     /// Applies a change and makes it durable before returning. Writes nothing if the contents are
     /// unchanged.
-    fn change(&self, make: impl FnOnce(&mut VersionFile)) -> Result<(), IdentityError> {
+    fn change(&self, edit: impl FnOnce(&mut VersionFile)) -> Result<(), IdentityError> {
         let mut file = self.file();
         let mut changed = file.clone();
-        make(&mut changed);
+        edit(&mut changed);
         if changed != *file {
             self.write(&changed)?;
             *file = changed;
@@ -171,7 +173,7 @@ impl Identity {
         self.file().address.clone()
     }
 
-    /// Durably records that address. Blocks.
+    /// Durably records the peer address at which the directory is used. Blocks.
     pub(crate) fn note_address(&self, address: String) -> Result<(), IdentityError> {
         self.change(|file| file.address = Some(address))
     }
@@ -267,7 +269,7 @@ impl Identity {
             return Ok(());
         }
         if file.cluster != ClusterId::default() {
-            let dir = self.inner.path.parent().unwrap_or(&self.inner.path).to_owned();
+            let dir = self.dir().to_owned();
             return Err(IdentityError::OtherCluster {
                 dir,
                 found: file.cluster,
@@ -311,9 +313,9 @@ fn is_empty(disk: &dyn Disk, path: &Path) -> Result<bool, IdentityError> {
     if !disk.exists(path) {
         return Ok(true);
     }
-    let found = disk.read_dir(path);
-    let found = found.map_err(|error| IdentityError::Io { path: path.to_owned(), error })?;
-    Ok(found.iter().all(|entry| stays_on_disk(&entry.name) || entry.name == OWNER_FILE))
+    let entries =
+        disk.read_dir(path).map_err(|error| IdentityError::Io { path: path.to_owned(), error })?;
+    Ok(entries.iter().all(|entry| stays_on_disk(&entry.name) || entry.name == OWNER_FILE))
 }
 
 /// Whether an entry belongs to the mounted file system itself and must stay in place.

@@ -142,27 +142,35 @@ impl ShardRecord {
     /// replicas, returns the newest replica.
     #[must_use]
     pub fn replica_on(&self, node: NodeId) -> Option<ReplicaId> {
-        let held = self.replicas.iter().chain(&self.leaving);
-        held.filter(|(_, at)| *at == node).map(|(replica, _)| *replica).max()
+        self.replicas
+            .iter()
+            .chain(&self.leaving)
+            .filter(|(_, host)| *host == node)
+            .map(|(replica, _)| *replica)
+            .max()
     }
 
     /// The replicas that are permanently lost. A replica is lost if the same node has a newer
     /// replica of the shard.
     pub fn lost(&self) -> impl Iterator<Item = (ReplicaId, NodeId)> + '_ {
-        let lost = self.leaving.iter().copied();
-        lost.filter(|(replica, node)| self.replica_on(*node) > Some(*replica))
+        self.leaving
+            .iter()
+            .copied()
+            .filter(|(replica, node)| self.replica_on(*node) > Some(*replica))
     }
 
     /// Whether a node's replica is replacing one that the node lost.
     #[must_use]
     pub fn is_rebuilt_on(&self, node: NodeId) -> bool {
-        self.lost().any(|(_, at)| at == node)
+        self.lost().any(|(_, host)| host == node)
     }
 
     /// The shard's nodes other than `node` whose replicas are intact, that is, not being rebuilt.
     pub fn intact_nodes_without(&self, node: NodeId) -> impl Iterator<Item = NodeId> + '_ {
-        let others = self.replicas.iter().map(|(_, at)| *at);
-        others.filter(move |at| *at != node && !self.is_rebuilt_on(*at))
+        self.replicas
+            .iter()
+            .map(|(_, host)| *host)
+            .filter(move |host| *host != node && !self.is_rebuilt_on(*host))
     }
 
     /// Whether a majority of the replicas is intact without `node`.
@@ -181,18 +189,18 @@ impl ShardRecord {
     /// taken to be the replicas from before the move. Those replicas have the lowest ids, because
     /// new replicas always get higher ones.
     pub fn voter_nodes(&self) -> impl Iterator<Item = NodeId> {
-        let held: BTreeSet<(ReplicaId, NodeId)> =
+        let oldest_first: BTreeSet<(ReplicaId, NodeId)> =
             self.replicas.iter().chain(&self.leaving).copied().collect();
-        let count = usize::from(self.class_before.unwrap_or(self.class));
-        held.into_iter().take(count).map(|(_, node)| node)
+        let voter_count = usize::from(self.class_before.unwrap_or(self.class));
+        oldest_first.into_iter().take(voter_count).map(|(_, node)| node)
     }
 
     /// Whether the predicate holds for a majority of [`Self::voter_nodes`]. If such a majority is
     /// not alive, no leader can be elected and no move can progress.
     #[must_use]
     pub fn has_majority_on(&self, predicate: impl Fn(NodeId) -> bool) -> bool {
-        let count = usize::from(self.class_before.unwrap_or(self.class));
-        2 * self.voter_nodes().filter(|node| predicate(*node)).count() > count
+        let voter_count = usize::from(self.class_before.unwrap_or(self.class));
+        2 * self.voter_nodes().filter(|node| predicate(*node)).count() > voter_count
     }
 
     /// Whether a replica move is in progress.
@@ -312,8 +320,8 @@ impl Image {
     #[must_use]
     pub fn shard_of(&self, partition: PartitionId) -> Option<ShardId> {
         let topic = self.topic_by_id(&partition.topic)?;
-        let at = usize::try_from(partition.index.get()).ok()?;
-        topic.partitions.get(at).copied()
+        let index = usize::try_from(partition.index.get()).ok()?;
+        topic.partitions.get(index).copied()
     }
 
     /// The partitions a shard hosts, in order, each with its topic.
@@ -321,8 +329,8 @@ impl Image {
         &self,
         shard: ShardId,
     ) -> impl Iterator<Item = (PartitionId, &Arc<TopicRecord>)> {
-        let hosted = self.hosted.get(&shard);
-        hosted
+        self.hosted
+            .get(&shard)
             .into_iter()
             .flat_map(|hosted| hosted.keys())
             .filter_map(|partition| Some((*partition, self.topic_by_id(&partition.topic)?)))
@@ -341,8 +349,9 @@ impl Image {
         &self,
         shard: ShardId,
     ) -> impl Iterator<Item = (PartitionId, PartitionMove)> + '_ {
-        let arriving = self.arriving.get(&shard).into_iter();
-        arriving
+        self.arriving
+            .get(&shard)
+            .into_iter()
             .flat_map(|arriving| arriving.iter())
             .map(|(partition, moving)| (*partition, *moving))
     }
@@ -382,8 +391,10 @@ impl Image {
 
     /// The shards created for a replication factor.
     pub fn shards_of_class(&self, class: u8) -> impl Iterator<Item = (ShardId, &ShardRecord)> {
-        let shards = self.shards.iter();
-        shards.filter(move |(_, shard)| shard.class == class).map(|(id, shard)| (*id, shard))
+        self.shards
+            .iter()
+            .filter(move |(_, shard)| shard.class == class)
+            .map(|(id, shard)| (*id, shard))
     }
 
     /// The default replication factor: three, or the number of nodes if there are fewer.
@@ -408,14 +419,18 @@ impl Image {
 
     /// Nodes that may hold replicas.
     pub fn hosts(&self) -> impl Iterator<Item = (NodeId, &NodeRecord)> {
-        let hosts = self.nodes.iter().filter(|(_, record)| record.state.may_host());
-        hosts.map(|(node, record)| (*node, record))
+        self.nodes
+            .iter()
+            .filter(|(_, record)| record.state.may_host())
+            .map(|(node, record)| (*node, record))
     }
 
     /// The shards that have a replica on a node, including outgoing replicas.
     pub fn shards_on(&self, node: NodeId) -> impl Iterator<Item = (ShardId, &ShardRecord)> {
-        let held = self.shards.iter().filter(move |(_, shard)| shard.replica_on(node).is_some());
-        held.map(|(id, shard)| (*id, shard))
+        self.shards
+            .iter()
+            .filter(move |(_, shard)| shard.replica_on(node).is_some())
+            .map(|(id, shard)| (*id, shard))
     }
 
     /// The shards on a node that are not idle, and therefore need a majority.
@@ -474,9 +489,10 @@ impl Image {
             self.forget_moves(&before);
             // Most changes move no partition, so the per-shard partition maps stay shared with
             // earlier images.
-            let placed = before.placed().zip(&topic.partitions);
-            for ((partition, from), _) in placed.filter(|((_, from), to)| from != *to) {
-                self.remove_hosted(partition, from);
+            for ((partition, old_shard), new_shard) in before.placed().zip(&topic.partitions) {
+                if old_shard != *new_shard {
+                    self.remove_hosted(partition, old_shard);
+                }
             }
         }
 

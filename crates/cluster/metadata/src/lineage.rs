@@ -45,9 +45,15 @@ impl Lineage {
             return None;
         }
 
-        // Nothing is known about other restores, so their readers start again.
-        let is_parent = self.parent.map_or(seen < EPOCH_MIN, |parent| seen == parent);
-        let end = if is_parent { self.ends.get(partition.get() as usize) } else { None };
+        let has_read_parent = match self.parent {
+            Some(parent) => seen == parent,
+            None => seen < EPOCH_MIN,
+        };
+        if !has_read_parent {
+            // Nothing is known about other restores, so their readers start again.
+            return Some(Offset::ZERO);
+        }
+        let end = self.ends.get(partition.get() as usize);
         Some(Offset::new(end.copied().unwrap_or(0)))
     }
 }

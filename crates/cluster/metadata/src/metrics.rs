@@ -38,28 +38,28 @@ pub fn describe() {
 }
 
 /// Whether this node is the controller.
-pub(crate) fn controller_is_leader(is_leader: bool) {
+pub(crate) fn set_controller_is_leader(is_leader: bool) {
     gauge!(CONTROLLER_IS_LEADER).set(if is_leader { 1.0 } else { 0.0 });
 }
 
 /// Records the numbers of reachable and unreachable nodes.
-pub(crate) fn cluster_nodes(alive: usize, silent: usize) {
+pub(crate) fn set_cluster_nodes(alive: usize, silent: usize) {
     gauge!(CLUSTER_NODES, "state" => "alive").set(alive as f64);
     gauge!(CLUSTER_NODES, "state" => "silent").set(silent as f64);
 }
 
 /// Counts a quarantine of the node's old data.
-pub(crate) fn node_quarantined() {
+pub(crate) fn count_quarantine() {
     counter!(QUARANTINES).increment(1);
 }
 
 /// Records how many lost replicas have not been replaced yet.
-pub(crate) fn rebuilding(left: usize) {
-    gauge!(REBUILDING).set(left as f64);
+pub(crate) fn set_rebuilding(lost_replicas: usize) {
+    gauge!(REBUILDING).set(lost_replicas as f64);
 }
 
 /// The version of the published image.
-pub(crate) fn version(version: MetadataVersion) {
+pub(crate) fn set_version(version: MetadataVersion) {
     // Exact up to 2^53, far more changes than a cluster will see.
     #[expect(clippy::cast_precision_loss, reason = "a gauge is a float")]
     gauge!(METADATA_VERSION).set(version.get() as f64);

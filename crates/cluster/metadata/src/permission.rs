@@ -57,12 +57,15 @@ fn check_replica(
     shard: ShardId,
     replica: ReplicaId,
 ) -> Result<(), Rejection> {
-    let record = image.shards.get(&shard);
-    let is_held = record.is_some_and(|record| {
-        let mut held = record.replicas.iter().chain(&record.leaving).chain(&record.founding);
-        held.any(|held| *held == (replica, node))
+    let is_hosted = image.shards.get(&shard).is_some_and(|record| {
+        record
+            .replicas
+            .iter()
+            .chain(&record.leaving)
+            .chain(&record.founding)
+            .any(|listed| *listed == (replica, node))
     });
-    if is_held {
+    if is_hosted {
         return Ok(());
     }
     Err(Rejection::NoReplica { sender: node, shard, replica })

@@ -68,24 +68,25 @@ pub fn shards(
             }
 
             let mut load = Load::of(sites, existing, class);
-            let mut made = Vec::new();
+            let mut new_sets = Vec::new();
             while let Some(leader) = load.next_leader(leaders_per_node) {
                 let set = load.replica_set(leader, class);
-                load.add(&set, true);
-                made.push(set);
+                load.add_replicas(&set);
+                load.add_leadership(&set);
+                new_sets.push(set);
             }
 
-            load.even_out(&mut made);
+            load.even_out(&mut new_sets);
             debug_assert!(
-                made.iter().all(|set| BTreeSet::from_iter(set).len() == usize::from(class)),
+                new_sets.iter().all(|set| BTreeSet::from_iter(set).len() == usize::from(class)),
                 "the replicas of a shard are on different nodes"
             );
-            made
+            new_sets
         }
     }
 }
 
-/// Returns `set` with the nodes in `gone` replaced. Replacements are chosen first from racks not
+/// Returns `set` with the nodes in `leaving` replaced. Replacements are chosen first from racks not
 /// yet in the set, then by lowest load. The preferred leader stays first in the set. If the
 /// preferred leader itself is replaced, the first place goes to the member of the new set that
 /// leads the fewest shards.
@@ -97,41 +98,47 @@ pub fn replace(
     existing: &[Placed],
     class: u8,
     set: &[NodeId],
-    gone: &[NodeId],
+    leaving: &[NodeId],
 ) -> Option<Vec<NodeId>> {
     let racks: BTreeMap<NodeId, &str> =
         sites.iter().map(|site| (site.node, site.rack.as_str())).collect();
-    let replicas = |node| existing.iter().filter(|placed| placed.nodes.contains(&node)).count();
-    let leads = |node| {
+    let replica_count =
+        |node| existing.iter().filter(|placed| placed.nodes.contains(&node)).count();
+    let leader_count = |node| {
         let of_class = existing.iter().filter(|placed| placed.class == class);
         of_class.filter(|placed| placed.nodes.first() == Some(&node)).count()
     };
 
-    let mut to = set.to_vec();
-    for place in 0..to.len() {
-        if !gone.contains(&to[place]) {
+    let mut new_set = set.to_vec();
+    for position in 0..new_set.len() {
+        if !leaving.contains(&new_set[position]) {
             continue;
         }
-        let stays = |node: &&NodeId| !gone.contains(*node);
-        let taken: Vec<&str> =
-            to.iter().filter(stays).filter_map(|node| racks.get(node).copied()).collect();
-        let cost = |(node, rack): (&NodeId, &&str)| {
-            (taken.iter().filter(|other| *other == rack).count(), replicas(*node), *node)
-        };
-        let free = racks.iter().filter(|(node, _)| !to.contains(*node) && stays(node));
-        to[place] = free.map(cost).min()?.2;
+        let used_racks: Vec<&str> = new_set
+            .iter()
+            .filter(|node| !leaving.contains(node))
+            .filter_map(|node| racks.get(node).copied())
+            .collect();
+        let candidates =
+            racks.keys().copied().filter(|node| !new_set.contains(node) && !leaving.contains(node));
+        let replacement = candidates.min_by_key(|node| {
+            let same_rack = used_racks.iter().filter(|rack| **rack == racks[node]).count();
+            (same_rack, replica_count(*node), *node)
+        })?;
+        new_set[position] = replacement;
     }
 
-    if set.first() != to.first()
-        && let Some(first) = (0..to.len()).min_by_key(|place| (leads(to[*place]), to[*place]))
+    if set.first() != new_set.first()
+        && let Some(first) = (0..new_set.len())
+            .min_by_key(|position| (leader_count(new_set[*position]), new_set[*position]))
     {
-        to.swap(0, first);
+        new_set.swap(0, first);
     }
     debug_assert!(
-        !to.iter().any(|node| gone.contains(node)),
+        !new_set.iter().any(|node| leaving.contains(node)),
         "no replica stays on a node that is gone"
     );
-    Some(to)
+    Some(new_set)
 }
 
 /// The load assigned to each node so far.
@@ -145,29 +152,52 @@ struct Load<'a> {
     pairs: BTreeMap<(NodeId, NodeId), u32>,
 }
 
+/// The cost of adding a node to a replica set. Lower is better, and earlier fields take precedence.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Cost {
+    /// The members of the set that are in the node's rack.
+    same_rack: usize,
+    replicas: u32,
+    /// The shards in which the node already follows the set's leader.
+    same_leader: u32,
+    node: NodeId,
+}
+
+/// Replaces one follower in one of the new replica sets.
+struct Correction {
+    set_index: usize,
+    /// The follower's position in the set.
+    position: usize,
+    replacement: NodeId,
+}
+
 impl<'a> Load<'a> {
     fn of(sites: &'a [Site], existing: &[Placed], class: u8) -> Self {
         let racks: BTreeMap<NodeId, &str> =
             sites.iter().map(|site| (site.node, site.rack.as_str())).collect();
-        let none: BTreeMap<NodeId, u32> = racks.keys().map(|node| (*node, 0)).collect();
+        let zeros: BTreeMap<NodeId, u32> = racks.keys().map(|node| (*node, 0)).collect();
         let mut load =
-            Self { racks, leaders: none.clone(), replicas: none, pairs: BTreeMap::new() };
+            Self { racks, leaders: zeros.clone(), replicas: zeros, pairs: BTreeMap::new() };
         for placed in existing {
-            load.add(&placed.nodes, placed.class == class);
+            load.add_replicas(&placed.nodes);
+            if placed.class == class {
+                load.add_leadership(&placed.nodes);
+            }
         }
         load
     }
 
-    fn add(&mut self, set: &[NodeId], is_of_class: bool) {
-        let Some((leader, followers)) = set.split_first() else { return };
+    fn add_replicas(&mut self, set: &[NodeId]) {
         for node in set {
             *self.replicas.entry(*node).or_default() += 1;
         }
-        if is_of_class {
-            *self.leaders.entry(*leader).or_default() += 1;
-            for follower in followers {
-                *self.pairs.entry((*leader, *follower)).or_default() += 1;
-            }
+    }
+
+    fn add_leadership(&mut self, set: &[NodeId]) {
+        let Some((leader, followers)) = set.split_first() else { return };
+        *self.leaders.entry(*leader).or_default() += 1;
+        for follower in followers {
+            *self.pairs.entry((*leader, *follower)).or_default() += 1;
         }
     }
 
@@ -176,22 +206,23 @@ impl<'a> Load<'a> {
     fn next_leader(&self, leaders_per_node: u32) -> Option<NodeId> {
         self.racks
             .keys()
-            .map(|node| (self.leaders[node], self.replicas[node], *node))
-            .filter(|(leads, _, _)| *leads < leaders_per_node)
-            .min()
-            .map(|(_, _, node)| node)
+            .copied()
+            .filter(|node| self.leaders[node] < leaders_per_node)
+            .min_by_key(|node| (self.leaders[node], self.replicas[node], *node))
     }
 
     fn replica_set(&self, leader: NodeId, class: u8) -> Vec<NodeId> {
         let mut set = vec![leader];
-        let mut left: BTreeSet<NodeId> = self.racks.keys().copied().collect();
-        left.remove(&leader);
+        let mut candidates: BTreeSet<NodeId> = self.racks.keys().copied().collect();
+        candidates.remove(&leader);
         while set.len() < usize::from(class) {
-            let next = left.iter().map(|node| self.cost(&set, *node)).min();
-            let (_, _, _, next) =
-                next.expect("there are at least as many nodes as the class needs");
-            left.remove(&next);
-            set.push(next);
+            let follower = candidates
+                .iter()
+                .copied()
+                .min_by_key(|node| self.cost(&set, *node))
+                .expect("there are at least as many nodes as the class needs");
+            candidates.remove(&follower);
+            set.push(follower);
         }
         set
     }
@@ -199,18 +230,18 @@ impl<'a> Load<'a> {
     /// Evens out the replica counts, because choosing sets greedily can leave one node with two
     /// replicas more than another. Moves followers from the most loaded node to the least loaded
     /// node, unless a set would then span fewer racks.
-    fn even_out(&mut self, made: &mut [Vec<NodeId>]) {
-        while let Some((set, place, node)) = self.next_correction(made) {
-            let fullest = std::mem::replace(&mut made[set][place], node);
+    fn even_out(&mut self, new_sets: &mut [Vec<NodeId>]) {
+        while let Some(Correction { set_index, position, replacement }) =
+            self.next_correction(new_sets)
+        {
+            let fullest = std::mem::replace(&mut new_sets[set_index][position], replacement);
             *self.replicas.entry(fullest).or_default() -= 1;
-            *self.replicas.entry(node).or_default() += 1;
+            *self.replicas.entry(replacement).or_default() += 1;
         }
     }
 
-    /// Returns the next correction: the index of a set, a follower's position in that set, and the
-    /// node that should replace that follower. Each correction narrows the gap between two nodes,
-    /// so the loop in `even_out` terminates.
-    fn next_correction(&self, made: &[Vec<NodeId>]) -> Option<(usize, usize, NodeId)> {
+    /// Each correction narrows the gap between two nodes, so the loop in `even_out` terminates.
+    fn next_correction(&self, new_sets: &[Vec<NodeId>]) -> Option<Correction> {
         let (least, emptiest) = self.replicas.iter().map(|(node, count)| (*count, *node)).min()?;
         let most = self.replicas.values().copied().max()?;
         // A node that is being decommissioned still has replicas but must not get more.
@@ -219,26 +250,32 @@ impl<'a> Load<'a> {
         }
 
         let is_fullest = |node: &NodeId| self.replicas.get(node) == Some(&most);
-        made.iter().enumerate().find_map(|(at, set)| {
-            let place = 1 + set[1..].iter().position(is_fullest)?;
+        for (set_index, set) in new_sets.iter().enumerate() {
+            // Position 0 is the leader, which stays.
+            let Some(follower_index) = set[1..].iter().position(is_fullest) else { continue };
+            let position = follower_index + 1;
             let mut corrected = set.clone();
-            corrected[place] = emptiest;
-            let is_right =
-                !set.contains(&emptiest) && self.racks_in(&corrected) >= self.racks_in(set);
-            is_right.then_some((at, place, emptiest))
-        })
+            corrected[position] = emptiest;
+            if !set.contains(&emptiest) && self.racks_in(&corrected) >= self.racks_in(set) {
+                return Some(Correction { set_index, position, replacement: emptiest });
+            }
+        }
+        None
     }
 
     fn racks_in(&self, set: &[NodeId]) -> usize {
         set.iter().map(|node| self.racks[node]).collect::<BTreeSet<&str>>().len()
     }
 
-    /// The cost of adding `node` to `set`. Lower is better.
-    fn cost(&self, set: &[NodeId], node: NodeId) -> (usize, u32, u32, NodeId) {
+    fn cost(&self, set: &[NodeId], node: NodeId) -> Cost {
         let rack = self.racks[&node];
-        let in_rack = set.iter().filter(|other| self.racks[other] == rack).count();
-        let together = self.pairs.get(&(set[0], node)).copied().unwrap_or_default();
-        (in_rack, self.replicas[&node], together, node)
+        let leader = set[0];
+        Cost {
+            same_rack: set.iter().filter(|other| self.racks[other] == rack).count(),
+            replicas: self.replicas[&node],
+            same_leader: self.pairs.get(&(leader, node)).copied().unwrap_or_default(),
+            node,
+        }
     }
 }
 

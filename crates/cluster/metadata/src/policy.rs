@@ -134,13 +134,16 @@ impl Policies {
 
         let mut matching: Vec<(&TopicPattern, &Vec<Setting>)> =
             self.by_pattern.iter().filter(|(pattern, _)| pattern.is_match(name)).collect();
-        matching.sort_by(|a, b| a.0.specificity().cmp(&b.0.specificity()));
-        let settings = matching.into_iter().flat_map(|(pattern, settings)| {
-            settings.iter().map(move |setting| (setting.key(), (pattern, setting.clone())))
-        });
-        // For each key the last entry wins, and the last entry belongs to the most specific
-        // pattern.
-        settings.collect()
+        matching.sort_by(|(left, _), (right, _)| left.specificity().cmp(&right.specificity()));
+
+        // The most specific pattern comes last, so its settings replace those of other patterns.
+        let mut inherited = BTreeMap::new();
+        for (pattern, settings) in matching {
+            for setting in settings {
+                inherited.insert(setting.key(), (pattern, setting.clone()));
+            }
+        }
+        inherited
     }
 }
 
@@ -201,16 +204,20 @@ impl Image {
     pub fn explained(&self, topic: &TopicRecord) -> Vec<(Setting, Origin)> {
         let config = self.effective(topic);
         let inherited = self.policies.inherited(topic.name.as_str());
-        let origin = |key: ConfigKey| match inherited.get(&key) {
-            _ if topic.sets(key) => Origin::Topic,
-            Some((pattern, setting)) if *setting == config.get(key) => {
-                Origin::Policy((*pattern).clone())
+        let origin = |key: ConfigKey| {
+            if topic.sets(key) {
+                return Origin::Topic;
+            }
+            if let Some((pattern, setting)) = inherited.get(&key)
+                && *setting == config.get(key)
+            {
+                return Origin::Policy((*pattern).clone());
             }
             // The policy from which the topic got this value has changed since.
-            _ if key == ConfigKey::MinInsync && config.min_insync > majority(topic.replication) => {
-                Origin::Topic
+            if key == ConfigKey::MinInsync && config.min_insync > majority(topic.replication) {
+                return Origin::Topic;
             }
-            _ => Origin::Default,
+            Origin::Default
         };
         ConfigKey::all().map(|key| (config.get(key), origin(key))).collect()
     }
@@ -218,15 +225,15 @@ impl Image {
     /// The number of topics that inherit at least one setting from the policy of `pattern`.
     #[must_use]
     pub fn topics_under(&self, pattern: &TopicPattern) -> usize {
-        let is_under = |topic: &TopicRecord| {
+        let inherits_from_pattern = |topic: &TopicRecord| {
             let inherited = self.policies.inherited(topic.name.as_str());
-            inherited.iter().any(|(key, (from, _))| {
-                *from == pattern && !topic.sets(*key) && !key.is_of_creation()
+            inherited.iter().any(|(key, (source, _))| {
+                *source == pattern && !topic.sets(*key) && !key.is_of_creation()
             })
         };
         self.topics
             .values()
-            .filter(|topic| pattern.is_match(topic.name.as_str()) && is_under(topic))
+            .filter(|topic| pattern.is_match(topic.name.as_str()) && inherits_from_pattern(topic))
             .count()
     }
 }

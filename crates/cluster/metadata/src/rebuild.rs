@@ -18,11 +18,11 @@
 //! - No data is moved before the ids are replaced, and the persisted record of the replacement is
 //!   kept.
 
-mod answer;
-mod ask;
+mod client;
 mod request;
+mod server;
 mod watch;
 
-pub(crate) use answer::answer;
-pub use ask::{NotRebuilt, RebuildClient};
+pub use client::{NotRebuilt, RebuildClient};
+pub(crate) use server::serve;
 pub(crate) use watch::{replicas_left, watch};

@@ -37,8 +37,8 @@ impl Recovery {
     /// Whether the metadata lists this replica for the shard.
     #[must_use]
     pub fn is_replica(image: &Image, shard: ShardId, replica: (ReplicaId, NodeId)) -> bool {
-        let record = image.shards.get(&shard);
-        record.is_some_and(|it| it.replicas.iter().chain(&it.leaving).any(|it| *it == replica))
+        let Some(record) = image.shards.get(&shard) else { return false };
+        record.replicas.contains(&replica) || record.leaving.contains(&replica)
     }
 
     /// Returns the metadata that the survivors continue with.
@@ -55,15 +55,15 @@ impl Recovery {
         let registry = Arc::make_mut(&mut image.schemas);
         registry.last_id = registry.last_id.saturating_add(SCHEMAS_SKIPPED).min(NUMBER_MAX);
 
-        let is_left = |node: &NodeId| self.survivors.contains(node);
-        let lost = image.nodes.iter().filter(|(node, _)| !is_left(node));
+        let survives = |node: &NodeId| self.survivors.contains(node);
+        let lost = image.nodes.iter().filter(|(node, _)| !survives(node));
         image.removed.extend(lost.map(|(node, record)| (*node, record.directory)));
-        image.nodes.retain(|node, _| is_left(node));
-        image.kafka.retain(|node, _| is_left(node));
+        image.nodes.retain(|node, _| survives(node));
+        image.kafka.retain(|node, _| survives(node));
         image.founders =
             image.nodes.iter().map(|(node, record)| (*node, record.directory)).collect();
 
-        let mut emptied = BTreeSet::new();
+        let mut emptied_shards = BTreeSet::new();
         let new_hosts = self.survivors.iter().cycle();
         for ((shard, record), new_host) in image.shards.iter_mut().zip(new_hosts) {
             *record = match self.holders.get(shard) {
@@ -71,7 +71,7 @@ impl Recovery {
                     ShardRecord { founding: Vec::new(), ..ShardRecord::new(vec![*holder], 1) }
                 }
                 None => {
-                    emptied.insert(*shard);
+                    emptied_shards.insert(*shard);
                     let replica = ReplicaId::new(next.next_replica);
                     next.next_replica += 1;
                     ShardRecord::new(vec![(replica, *new_host)], 1)
@@ -81,7 +81,7 @@ impl Recovery {
 
         let topics: Vec<Arc<TopicRecord>> = image.topics.values().cloned().collect();
         for topic in &topics {
-            let recovered = with_single_replica(topic, &emptied);
+            let recovered = with_single_replica(topic, &emptied_shards);
             image.insert_topic(Arc::new(recovered));
         }
         next
@@ -89,10 +89,10 @@ impl Recovery {
 }
 
 /// Returns the topic with a replication factor of one and no partition moves in progress.
-fn with_single_replica(topic: &TopicRecord, emptied: &BTreeSet<ShardId>) -> TopicRecord {
+fn with_single_replica(topic: &TopicRecord, emptied_shards: &BTreeSet<ShardId>) -> TopicRecord {
     let mut arrived = topic.arrived.clone();
     // A partition that restarts empty was not placed by any move.
-    for (partition, _) in topic.placed().filter(|(_, shard)| emptied.contains(shard)) {
+    for (partition, _) in topic.placed().filter(|(_, shard)| emptied_shards.contains(shard)) {
         arrived.remove(&partition.index);
     }
     TopicRecord { moves: BTreeMap::new(), arrived, ..topic.with_replication(1) }
@@ -106,8 +106,10 @@ impl MetadataStateMachine {
     /// When an entry cannot be read or applied.
     pub fn catch_up(&mut self, log: &OfflineLog) -> Result<Option<EntryId>, StateMachineError> {
         let applied = self.applied_state().applied;
-        log.entries_after(applied, |id, payload| self.apply(id, payload).map(drop).map_err(Failed))
-            .map_err(|Failed(error)| error)?;
+        log.entries_after(applied, |id, payload| {
+            self.apply(id, payload).map(drop).map_err(CatchUpError)
+        })
+        .map_err(|CatchUpError(error)| error)?;
         self.end_of_round();
         Ok(log.last().max(applied))
     }
@@ -140,9 +142,10 @@ impl State {
     }
 }
 
-struct Failed(StateMachineError);
+/// Lets an error of the log and an error of apply leave the same callback.
+struct CatchUpError(StateMachineError);
 
-impl From<OfflineError> for Failed {
+impl From<OfflineError> for CatchUpError {
     fn from(error: OfflineError) -> Self {
         Self(StateMachineError::new(error.to_string()))
     }

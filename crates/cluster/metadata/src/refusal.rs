@@ -134,7 +134,7 @@ pub enum Refusal {
         existing: usize,
     },
     /// The replication factor is out of range for the cluster.
-    #[error("replication {given} is out of range: use 1 to {max}{}", because(*nodes))]
+    #[error("replication {given} is out of range: use 1 to {max}{}", node_limit_suffix(*nodes))]
     #[op(InvalidReplication, limit = max, actual = given, nodes)]
     InvalidReplication {
         /// The requested factor.
@@ -340,7 +340,11 @@ pub enum Refusal {
          it, or remove nodes that are permanently lost",
         describe_unsupported_nodes(behind)
     )]
-    #[op(LevelUnsupported, actual = given, nodes = comma_separated(behind.iter().map(|it| it.0)))]
+    #[op(
+        LevelUnsupported,
+        actual = given,
+        nodes =  comma_separated(behind.iter().map(|(node, _)| *node))
+    )]
     LevelNotEverywhere {
         /// The requested level.
         given: FormatLevel,
@@ -368,8 +372,8 @@ pub enum Refusal {
 }
 
 fn describe_unsupported_nodes(behind: &[(NodeId, LevelRange)]) -> String {
-    let told = behind.iter().map(|(node, levels)| format!("node {node} has {levels}"));
-    told.collect::<Vec<_>>().join(", ")
+    let descriptions = behind.iter().map(|(node, levels)| format!("node {node} has {levels}"));
+    descriptions.collect::<Vec<_>>().join(", ")
 }
 
 fn too_few_nodes_message(node: NodeId, left: usize, topics: &[TopicName], total: usize) -> String {
@@ -377,20 +381,20 @@ fn too_few_nodes_message(node: NodeId, left: usize, topics: &[TopicName], total:
         return format!("node {node} is the only one that holds events: add a node first");
     }
 
-    let named = topics.iter().map(TopicName::as_str).collect::<Vec<_>>().join(", ");
+    let names = topics.iter().map(TopicName::as_str).collect::<Vec<_>>().join(", ");
     let more = match total.saturating_sub(topics.len()) {
         0 => String::new(),
         more => format!(" and {more} more"),
     };
     format!(
         "removing node {node} would leave {left} node(s), but these topics have more replicas: \
-         {named}{more}. Add a node first, or reduce them to {left} replica(s): `quipu node \
+         {names}{more}. Add a node first, or reduce them to {left} replica(s): `quipu node \
          decommission {node} --lower-replication` for all of them, `quipu topic set-replication \
          TOPIC {left}` for one"
     )
 }
 
-fn because(nodes: usize) -> String {
+fn node_limit_suffix(nodes: usize) -> String {
     if nodes < usize::from(limits::REPLICATION_MAX) {
         format!(", the number of nodes ({nodes})")
     } else {

@@ -17,7 +17,7 @@ use quipu_kv::{Key, KeyPrefix, KvError, Store, WriteBatch};
 use quipu_types::{EntryId, MetadataVersion};
 
 use crate::command::{Command, CommandResponse};
-use crate::image::{Image, TopicRecord};
+use crate::image::Image;
 use crate::state_machine::{self, State};
 
 pub use images::Images;
@@ -57,19 +57,20 @@ impl MetadataStateMachine {
         Self::open_from(kv, State::default())
     }
 
-    /// Like [`Self::open`], but starts from `first` if nothing is stored yet.
-    pub(crate) fn open_from(kv: Store, first: State) -> Result<(Self, Images), ReplicaOpenError> {
+    /// Like [`Self::open`], but starts from `initial` if nothing is stored yet.
+    pub(crate) fn open_from(kv: Store, initial: State) -> Result<(Self, Images), ReplicaOpenError> {
         let (durable, state) = match kv.get(&Key::Metadata)? {
             Some(bytes) => {
-                let rows = kv.scan(KeyPrefix::MetadataTopics)?;
+                let topic_rows = kv.scan(KeyPrefix::MetadataTopics)?;
                 let root = RootRow::decode(&bytes)?;
-                let schemas = kv.scan(KeyPrefix::MetadataSchemas)?;
-                let schemas = root.registry(&schemas, &kv.scan(KeyPrefix::MetadataSubjects)?)?;
-                let (durable, mut state) = root.with_topics(&rows)?;
+                let schema_rows = kv.scan(KeyPrefix::MetadataSchemas)?;
+                let subject_rows = kv.scan(KeyPrefix::MetadataSubjects)?;
+                let schemas = root.registry(&schema_rows, &subject_rows)?;
+                let (durable, mut state) = root.with_topics(&topic_rows)?;
                 state.image.schemas = schemas;
                 (durable, state)
             }
-            None => (AppliedState::default(), first),
+            None => (AppliedState::default(), initial),
         };
 
         let images = Images::new(state.image.clone());
@@ -90,18 +91,19 @@ impl MetadataStateMachine {
             }
         }
 
-        let gone = |topic: &&Arc<TopicRecord>| image.topic_by_id(&topic.id).is_none();
-        for topic in self.stored.topics.values().filter(gone) {
-            batch.delete(&Key::MetadataTopic(topic.id));
+        for topic in self.stored.topics.values() {
+            if image.topic_by_id(&topic.id).is_none() {
+                batch.delete(&Key::MetadataTopic(topic.id));
+            }
         }
 
         stored::registry::write_changes(&mut batch, &self.stored.schemas, &image.schemas);
         batch.put(&Key::Metadata, RootRow::new(&applied, &self.state).encode());
 
         quipu_failpoint::hit("metadata.checkpoint.before");
-        self.kv.write(batch).map_err(failed)?;
+        self.kv.write(batch).map_err(table_error)?;
         quipu_failpoint::hit("metadata.checkpoint.rows-written");
-        self.kv.flush().map_err(failed)?;
+        self.kv.flush().map_err(table_error)?;
         quipu_failpoint::hit("metadata.checkpoint.after");
 
         self.stored = self.state.image.clone();
@@ -110,13 +112,12 @@ impl MetadataStateMachine {
     }
 }
 
-fn failed(error: KvError) -> StateMachineError {
+fn table_error(error: KvError) -> StateMachineError {
     StateMachineError::new(error.to_string())
 }
 
 fn check_command(command: Bytes) -> Result<(), InvalidCommand> {
-    let decoded = Command::decode(&command);
-    decoded.map(drop).map_err(|unknown| InvalidCommand::new(unknown.to_string()))
+    Command::decode(&command).map(drop).map_err(|unknown| InvalidCommand::new(unknown.to_string()))
 }
 
 impl StateMachine for MetadataStateMachine {
@@ -154,6 +155,7 @@ impl StateMachine for MetadataStateMachine {
         applied: AppliedState,
     ) -> Result<CheckpointJob, StateMachineError> {
         self.store(applied)?;
+        // The state is already durable, so the job has nothing left to do.
         Ok(Box::new(|| Ok(())))
     }
 
@@ -173,8 +175,10 @@ impl StateMachine for MetadataStateMachine {
         applied: AppliedState,
         received: Box<dyn SnapshotReceiver>,
     ) -> Result<(), StateMachineError> {
-        let receiver = received.into_any().downcast::<Receiver>();
-        let receiver = receiver.map_err(|_| StateMachineError::new("not a metadata snapshot"))?;
+        let receiver = received
+            .into_any()
+            .downcast::<Receiver>()
+            .map_err(|_| StateMachineError::new("not a metadata snapshot"))?;
 
         quipu_failpoint::hit("metadata.install.before");
         self.state = receiver.into_state()?;

@@ -60,8 +60,10 @@ impl TopicRecord {
     /// # Errors
     /// [`RestoreRefusal::InProgress`].
     pub fn check_not_restoring(&self) -> Result<(), RestoreRefusal> {
-        let refuse = |_| Err(RestoreRefusal::InProgress(self.name.clone()));
-        self.restoring.as_ref().map_or(Ok(()), refuse)
+        if self.restoring.is_some() {
+            return Err(RestoreRefusal::InProgress(self.name.clone()));
+        }
+        Ok(())
     }
 }
 
@@ -69,7 +71,8 @@ impl TopicRecord {
 /// the old id, an old receipt could settle another record.
 #[must_use]
 pub fn queue_id(old: QueueId, topic: TopicId) -> QueueId {
-    let new = old.get() ^ topic.get().as_u64_pair().0;
+    let (topic_high_bits, _) = topic.get().as_u64_pair();
+    let new = old.get() ^ topic_high_bits;
     if new == 0 { old } else { QueueId::new(new) }
 }
 
@@ -82,6 +85,7 @@ pub fn saved_topic(topic: &TopicRecord) -> String {
 /// The parts of the settings in a backup. Each is a list of [`Entry`].
 #[must_use]
 pub fn saved_settings(image: &Image) -> Vec<String> {
+    // Each part is a JSON array, which gets its closing bracket at the end.
     let mut parts: Vec<String> = Vec::new();
     for entry in entries(image).iter().map(encode) {
         match parts.last_mut().filter(|part| part.len() < PART_BYTES) {
@@ -117,13 +121,13 @@ fn encode(value: &impl Serialize) -> String {
 
 fn tokens(image: &Image) -> impl Iterator<Item = (&TokenId, &Arc<TokenRecord>)> {
     image.access.tokens.iter().filter(|(_, token)| {
-        let is_enabled = image.access.users.get(&token.user).is_some_and(|it| !it.is_disabled);
+        let is_enabled = image.access.users.get(&token.user).is_some_and(|user| !user.is_disabled);
         is_enabled && token.parent.is_none() && !token.is_revoked
     })
 }
 
 fn entries(image: &Image) -> Vec<Entry> {
-    fn each<'a, K: Clone + 'a, V: Clone + 'a>(
+    fn to_entries<'a, K: Clone + 'a, V: Clone + 'a>(
         pairs: impl IntoIterator<Item = (&'a K, &'a V)>,
         entry: fn(K, V) -> Entry,
     ) -> Vec<Entry> {
@@ -131,23 +135,27 @@ fn entries(image: &Image) -> Vec<Entry> {
     }
 
     let Image { schemas, access, names, .. } = image;
-    let mut all = vec![Entry::Registry { settings: schemas.settings, last_id: schemas.last_id }];
-    all.extend(each(schemas.schemas(), Entry::Schema));
-    all.extend(each(schemas.subjects(), Entry::Subject));
-    all.extend(each(&names.aliases, Entry::Alias));
-    all.extend(names.rule.clone().map(Entry::NameRule));
-    all.extend(image.policies.iter().map(|(pattern, settings)| {
-        Entry::Policy(Policy { pattern: pattern.clone(), settings: settings.to_vec() })
-    }));
-    all.extend(
-        image.announcements.iter().map(|(it, day)| Entry::Announcement(Arc::clone(it), day)),
-    );
+    let mut entries =
+        vec![Entry::Registry { settings: schemas.settings, last_id: schemas.last_id }];
+    entries.extend(to_entries(schemas.schemas(), Entry::Schema));
+    entries.extend(to_entries(schemas.subjects(), Entry::Subject));
+    entries.extend(to_entries(&names.aliases, Entry::Alias));
+    if let Some(rule) = &names.rule {
+        entries.push(Entry::NameRule(rule.clone()));
+    }
+    for (pattern, settings) in image.policies.iter() {
+        entries
+            .push(Entry::Policy(Policy { pattern: pattern.clone(), settings: settings.to_vec() }));
+    }
+    for (announcement, day) in image.announcements.iter() {
+        entries.push(Entry::Announcement(Arc::clone(announcement), day));
+    }
 
-    all.extend(each(&access.roles, Entry::Role));
-    all.extend(each(&access.issuers, Entry::Issuer));
-    all.extend(each(&access.groups, Entry::UserGroup));
-    all.extend(each(&access.users, Entry::User));
-    all.extend(each(tokens(image), Entry::Token));
-    all.extend(each(access.quotas.iter(), Entry::Quota));
-    all
+    entries.extend(to_entries(&access.roles, Entry::Role));
+    entries.extend(to_entries(&access.issuers, Entry::Issuer));
+    entries.extend(to_entries(&access.groups, Entry::UserGroup));
+    entries.extend(to_entries(&access.users, Entry::User));
+    entries.extend(to_entries(tokens(image), Entry::Token));
+    entries.extend(to_entries(access.quotas.iter(), Entry::Quota));
+    entries
 }

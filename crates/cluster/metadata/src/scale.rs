@@ -83,9 +83,9 @@ impl Target {
         let mut plan = Plan::default();
         let mut staying = BTreeSet::new();
         for address in &self.addresses {
-            let member = member_at(image, address, &is_alive);
-            staying.extend(member);
-            if member.is_none() && !self.remove_only {
+            if let Some(member) = member_at(image, address, &is_alive) {
+                staying.insert(member);
+            } else if !self.remove_only {
                 plan.missing.push(address.clone());
             }
         }
@@ -98,13 +98,18 @@ impl Target {
         for (node, record) in &image.nodes {
             let address = &record.address_peer;
             let stays = staying.contains(node);
-            if stays != record.state.may_host() {
-                let changed = if stays { &mut plan.keep } else { &mut plan.remove };
-                changed.insert(*node, address.clone());
+            let is_decommissioning = !record.state.may_host();
+            if stays && is_decommissioning {
+                plan.keep.insert(*node, address.clone());
+            } else if !stays && !is_decommissioning {
+                plan.remove.insert(*node, address.clone());
             }
-            // A predecessor may need a successor that starts only after a removal has returned.
-            let is_listed = self.addresses.contains(&address.to_ascii_lowercase());
-            if !(stays || self.remove_only && is_listed) {
+
+            // A leaving node at a listed address may need a successor at that address, which starts
+            // only after the removal has returned. So a removal does not wait for such a node.
+            let awaits_successor =
+                self.remove_only && self.addresses.contains(&address.to_ascii_lowercase());
+            if !stays && !awaits_successor {
                 let shards = image.shards_on(*node).count();
                 plan.pending.push(format!("node {node} has yet to leave, with {shards} shard(s)"));
             }
@@ -120,24 +125,34 @@ impl Target {
             let is_available = staying.iter().all(|it| image.nodes[it].state.may_lead());
             plan.add_growth(image, voters, is_available && down.is_empty());
             // A node gets its id before it has started, and its replicas only afterwards.
-            let is_new = |node: &&NodeId| image.used_shards_on(**node).next().is_none();
-            let new = down.iter().filter(is_new).filter(|_| needs_rebalance(image));
-            plan.pending.extend(new.map(|node| format!("node {node} has yet to start")));
+            for node in down {
+                let is_new = image.used_shards_on(node).next().is_none();
+                if is_new && needs_rebalance(image) {
+                    plan.pending.push(format!("node {node} has yet to start"));
+                }
+            }
         }
         Ok(plan)
     }
 
     /// Checks that `left` nodes, of which some are `down`, can take over all replicas.
     fn check_fits(&self, image: &Image, left: usize, down: &[NodeId]) -> Result<(), ScaleError> {
-        let wide = image.listed_topics().filter(|topic| usize::from(topic.replication) > left);
-        let wide: Vec<_> = wide.map(|topic| &topic.name).collect();
-        if !(wide.is_empty() || self.lower_replication) {
-            return Err(ScaleError::TooFewNodes { left, topics: named("topic", wide) });
+        let oversized_topics: Vec<_> = image
+            .listed_topics()
+            .filter(|topic| usize::from(topic.replication) > left)
+            .map(|topic| &topic.name)
+            .collect();
+        if !oversized_topics.is_empty() && !self.lower_replication {
+            return Err(ScaleError::TooFewNodes { left, topics: named("topic", oversized_topics) });
         }
 
-        let used = image.shards.iter().filter(|(shard, _)| !image.is_idle(**shard));
-        let needed = used.map(|(_, it)| it.class.into()).fold(voters_wanted(left), usize::max);
-        if left - down.len() < needed.min(left) {
+        let mut nodes_needed = voters_wanted(left);
+        for (shard, record) in &image.shards {
+            if !image.is_idle(*shard) {
+                nodes_needed = nodes_needed.max(usize::from(record.class));
+            }
+        }
+        if left - down.len() < nodes_needed.min(left) {
             return Err(ScaleError::Down { nodes: named("node", down) });
         }
         Ok(())
@@ -151,7 +166,10 @@ impl Target {
         } else {
             BTreeSet::new()
         };
-        (remove.len() + plan.keep.len() > 0).then(|| Command::Scale {
+        if remove.is_empty() && plan.keep.is_empty() {
+            return None;
+        }
+        Some(Command::Scale {
             remove,
             keep: plan.keep.keys().copied().collect(),
             lower_replication: self.lower_replication,
@@ -163,37 +181,49 @@ impl Plan {
     /// Adds what the controller has yet to do for new nodes. Unless all nodes are available, only
     /// the work that makes the cluster tolerate a failure counts.
     fn add_growth(&mut self, image: &Image, voters: &[NodeId], is_available: bool) {
-        let mut wanted = voters_wanted(image.hosts().count());
+        let mut wanted_voters = voters_wanted(image.hosts().count());
         let mut moves = 0;
         if is_available {
             let moving = image.shards.values().filter(|shard| shard.is_moving());
             moves = moving.count() + image.planned.moves.len();
             self.needs_rebalance = needs_rebalance(image);
         } else {
-            wanted = wanted.min(REPLICATION_DEFAULT.into());
+            wanted_voters = wanted_voters.min(REPLICATION_DEFAULT.into());
         }
 
-        let is_narrow = |shard: &ShardId| {
+        let has_few_replicas = |shard: &ShardId| {
             image.shards.get(shard).is_some_and(|record| record.class < REPLICATION_DEFAULT)
         };
-        let narrow = || image.topics.values().filter(|it| it.partitions.iter().any(is_narrow));
-        let copying = narrow().filter(|topic| topic.replication >= REPLICATION_DEFAULT).count();
+        // These topics have the new factor, but some of their partitions have yet to move.
+        let copying_topics = image
+            .topics
+            .values()
+            .filter(|topic| topic.replication >= REPLICATION_DEFAULT)
+            .filter(|topic| topic.partitions.iter().any(has_few_replicas))
+            .count();
         let counts = [
-            (wanted.saturating_sub(voters.len()), "missing voter(s) of the metadata group"),
+            (wanted_voters.saturating_sub(voters.len()), "missing voter(s) of the metadata group"),
             (growing_shards(image).len(), "shard(s) to replicate"),
-            (growing_topics(image).count() + copying, "topic(s) to replicate"),
+            (growing_topics(image).len() + copying_topics, "topic(s) to replicate"),
             (moves, "shard(s) to move"),
         ];
-        let counts = counts.iter().filter(|(count, _)| *count > 0);
-        self.pending.extend(counts.map(|(count, what)| format!("{count} {what}")));
+        for (count, what) in counts {
+            if count > 0 {
+                self.pending.push(format!("{count} {what}"));
+            }
+        }
 
-        let chosen = image.listed_topics().filter(|it| it.replication < REPLICATION_DEFAULT);
-        let chosen: Vec<_> = chosen.filter(|it| !it.lacks_nodes).map(|it| &it.name).collect();
-        if has_three_nodes(image) && !chosen.is_empty() {
+        // The controller does not raise a replication factor that a user has chosen.
+        let fragile_topics: Vec<_> = image
+            .listed_topics()
+            .filter(|topic| topic.replication < REPLICATION_DEFAULT && !topic.lacks_nodes)
+            .map(|topic| &topic.name)
+            .collect();
+        if has_three_nodes(image) && !fragile_topics.is_empty() {
             self.warnings.push(format!(
                 "with fewer than 3 replicas, {} may stop when one node fails: run `quipu topic \
                  set-replication TOPIC 3`",
-                named("topic", chosen)
+                named("topic", fragile_topics)
             ));
         }
     }
@@ -206,13 +236,14 @@ fn member_at(image: &Image, address: &str, is_alive: impl Fn(NodeId) -> bool) ->
         record.address_peer.eq_ignore_ascii_case(address) && !image.is_shut_out(**node)
     });
     let ranked = nodes.map(|(node, record)| (record.state.may_host(), is_alive(*node), *node));
-    ranked.max().and_then(|(may_host, is_alive, node)| (may_host || is_alive).then_some(node))
+    let (may_host, responds, best) = ranked.max()?;
+    if may_host || responds { Some(best) } else { None }
 }
 
 fn needs_rebalance(image: &Image) -> bool {
-    let all = |_| true;
-    (balance::is_uneven(image, all) || balance::is_crowded(image, all))
-        && !balance::plan(image, all).is_empty()
+    let all_reachable = |_| true;
+    (balance::is_uneven(image, all_reachable) || balance::is_crowded(image, all_reachable))
+        && !balance::plan(image, all_reachable).is_empty()
 }
 
 fn has_three_nodes(image: &Image) -> bool {
@@ -221,19 +252,30 @@ fn has_three_nodes(image: &Image) -> bool {
 
 /// The shards of consumer groups that have yet to reach three replicas, although they could.
 pub(crate) fn growing_shards(image: &Image) -> BTreeSet<ShardId> {
-    let is_narrow = |shard: &ShardId| {
-        let record = image.shards.get(shard);
-        record.is_some_and(|it| {
-            it.class.min(it.class_before.unwrap_or(it.class)) < REPLICATION_DEFAULT
-        })
-    };
-    image.slices.iter().copied().filter(|it| is_narrow(it) && has_three_nodes(image)).collect()
+    let mut growing = BTreeSet::new();
+    if !has_three_nodes(image) {
+        return growing;
+    }
+
+    for shard in &image.slices {
+        let Some(record) = image.shards.get(shard) else { continue };
+        let class_before = record.class_before.unwrap_or(record.class);
+        if record.class.min(class_before) < REPLICATION_DEFAULT {
+            growing.insert(*shard);
+        }
+    }
+    growing
 }
 
 /// The topics whose replication factor the controller has yet to raise to three.
-pub(crate) fn growing_topics(image: &Image) -> impl Iterator<Item = &Arc<TopicRecord>> {
-    let topics = has_three_nodes(image).then(|| image.topics.values()).into_iter().flatten();
-    topics.filter(|it| {
-        it.replication < REPLICATION_DEFAULT && (it.lacks_nodes || it.name.is_internal())
-    })
+pub(crate) fn growing_topics(image: &Image) -> Vec<&Arc<TopicRecord>> {
+    if !has_three_nodes(image) {
+        return Vec::new();
+    }
+    image
+        .topics
+        .values()
+        .filter(|topic| topic.replication < REPLICATION_DEFAULT)
+        .filter(|topic| topic.lacks_nodes || topic.name.is_internal())
+        .collect()
 }

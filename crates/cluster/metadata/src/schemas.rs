@@ -5,9 +5,9 @@
 //! proposes the registration together with the [`Basis`] of its check.
 //!
 //! Invariants: every version's schema exists, and every schema belongs to a version; every
-//! reference of a schema names a version that exists, and that is not soft-deleted while the schema
-//! has a version that is not. A restore of a large registry takes several commands, between which
-//! only the first of these holds.
+//! reference of a schema names a version that exists; a referenced version is not soft-deleted
+//! while the referring schema has a live version. A restore of a large registry takes several
+//! commands, between which only the first of these holds.
 
 mod change;
 mod error;
@@ -105,10 +105,11 @@ impl SchemaRecord {
     pub fn bytes(&self) -> usize {
         /// An upper bound for the memory of a reference, apart from its strings.
         const REFERENCE_BYTES: usize = 64;
-        let references = self.references.iter();
-        let references =
-            references.map(|it| REFERENCE_BYTES + it.name.len() + it.subject.as_str().len());
-        self.text.len() + self.name.as_ref().map_or(0, String::len) + references.sum::<usize>()
+        let mut bytes = self.text.len() + self.name.as_ref().map_or(0, String::len);
+        for reference in &self.references {
+            bytes += REFERENCE_BYTES + reference.name.len() + reference.subject.as_str().len();
+        }
+        bytes
     }
 }
 
@@ -155,8 +156,9 @@ impl Registry {
 
     /// The versions of all subjects, including the soft-deleted ones, by subject and number.
     pub fn all_versions(&self) -> impl Iterator<Item = (&Subject, Version)> {
-        let subjects = self.subjects.iter();
-        subjects.flat_map(|(name, record)| record.versions.iter().map(move |it| (name, *it)))
+        self.subjects
+            .iter()
+            .flat_map(|(name, record)| record.versions.iter().map(move |version| (name, *version)))
     }
 
     /// One version of a subject.
@@ -174,8 +176,9 @@ impl Registry {
             return Err(SchemaRefusal::UnknownSubject { subject: subject.clone() });
         };
         let VersionAt::Number(version) = at else { return Ok(latest) };
-        let unknown = || SchemaRefusal::UnknownVersion { subject: subject.clone(), version };
-        versions().find(|it| it.number == version).ok_or_else(unknown)
+        versions()
+            .find(|it| it.number == version)
+            .ok_or_else(|| SchemaRefusal::UnknownVersion { subject: subject.clone(), version })
     }
 
     /// The newest version of a subject that has the schema with this GUID. A version that is not
@@ -183,8 +186,9 @@ impl Registry {
     #[must_use]
     pub fn find(&self, subject: &str, guid: SchemaGuid, include_deleted: bool) -> Option<Version> {
         let ids = self.ids.get(&guid)?;
-        let found = self.versions(subject, include_deleted).filter(|it| ids.contains(&it.id));
-        found.max_by_key(|it| (!it.is_deleted, it.number))
+        self.versions(subject, include_deleted)
+            .filter(|it| ids.contains(&it.id))
+            .max_by_key(|it| (!it.is_deleted, it.number))
     }
 
     /// The schema that a reference names, even if that version is soft-deleted.
@@ -201,10 +205,11 @@ impl Registry {
         subject: &Subject,
         numbers: &[u32],
     ) -> impl Iterator<Item = (&'a Subject, Version)> + use<'a> {
-        let is_target = |it: &SchemaReference| {
-            it.subject == *subject && numbers.binary_search(&it.version).is_ok()
+        let is_target = |reference: &SchemaReference| {
+            reference.subject == *subject && numbers.binary_search(&reference.version).is_ok()
         };
-        let referring = self.schemas.iter().filter(|(_, it)| it.references.iter().any(is_target));
+        let referring =
+            self.schemas.iter().filter(|(_, schema)| schema.references.iter().any(is_target));
         let ids: Vec<SchemaId> = referring.map(|(id, _)| *id).collect();
         self.all_versions().filter(move |(_, version)| ids.binary_search(&version.id).is_ok())
     }
@@ -212,8 +217,8 @@ impl Registry {
     /// What a subject sets explicitly, or with `None` what the registry sets.
     #[must_use]
     pub fn own_settings(&self, subject: Option<&Subject>) -> SchemaSettings {
-        let own = |subject| self.subjects.get(subject).map(|it| it.settings).unwrap_or_default();
-        subject.map_or(self.settings, own)
+        let Some(subject) = subject else { return self.settings };
+        self.subjects.get(subject).map(|record| record.settings).unwrap_or_default()
     }
 
     /// The settings that apply to a subject, or with `None` to a subject that sets nothing.

@@ -51,8 +51,9 @@ impl<K: Ord + Clone, V: Clone> SortedMap<K, V> {
         K: Borrow<Q>,
     {
         let chunk = self.chunks.get(self.chunk_of(key))?;
-        let at = chunk.binary_search_by(|(found, _)| found.borrow().cmp(key)).ok()?;
-        Some(&chunk[at].1)
+        let index = chunk.binary_search_by(|(found, _)| found.borrow().cmp(key)).ok()?;
+        let (_, value) = &chunk[index];
+        Some(value)
     }
 
     /// Whether there is an entry of this key.
@@ -71,19 +72,22 @@ impl<K: Ord + Clone, V: Clone> SortedMap<K, V> {
             return None;
         }
 
-        let place = self.chunk_of(&key);
-        let chunk = Arc::make_mut(&mut self.chunks[place]);
+        let chunk_index = self.chunk_of(&key);
+        let chunk = Arc::make_mut(&mut self.chunks[chunk_index]);
         match chunk.binary_search_by(|(found, _)| found.cmp(&key)) {
-            Ok(at) => Some(std::mem::replace(&mut chunk[at].1, value)),
-            Err(at) => {
-                chunk.insert(at, (key, value));
+            Ok(index) => {
+                let (_, stored) = &mut chunk[index];
+                Some(std::mem::replace(stored, value))
+            }
+            Err(index) => {
+                chunk.insert(index, (key, value));
                 self.len += 1;
                 if chunk.len() > CHUNK_MAX {
                     // If the new key is the chunk's last, split off only that key. With ascending
                     // inserts, an even split would leave the chunks half empty.
-                    let cut = if at == CHUNK_MAX { CHUNK_MAX } else { CHUNK_MAX / 2 };
-                    let rest = chunk.split_off(cut);
-                    self.chunks.insert(place + 1, Arc::new(rest));
+                    let split_at = if index == CHUNK_MAX { CHUNK_MAX } else { CHUNK_MAX / 2 };
+                    let rest = chunk.split_off(split_at);
+                    self.chunks.insert(chunk_index + 1, Arc::new(rest));
                 }
                 None
             }
@@ -95,25 +99,28 @@ impl<K: Ord + Clone, V: Clone> SortedMap<K, V> {
     where
         K: Borrow<Q>,
     {
-        let place = self.chunk_of(key);
-        let at = self.chunks.get(place)?.binary_search_by(|(found, _)| found.borrow().cmp(key));
-        let chunk = Arc::make_mut(&mut self.chunks[place]);
-        let (_, value) = chunk.remove(at.ok()?);
+        let chunk_index = self.chunk_of(key);
+        let index = self
+            .chunks
+            .get(chunk_index)?
+            .binary_search_by(|(found, _)| found.borrow().cmp(key))
+            .ok()?;
+        let (_, value) = Arc::make_mut(&mut self.chunks[chunk_index]).remove(index);
         self.len -= 1;
-        self.shrink(place);
+        self.shrink(chunk_index);
         Some(value)
     }
 
     /// Removes an empty chunk, or merges a small one with the next.
-    fn shrink(&mut self, place: usize) {
-        if self.chunks[place].is_empty() {
-            self.chunks.remove(place);
+    fn shrink(&mut self, chunk_index: usize) {
+        if self.chunks[chunk_index].is_empty() {
+            self.chunks.remove(chunk_index);
             return;
         }
-        let Some(next) = self.chunks.get(place + 1) else { return };
-        if self.chunks[place].len() + next.len() <= CHUNK_MAX / 2 {
-            let next = self.chunks.remove(place + 1);
-            Arc::make_mut(&mut self.chunks[place]).extend(next.iter().cloned());
+        let Some(next) = self.chunks.get(chunk_index + 1) else { return };
+        if self.chunks[chunk_index].len() + next.len() <= CHUNK_MAX / 2 {
+            let next = self.chunks.remove(chunk_index + 1);
+            Arc::make_mut(&mut self.chunks[chunk_index]).extend(next.iter().cloned());
         }
     }
 
@@ -122,8 +129,11 @@ impl<K: Ord + Clone, V: Clone> SortedMap<K, V> {
     where
         K: Borrow<Q>,
     {
-        let behind = self.chunks.partition_point(|chunk| chunk[0].0.borrow() <= key);
-        behind.saturating_sub(1)
+        let next_chunk = self.chunks.partition_point(|chunk| {
+            let (first_key, _) = &chunk[0];
+            first_key.borrow() <= key
+        });
+        next_chunk.saturating_sub(1)
     }
 }
 

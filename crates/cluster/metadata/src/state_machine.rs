@@ -55,14 +55,18 @@ pub fn apply(
     version: MetadataVersion,
     command: Command,
 ) -> Result<Outcome, Refusal> {
-    let before = cfg!(debug_assertions).then(|| invariants::Summary::of(state));
-    let result = execute(state, version, command);
-    if let Some(before) = before {
-        before.check_transition(invariants::Summary::of(state), version, result.is_err());
+    if !cfg!(debug_assertions) {
+        return execute(state, version, command);
     }
+
+    let before = invariants::Summary::of(state);
+    let result = execute(state, version, command);
+    before.check_transition(invariants::Summary::of(state), version, result.is_err());
     result
 }
 
+/// Gives the image the new `version` after the `match`. The arms that return early handle commands
+/// that may change nothing, and set the version themselves if they change something.
 fn execute(
     state: &mut State,
     version: MetadataVersion,
@@ -104,8 +108,10 @@ fn execute(
             Outcome::NamesChanged
         }
         Command::DeleteTopic { name, id } => {
-            let known = find(&state.image, &name)?.id;
-            if let Some(given) = id.filter(|given| *given != known) {
+            let known = find_topic(&state.image, &name)?.id;
+            if let Some(given) = id
+                && given != known
+            {
                 return Err(Refusal::StaleTopicId { name, given, known });
             }
             names::check_unused(&state.image.names, &name)?;
@@ -113,7 +119,7 @@ fn execute(
             Outcome::TopicDeleted { id: known }
         }
         Command::AlterTopic { name, set, reset } => {
-            let topic = altered(find(&state.image, &name)?, &set, &reset)?;
+            let topic = altered_topic(find_topic(&state.image, &name)?, &set, &reset)?;
             state.image.insert_topic(Arc::new(topic.clone()));
             Outcome::TopicAltered(topic)
         }
@@ -134,7 +140,9 @@ fn execute(
             let removed = Arc::make_mut(&mut state.image.policies).remove(&pattern);
             Outcome::PolicyDeleted(removed.expect("the policy exists, as checked above"))
         }
-        Command::SetNodeState { node, state: duty } => nodes::set_state(state, node, duty)?,
+        Command::SetNodeState { node, state: node_state } => {
+            nodes::set_state(state, node, node_state)?
+        }
         Command::Shrink { node } => nodes::shrink(state, node)?,
         Command::Scale { remove, keep, lower_replication } => {
             nodes::scale(state, &remove, &keep, lower_replication)?
@@ -146,7 +154,7 @@ fn execute(
             return rebuild::rebuild(state, &request);
         }
         Command::RebuildNode(request) => rebuild::rebuild(state, &request)?,
-        Command::MoveReplicas(to) => moves::begin(state, &to)?,
+        Command::MoveReplicas(replica_move) => moves::begin(state, &replica_move)?,
         Command::SettleShard { shard, replicas, as_of } => {
             moves::settle(&mut state.image, shard, &replicas, as_of)?
         }
@@ -158,7 +166,7 @@ fn execute(
             partition_moves::finish(&mut state.image, topic, partition, by)?
         }
         Command::SetReplication { topic, replication, rule } => {
-            return partition_moves::replicate(state, version, topic, replication, rule);
+            return partition_moves::set_replication(state, version, topic, replication, rule);
         }
         Command::ChangeAccess(changes) => {
             state.image.access = Arc::new(state.image.access.changed(changes)?);
@@ -206,9 +214,13 @@ fn execute(
     Ok(outcome)
 }
 
-fn find<'a>(image: &'a Image, name: &TopicName) -> Result<&'a Arc<TopicRecord>, Refusal> {
+fn find_topic<'a>(image: &'a Image, name: &TopicName) -> Result<&'a Arc<TopicRecord>, Refusal> {
     image.names.check_not_alias(name)?;
     image.topic(name).ok_or_else(|| Refusal::UnknownTopic { name: name.clone() })
+}
+
+fn find_topic_by_id(image: &Image, id: TopicId) -> Result<Arc<TopicRecord>, Refusal> {
+    image.topic_by_id(&id).cloned().ok_or(Refusal::UnknownTopicId { id })
 }
 
 fn join(
@@ -219,19 +231,24 @@ fn join(
 ) -> Result<Outcome, Refusal> {
     let image = &mut state.image;
     if let Some(node) = image.owner_of(new.directory) {
-        return register(image, NodeRegistration { node, ..new }).map(|_| Outcome::Joined(node));
+        register(image, NodeRegistration { node, ..new })?;
+        return Ok(Outcome::Joined(node));
     }
 
-    let is_confirmed = |old: NodeId| {
-        replaces.contains(&old) && image.used_shards_on(old).all(|it| confirmed.contains(&it))
-    };
-    if let Some(node) = image.hosts_at(&new.address_peer).find(|it| !is_confirmed(*it)) {
-        return Err(Refusal::ShardsChanged { node });
+    for node in image.hosts_at(&new.address_peer) {
+        let is_confirmed = replaces.contains(&node)
+            && image.used_shards_on(node).all(|shard| confirmed.contains(&shard));
+        if !is_confirmed {
+            return Err(Refusal::ShardsChanged { node });
+        }
     }
 
-    let is_unused = |it: &NodeId| image.known_directory(*it).is_none() && !image.is_shut_out(*it);
-    let node = (1..u64::MAX).map(NodeId::new).find(is_unused).expect("few ids are in use");
+    let node = (1..u64::MAX)
+        .map(NodeId::new)
+        .find(|id| image.known_directory(*id).is_none() && !image.is_shut_out(*id))
+        .expect("few ids are in use");
 
+    // Change a copy, because a refusal must leave the state as it was.
     let mut next = state.clone();
     register(&mut next.image, NodeRegistration { node, ..new })?;
     for old in replaces {
@@ -279,22 +296,26 @@ fn register(image: &mut Image, new: NodeRegistration) -> Result<Outcome, Refusal
 fn check_directory(image: &Image, new: &NodeRegistration) -> Result<(), Refusal> {
     let node = new.node;
     let given = new.directory;
-    if let Some(known) = image.known_directory(node).filter(|known| *known != given) {
+    if let Some(known) = image.known_directory(node)
+        && known != given
+    {
         return Err(Refusal::NodeIdTaken { node, known, given });
     }
 
-    let latest = image.nodes.get(&node);
-    let is_ahead = |latest: &&NodeRecord| !new.starts.follows(latest.incarnation, latest.start);
-    if let Some(latest) = latest.filter(is_ahead) {
+    if let Some(latest) = image.nodes.get(&node)
+        && !new.starts.follows(latest.incarnation, latest.start)
+    {
         let known = latest.incarnation;
         let given = new.incarnation;
         return Err(Refusal::OldDirectory { node, known, given });
     }
 
-    match image.owner_of(given).filter(|owner| *owner != node) {
-        Some(known) => Err(Refusal::DirectoryTaken { directory: given, known, given: node }),
-        None => Ok(()),
+    if let Some(owner) = image.owner_of(given)
+        && owner != node
+    {
+        return Err(Refusal::DirectoryTaken { directory: given, known: owner, given: node });
     }
+    Ok(())
 }
 
 fn check_replication(image: &Image, given: u8) -> Result<(), Refusal> {
@@ -313,8 +334,10 @@ fn create_shards(state: &mut State, class: u8, rule: Rule) -> Vec<ShardId> {
         "there are enough nodes for the class"
     );
 
-    let sets = missing_shards(&state.image, class, rule);
-    let created = sets.into_iter().map(|set| add_shard(state, class, &set)).collect();
+    let mut created = Vec::new();
+    for set in missing_shards(&state.image, class, rule) {
+        created.push(add_shard(state, class, &set));
+    }
     place_slices(&mut state.image);
     created
 }
@@ -325,16 +348,15 @@ fn place_slices(image: &mut Image) {
     if !image.slices.is_empty() {
         return;
     }
-    let shards = image.shards_of_class(image.default_replication()).map(|(id, _)| id);
-    let shards: Vec<ShardId> = shards.collect();
+    let shards: Vec<ShardId> =
+        image.shards_of_class(image.default_replication()).map(|(id, _)| id).collect();
     let slices = limits::COORDINATOR_SLICES;
     image.slices = shards.into_iter().cycle().take(usize::try_from(slices).unwrap_or(0)).collect();
 }
 
 /// The nodes that may receive replicas.
 pub(crate) fn sites(image: &Image) -> Vec<Site> {
-    let hosts = image.hosts();
-    hosts.map(|(node, record)| Site { node, rack: record.rack.clone() }).collect()
+    image.hosts().map(|(node, record)| Site { node, rack: record.rack.clone() }).collect()
 }
 
 /// The replica sets of the shards to create, so that every node leads its target number of shards
@@ -345,21 +367,24 @@ pub(crate) fn missing_shards(image: &Image, class: u8, rule: Rule) -> Vec<Vec<No
 
 /// The replica sets of the existing shards.
 pub(crate) fn placed(image: &Image) -> Vec<Placed> {
-    let shards = image.shards.values();
-    shards.map(|shard| Placed { class: shard.class, nodes: shard.nodes() }).collect()
+    image.shards.values().map(|shard| Placed { class: shard.class, nodes: shard.nodes() }).collect()
 }
 
 pub(crate) fn add_shard(state: &mut State, class: u8, set: &[NodeId]) -> ShardId {
     debug_assert_eq!(set.len(), usize::from(class), "a new shard has the replicas of its class");
     let id = ShardId::new(state.next_shard);
     state.next_shard += 1;
-    let replicas = set.iter().map(|node| (next_replica(state), *node)).collect();
+
+    let mut replicas = Vec::with_capacity(set.len());
+    for node in set {
+        replicas.push((allocate_replica_id(state), *node));
+    }
     state.image.insert_shard(id, ShardRecord::new(replicas, class));
     id
 }
 
 /// Allocates a replica id that is never reused.
-fn next_replica(state: &mut State) -> ReplicaId {
+fn allocate_replica_id(state: &mut State) -> ReplicaId {
     let id = ReplicaId::new(state.next_replica);
     state.next_replica += 1;
     id
@@ -389,20 +414,20 @@ fn create_topic(
     }
 
     let policy = state.image.policies.creation(new.name.as_str());
-    let count = match new.partitions {
+    let partition_count = match new.partitions {
         0 if new.config.contains(&Setting::Streams(true)) => {
             policy.partitions.unwrap_or(quipu_types::stream::PARTITIONS_DEFAULT)
         }
         0 => policy.partitions.unwrap_or(1),
         given => given,
     };
-    check_partitions(&state.image, count, 0)?;
+    check_partitions(&state.image, partition_count, 0)?;
     if state.image.shards.is_empty() {
         return Err(Refusal::NotFormed);
     }
 
-    let chosen = new.replication.or(policy.replication);
-    let replication = chosen.unwrap_or_else(|| state.image.default_replication());
+    let chosen_replication = new.replication.or(policy.replication);
+    let replication = chosen_replication.unwrap_or_else(|| state.image.default_replication());
     check_replication(&state.image, replication)?;
     Setting::check_for_topic(&new.config)?;
 
@@ -417,15 +442,15 @@ fn create_topic(
     config.check_name(&new.name)?;
 
     // All checks have passed, so the state may be modified from here on.
-    let partitions = place(state, replication, count, rule);
+    let partitions = place_partitions(state, replication, partition_count, rule);
     let topic = TopicRecord {
         id: new.id,
         approval: approval::required(&state.image, &new.name, new.requested_by),
         name: new.name,
         partitions,
-        partitions_first: count,
+        partitions_first: partition_count,
         replication,
-        lacks_nodes: chosen.is_none() && replication < REPLICATION_DEFAULT,
+        lacks_nodes: chosen_replication.is_none() && replication < REPLICATION_DEFAULT,
         was_compacted: config.cleanup.is_compacted(),
         restoring: None,
         lineage: None,
@@ -448,8 +473,7 @@ fn add_partitions(
     total: u32,
     rule: Rule,
 ) -> Result<Outcome, Refusal> {
-    let known = state.image.topic_by_id(&id).ok_or(Refusal::UnknownTopicId { id })?;
-    let known = Arc::clone(known);
+    let known = find_topic_by_id(&state.image, id)?;
     let before = u32::try_from(known.partitions.len())
         .expect("the partition count is limited to TOPIC_PARTITIONS_MAX");
 
@@ -471,7 +495,7 @@ fn add_partitions(
             // are enough nodes.
             check_replication(&state.image, topic.replication)?;
         }
-        topic.partitions.extend(place(state, topic.replication, total - before, rule));
+        topic.partitions.extend(place_partitions(state, topic.replication, total - before, rule));
         state.image.insert_topic(Arc::new(topic.clone()));
         state.image.version = version;
     }
@@ -487,8 +511,8 @@ fn check_partitions(image: &Image, total: u32, present: u32) -> Result<(), Refus
     let existing = image.partitions_total();
     let max = usize::try_from(limits::CLUSTER_PARTITIONS_MAX).expect("32 bits fit in a usize");
     let given = total.saturating_sub(present);
-    let more = usize::try_from(given).expect("32 bits fit in a usize");
-    if existing + more > max {
+    let added = usize::try_from(given).expect("32 bits fit in a usize");
+    if existing + added > max {
         return Err(Refusal::TooManyPartitions { given, existing });
     }
     Ok(())
@@ -496,25 +520,26 @@ fn check_partitions(image: &Image, total: u32, present: u32) -> Result<(), Refus
 
 /// Chooses a shard of the class for each of `count` partitions, creating shards if the class has
 /// none.
-fn place(state: &mut State, class: u8, count: u32, rule: Rule) -> Vec<ShardId> {
+fn place_partitions(state: &mut State, class: u8, count: u32, rule: Rule) -> Vec<ShardId> {
     if state.image.shards_of_class(class).next().is_none() {
         create_shards(state, class, rule);
     }
 
     let image = &state.image;
-    let shards = image.shards_of_class(class).map(|(id, _)| id);
-    let loads: Vec<(ShardId, usize)> =
-        shards.map(|shard| (shard, image.partition_count(shard))).collect();
+    let loads: Vec<(ShardId, usize)> = image
+        .shards_of_class(class)
+        .map(|(shard, _)| (shard, image.partition_count(shard)))
+        .collect();
     placement::partitions(rule, &loads, count)
 }
 
-fn altered(
+fn altered_topic(
     topic: &TopicRecord,
     set: &[Setting],
     reset: &[ConfigKey],
 ) -> Result<TopicRecord, Refusal> {
-    if let Some(twice) = set.iter().find(|setting| reset.contains(&setting.key())) {
-        return Err(InvalidConfig::SetAndReset { key: twice.key() }.into());
+    if let Some(conflicting) = set.iter().find(|setting| reset.contains(&setting.key())) {
+        return Err(InvalidConfig::SetAndReset { key: conflicting.key() }.into());
     }
     Setting::check_for_topic(set)?;
 

@@ -140,9 +140,9 @@ impl TopicConfig {
         }
     }
 
-    /// The settings for another replication factor. `own` has the keys that the topic sets.
-    pub(crate) fn with_replication(&self, replication: u8, own: &BTreeSet<ConfigKey>) -> Self {
-        let is_own = own.contains(&ConfigKey::MinInsync);
+    /// The settings for another replication factor. `own_keys` has the keys that the topic sets.
+    pub(crate) fn with_replication(&self, replication: u8, own_keys: &BTreeSet<ConfigKey>) -> Self {
+        let is_own = own_keys.contains(&ConfigKey::MinInsync);
         let min_insync = if is_own { self.min_insync } else { majority(replication) };
         Self { min_insync, ..self.clone() }
     }
@@ -176,18 +176,20 @@ impl TopicConfig {
         }
     }
 
-    /// Updates the defaults that depend on other settings. `own` has the keys that the topic sets.
-    pub(crate) fn derive_defaults(&mut self, own: &mut BTreeSet<ConfigKey>) {
+    /// Updates the defaults that depend on other settings. `own_keys` has the keys that the topic
+    /// sets.
+    pub(crate) fn derive_defaults(&mut self, own_keys: &mut BTreeSet<ConfigKey>) {
         if self.is_store {
             // A store always sets its own retention, so that no policy deletes its events.
-            own.extend([ConfigKey::RetentionTime, ConfigKey::RetentionBytes]);
+            own_keys.extend([ConfigKey::RetentionTime, ConfigKey::RetentionBytes]);
             for fixed in &STORE_FIXED {
-                if own.insert(fixed.key()) {
+                if !own_keys.contains(&fixed.key()) {
+                    own_keys.insert(fixed.key());
                     self.set(fixed);
                 }
             }
         }
-        if !own.contains(&ConfigKey::CompactionLagMax) {
+        if !own_keys.contains(&ConfigKey::CompactionLagMax) {
             let default = Self::default().compaction_lag_max_ms;
             self.compaction_lag_max_ms = default.max(self.compaction_lag_min_ms);
         }
@@ -198,11 +200,13 @@ impl TopicConfig {
     #[must_use]
     pub fn segment_bytes_in_effect(&self) -> u64 {
         let default = Self::default().segment_bytes;
-        let kept = self.retention_bytes.filter(|_| self.cleanup.is_deleted());
-        match kept {
-            Some(kept) if self.segment_bytes == default => (kept / 4).clamp(1 << 20, default),
-            Some(_) | None => self.segment_bytes,
+        if let Some(retention_bytes) = self.retention_bytes
+            && self.cleanup.is_deleted()
+            && self.segment_bytes == default
+        {
+            return (retention_bytes / 4).clamp(setting::SEGMENT_BYTES_MIN, default);
         }
+        self.segment_bytes
     }
 
     /// The current value of one setting. A key that only policies have gets a placeholder.
@@ -257,7 +261,7 @@ impl TopicConfig {
             let rule = format!(
                 "with replication {replication} use {}: at least a majority of the replicas, and \
                  at most all of them",
-                range(least, replication)
+                format_range(least, replication)
             );
             return Err(self.refuse(ConfigKey::MinInsync, rule));
         }
@@ -281,12 +285,13 @@ impl TopicConfig {
             let rule = "expected producer, because a store reads single events from its batches";
             return Err(self.refuse(ConfigKey::Compression, rule.to_owned()));
         }
-        match STORE_FIXED.into_iter().find(|fixed| self.get(fixed.key()) != *fixed) {
-            Some(fixed) => {
-                Err(self.refuse(fixed.key(), format!("a store always has {}", fixed.value())))
+        for fixed in STORE_FIXED {
+            if self.get(fixed.key()) != fixed {
+                let rule = format!("a store always has {}", fixed.value());
+                return Err(self.refuse(fixed.key(), rule));
             }
-            None => Ok(()),
         }
+        Ok(())
     }
 
     /// Checks the constraints that involve the topic's name.
@@ -314,15 +319,17 @@ pub const fn majority(replication: u8) -> u8 {
     replication / 2 + 1
 }
 
-fn range(least: u8, most: u8) -> String {
+fn format_range(least: u8, most: u8) -> String {
     if least == most { least.to_string() } else { format!("{least} to {most}") }
 }
 
 impl From<TopicConfig> for BTreeMap<String, String> {
     /// Defaults are stored too, so that a release with other defaults changes no topic.
     fn from(config: TopicConfig) -> Self {
-        let keys = ConfigKey::all().chain([ConfigKey::KafkaTexts]);
-        keys.map(|key| (key.name().to_owned(), config.get(key).value())).collect()
+        ConfigKey::all()
+            .chain([ConfigKey::KafkaTexts])
+            .map(|key| (key.name().to_owned(), config.get(key).value()))
+            .collect()
     }
 }
 

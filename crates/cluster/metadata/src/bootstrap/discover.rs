@@ -40,13 +40,13 @@ impl Node {
         &mut self,
         phase: &mut Phase<'_>,
     ) -> Result<(ClusterId, Vec<Founder>), BootstrapError> {
-        let begun = self.clock.monotonic();
+        let started_at = self.clock.monotonic();
         loop {
             let responses = self.request_statuses().await;
             let own = self.identity.peer_identity();
             match decide(&own, &self.settings.bootstrap, &responses)? {
                 DiscoveryResult::Join(cluster, founders) => return Ok((cluster, founders)),
-                DiscoveryResult::Form(founders) if self.may_form(begun) => {
+                DiscoveryResult::Form(founders) if self.may_form(started_at) => {
                     let cluster = ClusterId::new(Uuid::new_v4());
                     tracing::info!(%cluster, nodes = founders.len(), "forming a cluster");
                     return Ok((cluster, founders));
@@ -63,22 +63,28 @@ impl Node {
     /// Whether a cluster may be formed now. If this node belonged to a cluster and lost its disk,
     /// the members of that cluster keep dialing and rejecting it. The node therefore waits briefly,
     /// and forms a cluster only if no peer rejects it.
-    fn may_form(&self, begun: Duration) -> bool {
-        let is_unknown = self.consensus.peers().iter().all(|peer| peer.rejected_by.is_none());
-        let waited = self.clock.monotonic().saturating_sub(begun);
-        is_unknown && waited >= self.settings.form_after
+    fn may_form(&self, started_at: Duration) -> bool {
+        let has_no_rejection = self.consensus.peers().iter().all(|peer| peer.rejected_by.is_none());
+        let waited = self.clock.monotonic().saturating_sub(started_at);
+        has_no_rejection && waited >= self.settings.form_after
     }
 
     /// Requests the status of every other node in the list, and of every node that treats this one
     /// as a peer.
     async fn request_statuses(&self) -> BTreeMap<NodeId, Status> {
         let mut responses = BTreeMap::new();
-        for node in self.others(&Image::default()) {
+        for node in self.other_nodes(&Image::default()) {
             let deadline = Deadline::after(&self.clock, STATUS_REQUEST_TIMEOUT);
             let pending_call =
                 self.consensus.call(node, calls::BOOTSTRAP_STATUS, Bytes::new(), deadline);
             match pending_call.await {
-                Ok(bytes) => responses.extend(Status::decode(&bytes).map(|status| (node, status))),
+                Ok(bytes) => {
+                    // An unreadable response counts as none, and the next round repeats the
+                    // request.
+                    if let Some(status) = Status::decode(&bytes) {
+                        responses.insert(node, status);
+                    }
+                }
                 Err(error) => tracing::debug!(%node, %error, "no response yet"),
             }
         }
@@ -111,32 +117,34 @@ fn decide(
     }
 
     let ours = sorted(list);
-    let differs = responses.iter().find(|(_, status)| sorted(&status.bootstrap) != ours);
-    if let Some((node, status)) = differs {
+    let mismatch = responses.iter().find(|(_, status)| sorted(&status.bootstrap) != ours);
+    if let Some((node, status)) = mismatch {
         return Err(BootstrapError::ListsDiffer {
             node: *node,
-            ours: shown(&ours),
-            theirs: shown(&sorted(&status.bootstrap)),
+            ours: format_list(&ours),
+            theirs: format_list(&sorted(&status.bootstrap)),
         });
     }
 
-    let alone = vec![(own.node, String::new())];
-    let list = if list.is_empty() { &alone } else { list };
-    let is_first = list.iter().map(|(node, _)| *node).min() == Some(own.node);
-    let founder = |node: NodeId| {
-        let directory = if node == own.node {
-            Some(own.directory)
-        } else {
-            responses.get(&node).map(|status| status.directory)
-        };
-        directory.map(|directory| Founder { node, directory })
+    let own_founder = Founder { node: own.node, directory: own.directory };
+    let Some((lowest_id, _)) = ours.first() else {
+        return Ok(DiscoveryResult::Form(vec![own_founder]));
     };
-    let founders: Option<Vec<Founder>> =
-        sorted(list).iter().map(|(node, _)| founder(*node)).collect();
-    Ok(match founders {
-        Some(founders) if is_first => DiscoveryResult::Form(founders),
-        Some(_) | None => DiscoveryResult::Wait,
-    })
+    if *lowest_id != own.node {
+        return Ok(DiscoveryResult::Wait);
+    }
+
+    let mut founders = Vec::new();
+    for (node, _) in ours {
+        if node == own.node {
+            founders.push(own_founder);
+        } else if let Some(status) = responses.get(&node) {
+            founders.push(Founder { node, directory: status.directory });
+        } else {
+            return Ok(DiscoveryResult::Wait);
+        }
+    }
+    Ok(DiscoveryResult::Form(founders))
 }
 
 /// Fails if a peer knows this fresh node under a different directory id. In that case this node has
@@ -144,10 +152,12 @@ fn decide(
 fn refuse_wiped(own: &PeerIdentity, status: &Status) -> Result<(), Refusal> {
     let founder = status.founders.iter().find(|founder| founder.node == own.node);
     let known = status.caller.or_else(|| founder.map(|founder| founder.directory));
-    match known.filter(|known| *known != own.directory) {
-        Some(known) => Err(Refusal::NodeIdTaken { node: own.node, known, given: own.directory }),
-        None => Ok(()),
+    if let Some(known) = known
+        && known != own.directory
+    {
+        return Err(Refusal::NodeIdTaken { node: own.node, known, given: own.directory });
     }
+    Ok(())
 }
 
 fn sorted(list: &[(NodeId, String)]) -> Vec<(NodeId, String)> {
@@ -157,7 +167,7 @@ fn sorted(list: &[(NodeId, String)]) -> Vec<(NodeId, String)> {
     list
 }
 
-fn shown(list: &[(NodeId, String)]) -> String {
+fn format_list(list: &[(NodeId, String)]) -> String {
     let entries: Vec<String> =
         list.iter().map(|(node, address)| format!("{node}@{address}")).collect();
     format!("[{}]", entries.join(", "))

@@ -18,7 +18,9 @@ use crate::replica::Images;
 
 /// How long to wait for the first connection attempt to every other node.
 const FIRST_ATTEMPTS_WAIT: Duration = Duration::from_secs(3);
-/// Pause between two checks.
+/// How often to check whether those attempts have finished.
+const FIRST_ATTEMPTS_POLL: Duration = Duration::from_millis(10);
+/// Pause between two checks for another process.
 const PAUSE: Duration = Duration::from_millis(100);
 
 impl Node {
@@ -29,17 +31,17 @@ impl Node {
         images: &Images,
         phase: &mut Phase<'_>,
     ) -> Result<(), BootstrapError> {
-        let begun = self.clock.monotonic();
-        let passed = || self.clock.monotonic().saturating_sub(begun);
-        while passed() < FIRST_ATTEMPTS_WAIT
+        let started_at = self.clock.monotonic();
+        let elapsed = || self.clock.monotonic().saturating_sub(started_at);
+        while elapsed() < FIRST_ATTEMPTS_WAIT
             && !self.consensus.peers().iter().all(PeerStatus::is_tried)
         {
-            tokio::time::sleep(PAUSE / 10).await;
+            tokio::time::sleep(FIRST_ATTEMPTS_POLL).await;
         }
 
         while let Some(duplicate) = self.find_duplicate(images).await {
             match duplicate {
-                DuplicateProcess::Responding(why) if passed() >= PERMANENT_REJECTION_AFTER => {
+                DuplicateProcess::Responding(why) if elapsed() >= PERMANENT_REJECTION_AFTER => {
                     return Err(BootstrapError::Duplicate { why });
                 }
                 DuplicateProcess::Responding(why) => {
@@ -57,24 +59,12 @@ impl Node {
     }
 
     async fn find_duplicate(&self, images: &Images) -> Option<DuplicateProcess> {
-        let peers = self.consensus.peers().into_iter();
-        let mut rejections = peers.filter_map(|peer| peer.rejected_by);
+        let mut rejections = self.consensus.peers().into_iter().filter_map(|peer| peer.rejected_by);
         if let Some(why) = rejections.find(Rejection::is_duplicate) {
             return Some(DuplicateProcess::Responding(why));
         }
 
-        let own = self.identity.node();
-        let registered = images.image().nodes.get(&own).map(|record| record.address_peer.clone());
-        let configured = self.settings.bootstrap.iter().filter(|(node, _)| *node == own);
-        let configured = configured.map(|(_, address)| address.clone());
-        let addresses: BTreeSet<String> = registered
-            .into_iter()
-            .chain(configured)
-            .chain([self.settings.address_peer.clone()])
-            .filter(|address| !address.is_empty())
-            .collect();
-
-        for address in addresses {
+        for address in self.own_addresses(images) {
             match self.consensus.probe_own_address(address.clone()).await {
                 ProbeResult::NoRival => {}
                 ProbeResult::Silent => return Some(DuplicateProcess::Silent(address)),
@@ -82,6 +72,22 @@ impl Node {
             }
         }
         None
+    }
+
+    /// The peer addresses of this node: the advertised, the registered and the listed one.
+    fn own_addresses(&self, images: &Images) -> BTreeSet<String> {
+        let own_id = self.identity.node();
+        let mut addresses = BTreeSet::from([self.settings.address_peer.clone()]);
+        if let Some(record) = images.image().nodes.get(&own_id) {
+            addresses.insert(record.address_peer.clone());
+        }
+        for (node, address) in &self.settings.bootstrap {
+            if *node == own_id {
+                addresses.insert(address.clone());
+            }
+        }
+        addresses.retain(|address| !address.is_empty());
+        addresses
     }
 }
 

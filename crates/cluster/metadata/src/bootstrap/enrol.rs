@@ -56,6 +56,13 @@ pub struct Enrolled {
     pub peers: Vec<(NodeId, String)>,
 }
 
+/// The id that a node has obtained, and the cluster in which the id is valid.
+struct Grant {
+    node: NodeId,
+    cluster: ClusterId,
+    founders: Vec<Founder>,
+}
+
 /// The next step of a node that belongs to no cluster.
 #[derive(Debug, PartialEq, Eq)]
 enum Step<'a> {
@@ -108,15 +115,16 @@ impl Enrolment {
             let identity = &self.identity;
             let address = self.settings.address_peer.clone();
             if let Some(cluster) = self.removed_by(&responses)? {
-                self.blocking(move |identity| identity.renew(cluster)).await?;
+                self.change_identity(move |identity| identity.renew(cluster)).await?;
             } else if identity.is_member() {
                 self.check_place()?;
-                self.blocking(|identity| identity.note_address(address)).await?;
+                self.change_identity(|identity| identity.note_address(address)).await?;
                 return Ok(self.enrolled(identity.cluster(), identity.founders(), &responses));
             } else {
                 match self.obtain_id(&responses, &mut agreed_since).await {
-                    Ok((node, cluster, founders)) => {
-                        self.blocking(move |identity| identity.assign(node, address)).await?;
+                    Ok(Grant { node, cluster, founders }) => {
+                        self.change_identity(move |identity| identity.assign(node, address))
+                            .await?;
                         tracing::info!(%node, %cluster, "this node has an id");
                         return Ok(self.enrolled(cluster, founders, &responses));
                     }
@@ -127,23 +135,29 @@ impl Enrolment {
         }
     }
 
-    async fn blocking(
+    async fn change_identity(
         &self,
         work: impl FnOnce(Identity) -> Result<(), IdentityError> + Send + 'static,
     ) -> Result<(), BootstrapError> {
         let identity = self.identity.clone();
-        let done = tokio::task::spawn_blocking(move || work(identity)).await;
-        Ok(done.map_err(|_| BootstrapError::Stopping)??)
+        let result = tokio::task::spawn_blocking(move || work(identity)).await;
+        Ok(result.map_err(|_| BootstrapError::Stopping)??)
     }
 
-    /// Rejects a directory from another place that still exists. It may be a copy, which the other
-    /// nodes cannot recognize while the original is down.
+    /// Rejects a directory that was last used at another address, if the settings still include
+    /// that address. It may be a copy, which the other nodes cannot recognize while the original is
+    /// down.
     fn check_place(&self) -> Result<(), BootstrapError> {
         let Settings { address_peer: given, join, .. } = &self.settings;
-        let moved = self.identity.address().filter(|known| !known.eq_ignore_ascii_case(given));
-        let Some(known) = moved else { return Ok(()) };
-        let includes = |name: &String| known == *name || known.ends_with(&format!(".{name}"));
-        if self.settings.listed_at(&known).is_none() && !join.iter().any(includes) {
+        let Some(known) = self.identity.address() else { return Ok(()) };
+        if known.eq_ignore_ascii_case(given) {
+            return Ok(());
+        }
+
+        let is_in_bootstrap = self.settings.listed_at(&known).is_some();
+        let is_in_join =
+            join.iter().any(|name| known == *name || known.ends_with(&format!(".{name}")));
+        if !is_in_bootstrap && !is_in_join {
             return Ok(());
         }
         Err(BootstrapError::OtherPlace { node: self.identity.node(), known, given: given.clone() })
@@ -151,7 +165,8 @@ impl Enrolment {
 
     /// The cluster that has removed this directory, which must then start again as a new one.
     fn removed_by(&self, responses: &Responses) -> Result<Option<ClusterId>, Refusal> {
-        let removal = responses.values().flatten().find_map(|it| Some((it.removed?, it)));
+        let removal =
+            responses.values().flatten().find_map(|reporter| Some((reporter.removed?, reporter)));
         let Some((node, reporter)) = removal else { return Ok(None) };
         if reporter.is_expelled || (self.identity.is_member() && !self.settings.rejoins) {
             return Err(Refusal::NodeRemoved { node });
@@ -160,12 +175,13 @@ impl Enrolment {
         Ok(reporter.cluster)
     }
 
-    /// Makes one attempt. The error is the reason to wait.
+    /// Makes one attempt. The error is the reason to wait. `agreed_since` is the time since which
+    /// every attempt has found that this node may form a cluster.
     async fn obtain_id(
         &self,
         responses: &Responses,
         agreed_since: &mut Option<Duration>,
-    ) -> Result<(NodeId, ClusterId, Vec<Founder>), String> {
+    ) -> Result<Grant, String> {
         let now = self.clock.monotonic();
         let since = agreed_since.take().unwrap_or(now);
         let own = self.contact.introduce(&self.identity, &self.settings);
@@ -176,12 +192,17 @@ impl Enrolment {
                 return Err("waiting for cluster.form-after to form a new cluster".to_owned());
             }
             Step::Form(founders) => {
-                return Ok((founders[0].node, ClusterId::new(Uuid::new_v4()), founders));
+                let cluster = ClusterId::new(Uuid::new_v4());
+                return Ok(Grant { node: founders[0].node, cluster, founders });
             }
             Step::Adopt(node, member) => (node, member),
             Step::Join(members) => self.join(members).await?,
         };
-        Ok((node, member.cluster.unwrap_or_default(), member.founders.clone()))
+        Ok(Grant {
+            node,
+            cluster: member.cluster.unwrap_or_default(),
+            founders: member.founders.clone(),
+        })
     }
 
     /// Tries the members in turn, because one of them may be unable to reach a shard's leader.
@@ -190,29 +211,42 @@ impl Enrolment {
         members: Vec<(&str, &'a Introduction)>,
     ) -> Result<(NodeId, &'a Introduction), String> {
         let request = Request::Join(self.settings.registration(&self.identity));
-        let mut last = String::new();
+        let mut last_failure = String::new();
         for (address, member) in members {
             let deadline = Deadline::after(&self.clock, JOIN_WAIT + RESPONSE_WAIT);
             match request.send(&self.consensus, address, deadline).await {
                 Ok(node) => return Ok((node, member)),
-                Err(why) => last = format!("waiting for a node id from {address}: {why}"),
+                Err(why) => last_failure = format!("waiting for a node id from {address}: {why}"),
             }
         }
-        Err(last)
+        Err(last_failure)
     }
 
-    fn enrolled(&self, cluster: ClusterId, founders: Vec<Founder>, from: &Responses) -> Enrolled {
+    fn enrolled(
+        &self,
+        cluster: ClusterId,
+        founders: Vec<Founder>,
+        responses: &Responses,
+    ) -> Enrolled {
         // A position in the list is an id only for a founder, and only until the founder is replaced.
-        let listed = self.settings.bootstrap.iter();
-        let listed = listed.filter(|(node, _)| founders.iter().any(|it| it.node == *node));
-        let members = || from.values().flatten().filter(|it| it.cluster == Some(cluster));
-        let reported = members().flat_map(|it| &it.members);
-        let responding = members().filter_map(|it| it.members.last());
+        let listed = self
+            .settings
+            .bootstrap
+            .iter()
+            .filter(|(node, _)| founders.iter().any(|founder| founder.node == *node));
+        let members =
+            || responses.values().flatten().filter(|member| member.cluster == Some(cluster));
+        let reported = members().flat_map(|member| &member.members);
+        // A member lists itself last.
+        let responding = members().filter_map(|member| member.members.last());
         let own = (self.identity.node(), self.settings.address_peer.clone());
 
+        // A later entry replaces an earlier one with the same id or the same address.
         let mut peers: Vec<(NodeId, String)> = Vec::new();
         for (node, address) in listed.chain(reported).chain(responding).chain([&own]) {
-            peers.retain(|(other, at)| other != node && !at.eq_ignore_ascii_case(address));
+            peers.retain(|(other, other_address)| {
+                other != node && !other_address.eq_ignore_ascii_case(address)
+            });
             peers.push((*node, address.clone()));
         }
         Enrolled { cluster, founders, peers }
@@ -225,9 +259,9 @@ impl Enrolment {
         let mut addresses: BTreeSet<String> =
             listed.filter(|it| !it.eq_ignore_ascii_case(&self.settings.address_peer)).collect();
         for name in &self.settings.join {
-            let found = tokio::time::timeout(RESPONSE_WAIT, tokio::net::lookup_host(name)).await;
-            match found.unwrap_or_else(|elapsed| Err(elapsed.into())) {
-                Ok(found) => addresses.extend(found.map(|address| address.to_string())),
+            let lookup = tokio::time::timeout(RESPONSE_WAIT, tokio::net::lookup_host(name)).await;
+            match lookup.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+                Ok(resolved) => addresses.extend(resolved.map(|address| address.to_string())),
                 Err(error) => {
                     responses.insert(name.clone(), Err(error.to_string()));
                 }
@@ -244,7 +278,7 @@ impl Enrolment {
 
         while let Some((address, response)) = pending.next().await {
             if let Ok(Introduction { cluster: Some(cluster), has_majority, .. }) = &response {
-                self.contact.0.store(true, Ordering::Relaxed);
+                self.contact.has_seen_cluster.store(true, Ordering::Relaxed);
                 // The restart of a member must not wait for the nodes that are down.
                 if *has_majority && *cluster == self.identity.cluster() {
                     pending.clear();
@@ -272,8 +306,14 @@ fn check_related(settings: &Settings, other: Introduction) -> Result<Introductio
 
 /// Chooses the next step, or returns the reason to wait. Performs no I/O.
 fn decide<'a>(own: &Introduction, responses: &'a Responses) -> Result<Step<'a>, String> {
-    let responding = responses.iter().filter_map(|(at, it)| Some((at.as_str(), it.as_ref().ok()?)));
-    let mut members: Vec<_> = responding.filter(|(_, it)| it.cluster.is_some()).collect();
+    let mut members = Vec::new();
+    for (address, response) in responses {
+        if let Ok(introduction) = response
+            && introduction.cluster.is_some()
+        {
+            members.push((address.as_str(), introduction));
+        }
+    }
     let Some((first, _)) = members.first().copied() else {
         return agreed_founders(own, responses).map(Step::Form);
     };
@@ -281,10 +321,12 @@ fn decide<'a>(own: &Introduction, responses: &'a Responses) -> Result<Step<'a>, 
     for (_, member) in members.iter().copied() {
         if let Some(founder) = member.founders.iter().find(|it| it.directory == own.directory) {
             let listed = own.bootstrap.iter().find(|(node, _)| *node == founder.node);
-            return match listed.filter(|(_, at)| !at.eq_ignore_ascii_case(&own.address)) {
-                Some((_, at)) => Err(format!("it belongs to {at}, or is a copy: delete its files")),
-                None => Ok(Step::Adopt(founder.node, member)),
-            };
+            if let Some((_, address)) = listed
+                && !address.eq_ignore_ascii_case(&own.address)
+            {
+                return Err(format!("it belongs to {address}, or is a copy: delete its files"));
+            }
+            return Ok(Step::Adopt(founder.node, member));
         }
     }
 
@@ -306,15 +348,18 @@ fn decide<'a>(own: &Introduction, responses: &'a Responses) -> Result<Step<'a>, 
 
 /// The founders, if this node is the first of them and nothing indicates that a cluster exists.
 fn agreed_founders(own: &Introduction, responses: &Responses) -> Result<Vec<Founder>, String> {
-    let failed =
-        |(at, it): (&String, &Result<_, String>)| Some(format!("{at} ({})", it.as_ref().err()?));
-    let missing: Vec<String> = responses.iter().filter_map(failed).collect();
+    let mut missing = Vec::new();
+    for (address, response) in responses {
+        if let Err(why) = response {
+            missing.push(format!("{address} ({why})"));
+        }
+    }
     if !missing.is_empty() {
         return Err(format!("waiting for the other nodes; missing: {}", missing.join(", ")));
     }
 
-    let all = || std::iter::once(own).chain(responses.values().flatten());
-    if let Some(Introduction { address, .. }) = all().find(|it| it.has_seen_cluster) {
+    let introductions = || std::iter::once(own).chain(responses.values().flatten());
+    if let Some(Introduction { address, .. }) = introductions().find(|it| it.has_seen_cluster) {
         return Err(format!(
             "{address} has had contact with an existing cluster, so no new one is formed: add a \
              running member to cluster.join, or restart that node if the cluster no longer exists"
@@ -323,7 +368,8 @@ fn agreed_founders(own: &Introduction, responses: &Responses) -> Result<Vec<Foun
 
     let mut founders: Vec<Founder> = Vec::new();
     for (node, address) in &own.bootstrap {
-        let Some(other) = all().find(|it| it.address.eq_ignore_ascii_case(address)) else {
+        let Some(other) = introductions().find(|it| it.address.eq_ignore_ascii_case(address))
+        else {
             return Err(format!(
                 "no node advertises {address}: set listeners.peer-advertise of each founder to \
                  its entry in cluster.bootstrap"
@@ -349,11 +395,13 @@ fn agreed_founders(own: &Introduction, responses: &Responses) -> Result<Vec<Foun
 
 /// Whether a member has responded to this node, or has dialed it in search of its predecessor.
 #[derive(Debug, Default)]
-struct Contact(AtomicBool);
+struct Contact {
+    has_seen_cluster: AtomicBool,
+}
 
 impl Contact {
     fn introduce(&self, identity: &Identity, settings: &Settings) -> Introduction {
-        let has_seen_cluster = self.0.load(Ordering::Relaxed);
+        let has_seen_cluster = self.has_seen_cluster.load(Ordering::Relaxed);
         Introduction { has_seen_cluster, ..Introduction::of(identity, settings) }
     }
 }
@@ -369,7 +417,9 @@ impl HelloPolicy for Contact {
     }
 
     fn check(&self, _: &PeerIdentity, hello: &Hello) -> Result<(), Rejection> {
-        self.0.fetch_or(hello.sender.cluster != ClusterId::default(), Ordering::Relaxed);
+        if hello.sender.cluster != ClusterId::default() {
+            self.has_seen_cluster.store(true, Ordering::Relaxed);
+        }
         Ok(())
     }
 }

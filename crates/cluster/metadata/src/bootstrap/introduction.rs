@@ -70,10 +70,15 @@ impl Introduction {
     pub(super) fn of(identity: &Identity, settings: &Settings) -> Self {
         let cluster = identity.is_member().then(|| identity.cluster());
         let address = settings.address_peer.clone();
+        let mut members = Vec::new();
+        if cluster.is_some() {
+            members.push((identity.node(), address.clone()));
+        }
+
         Self {
             cluster,
             directory: identity.directory(),
-            members: Vec::from_iter(cluster.map(|_| (identity.node(), address.clone()))),
+            members,
             address,
             bootstrap: settings.bootstrap.clone(),
             join: settings.join.clone(),
@@ -88,7 +93,7 @@ pub(super) fn encode(body: &impl Serialize) -> Bytes {
 }
 
 /// Registers the handler of a node that has opened its metadata.
-pub(super) fn answer(
+pub(super) fn serve(
     consensus: &Arc<Consensus>,
     identity: &Identity,
     metadata: &Metadata,
@@ -132,12 +137,13 @@ impl Handler {
         let image = self.metadata.image();
         let present = image.nodes.iter().filter(|(node, _)| image.successor(**node).is_none());
         let members = present.map(|(node, record)| (*node, record.address_peer.clone()));
-        let group = self.consensus.group(ShardId::METADATA).filter(|_| image.is_formed());
+        let group = self.consensus.group(ShardId::METADATA);
         let removed = image.owner_of(caller).filter(|node| image.is_shut_out(*node));
 
         Introduction {
             members: members.chain(own.members).collect(),
-            has_majority: group.is_some_and(|group| self.consensus.has_majority(&group)),
+            has_majority: image.is_formed()
+                && group.is_some_and(|group| self.consensus.has_majority(&group)),
             removed,
             is_expelled: removed.is_some_and(|node| image.expelled.contains(&node)),
             ..own
@@ -146,11 +152,17 @@ impl Handler {
 
     /// Checks that a node has the address that it advertises. A machine with a copy of a member's
     /// settings would otherwise replace that member during an ordinary restart.
-    async fn check_address(&self, new: &NodeRegistration, until: Deadline) -> Result<(), String> {
-        let address = &new.address_peer;
-        let request = Request::Introduce(new.directory);
-        let why = match request.send(&self.consensus, address, until).await {
-            Ok(Introduction { directory, .. }) if directory == new.directory => return Ok(()),
+    async fn check_address(
+        &self,
+        registration: &NodeRegistration,
+        deadline: Deadline,
+    ) -> Result<(), String> {
+        let address = &registration.address_peer;
+        let request = Request::Introduce(registration.directory);
+        let why = match request.send(&self.consensus, address, deadline).await {
+            Ok(Introduction { directory, .. }) if directory == registration.directory => {
+                return Ok(());
+            }
             Ok(_) => "another node responds".to_owned(),
             Err(why) => why,
         };
@@ -168,8 +180,11 @@ impl Handler {
         if image.owner_of(registration.directory).is_none() {
             let address = &registration.address_peer;
             // Only the bootstrap list has the address of a founder that has never registered.
-            let listed = self.settings.listed_at(address);
-            replaces.extend(listed.filter(|node| !image.nodes.contains_key(node)));
+            if let Some(listed) = self.settings.listed_at(address)
+                && !image.nodes.contains_key(&listed)
+            {
+                replaces.insert(listed);
+            }
             replaces.extend(image.hosts_at(address));
         }
 
@@ -185,7 +200,10 @@ impl Handler {
 
         let mut confirmed = BTreeSet::new();
         for old in replaces.iter().copied() {
-            for shard in image.used_shards_on(old).filter(|shard| confirmed.insert(*shard)) {
+            for shard in image.used_shards_on(old) {
+                if confirmed.contains(&shard) {
+                    continue;
+                }
                 let majority =
                     calls::confirm_majority(&self.consensus, &self.clock, shard, old, deadline);
                 majority.await.map_err(|why| {
@@ -195,6 +213,7 @@ impl Handler {
                          the shard's topics or use `quipu recover`"
                     )
                 })?;
+                confirmed.insert(shard);
             }
         }
 

@@ -23,23 +23,28 @@ impl<'a> Phase<'a> {
 
     /// Enters `phase`. The report also lists the nodes that are not connected.
     pub(super) fn wait_for_nodes(&mut self, phase: &str, consensus: &Consensus) {
-        let missing: Vec<String> = consensus.peers().iter().filter_map(missing).collect();
-        self.enter(match missing.as_slice() {
-            [] => phase.to_owned(),
-            missing => format!("{phase}; missing: {}", missing.join(", ")),
-        });
+        let missing: Vec<String> = consensus.peers().iter().filter_map(describe_missing).collect();
+        if missing.is_empty() {
+            self.enter(phase.to_owned());
+        } else {
+            self.enter(format!("{phase}; missing: {}", missing.join(", ")));
+        }
     }
 }
 
 /// Describes a disconnected peer and why it is disconnected. Returns `None` if the peer is
 /// connected, or if the first connection attempt has not finished.
-fn missing(peer: &PeerStatus) -> Option<String> {
+fn describe_missing(peer: &PeerStatus) -> Option<String> {
     if peer.is_connected {
         return None;
     }
-    let rejected_by = peer.rejected_by.as_ref().map(|why| format!("rejects this node: {why}"));
-    let rejected = || peer.rejected.as_ref().map(|why| format!("is rejected: {why}"));
-    let why = rejected_by.or_else(rejected).or_else(|| peer.unreachable.clone())?;
+    let why = if let Some(why) = &peer.rejected_by {
+        format!("rejects this node: {why}")
+    } else if let Some(why) = &peer.rejected {
+        format!("is rejected: {why}")
+    } else {
+        peer.unreachable.clone()?
+    };
     Some(format!("node {} ({why})", peer.node))
 }
 
@@ -62,12 +67,12 @@ mod tests {
             unreachable: None,
             duplicate: None,
         };
-        assert_eq!(missing(&peer), None, "not tried yet");
+        assert_eq!(describe_missing(&peer), None, "not tried yet");
         peer.unreachable = Some("connect to quipu-88:9292: name not found".to_owned());
         let reported = "node 8 (connect to quipu-88:9292: name not found)";
-        assert_eq!(missing(&peer).as_deref(), Some(reported));
+        assert_eq!(describe_missing(&peer).as_deref(), Some(reported));
         peer.is_connected = true;
-        assert_eq!(missing(&peer), None);
+        assert_eq!(describe_missing(&peer), None);
     }
 
     #[test]

@@ -55,7 +55,9 @@ impl Settings {
 
     /// The id that the bootstrap list has for a peer address.
     pub(super) fn listed_at(&self, address: &str) -> Option<NodeId> {
-        let listed = self.bootstrap.iter().find(|(_, at)| at.eq_ignore_ascii_case(address));
-        listed.map(|(node, _)| *node)
+        self.bootstrap
+            .iter()
+            .find(|(_, listed)| listed.eq_ignore_ascii_case(address))
+            .map(|(node, _)| *node)
     }
 }

@@ -55,7 +55,7 @@ impl Status {
 }
 
 /// Registers the handler for status requests from other nodes.
-pub(super) fn answer(
+pub(super) fn serve(
     consensus: &Arc<Consensus>,
     identity: &Identity,
     images: &Images,

@@ -15,7 +15,7 @@ use crate::image::{Image, NodeRecord, NodeState};
 
 /// Backoff after a failed leadership transfer, because each attempt briefly blocks the shard's
 /// writes.
-const PAUSE: Duration = Duration::from_secs(2);
+const BACKOFF: Duration = Duration::from_secs(2);
 
 /// Performs transfers one at a time, with a per-shard backoff after a failure.
 #[derive(Debug, Default)]
@@ -50,36 +50,40 @@ impl Drain {
         }
 
         let leader_of = |shard| controller.consensus.leader_hint(shard).map(|hint| hint.node);
-        let is_short = |node| controller.consensus.is_short_of_disk(node);
-        let due = due(image, liveness, leader_of, is_short);
-        let is_last = due.is_empty();
+        let is_short_of_disk = |node| controller.consensus.is_short_of_disk(node);
+        let handovers = due_handovers(image, liveness, leader_of, is_short_of_disk);
 
         let now = controller.clock.monotonic();
-        let may_try = |due: &Handover| self.not_before.get(&due.shard).is_none_or(|at| now >= *at);
-        for handover in due.into_iter().filter(may_try).collect::<Vec<_>>() {
-            if !hand_over(controller, &handover).await {
-                self.not_before.insert(handover.shard, controller.clock.monotonic() + PAUSE);
+        for handover in &handovers {
+            if self.not_before.get(&handover.shard).is_some_and(|retry_at| now < *retry_at) {
+                continue;
+            }
+            let is_transferred = try_hand_over(controller, handover).await;
+            if !is_transferred {
+                self.not_before.insert(handover.shard, controller.clock.monotonic() + BACKOFF);
             }
         }
 
-        if is_last {
+        if handovers.is_empty() {
             hand_over_metadata(controller, image, liveness).await;
         }
     }
 }
 
-async fn hand_over(controller: &Controller, due: &Handover) -> bool {
-    for successor in &due.successors {
-        let payload = (due.shard, *successor).encode();
+/// Tries the successors in turn, and returns whether one of them took over.
+async fn try_hand_over(controller: &Controller, handover: &Handover) -> bool {
+    for successor in &handover.successors {
+        let payload = (handover.shard, *successor).encode();
         let deadline = Deadline::after(&controller.clock, STEP_WAIT);
-        let call = controller.consensus.call(due.source, calls::TRANSFER_LEADER, payload, deadline);
+        let call =
+            controller.consensus.call(handover.source, calls::TRANSFER_LEADER, payload, deadline);
         match call.await {
             Ok(_) => {
-                tracing::info!(shard = %due.shard, source = %due.source, "leadership transferred");
+                tracing::info!(shard = %handover.shard, source = %handover.source, "leadership transferred");
                 return true;
             }
             Err(error) => {
-                tracing::debug!(shard = %due.shard, source = %due.source, %error, "leadership transfer to this successor failed");
+                tracing::debug!(shard = %handover.shard, source = %handover.source, %error, "leadership transfer to this successor failed");
             }
         }
     }
@@ -90,17 +94,18 @@ async fn hand_over(controller: &Controller, due: &Handover) -> bool {
 /// metadata group. The new controller continues the work.
 async fn hand_over_metadata(controller: &Controller, image: &Image, liveness: &Liveness) {
     let may_lead = |node: NodeId| {
-        let is_short = controller.consensus.is_short_of_disk(node);
-        !is_short && image.nodes.get(&node).is_some_and(|record| record.state.may_lead())
+        let is_short_of_disk = controller.consensus.is_short_of_disk(node);
+        !is_short_of_disk && image.nodes.get(&node).is_some_and(|record| record.state.may_lead())
     };
-    let own = controller.identity.node();
-    if !image.nodes.contains_key(&own) || may_lead(own) {
+    let own_id = controller.identity.node();
+    if !image.nodes.contains_key(&own_id) || may_lead(own_id) {
         return;
     }
 
-    let members = controller.group.members();
-    let may_take = |node: NodeId| may_lead(node) && liveness.is_resolvable(node);
-    for member in members.iter().filter(|member| member.is_voter && may_take(member.node)) {
+    for member in controller.group.members() {
+        if !member.is_voter || !may_lead(member.node) || !liveness.is_resolvable(member.node) {
+            continue;
+        }
         match controller.group.transfer_leadership(member.replica).await {
             Ok(()) => return,
             Err(error) => {
@@ -116,34 +121,40 @@ fn expired_drains(image: &Image, now_ms: u64) -> Vec<NodeId> {
         NodeState::Drained { until_ms, .. } => until_ms <= now_ms || !record.may_stop(),
         NodeState::Active | NodeState::Decommissioning => false,
     };
-    let nodes = image.nodes.iter().filter(|(_, record)| is_over(record));
-    nodes.map(|(node, _)| *node).collect()
+    image.nodes.iter().filter(|(_, record)| is_over(record)).map(|(node, _)| *node).collect()
 }
 
 /// Returns the shards whose leader is on a node that should not lead and that have an eligible
 /// successor.
-fn due(
+fn due_handovers(
     image: &Image,
     liveness: &Liveness,
     leader_of: impl Fn(ShardId) -> Option<NodeId>,
-    is_short: impl Fn(NodeId) -> bool,
+    is_short_of_disk: impl Fn(NodeId) -> bool,
 ) -> Vec<Handover> {
     let may_lead = |node: NodeId| {
-        !is_short(node) && image.nodes.get(&node).is_some_and(|it| it.state.may_lead())
+        !is_short_of_disk(node) && image.nodes.get(&node).is_some_and(|it| it.state.may_lead())
     };
-    let handovers = image.shards.iter().filter_map(|(shard, record)| {
-        let source = leader_of(*shard).filter(|source| !may_lead(*source))?;
-        let held = record.replicas.iter().chain(&record.leaving);
-        let lost: Vec<(ReplicaId, NodeId)> = record.lost().collect();
-        let may_take = |held: &&(ReplicaId, NodeId)| {
-            may_lead(held.1) && liveness.is_resolvable(held.1) && !lost.contains(held)
-        };
-        let successors: Vec<ReplicaId> =
-            held.filter(may_take).map(|(replica, _)| *replica).collect();
-        let is_due = !successors.is_empty() && liveness.is_alive(source);
-        is_due.then_some(Handover { shard: *shard, source, successors })
-    });
-    handovers.collect()
+
+    let mut handovers = Vec::new();
+    for (&shard, record) in &image.shards {
+        let Some(source) = leader_of(shard) else { continue };
+        if may_lead(source) || !liveness.is_alive(source) {
+            continue;
+        }
+
+        let mut successors = Vec::new();
+        for &(replica, node) in record.replicas.iter().chain(&record.leaving) {
+            let is_lost = record.lost().any(|lost| lost == (replica, node));
+            if may_lead(node) && liveness.is_resolvable(node) && !is_lost {
+                successors.push(replica);
+            }
+        }
+        if !successors.is_empty() {
+            handovers.push(Handover { shard, source, successors });
+        }
+    }
+    handovers
 }
 
 #[cfg(test)]
@@ -179,23 +190,29 @@ mod tests {
         let led_by_one = |_| Some(NodeId::new(1));
         let active = NodeState::Active;
         let all = alive(&[1, 2, 3]);
-        assert_eq!(due(&image([active; 3]), &all, led_by_one, |_| false), []);
+        assert_eq!(due_handovers(&image([active; 3]), &all, led_by_one, |_| false), []);
         for state in [DRAINED, NodeState::Decommissioning] {
-            let found = due(&image([state, active, active]), &all, led_by_one, |_| false);
+            let found = due_handovers(&image([state, active, active]), &all, led_by_one, |_| false);
             assert_eq!(found[0].successors, [ReplicaId::new(12), ReplicaId::new(13)]);
         }
-        let found = due(&image([DRAINED, active, active]), &alive(&[1, 3]), led_by_one, |_| false);
+        let found =
+            due_handovers(&image([DRAINED, active, active]), &alive(&[1, 3]), led_by_one, |_| {
+                false
+            });
         assert_eq!(found[0].successors, [ReplicaId::new(13)]);
         assert_eq!(
-            due(&image([DRAINED; 3]), &all, led_by_one, |_| false),
+            due_handovers(&image([DRAINED; 3]), &all, led_by_one, |_| false),
             [],
             "there is no successor if all nodes are drained"
         );
-        assert_eq!(due(&image([DRAINED, active, active]), &alive(&[1]), led_by_one, |_| false), []);
+        assert_eq!(
+            due_handovers(&image([DRAINED, active, active]), &alive(&[1]), led_by_one, |_| false),
+            []
+        );
         let short = |node| node != NodeId::new(3);
-        let found = due(&image([active; 3]), &all, led_by_one, short);
+        let found = due_handovers(&image([active; 3]), &all, led_by_one, short);
         assert_eq!(found[0].successors, [ReplicaId::new(13)], "only node 3 has enough disk space");
-        assert_eq!(due(&image([active; 3]), &all, led_by_one, |_| true), []);
+        assert_eq!(due_handovers(&image([active; 3]), &all, led_by_one, |_| true), []);
     }
 
     #[test]
@@ -206,7 +223,7 @@ mod tests {
             let nodes = image.nodes.iter().map(|(node, record)| (*node, record.start));
             liveness.observe(nodes, |_| true, Duration::from_secs(second));
             assert_eq!(
-                due(&image, &liveness, |_| Some(NodeId::new(1)), |_| false).len(),
+                due_handovers(&image, &liveness, |_| Some(NodeId::new(1)), |_| false).len(),
                 transfers
             );
         }

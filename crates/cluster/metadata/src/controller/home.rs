@@ -17,10 +17,10 @@ use crate::image::Image;
 /// reasons. A flapping node would cause two elections each time it returns. And a node that has
 /// just started may not have opened the shard yet, so a transfer to it would block the shard's
 /// writes until another replica is elected.
-const STEADY: Duration = Duration::from_secs(5);
+const STEADY_AFTER: Duration = Duration::from_secs(5);
 /// Per-shard backoff after a leadership transfer, because each attempt briefly blocks the shard's
 /// writes.
-const PAUSE: Duration = Duration::from_secs(5);
+const BACKOFF: Duration = Duration::from_secs(5);
 
 /// Performs transfers one at a time, with a per-shard backoff.
 #[derive(Debug, Default)]
@@ -30,10 +30,11 @@ pub(super) struct PreferredLeaderTransfers {
 
 /// A pending leadership transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Move {
+struct Transfer {
     shard: ShardId,
     source: NodeId,
     target: ReplicaId,
+    /// The node of the preferred leader, `target`.
     home: NodeId,
 }
 
@@ -47,54 +48,59 @@ impl PreferredLeaderTransfers {
     ) {
         let now = controller.clock.monotonic();
         let leader_of = |shard| controller.consensus.leader_hint(shard).map(|hint| hint.node);
-        let is_short = |node| controller.consensus.is_short_of_disk(node);
-        let due = self.due(image, liveness, leader_of, now).find(|due| !is_short(due.home));
-        let Some(due) = due else { return };
+        let transfer = self
+            .due_transfers(image, liveness, leader_of, now)
+            .find(|transfer| !controller.consensus.is_short_of_disk(transfer.home));
+        let Some(transfer) = transfer else { return };
 
-        let payload = (due.shard, due.target).encode();
+        let payload = (transfer.shard, transfer.target).encode();
         let deadline = Deadline::after(&controller.clock, STEP_WAIT);
         let call = async {
-            if image.partitions_of(due.shard).any(|(_, topic)| topic.config.is_store) {
-                let shard = due.shard.encode();
+            // A leader cannot serve streams until it has indexed them.
+            if image.partitions_of(transfer.shard).any(|(_, topic)| topic.config.is_store) {
+                let shard = transfer.shard.encode();
                 controller
                     .consensus
-                    .call(due.home, calls::CONFIRM_INDEXED, shard, deadline)
+                    .call(transfer.home, calls::CONFIRM_INDEXED, shard, deadline)
                     .await?;
             }
-            controller.consensus.call(due.source, calls::TRANSFER_LEADER, payload, deadline).await
+            controller
+                .consensus
+                .call(transfer.source, calls::TRANSFER_LEADER, payload, deadline)
+                .await
         };
 
         match call.await {
             Ok(_) => {
-                tracing::info!(shard = %due.shard, source = %due.source, home = %due.home, "leadership moved back to the preferred leader");
+                tracing::info!(shard = %transfer.shard, source = %transfer.source, home = %transfer.home, "leadership moved back to the preferred leader");
             }
             Err(error) => {
-                tracing::info!(shard = %due.shard, home = %due.home, %error, "cannot move leadership back to the preferred leader yet");
+                tracing::info!(shard = %transfer.shard, home = %transfer.home, %error, "cannot move leadership back to the preferred leader yet");
             }
         }
 
         // Back off after a success too, because the leader hint may take a moment to update.
-        self.not_before.insert(due.shard, controller.clock.monotonic() + PAUSE);
+        self.not_before.insert(transfer.shard, controller.clock.monotonic() + BACKOFF);
     }
 
-    fn due<'a>(
+    fn due_transfers<'a>(
         &'a self,
         image: &'a Image,
         liveness: &'a Liveness,
         leader_of: impl Fn(ShardId) -> Option<NodeId> + 'a,
         now: Duration,
-    ) -> impl Iterator<Item = Move> + 'a {
+    ) -> impl Iterator<Item = Transfer> + 'a {
         image.shards.iter().filter_map(move |(shard, record)| {
             let (target, home) = record.preferred()?;
             let source = leader_of(*shard).filter(|source| *source != home)?;
-            let is_home_open = image.nodes.get(&home).is_none_or(|it| it.state.may_lead());
-            let is_due = is_home_open
+            let may_home_lead = image.nodes.get(&home).is_none_or(|node| node.state.may_lead());
+            let is_due = may_home_lead
                 && !record.is_moving()
-                && self.not_before.get(shard).is_none_or(|at| now >= *at)
-                && liveness.is_steady(home, STEADY, now)
+                && self.not_before.get(shard).is_none_or(|retry_at| now >= *retry_at)
+                && liveness.is_steady(home, STEADY_AFTER, now)
                 && liveness.is_resolvable(home)
                 && liveness.is_alive(source);
-            is_due.then_some(Move { shard: *shard, source, target, home })
+            is_due.then_some(Transfer { shard: *shard, source, target, home })
         })
     }
 }
@@ -132,31 +138,39 @@ mod tests {
         let second = Duration::from_secs;
         let led_by_three = |_| Some(NodeId::new(3));
         let all = alive_since(0, &[1, 2, 3]);
-        let due =
-            preferred_leaders.due(&image(), &all, led_by_three, second(5)).next().expect("due");
+        let due = preferred_leaders
+            .due_transfers(&image(), &all, led_by_three, second(5))
+            .next()
+            .expect("due");
         assert_eq!(
             (due.shard, due.source, due.home),
             (ShardId::new(1), NodeId::new(3), NodeId::new(1))
         );
         assert_eq!(due.target, ReplicaId::new(10));
         assert_eq!(
-            preferred_leaders.due(&image(), &all, led_by_three, second(4)).next(),
+            preferred_leaders.due_transfers(&image(), &all, led_by_three, second(4)).next(),
             None,
             "too soon"
         );
         let due = preferred_leaders
-            .due(&image(), &alive_since(0, &[2, 3]), led_by_three, second(9))
+            .due_transfers(&image(), &alive_since(0, &[2, 3]), led_by_three, second(9))
             .next();
         assert_eq!(due.map(|due| due.shard), Some(ShardId::new(2)), "node 1 is unreachable");
         let gone = alive_since(0, &[1, 2]);
-        assert_eq!(preferred_leaders.due(&image(), &gone, led_by_three, second(9)).next(), None);
         assert_eq!(
-            preferred_leaders.due(&image(), &all, |_| None, second(9)).next(),
+            preferred_leaders.due_transfers(&image(), &gone, led_by_three, second(9)).next(),
+            None
+        );
+        assert_eq!(
+            preferred_leaders.due_transfers(&image(), &all, |_| None, second(9)).next(),
             None,
             "no leader at all"
         );
         let at_home = |shard: ShardId| Some(NodeId::new(u64::from(shard.get())));
-        assert_eq!(preferred_leaders.due(&image(), &all, at_home, second(9)).next(), None);
+        assert_eq!(
+            preferred_leaders.due_transfers(&image(), &all, at_home, second(9)).next(),
+            None
+        );
     }
 
     #[test]
@@ -166,11 +180,15 @@ mod tests {
         let preferred_leaders = PreferredLeaderTransfers { not_before };
         let all = alive_since(0, &[1, 2, 3]);
         let led_by_three = |_| Some(NodeId::new(3));
-        let due =
-            preferred_leaders.due(&image(), &all, led_by_three, second(10)).next().expect("due");
+        let due = preferred_leaders
+            .due_transfers(&image(), &all, led_by_three, second(10))
+            .next()
+            .expect("due");
         assert_eq!(due.shard, ShardId::new(2));
-        let due =
-            preferred_leaders.due(&image(), &all, led_by_three, second(20)).next().expect("due");
+        let due = preferred_leaders
+            .due_transfers(&image(), &all, led_by_three, second(20))
+            .next()
+            .expect("due");
         assert_eq!(due.shard, ShardId::new(1));
     }
 }

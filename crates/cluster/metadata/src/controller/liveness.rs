@@ -5,13 +5,19 @@ use std::time::Duration;
 
 use quipu_types::{NodeId, StartId};
 
-/// The reachable nodes, each with its start id (which changes when the node restarts) and the time
-/// at which it became reachable. Times are durations since the clock started.
+/// The reachable nodes. Times are durations since the clock started.
 #[derive(Debug, Default)]
 pub(super) struct Liveness {
-    since: BTreeMap<NodeId, (StartId, Duration)>,
+    reachable: BTreeMap<NodeId, Reachable>,
     observed_at: Duration,
     dns_cache_time: Duration,
+}
+
+#[derive(Debug)]
+struct Reachable {
+    /// It changes when the node restarts.
+    start: StartId,
+    since: Duration,
 }
 
 impl Liveness {
@@ -28,19 +34,19 @@ impl Liveness {
         is_alive: impl Fn(NodeId) -> bool,
         now: Duration,
     ) -> usize {
-        let mut since = BTreeMap::new();
+        let previous = std::mem::take(&mut self.reachable);
         for (node, start) in nodes.filter(|(node, _)| is_alive(*node)) {
-            let known = self.since.get(&node).filter(|(known, _)| *known == start);
-            since.insert(node, known.copied().unwrap_or((start, now)));
+            let same_process = previous.get(&node).filter(|known| known.start == start);
+            let since = same_process.map_or(now, |known| known.since);
+            self.reachable.insert(node, Reachable { start, since });
         }
-        self.since = since;
         self.observed_at = now;
-        self.since.len()
+        self.reachable.len()
     }
 
     /// Whether a node is reachable.
     pub(super) fn is_alive(&self, node: NodeId) -> bool {
-        self.since.contains_key(&node)
+        self.reachable.contains_key(&node)
     }
 
     /// Whether a node has been reachable for so long that clients resolve its name to it.
@@ -50,7 +56,7 @@ impl Liveness {
 
     /// Whether a node has been reachable for at least `span`.
     pub(super) fn is_steady(&self, node: NodeId, span: Duration, now: Duration) -> bool {
-        self.since.get(&node).is_some_and(|(_, since)| now.saturating_sub(*since) >= span)
+        self.reachable.get(&node).is_some_and(|known| now.saturating_sub(known.since) >= span)
     }
 }
 

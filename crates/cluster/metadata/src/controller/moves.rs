@@ -19,8 +19,8 @@ const DEFAULT_MAX_CONCURRENT_MOVES: usize = 2;
 /// Starts the moves that can start, and removes decommissioned nodes that no longer host any
 /// replica.
 pub(super) async fn step(controller: &Controller, image: &Image, liveness: &Liveness) {
-    let idle = idle(image);
-    for shard in idle.iter().copied() {
+    let idle_shards = shards_to_remove(image);
+    for shard in idle_shards.iter().copied() {
         match controller.propose(Command::RemoveShard { shard }).await {
             Ok(_) => {
                 tracing::info!(%shard, "removed an empty shard of a node that is being decommissioned")
@@ -28,28 +28,33 @@ pub(super) async fn step(controller: &Controller, image: &Image, liveness: &Live
             Err(error) => tracing::warn!(%shard, %error, "cannot remove an empty shard yet"),
         }
     }
-    if !idle.is_empty() {
+    if !idle_shards.is_empty() {
         // Continue with the next image, which reflects the removals.
         return;
     }
 
-    let moves = next(image, |node| liveness.is_alive(node));
-    for due in moves.into_iter().filter(|due| !waits_for_dns(image, due, liveness)) {
-        let shard = due.shard;
-        tracing::info!(%shard, to = ?due.to, "starting to move replicas of a shard");
-        if let Err(error) = controller.propose(Command::MoveReplicas(due)).await {
+    let mut moves = next_moves(image, |node| liveness.is_alive(node));
+    moves.retain(|replica_move| !waits_for_dns(image, replica_move, liveness));
+    for replica_move in moves {
+        let shard = replica_move.shard;
+        tracing::info!(%shard, to = ?replica_move.to, "starting to move replicas of a shard");
+        if let Err(error) = controller.propose(Command::MoveReplicas(replica_move)).await {
             tracing::warn!(%shard, %error, "cannot move replicas of a shard yet");
             return;
         }
     }
 
-    raise_replication(image, |node| liveness.is_resolvable(node), |it| controller.propose(it))
-        .await;
+    raise_replication(
+        image,
+        |node| liveness.is_resolvable(node),
+        |command| controller.propose(command),
+    )
+    .await;
 
-    let voters = controller.group.members();
-    for node in empty(image) {
+    let members = controller.group.members();
+    for node in nodes_to_remove(image) {
         // The node remains a voter of the metadata group until another node has replaced it.
-        if voters.iter().any(|member| member.is_voter && member.node == node) {
+        if members.iter().any(|member| member.is_voter && member.node == node) {
             continue;
         }
         match controller.propose(Command::RemoveNode { node }).await {
@@ -61,10 +66,11 @@ pub(super) async fn step(controller: &Controller, image: &Image, liveness: &Live
 
 /// Whether the move could transfer the leadership to a node whose name clients do not resolve yet.
 /// A move that only adds replicas or replaces unreachable ones keeps the leader, and does not wait.
-fn waits_for_dns(image: &Image, due: &ReplicaMove, liveness: &Liveness) -> bool {
-    let may_hand_over = |node: &NodeId| liveness.is_alive(*node) && !due.to.contains(node);
+fn waits_for_dns(image: &Image, replica_move: &ReplicaMove, liveness: &Liveness) -> bool {
+    let may_hand_over = |node: &NodeId| liveness.is_alive(*node) && !replica_move.to.contains(node);
     let is_new = |node: &NodeId| liveness.is_alive(*node) && !liveness.is_resolvable(*node);
-    image.shards[&due.shard].nodes().iter().any(may_hand_over) && due.to.iter().any(is_new)
+    image.shards[&replica_move.shard].nodes().iter().any(may_hand_over)
+        && replica_move.to.iter().any(is_new)
 }
 
 /// Raises the replication factor of one topic that lacked nodes. It waits for the shards of consumer
@@ -75,12 +81,16 @@ async fn raise_replication<T, F: Future<Output = Result<T, MetadataError>>>(
     mut propose: impl FnMut(Command) -> F,
 ) {
     let replication = image.default_replication();
-    let live = live_sites(image, is_resolvable).len();
-    if live < replication.into() || !scale::growing_shards(image).is_empty() {
+    let live_nodes = live_sites(image, is_resolvable).len();
+    if live_nodes < replication.into() || !scale::growing_shards(image).is_empty() {
         return;
     }
 
-    for topic in scale::growing_topics(image).filter(|topic| topic.restoring.is_none()) {
+    for topic in scale::growing_topics(image) {
+        if topic.restoring.is_some() {
+            continue;
+        }
+
         let command =
             Command::SetReplication { topic: topic.id, replication, rule: Rule::LeastLoaded };
         let Err(error) = propose(command).await else {
@@ -97,61 +107,78 @@ async fn raise_replication<T, F: Future<Output = Result<T, MetadataError>>>(
 
 /// Returns the empty shards on nodes that are being decommissioned. Such shards are removed instead
 /// of moved. If a node then leads too few shards, the controller creates new ones for it.
-fn idle(image: &Image) -> Vec<ShardId> {
+fn shards_to_remove(image: &Image) -> Vec<ShardId> {
     let is_leaving =
         |node: NodeId| image.nodes.get(&node).is_some_and(|record| !record.state.may_host());
-    let leaving = image.shards.iter().filter(|(_, record)| {
-        record.replicas.iter().chain(&record.leaving).any(|(_, node)| is_leaving(*node))
-    });
-    leaving.map(|(shard, _)| *shard).filter(|shard| image.is_idle(*shard)).collect()
+
+    let mut shards = Vec::new();
+    for (&shard, record) in &image.shards {
+        let mut replicas = record.replicas.iter().chain(&record.leaving);
+        if replicas.any(|(_, node)| is_leaving(*node)) && image.is_idle(shard) {
+            shards.push(shard);
+        }
+    }
+    shards
 }
 
 /// Returns the nodes that are being decommissioned and no longer host any replica.
-fn empty(image: &Image) -> Vec<NodeId> {
-    let leaving =
-        image.nodes.iter().filter(|(_, record)| record.state == NodeState::Decommissioning);
-    let is_empty = |node: &NodeId| image.shards_on(*node).next().is_none();
-    leaving.map(|(node, _)| *node).filter(is_empty).collect()
+fn nodes_to_remove(image: &Image) -> Vec<NodeId> {
+    image
+        .nodes
+        .iter()
+        .filter(|(_, record)| record.state == NodeState::Decommissioning)
+        .map(|(node, _)| *node)
+        .filter(|node| image.shards_on(*node).next().is_none())
+        .collect()
 }
 
 /// Returns the moves that can start now.
-fn next(image: &Image, is_alive: impl Fn(NodeId) -> bool) -> Vec<ReplicaMove> {
+fn next_moves(image: &Image, is_alive: impl Fn(NodeId) -> bool) -> Vec<ReplicaMove> {
+    let mut candidates = image.planned.moves.clone();
+    candidates.retain(|planned| can_start(image, planned, &is_alive));
+    candidates.extend(evacuations(image, &is_alive));
+    candidates.extend(replication_increases(image, &is_alive));
+
+    let free_slots = free_move_slots(image, &is_alive);
+    let mut moves: Vec<ReplicaMove> = Vec::new();
+    for candidate in candidates {
+        if moves.len() < free_slots && moves.iter().all(|chosen| chosen.shard != candidate.shard) {
+            moves.push(candidate);
+        }
+    }
+    moves
+}
+
+/// How many more moves the limit on concurrent moves allows.
+fn free_move_slots(image: &Image, is_alive: impl Fn(NodeId) -> bool) -> usize {
     // A move to a node that is being decommissioned must be redirected, so it does not count
     // against the limit on concurrent moves.
-    let may_host = |node: &NodeId| image.nodes.get(node).is_some_and(|it| it.state.may_host());
+    let may_host =
+        |node: &NodeId| image.nodes.get(node).is_some_and(|record| record.state.may_host());
     // A move that cannot progress, because a quorum of the shard is lost or unreachable, does not
     // count against the limit either.
     let is_in_progress = |shard: &&ShardRecord| {
         shard.is_moving() && shard.nodes().iter().all(may_host) && shard.has_majority_on(&is_alive)
     };
     let in_progress = image.shards.values().filter(is_in_progress).count();
-    let at_once = match image.planned.at_once {
+    let concurrent_max = match image.planned.at_once {
         0 => DEFAULT_MAX_CONCURRENT_MOVES,
         planned => usize::try_from(planned).unwrap_or(usize::MAX),
     };
 
-    let can_begin = |due: &&ReplicaMove| {
-        image.shards.get(&due.shard).is_some_and(|record| {
-            let is_reachable =
-                |node: &NodeId| is_alive(*node) || record.replica_on(*node).is_some();
-            !record.is_moving()
-                && due.to.iter().all(is_reachable)
-                && record.has_majority_on(&is_alive)
-        })
-    };
-    let planned = image.planned.moves.iter().filter(can_begin).cloned();
-    let due =
-        planned.chain(evacuations(image, &is_alive)).chain(replication_increases(image, &is_alive));
+    concurrent_max.saturating_sub(in_progress)
+}
 
-    let mut begun = BTreeSet::new();
-    let due = due.filter(|due| begun.insert(due.shard));
-    due.take(at_once.saturating_sub(in_progress)).collect()
+fn can_start(image: &Image, planned: &ReplicaMove, is_alive: impl Fn(NodeId) -> bool) -> bool {
+    let Some(record) = image.shards.get(&planned.shard) else { return false };
+    let are_new_nodes_alive =
+        planned.to.iter().all(|node| is_alive(*node) || record.replica_on(*node).is_some());
+    !record.is_moving() && are_new_nodes_alive && record.has_majority_on(&is_alive)
 }
 
 /// The live nodes that can receive replicas.
 fn live_sites(image: &Image, is_alive: impl Fn(NodeId) -> bool) -> Vec<Site> {
-    let sites = state_machine::sites(image).into_iter();
-    sites.filter(|site| is_alive(site.node)).collect()
+    state_machine::sites(image).into_iter().filter(|site| is_alive(site.node)).collect()
 }
 
 /// Chooses a new node for each replica on a node that is being decommissioned, including replicas
@@ -161,9 +188,9 @@ fn evacuations(image: &Image, is_alive: impl Fn(NodeId) -> bool) -> Vec<ReplicaM
     let may_host =
         |node: &NodeId| image.nodes.get(node).is_some_and(|record| record.state.may_host());
     let sites = live_sites(image, &is_alive);
-    let mut places: BTreeMap<ShardId, Placed> = BTreeMap::new();
+    let mut placements: BTreeMap<ShardId, Placed> = BTreeMap::new();
     for (shard, record) in &image.shards {
-        places.insert(*shard, Placed { class: record.class, nodes: record.nodes() });
+        placements.insert(*shard, Placed { class: record.class, nodes: record.nodes() });
     }
 
     // A planned move to a node that has since gone down must not block the evacuation.
@@ -171,21 +198,25 @@ fn evacuations(image: &Image, is_alive: impl Fn(NodeId) -> bool) -> Vec<ReplicaM
         let planned = image.planned.moves.iter().find(|planned| planned.shard == *shard);
         planned.is_some_and(|planned| planned.to.iter().all(|node| is_alive(*node)))
     };
-    let can_move = |shard: &ShardId| image.shards[shard].has_majority_on(&is_alive);
 
     let mut moves = Vec::new();
-    for shard in image.shards.keys().copied().filter(|it| !is_planned(it) && can_move(it)) {
-        let Placed { class, nodes } = places[&shard].clone();
-        let gone: Vec<NodeId> = nodes.iter().copied().filter(|node| !may_host(node)).collect();
-        if gone.is_empty() {
+    for (&shard, record) in &image.shards {
+        if is_planned(&shard) || !record.has_majority_on(&is_alive) {
             continue;
         }
 
-        let existing: Vec<Placed> = places.values().cloned().collect();
-        let Some(to) = placement::replace(&sites, &existing, class, &nodes, &gone) else {
+        let Placed { class, nodes } = placements[&shard].clone();
+        let leaving_nodes: Vec<NodeId> =
+            nodes.iter().copied().filter(|node| !may_host(node)).collect();
+        if leaving_nodes.is_empty() {
+            continue;
+        }
+
+        let existing: Vec<Placed> = placements.values().cloned().collect();
+        let Some(to) = placement::replace(&sites, &existing, class, &nodes, &leaving_nodes) else {
             continue;
         };
-        places.insert(shard, Placed { class, nodes: to.clone() });
+        placements.insert(shard, Placed { class, nodes: to.clone() });
         moves.push(ReplicaMove { shard, to });
     }
     moves
@@ -199,24 +230,34 @@ fn replication_increases(image: &Image, is_alive: impl Fn(NodeId) -> bool) -> Ve
     /// Placeholder for a replica slot that is still to be filled.
     const UNASSIGNED_NODE: NodeId = NodeId::new(u64::MAX);
     let class = image.default_replication();
+    if class <= 2 {
+        return Vec::new();
+    }
+
     let sites = live_sites(image, &is_alive);
     let existing = state_machine::placed(image);
 
-    let narrow = image.slices.iter().collect::<BTreeSet<_>>().into_iter().filter_map(|shard| {
-        let record = image.shards.get(shard)?;
-        let may_host = |node: &NodeId| sites.iter().any(|site| site.node == *node);
-        let is_narrow =
-            record.class < class && !record.is_moving() && record.nodes().iter().all(may_host);
-        (is_narrow && class > 2 && record.has_majority_on(&is_alive)).then_some((*shard, record))
-    });
+    let is_live_site = |node: &NodeId| sites.iter().any(|site| site.node == *node);
+    let coordinator_shards: BTreeSet<ShardId> = image.slices.iter().copied().collect();
 
-    let wide = narrow.filter_map(|(shard, record)| {
-        let mut set = record.nodes();
-        set.resize(class.into(), UNASSIGNED_NODE);
-        let to = placement::replace(&sites, &existing, class, &set, &[UNASSIGNED_NODE])?;
-        Some(ReplicaMove { shard, to })
-    });
-    wide.collect()
+    let mut moves = Vec::new();
+    for shard in coordinator_shards {
+        let Some(record) = image.shards.get(&shard) else { continue };
+        let mut nodes = record.nodes();
+        let can_grow = record.class < class
+            && !record.is_moving()
+            && nodes.iter().all(is_live_site)
+            && record.has_majority_on(&is_alive);
+        if !can_grow {
+            continue;
+        }
+
+        nodes.resize(class.into(), UNASSIGNED_NODE);
+        if let Some(to) = placement::replace(&sites, &existing, class, &nodes, &[UNASSIGNED_NODE]) {
+            moves.push(ReplicaMove { shard, to });
+        }
+    }
+    moves
 }
 
 #[cfg(test)]
@@ -256,13 +297,13 @@ mod tests {
     #[test]
     fn replicas_leave_a_decommissioning_node_two_shards_at_a_time() {
         let image = image(&[[1, 2, 3], [2, 3, 1], [3, 1, 2], [2, 3, 4]], 5, &[1]);
-        let due = next(&image, |_| true);
+        let due = next_moves(&image, |_| true);
         assert_eq!(due.len(), 2, "{due:?}");
         for due in &due {
             assert!(!due.to.contains(&NodeId::new(1)) && due.to.len() == 3, "{due:?}");
         }
         assert!(due[0].to.contains(&NodeId::new(5)), "the emptiest node: {due:?}");
-        let dead = next(&image, |node| node != NodeId::new(5));
+        let dead = next_moves(&image, |node| node != NodeId::new(5));
         assert!(dead.iter().all(|due| !due.to.contains(&NodeId::new(5))), "{dead:?}");
     }
 
@@ -271,13 +312,13 @@ mod tests {
         let mut image = image(&[[1, 2, 3], [2, 3, 1], [3, 1, 2]], 4, &[]);
         let moves = vec![to(3, [4, 1, 2]), to(1, [4, 2, 3]), to(2, [4, 3, 1])];
         image.planned = PlannedMoves { moves, at_once: 1 };
-        assert_eq!(next(&image, |_| true), [to(3, [4, 1, 2])]);
-        assert_eq!(next(&image, |node| node != NodeId::new(4)), [], "node 4 is unreachable");
+        assert_eq!(next_moves(&image, |_| true), [to(3, [4, 1, 2])]);
+        assert_eq!(next_moves(&image, |node| node != NodeId::new(4)), [], "node 4 is unreachable");
         let record = image.shards.get_mut(&ShardId::new(3)).unwrap();
         record.leaving.push((ReplicaId::new(9), NodeId::new(3)));
-        assert_eq!(next(&image, |_| true), []);
+        assert_eq!(next_moves(&image, |_| true), []);
         image.planned.at_once = 3;
-        assert_eq!(next(&image, |_| true), [to(1, [4, 2, 3]), to(2, [4, 3, 1])]);
+        assert_eq!(next_moves(&image, |_| true), [to(1, [4, 2, 3]), to(2, [4, 3, 1])]);
     }
 
     #[test]
@@ -308,14 +349,14 @@ mod tests {
             record.replicas = vec![(ReplicaId::new(u64::from(shard)), NodeId::new(1))];
         }
         let is_alive = |node| node != NodeId::new(1);
-        let due = next(&image, is_alive);
+        let due = next_moves(&image, is_alive);
         let shards: Vec<u32> = due.iter().map(|due| due.shard.get()).collect();
         assert_eq!(shards, [3, 4]);
         // The move started before the node was lost.
         let record = image.shards.get_mut(&ShardId::new(1)).unwrap();
         record.leaving =
             std::mem::replace(&mut record.replicas, vec![(ReplicaId::new(500), NodeId::new(2))]);
-        assert_eq!(next(&image, is_alive).len(), 2);
+        assert_eq!(next_moves(&image, is_alive).len(), 2);
     }
 
     #[test]
@@ -327,10 +368,10 @@ mod tests {
             record.replicas.truncate(1);
         }
         image.slices = vec![ShardId::new(2)];
-        let all = next(&image, |_| true);
+        let all = next_moves(&image, |_| true);
         assert_eq!(all, [to(2, [1, 2, 3])], "shard 1 hosts no consumer groups and does not grow");
         assert_eq!(
-            next(&image, |node| node != NodeId::new(3)),
+            next_moves(&image, |node| node != NodeId::new(3)),
             [],
             "two replicas are no more available than one"
         );
@@ -366,15 +407,15 @@ mod tests {
     fn empty_shards_go_with_a_node_that_leaves() {
         let mut image = image(&[[1, 2, 3], [2, 3, 4], [3, 1, 2]], 5, &[1]);
         image.slices = vec![ShardId::new(3)];
-        assert_eq!(idle(&image), [ShardId::new(1)], "shard 3 hosts consumer groups");
+        assert_eq!(shards_to_remove(&image), [ShardId::new(1)], "shard 3 hosts consumer groups");
     }
 
     #[test]
     fn a_node_is_empty_only_when_its_outgoing_replicas_are_removed_too() {
         let mut image = image(&[[2, 3, 4]], 4, &[1]);
-        assert_eq!(empty(&image), [NodeId::new(1)]);
+        assert_eq!(nodes_to_remove(&image), [NodeId::new(1)]);
         let record = image.shards.get_mut(&ShardId::new(1)).unwrap();
         record.leaving.push((ReplicaId::new(9), NodeId::new(1)));
-        assert_eq!(empty(&image), []);
+        assert_eq!(nodes_to_remove(&image), []);
     }
 }

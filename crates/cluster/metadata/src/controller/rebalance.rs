@@ -27,7 +27,7 @@ impl Rebalance {
         let now = controller.clock.monotonic();
         let is_healthy =
             |node| liveness.is_alive(node) && !controller.consensus.is_short_of_disk(node);
-        let moves = self.due(image, is_healthy, now, controller.rebalance_after);
+        let moves = self.poll_moves(image, is_healthy, now, controller.rebalance_after);
         if moves.is_empty() {
             return;
         }
@@ -40,8 +40,9 @@ impl Rebalance {
         }
     }
 
-    /// Returns the moves to plan now. Empty until the cluster has been stable for `after`.
-    fn due(
+    /// Updates the timer, and returns the moves to plan now. There are none until the cluster has
+    /// been stable for `after`.
+    fn poll_moves(
         &mut self,
         image: &Image,
         is_healthy: impl Fn(NodeId) -> bool,
@@ -71,11 +72,12 @@ impl Rebalance {
 
 /// Whether every node is active and healthy, and no replica move is planned or in progress.
 fn is_stable(image: &Image, is_healthy: impl Fn(NodeId) -> bool) -> bool {
-    let works = |(node, state): (NodeId, NodeState)| state == NodeState::Active && is_healthy(node);
-    let mut nodes = image.nodes.iter().map(|(node, record)| (*node, record.state));
     image.planned.moves.is_empty()
-        && nodes.all(works)
-        && !image.shards.iter().any(|(_, record)| record.is_moving())
+        && image
+            .nodes
+            .iter()
+            .all(|(node, record)| record.state == NodeState::Active && is_healthy(*node))
+        && !image.shards.values().any(|record| record.is_moving())
 }
 
 #[cfg(test)]
@@ -109,18 +111,18 @@ mod tests {
     fn an_empty_node_gets_replicas_once_the_cluster_is_stable() {
         let image = image();
         let mut rebalance = Rebalance::default();
-        assert_eq!(rebalance.due(&image, |_| true, at(100), AFTER), []);
-        assert_eq!(rebalance.due(&image, |_| true, at(159), AFTER), []);
-        let moves = rebalance.due(&image, |_| true, at(160), AFTER);
+        assert_eq!(rebalance.poll_moves(&image, |_| true, at(100), AFTER), []);
+        assert_eq!(rebalance.poll_moves(&image, |_| true, at(159), AFTER), []);
+        let moves = rebalance.poll_moves(&image, |_| true, at(160), AFTER);
         let fourth = NodeId::new(4);
         assert_eq!(moves.iter().filter(|one| one.to.contains(&fourth)).count(), 3, "{moves:?}");
         assert_eq!(
-            rebalance.due(&image, |_| true, at(161), AFTER),
+            rebalance.poll_moves(&image, |_| true, at(161), AFTER),
             [],
             "the next rebalance does not follow immediately"
         );
         assert_eq!(
-            rebalance.due(&image, |_| true, at(9_000), Duration::ZERO),
+            rebalance.poll_moves(&image, |_| true, at(9_000), Duration::ZERO),
             [],
             "automatic rebalancing is disabled"
         );
@@ -131,12 +133,16 @@ mod tests {
         let mut image = image();
         let mut rebalance = Rebalance::default();
         let all_but_two = |node| node != NodeId::new(2);
-        assert_eq!(rebalance.due(&image, |_| true, at(0), AFTER), []);
-        assert_eq!(rebalance.due(&image, all_but_two, at(50), AFTER), []);
-        assert_eq!(rebalance.due(&image, |_| true, at(100), AFTER), [], "the timer restarts");
+        assert_eq!(rebalance.poll_moves(&image, |_| true, at(0), AFTER), []);
+        assert_eq!(rebalance.poll_moves(&image, all_but_two, at(50), AFTER), []);
+        assert_eq!(
+            rebalance.poll_moves(&image, |_| true, at(100), AFTER),
+            [],
+            "the timer restarts"
+        );
         let drained = node_record(NodeState::drained_until(9));
         image.nodes.insert(NodeId::new(3), drained);
-        assert_eq!(rebalance.due(&image, |_| true, at(160), AFTER), []);
+        assert_eq!(rebalance.poll_moves(&image, |_| true, at(160), AFTER), []);
     }
 
     #[test]
@@ -152,8 +158,8 @@ mod tests {
             }
         }
         let mut rebalance = Rebalance::default();
-        assert_eq!(rebalance.due(&image, |_| true, at(0), AFTER), []);
-        assert_eq!(rebalance.due(&image, |_| true, at(60), AFTER), []);
+        assert_eq!(rebalance.poll_moves(&image, |_| true, at(0), AFTER), []);
+        assert_eq!(rebalance.poll_moves(&image, |_| true, at(60), AFTER), []);
         assert!(
             !balance::plan(&image, |_| true).is_empty(),
             "a manual rebalance would move replicas"
@@ -173,8 +179,8 @@ mod tests {
             image.insert_shard(ShardId::new(shard), ShardRecord::new(replicas.to_vec(), 3));
         }
         let mut rebalance = Rebalance::default();
-        assert_eq!(rebalance.due(&image, |_| true, at(0), AFTER), []);
-        let moves = rebalance.due(&image, |_| true, at(60), AFTER);
+        assert_eq!(rebalance.poll_moves(&image, |_| true, at(0), AFTER), []);
+        let moves = rebalance.poll_moves(&image, |_| true, at(60), AFTER);
         for shard in [1, 4].map(ShardId::new) {
             assert!(moves.iter().any(|one| one.shard == shard), "{moves:?}");
         }

@@ -45,19 +45,19 @@ pub(crate) const fn voters_wanted(nodes: usize) -> usize {
 pub(super) async fn step(controller: &Controller, image: &Image, liveness: &Liveness) {
     let group = &controller.group;
     let Some(leadership) = group.leadership() else { return };
-    let ready = ready(group, liveness);
+    let ready = ready_replicas(group, liveness);
     let step = match group.change_of_members() {
         MembersChange::Uncommitted => None,
         MembersChange::Joint(target) => Some(Step::Vote(target)),
         MembersChange::None => {
             let is_ready = |replica| ready.contains(&replica);
-            next(image, &group.members(), group.replica(), is_ready)
+            next_step(image, &group.members(), group.replica(), is_ready)
         }
     };
     let Some(step) = step else { return };
 
     tracing::info!(?step, "changing the members of the metadata group");
-    let done = match step {
+    let result = match step {
         Step::Vote(voters) => {
             group
                 .change_voters(leadership, voters.into_iter().collect(), FormerVoters::Demote)
@@ -67,7 +67,7 @@ pub(super) async fn step(controller: &Controller, image: &Image, liveness: &Live
         Step::HandOver(successors) => return hand_over(group, successors).await,
     };
 
-    match done {
+    match result {
         Ok(()) | Err(ChangeMembersError::NotLeader { .. } | ChangeMembersError::Stopped) => {}
         Err(error @ (ChangeMembersError::Refused(_) | ChangeMembersError::LeadershipLost)) => {
             tracing::warn!(%error, "cannot change the members of the metadata group yet");
@@ -87,102 +87,113 @@ async fn hand_over(group: &RaftGroup, successors: Vec<ReplicaId>) {
 }
 
 /// Returns the members that are reachable and caught up, or nearly so.
-fn ready(group: &RaftGroup, liveness: &Liveness) -> BTreeSet<ReplicaId> {
-    let last = group.positions().last.map_or(0, |last| last.index.get());
-    let replication = group.replication().into_iter();
-    let is_near = |(_, node, matched): &(ReplicaId, NodeId, Option<quipu_types::LogIndex>)| {
-        let matched = matched.map_or(0, |at| at.get());
-        liveness.is_alive(*node) && matched + LAG_MAX >= last
-    };
-    replication.filter(is_near).map(|(replica, _, _)| replica).collect()
+fn ready_replicas(group: &RaftGroup, liveness: &Liveness) -> BTreeSet<ReplicaId> {
+    let last_index = group.positions().last.map_or(0, |last| last.index.get());
+    let mut ready = BTreeSet::new();
+    for (replica, node, matched) in group.replication() {
+        let matched_index = matched.map_or(0, |index| index.get());
+        if liveness.is_alive(node) && matched_index + LAG_MAX >= last_index {
+            ready.insert(replica);
+        }
+    }
+    ready
 }
 
-fn next(
+/// The next membership change, if any is needed. `own` is the leader's replica.
+fn next_step(
     image: &Image,
     members: &[Member],
     own: ReplicaId,
     is_ready: impl Fn(ReplicaId) -> bool,
 ) -> Option<Step> {
-    let is_removed = |node: NodeId| image.removed.contains_key(&node);
-    // A member is lost if its node has a newer replica: the member lost its Raft state and will
-    // never return.
-    let is_lost = |member: &Member| {
-        image.metadata_replica(member.node).is_some_and(|known| known != member.replica)
-    };
-    let is_leaving = |member: &Member| {
+    let mut voters = BTreeSet::new();
+    let mut staying_voters = BTreeSet::new();
+    let mut leaving_voters = Vec::new();
+    let mut obsolete_learners = Vec::new();
+    let mut candidates = Vec::new();
+    for member in members {
         let state = image.nodes.get(&member.node).map(|record| record.state);
-        is_lost(member) || is_removed(member.node) || state == Some(NodeState::Decommissioning)
-    };
-
-    let voters: BTreeSet<ReplicaId> =
-        members.iter().filter(|member| member.is_voter).map(|member| member.replica).collect();
-    // Founders that have not registered yet still count as voters.
-    let is_known =
-        |node: &&NodeId| image.nodes.contains_key(*node) || image.removed.contains_key(*node);
-    let coming = image.founders.keys().filter(|node| !is_known(node)).count();
-    let wanted = voters_wanted(image.hosts().count() + coming);
-    let leaving: Vec<&Member> =
-        members.iter().filter(|member| member.is_voter && is_leaving(member)).collect();
-    let staying = voters.len() - leaving.len();
-
-    let may_join = |member: &&Member| {
-        !member.is_voter
-            && !is_lost(member)
-            && image.nodes.get(&member.node).is_some_and(|it| it.state == NodeState::Active)
-            && is_ready(member.replica)
-    };
-    let mut joining = members.iter().filter(may_join).map(|member| member.replica);
-
-    if staying < wanted
-        && let Some(joins) = joining.next()
-    {
-        // Remove lost voters in the same change. They cannot vote, and dropping them keeps the
-        // quorum smaller.
-        let is_replaced = |it: &Member| it.replica != own && image.successor(it.node).is_some();
-        let lost = leaving.iter().filter(|it| is_lost(it) || is_replaced(it)).map(|it| it.replica);
-        let lost: BTreeSet<ReplicaId> = lost.collect();
-        let mut voters: BTreeSet<ReplicaId> = voters.difference(&lost).copied().collect();
-        voters.insert(joins);
-        if voters.len() == 2 && staying == 1 {
-            // Two voters tolerate no failure and are less available than one, so go straight to
-            // three voters or change nothing.
-            voters.insert(joining.next()?);
+        let is_obsolete = is_lost(image, member) || image.removed.contains_key(&member.node);
+        if member.is_voter {
+            voters.insert(member.replica);
+            if is_obsolete || state == Some(NodeState::Decommissioning) {
+                leaving_voters.push(*member);
+            } else {
+                staying_voters.insert(member.replica);
+            }
+        } else if is_obsolete {
+            obsolete_learners.push(member.replica);
+        } else if state == Some(NodeState::Active) && is_ready(member.replica) {
+            candidates.push(*member);
         }
-        return Some(Step::Vote(voters));
     }
 
-    if wanted == 1 && staying > 0 && voters.len() > 1 {
-        let is_staying = |replica: &ReplicaId| !leaving.iter().any(|it| it.replica == *replica);
-        if is_staying(&own) {
+    // Founders that have not registered yet still count as voters.
+    let pending_founders = image.pending_founders();
+    let wanted_count = voters_wanted(image.hosts().count() + pending_founders);
+
+    if staying_voters.len() < wanted_count && !candidates.is_empty() {
+        return promotion(image, voters, &leaving_voters, &candidates, own);
+    }
+    if wanted_count == 1 && !staying_voters.is_empty() && voters.len() > 1 {
+        if staying_voters.contains(&own) {
             return Some(Step::Vote(BTreeSet::from([own])));
         }
-        return Some(Step::HandOver(voters.iter().copied().filter(is_staying).collect()));
+        return Some(Step::HandOver(staying_voters.into_iter().collect()));
     }
 
     // Demote a leaving voter once enough voters remain. The leader is demoted last, after it has
     // transferred its leadership.
-    let mut leaves = leaving.iter().filter(|member| member.replica != own);
-    if staying >= wanted.max(1)
-        && let Some(leaves) = leaves.next().or_else(|| leaving.first())
-    {
-        if leaves.replica == own {
-            let others = members.iter().filter(|member| member.is_voter && member.replica != own);
-            return Some(Step::HandOver(others.map(|member| member.replica).collect()));
+    if staying_voters.len() >= wanted_count.max(1) && !leaving_voters.is_empty() {
+        if let Some(follower) = leaving_voters.iter().find(|member| member.replica != own) {
+            voters.remove(&follower.replica);
+            return Some(Step::Vote(voters));
         }
-        let mut voters = voters;
-        voters.remove(&leaves.replica);
-        return Some(Step::Vote(voters));
+        let followers = members.iter().filter(|member| member.is_voter && member.replica != own);
+        return Some(Step::HandOver(followers.map(|member| member.replica).collect()));
     }
 
-    let is_gone = |member: &&Member| is_removed(member.node) || is_lost(member);
-    let gone = members.iter().filter(|member| !member.is_voter).filter(is_gone);
-    let gone: Vec<ReplicaId> = gone.map(|member| member.replica).collect();
-    if !gone.is_empty() {
-        return Some(Step::Forget(gone));
+    if !obsolete_learners.is_empty() {
+        return Some(Step::Forget(obsolete_learners));
+    }
+    if !leaving_voters.is_empty() || pending_founders > 0 {
+        return None;
+    }
+    spread(image, members, own, candidates.iter().map(|member| member.node).collect())
+}
+
+/// Whether the member's node has a newer replica. The member has then lost its Raft state, and will
+/// never return.
+fn is_lost(image: &Image, member: &Member) -> bool {
+    image.metadata_replica(member.node).is_some_and(|current| current != member.replica)
+}
+
+/// The change that adds the first of `candidates` to `voters`, which include `leaving_voters`.
+fn promotion(
+    image: &Image,
+    mut voters: BTreeSet<ReplicaId>,
+    leaving_voters: &[Member],
+    candidates: &[Member],
+    own: ReplicaId,
+) -> Option<Step> {
+    let staying_count = voters.len() - leaving_voters.len();
+
+    // Remove lost voters in the same change. They cannot vote, and dropping them keeps the quorum
+    // smaller.
+    for member in leaving_voters {
+        let is_replaced = member.replica != own && image.successor(member.node).is_some();
+        if is_lost(image, member) || is_replaced {
+            voters.remove(&member.replica);
+        }
     }
 
-    let learners = members.iter().filter(may_join).map(|member| member.node).collect();
-    if leaving.is_empty() && coming == 0 { spread(image, members, own, learners) } else { None }
+    voters.insert(candidates.first()?.replica);
+    if voters.len() == 2 && staying_count == 1 {
+        // Two voters tolerate no failure and are less available than one, so go straight to three
+        // voters or change nothing.
+        voters.insert(candidates.get(1)?.replica);
+    }
+    Some(Step::Vote(voters))
 }
 
 /// Replaces a voter other than the leader by one of `learners` from a rack with fewer voters.
@@ -196,8 +207,8 @@ fn spread(
     let nodes: Vec<NodeId> = voters.clone().map(|member| member.node).collect();
     let followers = voters.filter(|member| member.replica != own).map(|member| member.node);
     let sites = balance::sites(image, |_| true);
-    let spread = Racks::of(&sites).spread(&nodes, followers, learners.into_iter())?;
-    let chosen = members.iter().filter(|member| spread.contains(&member.node));
+    let new_nodes = Racks::of(&sites).spread(&nodes, followers, learners.into_iter())?;
+    let chosen = members.iter().filter(|member| new_nodes.contains(&member.node));
     Some(Step::Vote(chosen.map(|member| member.replica).collect()))
 }
 
@@ -239,43 +250,50 @@ mod tests {
     fn learners_get_a_vote_where_there_are_too_few_and_they_are_ready() {
         let three = members(&[1, 2, 3], &[4]);
         assert_eq!(
-            next(&image(4, &[]), &three, ONE, |_| true),
+            next_step(&image(4, &[]), &three, ONE, |_| true),
             None,
             "a cluster of four nodes has three voters"
         );
         let five = members(&[1, 2, 3], &[4, 5]);
-        assert_eq!(next(&image(5, &[]), &five, ONE, |_| true), vote(&[1, 2, 3, 4]));
+        assert_eq!(next_step(&image(5, &[]), &five, ONE, |_| true), vote(&[1, 2, 3, 4]));
         let is_ready = |replica| replica == ReplicaId::new(5);
-        assert_eq!(next(&image(5, &[]), &five, ONE, is_ready), vote(&[1, 2, 3, 5]));
-        assert_eq!(next(&image(5, &[]), &five, ONE, |_| false), None);
+        assert_eq!(next_step(&image(5, &[]), &five, ONE, is_ready), vote(&[1, 2, 3, 5]));
+        assert_eq!(next_step(&image(5, &[]), &five, ONE, |_| false), None);
         // Founders that have not registered yet keep their votes.
-        assert_eq!(next(&image(0, &[]), &members(&[1, 2, 3], &[]), ONE, |_| true), None);
+        assert_eq!(next_step(&image(0, &[]), &members(&[1, 2, 3], &[]), ONE, |_| true), None);
     }
 
     #[test]
     fn of_two_nodes_one_votes_until_there_is_a_third() {
-        assert_eq!(next(&image(2, &[]), &members(&[1], &[2]), ONE, |_| true), None);
-        assert_eq!(next(&image(2, &[]), &members(&[1, 2], &[]), ONE, |_| true), vote(&[1]));
+        assert_eq!(next_step(&image(2, &[]), &members(&[1], &[2]), ONE, |_| true), None);
+        assert_eq!(next_step(&image(2, &[]), &members(&[1, 2], &[]), ONE, |_| true), vote(&[1]));
         let three = members(&[1], &[2, 3]);
         let is_ready = |replica| replica == ReplicaId::new(2);
-        assert_eq!(next(&image(3, &[]), &three, ONE, is_ready), None, "node 3 is not ready yet");
-        assert_eq!(next(&image(3, &[]), &three, ONE, |_| true), vote(&[1, 2, 3]));
+        assert_eq!(
+            next_step(&image(3, &[]), &three, ONE, is_ready),
+            None,
+            "node 3 is not ready yet"
+        );
+        assert_eq!(next_step(&image(3, &[]), &three, ONE, |_| true), vote(&[1, 2, 3]));
     }
 
     #[test]
     fn the_only_voter_may_leave_and_gives_its_vote_away() {
         let two = image(2, &[1]);
-        assert_eq!(next(&two, &members(&[1], &[2]), ONE, |_| true), vote(&[1, 2]));
+        assert_eq!(next_step(&two, &members(&[1], &[2]), ONE, |_| true), vote(&[1, 2]));
         let handed = Step::HandOver(vec![ReplicaId::new(2)]);
-        assert_eq!(next(&two, &members(&[1, 2], &[]), ONE, |_| true), Some(handed));
-        assert_eq!(next(&two, &members(&[1, 2], &[]), ReplicaId::new(2), |_| true), vote(&[2]));
+        assert_eq!(next_step(&two, &members(&[1, 2], &[]), ONE, |_| true), Some(handed));
+        assert_eq!(
+            next_step(&two, &members(&[1, 2], &[]), ReplicaId::new(2), |_| true),
+            vote(&[2])
+        );
     }
 
     #[test]
     fn founders_that_have_not_registered_yet_keep_their_votes() {
         let mut image = image(1, &[]);
         image.founders = (1..=3).map(|id| (NodeId::new(id), DirectoryId::default())).collect();
-        assert_eq!(next(&image, &members(&[1, 2, 3], &[]), ONE, |_| true), None);
+        assert_eq!(next_step(&image, &members(&[1, 2, 3], &[]), ONE, |_| true), None);
     }
 
     #[test]
@@ -286,24 +304,24 @@ mod tests {
         three.nodes.get_mut(&NodeId::new(3)).unwrap().rebuilt = Some(rebuilt);
         let mut members = members(&[1, 2, 3], &[]);
         assert_eq!(
-            next(&three, &members, ONE, |_| true),
+            next_step(&three, &members, ONE, |_| true),
             None,
             "there is no replacement for the lost replica yet"
         );
         members.push(Member { replica, node: NodeId::new(3), is_voter: false });
         assert_eq!(
-            next(&three, &members, ONE, |_| false),
+            next_step(&three, &members, ONE, |_| false),
             None,
             "the new replica is still catching up"
         );
-        assert_eq!(next(&three, &members, ONE, |_| true), vote(&[1, 2, 1 << 33]));
+        assert_eq!(next_step(&three, &members, ONE, |_| true), vote(&[1, 2, 1 << 33]));
         for member in &mut members {
             member.is_voter = member.replica != ReplicaId::new(3);
         }
         let gone = Some(Step::Forget(vec![ReplicaId::new(3)]));
-        assert_eq!(next(&three, &members, ONE, |_| true), gone);
+        assert_eq!(next_step(&three, &members, ONE, |_| true), gone);
         members.retain(|member| member.is_voter);
-        assert_eq!(next(&three, &members, ONE, |_| true), None);
+        assert_eq!(next_step(&three, &members, ONE, |_| true), None);
     }
 
     #[test]
@@ -312,24 +330,24 @@ mod tests {
         let before = members(&[1, 2, 3], &[4]);
         let left = Step::HandOver(vec![ReplicaId::new(3)]);
         assert_eq!(
-            next(&four, &before, ONE, |_| false),
+            next_step(&four, &before, ONE, |_| false),
             Some(left),
             "only one of two remaining nodes is a voter"
         );
-        assert_eq!(next(&four, &before, ReplicaId::new(3), |_| false), vote(&[3]));
+        assert_eq!(next_step(&four, &before, ReplicaId::new(3), |_| false), vote(&[3]));
         let leaving_one = image(4, &[1]);
-        assert_eq!(next(&leaving_one, &before, ONE, |_| true), vote(&[1, 2, 3, 4]));
+        assert_eq!(next_step(&leaving_one, &before, ONE, |_| true), vote(&[1, 2, 3, 4]));
         let both = members(&[1, 2, 3, 4], &[]);
         let handed = Step::HandOver([2, 3, 4].map(ReplicaId::new).to_vec());
-        assert_eq!(next(&leaving_one, &both, ONE, |_| true), Some(handed));
+        assert_eq!(next_step(&leaving_one, &both, ONE, |_| true), Some(handed));
         let two = ReplicaId::new(2);
-        assert_eq!(next(&leaving_one, &both, two, |_| true), vote(&[2, 3, 4]));
+        assert_eq!(next_step(&leaving_one, &both, two, |_| true), vote(&[2, 3, 4]));
         let mut gone = image(4, &[]);
         gone.nodes.remove(&NodeId::new(1));
         gone.removed.insert(NodeId::new(1), DirectoryId::default());
         let after = members(&[2, 3, 4], &[1]);
-        assert_eq!(next(&gone, &after, two, |_| true), Some(Step::Forget(vec![ONE])));
-        assert_eq!(next(&gone, &members(&[2, 3, 4], &[]), two, |_| true), None);
+        assert_eq!(next_step(&gone, &after, two, |_| true), Some(Step::Forget(vec![ONE])));
+        assert_eq!(next_step(&gone, &members(&[2, 3, 4], &[]), two, |_| true), None);
     }
 
     #[test]
@@ -339,8 +357,8 @@ mod tests {
             rack.clone_into(&mut four.nodes.get_mut(&NodeId::new(node)).unwrap().rack);
         }
         let crowded = members(&[1, 2, 3], &[4]);
-        assert_eq!(next(&four, &crowded, ONE, |_| false), None);
-        assert_eq!(next(&four, &crowded, ONE, |_| true), vote(&[1, 3, 4]));
-        assert_eq!(next(&four, &members(&[1, 3, 4], &[2]), ONE, |_| true), None);
+        assert_eq!(next_step(&four, &crowded, ONE, |_| false), None);
+        assert_eq!(next_step(&four, &crowded, ONE, |_| true), vote(&[1, 3, 4]));
+        assert_eq!(next_step(&four, &members(&[1, 3, 4], &[2]), ONE, |_| true), None);
     }
 }

@@ -11,22 +11,23 @@ use crate::image::Image;
 #[must_use]
 pub fn current(image: &Image) -> Option<Round> {
     let mut placement = 0;
-    let mut add = |number: u64| placement = crc32c::crc32c_append(placement, &number.to_be_bytes());
+    let mut add_to_checksum =
+        |number: u64| placement = crc32c::crc32c_append(placement, &number.to_be_bytes());
     // The removal of the last node that has not reported must also cause new reports.
     for node in image.nodes.keys() {
-        add(node.get());
+        add_to_checksum(node.get());
     }
 
     for topic in image.erasures.open()?.topics.keys().filter_map(|id| image.topic_by_id(id)) {
-        for by in topic.arrived.values() {
-            add(by.get());
+        for move_id in topic.arrived.values() {
+            add_to_checksum(move_id.get());
         }
         for shard in topic.partitions.iter().filter_map(|id| image.shards.get(id)) {
             if shard.is_moving() || !topic.moves.is_empty() {
                 return None;
             }
             for (replica, _) in &shard.replicas {
-                add(replica.get());
+                add_to_checksum(replica.get());
             }
         }
     }
@@ -37,31 +38,40 @@ pub fn current(image: &Image) -> Option<Round> {
 /// The nodes that have not finished the current round.
 #[must_use]
 pub fn awaited(image: &Image) -> Vec<NodeId> {
-    let all = &image.erasures;
-    let is_current = current(image).is_some_and(|it| it.placement == all.placement);
-    let is_done = |node: &NodeId| all.open().is_none() || is_current && all.done.contains(node);
-    image.nodes.keys().copied().filter(|node| !is_done(node)).collect()
+    let erasures = &image.erasures;
+    if erasures.open().is_none() {
+        return Vec::new();
+    }
+
+    let mut nodes: Vec<NodeId> = image.nodes.keys().copied().collect();
+    // Reports for an earlier placement do not count.
+    if current(image).is_some_and(|round| round.placement == erasures.placement) {
+        nodes.retain(|node| !erasures.done.contains(node));
+    }
+    nodes
 }
 
+/// Returns the id of the erasure that was started, or else of the newest; 0 if there is none.
 pub(crate) fn apply(image: &mut Image, change: ErasureChange) -> Result<u64, ErasureRefusal> {
-    let expected = current(image);
-    let all = Arc::make_mut(&mut image.erasures);
+    let current_round = current(image);
+    let erasures = Arc::make_mut(&mut image.erasures);
     match change {
-        ErasureChange::Start(erasure) => match all.admit(&erasure.keys)? {
+        ErasureChange::Start(erasure) => match erasures.admit(&erasure.keys)? {
             Some(earlier) => return Ok(earlier.id),
-            None => all.start(*erasure),
+            None => erasures.start(*erasure),
         },
-        ErasureChange::Found { id, findings } => all.add_findings(id, findings),
-        ErasureChange::Done { round, .. } if Some(round) != expected => {}
+        ErasureChange::Found { id, findings } => erasures.add_findings(id, findings),
+        ErasureChange::Done { round, .. } if Some(round) != current_round => {}
         ErasureChange::Done { node, round, now } => {
-            if std::mem::replace(&mut all.placement, round.placement) != round.placement {
-                all.done.clear();
+            if erasures.placement != round.placement {
+                erasures.placement = round.placement;
+                erasures.done.clear();
             }
-            all.done.insert(node);
-            if image.nodes.keys().all(|it| all.done.contains(it)) {
-                all.end_round(now);
+            erasures.done.insert(node);
+            if image.nodes.keys().all(|it| erasures.done.contains(it)) {
+                erasures.end_round(now);
             }
         }
     }
-    Ok(all.kept.last().map_or(0, |it| it.id))
+    Ok(erasures.kept.last().map_or(0, |it| it.id))
 }

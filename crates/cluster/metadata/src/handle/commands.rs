@@ -33,7 +33,7 @@ impl Metadata {
     /// # Errors
     /// The refusal that the metadata group would return.
     pub fn preview_access(&self, changes: Vec<Change>) -> Result<(), MetadataError> {
-        self.check(Command::ChangeAccess(changes)).map(drop)
+        self.dry_run(Command::ChangeAccess(changes)).map(drop)
     }
 
     /// Decommissions a node, and makes all other nodes close their connections to it.
@@ -129,7 +129,7 @@ impl Metadata {
     /// # Errors
     /// The refusal that the metadata group would return.
     pub fn preview_restore(&self, change: RestoreChange) -> Result<Outcome, MetadataError> {
-        self.check(Command::Restore(change))
+        self.dry_run(Command::Restore(change))
     }
 
     /// Stores an erasure, and returns its id. Dropping the future does not cancel it.

@@ -21,14 +21,15 @@ impl Metadata {
     ) -> Result<(), MetadataError> {
         change.check_size().map_err(Refusal::from)?;
 
-        let Err(failed) = self.settle(Command::ChangeNames(change), deadline).await else {
+        let Err(failure) = self.propose_with_retries(Command::ChangeNames(change), deadline).await
+        else {
             return Ok(());
         };
-        let is_gone = matches!(
-            failed.error,
+        let is_unknown_alias = matches!(
+            failure.error,
             MetadataError::Refused(Refusal::Name(NameRefusal::UnknownAlias { .. }))
         );
-        if failed.may_have_applied && is_gone { Ok(()) } else { Err(failed.error) }
+        if failure.may_have_applied && is_unknown_alias { Ok(()) } else { Err(failure.error) }
     }
 
     /// Dry run of [`Self::change_names`] against the local image.
@@ -36,6 +37,6 @@ impl Metadata {
     /// # Errors
     /// The refusal that the metadata group would return.
     pub fn preview_names(&self, change: NameChange) -> Result<(), MetadataError> {
-        self.check(Command::ChangeNames(change)).map(drop)
+        self.dry_run(Command::ChangeNames(change)).map(drop)
     }
 }

@@ -25,12 +25,16 @@ impl Metadata {
         deadline: Deadline,
     ) -> Result<Option<Arc<QueueRecord>>, MetadataError> {
         let is_deletion = change == QueueChange::Delete;
-        let is_gone = |error: &MetadataError| error.code() == ErrorCode::UnknownQueue;
+        let is_unknown_queue = |error: &MetadataError| error.code() == ErrorCode::UnknownQueue;
         let command = Command::ChangeQueue { topic, name: name.to_owned(), change };
-        match self.settle(command, deadline).await {
+        match self.propose_with_retries(command, deadline).await {
             Ok(outcome) => outcome.try_into(),
-            Err(it) if is_deletion && it.may_have_applied && is_gone(&it.error) => Ok(None),
-            Err(failed) => Err(failed.error),
+            Err(failure)
+                if is_deletion && failure.may_have_applied && is_unknown_queue(&failure.error) =>
+            {
+                Ok(None)
+            }
+            Err(failure) => Err(failure.error),
         }
     }
 
@@ -44,6 +48,6 @@ impl Metadata {
         name: &str,
         change: QueueChange,
     ) -> Result<Option<Arc<QueueRecord>>, MetadataError> {
-        self.check(Command::ChangeQueue { topic, name: name.to_owned(), change })?.try_into()
+        self.dry_run(Command::ChangeQueue { topic, name: name.to_owned(), change })?.try_into()
     }
 }

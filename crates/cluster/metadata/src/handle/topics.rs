@@ -28,7 +28,7 @@ impl Metadata {
         name_rule: Option<String>,
         deadline: Deadline,
     ) -> Result<TopicRecord, MetadataError> {
-        self.propose(creation(topic, name_rule), deadline).await?.try_into()
+        self.propose(create_command(topic, name_rule), deadline).await?.try_into()
     }
 
     /// Dry run of [`Self::create_topic`] against the local image. It ignores the naming rule.
@@ -36,7 +36,7 @@ impl Metadata {
     /// # Errors
     /// The refusal that the metadata group would return.
     pub fn preview_create_topic(&self, topic: NewTopic) -> Result<TopicRecord, MetadataError> {
-        self.check(creation(topic, self.image().names.rule.clone()))?.try_into()
+        self.dry_run(create_command(topic, self.image().names.rule.clone()))?.try_into()
     }
 
     /// Approves a topic that waits for a change ticket, and returns the updated topic.
@@ -77,7 +77,7 @@ impl Metadata {
         total: u32,
     ) -> Result<(TopicRecord, u32), MetadataError> {
         let command = Command::AddPartitions { topic, total, rule: Rule::LeastLoaded };
-        self.check(command)?.try_into()
+        self.dry_run(command)?.try_into()
     }
 
     /// Starts moving the given partitions of a topic to other shards. Either all of the moves start
@@ -164,20 +164,22 @@ impl Metadata {
         deadline: Deadline,
     ) -> Result<TopicId, MetadataError> {
         // A topic missing from the local image may still exist on the leader.
-        let known = self.image().topic(&name).map(|topic| topic.id);
-        let command = Command::DeleteTopic { name, id: known };
-        let is_gone = |error: &MetadataError| {
+        let known_id = self.image().topic(&name).map(|topic| topic.id);
+        let command = Command::DeleteTopic { name, id: known_id };
+        let is_deleted = |error: &MetadataError| {
             matches!(
                 error,
                 MetadataError::Refused(Refusal::UnknownTopic { .. } | Refusal::StaleTopicId { .. })
             )
         };
 
-        match (self.settle(command, deadline).await, known) {
+        match (self.propose_with_retries(command, deadline).await, known_id) {
             (Ok(outcome), _) => outcome.try_into(),
             // The topic no longer exists or was recreated, so an earlier attempt deleted it.
-            (Err(failed), Some(id)) if failed.may_have_applied && is_gone(&failed.error) => Ok(id),
-            (Err(failed), _) => Err(failed.error),
+            (Err(failure), Some(id)) if failure.may_have_applied && is_deleted(&failure.error) => {
+                Ok(id)
+            }
+            (Err(failure), _) => Err(failure.error),
         }
     }
 
@@ -206,10 +208,10 @@ impl Metadata {
         set: Vec<Setting>,
         reset: Vec<ConfigKey>,
     ) -> Result<TopicRecord, MetadataError> {
-        self.check(Command::AlterTopic { name, set, reset })?.try_into()
+        self.dry_run(Command::AlterTopic { name, set, reset })?.try_into()
     }
 }
 
-fn creation(topic: NewTopic, name_rule: Option<String>) -> Command {
+fn create_command(topic: NewTopic, name_rule: Option<String>) -> Command {
     Command::CreateTopic { topic, rule: Rule::LeastLoaded, name_rule }
 }

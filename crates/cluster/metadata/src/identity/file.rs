@@ -17,7 +17,7 @@ pub(super) const FORMAT: u64 = 1;
 /// Maximum size of a `VERSION` file. Even a list of thousands of founders takes less space.
 const BYTES_MAX: u64 = 1 << 20;
 /// Prefix of the checksum on the last line.
-const CHECKSUM: &str = "crc32c ";
+const CHECKSUM_PREFIX: &str = "crc32c ";
 
 /// The identity of a data directory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -79,7 +79,7 @@ impl VersionFile {
     }
 
     /// Records another start, after checking that the directory belongs to this node.
-    pub(super) fn started(
+    pub(super) fn record_start(
         mut self,
         dir: &Path,
         node: Option<NodeId>,
@@ -100,12 +100,13 @@ impl VersionFile {
         }
 
         let is_member = self.cluster != ClusterId::default();
-        match cluster.filter(|cluster| is_member && *cluster != self.cluster) {
-            Some(expected) => {
-                Err(IdentityError::OtherCluster { dir, found: self.cluster, expected })
-            }
-            None => Ok(self.with_start(start)),
+        if let Some(expected) = cluster
+            && is_member
+            && expected != self.cluster
+        {
+            return Err(IdentityError::OtherCluster { dir, found: self.cluster, expected });
         }
+        Ok(self.with_start(start))
     }
 
     pub(super) fn with_start(mut self, start: StartId) -> Self {
@@ -117,7 +118,7 @@ impl VersionFile {
         let mut text =
             serde_json::to_string_pretty(self).expect("a VersionFile always serializes to JSON");
         text.push('\n');
-        let line = format!("{CHECKSUM}{:08x}\n", crc32c::crc32c(text.as_bytes()));
+        let line = format!("{CHECKSUM_PREFIX}{:08x}\n", crc32c::crc32c(text.as_bytes()));
         text.push_str(&line);
         text.into_bytes()
     }
@@ -131,21 +132,21 @@ impl VersionFile {
             .ok_or_else(|| damaged("it has no line with a checksum".to_owned()))?;
 
         let body = format!("{body}\n");
-        let expected = format!("{CHECKSUM}{:08x}", crc32c::crc32c(body.as_bytes()));
+        let expected = format!("{CHECKSUM_PREFIX}{:08x}", crc32c::crc32c(body.as_bytes()));
         if line != expected {
             return Err(damaged(format!("its last line is {line:?}, not {expected:?}")));
         }
 
-        let any: AnyFormat =
+        let header: AnyFormat =
             serde_json::from_str(&body).map_err(|error| damaged(error.to_string()))?;
-        if any.format > FORMAT {
+        if header.format > FORMAT {
             let path = path.to_owned();
-            return Err(IdentityError::NewerFormat { path, found: any.format, known: FORMAT });
+            return Err(IdentityError::NewerFormat { path, found: header.format, known: FORMAT });
         }
         let levels = level::own();
-        if !levels.contains(any.level) {
+        if !levels.contains(header.level) {
             let path = path.to_owned();
-            return Err(IdentityError::OtherLevel { path, found: any.level, known: levels });
+            return Err(IdentityError::OtherLevel { path, found: header.level, known: levels });
         }
 
         let file: Self = serde_json::from_str(&body).map_err(|error| damaged(error.to_string()))?;
@@ -158,20 +159,20 @@ impl VersionFile {
 
 /// Reads the file. Returns `None` if it does not exist.
 pub(super) fn read(disk: &dyn Disk, path: &Path) -> Result<Option<VersionFile>, IdentityError> {
-    let refused = |error: io::Error| IdentityError::Io { path: path.to_owned(), error };
+    let io_error = |error: io::Error| IdentityError::Io { path: path.to_owned(), error };
     let file = match disk.open(path, OpenMode::Read) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(refused(error)),
+        Err(error) => return Err(io_error(error)),
     };
 
-    let length = file.len().map_err(refused)?;
+    let length = file.len().map_err(io_error)?;
     if length > BYTES_MAX {
         let reason = format!("it has {length} bytes");
         return Err(IdentityError::Damaged { path: path.to_owned(), reason });
     }
 
     let mut bytes = vec![0; usize::try_from(length).expect("the length is at most BYTES_MAX")];
-    file.read_exact_at(&mut bytes, 0).map_err(refused)?;
+    file.read_exact_at(&mut bytes, 0).map_err(io_error)?;
     VersionFile::decode(path, &bytes).map(Some)
 }

@@ -5,7 +5,7 @@ use std::path::Path;
 use quipu_disk::Disk;
 use quipu_types::{ClusterId, DirectoryId, FormatLevel, Incarnation, NodeId};
 
-use super::{CONTENTS, Founder, IdentityError, JOURNAL, Rebuild, VERSION_FILE, file, is_empty};
+use super::{Founder, IdentityError, JOURNAL, Rebuild, VERSION_FILE, file, is_empty};
 
 /// The contents of a `VERSION` file.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,19 +31,15 @@ pub struct IdentityReport {
 /// The error with which startup would reject the directory.
 pub fn inspect(disk: &dyn Disk, dir: &Path) -> Result<IdentityReport, IdentityError> {
     let Some(file) = file::read(disk, &dir.join(VERSION_FILE))? else {
-        for found in CONTENTS {
-            if !is_empty(disk, &dir.join(found))? {
-                return Err(IdentityError::NoVersion { dir: dir.to_owned(), found });
-            }
-        }
+        super::refuse_orphans(disk, dir)?;
         return Err(IdentityError::NotADataDirectory { dir: dir.to_owned() });
     };
 
     if file.recovering.is_some() {
         return Err(IdentityError::HalfRecovered { dir: dir.to_owned() });
     }
-    let is_whole = file.cluster != ClusterId::default() && file.rebuild.is_none();
-    if is_whole && is_empty(disk, &dir.join(JOURNAL))? {
+    let needs_journal = file.cluster != ClusterId::default() && file.rebuild.is_none();
+    if needs_journal && is_empty(disk, &dir.join(JOURNAL))? {
         return Err(IdentityError::NoJournal { dir: dir.to_owned() });
     }
     super::owner::check(disk, dir, &file)?;

@@ -11,11 +11,23 @@ use quipu_types::{ClusterId, DirectoryId};
 use super::file::VersionFile;
 use super::{Identity, IdentityError, JOURNAL, OWNER_FILE};
 
-/// The length of the file: a directory id, an incarnation and a checksum.
-const BYTES: usize = 16 + 8 + 4;
-/// The subdirectories with the file, and whether they must be current. Old tables are harmless,
-/// because startup compares them with the journal.
-const OWNED: [(&str, bool); 3] = [(JOURNAL, true), ("partitions", true), ("meta", false)];
+const DIRECTORY_ID_BYTES: usize = 16;
+const INCARNATION_BYTES: usize = 8;
+const CHECKSUM_BYTES: usize = 4;
+const FILE_BYTES: usize = DIRECTORY_ID_BYTES + INCARNATION_BYTES + CHECKSUM_BYTES;
+
+/// A subdirectory that has the file.
+struct Subdirectory {
+    name: &'static str,
+    must_be_current: bool,
+}
+
+const SUBDIRECTORIES: [Subdirectory; 3] = [
+    Subdirectory { name: JOURNAL, must_be_current: true },
+    Subdirectory { name: "partitions", must_be_current: true },
+    // Old tables are harmless, because startup compares them with the journal.
+    Subdirectory { name: "meta", must_be_current: false },
+];
 
 impl Identity {
     /// Durably records in the subdirectories that this start uses them. Call it once they are open,
@@ -28,11 +40,12 @@ impl Identity {
         bytes.extend(self.incarnation().get().to_le_bytes());
         bytes.extend(crc32c::crc32c(&bytes).to_le_bytes());
 
-        OWNED.into_iter().try_for_each(|(name, _)| {
+        for Subdirectory { name, .. } in SUBDIRECTORIES {
             let path = self.dir().join(name);
             write(&*self.inner.disk, &path, &bytes)
-                .map_err(|error| IdentityError::Io { path, error })
-        })
+                .map_err(|error| IdentityError::Io { path, error })?;
+        }
+        Ok(())
     }
 }
 
@@ -44,16 +57,16 @@ pub(super) fn check(disk: &dyn Disk, dir: &Path, file: &VersionFile) -> Result<(
     }
 
     let registered = file.starts.since().get();
-    for (name, must_be_current) in OWNED {
+    for Subdirectory { name, must_be_current } in SUBDIRECTORIES {
         let path = dir.join(name).join(OWNER_FILE);
-        let found = read(disk, &path).map_err(|error| IdentityError::Io { path, error })?;
-        let Some((directory, start)) = found else { continue };
+        let owner = read(disk, &path).map_err(|error| IdentityError::Io { path, error })?;
+        let Some((directory, incarnation)) = owner else { continue };
 
-        let is_old = start < registered;
+        let is_old = incarnation < registered;
         let reason = if directory != file.directory {
             format!("belongs to the directory with the id {directory}, not {}", file.directory)
         } else if is_old && must_be_current {
-            format!("is an old copy, from start {start} of at least {registered}")
+            format!("is an old copy, from start {incarnation} of at least {registered}")
         } else {
             continue;
         };
@@ -73,6 +86,7 @@ fn write(disk: &dyn Disk, dir: &Path, bytes: &[u8]) -> io::Result<()> {
     disk.sync_dir(dir)
 }
 
+/// Returns the id and the incarnation of the directory that last used the subdirectory.
 /// Returns `None` if the file is missing or invalid, as it may be after a crash during the write.
 fn read(disk: &dyn Disk, path: &Path) -> io::Result<Option<(DirectoryId, u64)>> {
     if !disk.exists(path) {
@@ -80,16 +94,17 @@ fn read(disk: &dyn Disk, path: &Path) -> io::Result<Option<(DirectoryId, u64)>> 
     }
 
     let file = disk.open(path, OpenMode::Read)?;
-    let mut bytes = [0_u8; BYTES];
-    if file.len()? >= BYTES as u64 {
+    let mut bytes = [0_u8; FILE_BYTES];
+    // A short file leaves the bytes zero, which fails the checksum.
+    if file.len()? >= FILE_BYTES as u64 {
         file.read_exact_at(&mut bytes, 0)?;
     }
 
-    let (body, checksum) = bytes.split_at(BYTES - 4);
+    let (body, checksum) = bytes.split_at(FILE_BYTES - CHECKSUM_BYTES);
     if checksum != crc32c::crc32c(body).to_le_bytes() {
         tracing::warn!(path = %path.display(), "the file is invalid: the owner is not checked");
         return Ok(None);
     }
-    let start = body.last_chunk::<8>().copied().map(u64::from_le_bytes);
-    Ok(DirectoryId::from_slice(&body[..16]).zip(start))
+    let incarnation = body.last_chunk::<INCARNATION_BYTES>().copied().map(u64::from_le_bytes);
+    Ok(DirectoryId::from_slice(&body[..DIRECTORY_ID_BYTES]).zip(incarnation))
 }

@@ -93,11 +93,11 @@ impl Identity {
         quipu_failpoint::hit("metadata.rebuild.granted");
         let disk = &*self.inner.disk;
         let target = self.quarantine().join(&folder);
-        disk.create_dir_all(&target).map_err(|error| io(&target, error))?;
+        disk.create_dir_all(&target).map_err(|error| io_error(&target, error))?;
 
         let reason = target.join(REASON_FILE);
         let text = format!("{why}\n");
-        write_atomic(disk, &reason, text.as_bytes()).map_err(|error| io(&reason, error))?;
+        write_atomic(disk, &reason, text.as_bytes()).map_err(|error| io_error(&reason, error))?;
 
         self.change(|file| {
             file.replica = Some(replica);
@@ -112,22 +112,20 @@ impl Identity {
     pub(crate) fn renew(&self, removed_by: ClusterId) -> Result<(), IdentityError> {
         let mut rebuild = self.rebuild();
         if self.is_member() {
-            let disk = &*self.inner.disk;
             // After `quipu recover`, the data may have events that the new cluster lacks, so no later
             // removal may replace it.
-            let folder = match self.cluster() {
-                own if own == removed_by => REMOVED_FOLDER.to_owned(),
-                own => format!("{REMOVED_FOLDER}-{own}"),
+            let own_cluster = self.cluster();
+            let folder = if own_cluster == removed_by {
+                REMOVED_FOLDER.to_owned()
+            } else {
+                format!("{REMOVED_FOLDER}-{own_cluster}")
             };
 
-            for mounted in CONTENTS.into_iter().chain([""]) {
-                let parent = self.dir().join(mounted).join(QUARANTINE);
-                let earlier = parent.join(&folder);
-                if disk.exists(&earlier) {
-                    let deleted = disk.remove_dir_all(&earlier);
-                    deleted.and_then(|()| disk.sync_dir(&parent)).map_err(|it| io(&earlier, it))?;
-                }
+            // A subdirectory on its own disk has its own quarantine.
+            for subdirectory in CONTENTS {
+                self.delete_folder(&self.dir().join(subdirectory).join(QUARANTINE), &folder)?;
             }
+            self.delete_folder(&self.quarantine(), &folder)?;
 
             let previous = self.file().encode();
             self.keep(&folder, VERSION_FILE, &previous)?;
@@ -141,6 +139,17 @@ impl Identity {
         })
     }
 
+    /// Durably deletes a folder of `parent`, if it exists.
+    fn delete_folder(&self, parent: &Path, folder: &str) -> Result<(), IdentityError> {
+        let disk = &*self.inner.disk;
+        let path = parent.join(folder);
+        if !disk.exists(&path) {
+            return Ok(());
+        }
+        disk.remove_dir_all(&path).map_err(|error| io_error(&path, error))?;
+        disk.sync_dir(parent).map_err(|error| io_error(&path, error))
+    }
+
     /// Moves any remaining old data into its quarantine folder and returns the folder's name. Does
     /// nothing unless a rebuild is in the `Moving` stage. Blocks.
     ///
@@ -150,13 +159,16 @@ impl Identity {
         let Some(Rebuild::Moving { folder }) = self.rebuild() else { return Ok(None) };
         let disk = &*self.inner.disk;
         let target = self.quarantine().join(&folder);
-        disk.create_dir_all(&target).map_err(|error| io(&target, error))?;
+        disk.create_dir_all(&target).map_err(|error| io_error(&target, error))?;
 
         // Move every subdirectory. The identity and the saved clock state are plain files, so they
         // stay.
-        let entries = disk.read_dir(self.dir()).map_err(|error| io(self.dir(), error))?;
-        let is_data = |entry: &&DirEntry| entry.is_dir || CONTENTS.contains(&entry.name.as_str());
-        for entry in entries.iter().filter(is_data).filter(|entry| !stays_on_disk(&entry.name)) {
+        let entries = disk.read_dir(self.dir()).map_err(|error| io_error(self.dir(), error))?;
+        for entry in &entries {
+            let is_data = entry.is_dir || CONTENTS.contains(&entry.name.as_str());
+            if !is_data || stays_on_disk(&entry.name) {
+                continue;
+            }
             // If the name exists in both places, the old directory was already moved, and the one
             // in the data directory is new.
             if disk.exists(&target.join(&entry.name)) {
@@ -166,8 +178,8 @@ impl Identity {
             quipu_failpoint::hit("metadata.rebuild.moved");
         }
 
-        disk.sync_dir(&target).map_err(|error| io(&target, error))?;
-        disk.sync_dir(self.dir()).map_err(|error| io(self.dir(), error))?;
+        disk.sync_dir(&target).map_err(|error| io_error(&target, error))?;
+        disk.sync_dir(self.dir()).map_err(|error| io_error(self.dir(), error))?;
         quipu_failpoint::hit("metadata.rebuild.aside");
         Ok(Some(folder))
     }
@@ -177,32 +189,40 @@ impl Identity {
     fn move_dir(&self, entry: &DirEntry, folder: &str) -> Result<(), IdentityError> {
         let disk = &*self.inner.disk;
         let name = entry.name.as_str();
-        let from = self.dir().join(name);
+        let source = self.dir().join(name);
         let target = self.quarantine().join(folder);
-        let aside = from.join(QUARANTINE).join(folder);
-        let note = target.join(name.to_uppercase());
-        let missing = || match name {
+        let target_on_own_disk = source.join(QUARANTINE).join(folder);
+        let note_file = target.join(name.to_uppercase());
+        let disk_missing = || match name {
             JOURNAL => IdentityError::NoJournal { dir: self.dir().to_owned() },
-            _ => io(&from, io::Error::other("its disk is missing: mount it")),
+            _ => io_error(&source, io::Error::other("its disk is missing: mount it")),
         };
 
-        if disk.exists(&note) {
-            return if disk.exists(&aside) { Ok(()) } else { Err(missing()) };
+        if disk.exists(&note_file) {
+            return if disk.exists(&target_on_own_disk) { Ok(()) } else { Err(disk_missing()) };
         }
-        if name == JOURNAL && disk.read_dir(&from).map_err(|error| io(&from, error))?.is_empty() {
-            return Err(missing());
+        if name == JOURNAL
+            && disk.read_dir(&source).map_err(|error| io_error(&source, error))?.is_empty()
+        {
+            return Err(disk_missing());
         }
 
         // Treat a symbolic link like a mount point: leave it in place, so that the new data is
         // stored on the disk that the link points to.
-        // A mount point that belongs to root fails the permission check before it is found busy.
-        let mounted = [io::ErrorKind::ResourceBusy, io::ErrorKind::PermissionDenied];
-        let moved = match entry.is_dir.then(|| disk.rename(&from, &target.join(name))) {
-            Some(Err(error)) if !mounted.contains(&error.kind()) => Err(error),
-            Some(Ok(())) => Ok(()),
-            Some(Err(_)) | None => empty_mounted(disk, &from, &aside, &note),
-        };
-        moved.map_err(|error| io(&from, error))
+        if entry.is_dir {
+            let Err(error) = disk.rename(&source, &target.join(name)) else { return Ok(()) };
+            // A mount point that belongs to root fails the permission check before it is found
+            // busy.
+            let is_mount_point = matches!(
+                error.kind(),
+                io::ErrorKind::ResourceBusy | io::ErrorKind::PermissionDenied
+            );
+            if !is_mount_point {
+                return Err(io_error(&source, error));
+            }
+        }
+        empty_mount_point(disk, &source, &target_on_own_disk, &note_file)
+            .map_err(|error| io_error(&source, error))
     }
 
     /// Ends the rebuild once a new journal is on disk. The node then starts like any other. Blocks.
@@ -213,7 +233,7 @@ impl Identity {
         quipu_failpoint::hit("metadata.rebuild.end.before");
         self.change(|file| file.rebuild = None)?;
         if self.is_rebuilt() {
-            metrics::node_quarantined();
+            metrics::count_quarantine();
         }
         quipu_failpoint::hit("metadata.rebuild.end.after");
         Ok(())
@@ -227,7 +247,7 @@ impl Identity {
     pub fn bytes_to_fetch(&self) -> Result<ByteCount, IdentityError> {
         let partitions = self.dir().join("partitions");
         let bytes = bytes_below(&*self.inner.disk, &partitions);
-        bytes.map(ByteCount::new).map_err(|error| io(&partitions, error))
+        bytes.map(ByteCount::new).map_err(|error| io_error(&partitions, error))
     }
 
     pub(super) fn dir(&self) -> &Path {
@@ -239,18 +259,23 @@ impl Identity {
     }
 }
 
-/// Moves the contents of a mounted disk into a folder on the same disk, then writes `note`. This is
-/// safe to repeat, because the node writes no new data to that disk until the note exists.
-fn empty_mounted(disk: &dyn Disk, mounted: &Path, aside: &Path, note: &Path) -> io::Result<()> {
-    disk.create_dir_all(aside)?;
-    for entry in disk.read_dir(mounted)? {
+/// Moves the contents of a mounted disk into a folder on the same disk, then writes `note_file`.
+/// This is safe to repeat, because the node writes no new data to that disk until the note exists.
+fn empty_mount_point(
+    disk: &dyn Disk,
+    mount_point: &Path,
+    target: &Path,
+    note_file: &Path,
+) -> io::Result<()> {
+    disk.create_dir_all(target)?;
+    for entry in disk.read_dir(mount_point)? {
         if !stays_on_disk(&entry.name) {
-            disk.rename(&mounted.join(&entry.name), &aside.join(&entry.name))?;
+            disk.rename(&mount_point.join(&entry.name), &target.join(&entry.name))?;
         }
     }
-    disk.sync_dir(aside)?;
-    disk.sync_dir(mounted)?;
-    write_atomic(disk, note, format!("{}\n", aside.display()).as_bytes())
+    disk.sync_dir(target)?;
+    disk.sync_dir(mount_point)?;
+    write_atomic(disk, note_file, format!("{}\n", target.display()).as_bytes())
 }
 
 fn bytes_below(disk: &dyn Disk, dir: &Path) -> io::Result<u64> {
@@ -264,7 +289,7 @@ fn bytes_below(disk: &dyn Disk, dir: &Path) -> io::Result<u64> {
     Ok(bytes)
 }
 
-fn io(path: &Path, error: io::Error) -> IdentityError {
+fn io_error(path: &Path, error: io::Error) -> IdentityError {
     IdentityError::Io { path: path.to_owned(), error }
 }
 

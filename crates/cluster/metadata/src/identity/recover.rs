@@ -26,16 +26,16 @@ impl Identity {
         dir: &Path,
         without_journal: bool,
     ) -> Result<Self, IdentityError> {
-        let nothing = || IdentityError::NotADataDirectory { dir: dir.to_owned() };
+        let not_a_data_directory = || IdentityError::NotADataDirectory { dir: dir.to_owned() };
         let path = dir.join(VERSION_FILE);
         if !disk.exists(&path) {
-            return Err(nothing());
+            return Err(not_a_data_directory());
         }
 
         let lock = lock(&*disk, dir)?;
-        let file = file::read(&*disk, &path)?.ok_or_else(nothing)?;
+        let file = file::read(&*disk, &path)?.ok_or_else(not_a_data_directory)?;
         if file.cluster == ClusterId::default() {
-            return Err(nothing());
+            return Err(not_a_data_directory());
         }
         if file.rebuild.is_some() {
             return Err(IdentityError::Rebuilding { dir: dir.to_owned() });
@@ -96,9 +96,9 @@ impl Identity {
         let disk = &*self.inner.disk;
         let folder = self.dir().join(QUARANTINE).join(folder);
         let path = folder.join(name);
-        let made = disk.create_dir_all(&folder);
-        let written = made.and_then(|()| write_atomic(disk, &path, bytes));
-        written.map_err(|error| IdentityError::Io { path, error })
+        disk.create_dir_all(&folder)
+            .and_then(|()| write_atomic(disk, &path, bytes))
+            .map_err(|error| IdentityError::Io { path, error })
     }
 }
 

@@ -104,13 +104,14 @@ impl super::Image {
     pub(crate) fn owner_of(&self, directory: DirectoryId) -> Option<NodeId> {
         let registered = self.nodes.iter().map(|(node, record)| (node, &record.directory));
         let mut known = registered.chain(&self.founders).chain(&self.removed);
-        known.find(|(_, of)| **of == directory).map(|(node, _)| *node)
+        known.find(|(_, known_directory)| **known_directory == directory).map(|(node, _)| *node)
     }
 
     /// The nodes with this peer address that are not being decommissioned.
     pub(crate) fn hosts_at(&self, address: &str) -> impl Iterator<Item = NodeId> {
-        let there = self.hosts().filter(move |it| it.1.address_peer.eq_ignore_ascii_case(address));
-        there.map(|(node, _)| node)
+        self.hosts()
+            .filter(move |(_, record)| record.address_peer.eq_ignore_ascii_case(address))
+            .map(|(node, _)| node)
     }
 
     /// The node that has taken over the peer address of a node that is being decommissioned.

@@ -13,7 +13,7 @@ pub(crate) fn spawn_level_recorder(identity: Identity, metadata: &Metadata, task
     tasks.spawn("format-level", OnExit::StopNode, async move {
         loop {
             let level = images.borrow_and_update().level;
-            if let Err(reason) = note(&identity, level).await {
+            if let Err(reason) = record_level(&identity, level).await {
                 return fatal.stop_node(reason);
             }
             if images.changed().await.is_err() {
@@ -23,20 +23,17 @@ pub(crate) fn spawn_level_recorder(identity: Identity, metadata: &Metadata, task
     });
 }
 
-async fn note(identity: &Identity, level: FormatLevel) -> Result<(), String> {
+async fn record_level(identity: &Identity, level: FormatLevel) -> Result<(), String> {
     if level <= identity.level() {
         return Ok(());
     }
 
     let identity = identity.clone();
-    let noted = tokio::task::spawn_blocking(move || identity.note_level(level)).await;
-    match noted {
-        Ok(Ok(())) => {
-            tracing::info!(%level, "the cluster is finalized at a format level");
-            Ok(())
-        }
-        Ok(Err(error)) => Err(error.to_string()),
+    let Ok(result) = tokio::task::spawn_blocking(move || identity.note_level(level)).await else {
         // The node is shutting down.
-        Err(_) => Ok(()),
-    }
+        return Ok(());
+    };
+    result.map_err(|error| error.to_string())?;
+    tracing::info!(%level, "the cluster is finalized at a format level");
+    Ok(())
 }

@@ -22,8 +22,11 @@ impl<'a> Racks<'a> {
     /// The number of pairs of nodes in `set` that share a rack. Unknown nodes do not count.
     pub(crate) fn crowding(&self, set: &[NodeId]) -> usize {
         let racks: Vec<&str> = set.iter().filter_map(|node| self.0.get(node).copied()).collect();
-        let earlier = |at: usize| racks[..at].iter().filter(|rack| **rack == racks[at]).count();
-        (0..racks.len()).map(earlier).sum()
+        let mut pairs = 0;
+        for (index, rack) in racks.iter().enumerate() {
+            pairs += racks[..index].iter().filter(|earlier| *earlier == rack).count();
+        }
+        pairs
     }
 
     /// Whether replacing one node of `set` would reduce its crowding.
@@ -42,17 +45,23 @@ impl<'a> Racks<'a> {
         sources: impl Iterator<Item = NodeId>,
         targets: impl Iterator<Item = NodeId> + Clone,
     ) -> Option<Vec<NodeId>> {
-        let before = self.crowding(set);
-        if before == 0 || self.0.values().any(|rack| rack.is_empty()) {
+        let mut least_crowding = self.crowding(set);
+        if least_crowding == 0 || self.0.values().any(|rack| rack.is_empty()) {
             return None;
         }
 
-        let targets = targets.filter(|node| !set.contains(node));
-        let replaced = |from: NodeId, to: NodeId| -> Vec<NodeId> {
-            set.iter().map(|node| if *node == from { to } else { *node }).collect()
-        };
-        let sources = sources.filter(|node| set.contains(node));
-        let sets = sources.flat_map(|from| targets.clone().map(move |to| replaced(from, to)));
-        sets.min_by_key(|set| self.crowding(set)).filter(|set| self.crowding(set) < before)
+        let mut best = None;
+        for source in sources.filter(|node| set.contains(node)) {
+            for target in targets.clone().filter(|node| !set.contains(node)) {
+                let candidate: Vec<NodeId> =
+                    set.iter().map(|node| if *node == source { target } else { *node }).collect();
+                let crowding = self.crowding(&candidate);
+                if crowding < least_crowding {
+                    least_crowding = crowding;
+                    best = Some(candidate);
+                }
+            }
+        }
+        best
     }
 }

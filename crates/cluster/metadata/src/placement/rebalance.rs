@@ -26,14 +26,23 @@ pub struct WeightedShard {
 pub fn rebalance(sites: &[Site], shards: &[WeightedShard]) -> Vec<ReplicaMove> {
     let mut balance = Balance { racks: Racks::of(sites), shards: shards.to_vec() };
 
-    while balance.spread_replica() {}
-    while balance.move_replica() {}
-    while balance.move_leader() {}
+    while let Some(change) = balance.next_rack_move() {
+        balance.apply(change);
+    }
+    while let Some(change) = balance.next_replica_move() {
+        balance.apply(change);
+    }
+    while let Some(change) = balance.next_leader_move() {
+        balance.apply(change);
+    }
 
-    let before = shards.iter().map(|shard| &shard.nodes);
-    let after = balance.shards.iter();
-    let moved = after.zip(before).filter(|(after, before)| after.nodes != **before);
-    moved.map(|(after, _)| ReplicaMove { shard: after.shard, to: after.nodes.clone() }).collect()
+    let mut moves = Vec::new();
+    for (before, after) in shards.iter().zip(balance.shards) {
+        if after.nodes != before.nodes {
+            moves.push(ReplicaMove { shard: after.shard, to: after.nodes });
+        }
+    }
+    moves
 }
 
 struct Balance<'a> {
@@ -41,62 +50,72 @@ struct Balance<'a> {
     shards: Vec<WeightedShard>,
 }
 
+/// New nodes for one of [`Balance::shards`].
+struct Change {
+    shard_index: usize,
+    nodes: Vec<NodeId>,
+}
+
 impl Balance<'_> {
-    /// Moves one replica to a rack that has fewer replicas of its shard, and returns whether it
-    /// found one to move. It prefers the least loaded target and the most loaded source. Each move
-    /// reduces the crowding of a set, so the caller's loop terminates.
-    fn spread_replica(&mut self) -> bool {
+    /// Finds a replica to move to a rack that has fewer replicas of its shard. It prefers the least
+    /// loaded target and the most loaded source. Each move reduces the crowding of a set, so the
+    /// caller's loop terminates.
+    fn next_rack_move(&self) -> Option<Change> {
         let loads = self.loads(|shard| &shard.nodes[..]);
-        let found = self.shards.iter().enumerate().find_map(|(at, shard)| {
+        self.shards.iter().enumerate().find_map(|(shard_index, shard)| {
             let sources = loads.iter().rev().map(|(_, node)| *node);
             let targets = loads.iter().map(|(_, node)| *node);
-            Some((at, self.racks.spread(&shard.nodes, sources, targets)?))
-        });
-        self.take(found)
+            let nodes = self.racks.spread(&shard.nodes, sources, targets)?;
+            Some(Change { shard_index, nodes })
+        })
     }
 
-    /// Moves one replica from a more loaded node to a less loaded node, and returns whether it
-    /// found one to move. It prefers the most loaded source and the least loaded target, and
-    /// chooses the replica that best narrows the gap between them. Each move reduces the sum of
-    /// squared loads, so the caller's loop terminates.
-    fn move_replica(&mut self) -> bool {
+    /// Finds a replica to move from a more loaded node to a less loaded node. Each move reduces the
+    /// sum of squared loads, so the caller's loop terminates.
+    fn next_replica_move(&self) -> Option<Change> {
         let loads = self.loads(|shard| &shard.nodes[..]);
-        let found = self.best(&loads, |shard, from, to| {
-            let place = shard.nodes.iter().position(|node| *node == from)?;
+        self.best_change(&loads, |shard, source, target| {
+            let position = shard.nodes.iter().position(|node| *node == source)?;
+            if shard.nodes.contains(&target) {
+                return None;
+            }
+
             let mut nodes = shard.nodes.clone();
-            nodes[place] = to;
-            let is_right = !shard.nodes.contains(&to)
-                && self.racks.crowding(&nodes) <= self.racks.crowding(&shard.nodes);
-            is_right.then_some(nodes)
-        });
-        self.take(found)
+            nodes[position] = target;
+            if self.racks.crowding(&nodes) > self.racks.crowding(&shard.nodes) {
+                return None;
+            }
+            Some(nodes)
+        })
     }
 
-    /// Like `move_replica`, but moves a leadership, and only among a shard's existing replicas.
-    fn move_leader(&mut self) -> bool {
+    /// Like `next_replica_move`, but for a leadership, and only among a shard's existing replicas.
+    fn next_leader_move(&self) -> Option<Change> {
         let loads = self.loads(|shard| &shard.nodes[..shard.nodes.len().min(1)]);
-        let found = self.best(&loads, |shard, from, to| {
-            let place = shard.nodes.iter().position(|node| *node == to)?;
+        self.best_change(&loads, |shard, source, target| {
+            let position = shard.nodes.iter().position(|node| *node == target)?;
+            if shard.nodes[0] != source {
+                return None;
+            }
+
             let mut nodes = shard.nodes.clone();
-            nodes.swap(0, place);
-            (shard.nodes[0] == from).then_some(nodes)
-        });
-        self.take(found)
+            nodes.swap(0, position);
+            Some(nodes)
+        })
     }
 
-    fn take(&mut self, found: Option<(usize, Vec<NodeId>)>) -> bool {
-        let Some((at, nodes)) = found else { return false };
-        self.shards[at].nodes = nodes;
-        true
+    fn apply(&mut self, change: Change) {
+        self.shards[change.shard_index].nodes = change.nodes;
     }
 
+    /// The load of each node, lowest first. A shard adds its weight to its `counted_nodes`.
     fn loads<'b>(
         &'b self,
-        counted: impl Fn(&'b WeightedShard) -> &'b [NodeId],
+        counted_nodes: impl Fn(&'b WeightedShard) -> &'b [NodeId],
     ) -> Vec<(u64, NodeId)> {
         let mut loads: BTreeMap<NodeId, u64> = self.racks.nodes().map(|node| (node, 0)).collect();
         for shard in &self.shards {
-            for node in counted(shard) {
+            for node in counted_nodes(shard) {
                 if let Some(load) = loads.get_mut(node) {
                     *load += shard.weight;
                 }
@@ -109,25 +128,29 @@ impl Balance<'_> {
         loads
     }
 
-    fn best(
+    /// Prefers the most loaded source and the least loaded target, and chooses the shard that best
+    /// narrows the gap between them. `nodes_after` returns the nodes of a shard after a move from a
+    /// source to a target, or `None` if that move is not allowed.
+    fn best_change(
         &self,
         loads: &[(u64, NodeId)],
-        change: impl Fn(&WeightedShard, NodeId, NodeId) -> Option<Vec<NodeId>>,
-    ) -> Option<(usize, Vec<NodeId>)> {
-        for (most, from) in loads.iter().rev() {
-            for (least, to) in loads {
-                let gap = most.saturating_sub(*least);
-                let changes = self.shards.iter().enumerate().filter_map(|(at, shard)| {
+        nodes_after: impl Fn(&WeightedShard, NodeId, NodeId) -> Option<Vec<NodeId>>,
+    ) -> Option<Change> {
+        for (source_load, source) in loads.iter().rev() {
+            for (target_load, target) in loads {
+                let gap = source_load.saturating_sub(*target_load);
+                let changes = self.shards.iter().enumerate().filter_map(|(shard_index, shard)| {
                     // The weight must be less than the gap; otherwise the two nodes would merely
                     // swap loads.
                     if !(1..gap).contains(&shard.weight) {
                         return None;
                     }
-                    let nodes = change(shard, *from, *to)?;
-                    Some(((2 * shard.weight).abs_diff(gap), at, nodes))
+                    let nodes = nodes_after(shard, *source, *target)?;
+                    let remaining_gap = (2 * shard.weight).abs_diff(gap);
+                    Some((remaining_gap, Change { shard_index, nodes }))
                 });
-                if let Some((_, at, nodes)) = changes.min() {
-                    return Some((at, nodes));
+                if let Some((_, best)) = changes.min_by_key(|(remaining_gap, _)| *remaining_gap) {
+                    return Some(best);
                 }
             }
         }

@@ -81,9 +81,11 @@ impl TopicPattern {
     /// prefix, then an exact name over a wildcard, then more literal characters, then the
     /// alphabetically first pattern.
     pub(super) fn specificity(&self) -> impl Ord + '_ {
-        let begins = self.0.find(ANY);
-        let letters = self.0.chars().filter(|c| *c != ANY).count();
-        (begins.unwrap_or(self.0.len()), begins.is_none(), letters, Reverse(self.as_str()))
+        let first_wildcard = self.0.find(ANY);
+        let prefix_bytes = first_wildcard.unwrap_or(self.0.len());
+        let is_exact = first_wildcard.is_none();
+        let literal_count = self.0.chars().filter(|c| *c != ANY).count();
+        (prefix_bytes, is_exact, literal_count, Reverse(self.as_str()))
     }
 }
 

@@ -26,30 +26,32 @@ pub(crate) fn replicas_left(image: &Image, members: &[Member], node: NodeId) -> 
 /// Whether the metadata group still includes a lost replica of the node, or does not yet include
 /// the node's current replica.
 fn has_lost_member(image: &Image, members: &[Member], node: NodeId) -> bool {
-    let replica = image.metadata_replica(node);
-    let mut there = members.iter().filter(|member| member.node == node).peekable();
-    !members.is_empty()
-        && replica.is_some()
-        && (there.peek().is_none() || there.any(|member| Some(member.replica) != replica))
+    let Some(current) = image.metadata_replica(node) else { return false };
+    if members.is_empty() {
+        return false;
+    }
+
+    let is_listed = members.iter().any(|member| member.node == node);
+    !is_listed || members.iter().any(|member| member.node == node && member.replica != current)
 }
 
 /// Reports the progress of this node's rebuild until cancelled.
 pub(crate) async fn watch(node: NodeId, metadata: Metadata, consensus: Arc<Consensus>) {
     let mut images = metadata.watch();
-    let mut was_left = 0;
+    let mut lost_before = 0;
     loop {
         let image = Arc::clone(&images.borrow_and_update());
         let group = consensus.group(ShardId::METADATA);
         let members = group.map(|group| group.members()).unwrap_or_default();
-        let left = replicas_left(&image, &members, node);
+        let lost_replicas = replicas_left(&image, &members, node);
 
-        metrics::rebuilding(left);
-        match (was_left, left) {
-            (0, 1..) => tracing::info!(replicas = left, "this node is being rebuilt"),
-            (1.., 0) => tracing::info!("this node is rebuilt: it holds all its replicas again"),
-            _ => {}
+        metrics::set_rebuilding(lost_replicas);
+        if lost_before == 0 && lost_replicas > 0 {
+            tracing::info!(replicas = lost_replicas, "this node is being rebuilt");
+        } else if lost_before > 0 && lost_replicas == 0 {
+            tracing::info!("this node is rebuilt: it holds all its replicas again");
         }
-        was_left = left;
+        lost_before = lost_replicas;
 
         tokio::select! {
             Ok(()) = images.changed() => {}

@@ -19,7 +19,7 @@ pub struct Images {
 
 impl Images {
     pub(crate) fn new(image: Image) -> Self {
-        metrics::version(image.version);
+        metrics::set_version(image.version);
         let image = Arc::new(image);
         Self {
             current: Arc::new(ArcSwap::new(Arc::clone(&image))),
@@ -50,7 +50,7 @@ impl Images {
         if self.version() == image.version {
             return;
         }
-        metrics::version(image.version);
+        metrics::set_version(image.version);
         let image = Arc::new(image.clone());
         self.current.store(Arc::clone(&image));
         self.sender.send_replace(image);

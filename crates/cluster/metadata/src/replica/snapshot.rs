@@ -57,8 +57,8 @@ impl SnapshotSource for Source {
 
 /// The receiving side.
 pub(super) struct Receiver {
-    bytes: u64,
-    crc: u32,
+    expected_bytes: u64,
+    expected_crc: u32,
     document: BytesMut,
 }
 
@@ -76,7 +76,7 @@ impl Receiver {
                 "a snapshot of {bytes} bytes is too large"
             )));
         }
-        Ok(Self { bytes, crc, document: BytesMut::new() })
+        Ok(Self { expected_bytes: bytes, expected_crc: crc, document: BytesMut::new() })
     }
 
     /// Decodes the received state. Call it after [`SnapshotReceiver::finish`] has verified the
@@ -86,7 +86,7 @@ impl Receiver {
             .map_err(|invalid| StateMachineError::new(invalid.to_string()))
     }
 
-    fn received(&self) -> u64 {
+    fn received_bytes(&self) -> u64 {
         u64::try_from(self.document.len()).expect("a length fits in 64 bits")
     }
 }
@@ -98,7 +98,7 @@ impl SnapshotReceiver for Receiver {
 
     fn write(&mut self, chunk: Bytes) -> Result<(), StateMachineError> {
         self.document.extend_from_slice(&chunk);
-        if self.received() > self.bytes {
+        if self.received_bytes() > self.expected_bytes {
             return Err(StateMachineError::new(
                 "the snapshot is longer than its manifest specifies",
             ));
@@ -107,16 +107,16 @@ impl SnapshotReceiver for Receiver {
     }
 
     fn finish(&mut self) -> Result<(), StateMachineError> {
-        let found = crc32c::crc32c(&self.document);
-        if (self.received(), found) == (self.bytes, self.crc) {
+        let crc = crc32c::crc32c(&self.document);
+        if self.received_bytes() == self.expected_bytes && crc == self.expected_crc {
             return Ok(());
         }
         Err(StateMachineError::new(format!(
-            "the snapshot has {} bytes with checksum {found:08x}, its manifest specifies {} with \
+            "the snapshot has {} bytes with checksum {crc:08x}, its manifest specifies {} with \
              {:08x}",
-            self.received(),
-            self.bytes,
-            self.crc
+            self.received_bytes(),
+            self.expected_bytes,
+            self.expected_crc
         )))
     }
 

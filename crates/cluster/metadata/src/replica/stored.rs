@@ -151,7 +151,7 @@ impl Core {
                     "topic {name} is on shard {shard}, which does not exist"
                 )));
             }
-            if image.topic(&topic.name).or_else(|| image.topic_by_id(&topic.id)).is_some() {
+            if image.topic(&topic.name).is_some() || image.topic_by_id(&topic.id).is_some() {
                 return Err(InvalidRow(format!("topic {} repeats a name or an id", topic.name)));
             }
             image.insert_topic(Arc::new(topic));

@@ -94,15 +94,16 @@ impl Registry {
             settings.compatibility
         };
 
-        let guid = |reference: &SchemaReference| {
+        let referenced_guid = |reference: &SchemaReference| {
             let at = VersionAt::Number(reference.version);
-            Some(self.schema(self.version(&reference.subject, at, false).ok()?.id)?.guid)
+            let version = self.version(&reference.subject, at, false).ok()?;
+            Some(self.schema(version.id)?.guid)
         };
         Basis {
             compatibility,
             policy: settings.policy,
             versions: self.compared(subject, compatibility),
-            references: references.iter().map(guid).collect(),
+            references: references.iter().map(referenced_guid).collect(),
         }
     }
 
@@ -111,8 +112,10 @@ impl Registry {
     pub fn compared(&self, subject: &Subject, level: Compatibility) -> Vec<Version> {
         let count = if level.is_transitive() {
             usize::MAX
+        } else if level == Compatibility::None {
+            0
         } else {
-            usize::from(level != Compatibility::None)
+            1
         };
         self.versions(subject.as_str(), false).rev().take(count).collect()
     }
@@ -123,10 +126,10 @@ impl Registry {
     /// The refusal that applying it would return.
     pub fn preview(&self, new: &Registration) -> Result<Registered, SchemaRefusal> {
         let subject = || new.subject.clone();
-        let is_same = |it: &Version| {
-            self.schema(it.id).is_some_and(|schema| schema.guid == new.schema.guid)
-                && new.id.is_none_or(|id| id == it.id)
-                && new.version.is_none_or(|number| number == it.number)
+        let is_same = |existing: &Version| {
+            self.schema(existing.id).is_some_and(|schema| schema.guid == new.schema.guid)
+                && new.id.is_none_or(|id| id == existing.id)
+                && new.version.is_none_or(|number| number == existing.number)
         };
         if let Some(version) = self.versions(new.subject.as_str(), false).rev().find(is_same) {
             return Ok(Registered { version, is_new: false });
@@ -144,20 +147,23 @@ impl Registry {
         if self.basis(&new.subject, references) != new.basis {
             return Err(SchemaRefusal::Stale { subject: subject() });
         }
-        let mut found = references.iter().zip(&new.basis.references);
-        if let Some((missing, _)) = found.find(|(_, guid)| guid.is_none()) {
-            let subject = missing.subject.clone();
-            let version = missing.version;
-            return Err(SchemaRefusal::UnknownReference { subject, version });
+        for (reference, guid) in references.iter().zip(&new.basis.references) {
+            if guid.is_none() {
+                return Err(SchemaRefusal::UnknownReference {
+                    subject: reference.subject.clone(),
+                    version: reference.version,
+                });
+            }
         }
 
-        let version = Version { number: self.number(new)?, id: self.id(new)?, is_deleted: false };
+        let version =
+            Version { number: self.next_number(new)?, id: self.id_for(new)?, is_deleted: false };
         self.check_limits(new, version.id)?;
         Ok(Registered { version, is_new: true })
     }
 
     /// The number of a new version.
-    fn number(&self, new: &Registration) -> Result<u32, SchemaRefusal> {
+    fn next_number(&self, new: &Registration) -> Result<u32, SchemaRefusal> {
         let subject = new.subject.clone();
         let versions = || self.versions(new.subject.as_str(), true);
         let next = versions().next_back().map_or(1, |latest| latest.number.saturating_add(1));
@@ -174,10 +180,15 @@ impl Registry {
     }
 
     /// The id of the schema of a new version.
-    fn id(&self, new: &Registration) -> Result<SchemaId, SchemaRefusal> {
+    fn id_for(&self, new: &Registration) -> Result<SchemaId, SchemaRefusal> {
         let Some(id) = new.id else {
-            let next = (self.last_id < NUMBER_MAX).then(|| SchemaId::new(self.last_id + 1));
-            return self.id_of(new.schema.guid).or(next).ok_or(SchemaRefusal::NoIdLeft);
+            if let Some(known) = self.id_of(new.schema.guid) {
+                return Ok(known);
+            }
+            if self.last_id >= NUMBER_MAX {
+                return Err(SchemaRefusal::NoIdLeft);
+            }
+            return Ok(SchemaId::new(self.last_id + 1));
         };
         if !(1..=IMPORTED_ID_MAX).contains(&id.get()) {
             Err(SchemaRefusal::InvalidId { id })
@@ -194,18 +205,18 @@ impl Registry {
             if actual > SCHEMA_TEXT_BYTES_MAX {
                 return Err(SchemaRefusal::TooLarge { actual, limit: SCHEMA_TEXT_BYTES_MAX });
             }
-            at_most(self.bytes + new.schema.bytes(), REGISTRY_BYTES_MAX, "bytes of schemas")?;
+            check_at_most(self.bytes + new.schema.bytes(), REGISTRY_BYTES_MAX, "bytes of schemas")?;
         }
 
         let versions = self.versions(new.subject.as_str(), true).count();
-        at_most(versions + 1, SUBJECT_VERSIONS_MAX, "versions in one subject")?;
-        at_most(self.versions + 1, REGISTRY_VERSIONS_MAX, "versions in all subjects")?;
-        self.check_subjects(&new.subject)
+        check_at_most(versions + 1, SUBJECT_VERSIONS_MAX, "versions in one subject")?;
+        check_at_most(self.versions + 1, REGISTRY_VERSIONS_MAX, "versions in all subjects")?;
+        self.check_subject_limit(&new.subject)
     }
 
-    fn check_subjects(&self, subject: &Subject) -> Result<(), SchemaRefusal> {
+    fn check_subject_limit(&self, subject: &Subject) -> Result<(), SchemaRefusal> {
         let added = usize::from(!self.subjects.contains_key(subject));
-        at_most(self.subjects.len() + added, REGISTRY_SUBJECTS_MAX, "subjects")
+        check_at_most(self.subjects.len() + added, REGISTRY_SUBJECTS_MAX, "subjects")
     }
 
     /// The numbers of the versions that a request deletes. `None` selects the whole subject.
@@ -221,23 +232,30 @@ impl Registry {
     ) -> Result<Vec<u32>, SchemaRefusal> {
         let name = subject.clone();
         let Some(at) = at else {
-            self.version(subject, VersionAt::Latest, true)?;
-            return match (is_permanent, self.versions(subject.as_str(), false).next()) {
-                (true, Some(_)) => Err(SchemaRefusal::SubjectNotDeleted { subject: name }),
-                (false, None) => Err(SchemaRefusal::SubjectDeleted { subject: name }),
-                _ => {
-                    Ok(self.versions(subject.as_str(), is_permanent).map(|it| it.number).collect())
-                }
-            };
+            if self.versions(subject.as_str(), true).next().is_none() {
+                return Err(SchemaRefusal::UnknownSubject { subject: name });
+            }
+            let has_live_version = self.versions(subject.as_str(), false).next().is_some();
+            if is_permanent && has_live_version {
+                return Err(SchemaRefusal::SubjectNotDeleted { subject: name });
+            }
+            if !is_permanent && !has_live_version {
+                return Err(SchemaRefusal::SubjectDeleted { subject: name });
+            }
+            return Ok(self.versions(subject.as_str(), is_permanent).map(|it| it.number).collect());
         };
 
+        // For a soft deletion, "latest" means the latest version that is not deleted yet.
+        let include_deleted = is_permanent || at != VersionAt::Latest;
         let Version { number: version, is_deleted, .. } =
-            self.version(subject, at, is_permanent || at != VersionAt::Latest)?;
-        match (is_permanent, is_deleted) {
-            (true, false) => Err(SchemaRefusal::VersionNotDeleted { subject: name, version }),
-            (false, true) => Err(SchemaRefusal::VersionDeleted { subject: name, version }),
-            _ => Ok(vec![version]),
+            self.version(subject, at, include_deleted)?;
+        if is_permanent && !is_deleted {
+            return Err(SchemaRefusal::VersionNotDeleted { subject: name, version });
         }
+        if !is_permanent && is_deleted {
+            return Err(SchemaRefusal::VersionDeleted { subject: name, version });
+        }
+        Ok(vec![version])
     }
 
     /// Applies a change. A refusal leaves the registry as it was. Only a registration has a result.
@@ -251,28 +269,29 @@ impl Registry {
                 self.delete(subject, &versions.into_iter().collect(), is_permanent)?;
             }
             SchemaChange::Configure { subject, set, reset, force } => {
-                let own = set.or(self.own_settings(subject.as_ref()).without(&reset));
+                let settings = set.or(self.own_settings(subject.as_ref()).without(&reset));
                 if set.mode == Some(SchemaMode::Import) && !force {
                     self.check_import(subject.as_ref())?;
                 }
-                self.configure(subject, own)?;
+                self.configure(subject, settings)?;
             }
         }
         Ok(None)
     }
 
     fn register(&mut self, new: Registration) -> Result<Registered, SchemaRefusal> {
-        let registered @ Registered { version, is_new } = self.preview(&new)?;
-        if !is_new {
+        let registered = self.preview(&new)?;
+        if !registered.is_new {
             return Ok(registered);
         }
+        let version = registered.version;
 
         let mut subject = self.copy_of(&new.subject);
         if subject.versions.iter().all(|it| it.is_deleted) {
             subject.settings = subject.settings.or(new.initial);
         }
-        let at = subject.versions.partition_point(|it| it.number < version.number);
-        subject.versions.insert(at, version);
+        let index = subject.versions.partition_point(|it| it.number < version.number);
+        subject.versions.insert(index, version);
         self.put_subject(new.subject, Arc::new(subject));
 
         if self.schema(version.id).is_none() {
@@ -287,8 +306,10 @@ impl Registry {
         numbers: &BTreeSet<u32>,
         is_permanent: bool,
     ) -> Result<(), SchemaRefusal> {
-        let selected = self.versions(name.as_str(), is_permanent);
-        let selected: Vec<Version> = selected.filter(|it| numbers.contains(&it.number)).collect();
+        let selected: Vec<Version> = self
+            .versions(name.as_str(), is_permanent)
+            .filter(|it| numbers.contains(&it.number))
+            .collect();
         if selected.is_empty() {
             return Ok(());
         }
@@ -328,19 +349,20 @@ impl Registry {
         if self.effective_settings(Some(name)).mode == SchemaMode::ReadOnly {
             return Err(SchemaRefusal::ReadOnly { subject: Some(subject) });
         }
-        if let Some(live) = selected.iter().find(|it| is_permanent && !it.is_deleted) {
+        if is_permanent && let Some(live) = selected.iter().find(|it| !it.is_deleted) {
             return Err(SchemaRefusal::VersionNotDeleted { subject, version: live.number });
         }
 
         let numbers: Vec<u32> = selected.iter().map(|it| it.number).collect();
-        // A soft-deleted schema can still be read by id, so its references must stay readable too.
-        let blocks = |(of, version): &(&Subject, Version)| {
-            (is_permanent || !version.is_deleted) && !(*of == name && selected.contains(version))
-        };
-        match self.referrers(name, &numbers).find(blocks) {
-            Some((_, by)) => Err(SchemaRefusal::Referenced { subject, by: by.id }),
-            None => Ok(()),
+        for (referring_subject, referrer) in self.referrers(name, &numbers) {
+            // A soft-deleted schema can still be read by id, so its references must stay readable.
+            let needs_reference = is_permanent || !referrer.is_deleted;
+            let is_also_selected = referring_subject == name && selected.contains(&referrer);
+            if needs_reference && !is_also_selected {
+                return Err(SchemaRefusal::Referenced { subject, by: referrer.id });
+            }
         }
+        Ok(())
     }
 
     /// Checks that an import starts without versions, as in Confluent's registry.
@@ -359,22 +381,22 @@ impl Registry {
     fn configure(
         &mut self,
         subject: Option<Subject>,
-        own: SchemaSettings,
+        new_settings: SchemaSettings,
     ) -> Result<(), SchemaRefusal> {
-        let before = self.own_settings(subject.as_ref());
+        let old_settings = self.own_settings(subject.as_ref());
         let is_read_only = self.effective_settings(subject.as_ref()).mode == SchemaMode::ReadOnly;
-        if is_read_only && own.mode == before.mode && own != before {
+        if is_read_only && new_settings.mode == old_settings.mode && new_settings != old_settings {
             return Err(SchemaRefusal::ReadOnly { subject });
         }
 
         let Some(name) = subject else {
-            self.settings = own;
+            self.settings = new_settings;
             return Ok(());
         };
-        if !own.is_empty() {
-            self.check_subjects(&name)?;
+        if !new_settings.is_empty() {
+            self.check_subject_limit(&name)?;
         }
-        let subject = SubjectRecord { settings: own, ..self.copy_of(&name) };
+        let subject = SubjectRecord { settings: new_settings, ..self.copy_of(&name) };
         self.put_subject(name, Arc::new(subject));
         Ok(())
     }
@@ -390,7 +412,7 @@ impl Registry {
             Some(_) => return Err(RestoreRefusal::NotEmpty(format!("another schema {id}"))),
             None if id.get() > NUMBER_MAX => return Err(invalid(SchemaRefusal::InvalidId { id })),
             None => {
-                at_most(self.bytes + schema.bytes(), REGISTRY_BYTES_MAX, "bytes of schemas")
+                check_at_most(self.bytes + schema.bytes(), REGISTRY_BYTES_MAX, "bytes of schemas")
                     .map_err(invalid)?;
                 self.insert_schema(id, schema);
             }
@@ -404,21 +426,23 @@ impl Registry {
         name: Subject,
         saved: &SubjectRecord,
     ) -> Result<(), RestoreRefusal> {
-        self.check_subjects(&name).map_err(invalid)?;
-        at_most(saved.versions.len(), SUBJECT_VERSIONS_MAX, "versions in one subject")
+        self.check_subject_limit(&name).map_err(invalid)?;
+        check_at_most(saved.versions.len(), SUBJECT_VERSIONS_MAX, "versions in one subject")
             .map_err(invalid)?;
 
         let mut subject = self.copy_of(&name);
         subject.settings = subject.settings.or(saved.settings);
         for version in &saved.versions {
-            let what = || format!("version {} of subject {name}", version.number);
+            let description = || format!("version {} of subject {name}", version.number);
             if self.schema(version.id).is_none() {
-                return Err(RestoreRefusal::Invalid(format!("{} has no schema", what())));
+                return Err(RestoreRefusal::Invalid(format!("{} has no schema", description())));
             }
             match subject.versions.binary_search_by_key(&version.number, |it| it.number) {
-                Ok(at) if subject.versions[at].id == version.id => {}
-                Ok(_) => return Err(RestoreRefusal::NotEmpty(format!("another {}", what()))),
-                Err(at) => subject.versions.insert(at, *version),
+                Ok(index) if subject.versions[index].id == version.id => {}
+                Ok(_) => {
+                    return Err(RestoreRefusal::NotEmpty(format!("another {}", description())));
+                }
+                Err(index) => subject.versions.insert(index, *version),
             }
         }
 
@@ -435,6 +459,6 @@ fn invalid(why: SchemaRefusal) -> RestoreRefusal {
     RestoreRefusal::Invalid(why.to_string())
 }
 
-fn at_most(count: usize, limit: usize, what: &str) -> Result<(), SchemaRefusal> {
+fn check_at_most(count: usize, limit: usize, what: &str) -> Result<(), SchemaRefusal> {
     if count > limit { Err(SchemaRefusal::Full { what: what.to_owned(), limit }) } else { Ok(()) }
 }

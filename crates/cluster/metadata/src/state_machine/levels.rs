@@ -26,8 +26,12 @@ pub(super) fn finalize(
         return Err(Refusal::LevelFalls { given: level, known: before });
     }
 
-    let behind = image.nodes.iter().filter(|(_, record)| !record.levels.contains(level));
-    let behind: Vec<_> = behind.map(|(node, record)| (*node, record.levels)).collect();
+    let behind: Vec<_> = image
+        .nodes
+        .iter()
+        .filter(|(_, record)| !record.levels.contains(level))
+        .map(|(node, record)| (*node, record.levels))
+        .collect();
     if !behind.is_empty() {
         return Err(Refusal::LevelNotEverywhere { given: level, behind });
     }

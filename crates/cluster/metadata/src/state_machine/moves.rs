@@ -8,44 +8,55 @@ use std::collections::BTreeSet;
 
 use quipu_types::{MetadataVersion, NodeId, ReplicaId, ShardId};
 
-use super::{State, next_replica};
+use super::{State, allocate_replica_id};
 use crate::command::Outcome;
 use crate::image::{Image, PlannedMoves, ReplicaMove, ShardRecord};
 use crate::refusal::Refusal;
 
 /// Starts moving a shard's replicas. Replicas that stay, or that are moved back before they have
 /// left, keep their ids. All other replicas get new ids.
-pub(super) fn begin(state: &mut State, to: &ReplicaMove) -> Result<Outcome, Refusal> {
-    check(&state.image, to)?;
-    Ok(Outcome::ReplicasMoving(redirect(state, to)))
+pub(super) fn begin(state: &mut State, replica_move: &ReplicaMove) -> Result<Outcome, Refusal> {
+    check_move(&state.image, replica_move)?;
+    Ok(Outcome::ReplicasMoving(redirect(state, replica_move)))
 }
 
 /// Like `begin`, but without validation. The shard must exist, and the nodes must be allowed to
 /// host it.
-pub(super) fn redirect(state: &mut State, to: &ReplicaMove) -> ShardRecord {
+pub(super) fn redirect(state: &mut State, replica_move: &ReplicaMove) -> ShardRecord {
     debug_assert!(
-        to.to.iter().all(|node| state.image.nodes.contains_key(node)),
+        replica_move.to.iter().all(|node| state.image.nodes.contains_key(node)),
         "replicas move only to registered nodes"
     );
 
-    let shard = to.shard;
+    let shard = replica_move.shard;
     let mut record = state.image.shards[&shard].clone();
     state.image.planned.moves.retain(|planned| planned.shard != shard);
-    if record.nodes() == to.to {
+    if record.nodes() == replica_move.to {
         return record;
     }
 
-    let before: Vec<(ReplicaId, NodeId)> =
-        record.replicas.iter().chain(&record.leaving).copied().collect();
-    record.replicas = to
-        .to
+    let mut targets = Vec::with_capacity(replica_move.to.len());
+    for &node in &replica_move.to {
+        let replica = match record.replica_on(node) {
+            Some(existing) => existing,
+            None => allocate_replica_id(state),
+        };
+        targets.push((replica, node));
+    }
+    record.leaving = record
+        .replicas
         .iter()
-        .map(|node| (record.replica_on(*node).unwrap_or_else(|| next_replica(state)), *node))
+        .chain(&record.leaving)
+        .copied()
+        .filter(|replica| !targets.contains(replica))
         .collect();
-    let stays = |replica: &(ReplicaId, NodeId)| record.replicas.contains(replica);
-    record.leaving = before.into_iter().filter(|replica| !stays(replica)).collect();
+    record.replicas = targets;
 
-    debug_assert_eq!(record.nodes(), to.to, "the first node of a move is the preferred leader");
+    debug_assert_eq!(
+        record.nodes(),
+        replica_move.to,
+        "the first node of a move is the preferred leader"
+    );
     debug_assert!(
         state.image.shards[&shard]
             .replicas
@@ -54,7 +65,7 @@ pub(super) fn redirect(state: &mut State, to: &ReplicaMove) -> ShardRecord {
         "a replica stays or is outgoing until the shard is settled"
     );
 
-    let class = u8::try_from(to.to.len()).expect("the replica count was validated");
+    let class = u8::try_from(replica_move.to.len()).expect("the replica count was validated");
     if class != record.class {
         record.class_before.get_or_insert(record.class);
     }
@@ -72,12 +83,12 @@ pub(super) fn settle(
     as_of: MetadataVersion,
 ) -> Result<Outcome, Refusal> {
     let record = image.shards.get_mut(&shard).ok_or(Refusal::UnknownShard { shard })?;
-    let wanted: BTreeSet<ReplicaId> = record.replicas.iter().map(|(id, _)| *id).collect();
+    let targets: BTreeSet<ReplicaId> = record.replicas.iter().map(|(id, _)| *id).collect();
     // Equal sets are not enough. While the command was delayed, the shard may have moved away and
     // started to move back, so that an outgoing replica is a voter now.
     let is_outdated = record.moved_after.is_some_and(|moved| as_of <= moved);
 
-    if wanted == *replicas && !is_outdated {
+    if targets == *replicas && !is_outdated {
         record.leaving.clear();
         record.founding.clear();
         record.class_before = None;
@@ -99,11 +110,11 @@ pub(super) fn remove_shard(image: &mut Image, shard: ShardId) -> Result<Outcome,
 /// Replaces the list of planned moves.
 pub(super) fn plan(image: &mut Image, planned: PlannedMoves) -> Result<Outcome, Refusal> {
     let mut shards = BTreeSet::new();
-    for planned in &planned.moves {
-        check(image, planned)?;
-        if !shards.insert(planned.shard) {
+    for replica_move in &planned.moves {
+        check_move(image, replica_move)?;
+        if !shards.insert(replica_move.shard) {
             let reason = "the plan moves it twice".to_owned();
-            return Err(Refusal::InvalidPlacement { shard: planned.shard, reason });
+            return Err(Refusal::InvalidPlacement { shard: replica_move.shard, reason });
         }
     }
 
@@ -117,26 +128,26 @@ pub(super) fn forget_plans_for(image: &mut Image, node: NodeId) {
 }
 
 /// Validates a placement of a shard.
-fn check(image: &Image, to: &ReplicaMove) -> Result<(), Refusal> {
-    let shard = to.shard;
+fn check_move(image: &Image, replica_move: &ReplicaMove) -> Result<(), Refusal> {
+    let shard = replica_move.shard;
     let record = image.shards.get(&shard).ok_or(Refusal::UnknownShard { shard })?;
     let invalid = |reason: String| Refusal::InvalidPlacement { shard, reason };
 
-    let given = to.to.len();
+    let given = replica_move.to.len();
     // Consumer groups cannot move to another shard, so their shard may grow to the default
     // replication factor.
-    let may_widen = given > usize::from(record.class)
+    let may_grow = given > usize::from(record.class)
         && given == usize::from(image.default_replication())
         && image.slices.contains(&shard);
-    if given != usize::from(record.class) && !may_widen {
+    if given != usize::from(record.class) && !may_grow {
         return Err(invalid(format!("it has {} replicas, not {given}", record.class)));
     }
 
-    for (place, node) in to.to.iter().enumerate() {
+    for (position, node) in replica_move.to.iter().enumerate() {
         let Some(known) = image.nodes.get(node) else {
             return Err(Refusal::UnknownNode { node: *node });
         };
-        if to.to[..place].contains(node) {
+        if replica_move.to[..position].contains(node) {
             return Err(invalid(format!("node {node} is named twice")));
         }
         // A replica may stay where it is, even on a node that is being decommissioned.

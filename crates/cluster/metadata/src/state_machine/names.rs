@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use quipu_types::TopicName;
 
-use super::find;
+use super::find_topic;
 use crate::image::Image;
 use crate::names::{ALIASES_MAX, NameChange, NameRefusal, Names};
 use crate::refusal::Refusal;
@@ -19,7 +19,8 @@ pub(super) fn change(image: &mut Image, change: NameChange) -> Result<(), Refusa
             Arc::make_mut(&mut image.names).aliases.insert(name, topics);
         }
         NameChange::DeleteAlias(name) => {
-            if Arc::make_mut(&mut image.names).aliases.remove(&name).is_none() {
+            let removed = Arc::make_mut(&mut image.names).aliases.remove(&name);
+            if removed.is_none() {
                 return Err(NameRefusal::UnknownAlias { name }.into());
             }
         }
@@ -37,11 +38,11 @@ fn check_alias(image: &Image, name: &TopicName, topics: &[TopicName]) -> Result<
         return Err(NameRefusal::TakenByTopic { name: name.clone() }.into());
     }
 
-    for (at, topic) in topics.iter().enumerate() {
-        if find(image, topic)?.config.is_store {
+    for (index, topic) in topics.iter().enumerate() {
+        if find_topic(image, topic)?.config.is_store {
             return Err(NameRefusal::ListsStore { name: topic.clone() }.into());
         }
-        if topics[..at].contains(topic) {
+        if topics[..index].contains(topic) {
             return Err(NameRefusal::ListedTwice { name: topic.clone() }.into());
         }
     }
@@ -53,16 +54,17 @@ fn check_alias(image: &Image, name: &TopicName, topics: &[TopicName]) -> Result<
     Ok(())
 }
 
-/// Checks the name of a new topic. `matched` is the rule against which the proposer checked it.
+/// Checks the name of a new topic. `checked_rule` is the rule against which the proposer checked
+/// it.
 pub(super) fn check_new(
     names: &Names,
     name: &TopicName,
-    matched: Option<&str>,
+    checked_rule: Option<&str>,
 ) -> Result<(), NameRefusal> {
     if names.aliases.contains_key(name) {
         return Err(NameRefusal::TakenByAlias { name: name.clone() });
     }
-    if names.rule.is_some() && names.rule.as_deref() != matched {
+    if names.rule.is_some() && names.rule.as_deref() != checked_rule {
         return Err(NameRefusal::RuleChanged);
     }
     Ok(())

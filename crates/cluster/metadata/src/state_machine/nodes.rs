@@ -15,42 +15,40 @@ use crate::refusal::Refusal;
 pub(super) fn set_state(
     state: &mut State,
     node: NodeId,
-    to: NodeState,
+    new_state: NodeState,
 ) -> Result<Outcome, Refusal> {
     check_known(&state.image, node)?;
-    if to != NodeState::Decommissioning && state.image.expelled.contains(&node) {
+    if new_state != NodeState::Decommissioning && state.image.expelled.contains(&node) {
         return Err(Refusal::NodeRemoved { node });
     }
 
-    if to == NodeState::Decommissioning {
-        let left = others(&state.image, node);
-        let (internal, wide): (Vec<_>, Vec<_>) =
-            wider_than(&state.image, left.len()).into_iter().partition(|it| it.name.is_internal());
-        if left.is_empty() || !wide.is_empty() {
-            return Err(too_few(node, left.len(), &wide));
-        }
-
-        // The replication factor of an internal topic follows the cluster.
-        for topic in internal {
-            let replication = u8::try_from(left.len()).expect("it is below the topic's factor");
-            let lowered = topic.with_replication(replication);
-            state.image.insert_topic(Arc::new(lowered));
-        }
-        debug_assert!(
-            wider_than(&state.image, left.len()).is_empty(),
-            "every topic fits the remaining nodes"
-        );
-        fit_shards(state, &left);
+    if new_state == NodeState::Decommissioning {
+        prepare_decommissioning(state, node)?;
     }
 
     let image = &mut state.image;
     if let Some(record) = image.nodes.get_mut(&node) {
-        record.state = to;
+        record.state = new_state;
     }
-    if !to.may_host() {
+    if !new_state.may_host() {
         moves::forget_plans_for(image, node);
     }
     Ok(Outcome::NodeStateSet)
+}
+
+/// Lowers the replication of internal topics and of shards to the number of nodes that remain
+/// without `node`. It fails, and changes nothing, if another topic has more replicas than that.
+fn prepare_decommissioning(state: &mut State, node: NodeId) -> Result<(), Refusal> {
+    let remaining = other_hosts(&state.image, node);
+    let mut blocking_topics = oversized_topics(&state.image, remaining.len());
+    blocking_topics.retain(|topic| !topic.name.is_internal());
+    if remaining.is_empty() || !blocking_topics.is_empty() {
+        return Err(too_few_nodes(node, remaining.len(), &blocking_topics));
+    }
+
+    fit_topics(&mut state.image, remaining.len());
+    fit_shards(state, &remaining);
+    Ok(())
 }
 
 /// Drains a node. Of two drains that count on each other's node, the second is rejected.
@@ -61,10 +59,11 @@ pub(super) fn drain(
     counted: &[(NodeId, StartId)],
 ) -> Result<Outcome, Refusal> {
     let nodes = &state.image.nodes;
-    let stays = |(other, start): &(NodeId, StartId)| {
-        nodes.get(other).is_some_and(|it| it.start == *start && !it.may_stop())
-    };
-    if !counted.iter().all(stays) || nodes.get(&node).is_some_and(|it| !it.state.may_host()) {
+    let others_keep_running = counted.iter().all(|(other, start)| {
+        nodes.get(other).is_some_and(|record| record.start == *start && !record.may_stop())
+    });
+    let is_decommissioning = nodes.get(&node).is_some_and(|record| !record.state.may_host());
+    if !others_keep_running || is_decommissioning {
         return Err(Refusal::DrainOutdated { node });
     }
     set_state(state, node, drained)
@@ -74,13 +73,10 @@ pub(super) fn drain(
 /// there are remaining nodes.
 pub(super) fn shrink(state: &mut State, node: NodeId) -> Result<Outcome, Refusal> {
     check_known(&state.image, node)?;
-    let left = others(&state.image, node).len();
+    let remaining_count = other_hosts(&state.image, node).len();
     // If no node would remain, `set_state` rejects the command below.
-    if let Some(replication) = u8::try_from(left).ok().filter(|left| *left > 0) {
-        for topic in wider_than(&state.image, left) {
-            let lowered = topic.with_replication(replication);
-            state.image.insert_topic(Arc::new(lowered));
-        }
+    if remaining_count > 0 {
+        fit_topics(&mut state.image, remaining_count);
     }
     set_state(state, node, NodeState::Decommissioning)
 }
@@ -177,39 +173,59 @@ pub(super) fn check_known(image: &Image, node: NodeId) -> Result<(), Refusal> {
 }
 
 /// The nodes other than `node` that may host replicas.
-fn others(image: &Image, node: NodeId) -> Vec<NodeId> {
+fn other_hosts(image: &Image, node: NodeId) -> Vec<NodeId> {
     image.hosts().map(|(other, _)| other).filter(|other| *other != node).collect()
 }
 
 /// Topics with more replicas than there are nodes.
-fn wider_than(image: &Image, nodes: usize) -> Vec<Arc<TopicRecord>> {
-    let topics = image.topics.values();
-    topics.filter(|topic| usize::from(topic.replication) > nodes).cloned().collect()
+fn oversized_topics(image: &Image, nodes: usize) -> Vec<Arc<TopicRecord>> {
+    image.topics.values().filter(|topic| usize::from(topic.replication) > nodes).cloned().collect()
 }
 
-fn too_few(node: NodeId, left: usize, wide: &[Arc<TopicRecord>]) -> Refusal {
+fn too_few_nodes(node: NodeId, left: usize, oversized: &[Arc<TopicRecord>]) -> Refusal {
     /// Limits the topics named, to keep the message readable.
     const NAMED_MAX: usize = 10;
-    let topics = wide.iter().take(NAMED_MAX).map(|topic| topic.name.clone()).collect();
-    Refusal::TooFewNodes { node, left, topics, topics_total: wide.len() }
+    let topics = oversized.iter().take(NAMED_MAX).map(|topic| topic.name.clone()).collect();
+    Refusal::TooFewNodes { node, left, topics, topics_total: oversized.len() }
+}
+
+/// Lowers the replication factor of each topic that has more replicas than `node_count`.
+fn fit_topics(image: &mut Image, node_count: usize) {
+    debug_assert!(node_count > 0, "every topic keeps a replica");
+
+    for topic in oversized_topics(image, node_count) {
+        let replication = u8::try_from(node_count).expect("it is below the topic's factor");
+        image.insert_topic(Arc::new(topic.with_replication(replication)));
+    }
+    debug_assert!(
+        oversized_topics(image, node_count).is_empty(),
+        "every topic fits the remaining nodes"
+    );
 }
 
 /// Shrinks each non-empty shard that has more replicas than there are remaining nodes, so that it
 /// has one replica per remaining node. No topic needs more replicas than that. Emptying and
 /// removing such a shard is not an option, because the positions of consumer groups cannot move to
 /// another shard.
-fn fit_shards(state: &mut State, left: &[NodeId]) {
-    debug_assert!(!left.is_empty(), "the last node is never decommissioned");
+fn fit_shards(state: &mut State, remaining: &[NodeId]) {
+    debug_assert!(!remaining.is_empty(), "the last node is never decommissioned");
 
     let image = &state.image;
-    let is_wide = |shard: &ShardId| usize::from(image.shards[shard].class) > left.len();
-    let wide = image.shards.keys().copied().filter(|it| is_wide(it) && !image.is_idle(*it));
-    for shard in wide.collect::<Vec<_>>() {
+    let oversized: Vec<ShardId> = image
+        .shards
+        .iter()
+        .filter(|(shard, record)| {
+            usize::from(record.class) > remaining.len() && !image.is_idle(**shard)
+        })
+        .map(|(shard, _)| *shard)
+        .collect();
+    for shard in oversized {
         // List the shard's current nodes first, so that the preferred leader stays.
         let mut to = state.image.shards[&shard].nodes();
-        to.retain(|node| left.contains(node));
-        let more: Vec<NodeId> = left.iter().copied().filter(|node| !to.contains(node)).collect();
-        to.extend(more);
+        to.retain(|node| remaining.contains(node));
+        let added: Vec<NodeId> =
+            remaining.iter().copied().filter(|node| !to.contains(node)).collect();
+        to.extend(added);
         moves::redirect(state, &ReplicaMove { shard, to });
     }
 }

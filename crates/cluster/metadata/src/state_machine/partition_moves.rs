@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use quipu_types::{MetadataVersion, MoveId, PartitionIndex, ShardId, TopicId};
 
-use super::{State, check_replication, place};
+use super::{State, check_replication, find_topic_by_id, place_partitions};
 use crate::command::Outcome;
 use crate::image::{Image, PartitionMove, TopicRecord};
 use crate::placement::Rule;
@@ -22,18 +22,18 @@ pub(super) fn begin(
     id: TopicId,
     to: &BTreeMap<PartitionIndex, ShardId>,
 ) -> Result<Outcome, Refusal> {
-    let known = find(image, id)?;
-    let mut topic = TopicRecord::clone(&known);
+    let old_topic = find_topic_by_id(image, id)?;
+    let mut topic = TopicRecord::clone(&old_topic);
     for (index, shard) in to {
-        let partitions = known.partitions.len();
-        if usize::try_from(index.get()).map_or(true, |at| at >= partitions) {
-            let name = known.name.clone();
+        let partitions = old_topic.partitions.len();
+        if index.get() as usize >= partitions {
+            let name = old_topic.name.clone();
             return Err(Refusal::UnknownPartition { name, given: *index, partitions });
         }
-        check_shard(image, &known, *shard)?;
-        send(&mut topic, *index, *shard, version);
+        check_shard(image, &old_topic, *shard)?;
+        set_target(&mut topic, *index, *shard, version);
     }
-    Ok(put(image, version, &known, topic))
+    Ok(store_if_changed(image, version, &old_topic, topic))
 }
 
 /// Records that a partition has arrived at its target shard.
@@ -43,8 +43,8 @@ pub(super) fn finish(
     index: PartitionIndex,
     by: MoveId,
 ) -> Result<Outcome, Refusal> {
-    let known = find(image, id)?;
-    let mut topic = TopicRecord::clone(&known);
+    let old_topic = find_topic_by_id(image, id)?;
+    let mut topic = TopicRecord::clone(&old_topic);
     // A retry of a request whose response was lost.
     if topic.arrived.get(&index) == Some(&by) && !topic.moves.contains_key(&index) {
         return Ok(Outcome::PartitionArrived);
@@ -52,11 +52,11 @@ pub(super) fn finish(
 
     let moving = topic.moves.remove(&index).filter(|moving| moving.id == by);
     let Some(moving) = moving else {
-        return Err(Refusal::MoveCalledOff { name: known.name.clone(), partition: index, by });
+        return Err(Refusal::MoveCalledOff { name: old_topic.name.clone(), partition: index, by });
     };
 
-    let at = usize::try_from(index.get()).expect("32 bits fit in a usize");
-    topic.partitions[at] = moving.to;
+    let position = usize::try_from(index.get()).expect("32 bits fit in a usize");
+    topic.partitions[position] = moving.to;
     topic.arrived.insert(index, by);
     image.insert_topic(Arc::new(topic));
     Ok(Outcome::PartitionArrived)
@@ -64,36 +64,36 @@ pub(super) fn finish(
 
 /// Changes a topic's replication factor. Partitions that are already on shards with that factor
 /// stay there.
-pub(super) fn replicate(
+pub(super) fn set_replication(
     state: &mut State,
     version: MetadataVersion,
     id: TopicId,
     replication: u8,
     rule: Rule,
 ) -> Result<Outcome, Refusal> {
-    let known = find(&state.image, id)?;
+    let old_topic = find_topic_by_id(&state.image, id)?;
     check_replication(&state.image, replication)?;
 
-    let mut topic = TopicRecord::clone(&known);
+    let mut topic = TopicRecord::clone(&old_topic);
     topic.replication = replication;
-    topic.config = known.config.with_replication(replication, &known.own);
-    if known.lacks_nodes && replication > known.replication {
+    topic.config = old_topic.config.with_replication(replication, &old_topic.own);
+    if old_topic.lacks_nodes && replication > old_topic.replication {
         // A `min-insync` that suited the small cluster must not keep the topic unreplicated.
-        topic = known.with_replication(replication);
+        topic = old_topic.with_replication(replication);
     }
     topic.lacks_nodes = false;
     topic.config.check(replication)?;
 
     let image = &state.image;
-    let is_right =
+    let has_new_factor =
         |shard: &ShardId| image.shards.get(shard).is_some_and(|record| record.class == replication);
     let mut moving: Vec<PartitionIndex> = Vec::new();
-    for (partition, shard) in known.placed() {
-        let planned = known.moves.get(&partition.index).map(|moving| moving.to);
-        if is_right(&planned.unwrap_or(shard)) {
+    for (partition, shard) in old_topic.placed() {
+        let planned = old_topic.moves.get(&partition.index).map(|moving| moving.to);
+        if has_new_factor(&planned.unwrap_or(shard)) {
             continue;
         }
-        if is_right(&shard) {
+        if has_new_factor(&shard) {
             topic.moves.remove(&partition.index);
         } else {
             moving.push(partition.index);
@@ -103,14 +103,11 @@ pub(super) fn replicate(
         .expect("the partition count is limited to TOPIC_PARTITIONS_MAX");
 
     // All checks have passed, so the state may be modified from here on.
-    for (index, shard) in moving.into_iter().zip(place(state, replication, count, rule)) {
-        send(&mut topic, index, shard, version);
+    let targets = place_partitions(state, replication, count, rule);
+    for (index, shard) in moving.into_iter().zip(targets) {
+        set_target(&mut topic, index, shard, version);
     }
-    Ok(put(&mut state.image, version, &known, topic))
-}
-
-fn find(image: &Image, id: TopicId) -> Result<Arc<TopicRecord>, Refusal> {
-    image.topic_by_id(&id).cloned().ok_or(Refusal::UnknownTopicId { id })
+    Ok(store_if_changed(&mut state.image, version, &old_topic, topic))
 }
 
 fn check_shard(image: &Image, topic: &TopicRecord, shard: ShardId) -> Result<(), Refusal> {
@@ -126,32 +123,38 @@ fn check_shard(image: &Image, topic: &TopicRecord, shard: ShardId) -> Result<(),
 
 /// Sets a partition's target shard. An existing move to the same target keeps its id and the data
 /// copied so far.
-fn send(topic: &mut TopicRecord, index: PartitionIndex, to: ShardId, version: MetadataVersion) {
-    let at = usize::try_from(index.get()).expect("32 bits fit in a usize");
-    if topic.partitions[at] == to {
+fn set_target(
+    topic: &mut TopicRecord,
+    index: PartitionIndex,
+    to: ShardId,
+    version: MetadataVersion,
+) {
+    let position = usize::try_from(index.get()).expect("32 bits fit in a usize");
+    if topic.partitions[position] == to {
         topic.moves.remove(&index);
         return;
     }
-    let next = PartitionMove { id: MoveId::new(version.get()), to };
-    let moving = topic.moves.entry(index).or_insert(next);
-    if moving.to != to {
-        *moving = next;
+    if topic.moves.get(&index).is_none_or(|moving| moving.to != to) {
+        topic.moves.insert(index, PartitionMove { id: MoveId::new(version.get()), to });
     }
 }
 
 /// Stores the topic if it changed. A no-op request leaves the version unchanged.
-fn put(
+fn store_if_changed(
     image: &mut Image,
     version: MetadataVersion,
-    known: &TopicRecord,
+    old_topic: &TopicRecord,
     topic: TopicRecord,
 ) -> Outcome {
     debug_assert_eq!(
-        topic.partitions, known.partitions,
+        topic.partitions, old_topic.partitions,
         "a partition changes its shard only when it has arrived"
     );
-    debug_assert_eq!(topic.arrived, known.arrived, "only a finished move is recorded as arrived");
-    if topic != *known {
+    debug_assert_eq!(
+        topic.arrived, old_topic.arrived,
+        "only a finished move is recorded as arrived"
+    );
+    if topic != *old_topic {
         image.insert_topic(Arc::new(topic.clone()));
         image.version = version;
     }

@@ -26,12 +26,16 @@ pub(super) fn change(
 
     let mut topic = TopicRecord::clone(old);
     change.apply(facts, &mut topic.queues, name)?;
-    let total = || image.topics.values().map(|topic| topic.queues.len()).sum::<usize>();
-    if topic.queues.len() > old.queues.len() && total() >= CLUSTER_QUEUES_MAX {
+    if topic.queues.len() > old.queues.len() && queue_count(image) >= CLUSTER_QUEUES_MAX {
         return Err(QueueError::TooManyInCluster.into());
     }
 
     let queue = topic.queues.get(name).cloned();
     image.insert_topic(Arc::new(topic));
     Ok(queue)
+}
+
+/// The number of queues in the cluster. It scans all topics.
+pub(super) fn queue_count(image: &Image) -> usize {
+    image.topics.values().map(|topic| topic.queues.len()).sum()
 }

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use quipu_types::{NodeId, ReplicaId, ShardId};
+use quipu_types::{NodeId, ShardId};
 
-use super::{State, next_replica};
+use super::{State, allocate_replica_id};
 use crate::command::{NodeRebuild, Outcome};
 use crate::image::{Image, Rebuilt, ShardRecord};
 use crate::refusal::Refusal;
@@ -19,24 +19,25 @@ pub(super) fn rebuild(state: &mut State, request: &NodeRebuild) -> Result<Outcom
     let node = request.node;
     check(&state.image, request)?;
 
-    let known = state.image.nodes.get(&node).and_then(|record| record.rebuilt);
+    let last_rebuild = state.image.nodes.get(&node).and_then(|record| record.rebuilt);
     let Some(confirmed) = &request.shards else {
         return Ok(Outcome::NodeRebuilding { replica: None });
     };
-    if let Some(known) = known.filter(|known| known.incarnation == request.incarnation) {
-        return Ok(Outcome::NodeRebuilding { replica: Some(known.replica) });
+    if let Some(last_rebuild) = last_rebuild
+        && last_rebuild.incarnation == request.incarnation
+    {
+        return Ok(Outcome::NodeRebuilding { replica: Some(last_rebuild.replica) });
     }
 
-    let held: BTreeSet<ShardId> = state.image.shards_on(node).map(|(shard, _)| shard).collect();
-    if !held.is_subset(confirmed) {
+    let shards: BTreeSet<ShardId> = state.image.shards_on(node).map(|(shard, _)| shard).collect();
+    if !shards.is_subset(confirmed) {
         return Err(Refusal::ShardsChanged { node });
     }
 
-    let replica = next_replica(state);
-    for shard in held {
-        let Some(record) = state.image.shards.get(&shard) else { continue };
-        let mut record = record.clone();
-        replace(state, &mut record, node);
+    let replica = allocate_replica_id(state);
+    for shard in shards {
+        let mut record = state.image.shards[&shard].clone();
+        replace_replica(state, &mut record, node);
         debug_assert_eq!(
             record.nodes(),
             state.image.replica_nodes(shard),
@@ -53,10 +54,10 @@ pub(super) fn rebuild(state: &mut State, request: &NodeRebuild) -> Result<Outcom
 
 /// Replaces the node's replica with a new replica on the same node, and marks the old replica as
 /// outgoing. A replica that is already outgoing is not replaced.
-fn replace(state: &mut State, record: &mut ShardRecord, node: NodeId) {
-    if let Some(place) = record.replicas.iter_mut().find(|(_, at)| *at == node) {
-        let new: (ReplicaId, NodeId) = (next_replica(state), node);
-        record.leaving.push(std::mem::replace(place, new));
+fn replace_replica(state: &mut State, record: &mut ShardRecord, node: NodeId) {
+    if let Some((replica, _)) = record.replicas.iter_mut().find(|(_, host)| *host == node) {
+        record.leaving.push((*replica, node));
+        *replica = allocate_replica_id(state);
         record.moved_after = Some(state.image.version);
     }
     // The Raft group is initialized, because its quorum was confirmed.
@@ -81,7 +82,7 @@ fn check(image: &Image, request: &NodeRebuild) -> Result<(), Refusal> {
         return Err(Refusal::OldDirectory { node, known, given });
     }
 
-    // Report permanent obstacles before temporary ones.
+    // Report permanent obstacles before temporary ones. One of two replicas is no majority.
     let shards = || image.shards_on(node);
     if let Some((shard, record)) = shards().find(|(_, record)| record.class <= 2) {
         return Err(Refusal::TooFewReplicas { node, shard, replicas: record.class });

@@ -8,9 +8,13 @@ use quipu_access::Change;
 use quipu_types::limits::CLUSTER_QUEUES_MAX;
 use quipu_types::queue::QueueError;
 use quipu_types::schema::NUMBER_MAX;
-use quipu_types::{MetadataVersion, MoveId, TopicId, TopicName};
+use quipu_types::{MetadataVersion, MoveId, TopicName};
 
-use super::{State, altered, check_partitions, check_replication, names, place, set_policy};
+use super::queues::queue_count;
+use super::{
+    State, altered_topic, check_partitions, check_replication, find_topic_by_id, names,
+    place_partitions, set_policy,
+};
 use crate::command::{Command, Outcome};
 use crate::image::{Image, TopicRecord};
 use crate::names::NameChange;
@@ -55,9 +59,11 @@ pub(super) fn change(
         }
         RestoreChange::Finish(topics) => {
             let image = &mut state.image;
-            let find = |id: TopicId| image.topic_by_id(&id).ok_or(Refusal::UnknownTopicId { id });
-            let topics: Vec<_> =
-                topics.into_iter().map(|id| find(id).cloned()).collect::<Result<_, _>>()?;
+            // Look up all topics first, because a refusal must change none of them.
+            let topics: Vec<_> = topics
+                .into_iter()
+                .map(|id| find_topic_by_id(image, id))
+                .collect::<Result<_, _>>()?;
             for mut topic in topics {
                 Arc::make_mut(&mut topic).restoring = None;
                 image.insert_topic(topic);
@@ -76,8 +82,10 @@ fn has_begun(image: &Image, backup: &str) -> bool {
 fn check_no_topics(image: &Image) -> Result<(), RestoreRefusal> {
     let found = image.listed_topics().find(|topic| topic.name.as_str() != TopicName::CANARY);
     let Some(topic) = found else { return Ok(()) };
-    let not_empty = || RestoreRefusal::NotEmpty(format!("the topic {}", topic.name));
-    Err(other_restore(topic).unwrap_or_else(not_empty))
+    if let Some(refusal) = other_restore(topic) {
+        return Err(refusal);
+    }
+    Err(RestoreRefusal::NotEmpty(format!("the topic {}", topic.name)))
 }
 
 fn other_restore(topic: &TopicRecord) -> Option<RestoreRefusal> {
@@ -85,7 +93,7 @@ fn other_restore(topic: &TopicRecord) -> Option<RestoreRefusal> {
     Some(RestoreRefusal::OtherRestore { topic: topic.name.clone(), backup })
 }
 
-fn hosts(image: &Image) -> u8 {
+fn host_count(image: &Image) -> u8 {
     u8::try_from(image.hosts().count()).unwrap_or(u8::MAX)
 }
 
@@ -96,9 +104,12 @@ fn place_topic(
     set: &[Setting],
 ) -> Result<TopicRecord, Refusal> {
     let image = &state.image;
-    let Some(mark) = topic.restoring.as_ref().filter(|_| !topic.name.is_internal()) else {
-        let why = format!("topic {} cannot be restored under this name", topic.name);
-        return Err(RestoreRefusal::Invalid(why).into());
+    let mark = match &topic.restoring {
+        Some(mark) if !topic.name.is_internal() => mark,
+        _ => {
+            let why = format!("topic {} cannot be restored under this name", topic.name);
+            return Err(RestoreRefusal::Invalid(why).into());
+        }
     };
     if mark.is_whole_cluster && !has_begun(image, &mark.backup) {
         check_no_topics(image)?;
@@ -109,10 +120,12 @@ fn place_topic(
 
     if let Some(known) = image.topic(&topic.name) {
         if known.restoring == topic.restoring {
-            return altered(known, set, &[]);
+            return altered_topic(known, set, &[]);
         }
-        let exists = Refusal::TopicExists { name: topic.name };
-        return Err(other_restore(known).map_or(exists, Refusal::from));
+        if let Some(refusal) = other_restore(known) {
+            return Err(refusal.into());
+        }
+        return Err(Refusal::TopicExists { name: topic.name });
     }
 
     // The topic may be older than the naming rule. The proposer checks a new name.
@@ -121,28 +134,31 @@ fn place_topic(
         return Err(Refusal::TopicIdTaken { id: topic.id });
     }
 
-    let count = u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX);
-    check_partitions(image, count, 0)?;
+    let partition_count = u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX);
+    check_partitions(image, partition_count, 0)?;
     if image.shards.is_empty() {
         return Err(Refusal::NotFormed);
     }
-    let queues = || image.topics.values().map(|it| it.queues.len()).sum::<usize>();
-    if !topic.queues.is_empty() && queues() + topic.queues.len() > CLUSTER_QUEUES_MAX {
+    if !topic.queues.is_empty() && queue_count(image) + topic.queues.len() > CLUSTER_QUEUES_MAX {
         return Err(QueueError::TooManyInCluster.into());
     }
 
-    let wanted = if topic.lacks_nodes { image.default_replication() } else { topic.replication };
-    let replication = wanted.min(hosts(image));
+    let wanted_replication =
+        if topic.lacks_nodes { image.default_replication() } else { topic.replication };
+    let replication = wanted_replication.min(host_count(image));
     check_replication(image, replication)?;
     if replication != topic.replication {
         topic = topic.with_replication(replication);
     }
-    topic = altered(&topic, set, &[])?;
+    topic = altered_topic(&topic, set, &[])?;
 
     // All checks have passed, so the state may be modified from here on.
-    topic.partitions = place(state, replication, count, Rule::LeastLoaded);
+    topic.partitions = place_partitions(state, replication, partition_count, Rule::LeastLoaded);
     // For its shard, a partition arrives by a move.
-    topic.arrived = topic.placed().map(|(it, _)| (it.index, MoveId::new(version.get()))).collect();
+    topic.arrived = topic
+        .placed()
+        .map(|(partition, _)| (partition.index, MoveId::new(version.get())))
+        .collect();
     topic.moves = BTreeMap::new();
     for queue in topic.queues.values_mut().map(Arc::make_mut) {
         queue.id = queue_id(queue.id, topic.id);
@@ -153,27 +169,23 @@ fn place_topic(
 /// The entries that the cluster has in another form. They stay, so that the operator is not locked
 /// out, and a repeated step undoes no later change.
 #[derive(Default)]
-struct Kept(Vec<String>);
+struct Conflicts {
+    descriptions: Vec<String>,
+}
 
-impl Kept {
-    fn is_new<T: PartialEq>(
-        &mut self,
-        kind: &str,
-        name: &impl Display,
-        own: Option<T>,
-        saved: T,
-    ) -> bool {
-        let Some(own) = own else { return true };
-        if own != saved {
-            self.0.push(format!("{kind} {name}"));
+impl Conflicts {
+    /// Records a conflict if the cluster has an entry that differs from the saved one.
+    fn record<T: PartialEq>(&mut self, kind: &str, name: &impl Display, existing: T, saved: T) {
+        if existing != saved {
+            self.descriptions.push(format!("{kind} {name}"));
         }
-        false
     }
 }
 
+/// Adds the entries that the cluster lacks, and returns the descriptions of the [`Conflicts`].
 /// After an error, the image has some of the entries.
 fn add_entries(image: &mut Image, entries: Vec<Entry>) -> Result<Vec<String>, Refusal> {
-    let mut kept = Kept::default();
+    let mut conflicts = Conflicts::default();
     let mut changes = Vec::new();
     let access = Arc::clone(&image.access);
     let quotas: BTreeMap<_, _> = access.quotas.iter().collect();
@@ -196,46 +208,64 @@ fn add_entries(image: &mut Image, entries: Vec<Entry>) -> Result<Vec<String>, Re
             Entry::Alias(name, mut topics) => {
                 // A backup omits the topics that were being restored.
                 topics.retain(|topic| image.topic(topic).is_some());
-                let own = image.names.aliases.get(&name);
-                if kept.is_new("alias", &name, own, &topics) && !topics.is_empty() {
+                if let Some(existing) = image.names.aliases.get(&name) {
+                    conflicts.record("alias", &name, existing, &topics);
+                } else if !topics.is_empty() {
                     names::change(image, NameChange::SetAlias { name, topics })?;
                 }
             }
             Entry::NameRule(rule) => {
-                if kept.is_new("setting", &"topic-name-rule", image.names.rule.as_ref(), &rule) {
+                if let Some(existing) = &image.names.rule {
+                    conflicts.record("setting", &"topic-name-rule", existing, &rule);
+                } else {
                     names::change(image, NameChange::SetRule(Some(rule)))?;
                 }
             }
             Entry::Policy(policy) => {
-                let policy = within_nodes(policy, hosts(image));
-                let own = image.policies.get(&policy.pattern);
-                if kept.is_new("policy", &policy.pattern, own, policy.settings.as_slice()) {
+                let policy = within_nodes(policy, host_count(image));
+                if let Some(existing) = image.policies.get(&policy.pattern) {
+                    conflicts.record(
+                        "policy",
+                        &policy.pattern,
+                        existing,
+                        policy.settings.as_slice(),
+                    );
+                } else {
                     set_policy(image, policy)?;
                 }
             }
-            Entry::Announcement(it, day) => {
+            Entry::Announcement(announcement, day) => {
                 let stored = Arc::make_mut(&mut image.announcements);
-                stored.record(vec![Arc::unwrap_or_clone(it)], day, |_| true);
+                stored.record(vec![Arc::unwrap_or_clone(announcement)], day, |_| true);
             }
             Entry::Role(name, role) => {
-                if kept.is_new("role", &name, access.roles.get(&name), &role) {
+                if let Some(existing) = access.roles.get(&name) {
+                    conflicts.record("role", &name, existing, &role);
+                } else {
                     changes.push(Change::SetRole(name, Arc::unwrap_or_clone(role)));
                 }
             }
             Entry::Issuer(name, mut issuer) => {
-                let own = access.issuers.get(&name);
-                Arc::make_mut(&mut issuer).revision = own.and_then(|it| it.revision);
-                if kept.is_new("issuer", &name, own, &issuer) {
+                let existing = access.issuers.get(&name);
+                // Another revision alone is no conflict.
+                Arc::make_mut(&mut issuer).revision = existing.and_then(|known| known.revision);
+                if let Some(existing) = existing {
+                    conflicts.record("issuer", &name, existing, &issuer);
+                } else {
                     changes.push(Change::SetIssuer(name, issuer));
                 }
             }
             Entry::UserGroup(name, roles) => {
-                if kept.is_new("user group", &name, access.groups.get(&name), &roles) {
+                if let Some(existing) = access.groups.get(&name) {
+                    conflicts.record("user group", &name, existing, &roles);
+                } else {
                     changes.push(Change::SetGroup(name, Arc::unwrap_or_clone(roles)));
                 }
             }
             Entry::User(name, user) => {
-                if kept.is_new("user", &name, access.users.get(&name), &user) {
+                if let Some(existing) = access.users.get(&name) {
+                    conflicts.record("user", &name, existing, &user);
+                } else {
                     changes.push(Change::SetUser(name.clone(), user.roles.clone()));
                     changes.push(Change::SetDisabled(name, user.is_disabled));
                 }
@@ -244,7 +274,9 @@ fn add_entries(image: &mut Image, entries: Vec<Entry>) -> Result<Vec<String>, Re
                 changes.push(Change::AddToken(id, Arc::unwrap_or_clone(token)))
             }
             Entry::Quota(target, quota) => {
-                if kept.is_new("quota", &target, quotas.get(&target).copied(), &quota) {
+                if let Some(&existing) = quotas.get(&target) {
+                    conflicts.record("quota", &target, existing, &quota);
+                } else {
                     changes.push(Change::SetQuota(target, quota));
                 }
             }
@@ -252,7 +284,7 @@ fn add_entries(image: &mut Image, entries: Vec<Entry>) -> Result<Vec<String>, Re
     }
 
     image.access = Arc::new(access.changed(changes)?);
-    Ok(kept.0)
+    Ok(conflicts.descriptions)
 }
 
 /// Lowers the replication of a policy to the number of nodes.

@@ -21,11 +21,17 @@ impl TopicConfig {
     }
 
     pub(super) fn change_kafka_texts(&mut self, change: &KafkaChange) {
-        let kept = self.kafka_texts.take().filter(|_| !change.is_empty());
-        let mut texts = kept.map(Arc::unwrap_or_clone).unwrap_or_default();
+        if change.is_empty() {
+            self.kafka_texts = None;
+            return;
+        }
+
+        let mut texts = self.kafka_texts.take().map(Arc::unwrap_or_clone).unwrap_or_default();
         texts.extend(change.clone());
         texts.retain(|_, text| text.is_some());
-        self.kafka_texts = (!texts.is_empty()).then(|| Arc::new(texts));
+        if !texts.is_empty() {
+            self.kafka_texts = Some(Arc::new(texts));
+        }
     }
 
     /// Checks that the merged texts can be read from their stored form.

@@ -294,20 +294,22 @@ impl ConfigKey {
 
     /// The key that was probably meant.
     fn nearest(name: &str) -> Option<&'static str> {
-        let folded = name.to_ascii_lowercase().replace(['_', '.'], "-");
-        if let Some(alias) = ALIASES.iter().find(|(alias, _)| *alias == folded) {
-            return Some(alias.1);
+        let normalized = name.to_ascii_lowercase().replace(['_', '.'], "-");
+        if let Some(&(_, key_name)) = ALIASES.iter().find(|(alias, _)| *alias == normalized) {
+            return Some(key_name);
         }
+
+        // Allow one typing error, and one more for every four characters.
+        let distance_max = 1 + normalized.len() / 4;
         names()
-            .map(|(_, name)| (strsim::levenshtein(&folded, name), name))
-            .filter(|(distance, _)| *distance <= 1 + folded.len() / 4)
+            .map(|(_, name)| (strsim::levenshtein(&normalized, name), name))
+            .filter(|(distance, _)| *distance <= distance_max)
             .min()
             .map(|(_, name)| name)
     }
 }
 
-/// Aliases from which a key is suggested: names that other event logs use, and names from earlier
-/// drafts of Quipu's interfaces.
+/// Aliases from which a key is suggested: names that other event logs use, and likely guesses.
 const ALIASES: &[(&str, &str)] = &[
     ("min-insync-replicas", "min-insync"),
     ("min-in-sync", "min-insync"),

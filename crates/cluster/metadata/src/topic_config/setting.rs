@@ -123,7 +123,8 @@ const UNLIMITED: &str = "unlimited";
 const MAX_BATCH_BYTES: RangeInclusive<u64> = 1 << 10..=limits::BATCH_BYTES_MAX as u64;
 const RETENTION_MS: RangeInclusive<u64> = 60_000..=36_500 * DAY_MS;
 const RETENTION_BYTES: RangeInclusive<u64> = 1 << 20..=u64::MAX;
-const SEGMENT_BYTES: RangeInclusive<u64> = 1 << 20..=1 << 30;
+pub(super) const SEGMENT_BYTES_MIN: u64 = 1 << 20;
+const SEGMENT_BYTES: RangeInclusive<u64> = SEGMENT_BYTES_MIN..=1 << 30;
 const SEGMENT_MS: RangeInclusive<u64> = 10_000..=365 * DAY_MS;
 const COMPACTION_MS: RangeInclusive<u64> = 1_000..=36_500 * DAY_MS;
 const AHEAD_MS: RangeInclusive<u64> =
@@ -215,7 +216,10 @@ impl Setting {
 
     /// Checks that a topic may have these settings.
     pub(crate) fn check_for_topic(settings: &[Self]) -> Result<(), InvalidConfig> {
-        settings.iter().try_for_each(|it| it.key().check_for_topic(it.value()).map(drop))
+        for setting in settings {
+            setting.key().check_for_topic(setting.value())?;
+        }
+        Ok(())
     }
 
     /// The key.
@@ -353,8 +357,10 @@ fn parse_cleanup(value: &str) -> Result<Cleanup, String> {
 }
 
 fn parse_size(value: &str, bounds: &RangeInclusive<u64>) -> Result<u64, String> {
-    let size: Option<ByteCount> = value.parse().ok();
-    let size = size.ok_or("expected a size such as 512KiB, 64MiB or 1GiB")?.get();
+    let size = value
+        .parse::<ByteCount>()
+        .map_err(|_| "expected a size such as 512KiB, 64MiB or 1GiB")?
+        .get();
     if bounds.contains(&size) {
         return Ok(size);
     }

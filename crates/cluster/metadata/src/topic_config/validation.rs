@@ -31,9 +31,10 @@ impl Validation {
     }
 
     pub(super) fn parse(value: &str) -> Result<Self, String> {
-        let found =
-            [Self::Off, Self::Id, Self::Full].into_iter().find(|it| it.name() == value.trim());
-        found.ok_or_else(|| "expected off, id or full".to_owned())
+        [Self::Off, Self::Id, Self::Full]
+            .into_iter()
+            .find(|it| it.name() == value.trim())
+            .ok_or_else(|| "expected off, id or full".to_owned())
     }
 }
 
@@ -60,5 +61,5 @@ pub(super) fn parse_event_types(value: &str) -> Result<Option<Arc<str>>, String>
              subject, and at most {EVENT_TYPES_BYTES_MAX} bytes in total"
         ));
     }
-    Ok(Some(Vec::from_iter(types).join(",").into()))
+    Ok(Some(types.collect::<Vec<_>>().join(",").into()))
 }

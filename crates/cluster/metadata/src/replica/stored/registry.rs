@@ -59,8 +59,8 @@ impl Head {
         }
 
         for (name, subject) in subjects {
-            if let Some(it) = subject.versions.iter().find(|it| registry.schema(it.id).is_none()) {
-                let id = it.id;
+            let mut ids = subject.versions.iter().map(|version| version.id);
+            if let Some(id) = ids.find(|id| registry.schema(*id).is_none()) {
                 return Err(InvalidRow(format!(
                     "subject {name} has schema {id}, which is missing"
                 )));
@@ -97,8 +97,9 @@ pub(in crate::replica) fn write_changes(
         return;
     }
     write_map(batch, stored.schemas(), current.schemas(), |id| Key::MetadataSchema(*id));
-    let key = |name: &Subject| Key::MetadataSubject(name.as_str().into());
-    write_map(batch, stored.subjects(), current.subjects(), key);
+    write_map(batch, stored.subjects(), current.subjects(), |name| {
+        Key::MetadataSubject(name.as_str().into())
+    });
 }
 
 fn write_map<K: Ord + Clone + Serialize, V: Serialize>(

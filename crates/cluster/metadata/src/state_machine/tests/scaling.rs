@@ -92,12 +92,12 @@ fn only_topics_that_lacked_nodes_grow_with_the_cluster() {
     scale(&mut state, &Target { lower_replication: true, ..target(&[1]) }, &[]).expect("plan");
     run(&mut state, topic_with("new", 2, 1, None, &[("min-insync", "1")])).expect("create");
     run(&mut state, topic("scratch", 3, 1, Some(1))).expect("create");
-    assert_eq!(growing_topics(&state.image).count(), 0);
+    assert_eq!(growing_topics(&state.image).len(), 0);
     scale(&mut state, &target(&[1, 2, 3]), &[]).expect("plan");
-    let growing: Vec<TopicId> = growing_topics(&state.image).map(|topic| topic.id).collect();
+    let growing: Vec<TopicId> = growing_topics(&state.image).iter().map(|topic| topic.id).collect();
     assert_eq!(growing, [1, 2].map(|id| TopicId::from_bytes([id; 16])));
     for (topic, replication) in growing.into_iter().zip([1, 3]) {
         run(&mut state, Command::SetReplication { topic, replication, rule: RULE }).expect("set");
     }
-    assert_eq!(growing_topics(&state.image).count(), 0, "a factor that was set is final");
+    assert_eq!(growing_topics(&state.image).len(), 0, "a factor that was set is final");
 }

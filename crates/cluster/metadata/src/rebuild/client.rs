@@ -7,8 +7,8 @@ use quipu_consensus::{CallError, Consensus};
 use quipu_runtime::{Clock, Deadline};
 use quipu_types::{NodeId, ReplicaId};
 
-use super::answer::HANDLER_TIMEOUT;
 use super::request::{RebuildRequest, RebuildResponse};
+use super::server::HANDLER_TIMEOUT;
 use crate::calls;
 use crate::identity::Identity;
 
@@ -40,6 +40,12 @@ pub enum NotRebuilt {
     },
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Mode {
+    DryRun,
+    Rebuild,
+}
+
 /// Sends a node's rebuild requests to its peers.
 #[derive(Debug)]
 pub struct RebuildClient {
@@ -60,9 +66,9 @@ impl RebuildClient {
         clock: Clock,
         bootstrap: &[(NodeId, String)],
     ) -> Result<Self, NotRebuilt> {
-        let own = identity.node();
-        let peers = bootstrap.iter().map(|(node, _)| *node).filter(|node| *node != own);
-        let peers: Vec<NodeId> = peers.collect();
+        let own_id = identity.node();
+        let peers: Vec<NodeId> =
+            bootstrap.iter().map(|(node, _)| *node).filter(|node| *node != own_id).collect();
         if peers.is_empty() {
             return Err(NotRebuilt::Alone);
         }
@@ -78,7 +84,7 @@ impl RebuildClient {
     /// # Errors
     /// [`NotRebuilt`], whose message gives the reason.
     pub async fn dry_run(&self) -> Result<(), NotRebuilt> {
-        self.send_with_retries(false).await.map(drop)
+        self.send_with_retries(Mode::DryRun).await.map(drop)
     }
 
     /// Requests new replicas for the node. Returns its new replica id in the metadata group.
@@ -87,56 +93,53 @@ impl RebuildClient {
     /// [`NotRebuilt`]. The request may have been granted anyway, so the old replicas must not be
     /// opened after this call.
     pub async fn get(&self) -> Result<ReplicaId, NotRebuilt> {
-        let given = self.send_with_retries(true).await?;
-        given.ok_or_else(|| {
+        let replica = self.send_with_retries(Mode::Rebuild).await?;
+        replica.ok_or_else(|| {
             NotRebuilt::Refused("the response was to a different request".to_owned())
         })
     }
 
-    async fn send_with_retries(
-        &self,
-        is_in_earnest: bool,
-    ) -> Result<Option<ReplicaId>, NotRebuilt> {
-        let until = Deadline::after(&self.clock, RETRY_WAIT);
-        let mut last = "no other node responded".to_owned();
+    async fn send_with_retries(&self, mode: Mode) -> Result<Option<ReplicaId>, NotRebuilt> {
+        let deadline = Deadline::after(&self.clock, RETRY_WAIT);
+        let mut last_reason = "no other node responded".to_owned();
         loop {
             for peer in &self.peers {
-                match self.send_to_peer(*peer, is_in_earnest).await {
+                match self.send_to_peer(*peer, mode).await {
                     Ok(RebuildResponse::Possible) => return Ok(None),
                     Ok(RebuildResponse::Granted { replica }) => return Ok(Some(replica)),
                     Ok(RebuildResponse::Refused { why, is_final: true }) => {
                         return Err(NotRebuilt::Refused(why));
                     }
-                    Ok(RebuildResponse::Refused { why, is_final: false }) => note(&mut last, why),
+                    Ok(RebuildResponse::Refused { why, is_final: false }) => {
+                        update_reason(&mut last_reason, why)
+                    }
                     Err(error) => {
                         tracing::debug!(node = %peer, %error, "no response");
                         if let Some(why) = self.rejection_reason() {
-                            note(&mut last, why);
+                            update_reason(&mut last_reason, why);
                         }
                     }
                 }
             }
 
-            if until.is_past(&self.clock) {
-                return Err(NotRebuilt::NoAnswer { why: last, wait: RETRY_WAIT });
+            if deadline.is_past(&self.clock) {
+                return Err(NotRebuilt::NoAnswer { why: last_reason, wait: RETRY_WAIT });
             }
             tokio::time::sleep(PAUSE).await;
         }
     }
 
-    async fn send_to_peer(
-        &self,
-        peer: NodeId,
-        is_in_earnest: bool,
-    ) -> Result<RebuildResponse, CallError> {
-        let directory = self.identity.directory();
-        let rebuild_request =
-            RebuildRequest { directory, incarnation: self.identity.incarnation(), is_in_earnest };
+    async fn send_to_peer(&self, peer: NodeId, mode: Mode) -> Result<RebuildResponse, CallError> {
+        let rebuild_request = RebuildRequest {
+            directory: self.identity.directory(),
+            incarnation: self.identity.incarnation(),
+            is_in_earnest: mode == Mode::Rebuild,
+        };
 
         let deadline = Deadline::after(&self.clock, REQUEST_TIMEOUT);
         let call = self.consensus.call(peer, calls::REBUILD, rebuild_request.encode(), deadline);
-        let answer = RebuildResponse::decode(&call.await?);
-        answer.ok_or_else(|| CallError::Refused("its response has an unknown format".to_owned()))
+        let response = RebuildResponse::decode(&call.await?);
+        response.ok_or_else(|| CallError::Refused("its response has an unknown format".to_owned()))
     }
 
     /// Why a peer rejects this node, if any peer does.
@@ -146,10 +149,10 @@ impl RebuildClient {
     }
 }
 
-/// Logs the reason for waiting if it differs from the previous one.
-fn note(last: &mut String, why: String) {
-    if *last != why {
+/// Stores the reason for waiting, and logs it if it differs from the previous one.
+fn update_reason(last_reason: &mut String, why: String) {
+    if *last_reason != why {
         tracing::warn!(%why, "this node is not rebuilt yet; retrying");
-        *last = why;
+        *last_reason = why;
     }
 }

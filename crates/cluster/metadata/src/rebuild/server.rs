@@ -19,7 +19,7 @@ use crate::handle::Metadata;
 pub(super) const HANDLER_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Registers the handler for rebuild requests.
-pub(crate) fn answer(consensus: &Arc<Consensus>, metadata: &Metadata, clock: &Clock) {
+pub(crate) fn serve(consensus: &Arc<Consensus>, metadata: &Metadata, clock: &Clock) {
     calls::serve_confirmations(consensus, clock);
 
     // Use weak references, because `Consensus` owns the handler.
@@ -36,7 +36,7 @@ pub(crate) fn answer(consensus: &Arc<Consensus>, metadata: &Metadata, clock: &Cl
             let metadata = metadata.upgrade().ok_or("the node is shutting down")?;
             let rebuild_handler =
                 RebuildHandler { consensus: weak, metadata, clock, from, rebuild_request };
-            Ok(rebuild_handler.answer().await.encode())
+            Ok(rebuild_handler.respond().await.encode())
         }
     };
     consensus.on_call(calls::REBUILD, Arc::new(handler));
@@ -52,7 +52,7 @@ struct RebuildHandler {
 }
 
 impl RebuildHandler {
-    async fn answer(&self) -> RebuildResponse {
+    async fn respond(&self) -> RebuildResponse {
         let deadline = Deadline::after(&self.clock, HANDLER_TIMEOUT);
         match self.decide(deadline).await {
             Ok(Some(replica)) => RebuildResponse::Granted { replica },
@@ -61,20 +61,25 @@ impl RebuildHandler {
         }
     }
 
+    /// Returns the node's new replica id, or `None` after a dry run. The error is the refusal to
+    /// send.
     async fn decide(&self, deadline: Deadline) -> Result<Option<ReplicaId>, RebuildResponse> {
         // Start with a dry run in the metadata group. The local image may be stale, but it is
         // current once the dry run has returned.
         self.propose(None, deadline).await?;
 
         let image = self.metadata.image();
-        let held: BTreeSet<ShardId> = image.shards_on(self.from).map(|(shard, _)| shard).collect();
+        let shards: BTreeSet<ShardId> =
+            image.shards_on(self.from).map(|(shard, _)| shard).collect();
+        // A test can plant a deliberate bug that skips this check.
         if !quipu_failpoint::is_planted("plant.rebuild.without-majority") {
-            let stopping = || not_now("this node is stopping".to_owned());
-            let consensus = self.consensus.upgrade().ok_or_else(stopping)?;
-            for shard in &held {
+            let Some(consensus) = self.consensus.upgrade() else {
+                return Err(temporary_refusal("this node is stopping".to_owned()));
+            };
+            for shard in &shards {
                 calls::confirm_majority(&consensus, &self.clock, *shard, self.from, deadline)
                     .await
-                    .map_err(not_now)?;
+                    .map_err(temporary_refusal)?;
             }
         }
         if !self.rebuild_request.is_in_earnest {
@@ -82,7 +87,7 @@ impl RebuildHandler {
         }
 
         quipu_failpoint::hit("metadata.rebuild.grant.before");
-        let granted = self.propose(Some(held), deadline).await?;
+        let granted = self.propose(Some(shards), deadline).await?;
         quipu_failpoint::hit("metadata.rebuild.grant.after");
         Ok(granted)
     }
@@ -96,7 +101,9 @@ impl RebuildHandler {
         let request = NodeRebuild { node: self.from, directory, incarnation, shards };
         match self.metadata.propose(Command::RebuildNode(request), deadline).await {
             Ok(Outcome::NodeRebuilding { replica }) => Ok(replica),
-            Ok(_) => Err(not_now("the metadata group responded to a different request".to_owned())),
+            Ok(_) => Err(temporary_refusal(
+                "the metadata group responded to a different request".to_owned(),
+            )),
             Err(error) => {
                 let is_final = matches!(&error, MetadataError::Refused(refusal)
                     if refusal.retry() == Retry::Never);
@@ -106,6 +113,6 @@ impl RebuildHandler {
     }
 }
 
-fn not_now(why: String) -> RebuildResponse {
+fn temporary_refusal(why: String) -> RebuildResponse {
     RebuildResponse::Refused { why, is_final: false }
 }
