@@ -11,8 +11,17 @@ use crate::classic::{Leadership, check_empty};
 use crate::command::{decode_outcome, encode_in_term};
 use crate::description::{DescribedGroup, DescribedMember, DescribedPartition, GroupSummary};
 use crate::lag::{ReaderLag, reader_lags};
-use crate::offsets::{CommitPosition, checked};
+use crate::offsets::{CommitPosition, check_positions};
 use crate::{Coordinator, GroupError};
+
+/// What a change of positions does if the group has members.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OnMembers {
+    /// It fails with `GROUP_NOT_EMPTY`.
+    Reject,
+    /// It removes the members. They rejoin, and continue from the new positions.
+    Fence,
+}
 
 pub(crate) fn summary(name: &GroupName, group: &Group) -> GroupSummary {
     GroupSummary {
@@ -43,27 +52,32 @@ impl Coordinator {
     /// The groups this node coordinates, and the shards it leads.
     #[must_use]
     pub fn list_groups(&self) -> (Vec<GroupSummary>, Vec<ShardId>) {
-        let mut led = self.node.shards.all();
-        led.retain(quipu_shard::Shard::is_ready_leader);
+        let mut led_shards = self.node.shards.all();
+        led_shards.retain(quipu_shard::Shard::is_ready_leader);
 
         let mut groups: BTreeMap<GroupName, GroupSummary> = BTreeMap::new();
-        for shard in &led {
+        for shard in &led_shards {
             shard.groups().read(|table| {
-                let names = table.names();
-                let found = names.filter_map(|name| Some(summary(name, table.group(name)?)));
-                groups.extend(found.map(|found| (found.name.clone(), found)));
+                for name in table.names() {
+                    if let Some(group) = table.group(name) {
+                        groups.insert(name.clone(), summary(name, group));
+                    }
+                }
             });
 
             let leadership = Leadership::of(shard);
             for name in self.classic.names(leadership) {
-                let found = self.classic.read((leadership, &name), |it| classic_summary(&name, it));
-                let Some(found) = found else { continue };
+                let Some(classic) =
+                    self.classic.read((leadership, &name), |group| classic_summary(&name, group))
+                else {
+                    continue;
+                };
                 let positions = groups.get(&name).map_or(0, |stored| stored.positions);
-                groups.insert(name, GroupSummary { positions, ..found });
+                groups.insert(name, GroupSummary { positions, ..classic });
             }
         }
 
-        (groups.into_values().collect(), led.iter().map(quipu_shard::Shard::id).collect())
+        (groups.into_values().collect(), led_shards.iter().map(quipu_shard::Shard::id).collect())
     }
 
     /// Describes a group in full. Dropping the future has no effect.
@@ -76,14 +90,15 @@ impl Coordinator {
         deadline: Deadline,
     ) -> Result<DescribedGroup, GroupError> {
         let (name, shard) = self.coordinated(group)?;
-        let confirmed = shard.group().ensure_linearizable(deadline).await;
-        confirmed.map_err(GroupError::Unconfirmed)?;
+        shard.group().ensure_linearizable(deadline).await.map_err(GroupError::Unconfirmed)?;
 
-        let group = shard.groups().read(|groups| groups.group(&name).cloned());
-        let unknown = || quipu_group_state::Refusal::UnknownGroup { group: name.clone() };
+        let replicated = shard.groups().read(|groups| groups.group(&name).cloned());
         let classic = self.classic_view(&shard, &name);
+        if replicated.is_none() && classic.is_none() {
+            return Err(quipu_group_state::Refusal::UnknownGroup { group: name }.into());
+        }
         // A classic group has no replicated state before its first offset commit.
-        let group = group.or_else(|| classic.is_some().then(Group::default)).ok_or_else(unknown)?;
+        let group = replicated.unwrap_or_default();
 
         let owners = match &classic {
             Some(classic) => classic.owners(),
@@ -94,8 +109,9 @@ impl Coordinator {
 
         let topics = positions.keys().map(|partition| partition.topic).collect::<Vec<_>>();
         let known = self.node.image_with_topics(topics.into_iter(), deadline).await;
-        let asked = positions.iter().map(|(partition, position)| (*partition, *position)).collect();
-        let partition_lags = reader_lags(&self.node, &known, asked, deadline).await;
+        let request =
+            positions.iter().map(|(partition, position)| (*partition, *position)).collect();
+        let partition_lags = reader_lags(&self.node, &known, request, deadline).await;
 
         let now = self.node.cluster_time();
         let partitions = positions.keys().map(|partition| {
@@ -103,23 +119,26 @@ impl Coordinator {
             let owner = owners.get(partition).cloned();
             describe_partition(&group, *partition, owner, partition_lags.get(partition), topic, now)
         });
-        let described = DescribedGroup {
+        let description = DescribedGroup {
             summary: summary(&name, &group),
             coordinator: self.node.id,
             assignor: group.assignor().name().to_owned(),
             last_change: group.last_change().to_owned(),
             changed_at: group.changed_at(),
-            members: group.members().map(|member| self.describe(&name, &group, member)).collect(),
+            members: group
+                .members()
+                .map(|member| self.describe_member(&name, &group, member))
+                .collect(),
             partitions: partitions.collect(),
         };
 
         Ok(match classic {
-            Some(classic) => classic.complete(described, now),
-            None => described,
+            Some(classic) => classic.complete(description, now),
+            None => description,
         })
     }
 
-    pub(crate) fn describe(
+    pub(crate) fn describe_member(
         &self,
         name: &GroupName,
         group: &Group,
@@ -127,11 +146,13 @@ impl Coordinator {
     ) -> DescribedMember {
         let session = self.sessions.get(name, member.id());
         let now = self.node.clock.monotonic();
-        let silent = session.map(|session| now.saturating_sub(session.heard));
-        let left = |silent| session.map(|session| session.timeout.saturating_sub(silent));
-        let assignment = group.assignment(member.id());
-        let (assigned, revoking) =
-            assignment.map(|found| (found.assigned, found.revoking)).unwrap_or_default();
+        let silent = session.map(|session| now.saturating_sub(session.last_heartbeat));
+        let expires_in =
+            session.zip(silent).map(|(session, silent)| session.timeout.saturating_sub(silent));
+        let (assigned, revoking) = group
+            .assignment(member.id())
+            .map(|assignment| (assignment.assigned, assignment.revoking))
+            .unwrap_or_default();
 
         DescribedMember {
             id: member.id().clone(),
@@ -144,7 +165,7 @@ impl Coordinator {
             revoking,
             is_connected: session.is_some_and(|session| session.stream.is_some()),
             silent,
-            expires_in: silent.and_then(left),
+            expires_in,
         }
     }
 
@@ -162,8 +183,9 @@ impl Coordinator {
         deadline: Deadline,
     ) -> Result<(), GroupError> {
         self.coordinated(group)?;
-        self.check_topics(&checked(positions)?, deadline).await?;
-        self.set_offsets(group, positions, fence, deadline).await
+        self.check_topics(&check_positions(positions)?, deadline).await?;
+        let on_members = if fence { OnMembers::Fence } else { OnMembers::Reject };
+        self.set_offsets(group, positions, on_members, deadline).await
     }
 
     /// Like [`Self::reset_offsets`], for partitions that the caller has checked.
@@ -174,11 +196,12 @@ impl Coordinator {
         &self,
         group: &str,
         positions: &[CommitPosition],
-        fence: bool,
+        on_members: OnMembers,
         deadline: Deadline,
     ) -> Result<(), GroupError> {
         let (group, shard) = self.coordinated(group)?;
-        let offsets = checked(positions)?;
+        let offsets = check_positions(positions)?;
+        let fence = on_members == OnMembers::Fence;
         if !fence {
             self.wait_for_members(&shard, &group, deadline).await?;
         }
@@ -192,8 +215,7 @@ impl Coordinator {
             check_empty(&group, classic)
         })?;
 
-        let command = Command::Reset { group, offsets, fence };
-        let command = encode_in_term(leadership.term, command)?;
+        let command = encode_in_term(leadership.term, Command::Reset { group, offsets, fence })?;
         decode_outcome(&shard.change_groups(command, deadline).await?).map(drop)
     }
 
@@ -210,8 +232,9 @@ impl Coordinator {
         self.wait_for_members(&shard, &group, deadline).await?;
 
         let leadership = Leadership::of(&shard);
-        let _block =
-            self.classic.block_joins((leadership, &group), |it| check_empty(&group, it))?;
+        let _block = self
+            .classic
+            .block_joins((leadership, &group), |classic| check_empty(&group, classic))?;
 
         let command = encode_in_term(leadership.term, Command::Delete { group })?;
         decode_outcome(&shard.change_groups(command, deadline).await?).map(drop)
@@ -241,8 +264,8 @@ fn describe_partition(
         owner,
         committed: committed.map(|committed| (committed.offset, committed.committed_at)),
         bounds: reader_lag
-            .map(|found| (found.progress.log_start(), found.progress.high_watermark())),
-        lag: reader_lag.map(|found| found.lag(position)),
-        lag_ms: reader_lag.map(|found| found.lag_ms(now)),
+            .map(|state| (state.progress.log_start(), state.progress.high_watermark())),
+        lag: reader_lag.map(|state| state.lag(position)),
+        lag_ms: reader_lag.map(|state| state.lag_ms(now)),
     }
 }

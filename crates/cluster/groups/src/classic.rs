@@ -70,9 +70,10 @@ impl Coordinator {
             && !matches!(join.identity, Identity::Known(_))
         {
             let image = self.node.image();
-            let partitions = |topic: &_| image.topic(topic).map_or(0, |it| it.partitions.len());
+            let partition_count =
+                |topic: &_| image.topic(topic).map_or(0, |record| record.partitions.len());
             self.classic.update((leadership, &group), |group| {
-                group.rebalance_if_grown(now, instance, partitions);
+                group.rebalance_if_grown(now, instance, partition_count);
                 Ok(())
             })?;
         }
@@ -125,13 +126,18 @@ impl Coordinator {
         let leadership = Leadership::of(&shard);
         let now = self.node.clock.monotonic();
 
-        let leave = |MemberIds { member, instance }: &MemberIds| {
-            self.classic.update((leadership, &group), |group| match instance.as_deref() {
-                Some(instance) if member.is_empty() => Ok(group.remove_instance(now, instance)?),
-                instance => Ok(group.leave(now, (&member_id(member)?, instance))?),
-            })
-        };
-        Ok(members.iter().map(leave).collect())
+        let mut results = Vec::with_capacity(members.len());
+        for MemberIds { member, instance } in members {
+            let result =
+                self.classic.update((leadership, &group), |group| match instance.as_deref() {
+                    Some(instance) if member.is_empty() => {
+                        Ok(group.remove_instance(now, instance)?)
+                    }
+                    instance => Ok(group.leave(now, (&member_id(member)?, instance))?),
+                });
+            results.push(result);
+        }
+        Ok(results)
     }
 
     /// The hosts of the members, classic or native, that have this member id or this instance id.
@@ -142,19 +148,28 @@ impl Coordinator {
         let key = (Leadership::of(&shard), &group);
         let member = MemberId::new(member).ok();
 
-        let native = || {
-            shard.groups().read(|groups| {
-                let group = groups.group(&group)?;
-                let holder = instance.and_then(|_| {
-                    group.members().find(|it| it.instance().map(String::as_str) == instance)
-                });
-                let named = member.iter().filter_map(|id| group.member(id)).chain(holder);
-                Some(named.map(|it| it.host().to_owned()).collect())
-            })
-        };
+        if let Some(hosts) =
+            self.classic.read(key, |classic| classic.hosts_of(member.as_ref(), instance))
+        {
+            return hosts;
+        }
 
-        let classic = self.classic.read(key, |group| group.hosts_of(member.as_ref(), instance));
-        classic.or_else(native).unwrap_or_default()
+        shard.groups().read(|groups| {
+            let mut hosts = Vec::new();
+            let Some(native) = groups.group(&group) else { return hosts };
+            if let Some(id) = &member
+                && let Some(named) = native.member(id)
+            {
+                hosts.push(named.host().to_owned());
+            }
+            if instance.is_some()
+                && let Some(holder) =
+                    native.members().find(|other| other.instance().map(String::as_str) == instance)
+            {
+                hosts.push(holder.host().to_owned());
+            }
+            hosts
+        })
     }
 
     /// The group's shard, if this node leads it and can reach a quorum. Without a quorum, another

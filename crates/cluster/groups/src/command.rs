@@ -17,10 +17,10 @@ pub(crate) fn encode_command(command: &Command) -> Result<Bytes, GroupError> {
 }
 
 /// Decodes the response of the groups' state machine.
-pub(crate) fn decode_outcome(answer: &[u8]) -> Result<Outcome, GroupError> {
-    let answer = Answer::decode(answer)
+pub(crate) fn decode_outcome(response: &[u8]) -> Result<Outcome, GroupError> {
+    let Answer(result) = Answer::decode(response)
         .map_err(|_| GroupError::Control(quipu_shard::ControlError::Reply))?;
-    match answer.0 {
+    match result {
         Err(Refusal::OtherTerm) => Err(GroupError::NotCoordinator { leader: None }),
         result => result.map_err(GroupError::Refused),
     }

@@ -37,7 +37,7 @@ pub struct Coordinator {
     pub(crate) measurements: Mutex<Measurements>,
     live: Arc<LiveGroups>,
     inboxes: Mutex<BTreeMap<ShardId, Inbox>>,
-    streams: AtomicU64,
+    next_stream_id: AtomicU64,
 }
 
 impl Coordinator {
@@ -61,7 +61,7 @@ impl Coordinator {
             measurements: Mutex::default(),
             live: Arc::default(),
             inboxes: Mutex::default(),
-            streams: AtomicU64::default(),
+            next_stream_id: AtomicU64::default(),
         })
     }
 
@@ -79,13 +79,22 @@ impl Coordinator {
     /// reach a quorum does not name itself, because another node may have replaced it.
     pub async fn find_coordinator(&self, group: &str) -> Result<NodeId, GroupError> {
         self.wait_for_election(group).await;
-        let shard = self.node.image().coordinator_shard(GroupName::new(group)?.as_str());
-        let shard = shard.ok_or(GroupError::NotFormed)?;
-        let has_majority = |shard: Shard| self.node.consensus.has_majority(shard.group());
-        let leader = self.node.leader_for_clients(shard).filter(|leader| {
-            *leader != self.node.id || self.node.shards.get(shard).is_some_and(has_majority)
-        });
-        leader.ok_or(GroupError::NotCoordinator { leader: None })
+        let name = GroupName::new(group)?;
+        let shard =
+            self.node.image().coordinator_shard(name.as_str()).ok_or(GroupError::NotFormed)?;
+        let Some(leader) = self.node.leader_for_clients(shard) else {
+            return Err(GroupError::NotCoordinator { leader: None });
+        };
+
+        if leader == self.node.id {
+            let replica = self.node.shards.get(shard);
+            let has_majority =
+                replica.is_some_and(|replica| self.node.consensus.has_majority(replica.group()));
+            if !has_majority {
+                return Err(GroupError::NotCoordinator { leader: None });
+            }
+        }
+        Ok(leader)
     }
 
     /// Waits briefly if the group's shard is electing a leader.
@@ -108,14 +117,16 @@ impl Coordinator {
     }
 
     pub(crate) fn next_stream(&self) -> u64 {
-        self.streams.fetch_add(1, Ordering::Relaxed)
+        self.next_stream_id.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// The group's shard, if this node coordinates it.
+    /// The group's shard, if this node coordinates it. The first call in a term records the
+    /// takeover.
     pub(crate) fn coordinated(&self, group: &str) -> Result<(GroupName, Shard), GroupError> {
         let group = GroupName::new(group)?;
-        let shard = self.node.image().coordinator_shard(group.as_str());
-        let shard = self.node.led_shard(shard.ok_or(GroupError::NotFormed)?)?;
+        let shard_id =
+            self.node.image().coordinator_shard(group.as_str()).ok_or(GroupError::NotFormed)?;
+        let shard = self.node.led_shard(shard_id)?;
         self.record_takeover(&shard);
         Ok((group, shard))
     }

@@ -18,10 +18,17 @@ impl ShardDuty for Coordinator {
         self.inboxes().insert(shard.id(), inbox);
         let storage = ShardStorage { node: Arc::clone(&self.node), shard: shard.clone() };
         self.classic.open(shard.id(), Arc::new(storage), self.node.clock.clone());
-        let work = worker::run(Arc::clone(&self), shard.clone(), changes);
-        tasks.spawn("group-changes", OnExit::StopNode, work);
-        let keep = keeper::run(Arc::clone(&self), shard.clone());
-        tasks.spawn("group-keeper", OnExit::StopNode, keep);
+
+        tasks.spawn(
+            "group-changes",
+            OnExit::StopNode,
+            worker::run(Arc::clone(&self), shard.clone(), changes),
+        );
+        tasks.spawn(
+            "group-keeper",
+            OnExit::StopNode,
+            keeper::run(Arc::clone(&self), shard.clone()),
+        );
         transactions::start(&self, shard, tasks);
         tasks.spawn("group-meter", OnExit::StopNode, meter::run(self, shard.clone()));
     }

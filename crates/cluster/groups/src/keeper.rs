@@ -16,7 +16,7 @@ use quipu_shard::Shard;
 use quipu_types::{MetadataVersion, Term, TopicId, TopicName, dead_letters};
 
 use crate::classic::{Leadership, has_native_members};
-use crate::session::{Overdue, SessionLimits};
+use crate::session::{Overdue, SessionLimits, Timers};
 use crate::subscription::resolve;
 use crate::worker::Change;
 use crate::{Coordinator, GroupError};
@@ -25,18 +25,19 @@ use crate::{Coordinator, GroupError};
 const TICK: Duration = Duration::from_millis(500);
 /// If a tick is this late, this node is assumed to have been paused and unable to receive
 /// heartbeats.
-const LATE: Duration = Duration::from_secs(2);
+const PAUSE_THRESHOLD: Duration = Duration::from_secs(2);
 /// Interval between sweeps for expired positions.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
-const DAY_MS: u64 = 24 * 3_600_000;
+/// The age at which the group of settled dead letters is renewed.
+const RENEW_AFTER_MS: u64 = 24 * 3_600_000;
 /// A new leader waits this long before it expires any group.
-const SETTLED_AFTER: Duration = Duration::from_secs(3_600);
+const EXPIRY_DELAY: Duration = Duration::from_secs(3_600);
 /// Timeout of a sweep.
-const WAIT: Duration = Duration::from_secs(10);
+const SWEEP_WAIT: Duration = Duration::from_secs(10);
 
 /// Runs the periodic work for a shard's groups while this node is the leader, until cancelled.
 pub(crate) async fn run(coordinator: Arc<Coordinator>, shard: Shard) {
-    let mut keeper = Keeper { coordinator, shard, led: None };
+    let mut keeper = Keeper { coordinator, shard, leader: None };
     loop {
         tokio::time::sleep(TICK).await;
         keeper.tick().await;
@@ -46,25 +47,34 @@ pub(crate) async fn run(coordinator: Arc<Coordinator>, shard: Shard) {
 struct Keeper {
     coordinator: Arc<Coordinator>,
     shard: Shard,
-    led: Option<LeaderState>,
+    leader: Option<LeaderState>,
 }
 
 /// State that is kept while this node is the leader. Times are on the monotonic clock.
 struct LeaderState {
     term: Term,
     since: Duration,
-    ticked: Duration,
-    swept: Duration,
-    image: MetadataVersion,
+    ticked_at: Duration,
+    swept_at: Duration,
+    /// The version of the image with which all subscriptions are known to agree.
+    refreshed_for: Option<MetadataVersion>,
+}
+
+/// A member that is to be removed.
+struct OverdueMember {
+    group: GroupName,
+    why: Overdue,
+    leave: Leave,
 }
 
 impl Keeper {
     async fn tick(&mut self) {
         if !self.shard.is_ready_leader() {
             self.coordinator.classic.clear(self.shard.id());
-            if self.led.take().is_some() {
-                let ours = self.names();
-                self.coordinator.sessions.retain(|group| !ours.contains(group));
+            if self.leader.is_some() {
+                self.leader = None;
+                let shard_groups = self.names();
+                self.coordinator.sessions.retain(|group| !shard_groups.contains(group));
             }
             return;
         }
@@ -73,44 +83,49 @@ impl Keeper {
         let now = self.coordinator.node.clock.monotonic();
         let term = self.shard.group().status().borrow().term;
 
-        let is_new = self
-            .led
-            .as_ref()
-            .is_none_or(|led| led.term != term || now.saturating_sub(led.ticked) > LATE);
-        if is_new {
-            let before = self.led.as_ref().filter(|led| led.term == term);
-            let since = before.map_or(now, |led| led.since);
-            let image = MetadataVersion::new(0);
-            self.led = Some(LeaderState { term, since, ticked: now, swept: now, image });
+        let has_missed_heartbeats = self.leader.as_ref().is_none_or(|leader| {
+            leader.term != term || now.saturating_sub(leader.ticked_at) > PAUSE_THRESHOLD
+        });
+        if has_missed_heartbeats {
+            let same_term = self.leader.as_ref().filter(|leader| leader.term == term);
+            let since = same_term.map_or(now, |leader| leader.since);
+            self.leader = Some(LeaderState {
+                term,
+                since,
+                ticked_at: now,
+                swept_at: now,
+                refreshed_for: None,
+            });
         }
+        let timers = if has_missed_heartbeats { Timers::Restart } else { Timers::Continue };
 
         let is_native = |group: &GroupName| has_native_members(&self.shard, group);
         let classic = &self.coordinator.classic;
         let leadership = Leadership::of(&self.shard);
         if self.coordinator.node.consensus.has_majority(self.shard.group()) {
-            classic.expire(leadership, now, is_new, is_native);
+            classic.expire(leadership, now, timers, is_native);
         } else {
             classic.suspend(leadership, now);
         }
 
-        self.expire(now, is_new).await;
-        self.refresh().await;
+        self.expire_members(now, timers).await;
+        self.refresh_subscriptions().await;
 
-        let Some(led) = &mut self.led else { return };
-        if now.saturating_sub(led.swept) >= SWEEP_INTERVAL {
-            led.swept = now;
+        let Some(leader) = &mut self.leader else { return };
+        if now.saturating_sub(leader.swept_at) >= SWEEP_INTERVAL {
+            leader.swept_at = now;
             // Force another refresh of the subscriptions, because a join that was in flight during
             // the last refresh may have been resolved against an older metadata image.
-            led.image = MetadataVersion::new(0);
+            leader.refreshed_for = None;
             self.coordinator.classic.delete_unused(leadership);
-            self.keep_dead_letters().await;
+            self.renew_dead_letter_group().await;
             self.sweep().await;
         }
 
         // Update the tick time last, so that slow work above is not mistaken for a pause of the
         // node.
-        if let Some(led) = &mut self.led {
-            led.ticked = self.coordinator.node.clock.monotonic();
+        if let Some(leader) = &mut self.leader {
+            leader.ticked_at = self.coordinator.node.clock.monotonic();
         }
     }
 
@@ -119,112 +134,120 @@ impl Keeper {
     }
 
     /// Removes members whose session has expired, and members that have not released revoked
-    /// partitions in time. If `grant` is set, the timers of all members are restarted first.
-    async fn expire(&self, now: Duration, grant: bool) {
-        let sessions = &self.coordinator.sessions;
-        let over = self.shard.groups().read(|groups| {
-            let mut over = Vec::new();
+    /// partitions in time.
+    async fn expire_members(&self, now: Duration, timers: Timers) {
+        let overdue = self.review_sessions(now, timers);
+        join_all(overdue.into_iter().map(|member| self.remove_member(member, now))).await;
+    }
+
+    fn review_sessions(&self, now: Duration, timers: Timers) -> Vec<OverdueMember> {
+        self.shard.groups().read(|groups| {
+            let mut overdue = Vec::new();
             for name in groups.names() {
                 let Some(group) = groups.group(name) else { continue };
-                let terms =
-                    |member: &Member| (member.id().clone(), SessionLimits::new(group, member));
-                let overdue = sessions.review(name, group.members().map(terms), now, grant);
-                over.extend(overdue.into_iter().map(|(member, why)| {
+                let limits = group
+                    .members()
+                    .map(|member| (member.id().clone(), SessionLimits::new(group, member)));
+                for (member, why) in self.coordinator.sessions.review(name, limits, now, timers) {
+                    let reason = match why {
+                        Overdue::Silent | Overdue::Gone => LeaveReason::SessionExpired,
+                        Overdue::Holding => LeaveReason::ProcessingTimeout,
+                    };
                     let joined = group.member(&member).map(Member::joined);
-                    (name.clone(), member, why, joined)
-                }));
-            }
-            over
-        });
-
-        let leaves = over.into_iter().map(async |(group, member, why, joined)| {
-            let reason = match why {
-                Overdue::Silent | Overdue::Gone => LeaveReason::SessionExpired,
-                Overdue::Holding => LeaveReason::ProcessingTimeout,
-            };
-            let why_text = why.reason();
-            tracing::info!(group = group.as_str(), %member, why = why_text, "removing a group member");
-
-            let leave = Leave { member: member.clone(), reason, temporary: false, joined };
-            let left =
-                self.coordinator.change_group(&self.shard, &group, Change::Leave(leave)).await;
-            match left {
-                Ok(()) => {
-                    why.count();
-                    sessions.remove_silent(&group, &member, now);
-                }
-                // The member has rejoined in the meantime, and its new session continues.
-                Err(GroupError::Refused(Refusal::StaleLeave { .. })) => {}
-                Err(error) => {
-                    tracing::warn!(group = group.as_str(), %member, %error, "cannot remove the expired member")
+                    let leave = Leave { member, reason, temporary: false, joined };
+                    overdue.push(OverdueMember { group: name.clone(), why, leave });
                 }
             }
-        });
-        join_all(leaves).await;
+            overdue
+        })
+    }
+
+    async fn remove_member(&self, overdue: OverdueMember, now: Duration) {
+        let OverdueMember { group, why, leave } = overdue;
+        let member = leave.member.clone();
+        let why_text = why.reason();
+        tracing::info!(group = group.as_str(), %member, why = why_text, "removing a group member");
+
+        match self.coordinator.change_group(&self.shard, &group, Change::Leave(leave)).await {
+            Ok(()) => {
+                why.count();
+                self.coordinator.sessions.remove_silent(&group, &member, now);
+            }
+            // The member has rejoined in the meantime, and its new session continues.
+            Err(GroupError::Refused(Refusal::StaleLeave { .. })) => {}
+            Err(error) => {
+                tracing::warn!(group = group.as_str(), %member, %error, "cannot remove the expired member")
+            }
+        }
     }
 
     /// Updates subscriptions for new topics that match their names or patterns, and for changed
     /// partition counts.
-    async fn refresh(&mut self) {
+    async fn refresh_subscriptions(&mut self) {
         let image = self.coordinator.node.image();
-        if self.led.as_ref().is_none_or(|led| led.image == image.version) {
+        if self.leader.as_ref().is_none_or(|leader| leader.refreshed_for == Some(image.version)) {
             return;
         }
 
         // Applying entries is blocked while the groups are being read, so only collect the patterns
         // here and match them afterwards.
         let patterns: Vec<Vec<String>> = self.shard.groups().read(|groups| {
-            let found = groups.names().filter_map(|name| groups.group(name));
-            let lists: BTreeSet<&[String]> =
-                found.flat_map(Group::members).map(Member::patterns).collect();
+            let lists: BTreeSet<&[String]> = groups
+                .names()
+                .filter_map(|name| groups.group(name))
+                .flat_map(Group::members)
+                .map(Member::patterns)
+                .collect();
             lists.into_iter().map(<[String]>::to_vec).collect()
         });
 
         let mut matches = Matches::new();
         for patterns in patterns {
-            let found = self.coordinator.patterns.topics(&patterns, &image).await;
-            matches.insert(patterns, found.ok());
+            let topics = self.coordinator.patterns.topics(&patterns, &image).await;
+            matches.insert(patterns, topics.ok());
         }
 
         let mut changes = Vec::new();
-        let mut is_whole = true;
+        let mut covers_all_members = true;
         for name in self.names() {
             self.shard.groups().read(|groups| {
                 let Some(group) = groups.group(&name) else { return };
                 // Members that joined in the meantime are handled on the next tick.
-                is_whole &= group.members().all(|member| matches.contains_key(member.patterns()));
+                covers_all_members &=
+                    group.members().all(|member| matches.contains_key(member.patterns()));
                 changes.extend(changes_of(&name, group, &image, &matches));
             });
         }
 
-        let made = changes.into_iter().map(async |(group, change)| {
-            let changed = self.coordinator.change_group(&self.shard, &group, change).await;
-            changed.inspect_err(|error| {
+        let updates = changes.into_iter().map(async |(group, change)| {
+            let result = self.coordinator.change_group(&self.shard, &group, change).await;
+            result.inspect_err(|error| {
                 tracing::warn!(group = group.as_str(), %error, "cannot refresh the group's topics yet");
             })
         });
 
         // Mark the image as handled only if every change succeeded, so that failures are retried.
-        let is_done = join_all(made).await.into_iter().all(|made| made.is_ok()) && is_whole;
-        if is_done && let Some(led) = &mut self.led {
-            led.image = image.version;
+        let results = join_all(updates).await;
+        let is_done = covers_all_members && results.iter().all(Result::is_ok);
+        if is_done && let Some(leader) = &mut self.leader {
+            leader.refreshed_for = Some(image.version);
         }
     }
 
     /// Renews the group that records which dead letters are settled. That group never has members,
     /// so it would otherwise expire, and all settled dead letters would count as open again. An
     /// empty offset commit resets the group's age.
-    async fn keep_dead_letters(&self) {
-        let now = self.coordinator.node.clock.cluster_ms();
-        let old = self.shard.groups().read(|groups| {
+    async fn renew_dead_letter_group(&self) {
+        let now_ms = self.coordinator.node.clock.cluster_ms();
+        let due_group = self.shard.groups().read(|groups| {
             let group = groups.names().find(|name| name.as_str() == dead_letters::GROUP)?;
             let since = groups.group(group)?.empty_since()?;
-            let age = u64::try_from(now.saturating_sub(since.get())).unwrap_or(0);
-            (age >= DAY_MS).then(|| group.clone())
+            let age_ms = u64::try_from(now_ms.saturating_sub(since.get())).unwrap_or(0);
+            if age_ms >= RENEW_AFTER_MS { Some(group.clone()) } else { None }
         });
 
-        let Some(group) = old else { return };
-        let deadline = Deadline::after(&self.coordinator.node.clock, WAIT);
+        let Some(group) = due_group else { return };
+        let deadline = Deadline::after(&self.coordinator.node.clock, SWEEP_WAIT);
         let command = Command::Commit { group, member: None, offsets: Vec::new() };
         if let Err(error) = self.coordinator.propose_group(&self.shard, &command, deadline).await {
             tracing::warn!(%error, "cannot renew the group of settled dead letters yet");
@@ -233,10 +256,10 @@ impl Keeper {
 
     /// Renews the groups that have classic members, because they look empty to the replicated state
     /// and would expire if their members commit nothing. Returns whether all were renewed.
-    async fn keep_classic_groups(&self) -> bool {
+    async fn renew_classic_groups(&self) -> bool {
         let mut names = self.coordinator.classic.names(Leadership::of(&self.shard));
         self.shard.groups().read(|groups| names.retain(|name| groups.group(name).is_some()));
-        let deadline = Deadline::after(&self.coordinator.node.clock, WAIT);
+        let deadline = Deadline::after(&self.coordinator.node.clock, SWEEP_WAIT);
         let renewals = names.into_iter().map(async |group| {
             let command = Command::Commit { group, member: None, offsets: Vec::new() };
             self.coordinator.propose_group(&self.shard, &command, deadline).await.is_ok()
@@ -249,39 +272,42 @@ impl Keeper {
         // Expire groups only if the clock is trusted. With a wrong clock, a group that was just
         // used could appear to have been unused for years.
         let now = self.coordinator.node.clock.monotonic();
-        let is_settled = |led: &LeaderState| now.saturating_sub(led.since) >= SETTLED_AFTER;
-        let is_time_trusted =
-            self.coordinator.node.is_clock_trusted() && self.led.as_ref().is_some_and(is_settled);
+        let has_led_long_enough = self
+            .leader
+            .as_ref()
+            .is_some_and(|leader| now.saturating_sub(leader.since) >= EXPIRY_DELAY);
+        let is_time_trusted = self.coordinator.node.is_clock_trusted() && has_led_long_enough;
 
         // By default, positions are kept as long as their topics exist.
-        let is_renewed = self.coordinator.retention.is_some() && self.keep_classic_groups().await;
+        let is_renewed = self.coordinator.retention.is_some() && self.renew_classic_groups().await;
         let retention =
             if is_time_trusted && is_renewed { self.coordinator.retention } else { None };
 
-        let (topics, is_due): (BTreeSet<TopicId>, bool) = self.shard.groups().read(|groups| {
-            let found = groups.names().filter_map(|name| groups.group(name));
-            let mut topics = BTreeSet::new();
-            let mut is_due = false;
-            for group in found {
+        let mut topics: BTreeSet<TopicId> = BTreeSet::new();
+        let mut has_empty_group = false;
+        self.shard.groups().read(|groups| {
+            for group in groups.names().filter_map(|name| groups.group(name)) {
                 topics.extend(group.offsets().map(|(partition, _)| partition.topic));
-                is_due |= retention.is_some() && group.empty_since().is_some();
+                has_empty_group |= group.empty_since().is_some();
             }
-            (topics, is_due)
         });
+        let may_expire_groups = retention.is_some() && has_empty_group;
 
-        let deadline = Deadline::after(&self.coordinator.node.clock, WAIT);
+        let deadline = Deadline::after(&self.coordinator.node.clock, SWEEP_WAIT);
         let known = self.coordinator.node.image_with_topics(topics.iter().copied(), deadline).await;
-        let is_gone = |topic: &TopicId| {
+        let is_deleted = |topic: &TopicId| {
             known.image.topic_by_id(topic).is_none()
                 && matches!(known.missing(*topic), RouteError::UnknownTopicId { .. })
         };
-        let gone: Vec<TopicId> = topics.into_iter().filter(is_gone).collect();
-        if gone.is_empty() && !is_due {
+        let gone: Vec<TopicId> = topics.into_iter().filter(is_deleted).collect();
+        if gone.is_empty() && !may_expire_groups {
             return;
         }
 
-        let ms = |kept: Duration| u64::try_from(kept.as_millis()).unwrap_or(u64::MAX);
-        let retention_ms = retention.map_or(u64::MAX, ms);
+        // No group reaches the age `u64::MAX`, so with that value none expires.
+        let retention_ms = retention
+            .and_then(|retention| u64::try_from(retention.as_millis()).ok())
+            .unwrap_or(u64::MAX);
         let command = Command::Sweep { retention_ms, gone };
         match self.coordinator.propose_group(&self.shard, &command, deadline).await {
             Ok(Outcome::Swept { groups, offsets }) if groups + offsets > 0 => {
@@ -314,9 +340,10 @@ fn changes_of(
     // Most members have the same subscription, so resolve each distinct one once.
     let mut lists: BTreeMap<(&[TopicName], &[String]), Vec<TopicId>> = BTreeMap::new();
     for member in group.members() {
-        let wanted = (member.topics(), member.patterns());
-        let Some(Some(matched)) = matches.get(wanted.1) else { continue };
-        let resolved = lists.entry(wanted).or_insert_with(|| resolve(wanted.0, matched, image));
+        let Some(Some(matched)) = matches.get(member.patterns()) else { continue };
+        let resolved = lists
+            .entry((member.topics(), member.patterns()))
+            .or_insert_with(|| resolve(member.topics(), matched, image));
         if resolved != member.resolved() {
             let subscribed = Subscribed {
                 member: member.id().clone(),
@@ -328,16 +355,15 @@ fn changes_of(
         }
     }
 
-    let counts = |(topic, count): (&TopicId, &u32)| {
-        let found = image.topic_by_id(topic).map(|topic| topic.partitions.len());
-        found.is_none_or(|found| u32::try_from(found).is_ok_and(|found| found <= *count))
-    };
+    let has_new_partitions = group.topics().iter().any(|(topic, count)| {
+        image.topic_by_id(topic).is_some_and(|record| record.partitions.len() > *count as usize)
+    });
     // The group may lack a subscribed topic, because a command that was computed while another
     // command was in flight may have omitted it.
     let is_missing =
         |topic: &TopicId| image.topic_by_id(topic).is_some() && !group.topics().contains_key(topic);
     let is_incomplete = lists.values().flatten().any(is_missing);
-    if changes.is_empty() && (is_incomplete || !group.topics().iter().all(counts)) {
+    if changes.is_empty() && (is_incomplete || has_new_partitions) {
         changes.push((name.clone(), Change::Recount));
     }
     changes

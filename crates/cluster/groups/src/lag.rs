@@ -31,20 +31,21 @@ impl ReaderLag {
     /// An upper bound on the number of unread records: the offsets from the position, or from the
     /// next existing record if that is later, to the high watermark.
     pub(crate) fn lag(&self, position: Option<Offset>) -> u64 {
-        let kept = self.progress.log_start().max(self.next_record);
-        let from = position.unwrap_or_default().max(kept);
-        self.progress.high_watermark().get().saturating_sub(from.get())
+        let first_stored = self.progress.log_start().max(self.next_record);
+        let first_unread = position.unwrap_or_default().max(first_stored);
+        self.progress.high_watermark().get().saturating_sub(first_unread.get())
     }
 
     /// Age of the oldest unread record. Unit: milliseconds.
     pub(crate) fn lag_ms(&self, now: TimestampMs) -> u64 {
-        let age = self.oldest_unread.map_or(0, |written| now.get().saturating_sub(written.get()));
-        u64::try_from(age).unwrap_or(0)
+        let age_ms =
+            self.oldest_unread.map_or(0, |written| now.get().saturating_sub(written.get()));
+        u64::try_from(age_ms).unwrap_or(0)
     }
 }
 
 type LagRequest = Vec<(PartitionId, Option<Offset>)>;
-type Answer = Vec<(PartitionId, ReaderLag)>;
+type LagResponse = Vec<(PartitionId, ReaderLag)>;
 
 /// Returns the state of partitions relative to the given positions. Partitions whose node does not
 /// respond are omitted. If this node has a replica of a partition, that replica is read instead of
@@ -55,34 +56,32 @@ pub(crate) async fn reader_lags(
     positions: LagRequest,
     deadline: Deadline,
 ) -> BTreeMap<PartitionId, ReaderLag> {
-    let mut own = Vec::new();
-    let mut elsewhere: BTreeMap<NodeId, LagRequest> = BTreeMap::new();
+    let mut local_positions = Vec::new();
+    let mut remote_positions: BTreeMap<NodeId, LagRequest> = BTreeMap::new();
     for (partition, position) in positions {
         let Ok(route) = known.route(partition.topic, partition.index) else { continue };
         let shard = local.shards.get(route.shard);
-        match shard.and_then(|shard| shard.partition(partition)) {
-            Some(handle) => own.push((handle, position)),
-            None => {
-                if let Some(node) = local.leader_elsewhere(route.shard) {
-                    elsewhere.entry(node).or_default().push((partition, position));
-                }
-            }
+        if let Some(handle) = shard.and_then(|shard| shard.partition(partition)) {
+            local_positions.push((handle, position));
+        } else if let Some(node) = local.leader_elsewhere(route.shard) {
+            remote_positions.entry(node).or_default().push((partition, position));
         }
     }
-    let found = local_lags(own).await;
+    let local_response = local_lags(local_positions).await;
 
-    let requests: Vec<(NodeId, LagRequest)> = elsewhere
-        .into_iter()
-        .flat_map(|(node, positions)| {
-            let parts = positions.chunks(REQUEST_PARTITIONS_MAX).map(<[_]>::to_vec);
-            parts.map(move |part| (node, part)).collect::<Vec<_>>()
-        })
-        .collect();
-    let answers = futures::stream::iter(requests)
-        .map(|(node, request)| query_lags(local, node, request, deadline));
-    let answers: Vec<_> = answers.buffer_unordered(REQUESTS_MAX).collect().await;
+    let mut requests: Vec<(NodeId, LagRequest)> = Vec::new();
+    for (node, positions) in remote_positions {
+        for chunk in positions.chunks(REQUEST_PARTITIONS_MAX) {
+            requests.push((node, chunk.to_vec()));
+        }
+    }
+    let responses: Vec<_> = futures::stream::iter(requests)
+        .map(|(node, request)| query_lags(local, node, request, deadline))
+        .buffer_unordered(REQUESTS_MAX)
+        .collect()
+        .await;
 
-    found.into_iter().chain(answers.into_iter().flatten()).collect()
+    local_response.into_iter().chain(responses.into_iter().flatten()).collect()
 }
 
 /// The high watermark of a partition, confirmed by a quorum. `None` if its leader does not respond.
@@ -92,19 +91,27 @@ pub(crate) async fn confirmed_end(
     partition: PartitionId,
     deadline: Deadline,
 ) -> Option<Offset> {
-    let leader = local.leader_of(known.route(partition.topic, partition.index).ok()?.shard)?;
+    let shard = known.route(partition.topic, partition.index).ok()?.shard;
+    let leader = local.leader_of(shard)?;
     let call = local.consensus.call(leader, calls::PARTITION_BOUNDS, partition.encode(), deadline);
-    Some(Progress::decode(call.await.ok()?)?.high_watermark())
+    let response = call.await.ok()?;
+    Some(Progress::decode(response)?.high_watermark())
 }
 
-async fn query_lags(local: &Node, node: NodeId, request: LagRequest, deadline: Deadline) -> Answer {
+/// The result is empty if the node sends no valid response. Callers treat those lags as unknown.
+async fn query_lags(
+    local: &Node,
+    node: NodeId,
+    request: LagRequest,
+    deadline: Deadline,
+) -> LagResponse {
     let payload = request.encode();
     let call = local.consensus.call(node, calls::STANDINGS, payload, deadline);
     match call.await {
-        Ok(answer) => Answer::decode(answer).unwrap_or_default(),
+        Ok(response) => LagResponse::decode(response).unwrap_or_default(),
         Err(error) => {
             tracing::debug!(%node, %error, "cannot query the state of partitions");
-            Answer::new()
+            LagResponse::new()
         }
     }
 }
@@ -120,9 +127,9 @@ pub(crate) async fn serve_lags(local: Arc<Node>, request: Bytes) -> Result<Bytes
     Ok(local_lags(handles.collect()).await.encode())
 }
 
-async fn local_lags(asked: Vec<(PartitionHandle, Option<Offset>)>) -> Answer {
-    let look = move || {
-        let partition_lags = asked.into_iter().map(|(handle, position)| {
+async fn local_lags(positions: Vec<(PartitionHandle, Option<Offset>)>) -> LagResponse {
+    let read_lags = move || {
+        let partition_lags = positions.into_iter().map(|(handle, position)| {
             let progress = handle.progress();
             let (next_record, oldest_unread) = first_record(&handle, position);
             // A batch without a timestamp has -1.
@@ -131,7 +138,7 @@ async fn local_lags(asked: Vec<(PartitionHandle, Option<Offset>)>) -> Answer {
         });
         partition_lags.collect()
     };
-    run_blocking(look).await.expect("computing the lag does not panic")
+    run_blocking(read_lags).await.expect("computing the lag does not panic")
 }
 
 #[cfg(test)]
@@ -184,9 +191,9 @@ mod tests {
         assert_eq!(LagRequest::decode(request.encode()), Some(request.clone()));
         assert_eq!(LagRequest::decode(request.encode().slice(1..)), None);
         let none = ReaderLag { oldest_unread: None, ..reader_lag(0, 0) };
-        let answer = vec![(partition(1), reader_lag(4, 9)), (partition(2), none)];
-        assert_eq!(answer.encode().len(), 1 + 24 + 22);
-        assert_eq!(Answer::decode(answer.encode()), Some(answer.clone()));
-        assert_eq!(Answer::decode(answer.encode().slice(3..)), None);
+        let response = vec![(partition(1), reader_lag(4, 9)), (partition(2), none)];
+        assert_eq!(response.encode().len(), 1 + 24 + 22);
+        assert_eq!(LagResponse::decode(response.encode()), Some(response.clone()));
+        assert_eq!(LagResponse::decode(response.encode().slice(3..)), None);
     }
 }

@@ -36,6 +36,7 @@ mod subscription;
 pub mod transactions;
 mod worker;
 
+pub use admin::OnMembers;
 pub use coordinator::Coordinator;
 pub use description::{DescribedGroup, DescribedMember, DescribedPartition, GroupSummary};
 pub use error::GroupError;
@@ -43,6 +44,6 @@ pub use live::{LiveGroup, LiveGroups};
 pub use measured::{MeasuredGroup, MeasuredGroups, MeasuredLag};
 pub use membership::{Heartbeat, Held, JoinCommand, Leaving, Membership, Subscription};
 pub use meter::describe as describe_metrics;
-pub use offsets::{CommitCommand, CommitPosition, Positions, StoredOffset};
+pub use offsets::{BeyondEnd, CommitCommand, CommitPosition, Positions, StoredOffset};
 pub use quipu_group_state::{Assignment, Assignor, Refusal};
 pub use subscription::TopicSelection;

@@ -2,6 +2,7 @@
 //! receives its assignment.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,16 +26,16 @@ use crate::{Coordinator, GroupError, subscription};
 
 /// The session timeout of a member that does not specify one (Kafka's default).
 const SESSION_TIMEOUT_MS_DEFAULT: u32 = 45_000;
-const SESSION_TIMEOUT_MS_MIN: u32 = 6_000;
-const SESSION_TIMEOUT_MS_MAX: u32 = 1_800_000;
+const SESSION_TIMEOUT_MS_BOUNDS: RangeInclusive<u32> = 6_000..=1_800_000;
 /// The processing timeout of a member that does not specify one (Kafka's default).
 const PROCESSING_TIMEOUT_MS_DEFAULT: u32 = 300_000;
-const PROCESSING_TIMEOUT_MS_MIN: u32 = 1_000;
-const PROCESSING_TIMEOUT_MS_MAX: u32 = 86_400_000;
+const PROCESSING_TIMEOUT_MS_BOUNDS: RangeInclusive<u32> = 1_000..=86_400_000;
 /// Heartbeats are sent at least this often, so that a short session survives a few lost heartbeats.
 const HEARTBEAT_INTERVAL_MAX: Duration = Duration::from_secs(3);
 /// How long a heartbeat waits while the coordinator cannot reach a quorum.
 const MAJORITY_WAIT: Duration = Duration::from_secs(5);
+/// How often it checks in that time.
+const MAJORITY_POLL: Duration = Duration::from_millis(250);
 /// Heartbeats per session timeout.
 const HEARTBEATS_PER_SESSION: u32 = 10;
 
@@ -123,14 +124,22 @@ impl std::fmt::Debug for Membership {
 }
 
 impl Subscription {
-    fn check(&mut self) -> Result<(), GroupError> {
-        let session = (SESSION_TIMEOUT_MS_MIN, SESSION_TIMEOUT_MS_MAX);
-        let processing = (PROCESSING_TIMEOUT_MS_MIN, PROCESSING_TIMEOUT_MS_MAX);
-        or_default(&mut self.session_timeout_ms, SESSION_TIMEOUT_MS_DEFAULT);
-        or_default(&mut self.processing_timeout_ms, PROCESSING_TIMEOUT_MS_DEFAULT);
+    fn fill_in_defaults(&mut self) {
+        if self.session_timeout_ms == 0 {
+            self.session_timeout_ms = SESSION_TIMEOUT_MS_DEFAULT;
+        }
+        if self.processing_timeout_ms == 0 {
+            self.processing_timeout_ms = PROCESSING_TIMEOUT_MS_DEFAULT;
+        }
+    }
 
-        within("session_timeout_ms", self.session_timeout_ms, session)?;
-        within("processing_timeout_ms", self.processing_timeout_ms, processing)?;
+    fn check(&self) -> Result<(), GroupError> {
+        check_bounds("session_timeout_ms", self.session_timeout_ms, SESSION_TIMEOUT_MS_BOUNDS)?;
+        check_bounds(
+            "processing_timeout_ms",
+            self.processing_timeout_ms,
+            PROCESSING_TIMEOUT_MS_BOUNDS,
+        )?;
         if let Some(instance) = &self.instance {
             member_id("instance_id", instance)?;
         }
@@ -138,16 +147,15 @@ impl Subscription {
     }
 }
 
-fn or_default(value: &mut u32, default: u32) {
-    if *value == 0 {
-        *value = default;
-    }
-}
-
-fn within(field: &'static str, actual: u32, (min, max): (u32, u32)) -> Result<(), GroupError> {
-    if (min..=max).contains(&actual) {
+fn check_bounds(
+    field: &'static str,
+    actual: u32,
+    bounds: RangeInclusive<u32>,
+) -> Result<(), GroupError> {
+    if bounds.contains(&actual) {
         return Ok(());
     }
+    let (min, max) = bounds.into_inner();
     Err(GroupError::OutOfBounds {
         field,
         actual: u64::from(actual),
@@ -172,6 +180,7 @@ impl Coordinator {
     ) -> Result<Membership, GroupError> {
         let (group, shard) = self.coordinated(&command.group)?;
         let member = member_id("member_id", &command.member)?;
+        command.subscription.fill_in_defaults();
         command.subscription.check()?;
 
         let session_ms = command.subscription.session_timeout_ms;
@@ -192,8 +201,8 @@ impl Coordinator {
             }
         }
 
-        let heard = self.node.clock.monotonic();
-        let session = Session::new(heard, session_timeout, stream);
+        let now = self.node.clock.monotonic();
+        let session = Session::new(now, session_timeout, stream);
         self.sessions.open(&group, &member, session);
         let mut membership = Membership {
             coordinator: Arc::clone(self),
@@ -228,7 +237,7 @@ impl Coordinator {
         // A topic that this node learns of only after the join would be read from its beginning.
         let image = self.node.image();
         let is_known =
-            |name| image.names.topics_of(name).iter().all(|it| image.topic(it).is_some());
+            |name| image.names.topics_of(name).iter().all(|topic| image.topic(topic).is_some());
         if !subscription.wanted.topics.iter().all(is_known) {
             self.node.confirm_image(Deadline::after(&self.node.clock, MAJORITY_WAIT)).await;
         }
@@ -236,9 +245,11 @@ impl Coordinator {
         let resolved = self.resolve(&subscription.wanted).await?;
         let holder = subscription.instance.as_ref().and_then(|instance| {
             shard.groups().read(|groups| {
-                let members = groups.group(group)?.members();
-                let holds = |found: &&quipu_group_state::Member| found.instance() == Some(instance);
-                members.into_iter().find(holds).map(|found| found.id().clone())
+                let holder = groups
+                    .group(group)?
+                    .members()
+                    .find(|other| other.instance() == Some(instance))?;
+                Some(holder.id().clone())
             })
         });
         // The current holder of the instance id is alive if its stream is open. Otherwise it may be
@@ -263,10 +274,10 @@ impl Coordinator {
         };
 
         let _block = self.classic.block_joins((Leadership::of(shard), group), |classic| {
-            match classic.member_count() {
-                0 => Ok(()),
-                _ => Err(GroupError::OtherProtocol { group: group.clone(), members: "Kafka" }),
+            if classic.member_count() > 0 {
+                return Err(GroupError::OtherProtocol { group: group.clone(), members: "Kafka" });
             }
+            Ok(())
         })?;
         self.change_group(shard, group, Change::Join(join)).await
     }
@@ -307,7 +318,9 @@ impl Membership {
 
         let sessions = &self.coordinator.sessions;
         let now = self.coordinator.node.clock.monotonic();
-        if !sessions.heard(&self.group, &self.member, self.stream, now) {
+        let is_current_stream =
+            sessions.record_heartbeat(&self.group, &self.member, self.stream, now);
+        if !is_current_stream {
             return Err(GroupError::Superseded { member: self.member.to_string() });
         }
 
@@ -328,7 +341,7 @@ impl Membership {
 
         // Check for released partitions even if the heartbeat reported no change. A partition may
         // have been revoked before the member ever held it.
-        self.confirm(beat.epoch).await?;
+        self.confirm_releases(beat.epoch).await?;
         Ok(true)
     }
 
@@ -349,17 +362,17 @@ impl Membership {
             if deadline.is_past(clock) {
                 return Err(RouteError::NotLeader { leader: None }.into());
             }
-            tokio::time::sleep(MAJORITY_WAIT / 20).await;
+            tokio::time::sleep(MAJORITY_POLL).await;
         }
         Ok(())
     }
 
     async fn leave(&self, leaving: Leaving) -> Result<(), GroupError> {
-        let (reason, temporary) = match leaving {
-            Leaving::Now => (LeaveReason::Asked, false),
-            Leaving::Temporarily => (LeaveReason::Asked, true),
-            Leaving::Stuck => (LeaveReason::ProcessingTimeout, false),
+        let reason = match leaving {
+            Leaving::Now | Leaving::Temporarily => LeaveReason::Asked,
+            Leaving::Stuck => LeaveReason::ProcessingTimeout,
         };
+        let temporary = leaving == Leaving::Temporarily;
 
         // `joined` is not needed here, because the session check in `beat` has confirmed that this
         // stream belongs to the current membership.
@@ -393,7 +406,7 @@ impl Membership {
     }
 
     /// Frees revoked partitions that the member no longer holds, so that they can be reassigned.
-    async fn confirm(&self, epoch: u64) -> Result<(), GroupError> {
+    async fn confirm_releases(&self, epoch: u64) -> Result<(), GroupError> {
         let held = &self.held;
         let is_held = |id: &PartitionId| {
             let indexes = held.get(&id.topic);
@@ -405,14 +418,14 @@ impl Membership {
             let assignment = group.assignment(&self.member)?;
             // The absence of a partition from `held` counts as a release only if the member had
             // already received the revocation, as its epoch shows.
-            let is_told = |id: &PartitionId| {
+            let knows_revocation = |id: &PartitionId| {
                 let revoked = group.owner(*id).and_then(|owner| owner.revoked);
                 revoked.is_some_and(|revoked| revoked.get() <= epoch)
             };
-            Some(assignment.revoking.iter().any(|id| !is_held(id) && is_told(id)))
+            Some(assignment.revoking.iter().any(|id| !is_held(id) && knows_revocation(id)))
         });
 
-        let Some(has_released) = has_released else { return Err(self.unknown()) };
+        let Some(has_released) = has_released else { return Err(self.unknown_member()) };
         if !has_released {
             return Ok(());
         }
@@ -424,7 +437,7 @@ impl Membership {
         self.coordinator.change_group(&self.shard, &self.group, change).await
     }
 
-    fn unknown(&self) -> GroupError {
+    fn unknown_member(&self) -> GroupError {
         let group = self.group.clone();
         let member = self.member.to_string();
         Refusal::UnknownMember { group, member }.into()
@@ -443,10 +456,10 @@ impl Membership {
             let image = Arc::clone(&self.images.borrow_and_update());
             self.check_leads()?;
 
-            let now = self.shard.groups().read(|groups| {
+            let current = self.shard.groups().read(|groups| {
                 groups.group(&self.group).and_then(|group| group.assignment(&self.member))
             });
-            let mut assignment = now.ok_or_else(|| self.unknown())?;
+            let mut assignment = current.ok_or_else(|| self.unknown_member())?;
             // Omit topics that are not yet, or no longer, in this node's image. A member could not
             // read them.
             let is_known = |id: &PartitionId| image.topic_by_id(&id.topic).is_some();
@@ -474,13 +487,14 @@ impl Membership {
             let member = groups.group(&self.group).and_then(|group| group.member(&self.member));
             member.is_some_and(|member| member.instance().is_some())
         });
-        let left = (!is_static).then(|| self.coordinator.node.clock.monotonic());
-        self.close(left);
+        let disconnected_at =
+            if is_static { None } else { Some(self.coordinator.node.clock.monotonic()) };
+        self.close(disconnected_at);
     }
 
-    fn close(&self, left: Option<Duration>) {
+    fn close(&self, disconnected_at: Option<Duration>) {
         let sessions = &self.coordinator.sessions;
-        sessions.close(&self.group, &self.member, self.stream, left);
+        sessions.close(&self.group, &self.member, self.stream, disconnected_at);
     }
 
     /// The epoch that was last sent to the member.

@@ -30,7 +30,7 @@ const WATCHED_FOR: Duration = Duration::from_secs(15);
 /// Those additional measurements take at most this fraction of the time.
 const WATCHED_SHARE_DIVISOR: u32 = 10;
 /// Timeout for one measurement of all groups.
-const WAIT: Duration = Duration::from_secs(10);
+const MEASURE_WAIT: Duration = Duration::from_secs(10);
 
 const LAG: &str = "quipu_group_lag_messages";
 const LAG_SECONDS: &str = "quipu_group_lag_seconds";
@@ -91,20 +91,29 @@ impl Coordinator {
     ) -> BTreeMap<ShardId, Arc<MeasuredGroups>> {
         let mut measurements = self.measurements.lock();
         measurements.watched_until = self.node.clock.monotonic() + WATCHED_FOR;
-        let current = shards.filter_map(|shard| {
-            let (term, groups) = measurements.shards.get(&shard.id())?;
-            (*term == Leadership::of(shard).term).then(|| (shard.id(), Arc::clone(groups)))
-        });
-        current.collect()
+
+        let mut current = BTreeMap::new();
+        for shard in shards {
+            if let Some((term, groups)) = measurements.shards.get(&shard.id())
+                && *term == Leadership::of(shard).term
+            {
+                current.insert(shard.id(), Arc::clone(groups));
+            }
+        }
+        current
     }
 }
 
 /// Measures a shard's groups while this node is the leader, until cancelled. Slow responses from
 /// other nodes delay only the next measurement.
 pub(crate) async fn run(coordinator: Arc<Coordinator>, shard: Shard) {
-    let groups = BTreeMap::new();
-    let counted_losses = BTreeMap::new();
-    let mut meter = Meter { coordinator, shard, measured: None, groups, counted_losses };
+    let mut meter = Meter {
+        coordinator,
+        shard,
+        last_run: None,
+        groups: BTreeMap::new(),
+        counted_losses: BTreeMap::new(),
+    };
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         meter.tick().await;
@@ -114,14 +123,22 @@ pub(crate) async fn run(coordinator: Arc<Coordinator>, shard: Shard) {
 struct Meter {
     coordinator: Arc<Coordinator>,
     shard: Shard,
-    /// Monotonic time and duration of the last measurement. `None` while this node does not lead.
-    measured: Option<(Duration, Duration)>,
+    /// `None` while this node does not lead.
+    last_run: Option<Run>,
     groups: BTreeMap<GroupName, GroupMeter>,
     /// The `counted_losses` of each group's meter, saved when this node lost leadership. Each value
     /// is the log start up to which the records that were deleted unread have been counted. This
     /// node's counters still include those records, so it must not count them again if it regains
     /// leadership.
     counted_losses: BTreeMap<GroupName, BTreeMap<PartitionId, Offset>>,
+}
+
+/// One measurement of all groups.
+#[derive(Clone, Copy)]
+struct Run {
+    /// On the monotonic clock.
+    started_at: Duration,
+    duration: Duration,
 }
 
 /// The state of a group that one measurement needs.
@@ -166,28 +183,31 @@ enum Series {
 #[derive(Debug, Default, PartialEq, Eq)]
 struct TopicLag {
     messages: u64,
-    milliseconds: u64,
+    age_ms: u64,
     committed: u64,
 }
 
 impl Meter {
     async fn tick(&mut self) {
         if !self.shard.is_ready_leader() {
-            self.measured = None;
+            self.last_run = None;
             self.coordinator.measurements.lock().shards.remove(&self.shard.id());
-            let groups = std::mem::take(&mut self.groups).into_iter();
-            self.counted_losses.extend(groups.map(|(name, meter)| (name, meter.counted_losses)));
+            for (name, meter) in std::mem::take(&mut self.groups) {
+                self.counted_losses.insert(name, meter.counted_losses);
+            }
             return;
         }
 
         let now = self.coordinator.node.clock.monotonic();
         let is_watched = now < self.coordinator.measurements.lock().watched_until;
-        let is_due = |(at, took): (Duration, Duration)| {
-            now >= at + MEASURE_INTERVAL || is_watched && now >= at + took * WATCHED_SHARE_DIVISOR
-        };
-        if self.measured.is_none_or(is_due) {
+        let is_due = self.last_run.is_none_or(|Run { started_at, duration }| {
+            now >= started_at + MEASURE_INTERVAL
+                || (is_watched && now >= started_at + duration * WATCHED_SHARE_DIVISOR)
+        });
+        if is_due {
             self.measure().await;
-            self.measured = Some((now, self.coordinator.node.clock.monotonic() - now));
+            let duration = self.coordinator.node.clock.monotonic() - now;
+            self.last_run = Some(Run { started_at: now, duration });
         }
     }
 
@@ -202,7 +222,7 @@ impl Meter {
         let samples = self.samples();
         self.groups.retain(|name, _| samples.contains_key(name));
 
-        let deadline = Deadline::after(&self.coordinator.node.clock, WAIT);
+        let deadline = Deadline::after(&self.coordinator.node.clock, MEASURE_WAIT);
         let node = &self.coordinator.node;
         let ids: BTreeSet<_> = samples.values().flat_map(Sample::topics).collect();
         let known = node.image_with_topics(ids.iter().copied(), deadline).await;
@@ -210,8 +230,8 @@ impl Meter {
         for (name, sample) in samples {
             let ids = sample.topics();
             let topics: Vec<_> = ids.iter().filter_map(|id| known.image.topic_by_id(id)).collect();
-            let asked = sample.positions_in(&topics);
-            let mut partition_lags = reader_lags(node, &known, asked, deadline).await;
+            let request = sample.positions_in(&topics);
+            let mut partition_lags = reader_lags(node, &known, request, deadline).await;
 
             let now = node.cluster_time();
             let before = before.as_ref().and_then(|(_, groups)| groups.get(&name));
@@ -220,9 +240,8 @@ impl Meter {
 
             // The metrics cover only the partitions with an owner or a position.
             partition_lags.retain(|partition, _| sample.positions.contains_key(partition));
-            let meter = self.groups.entry(name);
             let live = self.coordinator.live();
-            let meter = meter.or_insert_with_key(|name| GroupMeter {
+            let meter = self.groups.entry(name).or_insert_with_key(|name| GroupMeter {
                 counted_losses: self.counted_losses.remove(name).unwrap_or_default(),
                 ..GroupMeter::new(name, live, sample.rebalances)
             });
@@ -237,15 +256,18 @@ impl Meter {
         // read.
         let groups = self.shard.groups();
         let names: Vec<GroupName> = groups.read(|groups| groups.names().cloned().collect());
-        let samples = names.into_iter().filter_map(|name| {
-            let sample = groups.read(|groups| Some(Sample::of(&name, groups.group(&name)?)))?;
-            Some((name, sample))
-        });
-        let mut samples: BTreeMap<GroupName, Sample> = samples.collect();
+        let mut samples: BTreeMap<GroupName, Sample> = BTreeMap::new();
+        for name in names {
+            let sample =
+                groups.read(|groups| groups.group(&name).map(|group| Sample::of(&name, group)));
+            if let Some(sample) = sample {
+                samples.insert(name, sample);
+            }
+        }
 
         for name in self.coordinator.classic.names(Leadership::of(&self.shard)) {
             if let Some(classic) = self.coordinator.classic_view(&self.shard, &name) {
-                samples.entry(name).or_default().add(&classic);
+                samples.entry(name).or_default().add_classic_members(&classic);
             }
         }
         samples
@@ -254,20 +276,23 @@ impl Meter {
 
 impl Sample {
     fn of(name: &GroupName, group: &Group) -> Self {
-        let settled = group.offsets().filter(|_| name.as_str() == dead_letters::GROUP);
-        let settled = settled.map(|(partition, stored)| {
-            (partition, Settled::new(stored.offset.get(), &stored.metadata))
-        });
+        let mut settled = BTreeMap::new();
+        if name.as_str() == dead_letters::GROUP {
+            for (partition, stored) in group.offsets() {
+                settled.insert(partition, Settled::new(stored.offset.get(), &stored.metadata));
+            }
+        }
+
         Self {
             members: group.members().count(),
             rebalances: group.rebalances(),
             positions: positions(group),
-            settled: settled.collect(),
+            settled,
         }
     }
 
     /// Adds the classic members, which the replicated group does not know.
-    fn add(&mut self, classic: &ClassicView) {
+    fn add_classic_members(&mut self, classic: &ClassicView) {
         self.members = classic.members.len();
         self.rebalances += u64::from(classic.group.generation.get().unsigned_abs());
         for partition in classic.owners().into_keys() {
@@ -281,8 +306,11 @@ impl Sample {
 
     /// Every partition of these topics, with the group's position.
     fn positions_in(&self, topics: &[&Arc<TopicRecord>]) -> Vec<(PartitionId, Option<Offset>)> {
-        let partitions = topics.iter().flat_map(|topic| topic.placed());
-        partitions.map(|(id, _)| (id, self.positions.get(&id).copied().flatten())).collect()
+        topics
+            .iter()
+            .flat_map(|topic| topic.placed())
+            .map(|(id, _)| (id, self.positions.get(&id).copied().flatten()))
+            .collect()
     }
 
     /// The group's figures in these topics, which continue the histories of `before`.
@@ -295,20 +323,21 @@ impl Sample {
         step: u32,
     ) -> MeasuredGroup {
         let mut lags = by_topic(self, partition_lags, now);
-        let topics = topics.iter().map(|topic| {
+        let mut topic_lags = BTreeMap::new();
+        for topic in topics {
             let lag = lags.remove(&topic.id).unwrap_or_default();
             let is_complete = topic.placed().all(|(id, _)| partition_lags.contains_key(&id));
             let records = is_complete.then_some(lag.messages);
             let before = before.and_then(|group| group.topics.get(&topic.id));
             let mut history = before.map(|lag| lag.history.clone()).unwrap_or_default();
             history.record(step, records.map_or(f32::NAN, |records| records as f32));
-            (topic.id, MeasuredLag { records, age_ms: lag.milliseconds, history })
-        });
-        MeasuredGroup { members: self.members, topics: topics.collect() }
+            topic_lags.insert(topic.id, MeasuredLag { records, age_ms: lag.age_ms, history });
+        }
+        MeasuredGroup { members: self.members, topics: topic_lags }
     }
 
     /// Number of records of a partition that remain to be read or settled.
-    fn open(&self, partition: PartitionId, reader_lag: &ReaderLag) -> u64 {
+    fn open_records(&self, partition: PartitionId, reader_lag: &ReaderLag) -> u64 {
         let start = reader_lag.progress.log_start();
         let end = reader_lag.progress.high_watermark();
         match self.settled.get(&partition) {
@@ -354,11 +383,13 @@ impl GroupMeter {
         self.topics.retain(|topic, _| is_read(topic));
 
         for (topic, lag) in lags {
-            let Some(named) = known.image.topic_by_id(&topic) else { continue };
-            let name = named.name.as_str();
-            let meter = self.topics.entry(topic);
-            let live = || self.live.all().show(&self.label, Some(name));
-            meter.or_insert_with(|| TopicMeter::new(&self.label, name, live())).show(&lag);
+            let Some(record) = known.image.topic_by_id(&topic) else { continue };
+            let name = record.name.as_str();
+            let meter = self.topics.entry(topic).or_insert_with(|| {
+                let live = self.live.all().show(&self.label, Some(name));
+                TopicMeter::new(&self.label, name, live)
+            });
+            meter.show(&lag);
         }
     }
 
@@ -380,11 +411,15 @@ impl GroupMeter {
 
 impl TopicMeter {
     fn new(group: &str, topic: &str, live: LiveGroup) -> Self {
-        let of = |series: &'static str| gauge!(series, "group" => group.to_owned(), "topic" => topic.to_owned());
+        let topic_gauge = |series: &'static str| gauge!(series, "group" => group.to_owned(), "topic" => topic.to_owned());
         let series = if group == dead_letters::GROUP {
-            Series::DeadLetters(of(DEAD_LETTERS))
+            Series::DeadLetters(topic_gauge(DEAD_LETTERS))
         } else {
-            Series::Lag { messages: of(LAG), seconds: of(LAG_SECONDS), committed: of(COMMITTED) }
+            Series::Lag {
+                messages: topic_gauge(LAG),
+                seconds: topic_gauge(LAG_SECONDS),
+                committed: topic_gauge(COMMITTED),
+            }
         };
         Self { _live: live, series }
     }
@@ -394,7 +429,7 @@ impl TopicMeter {
             Series::DeadLetters(open) => open.set(to_f64(lag.messages)),
             Series::Lag { messages, seconds, committed } => {
                 messages.set(to_f64(lag.messages));
-                seconds.set(to_f64(lag.milliseconds) / 1e3);
+                seconds.set(to_f64(lag.age_ms) / 1e3);
                 committed.set(to_f64(lag.committed));
             }
         }
@@ -410,8 +445,8 @@ fn by_topic(
     for (partition, reader_lag) in partition_lags {
         let position = sample.positions.get(partition).copied().flatten();
         let lag = lags.entry(partition.topic).or_default();
-        lag.messages = lag.messages.saturating_add(sample.open(*partition, reader_lag));
-        lag.milliseconds = lag.milliseconds.max(reader_lag.lag_ms(now));
+        lag.messages = lag.messages.saturating_add(sample.open_records(*partition, reader_lag));
+        lag.age_ms = lag.age_ms.max(reader_lag.lag_ms(now));
         // A manual offset commit may store any number, so the sum could overflow.
         lag.committed = lag.committed.saturating_add(position.map_or(0, Offset::get));
     }
@@ -478,8 +513,8 @@ mod tests {
             (id(2, 0), reader_lag(7, 1_000)),
         ]);
         let lags = by_topic(&sample, &partition_lags, TimestampMs::new(1_000));
-        let first = TopicLag { messages: 9, milliseconds: 600, committed: 4 };
-        let second = TopicLag { messages: 0, milliseconds: 0, committed: 7 };
+        let first = TopicLag { messages: 9, age_ms: 600, committed: 4 };
+        let second = TopicLag { messages: 0, age_ms: 0, committed: 7 };
         let expected =
             [(TopicId::from_bytes([1; 16]), first), (TopicId::from_bytes([2; 16]), second)];
         assert_eq!(lags, BTreeMap::from(expected));
@@ -488,6 +523,6 @@ mod tests {
         let lags = by_topic(&sample, &partition_lags, TimestampMs::new(1_000));
         assert_eq!(lags[&TopicId::from_bytes([1; 16])].messages, 7, "two dead letters are settled");
         let only_markers = ReaderLag { next_record: Offset::new(10), ..reader_lag(10, 900) };
-        assert_eq!(sample.open(id(1, 0), &only_markers), 0);
+        assert_eq!(sample.open_records(id(1, 0), &only_markers), 0);
     }
 }

@@ -9,6 +9,7 @@ use quipu_group_state::{
 use quipu_node::Known;
 use quipu_node::error::{RETRY_SOON, RouteError};
 use quipu_runtime::Deadline;
+use quipu_shard::Shard;
 use quipu_types::{LeaderEpoch, Offset, PartitionId, limits};
 
 use crate::classic::{Leadership, check_empty};
@@ -66,6 +67,14 @@ pub struct Positions {
     pub staged: BTreeSet<PartitionId>,
 }
 
+/// A position that is above the end of its partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct BeyondEnd {
+    pub partition: PartitionId,
+    pub offset: Offset,
+    pub end: Offset,
+}
+
 impl CommitCommand {
     pub(crate) fn committer(&self) -> Result<Option<Committer>, GroupError> {
         let Some((id, epoch)) = &self.member else { return Ok(None) };
@@ -99,18 +108,27 @@ impl CommitPosition {
 }
 
 /// Validates positions and checks that no partition appears twice.
-pub(crate) fn checked(
+pub(crate) fn check_positions(
     positions: &[CommitPosition],
 ) -> Result<Vec<(PartitionId, NewOffset)>, GroupError> {
-    let mut checked = BTreeMap::new();
+    let mut offsets = BTreeMap::new();
     for position in positions {
         let partition = position.partition;
-        if checked.insert(partition, position.check()?).is_some() {
+        let earlier = offsets.insert(partition, position.check()?);
+        if earlier.is_some() {
             let reason = "the partition is listed twice".to_owned();
             return Err(GroupError::InvalidCommit { partition, reason });
         }
     }
-    Ok(checked.into_iter().collect())
+    Ok(offsets.into_iter().collect())
+}
+
+/// Whether the committer is a member of the group, with an epoch that the group has reached.
+fn is_valid_committer(shard: &Shard, name: &GroupName, committer: &Committer) -> bool {
+    shard.groups().read(|groups| {
+        let Some(group) = groups.group(name) else { return false };
+        group.member(&committer.member).is_some() && committer.epoch <= group.epoch()
+    })
 }
 
 impl Coordinator {
@@ -128,7 +146,7 @@ impl Coordinator {
     ) -> Result<Vec<Result<(), Refusal>>, GroupError> {
         let (group, shard) = self.coordinated(&command.group)?;
         let member = command.committer()?;
-        let offsets = checked(&command.positions)?;
+        let offsets = check_positions(&command.positions)?;
         // Members commit only partitions that they own, and those always belong to existing topics.
         if member.is_none() {
             let known = self.check_topics(&offsets, deadline).await?;
@@ -138,13 +156,11 @@ impl Coordinator {
         // Track the commit order only for a known member with a valid epoch. The state machine
         // rejects all other commits anyway. Tracking unknown members would create sessions without
         // bound, and tracking a future epoch would block the member's valid commits.
-        let is_valid = |by: &Committer| {
-            shard.groups().read(|groups| {
-                let group = groups.group(&group);
-                group.is_some_and(|it| it.member(&by.member).is_some() && by.epoch <= it.epoch())
-            })
-        };
-        let ordered = member.clone().filter(|by| command.sequence != 0 && is_valid(by));
+        let is_ordered = command.sequence != 0
+            && member
+                .as_ref()
+                .is_some_and(|committer| is_valid_committer(&shard, &group, committer));
+        let ordered_committer = if is_ordered { member.clone() } else { None };
 
         let is_member = member.is_some();
         let leadership = Leadership::of(&shard);
@@ -154,15 +170,15 @@ impl Coordinator {
         } else {
             Command::Commit { group: group.clone(), member, offsets }
         };
-        let commit = if is_member {
+        let encoded = if is_member {
             encode_command(&commit)?
         } else {
             encode_in_term(leadership.term, commit)?
         };
 
         quipu_failpoint::hit("broker.commit.propose.before");
-        let propose = || shard.change_groups(commit, deadline);
-        let proposed = match ordered {
+        let propose = || shard.change_groups(encoded, deadline);
+        let proposal = match ordered_committer {
             Some(Committer { member, epoch }) => {
                 let order = CommitOrder { epoch, sequence: command.sequence };
                 let now = self.node.clock.monotonic();
@@ -170,34 +186,31 @@ impl Coordinator {
             }
             None if is_member => propose(),
             None => self.classic.update((leadership, &group), |classic| {
-                check_empty(&group, classic).map(|()| propose())
+                check_empty(&group, classic)?;
+                Ok(propose())
             })?,
         };
 
         let outcome = if quipu_failpoint::is_planted("plant.commit.before-replication") {
             // The planted bug does not wait for the outcome of the proposal.
-            drop(tokio::time::timeout(Duration::ZERO, proposed).await);
+            drop(tokio::time::timeout(Duration::ZERO, proposal).await);
             Outcome::Committed { refused: BTreeMap::new() }
         } else {
-            decode_outcome(&proposed.await?)?
+            decode_outcome(&proposal.await?)?
         };
         quipu_failpoint::hit("broker.commit.answer.before");
 
-        match outcome {
-            Outcome::Committed { mut refused } => Ok(command
-                .positions
-                .iter()
-                .map(|position| refused.remove(&position.partition).map_or(Ok(()), Err))
-                .collect()),
-            Outcome::Updated { .. }
-            | Outcome::Confirmed
-            | Outcome::Reset
-            | Outcome::Deleted
-            | Outcome::Saved
-            | Outcome::Producer(_)
-            | Outcome::Transaction(_)
-            | Outcome::Swept { .. } => Err(GroupError::Control(quipu_shard::ControlError::Reply)),
+        let Outcome::Committed { mut refused } = outcome else {
+            return Err(GroupError::Control(quipu_shard::ControlError::Reply));
+        };
+        let mut results = Vec::with_capacity(command.positions.len());
+        for position in &command.positions {
+            match refused.remove(&position.partition) {
+                Some(refusal) => results.push(Err(refusal)),
+                None => results.push(Ok(())),
+            }
         }
+        Ok(results)
     }
 
     /// Rejects positions in partitions that do not exist, because they could never be used. Returns
@@ -225,7 +238,7 @@ impl Coordinator {
     ) -> Result<(), GroupError> {
         let offsets = offsets.iter().map(|(id, new)| (*id, new.offset));
         let found = self.first_beyond_end(offsets.collect(), known, deadline).await;
-        let Some((partition, offset, end)) = found else { return Ok(()) };
+        let Some(BeyondEnd { partition, offset, end }) = found else { return Ok(()) };
         let reason = format!("offset {offset} is above the end of the partition, {end}");
         Err(GroupError::InvalidCommit { partition, reason })
     }
@@ -237,19 +250,19 @@ impl Coordinator {
         mut offsets: Vec<(PartitionId, Offset)>,
         known: &Known,
         deadline: Deadline,
-    ) -> Option<(PartitionId, Offset, Offset)> {
+    ) -> Option<BeyondEnd> {
         offsets.retain(|(_, offset)| offset.get() > 0);
-        let asked = offsets.iter().map(|(id, offset)| (*id, Some(*offset))).collect();
+        let request = offsets.iter().map(|(id, offset)| (*id, Some(*offset))).collect();
         let deadline = deadline.earlier(Deadline::after(&self.node.clock, END_WAIT));
-        let found = reader_lags(&self.node, known, asked, deadline).await;
+        let states = reader_lags(&self.node, known, request, deadline).await;
 
         for (partition, offset) in offsets {
             // This replica may be behind, so only a confirmed end causes a rejection.
-            if found.get(&partition).is_some_and(|it| offset > it.progress.high_watermark())
+            if states.get(&partition).is_some_and(|state| offset > state.progress.high_watermark())
                 && let Some(end) = confirmed_end(&self.node, known, partition, deadline).await
                 && offset > end
             {
-                return Some((partition, offset, end));
+                return Some(BeyondEnd { partition, offset, end });
             }
         }
         None
@@ -261,8 +274,11 @@ impl Coordinator {
         group: &str,
         partitions: impl Iterator<Item = PartitionId>,
     ) -> Vec<Offset> {
-        let shard = self.node.image().coordinator_shard(group);
-        let shard = shard.and_then(|shard| self.node.shards.get(shard));
+        let shard = self
+            .node
+            .image()
+            .coordinator_shard(group)
+            .and_then(|shard| self.node.shards.get(shard));
         let Some((shard, name)) = shard.zip(GroupName::new(group).ok()) else {
             return partitions.map(|_| Offset::ZERO).collect();
         };
@@ -287,14 +303,15 @@ impl Coordinator {
         loop {
             let Positions { stored, staged } =
                 self.fetch_positions(group, partitions, deadline).await?;
-            match partitions.unwrap_or_default().iter().find(|it| staged.contains(it)) {
-                None => return Ok(stored),
-                Some(&partition) if wait.is_past(&self.node.clock) => {
-                    let partition = Participant::Partition(partition).describe(&self.node);
-                    return Err(GroupError::Staged { partition });
-                }
-                Some(_) => tokio::time::sleep(RETRY_SOON).await,
+            let requested = partitions.unwrap_or_default();
+            let Some(&blocked) = requested.iter().find(|id| staged.contains(id)) else {
+                return Ok(stored);
+            };
+            if wait.is_past(&self.node.clock) {
+                let partition = Participant::Partition(blocked).describe(&self.node);
+                return Err(GroupError::Staged { partition });
             }
+            tokio::time::sleep(RETRY_SOON).await;
         }
     }
 
@@ -314,23 +331,22 @@ impl Coordinator {
 
         // A consumer that found no position before it is restored would skip events.
         let image = self.node.image();
-        for topic in
-            partitions.unwrap_or_default().iter().filter_map(|it| image.topic_by_id(&it.topic))
-        {
-            topic.check_not_restoring().map_err(RouteError::from)?;
+        for partition in partitions.unwrap_or_default() {
+            if let Some(topic) = image.topic_by_id(&partition.topic) {
+                topic.check_not_restoring().map_err(RouteError::from)?;
+            }
         }
 
-        let confirmed = shard.group().ensure_linearizable(deadline).await;
-        confirmed.map_err(GroupError::Unconfirmed)?;
+        shard.group().ensure_linearizable(deadline).await.map_err(GroupError::Unconfirmed)?;
         Ok(shard.groups().read(|groups| {
             let Some(group) = groups.group(&group) else { return Positions::default() };
-            let stored = |partition: PartitionId| {
+            let stored_in = |partition: PartitionId| {
                 let committed = group.offset(partition)?.clone();
                 Some(StoredOffset { partition, committed })
             };
             let stored = match partitions {
-                Some(partitions) => partitions.iter().filter_map(|id| stored(*id)).collect(),
-                None => group.offsets().filter_map(|(partition, _)| stored(partition)).collect(),
+                Some(partitions) => partitions.iter().filter_map(|id| stored_in(*id)).collect(),
+                None => group.offsets().filter_map(|(partition, _)| stored_in(partition)).collect(),
             };
             let staged = group.staged().flat_map(|(_, offsets)| offsets.keys().copied()).collect();
             Positions { stored, staged }

@@ -20,22 +20,22 @@ use tokio::sync::OwnedMutexGuard;
 use crate::GroupError;
 
 /// Maximum number of subscriptions whose compiled patterns are cached: a few tens of MiB at worst.
-const KEPT_MAX: usize = 32;
+const CACHED_MAX: usize = 32;
 /// After one member's patterns have been processed, the next member waits for this multiple of the
 /// time that the processing took.
-const PAUSES: u32 = 3;
+const PAUSE_FACTOR: u32 = 3;
 
 /// A cache of the members' patterns and the topics that they match.
 #[derive(Debug, Default)]
 pub(crate) struct Patterns {
-    known: Mutex<BTreeMap<Vec<String>, Known>>,
+    entries: Mutex<BTreeMap<Vec<String>, CacheEntry>>,
     /// The earliest time at which the next member's patterns may be processed. The lock is held
     /// during processing.
     next: Arc<tokio::sync::Mutex<Duration>>,
 }
 
 #[derive(Clone, Debug)]
-struct Known {
+struct CacheEntry {
     compiled: RegexSet,
     /// The metadata version against which the topics were matched.
     image: MetadataVersion,
@@ -47,19 +47,19 @@ struct Known {
 struct Permit {
     next: OwnedMutexGuard<Duration>,
     clock: Clock,
-    begun: Duration,
+    started_at: Duration,
 }
 
 impl Drop for Permit {
     fn drop(&mut self) {
         let now = self.clock.monotonic();
-        *self.next = now + now.saturating_sub(self.begun) * PAUSES;
+        *self.next = now + now.saturating_sub(self.started_at) * PAUSE_FACTOR;
     }
 }
 
 impl Patterns {
-    fn known(&self) -> MutexGuard<'_, BTreeMap<Vec<String>, Known>> {
-        self.known.lock()
+    fn entries(&self) -> MutexGuard<'_, BTreeMap<Vec<String>, CacheEntry>> {
+        self.entries.lock()
     }
 
     /// The topics that match any of the patterns, sorted. Internal topics never match.
@@ -71,7 +71,7 @@ impl Patterns {
         patterns: &[String],
         image: &Arc<Image>,
     ) -> Result<Arc<[TopicId]>, GroupError> {
-        self.lookup(patterns, image, ()).await
+        self.lookup(patterns, image, None).await
     }
 
     /// Like [`Self::topics`], for patterns that a member submits. These calls are serialized and
@@ -85,57 +85,61 @@ impl Patterns {
         image: &Arc<Image>,
         clock: &Clock,
     ) -> Result<Arc<[TopicId]>, GroupError> {
-        if let Some(topics) = self.found(patterns, image) {
+        if let Some(topics) = self.cached_topics(patterns, image) {
             return Ok(topics);
         }
 
         let next = Arc::clone(&self.next).lock_owned().await;
         tokio::time::sleep(next.saturating_sub(clock.monotonic())).await;
-        let permit = Permit { next, clock: clock.clone(), begun: clock.monotonic() };
-        self.lookup(patterns, image, permit).await
+        let permit = Permit { next, clock: clock.clone(), started_at: clock.monotonic() };
+        self.lookup(patterns, image, Some(permit)).await
     }
 
-    fn found(&self, patterns: &[String], image: &Image) -> Option<Arc<[TopicId]>> {
+    fn cached_topics(&self, patterns: &[String], image: &Image) -> Option<Arc<[TopicId]>> {
         if patterns.is_empty() {
             return Some(Arc::default());
         }
-        let known = self.known();
-        let known = known.get(patterns).filter(|known| known.image == image.version);
-        known.map(|known| Arc::clone(&known.topics))
+        self.entries()
+            .get(patterns)
+            .filter(|entry| entry.image == image.version)
+            .map(|entry| Arc::clone(&entry.topics))
     }
 
     /// Returns the topics that match the patterns, from the cache or by matching them on a blocking
-    /// thread. `held` is dropped once that work is done.
-    async fn lookup<T: Send + 'static>(
+    /// thread. `permit` is dropped once that work is done.
+    async fn lookup(
         &self,
         patterns: &[String],
         image: &Arc<Image>,
-        held: T,
+        permit: Option<Permit>,
     ) -> Result<Arc<[TopicId]>, GroupError> {
-        if let Some(topics) = self.found(patterns, image) {
+        if let Some(topics) = self.cached_topics(patterns, image) {
             return Ok(topics);
         }
 
-        let compiled = self.known().get(patterns).map(|known| known.compiled.clone());
+        let compiled = self.entries().get(patterns).map(|entry| entry.compiled.clone());
         let texts = patterns.to_vec();
         let image = Arc::clone(image);
         let work = move || -> Result<_, GroupError> {
-            let _held = held;
-            let compiled = compiled.map_or_else(|| compile(&texts), Ok)?;
+            let _permit = permit;
+            let compiled = match compiled {
+                Some(compiled) => compiled,
+                None => compile(&texts)?,
+            };
             // Match with a clone, so that the regex's match cache is freed with it.
             let topics = matching(compiled.clone(), &image);
-            Ok((texts, Known { compiled, image: image.version, topics }))
+            Ok((texts, CacheEntry { compiled, image: image.version, topics }))
         };
 
-        let stopping = |_| GroupError::Route(RouteError::Stopping);
-        let (patterns, found) = run_blocking(work).await.map_err(stopping)??;
+        let (patterns, entry) =
+            run_blocking(work).await.map_err(|_| GroupError::Route(RouteError::Stopping))??;
 
-        let topics = Arc::clone(&found.topics);
-        let mut known = self.known();
-        if known.len() >= KEPT_MAX && !known.contains_key(&patterns) {
-            known.clear();
+        let topics = Arc::clone(&entry.topics);
+        let mut entries = self.entries();
+        if entries.len() >= CACHED_MAX && !entries.contains_key(&patterns) {
+            entries.clear();
         }
-        known.insert(patterns, found);
+        entries.insert(patterns, entry);
         Ok(topics)
     }
 }
@@ -154,9 +158,9 @@ pub(crate) fn compile(patterns: &[String]) -> Result<RegexSet, GroupError> {
         }
     }
 
-    let whole = patterns.iter().map(|pattern| format!("^(?:{pattern})$"));
+    let anchored = patterns.iter().map(|pattern| format!("^(?:{pattern})$"));
     let limit = limits::SUBSCRIPTION_COMPILED_BYTES_MAX;
-    RegexSetBuilder::new(whole).size_limit(limit).build().map_err(|error| {
+    RegexSetBuilder::new(anchored).size_limit(limit).build().map_err(|error| {
         let what = "the patterns of the subscription";
         invalid(if let regex::Error::CompiledTooBig(limit) = error {
             format!("{what} take more than {limit} bytes when compiled")
@@ -168,9 +172,9 @@ pub(crate) fn compile(patterns: &[String]) -> Result<RegexSet, GroupError> {
 
 fn matching(patterns: RegexSet, image: &Image) -> Arc<[TopicId]> {
     let topics = image.listed_topics().filter(|topic| patterns.is_match(topic.name.as_str()));
-    let mut found: Vec<TopicId> = topics.map(|topic| topic.id).collect();
-    found.sort();
-    found.into()
+    let mut ids: Vec<TopicId> = topics.map(|topic| topic.id).collect();
+    ids.sort();
+    ids.into()
 }
 
 #[cfg(test)]
@@ -190,54 +194,54 @@ mod tests {
 
     #[tokio::test]
     async fn patterns_are_compiled_once_for_all_members_and_images() {
-        let known = Patterns::default();
+        let cache = Patterns::default();
         let patterns = texts(&["a.*", "b"]);
         let clock = Clock::fixed(0);
         let first = Arc::new(Image::default());
-        assert!(known.topics_throttled(&patterns, &first, &clock).await.is_ok());
+        assert!(cache.topics_throttled(&patterns, &first, &clock).await.is_ok());
         // Cache the compiled set under a pattern that cannot compile. From now on only a cache hit
         // can succeed.
-        let compiled = known.known().remove(&patterns).expect("kept");
+        let compiled = cache.entries().remove(&patterns).expect("kept");
         let broken = texts(&["("]);
-        known.known().insert(broken.clone(), compiled);
+        cache.entries().insert(broken.clone(), compiled);
         let mut next = Image::clone(&first);
         next.version = MetadataVersion::new(7);
         let next = Arc::new(next);
         for image in [&first, &next, &next] {
-            assert!(known.topics(&broken, image).await.is_ok());
+            assert!(cache.topics(&broken, image).await.is_ok());
         }
-        assert_eq!(known.known()[&broken].image, next.version);
+        assert_eq!(cache.entries()[&broken].image, next.version);
     }
 
     #[tokio::test(start_paused = true)]
     async fn members_bring_patterns_one_after_the_other_with_pauses() {
-        let known = Patterns::default();
+        let cache = Patterns::default();
         let image = Arc::new(Image::default());
         let clock = Clock::fixed(0);
-        let next = Arc::clone(&known.next).lock_owned().await;
-        let permit = Permit { next, clock: clock.clone(), begun: clock.monotonic() };
+        let next = Arc::clone(&cache.next).lock_owned().await;
+        let permit = Permit { next, clock: clock.clone(), started_at: clock.monotonic() };
         tokio::time::advance(Duration::from_secs(2)).await;
         drop(permit);
-        let begun = clock.monotonic();
-        assert!(known.topics_throttled(&texts(&["a"]), &image, &clock).await.is_ok());
-        assert!(clock.monotonic() - begun >= Duration::from_secs(6));
-        let begun = clock.monotonic();
-        assert!(known.topics_throttled(&texts(&["a"]), &image, &clock).await.is_ok());
-        assert!(known.topics(&texts(&["b"]), &image).await.is_ok());
+        let started_at = clock.monotonic();
+        assert!(cache.topics_throttled(&texts(&["a"]), &image, &clock).await.is_ok());
+        assert!(clock.monotonic() - started_at >= Duration::from_secs(6));
+        let started_at = clock.monotonic();
+        assert!(cache.topics_throttled(&texts(&["a"]), &image, &clock).await.is_ok());
+        assert!(cache.topics(&texts(&["b"]), &image).await.is_ok());
         assert_eq!(
             clock.monotonic(),
-            begun,
+            started_at,
             "cached patterns and the node's own lookups are not throttled"
         );
     }
 
     #[tokio::test]
     async fn few_subscriptions_are_kept() {
-        let known = Patterns::default();
+        let cache = Patterns::default();
         let image = Arc::new(Image::default());
-        for number in 0..3 * KEPT_MAX {
-            assert!(known.topics(&[number.to_string()], &image).await.is_ok());
-            assert!((1..=KEPT_MAX).contains(&known.known().len()));
+        for number in 0..3 * CACHED_MAX {
+            assert!(cache.topics(&[number.to_string()], &image).await.is_ok());
+            assert!((1..=CACHED_MAX).contains(&cache.entries().len()));
         }
     }
 }

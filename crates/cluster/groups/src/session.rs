@@ -23,14 +23,14 @@ pub(crate) struct Sessions {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Session {
     /// The time of the last heartbeat, or when this node became the coordinator.
-    pub(crate) heard: Duration,
+    pub(crate) last_heartbeat: Duration,
     pub(crate) timeout: Duration,
     /// The member's stream, while it is open.
     pub(crate) stream: Option<u64>,
     /// Whether the member has opened a stream since this node became the coordinator.
     has_connected: bool,
     /// Since when the member is expected to reconnect, if it is.
-    left: Option<Duration>,
+    disconnected_at: Option<Duration>,
     /// If the member still holds revoked partitions: the group epoch in which they were revoked,
     /// and when this node started waiting for their release.
     revoked: Option<(GroupEpoch, Duration)>,
@@ -54,9 +54,18 @@ pub(crate) struct SessionLimits {
     timeout: Duration,
     is_static: bool,
     /// How long the member may keep revoked partitions.
-    release: Duration,
+    release_timeout: Duration,
     /// If the member still holds revoked partitions: the group epoch of the earliest revocation.
     revoked: Option<GroupEpoch>,
+}
+
+/// What a check of the timeouts does with the timers of the members.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Timers {
+    Continue,
+    /// Every member gets its full time again. This node could not receive heartbeats, because it
+    /// was paused or was not yet the coordinator.
+    Restart,
 }
 
 /// Why a member is removed.
@@ -102,49 +111,61 @@ impl SessionLimits {
     pub(crate) fn new(group: &Group, member: &Member) -> Self {
         let ms = |ms: u32| Duration::from_millis(u64::from(ms));
         let timeout = ms(member.session_timeout_ms());
-        let release = timeout.max(ms(member.processing_timeout_ms()));
+        let release_timeout = timeout.max(ms(member.processing_timeout_ms()));
         let is_static = member.instance().is_some();
-        Self { timeout, is_static, release, revoked: group.revoked(member.id()) }
+        Self { timeout, is_static, release_timeout, revoked: group.revoked(member.id()) }
     }
 }
 
 impl Session {
-    pub(crate) fn new(heard: Duration, timeout: Duration, stream: u64) -> Self {
-        Self { heard, timeout, stream: Some(stream), has_connected: true, ..Self::default() }
+    pub(crate) fn new(last_heartbeat: Duration, timeout: Duration, stream: u64) -> Self {
+        Self {
+            last_heartbeat,
+            timeout,
+            stream: Some(stream),
+            has_connected: true,
+            ..Self::default()
+        }
     }
 
     /// The reason why the session has ended, if it has.
-    fn end(&self, now: Duration) -> Option<Overdue> {
-        if now.saturating_sub(self.heard) > self.timeout {
+    fn expiry(&self, now: Duration) -> Option<Overdue> {
+        if now.saturating_sub(self.last_heartbeat) > self.timeout {
             return Some(Overdue::Silent);
         }
-        (now.saturating_sub(self.left?) > RECONNECT_WAIT).then_some(Overdue::Gone)
+        if let Some(since) = self.disconnected_at
+            && now.saturating_sub(since) > RECONNECT_WAIT
+        {
+            return Some(Overdue::Gone);
+        }
+        None
     }
 
-    fn is_over(&self, now: Duration) -> bool {
-        self.end(now).is_some()
+    fn is_expired(&self, now: Duration) -> bool {
+        self.expiry(now).is_some()
     }
 
-    /// Updates the session from the group's current state. With `grant`, all timers restart now.
-    fn follow(&mut self, terms: SessionLimits, now: Duration, grant: bool) {
-        self.timeout = terms.timeout;
-        if grant {
-            self.heard = now;
-            self.left = self.left.map(|_| now);
+    /// Updates the session from the group's current state.
+    fn update(&mut self, limits: SessionLimits, now: Duration, timers: Timers) {
+        self.timeout = limits.timeout;
+        if timers == Timers::Restart {
+            self.last_heartbeat = now;
+            if self.disconnected_at.is_some() {
+                self.disconnected_at = Some(now);
+            }
             self.revoked = None;
         }
 
-        let before = self.revoked;
-        self.revoked = terms.revoked.map(|epoch| match before {
-            Some((known, since)) if known == epoch => (epoch, since),
-            Some(_) | None => (epoch, now),
-        });
+        // The wait for a release starts again whenever another revocation becomes the earliest.
+        let awaited_epoch = self.revoked.map(|(epoch, _)| epoch);
+        if awaited_epoch != limits.revoked {
+            self.revoked = limits.revoked.map(|epoch| (epoch, now));
+        }
     }
 
     /// Whether the member has kept revoked partitions for too long.
-    fn release_overdue(&self, now: Duration, release: Duration) -> Option<Overdue> {
-        let (_, since) = self.revoked?;
-        (now.saturating_sub(since) > release).then_some(Overdue::Holding)
+    fn is_release_overdue(&self, now: Duration, release_timeout: Duration) -> bool {
+        self.revoked.is_some_and(|(_, since)| now.saturating_sub(since) > release_timeout)
     }
 }
 
@@ -160,8 +181,8 @@ impl Sessions {
         let mut groups = self.lock();
         let members = groups.entry(group.clone()).or_default();
         // Concurrent joins of one member may complete in any order. Keep the newest stream.
-        let newer = members.get(member).and_then(|known| known.stream);
-        if newer.is_none_or(|newer| Some(newer) < session.stream) {
+        let open_stream = members.get(member).and_then(|known| known.stream);
+        if open_stream.is_none_or(|open_stream| Some(open_stream) < session.stream) {
             // Keep `last_commit`, because a delayed commit can arrive after the member's old stream
             // has ended. Keep `revoked`, so that a member cannot hold revoked partitions
             // indefinitely by reconnecting.
@@ -186,7 +207,7 @@ impl Sessions {
     ) -> Result<T, GroupError> {
         let mut groups = self.lock();
         let members = groups.entry(group.clone()).or_default();
-        let fresh = Session { heard: now, ..Session::default() };
+        let fresh = Session { last_heartbeat: now, ..Session::default() };
         let session = members.entry(member.clone()).or_insert(fresh);
 
         if session.last_commit.is_some_and(|last| order <= last) {
@@ -198,14 +219,14 @@ impl Sessions {
         session.last_commit = Some(order);
         if !session.has_connected {
             // The member is alive, and may still be waiting for the previous coordinator.
-            session.left = None;
+            session.disconnected_at = None;
         }
         Ok(propose())
     }
 
     /// Records a heartbeat on a stream. Returns false if another stream took over or the session no
     /// longer exists.
-    pub(crate) fn heard(
+    pub(crate) fn record_heartbeat(
         &self,
         group: &GroupName,
         member: &MemberId,
@@ -214,30 +235,32 @@ impl Sessions {
     ) -> bool {
         let mut groups = self.lock();
         let session = groups.get_mut(group).and_then(|members| members.get_mut(member));
-        match session.filter(|session| session.stream == Some(stream)) {
-            Some(session) => {
-                session.heard = now;
-                true
-            }
-            None => false,
+        if let Some(session) = session
+            && session.stream == Some(stream)
+        {
+            session.last_heartbeat = now;
+            return true;
         }
+        false
     }
 
-    /// Records that a stream ended. If the client closed the connection, `left` is the time at
-    /// which it did so, and the session expires at most [`RECONNECT_WAIT`] later. Otherwise the
-    /// session continues until it times out.
+    /// Records that a stream ended. If the client closed the connection, `disconnected_at` is the
+    /// time at which it did so, and the session expires at most [`RECONNECT_WAIT`] later. Otherwise
+    /// the session continues until it times out.
     pub(crate) fn close(
         &self,
         group: &GroupName,
         member: &MemberId,
         stream: u64,
-        left: Option<Duration>,
+        disconnected_at: Option<Duration>,
     ) {
         let mut groups = self.lock();
         let session = groups.get_mut(group).and_then(|members| members.get_mut(member));
-        if let Some(session) = session.filter(|session| session.stream == Some(stream)) {
+        if let Some(session) = session
+            && session.stream == Some(stream)
+        {
             session.stream = None;
-            session.left = left;
+            session.disconnected_at = disconnected_at;
         }
     }
 
@@ -252,12 +275,13 @@ impl Sessions {
         }
     }
 
-    /// Removes a member's session if it had expired at `seen`. If the member has sent a heartbeat
-    /// or opened a new stream since `seen`, the session belongs to a later join and is kept.
-    pub(crate) fn remove_silent(&self, group: &GroupName, member: &MemberId, seen: Duration) {
+    /// Removes a member's session if it had expired at `checked_at`. If the member has sent a
+    /// heartbeat or opened a new stream since `checked_at`, the session belongs to a later join and
+    /// is kept.
+    pub(crate) fn remove_silent(&self, group: &GroupName, member: &MemberId, checked_at: Duration) {
         let mut groups = self.lock();
         let Some(members) = groups.get_mut(group) else { return };
-        members.retain(|id, session| id != member || !session.is_over(seen));
+        members.retain(|id, session| id != member || !session.is_expired(checked_at));
         if members.is_empty() {
             groups.remove(group);
         }
@@ -265,16 +289,14 @@ impl Sessions {
 
     /// Whether the member has a session that has not expired.
     pub(crate) fn is_live(&self, group: &GroupName, member: &MemberId, now: Duration) -> bool {
-        self.get(group, member).is_some_and(|session| !session.is_over(now))
+        self.get(group, member).is_some_and(|session| !session.is_expired(now))
     }
 
     pub(crate) fn get(&self, group: &GroupName, member: &MemberId) -> Option<Session> {
         self.lock().get(group)?.get(member).copied()
     }
 
-    /// Reconciles a group's sessions with its members, and returns the members to remove. With
-    /// `grant`, every member gets a full session timeout. The caller sets `grant` when this node
-    /// could not receive heartbeats, because it was paused or was not yet the coordinator.
+    /// Reconciles a group's sessions with its members, and returns the members to remove.
     ///
     /// If all members of the group are disconnected, closing the connection is not a reason to
     /// remove any of them. No member could take over the partitions, and the cause may be a proxy
@@ -287,36 +309,46 @@ impl Sessions {
         group: &GroupName,
         members: impl Iterator<Item = (MemberId, SessionLimits)>,
         now: Duration,
-        grant: bool,
+        timers: Timers,
     ) -> Vec<(MemberId, Overdue)> {
         let mut groups = self.lock();
-        let mut known = groups.remove(group).unwrap_or_default();
-        let is_deserted = known.values().all(|session| session.stream.is_none());
+        let mut old_sessions = groups.remove(group).unwrap_or_default();
+        let are_all_disconnected = old_sessions.values().all(|session| session.stream.is_none());
 
-        let mut kept = BTreeMap::new();
-        let mut over = Vec::new();
-        for (member, terms) in members {
-            let fresh = Session { heard: now, ..Session::default() };
-            let mut session = known.remove(&member).unwrap_or(fresh);
-            session.follow(terms, now, grant);
+        let mut new_sessions = BTreeMap::new();
+        let mut overdue = Vec::new();
+        for (member, limits) in members {
+            let fresh = Session { last_heartbeat: now, ..Session::default() };
+            let mut session = old_sessions.remove(&member).unwrap_or(fresh);
+            session.update(limits, now, timers);
 
-            if !session.has_connected && !terms.is_static {
-                session.left = (!is_deserted).then(|| session.left.unwrap_or(now));
+            if !session.has_connected && !limits.is_static {
+                if are_all_disconnected {
+                    session.disconnected_at = None;
+                } else if session.disconnected_at.is_none() {
+                    session.disconnected_at = Some(now);
+                }
             }
 
-            let end = session.end(now).filter(|end| !is_deserted || *end != Overdue::Gone);
-            if let Some(why) = end.or_else(|| session.release_overdue(now, terms.release)) {
-                over.push((member.clone(), why));
+            let expiry = match session.expiry(now) {
+                Some(Overdue::Gone) if are_all_disconnected => None,
+                expiry => expiry,
+            };
+            if let Some(why) = expiry {
+                overdue.push((member.clone(), why));
+            } else if session.is_release_overdue(now, limits.release_timeout) {
+                overdue.push((member.clone(), Overdue::Holding));
             }
-            kept.insert(member, session);
+            new_sessions.insert(member, session);
         }
 
         // Keep the sessions of streams whose join has not been applied yet.
-        kept.extend(known.into_iter().filter(|(_, session)| !session.is_over(now)));
-        if !kept.is_empty() {
-            groups.insert(group.clone(), kept);
+        new_sessions
+            .extend(old_sessions.into_iter().filter(|(_, session)| !session.is_expired(now)));
+        if !new_sessions.is_empty() {
+            groups.insert(group.clone(), new_sessions);
         }
-        over
+        overdue
     }
 
     /// Forgets groups that this node does not coordinate any more.
@@ -337,29 +369,37 @@ mod tests {
         Duration::from_secs(seconds)
     }
 
-    fn session(heard: u64, stream: u64) -> Session {
-        Session::new(at(heard), at(45), stream)
+    fn session(last_heartbeat: u64, stream: u64) -> Session {
+        Session::new(at(last_heartbeat), at(45), stream)
     }
 
     /// A session of 45 s; handlers may take 60 s.
-    fn terms(revoked: Option<u64>) -> SessionLimits {
+    fn limits(revoked: Option<u64>) -> SessionLimits {
         let revoked = revoked.map(GroupEpoch::new);
-        SessionLimits { timeout: at(45), is_static: false, release: at(60), revoked }
+        SessionLimits { timeout: at(45), is_static: false, release_timeout: at(60), revoked }
     }
 
     #[test]
     fn silence_ends_a_session_and_a_new_coordinator_grants_a_whole_one() {
         let (group, member) = names();
         let sessions = Sessions::default();
-        let review = |now, grant| {
-            sessions.review(&group, std::iter::once((member.clone(), terms(None))), at(now), grant)
+        let review = |now, timers| {
+            sessions.review(
+                &group,
+                std::iter::once((member.clone(), limits(None))),
+                at(now),
+                timers,
+            )
         };
-        assert!(review(100, false).is_empty(), "the session starts when the member is first seen");
-        assert!(review(145, false).is_empty());
-        assert_eq!(review(146, false), [(member.clone(), Overdue::Silent)]);
-        assert!(review(146, true).is_empty(), "a full session timeout is granted again");
-        assert!(review(191, false).is_empty());
-        assert_eq!(review(192, false), [(member.clone(), Overdue::Silent)]);
+        assert!(
+            review(100, Timers::Continue).is_empty(),
+            "the session starts when the member is first seen"
+        );
+        assert!(review(145, Timers::Continue).is_empty());
+        assert_eq!(review(146, Timers::Continue), [(member.clone(), Overdue::Silent)]);
+        assert!(review(146, Timers::Restart).is_empty(), "a full session timeout is granted again");
+        assert!(review(191, Timers::Continue).is_empty());
+        assert_eq!(review(192, Timers::Continue), [(member.clone(), Overdue::Silent)]);
     }
 
     #[test]
@@ -367,25 +407,25 @@ mod tests {
         let (group, member) = names();
         let other = MemberId::new("m-2").expect("valid");
         let sessions = Sessions::default();
-        let review = |now, grant| {
-            let members = [&member, &other].map(|id| (id.clone(), terms(None)));
-            sessions.review(&group, members.into_iter(), at(now), grant)
+        let review = |now, timers| {
+            let members = [&member, &other].map(|id| (id.clone(), limits(None)));
+            sessions.review(&group, members.into_iter(), at(now), timers)
         };
         let leaves = |stream, now| sessions.close(&group, &member, stream, Some(at(now)));
         sessions.open(&group, &member, session(0, 1));
         leaves(1, 10);
-        assert!(review(20, false).is_empty(), "no member could take over");
+        assert!(review(20, Timers::Continue).is_empty(), "no member could take over");
         sessions.open(&group, &other, session(20, 2));
-        assert_eq!(review(20, false), [(member.clone(), Overdue::Gone)]);
+        assert_eq!(review(20, Timers::Continue), [(member.clone(), Overdue::Gone)]);
         sessions.open(&group, &member, session(20, 3));
-        assert!(review(20, false).is_empty(), "the member has reconnected");
+        assert!(review(20, Timers::Continue).is_empty(), "the member has reconnected");
         leaves(3, 21);
-        assert!(review(26, false).is_empty(), "the member still has time to reconnect");
+        assert!(review(26, Timers::Continue).is_empty(), "the member still has time to reconnect");
         assert!(
-            review(27, true).is_empty(),
+            review(27, Timers::Restart).is_empty(),
             "the timer restarts, because this node could not receive heartbeats"
         );
-        assert_eq!(review(33, false), [(member.clone(), Overdue::Gone)]);
+        assert_eq!(review(33, Timers::Continue), [(member.clone(), Overdue::Gone)]);
         sessions.remove_silent(&group, &member, at(33));
         assert_eq!(sessions.get(&group, &member), None);
     }
@@ -397,8 +437,9 @@ mod tests {
         let sessions = Sessions::default();
         let review = |now| {
             let members = [&member, &other, &fixed]
-                .map(|id| (id.clone(), SessionLimits { is_static: *id == fixed, ..terms(None) }));
-            sessions.review(&group, members.into_iter(), at(now), now == 0)
+                .map(|id| (id.clone(), SessionLimits { is_static: *id == fixed, ..limits(None) }));
+            let timers = if now == 0 { Timers::Restart } else { Timers::Continue };
+            sessions.review(&group, members.into_iter(), at(now), timers)
         };
         assert!(review(0).is_empty() && review(15).is_empty(), "no member has found this node");
         sessions.open(&group, &other, session(16, 1));
@@ -414,9 +455,9 @@ mod tests {
         let sessions = Sessions::default();
         sessions.open(&group, &member, session(0, 1));
         let review = |now, revoked| {
-            assert!(sessions.heard(&group, &member, 1, at(now)));
-            let members = std::iter::once((member.clone(), terms(revoked)));
-            sessions.review(&group, members, at(now), false)
+            assert!(sessions.record_heartbeat(&group, &member, 1, at(now)));
+            let members = std::iter::once((member.clone(), limits(revoked)));
+            sessions.review(&group, members, at(now), Timers::Continue)
         };
         assert!(review(100, Some(7)).is_empty());
         assert!(review(160, Some(7)).is_empty());
@@ -436,8 +477,8 @@ mod tests {
         let sessions = Sessions::default();
         let reconnect = |now, stream| {
             sessions.open(&group, &member, session(now, stream));
-            let members = std::iter::once((member.clone(), terms(Some(7))));
-            sessions.review(&group, members, at(now), false)
+            let members = std::iter::once((member.clone(), limits(Some(7))));
+            sessions.review(&group, members, at(now), Timers::Continue)
         };
         assert!(reconnect(100, 1).is_empty());
         assert!(reconnect(140, 2).is_empty());
@@ -452,7 +493,7 @@ mod tests {
         assert!(sessions.is_live(&group, &member, at(45)));
         assert!(!sessions.is_live(&group, &member, at(46)));
         assert!(
-            sessions.heard(&group, &member, 1, at(47)),
+            sessions.record_heartbeat(&group, &member, 1, at(47)),
             "a late heartbeat is accepted until the member is removed"
         );
         assert!(sessions.is_live(&group, &member, at(48)));
@@ -481,7 +522,7 @@ mod tests {
         assert!(!commits(&sessions, 3, 1));
         assert!(!commits(&sessions, 3, 2), "a duplicate");
         sessions.open(&group, &member, session(0, 1));
-        sessions.review(&group, std::iter::once((member, terms(None))), at(1), true);
+        sessions.review(&group, std::iter::once((member, limits(None))), at(1), Timers::Restart);
         assert!(!commits(&sessions, 3, 1), "a new stream does not reset the order");
         assert!(commits(&sessions, 3, 5), "gaps are allowed");
     }
@@ -502,12 +543,12 @@ mod tests {
         for stream in [1, 2, 1] {
             sessions.open(&group, &member, session(0, stream));
         }
-        assert!(!sessions.heard(&group, &member, 1, at(9)));
-        assert!(sessions.heard(&group, &member, 2, at(9)));
+        assert!(!sessions.record_heartbeat(&group, &member, 1, at(9)));
+        assert!(sessions.record_heartbeat(&group, &member, 2, at(9)));
         sessions.close(&group, &member, 1, None);
         assert_eq!(sessions.get(&group, &member).expect("there").stream, Some(2));
         sessions.close(&group, &member, 2, None);
-        assert_eq!(sessions.get(&group, &member).expect("there").heard, at(9));
-        assert!(!sessions.heard(&group, &member, 2, at(10)), "its stream is closed");
+        assert_eq!(sessions.get(&group, &member).expect("there").last_heartbeat, at(9));
+        assert!(!sessions.record_heartbeat(&group, &member, 2, at(10)), "its stream is closed");
     }
 }

@@ -1,6 +1,6 @@
 //! Resolves topic names and patterns to topics.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use quipu_group_state::TopicPartitions;
 use quipu_metadata::Image;
@@ -38,10 +38,11 @@ impl TopicSelection {
 
         let mut names = BTreeSet::new();
         for topic in topics {
-            match TopicName::readable(topic) {
-                Ok(name) => drop(names.insert(name)),
+            let name = match TopicName::readable(topic) {
+                Ok(name) => name,
                 Err(error) => return invalid(format!("topic {topic:?}: {error}")),
-            }
+            };
+            names.insert(name);
         }
 
         let count = patterns.len();
@@ -79,27 +80,29 @@ impl TopicSelection {
 
 /// The named and matched topics, sorted. The name of an alias selects all its topics.
 pub(crate) fn resolve(topics: &[TopicName], matched: &[TopicId], image: &Image) -> Vec<TopicId> {
-    let named = topics.iter().flat_map(|name| image.names.topics_of(name));
-    let named = named.filter_map(|name| image.topic(name)).map(|topic| topic.id);
-    let mut found: Vec<TopicId> = matched.iter().copied().chain(named).collect();
+    let named = topics
+        .iter()
+        .flat_map(|name| image.names.topics_of(name))
+        .filter_map(|name| image.topic(name))
+        .map(|topic| topic.id);
+    let mut ids: Vec<TopicId> = matched.iter().copied().chain(named).collect();
 
-    // Members keep reading their other topics, and get this one with its restored positions.
-    found.retain(|id| image.topic_by_id(id).is_none_or(|topic| topic.restoring.is_none()));
-    found.sort();
-    found.dedup();
-    found
+    // Omit a topic that is being restored. Members keep reading their other topics, and get that
+    // topic later, with its restored positions.
+    ids.retain(|id| image.topic_by_id(id).is_none_or(|topic| topic.restoring.is_none()));
+    ids.sort();
+    ids.dedup();
+    ids
 }
 
 /// The names and partition counts of the topics that exist, as passed to the state machine.
-pub(crate) fn counted(topics: &BTreeSet<TopicId>, image: &Image) -> Vec<TopicPartitions> {
-    let known = topics.iter().filter_map(|id| image.topic_by_id(id));
-    let counted: BTreeMap<TopicId, TopicPartitions> = known
-        .map(|topic| {
-            let partitions = u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX);
-            (topic.id, TopicPartitions { topic: topic.id, name: topic.name.clone(), partitions })
-        })
-        .collect();
-    counted.into_values().collect()
+pub(crate) fn partition_counts(topics: &BTreeSet<TopicId>, image: &Image) -> Vec<TopicPartitions> {
+    let mut counts = Vec::new();
+    for topic in topics.iter().filter_map(|id| image.topic_by_id(id)) {
+        let partitions = u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX);
+        counts.push(TopicPartitions { topic: topic.id, name: topic.name.clone(), partitions });
+    }
+    counts
 }
 
 #[cfg(test)]

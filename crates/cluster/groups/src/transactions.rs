@@ -27,7 +27,7 @@ use quipu_types::{NodeId, PartitionId, ProducerEpoch, ProducerId, ShardId, limit
 
 use crate::classic::Leadership;
 use crate::command::{decode_outcome, encode_in_term};
-use crate::offsets::checked;
+use crate::offsets::check_positions;
 use crate::{CommitCommand, Coordinator, GroupError};
 
 pub use connections::ConnectionId;
@@ -40,6 +40,9 @@ pub use quipu_group_state::transactions::{Transaction, TransactionState, Transac
 
 /// How long a request waits for participants, or for the end of a transaction.
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(1);
+
+/// A number that no transaction has.
+const NO_TRANSACTION: u64 = 0;
 
 /// A request for the producer id and epoch of a transactional id.
 #[derive(Clone, Debug)]
@@ -99,11 +102,13 @@ impl Coordinator {
         let (id, shard) = self.coordinated_id(&init.id)?;
 
         let limit = limits::TRANSACTION_TIMEOUT_MS_MAX;
-        let timeout_ms = u32::try_from(init.timeout_ms).ok().filter(|it| (1..=limit).contains(it));
-        let timeout_ms =
-            timeout_ms.ok_or(GroupError::TransactionTimeout { actual: init.timeout_ms, limit })?;
+        let timeout_ms = u32::try_from(init.timeout_ms)
+            .ok()
+            .filter(|it| (1..=limit).contains(it))
+            .ok_or(GroupError::TransactionTimeout { actual: init.timeout_ms, limit })?;
 
-        let stored = shard.groups().read(|it| it.transactions().get(&id).map(|it| it.producer));
+        let stored =
+            shard.groups().read(|groups| groups.transactions().get(&id).map(|row| row.producer));
         let foreign = stored.filter(|stored| is_foreign(*stored));
         let command =
             TransactionCommand::Init { timeout_ms, current: init.current, fresh, foreign };
@@ -116,7 +121,12 @@ impl Coordinator {
 
         self.endings.wait_until_ended(&shard, &id, deadline).await?;
         if let Some(connection) = init.connection {
-            self.connections.set((id, None), (term, connection), self.node.clock.monotonic());
+            self.connections.accept(
+                connections::Key::TransactionalId(id),
+                term,
+                connection,
+                self.node.clock.monotonic(),
+            );
         }
         Ok(producer)
     }
@@ -141,22 +151,23 @@ impl Coordinator {
             let group = group.clone();
             let by = (sender.producer, sender.epoch);
             let command = TransactionCommand::Add { by, partitions, group };
-            self.propose_for(sender, (&id, &shard), command, deadline)
+            self.propose_for(sender, &id, &shard, command, deadline)
         };
         let key = match add().await {
             Err(GroupError::Refused(Refusal::TransactionEnding { .. })) => {
                 self.endings.wait_until_ended(&shard, &id, deadline).await?;
                 add().await?
             }
-            added => added?,
+            result => result?,
         };
 
         let enlist = Enlistment { key, epoch: sender.epoch, coordinator: shard.id() };
         let added = Participant::all(partitions.iter().copied(), group);
         let deadline = deadline.earlier(Deadline::after(&self.node.clock, WAIT_MAX));
-        let left =
-            participants::send(&self.node, ParticipantCommand::Enlist(enlist), added, deadline);
-        match left.await.first() {
+        let not_enlisted =
+            participants::send(&self.node, ParticipantCommand::Enlist(enlist), added, deadline)
+                .await;
+        match not_enlisted.first() {
             None => Ok(key.number),
             Some(first) => Err(GroupError::NotEnlisted { participant: first.describe(&self.node) }),
         }
@@ -176,8 +187,9 @@ impl Coordinator {
     ) -> Result<(), GroupError> {
         let (id, shard) = self.coordinated_id(&sender.id)?;
         let end = TransactionCommand::End { by: (sender.producer, sender.epoch), number, result };
-        self.propose_for(sender, (&id, &shard), end, deadline).await?;
-        let _has_result_anyway = self.endings.wait_until_ended(&shard, &id, deadline).await;
+        self.propose_for(sender, &id, &shard, end, deadline).await?;
+        // The result is final even if the participants do not have it yet.
+        let _ = self.endings.wait_until_ended(&shard, &id, deadline).await;
         Ok(())
     }
 
@@ -190,7 +202,8 @@ impl Coordinator {
         let command = TransactionCommand::Abort { key: None };
         self.propose_group(&shard, &Command::Transaction { id: id.clone(), command }, deadline)
             .await?;
-        let _has_result_anyway = self.endings.wait_until_ended(&shard, &id, deadline).await;
+        // The abort is final even if the participants do not have it yet.
+        let _ = self.endings.wait_until_ended(&shard, &id, deadline).await;
         Ok(())
     }
 
@@ -210,7 +223,7 @@ impl Coordinator {
         let member = command.committer()?;
         let key = TransactionKey { producer: sender.producer, number };
         let epoch = sender.epoch;
-        let offsets = checked(&command.positions)?;
+        let offsets = check_positions(&command.positions)?;
 
         if member.is_none() {
             self.check_topics(&offsets, deadline).await?;
@@ -226,37 +239,46 @@ impl Coordinator {
         &self,
         unfinished_only: bool,
     ) -> (Vec<(GroupName, TransactionalId)>, Vec<ShardId>) {
-        let mut led = self.node.shards.all();
-        led.retain(Shard::is_ready_leader);
+        let mut led_shards = self.node.shards.all();
+        led_shards.retain(Shard::is_ready_leader);
 
         let mut ids = Vec::new();
-        for shard in &led {
+        for shard in &led_shards {
             shard.groups().read(|groups| {
-                let all = groups.transactions().all().iter();
-                let listed = all.filter(|(_, row)| !unfinished_only || row.unfinished().is_some());
-                ids.extend(listed.map(|(id, row)| (id.clone(), row.clone())));
+                for (id, row) in groups.transactions().all() {
+                    if !unfinished_only || row.unfinished().is_some() {
+                        ids.push((id.clone(), row.clone()));
+                    }
+                }
             });
         }
-        (ids, led.iter().map(Shard::id).collect())
+        (ids, led_shards.iter().map(Shard::id).collect())
     }
 
     /// The command that stages the positions of a Kafka client, and the key of its connection if its
     /// transaction is open in the group. The command can affect only that transaction.
     pub(crate) fn classic_stage(
         sender: &Sender,
-        (group, shard): (&GroupName, &Shard),
+        group: &GroupName,
+        shard: &Shard,
         offsets: Vec<(PartitionId, NewOffset)>,
     ) -> (Command, Option<(connections::Key, ConnectionId)>) {
         let Sender { producer, epoch, .. } = *sender;
         let open = shard.groups().read(|groups| {
             let mut enlisted = groups.group(group)?.staged().map(|(enlisted, _)| enlisted);
-            enlisted.find(|it| (it.key.producer, it.epoch) == (producer, epoch))
+            enlisted
+                .find(|enlistment| enlistment.key.producer == producer && enlistment.epoch == epoch)
         });
 
-        // No transaction has the number 0. Apply rejects it, because this leader may be deposed.
-        let key = open.map_or(TransactionKey { producer, number: 0 }, |it| it.key);
-        let connection =
-            open.and(sender.connection).map(|it| ((group.clone(), Some(producer)), it));
+        // Without an open transaction, the command is still proposed, and apply rejects it. This
+        // node must not reject it itself, because it may be a deposed leader with an old state.
+        let mut key = TransactionKey { producer, number: NO_TRANSACTION };
+        let mut connection = None;
+        if let Some(enlistment) = open {
+            key = enlistment.key;
+            let staging = connections::Key::Staging { group: group.clone(), producer };
+            connection = sender.connection.map(|connection| (staging, connection));
+        }
         (Command::Stage { group: group.clone(), key, epoch, member: None, offsets }, connection)
     }
 
@@ -277,24 +299,29 @@ impl Coordinator {
     async fn propose_for(
         &self,
         sender: &Sender,
-        (id, shard): (&GroupName, &Shard),
+        id: &GroupName,
+        shard: &Shard,
         command: TransactionCommand,
         deadline: Deadline,
     ) -> Result<TransactionKey, GroupError> {
         let term = Leadership::of(shard).term;
-        let command = Command::Transaction { id: id.clone(), command };
-        let command = encode_in_term(term, command)?;
+        let command = encode_in_term(term, Command::Transaction { id: id.clone(), command })?;
 
         // A fenced producer must not disturb the current one. Apply rejects its command.
-        let current = shard.groups().read(|it| it.transactions().get(id).map(|it| it.current()));
+        let current =
+            shard.groups().read(|groups| groups.transactions().get(id).map(|row| row.current()));
         let is_current = current == Some((sender.producer, sender.epoch));
-        let connection =
-            sender.connection.filter(|_| is_current).map(|it| ((id.clone(), None), it));
+        let connection = if is_current && let Some(connection) = sender.connection {
+            Some((connections::Key::TransactionalId(id.clone()), connection))
+        } else {
+            None
+        };
 
         let propose = |command| shard.change_groups(command, deadline);
         let now = self.node.clock.monotonic();
-        let proposed = self.connections.if_same(connection, term, now, command, propose)?;
-        let Outcome::Transaction(key) = decode_outcome(&proposed.await?)? else {
+        let proposal =
+            self.connections.queue_if_accepted(connection, term, now, command, propose)?;
+        let Outcome::Transaction(key) = decode_outcome(&proposal.await?)? else {
             return Err(ControlError::Reply.into());
         };
         Ok(key)

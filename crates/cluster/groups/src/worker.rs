@@ -50,7 +50,7 @@ pub(crate) enum Change {
 pub(crate) struct PendingChange {
     group: GroupName,
     change: Change,
-    answer: oneshot::Sender<Result<(), GroupError>>,
+    responder: oneshot::Sender<Result<(), GroupError>>,
 }
 
 /// The queue to which changes are submitted.
@@ -64,17 +64,20 @@ impl Coordinator {
         group: &GroupName,
         change: Change,
     ) -> Result<(), GroupError> {
-        let inbox = self.inboxes().get(&shard.id()).cloned();
-        let inbox = inbox.ok_or(GroupError::NotCoordinator { leader: None })?;
+        let inbox = self
+            .inboxes()
+            .get(&shard.id())
+            .cloned()
+            .ok_or(GroupError::NotCoordinator { leader: None })?;
 
-        let (answer, answered) = oneshot::channel();
-        let waiting = PendingChange { group: group.clone(), change, answer };
-        let gone = |_| GroupError::Route(RouteError::Stopping);
-        inbox.send(waiting).await.map_err(gone)?;
+        let (responder, response) = oneshot::channel();
+        let pending = PendingChange { group: group.clone(), change, responder };
+        inbox.send(pending).await.map_err(|_| GroupError::Route(RouteError::Stopping))?;
 
         // The change's command may have been proposed, so the outcome is unknown.
-        let lost = |_| GroupError::Control(quipu_shard::ControlError::LeadershipLost);
-        answered.await.map_err(lost)?
+        response
+            .await
+            .map_err(|_| GroupError::Control(quipu_shard::ControlError::LeadershipLost))?
     }
 
     /// Sends one command to the groups' state machine.
@@ -95,18 +98,20 @@ pub(crate) async fn run(
     mut changes: mpsc::Receiver<PendingChange>,
 ) {
     loop {
-        let mut taken = Vec::new();
-        if changes.recv_many(&mut taken, CHANGES_MAX).await == 0 {
+        let mut received = Vec::new();
+        let count = changes.recv_many(&mut received, CHANGES_MAX).await;
+        if count == 0 {
+            // The queue is closed.
             return;
         }
 
         let mut groups: BTreeMap<GroupName, Vec<PendingChange>> = BTreeMap::new();
-        for waiting in taken {
-            groups.entry(waiting.group.clone()).or_default().push(waiting);
+        for pending in received {
+            groups.entry(pending.group.clone()).or_default().push(pending);
         }
 
         join_all(
-            groups.into_iter().map(|(group, waiting)| apply(&coordinator, &shard, group, waiting)),
+            groups.into_iter().map(|(group, pending)| apply(&coordinator, &shard, group, pending)),
         )
         .await;
     }
@@ -116,51 +121,54 @@ async fn apply(
     coordinator: &Coordinator,
     shard: &Shard,
     group: GroupName,
-    waiting: Vec<PendingChange>,
+    pending: Vec<PendingChange>,
 ) {
-    let (confirming, updating): (Vec<_>, Vec<_>) =
-        waiting.into_iter().partition(|one| matches!(one.change, Change::Confirm(_)));
-    for part in [confirming, updating] {
-        settle(coordinator, shard, &group, part).await;
+    // One command holds either confirmations or other changes.
+    let (confirmations, updates): (Vec<_>, Vec<_>) =
+        pending.into_iter().partition(|queued| matches!(queued.change, Change::Confirm(_)));
+    for batch in [confirmations, updates] {
+        propose_and_respond(coordinator, shard, &group, batch).await;
     }
 }
 
 /// Proposes changes as one command, and sends each caller the result of its change.
-async fn settle(
+async fn propose_and_respond(
     coordinator: &Coordinator,
     shard: &Shard,
     group: &GroupName,
-    part: Vec<PendingChange>,
+    batch: Vec<PendingChange>,
 ) {
-    let (changes, answers): (Vec<Change>, Vec<_>) =
-        part.into_iter().map(|one| (one.change, one.answer)).unzip();
-    let results = halving(&changes, &|part| propose(coordinator, shard, group, part).boxed()).await;
-    for (answer, result) in answers.into_iter().zip(results) {
+    let (changes, responders): (Vec<Change>, Vec<_>) =
+        batch.into_iter().map(|pending| (pending.change, pending.responder)).unzip();
+    let results =
+        propose_bisecting(&changes, &|batch| propose(coordinator, shard, group, batch).boxed())
+            .await;
+    for (responder, result) in responders.into_iter().zip(results) {
         // The caller may have stopped waiting.
-        drop(answer.send(result));
+        drop(responder.send(result));
     }
 }
 
 /// Returns the result of each change. If a batch is rejected, it is bisected until the offending
 /// change is isolated, so that the other changes still succeed. A batch that is too large is split
 /// in the same way.
-async fn halving<'a, T: Sync>(
-    part: &'a [T],
+async fn propose_bisecting<'a, T: Sync>(
+    batch: &'a [T],
     propose: &(dyn Fn(&'a [T]) -> BoxFuture<'a, Result<(), GroupError>> + Sync),
 ) -> Vec<Result<(), GroupError>> {
-    if part.is_empty() {
+    if batch.is_empty() {
         return Vec::new();
     }
-    let result = propose(part).await;
+    let result = propose(batch).await;
 
     let is_divisible = matches!(result, Err(GroupError::Refused(_) | GroupError::TooLarge { .. }));
-    if !is_divisible || part.len() == 1 {
-        return vec![result; part.len()];
+    if !is_divisible || batch.len() == 1 {
+        return vec![result; batch.len()];
     }
 
-    let (half, rest) = part.split_at(part.len() / 2);
-    let mut results = Box::pin(halving(half, propose)).await;
-    results.extend(Box::pin(halving(rest, propose)).await);
+    let (first_half, second_half) = batch.split_at(batch.len() / 2);
+    let mut results = Box::pin(propose_bisecting(first_half, propose)).await;
+    results.extend(Box::pin(propose_bisecting(second_half, propose)).await);
     results
 }
 
@@ -170,12 +178,12 @@ async fn propose(
     group: &GroupName,
     changes: &[Change],
 ) -> Result<(), GroupError> {
-    let command = command(coordinator, shard, group, changes).await?;
+    let command = build_command(coordinator, shard, group, changes).await?;
     let deadline = Deadline::after(&coordinator.node.clock, COMMAND_WAIT);
     coordinator.propose_group(shard, &command, deadline).await.map(drop)
 }
 
-async fn command(
+async fn build_command(
     coordinator: &Coordinator,
     shard: &Shard,
     group: &GroupName,
@@ -185,7 +193,7 @@ async fn command(
     // Keep a member that sent a heartbeat after its expiry was queued.
     let sessions = &coordinator.sessions;
     let now = coordinator.node.clock.monotonic();
-    let is_back = |leave: &Leave| {
+    let has_returned = |leave: &Leave| {
         leave.reason == LeaveReason::SessionExpired && sessions.is_live(&group, &leave.member, now)
     };
 
@@ -196,7 +204,7 @@ async fn command(
     for change in changes {
         match change.clone() {
             Change::Join(join) => joins.push(join),
-            Change::Leave(leave) if is_back(&leave) => {}
+            Change::Leave(leave) if has_returned(&leave) => {}
             Change::Leave(leave) => leaves.push(leave),
             Change::Subscribe(subscribed) => subscriptions.push(subscribed),
             Change::Confirm(confirmation) => confirmations.push(confirmation),
@@ -211,9 +219,10 @@ async fn command(
     // Resolve subscriptions here and not when they are queued, so that the whole command is based
     // on one image.
     let image = coordinator.node.image();
-    let joined = joins.iter_mut().map(|one| (&one.topics, &one.patterns, &mut one.resolved));
-    let changed =
-        subscriptions.iter_mut().map(|one| (&one.topics, &one.patterns, &mut one.resolved));
+    let joined = joins.iter_mut().map(|join| (&join.topics, &join.patterns, &mut join.resolved));
+    let changed = subscriptions
+        .iter_mut()
+        .map(|change| (&change.topics, &change.patterns, &mut change.resolved));
     let subscribed: Vec<_> = joined.chain(changed).collect();
 
     let mut bytes = 0;
@@ -232,24 +241,35 @@ async fn command(
         }
     }
 
-    // Collect the topics that the members subscribe to once the command is applied.
+    let topic_ids = topics_after(shard, &group, &joins, &leaves, &subscriptions);
+    let topics = subscription::partition_counts(&topic_ids, &image);
+    Ok(Command::Update { group, joins, leaves, subscriptions, topics, image: image.version })
+}
+
+/// The topics that the group's members subscribe to once these changes are applied.
+fn topics_after(
+    shard: &Shard,
+    group: &GroupName,
+    joins: &[Join],
+    leaves: &[Leave],
+    subscriptions: &[Subscribed],
+) -> BTreeSet<TopicId> {
     let joined = joins.iter().map(|join| (&join.member, &join.resolved));
-    let changed = subscriptions.iter().map(|one| (&one.member, &one.resolved));
-    let new: BTreeMap<&MemberId, &Vec<TopicId>> = joined.chain(changed).collect();
-    let mut topics: BTreeSet<TopicId> = new.values().copied().flatten().copied().collect();
-    let left = leaves.iter().filter(|leave| !leave.temporary).map(|leave| &leave.member);
-    let others: BTreeSet<&MemberId> = new.keys().copied().chain(left).collect();
+    let changed = subscriptions.iter().map(|change| (&change.member, &change.resolved));
+    let new_topics: BTreeMap<&MemberId, &Vec<TopicId>> = joined.chain(changed).collect();
+    let mut topics: BTreeSet<TopicId> = new_topics.values().copied().flatten().copied().collect();
+
+    let leaving = leaves.iter().filter(|leave| !leave.temporary).map(|leave| &leave.member);
+    let affected: BTreeSet<&MemberId> = new_topics.keys().copied().chain(leaving).collect();
     shard.groups().read(|groups| {
-        let members = groups.group(&group).into_iter().flat_map(Group::members);
-        let stay = members.filter(|member| !others.contains(member.id()));
+        let members = groups.group(group).into_iter().flat_map(Group::members);
+        let unaffected = members.filter(|member| !affected.contains(member.id()));
         // Most members have the same subscription, so deduplicate the lists.
-        let lists: BTreeSet<&[TopicId]> = stay.map(Member::resolved).collect();
+        let lists: BTreeSet<&[TopicId]> = unaffected.map(Member::resolved).collect();
         topics.extend(lists.into_iter().flatten());
     });
 
-    let topics = subscription::counted(&topics, &image);
-    let image = image.version;
-    Ok(Command::Update { group, joins, leaves, subscriptions, topics, image })
+    topics
 }
 
 #[cfg(test)]
@@ -270,9 +290,9 @@ mod tests {
         judge: impl Fn(&[u32]) -> Result<(), GroupError> + Sync,
     ) -> (Vec<Result<(), GroupError>>, usize) {
         let proposals = Mutex::new(0);
-        let results = halving(changes, &|part| {
+        let results = propose_bisecting(changes, &|batch| {
             *proposals.lock() += 1;
-            let result = judge(part);
+            let result = judge(batch);
             async { result }.boxed()
         })
         .await;
@@ -283,7 +303,7 @@ mod tests {
     async fn one_rejected_change_does_not_fail_the_other_changes() {
         let changes: Vec<u32> = (0..64).collect();
         for bad in [0, 17, 63] {
-            let judge = |part: &[u32]| if part.contains(&bad) { Err(refusal()) } else { Ok(()) };
+            let judge = |batch: &[u32]| if batch.contains(&bad) { Err(refusal()) } else { Ok(()) };
             let (results, proposals) = settled(&changes, judge).await;
             for (change, result) in changes.iter().zip(results) {
                 assert_eq!(result.is_err(), *change == bad, "change {change}");
@@ -294,7 +314,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_batch_is_split_if_it_is_too_large_but_not_after_other_failures() {
-        let large = |part: &[u32]| match part.len() {
+        let large = |batch: &[u32]| match batch.len() {
             actual @ 17.. => Err(GroupError::TooLarge { actual, limit: 16 }),
             _ => Ok(()),
         };

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use quipu_consensus::{COMMAND_BYTES_MAX, Full};
-use quipu_groups::{CommitPosition, Coordinator, GroupError};
+use quipu_groups::{CommitPosition, Coordinator, GroupError, OnMembers};
 use quipu_metadata::lineage::Lineage;
 use quipu_metadata::restore::{self, Entry, RestoreChange, RestoreRefusal, Restoring};
 use quipu_metadata::{Image, InvalidConfig, MetadataError, TopicRecord, parse_settings};
@@ -405,7 +405,7 @@ impl Restorer {
         for position in positions {
             Target::find(&known, backup, position.partition)?;
         }
-        Ok(self.groups.set_offsets(group, positions, true, deadline).await?)
+        Ok(self.groups.set_offsets(group, positions, OnMembers::Fence, deadline).await?)
     }
 
     /// Opens these topics to clients, if all their partitions are complete.

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use quipu_groups::BeyondEnd;
 use quipu_metadata::TopicRecord;
 use quipu_node::Known;
 use quipu_runtime::Deadline;
@@ -80,7 +81,7 @@ impl Broker {
             starts.iter().map(|(index, at)| (partition(*index), Offset::new(*at))).collect();
         let known = Known { image: self.image(), is_confirmed: true };
         let found = self.groups().first_beyond_end(starts, &known, deadline).await;
-        let Some((partition, offset, end)) = found else { return Ok(()) };
+        let Some(BeyondEnd { partition, offset, end }) = found else { return Ok(()) };
 
         let topic = topic.name.to_string();
         let partition = partition.index.get();

@@ -29,39 +29,47 @@ impl Coordinator {
         let known = self.node.image_with_partitions(partitions.iter().copied(), deadline).await;
 
         self.wait_for_members(&shard, &name, deadline).await?;
-        let native: BTreeSet<TopicId> = shard.groups().read(|groups| {
-            groups.group(&name).into_iter().flat_map(|it| it.topics().keys().copied()).collect()
+        let native_topics: BTreeSet<TopicId> = shard.groups().read(|groups| {
+            groups
+                .group(&name)
+                .into_iter()
+                .flat_map(|native| native.topics().keys().copied())
+                .collect()
         });
 
         let leadership = Leadership::of(&shard);
-        let (results, has_members, proposed) =
+        let (results, has_members, proposal) =
             self.classic.update((leadership, &name), |group| {
-                let classic = group.subscribed_topics();
-                if classic.is_none() {
+                let subscribed = group.subscribed_topics();
+                if subscribed.is_none() {
+                    // The members are not consumers, so they may be using any position.
                     check_empty(&name, group)?;
                 }
-                let classic = classic.unwrap_or_default();
+                let classic_topics = subscribed.unwrap_or_default();
 
                 let mut deleted = BTreeMap::<_, BTreeSet<_>>::new();
-                let check = |id: &PartitionId| {
-                    known.route(id.topic, id.index)?;
-                    if let Some(topic) = known.image.topic_by_id(&id.topic)
-                        && (native.contains(&id.topic) || classic.contains(&topic.name))
+                let mut results = Vec::with_capacity(partitions.len());
+                for id in partitions {
+                    if let Err(error) = known.route(id.topic, id.index) {
+                        results.push(Err(GroupError::from(error)));
+                    } else if let Some(topic) = known.image.topic_by_id(&id.topic)
+                        && (native_topics.contains(&id.topic)
+                            || classic_topics.contains(&topic.name))
                     {
-                        return Err(GroupError::Subscribed { topic: topic.name.clone() });
+                        results.push(Err(GroupError::Subscribed { topic: topic.name.clone() }));
+                    } else {
+                        deleted.entry(id.topic).or_default().insert(id.index.get());
+                        results.push(Ok(()));
                     }
-                    deleted.entry(id.topic).or_default().insert(id.index.get());
-                    Ok(())
-                };
-                let results: Vec<_> = partitions.iter().map(check).collect();
+                }
 
                 let command = Command::DeleteOffsets { group: name.clone(), partitions: deleted };
-                let command = encode_in_term(leadership.term, command)?;
-                let proposed = shard.change_groups(command, deadline);
-                Ok((results, group.member_count() > 0, proposed))
+                let encoded = encode_in_term(leadership.term, command)?;
+                let proposal = shard.change_groups(encoded, deadline);
+                Ok((results, group.member_count() > 0, proposal))
             })?;
 
-        match decode_outcome(&proposed.await?) {
+        match decode_outcome(&proposal.await?) {
             // A classic group has no positions before its first offset commit.
             Err(GroupError::Refused(Refusal::UnknownGroup { .. })) if has_members => Ok(results),
             outcome => outcome.map(|_| results),

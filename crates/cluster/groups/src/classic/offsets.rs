@@ -8,7 +8,7 @@ use quipu_node::Known;
 use quipu_node::error::RouteError;
 use quipu_runtime::Deadline;
 use quipu_shard::Shard;
-use quipu_types::{LeaderEpoch, PartitionId};
+use quipu_types::{LeaderEpoch, PartitionId, Progress};
 
 use super::{Leadership, MemberIds, member_id};
 use crate::command::{decode_outcome, encode_in_term};
@@ -87,28 +87,32 @@ impl Coordinator {
         let bounds = self.reset_bounds(&shard, &name, &commit.positions, &known, deadline).await;
 
         let mut offsets = BTreeMap::new();
-        let check = |position: ClassicPosition| {
+        let mut results = Vec::with_capacity(commit.positions.len());
+        for position in commit.positions {
             let partition = position.partition;
-            known.route(partition.topic, partition.index)?;
-            if let Some(new) = position.check(&bounds)? {
-                offsets.insert(partition, new);
+            match position.check(&known, &bounds) {
+                Ok(Some(new_offset)) => {
+                    offsets.insert(partition, new_offset);
+                    results.push(Ok(()));
+                }
+                Ok(None) => results.push(Ok(())),
+                Err(error) => results.push(Err(error)),
             }
-            Ok(())
-        };
-        let results = commit.positions.into_iter().map(check).collect();
+        }
 
         let offsets: Vec<_> = offsets.into_iter().collect();
-        let is_needed = !offsets.is_empty();
+        let has_offsets = !offsets.is_empty();
         let leadership = Leadership::of(&shard);
         let (command, connection) = match transaction {
-            Some(sender) => Self::classic_stage(sender, (&name, &shard), offsets),
+            Some(sender) => Self::classic_stage(sender, &name, &shard, offsets),
             None => (Command::Commit { group: name.clone(), member: None, offsets }, None),
         };
         let command = encode_in_term(leadership.term, command)?;
 
         let now = self.node.clock.monotonic();
-        let proposed = self.classic.update((leadership, &name), |group| {
+        let proposal = self.classic.update((leadership, &name), |group| {
             match &member {
+                // A former member of a group that is empty now.
                 Some((.., generation)) if generation.get() < 0 && group.member_count() == 0 => {}
                 Some((member, instance, generation)) => {
                     match group.check_commit(now, (member, *instance), *generation) {
@@ -121,12 +125,19 @@ impl Coordinator {
                 None => {}
             }
 
-            let propose = |command| is_needed.then(|| shard.change_groups(command, deadline));
-            self.connections.if_same(connection, leadership.term, now, command, propose)
+            self.connections.queue_if_accepted(
+                connection,
+                leadership.term,
+                now,
+                command,
+                |command| {
+                    if has_offsets { Some(shard.change_groups(command, deadline)) } else { None }
+                },
+            )
         })?;
 
-        let Some(proposed) = proposed else { return Ok(results) };
-        match decode_outcome(&proposed.await?) {
+        let Some(proposal) = proposal else { return Ok(results) };
+        match decode_outcome(&proposal.await?) {
             // The group has native members, and this client is not one of them.
             Err(GroupError::Refused(Refusal::GroupNotEmpty { .. })) => {
                 Err(Rejection::UnknownMember.into())
@@ -145,18 +156,19 @@ impl Coordinator {
         deadline: Deadline,
     ) -> Bounds {
         let mut bounds: Bounds = shard.groups().read(|groups| {
-            let is_stored = |id| groups.group(name).is_some_and(|it| it.offset(id).is_some());
-            let resets = positions.iter().filter(|it| matches!(it.offset, EARLIEST | LATEST));
-            let resets = resets.filter(|it| is_stored(it.partition));
-            resets.map(|it| (it.partition, None)).collect()
+            let Some(group) = groups.group(name) else { return Bounds::new() };
+            positions
+                .iter()
+                .filter(|position| matches!(position.offset, EARLIEST | LATEST))
+                .filter(|position| group.offset(position.partition).is_some())
+                .map(|position| (position.partition, None))
+                .collect()
         });
 
         if !bounds.is_empty() {
-            let asked = bounds.keys().map(|partition| (*partition, None)).collect();
-            for (partition, found) in reader_lags(&self.node, known, asked, deadline).await {
-                let start = found.progress.log_start();
-                let end = found.progress.high_watermark();
-                bounds.insert(partition, Some((start.get(), end.get())));
+            let request = bounds.keys().map(|partition| (*partition, None)).collect();
+            for (partition, state) in reader_lags(&self.node, known, request, deadline).await {
+                bounds.insert(partition, Some(state.progress));
             }
         }
         bounds
@@ -165,18 +177,24 @@ impl Coordinator {
 
 /// The log start and the high watermark of partitions. `None` if the partition's node did not
 /// respond.
-type Bounds = BTreeMap<PartitionId, Option<(u64, u64)>>;
+type Bounds = BTreeMap<PartitionId, Option<Progress>>;
 
 impl ClassicPosition {
     /// The position to store, or `None` if there is nothing to store.
-    fn check(self, bounds: &Bounds) -> Result<Option<NewOffset>, GroupError> {
+    fn check(self, known: &Known, bounds: &Bounds) -> Result<Option<NewOffset>, GroupError> {
         let Self { partition, offset, metadata } = self;
-        let offset = match (offset, bounds.get(&partition)) {
-            (0.., _) => offset.unsigned_abs(),
-            (EARLIEST, Some(Some((start, _)))) => *start,
-            (LATEST, Some(Some((_, end)))) => *end,
-            (_, Some(None)) => return Err(RouteError::NotReady.into()),
-            (_, None | Some(Some(_))) => return Ok(None),
+        known.route(partition.topic, partition.index)?;
+
+        let offset = if offset >= 0 {
+            offset.unsigned_abs()
+        } else {
+            let Some(response) = bounds.get(&partition) else { return Ok(None) };
+            let Some(progress) = response else { return Err(RouteError::NotReady.into()) };
+            match offset {
+                EARLIEST => progress.log_start().get(),
+                LATEST => progress.high_watermark().get(),
+                _ => return Ok(None),
+            }
         };
 
         // The Kafka port reports no leader epochs, so an epoch from a client has no meaning here.

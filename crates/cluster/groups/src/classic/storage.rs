@@ -48,8 +48,8 @@ impl fmt::Debug for ShardStorage {
 
 impl Storage for ShardStorage {
     fn is_leader(&self, term: Term) -> bool {
-        let status = self.shard.group().status();
-        let status = status.borrow();
+        let receiver = self.shard.group().status();
+        let status = receiver.borrow();
         status.term == term && status.role == Role::Leader { is_ready: true }
     }
 
@@ -64,16 +64,16 @@ impl Storage for ShardStorage {
     fn save(&self, term: Term, name: &GroupName, group: &Group) -> Saving {
         let command = Command::SaveClassic { group: name.clone(), saved: group.save() };
         let deadline = Deadline::after(&self.node.clock, SAVE_WAIT);
-        let proposed = encode_in_term(term, command)
+        let proposal = encode_in_term(term, command)
             .map(|command| self.shard.change_groups(command, deadline));
 
         let name = name.clone();
         let saving = async move {
-            let saved = async { decode_outcome(&proposed?.await?) }.await;
-            if let Err(error) = &saved {
+            let result = async { decode_outcome(&proposal?.await?) }.await;
+            if let Err(error) = &result {
                 tracing::debug!(group = name.as_str(), %error, "cannot save the group's members");
             }
-            saved.is_ok()
+            result.is_ok()
         };
         saving.boxed().shared()
     }

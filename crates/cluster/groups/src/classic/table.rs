@@ -22,7 +22,7 @@ use tokio::sync::oneshot;
 
 use super::storage::{Saving, Storage};
 use crate::GroupError;
-use crate::session::Overdue;
+use crate::session::{Overdue, Timers};
 
 /// The error after this node has dropped a shard's groups.
 const NOT_COORDINATOR: GroupError = GroupError::NotCoordinator { leader: None };
@@ -91,7 +91,11 @@ struct Entry {
 }
 
 /// A response, and the save that it must wait for.
-type Response<T> = (Result<T, Rejection>, Option<Saving>);
+#[derive(Debug)]
+struct Response<T> {
+    result: Result<T, Rejection>,
+    saving: Option<Saving>,
+}
 
 /// Keeps classic members out of a group until it is dropped. It covers the replication of a command
 /// that is valid only while the group has no classic members.
@@ -148,6 +152,7 @@ impl Table {
         });
 
         for name in unused {
+            // If this deletion fails too, the next call repeats it.
             drop(shard.storage.save(leadership.term, &name, &Group::default()));
         }
     }
@@ -181,17 +186,17 @@ impl Table {
             return Err(GroupError::OtherProtocol { group: name.clone(), members: "Quipu" });
         }
 
-        let bytes_max = self.group_bytes_max(&mut state, (leadership, name), &join.host)?;
+        let bytes_max = self.group_bytes_max(&mut state, (leadership, name), Some(&join.host))?;
         state.shard(leadership)?.update(name, |entry| {
             if entry.group.bytes() == 0 {
                 entry.host.clone_from(&join.host);
             }
             let request = entry.next_request();
-            entry.group.join(now, request, join, bytes_max).map_err(rejected)?;
+            entry.group.join(now, request, join, bytes_max).map_err(rejection_error)?;
 
             let (sender, receiver) = oneshot::channel();
             entry.joins.insert(request, sender);
-            Ok(response(receiver))
+            Ok(wait_for_response(receiver))
         })
     }
 
@@ -203,13 +208,13 @@ impl Table {
         sync: SyncRequest,
     ) -> Result<impl Future<Output = Result<Synced, GroupError>> + use<>, GroupError> {
         let mut state = self.lock();
-        let bytes_max = self.group_bytes_max(&mut state, (leadership, name), "")?;
+        let bytes_max = self.group_bytes_max(&mut state, (leadership, name), None)?;
         state.shard(leadership)?.update(name, |entry| {
             let request = entry.next_request();
-            entry.group.sync(now, request, sync, bytes_max).map_err(rejected)?;
+            entry.group.sync(now, request, sync, bytes_max).map_err(rejection_error)?;
             let (sender, receiver) = oneshot::channel();
             entry.syncs.insert(request, sender);
-            Ok(response(receiver))
+            Ok(wait_for_response(receiver))
         })
     }
 
@@ -219,16 +224,19 @@ impl Table {
         &self,
         state: &mut State,
         (leadership, name): Key<'_>,
-        creator: &str,
+        creator: Option<&str>,
     ) -> Result<usize, GroupError> {
+        // Load the shard's groups, so that they count.
         state.shard(leadership)?;
 
         let entry = state.shards.get(&leadership.shard).and_then(|shard| shard.groups.get(name));
-        let (host, bytes) = entry.map_or((creator, 0), |it| (it.host.as_str(), it.group.bytes()));
-        let of_host = state.shards.values().filter_map(|shard| shard.host_bytes.get(host)).sum();
-        let host_free = (self.bytes_max / HOST_SHARE_DIVISOR).saturating_sub(of_host);
-        let free = self.bytes_max.saturating_sub(state.bytes()).min(host_free);
-        Ok((bytes + free).min(limits::CLASSIC_GROUP_BYTES_MAX))
+        let group_bytes = entry.map_or(0, |entry| entry.group.bytes());
+        let host = entry.map(|entry| entry.host.as_str()).or(creator);
+        let host_bytes =
+            state.shards.values().filter_map(|shard| shard.host_bytes.get(host?)).sum();
+        let host_free_bytes = (self.bytes_max / HOST_SHARE_DIVISOR).saturating_sub(host_bytes);
+        let free_bytes = self.bytes_max.saturating_sub(state.bytes()).min(host_free_bytes);
+        Ok((group_bytes + free_bytes).min(limits::CLASSIC_GROUP_BYTES_MAX))
     }
 
     /// Calls `change` with a group, which is empty if it does not exist. No other request reaches
@@ -253,8 +261,7 @@ impl Table {
         Ok(JoinBlock { table: self, group: name.clone() })
     }
 
-    /// Applies the timeouts of a shard's groups, and saves the groups that are not saved. With
-    /// `grant`, all timers restart first.
+    /// Applies the timeouts of a shard's groups, and saves the groups that are not saved.
     ///
     /// A native join whose caller stopped waiting can be applied after its [`JoinBlock`] was
     /// dropped. Classic members that joined in between are fenced here.
@@ -262,7 +269,7 @@ impl Table {
         &self,
         leadership: Leadership,
         now: Duration,
-        grant: bool,
+        timers: Timers,
         has_native_members: impl Fn(&GroupName) -> bool,
     ) {
         let mut state = self.lock();
@@ -277,7 +284,7 @@ impl Table {
                 if has_native_members(&name) {
                     group.fence(now);
                 }
-                if grant {
+                if timers == Timers::Restart {
                     group.restart_timers(now);
                 }
                 group.expire(now);
@@ -293,22 +300,27 @@ impl Table {
     ) -> Option<T> {
         let mut state = self.lock();
         let group = &state.shard(leadership).ok()?.groups.get(name)?.group;
-        (group.member_count() > 0).then(|| read(group))
+        if group.member_count() > 0 { Some(read(group)) } else { None }
     }
 
     /// The groups of a shard that have members.
     pub(crate) fn names(&self, leadership: Leadership) -> Vec<GroupName> {
         let mut state = self.lock();
         let Ok(shard) = state.shard(leadership) else { return Vec::new() };
-        let used = shard.groups.iter().filter(|(_, entry)| entry.group.member_count() > 0);
-        used.map(|(name, _)| name.clone()).collect()
+        shard
+            .groups
+            .iter()
+            .filter(|(_, entry)| entry.group.member_count() > 0)
+            .map(|(name, _)| name.clone())
+            .collect()
     }
 }
 
 impl Drop for JoinBlock<'_> {
     fn drop(&mut self) {
         let blocked = &mut self.table.lock().blocked;
-        if let Some(count @ 2..) = blocked.remove(&self.group) {
+        let count = blocked.remove(&self.group).unwrap_or(0);
+        if count > 1 {
             blocked.insert(self.group.clone(), count - 1);
         }
     }
@@ -362,16 +374,17 @@ impl ShardGroups {
         debug_assert!(self.term.is_some(), "the saved groups are loaded before one changes");
         let entry = self.groups.entry(name.clone()).or_default();
 
-        let bytes = entry.group.bytes();
-        let generation = entry.group.generation();
-        let phase = entry.group.phase();
-        let changed = change(entry);
+        let bytes_before = entry.group.bytes();
+        let generation_before = entry.group.generation();
+        let phase_before = entry.group.phase();
+        let result = change(entry);
         let outputs = entry.group.take_outputs();
 
         // During a rebalance, the new id of a static member is saved with the next generation.
-        let is_replaced = phase == Phase::Stable
-            && outputs.iter().any(|it| matches!(it, Output::Removed(_, Removal::Replaced)));
-        let has_advanced = (phase, generation) != (entry.group.phase(), entry.group.generation());
+        let is_replaced = phase_before == Phase::Stable
+            && outputs.iter().any(|output| matches!(output, Output::Removed(_, Removal::Replaced)));
+        let has_advanced =
+            entry.group.phase() != phase_before || entry.group.generation() != generation_before;
         if let Some(term) = self.term
             && (is_replaced || has_advanced)
         {
@@ -384,7 +397,7 @@ impl ShardGroups {
             "a request waits only for a member, and at most one for each"
         );
 
-        if entry.group.generation() != generation {
+        if entry.group.generation() != generation_before {
             let generation = entry.group.generation().get();
             let members = entry.group.member_count();
             tracing::info!(
@@ -395,11 +408,12 @@ impl ShardGroups {
             );
         }
 
-        if entry.group.bytes() != bytes {
-            self.bytes = self.bytes - bytes + entry.group.bytes();
-            let of_host = self.host_bytes.remove(&entry.host).unwrap_or(0);
-            if let of_host @ 1.. = of_host - bytes + entry.group.bytes() {
-                self.host_bytes.insert(entry.host.clone(), of_host);
+        if entry.group.bytes() != bytes_before {
+            self.bytes = self.bytes - bytes_before + entry.group.bytes();
+            let host_bytes_before = self.host_bytes.remove(&entry.host).unwrap_or(0);
+            let host_bytes = host_bytes_before - bytes_before + entry.group.bytes();
+            if host_bytes > 0 {
+                self.host_bytes.insert(entry.host.clone(), host_bytes);
             }
             debug_assert_eq!(
                 self.bytes,
@@ -411,7 +425,7 @@ impl ShardGroups {
         if entry.group.bytes() == 0 {
             self.groups.remove(name);
         }
-        changed
+        result
     }
 }
 
@@ -432,13 +446,13 @@ impl Entry {
         for output in outputs {
             match output {
                 Output::Joined(request, joined) => {
-                    let response = (joined, self.saving.clone());
+                    let response = Response { result: joined, saving: self.saving.clone() };
                     if let Some(sender) = self.joins.remove(&request) {
                         drop(sender.send(response));
                     }
                 }
                 Output::Synced(request, synced) => {
-                    let response = (synced, self.saving.clone());
+                    let response = Response { result: synced, saving: self.saving.clone() };
                     if let Some(sender) = self.syncs.remove(&request) {
                         drop(sender.send(response));
                     }
@@ -458,7 +472,7 @@ impl Entry {
 }
 
 /// Distinguishes a group's own limit, which is permanent, from a lack of memory on the node.
-fn rejected(rejection: Rejection) -> GroupError {
+fn rejection_error(rejection: Rejection) -> GroupError {
     let is_node_full = matches!(
         rejection,
         Rejection::TooLarge { limit } if limit < limits::CLASSIC_GROUP_BYTES_MAX
@@ -466,8 +480,8 @@ fn rejected(rejection: Rejection) -> GroupError {
     if is_node_full { GroupError::MemoryFull } else { rejection.into() }
 }
 
-async fn response<T>(receiver: oneshot::Receiver<Response<T>>) -> Result<T, GroupError> {
-    let (result, saving) = receiver.await.map_err(|_| NOT_COORDINATOR)?;
+async fn wait_for_response<T>(receiver: oneshot::Receiver<Response<T>>) -> Result<T, GroupError> {
+    let Response { result, saving } = receiver.await.map_err(|_| NOT_COORDINATOR)?;
     let accepted = result?;
     if let Some(saving) = saving
         && !saving.await

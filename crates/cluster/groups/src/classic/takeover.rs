@@ -48,15 +48,17 @@ impl Takeovers {
         now: Duration,
         groups: impl FnOnce() -> BTreeSet<GroupName>,
     ) {
-        let mut all = self.lock();
-        if all.get(&shard).is_none_or(|last| last.term < term) {
-            all.insert(shard, Takeover { term, end: now + REJOIN_TIME, groups: groups() });
+        let mut takeovers = self.lock();
+        if takeovers.get(&shard).is_none_or(|last| last.term < term) {
+            takeovers.insert(shard, Takeover { term, end: now + REJOIN_TIME, groups: groups() });
         }
     }
 
     /// Whether members of an earlier coordinator may still rejoin a group.
     fn expects_members(&self, shard: ShardId, group: &GroupName, now: Duration) -> bool {
-        self.lock().get(&shard).is_some_and(|it| now < it.end && it.groups.contains(group))
+        self.lock()
+            .get(&shard)
+            .is_some_and(|takeover| now < takeover.end && takeover.groups.contains(group))
     }
 
     /// Removes the state of a shard that this node no longer hosts.
@@ -72,7 +74,8 @@ impl Coordinator {
         let Some(leadership) = shard.group().leadership() else { return };
         self.takeovers.record(shard.id(), leadership.term(), self.node.clock.monotonic(), || {
             shard.groups().read(|groups| {
-                let too_large = groups.classic().iter().filter(|(_, it)| it.host().is_none());
+                // A group that was too large is saved without members, and so without a host.
+                let too_large = groups.classic().iter().filter(|(_, saved)| saved.host().is_none());
                 too_large.map(|(name, _)| name.clone()).collect()
             })
         });
@@ -91,13 +94,19 @@ impl Coordinator {
         loop {
             self.record_takeover(&self.node.led_shard(shard.id())?);
             let now = self.node.clock.monotonic();
-            let is_expired =
-                self.classic.read((Leadership::of(shard), group), |it| it.is_expired(now));
-            let is_unknown = is_expired.unwrap_or_else(|| {
-                self.takeovers.expects_members(shard.id(), group, now)
-                    && !self.node.image().kafka.is_empty()
-                    && !has_native_members(shard, group)
-            });
+            let are_all_expired = self
+                .classic
+                .read((Leadership::of(shard), group), |classic| classic.is_expired(now));
+            let is_unknown = match are_all_expired {
+                // The keeper will either remove these members or restart their timers.
+                Some(are_all_expired) => are_all_expired,
+                // No classic member is known to this node.
+                None => {
+                    self.takeovers.expects_members(shard.id(), group, now)
+                        && !self.node.image().kafka.is_empty()
+                        && !has_native_members(shard, group)
+                }
+            };
 
             if !is_unknown {
                 return Ok(());

@@ -63,13 +63,14 @@ impl Coordinator {
         let image = self.node.image();
         let is_consumer = group.protocol_type == consumer::PROTOCOL_TYPE;
         let members = group.members.iter().map(|member| {
-            let mut described = described(member);
+            let mut description = describe_classic_member(member);
             if is_consumer {
+                // The metadata comes from a client. If it is malformed, no topics are shown.
                 let topics = consumer::subscribed_topics(&member.metadata).unwrap_or_default();
-                described.topics.extend(topics.into_iter().take(limits::SUBSCRIPTION_TOPICS_MAX));
-                described.assigned = existing(&member.assignment, &image);
+                description.topics.extend(topics.into_iter().take(limits::SUBSCRIPTION_TOPICS_MAX));
+                description.assigned = existing_partitions(&member.assignment, &image);
             }
-            described
+            description
         });
         Some(ClassicView { members: members.collect(), group })
     }
@@ -94,8 +95,8 @@ impl Coordinator {
         };
 
         let image = self.node.image();
-        let members = group.members().map(|member| self.as_classic(&name, &group, member, &image));
-        let members: Vec<MemberDescription> = members.collect();
+        let members: Vec<MemberDescription> =
+            group.members().map(|member| self.as_classic(&name, &group, member, &image)).collect();
         let unchanged_ms = self.node.clock.cluster_ms().saturating_sub(group.changed_at().get());
 
         Ok(Some(Description {
@@ -116,32 +117,32 @@ impl Coordinator {
         member: &Member,
         image: &Image,
     ) -> MemberDescription {
-        let described = self.describe(name, group, member);
+        let description = self.describe_member(name, group, member);
         let topic_name = |topic| image.topic_by_id(topic).map(|topic| topic.name.clone());
         let topics: Vec<_> = member.resolved().iter().filter_map(topic_name).collect();
 
         let mut partitions = Partitions::new();
-        for partition in described.assigned.iter().chain(&described.revoking) {
+        for partition in description.assigned.iter().chain(&description.revoking) {
             if let Some(topic) = topic_name(&partition.topic) {
                 partitions.entry(topic).or_default().push(partition.index);
             }
         }
 
         MemberDescription {
-            id: described.id,
-            instance: described.instance,
-            client: described.client,
-            host: described.host,
+            id: description.id,
+            instance: description.instance,
+            client: description.client,
+            host: description.host,
             metadata: consumer::subscription(&topics),
             assignment: consumer::assignment(&partitions),
-            silent: described.silent.unwrap_or_default(),
+            silent: description.silent.unwrap_or_default(),
             session_timeout: Duration::from_millis(u64::from(member.session_timeout_ms())),
         }
     }
 }
 
 /// A classic member, without its topics and partitions.
-fn described(member: &MemberDescription) -> DescribedMember {
+fn describe_classic_member(member: &MemberDescription) -> DescribedMember {
     DescribedMember {
         id: member.id.clone(),
         instance: member.instance.clone(),
@@ -160,12 +161,12 @@ fn described(member: &MemberDescription) -> DescribedMember {
 
 /// The partitions of an assignment that exist, in order. The assignment comes from a client, so it
 /// may name anything.
-fn existing(assignment: &[u8], image: &Image) -> Vec<PartitionId> {
-    let mut found = BTreeSet::new();
+fn existing_partitions(assignment: &[u8], image: &Image) -> Vec<PartitionId> {
+    let mut existing = BTreeSet::new();
     for (name, indexes) in consumer::assigned_partitions(assignment).unwrap_or_default() {
         let Some(topic) = image.topic(&name) else { continue };
         let partitions = indexes.into_iter().map(|index| PartitionId::new(topic.id, index));
-        found.extend(partitions.filter(|partition| image.shard_of(*partition).is_some()));
+        existing.extend(partitions.filter(|partition| image.shard_of(*partition).is_some()));
     }
-    found.into_iter().collect()
+    existing.into_iter().collect()
 }

@@ -27,21 +27,28 @@ const REJECTED_MAX: usize = 64;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ConnectionId(u64);
 
-/// A transactional id, or a group and the producer that stages positions in it.
-pub(crate) type Key = (GroupName, Option<ProducerId>);
+/// Identifies a producer at one of its coordinators.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Key {
+    /// At the coordinator of its transactional id.
+    TransactionalId(GroupName),
+    /// At the coordinator of a group in which it stages positions.
+    Staging { group: GroupName, producer: ProducerId },
+}
 
 /// The last connection of each producer.
 #[derive(Debug, Default)]
-pub(crate) struct Connections(Mutex<BTreeMap<Key, Last>>);
+pub(crate) struct Connections(Mutex<BTreeMap<Key, LastConnection>>);
 
 #[derive(Debug)]
-struct Last {
-    /// The connection counts only in the term in which it was noted.
-    connection: (Term, ConnectionId),
+struct LastConnection {
+    connection: ConnectionId,
+    /// The connection counts only in the term in which it was recorded.
+    term: Term,
     /// The hashes of the commands that were rejected on it, or none if it is accepted. The Java client
     /// repeats several requests in turns.
     rejected: Vec<u64>,
-    used: Duration,
+    used_at: Duration,
 }
 
 impl ConnectionId {
@@ -56,7 +63,7 @@ impl ConnectionId {
 impl Connections {
     /// Queues a command, unless its request has not passed the rule. The check
     /// and `queue` are one step, so that an accepted request precedes all that are accepted later.
-    pub(crate) fn if_same<T>(
+    pub(crate) fn queue_if_accepted<T>(
         &self,
         request: Option<(Key, ConnectionId)>,
         term: Term,
@@ -65,28 +72,32 @@ impl Connections {
         queue: impl FnOnce(Bytes) -> T,
     ) -> Result<T, GroupError> {
         let Some((key, connection)) = request else { return Ok(queue(command)) };
-        let connection = (term, connection);
         let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(&command);
 
         let mut known = self.0.lock();
-        let last = known.remove(&key).filter(|last| last.connection == connection);
-        let passes =
-            last.as_ref().is_some_and(|it| it.rejected.is_empty() || it.rejected.contains(&hash))
-                || quipu_failpoint::is_planted("plant.transaction.connection-unchecked");
+        let last =
+            known.remove(&key).filter(|last| last.connection == connection && last.term == term);
+        // A test can plant a deliberate bug that accepts every request.
+        let is_accepted = last
+            .as_ref()
+            .is_some_and(|last| last.rejected.is_empty() || last.rejected.contains(&hash))
+            || quipu_failpoint::is_planted("plant.transaction.connection-unchecked");
 
         let mut rejected = Vec::new();
-        if !passes {
+        if !is_accepted {
             rejected = last.map(|it| it.rejected).unwrap_or_default();
             // Java repeats its oldest request, and librdkafka its newest.
             rejected.truncate(REJECTED_MAX - 1);
             rejected.push(hash);
         }
-        known.insert(key, Last { connection, rejected, used: now });
-        if passes { Ok(queue(command)) } else { Err(GroupError::OtherConnection) }
+        known.insert(key, LastConnection { connection, term, rejected, used_at: now });
+        if is_accepted { Ok(queue(command)) } else { Err(GroupError::OtherConnection) }
     }
 
-    pub(super) fn set(&self, key: Key, connection: (Term, ConnectionId), now: Duration) {
-        self.0.lock().insert(key, Last { connection, rejected: Vec::new(), used: now });
+    pub(super) fn accept(&self, key: Key, term: Term, connection: ConnectionId, now: Duration) {
+        self.0
+            .lock()
+            .insert(key, LastConnection { connection, term, rejected: Vec::new(), used_at: now });
     }
 
     pub(super) fn forget(&self, key: &Key) {
@@ -94,7 +105,7 @@ impl Connections {
     }
 
     pub(super) fn forget_idle(&self, now: Duration) {
-        self.0.lock().retain(|_, last| now.saturating_sub(last.used) < IDLE_MAX);
+        self.0.lock().retain(|_, last| now.saturating_sub(last.used_at) < IDLE_MAX);
     }
 }
 
@@ -105,12 +116,14 @@ mod tests {
     #[test]
     fn a_connection_is_accepted_when_it_repeats_its_request_in_the_same_term() {
         let known = Connections::default();
-        let key = (GroupName::new("t").unwrap(), None);
+        let key = Key::TransactionalId(GroupName::new("t").unwrap());
         let old = ConnectionId::unique();
         let new = ConnectionId::unique();
         let passes = |(connection, term, command): (_, _, &'static str)| {
             let request = Some((key.clone(), connection));
-            known.if_same(request, Term::new(term), Duration::ZERO, command.into(), drop).is_ok()
+            known
+                .queue_if_accepted(request, Term::new(term), Duration::ZERO, command.into(), drop)
+                .is_ok()
         };
         let live = [(new, 1, "end"), (new, 1, "end"), (new, 1, "add")];
         assert_eq!(live.map(passes), [false, true, true]);

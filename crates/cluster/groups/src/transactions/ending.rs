@@ -51,7 +51,7 @@ impl Endings {
 
     pub(super) fn forget_exited(&self, shard: ShardId) {
         if let Some(shard) = self.shards.lock().get_mut(&shard) {
-            shard.running.retain(|_, task| task.has_changed().is_ok());
+            shard.running.retain(|_, task| is_running(task));
         }
     }
 
@@ -62,9 +62,10 @@ impl Endings {
         id: &GroupName,
         deadline: Deadline,
     ) -> Result<(), GroupError> {
-        let Some(mut task) = self.finish(shard, id, None) else { return Ok(()) };
+        let Some(mut task) = self.ensure_task(shard, id, None) else { return Ok(()) };
         let deadline = deadline.earlier(Deadline::after(&self.node.clock, WAIT_MAX));
-        let _exited = deadline.timeout(&self.node.clock, task.changed()).await;
+        // Whether the task exits or the wait times out, the replicated state decides below.
+        let _ = deadline.timeout(&self.node.clock, task.changed()).await;
 
         // The task also exits if this node stops leading.
         if shard.groups().read(|groups| ending(groups, id).is_some()) {
@@ -73,9 +74,10 @@ impl Endings {
         Ok(())
     }
 
-    /// The task that sends the result of the id's transaction, if that is ending. A new task counts
-    /// the transaction under `label`, or else under its result.
-    pub(super) fn finish(
+    /// If the id's transaction is ending, returns the task that sends its result, and starts that
+    /// task if necessary. A new task counts the transaction under `label`, or else under its
+    /// result.
+    pub(super) fn ensure_task(
         &self,
         shard: &Shard,
         id: &GroupName,
@@ -85,7 +87,9 @@ impl Endings {
         let ShardEndings { tasks, running } = shards.get_mut(&shard.id())?;
         shard.groups().read(|groups| {
             let (ending, result) = ending(groups, id)?;
-            if let Some(task) = running.get(&ending.key).filter(|it| it.has_changed().is_ok()) {
+            if let Some(task) = running.get(&ending.key)
+                && is_running(task)
+            {
                 return Some(task.clone());
             }
 
@@ -98,7 +102,8 @@ impl Endings {
             let id = id.clone();
             let ending = ending.clone();
             tasks.spawn("transaction-end", OnExit::Log, async move {
-                if send_result(&node, &log, (id, &shard), ending, result).await.is_some() {
+                let delivery = send_result(&node, &log, id, &shard, ending, result).await;
+                if delivery == Delivery::Complete {
                     metrics::count_ended(label.unwrap_or_else(|| result.name()));
                 }
                 drop(alive);
@@ -108,6 +113,11 @@ impl Endings {
     }
 }
 
+/// A task holds the sender of its channel until it exits.
+fn is_running(task: &watch::Receiver<()>) -> bool {
+    task.has_changed().is_ok()
+}
+
 /// The transaction of an id and its result, if it is ending.
 fn ending<'a>(groups: &'a Groups, id: &GroupName) -> Option<(&'a Transaction, TransactionResult)> {
     let latest = groups.transactions().get(id)?.latest.as_ref()?;
@@ -115,20 +125,31 @@ fn ending<'a>(groups: &'a Groups, id: &GroupName) -> Option<(&'a Transaction, Tr
     Some((latest, result))
 }
 
-/// Sends a result to all participants, and stores that they have it. After `None`, the next leader or
-/// the next tick begins again.
+#[derive(PartialEq, Eq)]
+enum Delivery {
+    Complete,
+    /// The next leader, or the next tick of this one, begins again.
+    Interrupted,
+}
+
+/// Sends a result to all participants, and stores that they have it.
 async fn send_result(
     node: &Node,
     log: &LogLimiter,
-    (id, shard): (GroupName, &Shard),
+    id: GroupName,
+    shard: &Shard,
     Transaction { key, partitions, groups, .. }: Transaction,
     result: TransactionResult,
-) -> Option<()> {
-    let step = || shard.is_ready_leader().then(|| Deadline::after(&node.clock, STEP_TIMEOUT));
-    let mut left = Participant::all(partitions, groups);
-    while !left.is_empty() {
-        left = participants::send(node, ParticipantCommand::End(key, result), left, step()?).await;
-        if let Some(first) = left.first()
+) -> Delivery {
+    let mut pending = Participant::all(partitions, groups);
+    while !pending.is_empty() {
+        if !shard.is_ready_leader() {
+            return Delivery::Interrupted;
+        }
+        let deadline = Deadline::after(&node.clock, STEP_TIMEOUT);
+        pending =
+            participants::send(node, ParticipantCommand::End(key, result), pending, deadline).await;
+        if let Some(first) = pending.first()
             && let Some(suppressed) = log.admit(&node.clock)
         {
             let id = id.as_str();
@@ -137,6 +158,13 @@ async fn send_result(
         }
     }
 
+    if !shard.is_ready_leader() {
+        return Delivery::Interrupted;
+    }
     let ended = Command::Transaction { id, command: TransactionCommand::Ended { key } };
-    shard.change_groups(ended.encode(), step()?).await.ok().map(drop)
+    let deadline = Deadline::after(&node.clock, STEP_TIMEOUT);
+    match shard.change_groups(ended.encode(), deadline).await {
+        Ok(_) => Delivery::Complete,
+        Err(_) => Delivery::Interrupted,
+    }
 }

@@ -25,36 +25,37 @@ type Open = BTreeMap<ShardId, BTreeMap<TransactionKey, Vec<Participant>>>;
 
 /// Checks a shard's partitions and groups while this node is the leader, until cancelled.
 pub(super) async fn run(node: Arc<Node>, shard: Shard) {
-    let mut earlier = BTreeSet::new();
+    let mut open_at_last_check = BTreeSet::new();
     loop {
         tokio::time::sleep(INTERVAL).await;
         let open = if shard.is_ready_leader() { open_in(&shard) } else { Open::new() };
         let keys = open.values().flat_map(BTreeMap::keys).copied().collect();
-        let checks = open.into_iter().map(|(coordinator, mut old)| {
-            old.retain(|key, _| earlier.contains(key));
-            abort_unknown(&node, coordinator, old)
+        let checks = open.into_iter().map(|(coordinator, mut transactions)| {
+            transactions.retain(|key, _| open_at_last_check.contains(key));
+            abort_unknown(&node, coordinator, transactions)
         });
         join_all(checks).await;
-        earlier = keys;
+        open_at_last_check = keys;
     }
 }
 
 fn open_in(shard: &Shard) -> Open {
     let mut open = Open::new();
-    let mut add = |it: Enlistment, participant| {
-        open.entry(it.coordinator).or_default().entry(it.key).or_default().push(participant);
+    let mut add = |enlistment: Enlistment, participant| {
+        let transactions = open.entry(enlistment.coordinator).or_default();
+        transactions.entry(enlistment.key).or_default().push(participant);
     };
 
     for handle in shard.partitions().into_iter().filter_map(|it| shard.partition(it)) {
         for transaction in handle.open_transactions() {
-            let enlisted = transaction.enlistment;
-            add(enlisted, Participant::Partition(handle.id()));
+            add(transaction.enlistment, Participant::Partition(handle.id()));
         }
     }
 
     shard.groups().read(|groups| {
         for name in groups.names() {
-            for (enlisted, _) in groups.group(name).into_iter().flat_map(|it| it.staged()) {
+            let Some(group) = groups.group(name) else { continue };
+            for (enlisted, _) in group.staged() {
                 add(enlisted, Participant::Group(name.clone()));
             }
         }
@@ -74,7 +75,7 @@ async fn abort_unknown(
     }
 
     let deadline = Deadline::after(&node.clock, INTERVAL);
-    let Some(unfinished) = unfinished(node, coordinator, deadline).await else { return };
+    let Some(unfinished) = query_unfinished(node, coordinator, deadline).await else { return };
 
     let orphans = open.into_iter().filter(|(key, _)| !unfinished.contains(key));
     let aborts = orphans.map(|(key, participants)| {
@@ -82,10 +83,12 @@ async fn abort_unknown(
         let abort = ParticipantCommand::End(key, TransactionResult::Abort);
         participants::send(node, abort, participants, deadline)
     });
+    // The next check finds the participants that have not accepted the abort.
     join_all(aborts).await;
 }
 
-async fn unfinished(
+/// `None` if the coordinator sends no valid response. Nothing is aborted then, until a later check.
+async fn query_unfinished(
     node: &Node,
     coordinator: ShardId,
     deadline: Deadline,
@@ -102,12 +105,13 @@ async fn unfinished(
 
 /// Returns the unfinished transactions of a shard that this node leads.
 pub(crate) async fn serve(node: Arc<Node>, request: Bytes) -> Result<Bytes, String> {
-    let shard = ShardId::decode(request).ok_or("payload is not a shard")?;
-    let shard = node.led_shard(shard).map_err(|error| error.to_string())?;
-    let confirmed = shard.group().ensure_linearizable(Deadline::after(&node.clock, INTERVAL)).await;
-    confirmed.map_err(|error| error.to_string())?;
+    let shard_id = ShardId::decode(request).ok_or("payload is not a shard")?;
+    let shard = node.led_shard(shard_id).map_err(|error| error.to_string())?;
+    let deadline = Deadline::after(&node.clock, INTERVAL);
+    shard.group().ensure_linearizable(deadline).await.map_err(|error| error.to_string())?;
 
-    let keys: Vec<TransactionKey> =
-        shard.groups().read(|it| it.transactions().unfinished().map(|(.., it)| it.key).collect());
+    let keys: Vec<TransactionKey> = shard.groups().read(|groups| {
+        groups.transactions().unfinished().map(|(.., transaction)| transaction.key).collect()
+    });
     Ok(keys.encode())
 }

@@ -18,7 +18,7 @@ use quipu_types::transaction::{ParticipantCommand, TransactionResult};
 use quipu_types::{PartitionId, ShardId};
 use serde::{Deserialize, Serialize};
 
-use super::Connections;
+use super::connections::{Connections, Key};
 use crate::command::decode_outcome;
 
 /// How long one call may take before the shard's leader is looked up again.
@@ -30,8 +30,16 @@ pub(crate) enum Participant {
     Group(GroupName),
 }
 
-/// The response has one byte per participant, which is 1 if it has accepted the command.
-type Request = ((ShardId, ParticipantCommand), Vec<Participant>);
+#[derive(Serialize, Deserialize)]
+struct Request {
+    shard: ShardId,
+    command: ParticipantCommand,
+    participants: Vec<Participant>,
+}
+
+/// The response has one of these bytes for each participant.
+const ACCEPTED: u8 = 1;
+const NOT_ACCEPTED: u8 = 0;
 
 impl Participant {
     pub(super) fn all(
@@ -55,7 +63,7 @@ impl Participant {
 
 /// Decodes a request. An invalid command must not be proposed: no replica could decode its bundle.
 fn decode_request(bytes: Bytes) -> Option<Request> {
-    Request::decode(bytes).filter(|((_, command), _)| command.is_valid())
+    Request::decode(bytes).filter(|request| request.command.is_valid())
 }
 
 /// Repeats the command until every participant has accepted it, or the deadline passes. Returns those
@@ -63,21 +71,21 @@ fn decode_request(bytes: Bytes) -> Option<Request> {
 pub(super) async fn send(
     node: &Node,
     command: ParticipantCommand,
-    mut left: Vec<Participant>,
+    mut pending: Vec<Participant>,
     deadline: Deadline,
 ) -> Vec<Participant> {
     loop {
-        let attempt = deadline.earlier(Deadline::after(&node.clock, CALL_TIMEOUT));
+        let attempt_deadline = deadline.earlier(Deadline::after(&node.clock, CALL_TIMEOUT));
         let mut partitions = Vec::new();
-        for participant in &left {
+        for participant in &pending {
             if let Participant::Partition(id) = participant {
                 partitions.push(*id);
             }
         }
-        let known = node.image_with_partitions(partitions.into_iter(), attempt).await;
+        let known = node.image_with_partitions(partitions.into_iter(), attempt_deadline).await;
 
         let mut by_shard: BTreeMap<Option<ShardId>, Vec<Participant>> = BTreeMap::new();
-        for participant in left {
+        for participant in pending {
             let shard = match &participant {
                 Participant::Group(group) => known.image.coordinator_shard(group.as_str()),
                 Participant::Partition(id) => match known.locate(id.topic, id.index) {
@@ -86,18 +94,21 @@ pub(super) async fn send(
                     ) => {
                         continue;
                     }
-                    route => route.ok().map(|route| route.shard),
+                    // The shard is not known yet, so the participant stays pending.
+                    Err(_) => None,
+                    Ok(route) => Some(route.shard),
                 },
             };
             by_shard.entry(shard).or_default().push(participant);
         }
 
-        let calls =
-            by_shard.into_iter().map(|(shard, all)| call(node, shard, command, all, attempt));
-        left = join_all(calls).await.concat();
+        let calls = by_shard.into_iter().map(|(shard, participants)| {
+            call(node, shard, command, participants, attempt_deadline)
+        });
+        pending = join_all(calls).await.concat();
 
-        if left.is_empty() || deadline.remaining(&node.clock) <= RETRY_SOON {
-            return left;
+        if pending.is_empty() || deadline.remaining(&node.clock) <= RETRY_SOON {
+            return pending;
         }
         tokio::time::sleep(RETRY_SOON).await;
     }
@@ -108,23 +119,30 @@ async fn call(
     node: &Node,
     shard: Option<ShardId>,
     command: ParticipantCommand,
-    all: Vec<Participant>,
+    participants: Vec<Participant>,
     deadline: Deadline,
 ) -> Vec<Participant> {
-    let Some((shard, leader)) = shard.zip(shard.and_then(|it| node.known_leader_of(it))) else {
-        return all;
-    };
+    let Some(shard) = shard else { return participants };
+    let Some(leader) = node.known_leader_of(shard) else { return participants };
 
-    let request: Request = ((shard, command), all);
-    let response =
-        node.consensus.call(leader, calls::PARTICIPATE, request.encode(), deadline).await;
-    let mut accepted = response.unwrap_or_default().into_iter();
-    request.1.into_iter().filter(|_| accepted.next() != Some(1)).collect()
+    let request = Request { shard, command, participants };
+    let call = node.consensus.call(leader, calls::PARTICIPATE, request.encode(), deadline);
+    let Ok(response) = call.await else { return request.participants };
+
+    let mut pending = Vec::new();
+    for (index, participant) in request.participants.into_iter().enumerate() {
+        if response.get(index) != Some(&ACCEPTED) {
+            pending.push(participant);
+        }
+    }
+    pending
 }
 
 /// Serves the commands of all coordinators.
 pub(crate) fn serve_peers(node: &Arc<Node>, connections: Arc<Connections>) {
-    node.on_call(calls::PARTICIPATE, move |node, it| serve(node, Arc::clone(&connections), it));
+    node.on_call(calls::PARTICIPATE, move |node, request| {
+        serve(node, Arc::clone(&connections), request)
+    });
 }
 
 /// Applies the command of a coordinator in a shard that this node leads.
@@ -133,7 +151,7 @@ async fn serve(
     connections: Arc<Connections>,
     request: Bytes,
 ) -> Result<Bytes, String> {
-    let ((shard, command), all) =
+    let Request { shard, command, participants } =
         decode_request(request).ok_or("payload is not a command of a transaction")?;
     let shard = node.led_shard(shard).map_err(|error| error.to_string())?;
 
@@ -145,19 +163,23 @@ async fn serve(
         Participant::Group(group) => {
             // A client that aborts may not have repeated a request that is still in flight.
             if let ParticipantCommand::End(key, TransactionResult::Abort) = command {
-                connections.forget(&(group.clone(), Some(key.producer)));
+                connections.forget(&Key::Staging { group: group.clone(), producer: key.producer });
             }
             let command = GroupCommand::Participate { group, command };
             shard.submit(Command::Group(command.encode()), deadline)
         }
     };
 
-    let is_accepted = |outcome: Outcome| {
-        outcome == Outcome::Transaction { is_accepted: true }
-            || matches!(outcome, Outcome::Group(answer) if decode_outcome(&answer).is_ok())
-    };
-    let outcomes = join_all(all.into_iter().map(submit)).await;
-    Ok(outcomes.into_iter().map(|outcome| u8::from(outcome.is_ok_and(is_accepted))).collect())
+    let outcomes = join_all(participants.into_iter().map(submit)).await;
+    Ok(outcomes
+        .into_iter()
+        .map(|outcome| if outcome.is_ok_and(is_acceptance) { ACCEPTED } else { NOT_ACCEPTED })
+        .collect())
+}
+
+fn is_acceptance(outcome: Outcome) -> bool {
+    outcome == Outcome::Transaction { is_accepted: true }
+        || matches!(outcome, Outcome::Group(response) if decode_outcome(&response).is_ok())
 }
 
 #[cfg(test)]

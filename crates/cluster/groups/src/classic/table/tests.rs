@@ -132,7 +132,7 @@ fn a_waiting_join_ends_when_this_node_stops_coordinating() {
         |table, replica| {
             // Another coordinator has deleted the group in between.
             replica.state().saved.clear();
-            table.expire(led(1, 6), NOW, false, |_| false);
+            table.expire(led(1, 6), NOW, Timers::Continue, |_| false);
         },
     ];
     for end in ends {
@@ -162,7 +162,7 @@ fn the_next_term_knows_what_the_members_were_told() {
 
     assert_eq!(join(&table, led(1, 2), red("b")), Some(Ok(())));
     assert_eq!(group_in(&table, 3), Some((Phase::Stable, "b".to_owned())));
-    table.expire(led(1, 3), 2 * SESSION, false, |_| false);
+    table.expire(led(1, 3), 2 * SESSION, Timers::Continue, |_| false);
     assert_eq!(group_in(&table, 4), None);
 
     replica.state().saved = first;
@@ -178,7 +178,7 @@ fn no_member_gets_its_assignment_until_a_save_has_succeeded() {
         assert_eq!(sync(&table, led(1, 1)), Err(NOT_COORDINATOR));
     }
     replica.state().rejects_saves = false;
-    table.expire(led(1, 1), NOW, false, |_| false);
+    table.expire(led(1, 1), NOW, Timers::Continue, |_| false);
     assert_eq!(sync(&table, led(1, 1)), Ok(()));
     assert_eq!(group_in(&table, 2), Some((Phase::Stable, "a".to_owned())));
 }
@@ -201,7 +201,7 @@ fn without_a_quorum_a_waiting_join_ends_and_no_session_expires() {
     let waiting = table.join((led(1, 5), &name()), NOW, request("b", 0), || false).unwrap();
     table.suspend(led(1, 5), SESSION);
     assert_eq!(waiting.now_or_never(), Some(Err(NOT_COORDINATOR)));
-    table.expire(led(1, 5), SESSION, false, |_| false);
+    table.expire(led(1, 5), SESSION, Timers::Continue, |_| false);
     assert_eq!(table.read((led(1, 5), &name()), Group::member_count), Some(2));
 
     replica.state().saved.clear();
@@ -231,9 +231,9 @@ fn memory_is_limited_per_host_and_per_node_and_expiry_frees_it() {
     }
     assert_eq!(from("five", 5), Some(Err(GroupError::MemoryFull)));
 
-    table.expire(led(1, 1), SESSION, true, |_| false);
+    table.expire(led(1, 1), SESSION, Timers::Restart, |_| false);
     assert_eq!(table.names(led(1, 1)), [name()], "the session was restarted");
-    table.expire(led(1, 1), 2 * SESSION, false, |_| false);
+    table.expire(led(1, 1), 2 * SESSION, Timers::Continue, |_| false);
     let is_empty = |shard: &ShardGroups| shard.groups.is_empty() && shard.host_bytes.is_empty();
     assert!(is_empty(&table.lock().shards[&ShardId::new(1)]));
     assert_eq!(from("one", 6), Some(Ok(())));
@@ -262,6 +262,6 @@ fn joins_are_blocked_until_the_last_block_is_dropped() {
 fn a_native_member_that_was_admitted_late_fences_the_classic_members() {
     let table = table(usize::MAX / 2);
     assert_eq!(join(&table, led(1, 1), request("a", 0)), Some(Ok(())));
-    table.expire(led(1, 1), NOW, false, |_| true);
+    table.expire(led(1, 1), NOW, Timers::Continue, |_| true);
     assert_eq!(table.names(led(1, 1)), []);
 }
