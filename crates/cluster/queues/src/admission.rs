@@ -25,6 +25,9 @@ const SCAN_TIME_MAX: Duration = Duration::from_millis(20);
 const STEP_RECORDS: usize = 1_024;
 const STEP_BYTES: usize = 256 << 10;
 
+/// Reported as scanned after a failure, so that no call waits for the admission.
+const ALL_OFFSETS: Offset = Offset::new(u64::MAX);
+
 /// Keeps one admission in flight for each queue that needs one. `share` has the current entries.
 pub(crate) async fn run(reader: &Reader, led: &LedPartition, mut share: EntryShare) {
     while !led.knows_time() {
@@ -34,37 +37,41 @@ pub(crate) async fn run(reader: &Reader, led: &LedPartition, mut share: EntrySha
     let mut progress = led.handle.watch();
     let mut state = led.handle.queues().clone();
     let mut in_flight = FuturesUnordered::new();
-    let mut busy = BTreeSet::new();
-    let mut reserved = None;
+    let mut admitting_queues = BTreeSet::new();
+    let mut reservation = None;
 
     loop {
         let entries = state.borrow_and_update().entry_count();
-        drop(std::mem::replace(&mut share, led.share(entries)));
-        drop(reserved.take());
+        // Count the current entries before the old count and the reservation are released, so that
+        // the shard's total is never too low.
+        let old_share = std::mem::replace(&mut share, led.reserve_entries(entries));
+        drop(old_share);
+        drop(reservation.take());
 
         progress.mark_unchanged();
         let end = led.end();
-        let mut is_short = led.shard_capacity() == 0;
+        // Other partitions change the capacity at any time, so check it before and after the loop.
+        let mut is_shard_full = led.shard_capacity() == 0;
         for (name, queue) in &Arc::clone(&topic.borrow_and_update()).queues {
-            if !busy.contains(&queue.id) && led.admission(queue.id, end).is_some() {
-                busy.insert(queue.id);
+            if !admitting_queues.contains(&queue.id) && led.admission(queue.id, end).is_some() {
+                admitting_queues.insert(queue.id);
                 let name = name.clone();
                 let queue = Arc::clone(queue);
                 in_flight.push(Step { reader, led, name, queue }.run());
             }
         }
-        is_short |= led.shard_capacity() == 0;
+        is_shard_full |= led.shard_capacity() == 0;
 
         tokio::select! {
             biased;
             Some((queue, entries)) = in_flight.next() => {
-                busy.remove(&queue.id);
-                reserved = entries;
+                admitting_queues.remove(&queue.id);
+                reservation = entries;
             }
             Ok(()) = state.changed() => {}
             Ok(()) = progress.changed() => {}
             Ok(()) = topic.changed() => {}
-            () = tokio::time::sleep(IDLE_INTERVAL), if is_short => {}
+            () = tokio::time::sleep(IDLE_INTERVAL), if is_shard_full => {}
             else => return,
         }
     }
@@ -81,23 +88,26 @@ struct Step<'a> {
 impl Step<'_> {
     /// The new entries stay reserved until the caller has counted them.
     async fn run(self) -> (Arc<QueueRecord>, Option<EntryShare>) {
-        let admitted = self.admit().await;
-        if let Err(error) = &admitted {
-            let partition = self.led.handle.id();
-            let queue = &self.name;
-            tracing::debug!(%partition, queue, %error, "cannot admit records; retrying");
-            self.note_scanned(Offset::new(u64::MAX));
-            tokio::time::sleep(RETRY_LATER).await;
-        }
+        let reservation = match self.admit().await {
+            Ok(reservation) => reservation,
+            Err(error) => {
+                let partition = self.led.handle.id();
+                let queue = &self.name;
+                tracing::debug!(%partition, queue, %error, "cannot admit records; retrying");
+                self.report_scanned(ALL_OFFSETS);
+                tokio::time::sleep(RETRY_LATER).await;
+                None
+            }
+        };
 
         self.led.scanned.send_if_modified(|scanned| scanned.remove(&self.queue.id).is_some());
-        (self.queue, admitted.ok().flatten())
+        (self.queue, reservation)
     }
 
     async fn admit(&self) -> Result<Option<EntryShare>, QueueError> {
         let led = self.led;
         let clock = &self.led.node.clock;
-        let idle = Deadline::after(clock, IDLE_INTERVAL);
+        let idle_deadline = Deadline::after(clock, IDLE_INTERVAL);
         let mut progress = led.handle.watch();
         let mut skipped_until = Offset::ZERO;
 
@@ -110,40 +120,50 @@ impl Step<'_> {
                 admission.skip(Offset::new(last));
             }
 
-            let from = admission.next_offset();
+            let scan_start = admission.next_offset();
             // The records before an unreadable one are admitted, and the next step fails.
-            let scanned = self.scan(&mut admission, idle).await;
-            if admission.next_offset() == from {
-                scanned.clone()?;
+            let scan_result = self.scan(&mut admission, idle_deadline).await;
+            if admission.next_offset() == scan_start
+                && let Err(error) = &scan_result
+            {
+                return Err(error.clone());
             }
 
-            if admission.entry_count() == 0 && scanned.is_ok() && !idle.is_past(clock) {
+            if admission.entry_count() == 0 && scan_result.is_ok() && !idle_deadline.is_past(clock)
+            {
+                // Only the cursor would move. Wait for more records before a command is spent on
+                // it.
                 skipped_until = admission.next_offset();
-                self.note_scanned(skipped_until);
-                if let Ok(Err(_closed)) = idle.timeout(clock, progress.changed()).await {
+                self.report_scanned(skipped_until);
+                if let Ok(Err(_closed)) = idle_deadline.timeout(clock, progress.changed()).await {
                     return Err(RouteError::NotReady.into());
                 }
             } else if had_capacity && led.shard_capacity() == 0 {
                 // Other partitions have taken the capacity during the scan.
                 return Ok(None);
             } else {
-                let reserved = led.share(admission.entry_count());
+                let reservation = led.reserve_entries(admission.entry_count());
                 led.propose(admission.into_command(), led.command_deadline()).await?;
-                return Ok(Some(reserved));
+                return Ok(Some(reservation));
             }
         }
     }
 
-    async fn scan(&self, admission: &mut Admission, idle: Deadline) -> Result<(), QueueError> {
+    async fn scan(
+        &self,
+        admission: &mut Admission,
+        idle_deadline: Deadline,
+    ) -> Result<(), QueueError> {
         let clock = &self.led.node.clock;
-        let found = Deadline::after(clock, SCAN_TIME_MAX);
+        let found_deadline = Deadline::after(clock, SCAN_TIME_MAX);
         let mut records = 0;
         let mut bytes = 0;
 
         while !admission.is_complete() {
             if records >= STEP_RECORDS || bytes >= STEP_BYTES {
-                let until = if admission.entry_count() > 0 { found } else { idle };
-                if until.is_past(clock) {
+                let deadline =
+                    if admission.entry_count() > 0 { found_deadline } else { idle_deadline };
+                if deadline.is_past(clock) {
                     break;
                 }
                 records = 0;
@@ -166,7 +186,9 @@ impl Step<'_> {
                     Some(record) => {
                         admission.push(offset, &record, &self.name, &self.queue.settings)
                     }
-                    None if batch.is_gap(offset) => _ = admission.skip(offset),
+                    None if batch.is_gap(offset) => {
+                        admission.skip(offset);
+                    }
                     None => admission.push_undecodable(offset),
                 }
                 offset = offset.plus(1);
@@ -176,7 +198,9 @@ impl Step<'_> {
         Ok(())
     }
 
-    fn note_scanned(&self, end: Offset) {
-        self.led.scanned.send_modify(|scanned| scanned.extend([(self.queue.id, end)]));
+    fn report_scanned(&self, end: Offset) {
+        self.led.scanned.send_modify(|scanned| {
+            scanned.insert(self.queue.id, end);
+        });
     }
 }

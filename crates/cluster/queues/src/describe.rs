@@ -13,6 +13,14 @@ use crate::queues::Queues;
 
 const OLDEST_SHOWN: usize = 10;
 
+/// How much a description contains.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Detail {
+    /// [`DescribedPartition::oldest`] stays empty.
+    Summary,
+    WithOldest,
+}
+
 /// One queue in one partition.
 #[derive(Debug)]
 pub struct DescribedPartition {
@@ -34,7 +42,7 @@ impl Queues {
         &self,
         topic: &TopicRecord,
         queue: &QueueRecord,
-        with_oldest: bool,
+        detail: Detail,
     ) -> Vec<DescribedPartition> {
         let id = queue.id;
         let activity = self.activity(queue.id);
@@ -44,14 +52,19 @@ impl Queues {
             activity.called_at.lock().map(|at| self.node.clock.monotonic().saturating_sub(at))
         };
 
-        let described = topic.placed().filter_map(|(partition, shard)| {
-            let shard = self.node.shards.get(shard).filter(|shard| shard.is_ready_leader())?;
-            let handle = shard.partition(partition)?;
+        let mut descriptions = Vec::new();
+        for (partition, shard_id) in topic.placed() {
+            let Some(shard) = self.node.shards.get(shard_id) else { continue };
+            if !shard.is_ready_leader() {
+                continue;
+            }
+            let Some(handle) = shard.partition(partition) else { continue };
+
             let led = self.led.read().get(&partition).cloned();
             let capacity = led.as_ref().map_or(usize::MAX, |led| led.shard_capacity());
             let holders = led.as_ref().map(|led| led.holders.lock());
             let log = handle.progress();
-            let stable = handle.last_stable();
+            let last_stable = handle.last_stable();
             let state = handle.queues().borrow();
             let now = self.node.cluster_time();
 
@@ -62,23 +75,30 @@ impl Queues {
                 Summary { cursor, backlog: end.get() - cursor.get(), ..Summary::default() }
             });
 
-            let with_holder = |entry: EntryView| {
-                let holders = holders.as_ref().filter(|_| entry.state == EntryState::Locked);
-                (entry, holders.and_then(|it| it.by_lock.get(&(id, entry.lock)).cloned()))
-            };
-            let entries = state.get(id).filter(|_| with_oldest).map(|queue| queue.entries(now));
-            let oldest =
-                entries.into_iter().flatten().take(OLDEST_SHOWN).map(with_holder).collect();
+            let mut oldest = Vec::new();
+            if detail == Detail::WithOldest
+                && let Some(queue_state) = state.get(id)
+            {
+                for entry in queue_state.entries(now).take(OLDEST_SHOWN) {
+                    let mut holder = None;
+                    if entry.state == EntryState::Locked
+                        && let Some(holders) = &holders
+                    {
+                        holder = holders.by_lock.get(&(id, entry.lock)).cloned();
+                    }
+                    oldest.push((entry, holder));
+                }
+            }
 
-            Some(DescribedPartition {
+            descriptions.push(DescribedPartition {
                 queue: id,
                 partition: partition.index,
                 summary,
-                awaits_transaction: summary.backlog > 0 && summary.cursor >= stable,
+                awaits_transaction: summary.backlog > 0 && summary.cursor >= last_stable,
                 idle,
                 oldest,
-            })
-        });
-        described.collect()
+            });
+        }
+        descriptions
     }
 }

@@ -63,7 +63,10 @@ impl Duty {
             let poll = self.reconcile(&image);
             drop(image);
 
-            pause = poll.map_or(Duration::ZERO, |least| (pause * 2).clamp(least, OPEN_POLL_MAX));
+            pause = match poll {
+                Some(pause_min) => (pause * 2).clamp(pause_min, OPEN_POLL_MAX),
+                None => Duration::ZERO,
+            };
             tokio::select! {
                 biased;
                 Ok(()) = status.changed() => pause = Duration::ZERO,
@@ -76,21 +79,26 @@ impl Duty {
 
     /// Starts and stops tasks. If a partition is not open yet, returns how soon to check again.
     fn reconcile(&mut self, image: &Image) -> Option<Duration> {
-        let mut before = std::mem::take(&mut self.running);
+        // The tasks that are still in this map at the end are dropped, which stops them.
+        let mut obsolete = std::mem::take(&mut self.running);
         if !self.shard.is_ready_leader() {
             return None;
         }
 
         let shard = self.shard.id();
         let mut poll = None;
-        let mut new = Vec::new();
+        let mut new_tasks = Vec::new();
         for (partition, topic) in image.served_by(shard) {
             let arrived_by = topic.arrived.get(&partition.index).copied();
             let route = Route { topic: Arc::clone(topic), partition, shard, arrived_by };
             let Ok(handle) = route.find(&self.shard) else {
-                // It may arrive with the state of queues that were deleted during its move.
-                let is_urgent = !topic.queues.is_empty();
-                poll = if is_urgent { Some(CATCH_UP_POLL) } else { poll.or(Some(OPEN_POLL_MAX)) };
+                if !topic.queues.is_empty() {
+                    poll = Some(CATCH_UP_POLL);
+                } else if poll.is_none() {
+                    // The partition may arrive with the state of queues that were deleted during
+                    // its move, which a task must remove.
+                    poll = Some(OPEN_POLL_MAX);
+                }
                 continue;
             };
 
@@ -98,12 +106,17 @@ impl Duty {
                 continue;
             }
 
-            let is_same = |it: &Running| it.led.handle.queues().same_channel(handle.queues());
-            let running = before.remove(&partition).filter(is_same).unwrap_or_else(|| {
-                let running = self.register(handle, topic);
-                new.push((running.tasks.clone(), running.task()));
+            // A partition that was reopened has another channel, and needs a new task.
+            let reusable = obsolete
+                .remove(&partition)
+                .filter(|running| running.led.handle.queues().same_channel(handle.queues()));
+            let running = if let Some(running) = reusable {
                 running
-            });
+            } else {
+                let running = self.register(handle, topic);
+                new_tasks.push((running.tasks.clone(), running.task()));
+                running
+            };
             running.topic.send_if_modified(|known| {
                 let previous = std::mem::replace(known, route.topic);
                 !Arc::ptr_eq(&previous, topic)
@@ -112,7 +125,7 @@ impl Duty {
         }
 
         // No partition admits before the entries of all are counted.
-        for (tasks, task) in new {
+        for (tasks, task) in new_tasks {
             tasks.spawn("queues", OnExit::StopNode, task);
         }
         poll
@@ -141,7 +154,7 @@ impl Running {
     fn task(&self) -> impl Future<Output = ()> + use<> {
         let queues = Arc::clone(&self.queues);
         let led = Arc::clone(&self.led);
-        let share = led.share(led.state().entry_count());
+        let share = led.reserve_entries(led.state().entry_count());
         async move {
             futures::join!(
                 metrics::count_losses(&queues, &led),

@@ -22,6 +22,11 @@ use crate::error::QueueError;
 /// Timeout of a command that no caller's deadline bounds.
 const COMMAND_WAIT: Duration = Duration::from_secs(30);
 
+/// Between two prunings of the [`Holders`], this many locks are granted, and one more for each
+/// [`PRUNE_ENTRIES_PER_LOCK`] entries. A longer scan is rarer, so its cost per call is constant.
+const PRUNE_LOCKS_MIN: usize = 16;
+const PRUNE_ENTRIES_PER_LOCK: usize = 8;
+
 pub(crate) struct LedPartition {
     pub(crate) node: Arc<Node>,
     pub(crate) shard: Shard,
@@ -41,6 +46,7 @@ pub(crate) struct LedPartition {
 #[derive(Default)]
 pub(crate) struct Holders {
     pub(crate) by_lock: BTreeMap<(QueueId, u64), Arc<str>>,
+    /// The size of `by_lock` above which the locks that have ended are removed.
     prune_at: usize,
 }
 
@@ -92,7 +98,7 @@ impl LedPartition {
         SHARD_QUEUE_ENTRIES_MAX.saturating_sub(self.shard_entries.load(Ordering::Relaxed))
     }
 
-    pub(crate) fn share(&self, entries: usize) -> EntryShare {
+    pub(crate) fn reserve_entries(&self, entries: usize) -> EntryShare {
         self.shard_entries.fetch_add(entries, Ordering::Relaxed);
         EntryShare { total: Arc::clone(&self.shard_entries), entries }
     }
@@ -107,26 +113,37 @@ impl LedPartition {
         command: Command,
         deadline: Deadline,
     ) -> impl Future<Output = Result<Reply, QueueError>> + use<> {
-        let applied = self.shard.change_queues(self.handle.id(), command, deadline);
+        let proposal = self.shard.change_queues(self.handle.id(), command, deadline);
         async move {
-            // The caller's retry learns from the metadata what has become of partition or queue.
-            let reply = applied.await?.filter(|reply| *reply != Reply::UnknownQueue);
-            Ok(reply.ok_or(RouteError::NotReady)?)
+            match proposal.await? {
+                // The caller's retry learns from the metadata what has become of the partition or
+                // the queue.
+                None | Some(Reply::UnknownQueue) => Err(RouteError::NotReady.into()),
+                Some(reply) => Ok(reply),
+            }
         }
     }
 
-    pub(crate) fn note_holder(&self, queue: QueueId, lock: u64, receiver: &str) {
+    pub(crate) fn record_holder(&self, queue: QueueId, lock: u64, receiver: &str) {
         let mut holders = self.holders.lock();
         holders.by_lock.insert((queue, lock), receiver.into());
         if holders.by_lock.len() > holders.prune_at {
-            let state = self.state();
-            let now = self.node.cluster_time();
-            let queues = state.ids().filter_map(|id| Some((id, state.get(id)?)));
-            let locks = queues.flat_map(|(id, it)| it.entries(now).map(move |it| (id, it.lock)));
-            let in_use: BTreeSet<_> = locks.collect();
-            holders.by_lock.retain(|lock, _| in_use.contains(lock));
-            // A longer scan is rarer, so that its cost per call is constant.
-            holders.prune_at = holders.by_lock.len() + 16 + state.entry_count() / 8;
+            self.prune_holders(&mut holders);
         }
+    }
+
+    fn prune_holders(&self, holders: &mut Holders) {
+        let state = self.state();
+        let now = self.node.cluster_time();
+        let mut locks_in_use = BTreeSet::new();
+        for id in state.ids() {
+            if let Some(queue) = state.get(id) {
+                locks_in_use.extend(queue.entries(now).map(|entry| (id, entry.lock)));
+            }
+        }
+
+        holders.by_lock.retain(|lock, _| locks_in_use.contains(lock));
+        holders.prune_at =
+            holders.by_lock.len() + PRUNE_LOCKS_MIN + state.entry_count() / PRUNE_ENTRIES_PER_LOCK;
     }
 }

@@ -22,7 +22,7 @@ mod settle;
 mod sync;
 mod wait;
 
-pub use describe::DescribedPartition;
+pub use describe::{DescribedPartition, Detail};
 pub use error::QueueError;
 pub use metrics::describe as describe_metrics;
 pub use queues::{QueueRef, Queues};

@@ -8,44 +8,49 @@ use std::sync::atomic::Ordering;
 use metrics::{Unit, describe_counter, describe_gauge};
 use quipu_delivery::Summary;
 
+use crate::describe::Detail;
 use crate::led::LedPartition;
 use crate::queues::Queues;
 
-/// A name and a description.
-type Metric = (&'static str, &'static str);
+#[derive(Clone, Copy)]
+struct Metric {
+    name: &'static str,
+    help: &'static str,
+}
 
-const RECORDS: Metric = (
-    "quipu_queue_records",
-    "Unsettled records in the partitions that this node leads, by topic, queue and state: backlog, \
-     ready, locked, delayed, retrying, blocked.",
-);
-const OLDEST: Metric = (
-    "quipu_queue_oldest_seconds",
-    "Longest wait of a ready record in the partitions that this node leads, by topic and queue.",
-);
-const FULL: Metric = (
-    "quipu_queue_full",
-    "Partitions that this node leads in which a limit on unsettled records keeps later records \
-     from being delivered, by topic and queue.",
-);
-const UNSTORED: Metric = (
-    "quipu_queue_unstored_dead_letters",
-    "Records in the partitions that this node leads that wait for another attempt to store their \
-     dead letter, by topic and queue.",
-);
-const LOST: Metric = (
-    "quipu_queue_lost_total",
-    "Records that were deleted before they were settled while this node led their partition, by \
-     topic and queue.",
-);
+const RECORDS: Metric = Metric {
+    name: "quipu_queue_records",
+    help: "Unsettled records in the partitions that this node leads, by topic, queue and state: \
+           backlog, ready, locked, delayed, retrying, blocked.",
+};
+const OLDEST: Metric = Metric {
+    name: "quipu_queue_oldest_seconds",
+    help: "Longest wait of a ready record in the partitions that this node leads, by topic and \
+           queue.",
+};
+const FULL: Metric = Metric {
+    name: "quipu_queue_full",
+    help: "Partitions that this node leads in which a limit on unsettled records keeps later \
+           records from being delivered, by topic and queue.",
+};
+const UNSTORED: Metric = Metric {
+    name: "quipu_queue_unstored_dead_letters",
+    help: "Records in the partitions that this node leads that wait for another attempt to store \
+           their dead letter, by topic and queue.",
+};
+const LOST: Metric = Metric {
+    name: "quipu_queue_lost_total",
+    help: "Records that were deleted before they were settled while this node led their partition, \
+           by topic and queue.",
+};
 
 /// Registers descriptions; call once after the recorder is installed.
 pub fn describe() {
-    describe_gauge!(RECORDS.0, Unit::Count, RECORDS.1);
-    describe_gauge!(OLDEST.0, Unit::Seconds, OLDEST.1);
-    describe_gauge!(FULL.0, Unit::Count, FULL.1);
-    describe_gauge!(UNSTORED.0, Unit::Count, UNSTORED.1);
-    describe_counter!(LOST.0, Unit::Count, LOST.1);
+    describe_gauge!(RECORDS.name, Unit::Count, RECORDS.help);
+    describe_gauge!(OLDEST.name, Unit::Seconds, OLDEST.help);
+    describe_gauge!(FULL.name, Unit::Count, FULL.help);
+    describe_gauge!(UNSTORED.name, Unit::Count, UNSTORED.help);
+    describe_counter!(LOST.name, Unit::Count, LOST.help);
 }
 
 impl Queues {
@@ -54,16 +59,17 @@ impl Queues {
     #[must_use]
     pub fn render_metrics(&self) -> String {
         let mut families: BTreeMap<&str, String> = BTreeMap::new();
-        let mut add = |(name, about): Metric, labels: &str, value: f64| {
-            let kind = if name == LOST.0 { "counter" } else { "gauge" };
-            let head = || format!("# HELP {name} {about}\n# TYPE {name} {kind}\n");
-            let _ =
-                writeln!(families.entry(name).or_insert_with(head), "{name}{{{labels}}} {value}");
+        let mut add = |Metric { name, help }: Metric, labels: &str, value: f64| {
+            let kind = if name == LOST.name { "counter" } else { "gauge" };
+            let family = families
+                .entry(name)
+                .or_insert_with(|| format!("# HELP {name} {help}\n# TYPE {name} {kind}\n"));
+            writeln!(family, "{name}{{{labels}}} {value}").expect("a string accepts every write");
         };
 
         for topic in self.node.image().topics.values() {
             for (name, queue) in &topic.queues {
-                let partitions = self.describe(topic, queue, false);
+                let partitions = self.describe(topic, queue, Detail::Summary);
                 let summaries = || partitions.iter().map(|it| &it.summary);
                 let Some(oldest_ms) = summaries().map(|it| it.oldest_ready_ms).max() else {
                     continue;
@@ -104,24 +110,27 @@ pub(crate) async fn count_losses(queues: &Queues, led: &LedPartition) {
 
     let mut progress = led.handle.watch();
     let mut start = led.handle.progress().log_start();
-    let mut before = totals();
+    let mut totals_before = totals();
 
     while progress.wait_for(|log| log.log_start() > start).await.is_ok() {
         start = led.handle.progress().log_start();
-        let after = totals();
+        let totals_after = totals();
         let topic = led.topic.borrow();
         for (name, queue) in &topic.queues {
-            let old = before.get(&queue.id).copied().unwrap_or(0);
-            let new = after.get(&queue.id).copied().unwrap_or(0);
-            if new > old {
-                queues.activity(queue.id).lost.fetch_add(new - old, Ordering::Relaxed);
+            let lost_before = totals_before.get(&queue.id).copied().unwrap_or(0);
+            let lost_after = totals_after.get(&queue.id).copied().unwrap_or(0);
+            if lost_after > lost_before {
+                queues
+                    .activity(queue.id)
+                    .lost
+                    .fetch_add(lost_after - lost_before, Ordering::Relaxed);
                 tracing::warn!(
                     topic = %topic.name, partition = %led.handle.id().index, queue = name,
-                    records = new - old, log_start = %start,
+                    records = lost_after - lost_before, log_start = %start,
                     "records were deleted before a queue had settled them"
                 );
             }
         }
-        before = after;
+        totals_before = totals_after;
     }
 }

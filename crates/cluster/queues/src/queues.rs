@@ -56,6 +56,7 @@ pub(crate) struct Activity {
 impl Drop for Activity {
     fn drop(&mut self) {
         let mut all = self.all.lock();
+        // A call may already have replaced this activity with a new one.
         if all.get(&self.id).is_some_and(|current| current.strong_count() == 0) {
             all.remove(&self.id);
         }
@@ -86,18 +87,20 @@ impl Queues {
 
     pub(crate) fn activity(&self, id: QueueId) -> Arc<Activity> {
         let mut all = self.activities.lock();
-        all.get(&id).and_then(Weak::upgrade).unwrap_or_else(|| {
-            let activity = Arc::new(Activity {
-                id,
-                all: Arc::clone(&self.activities),
-                wake: Notify::default(),
-                waiters: AtomicUsize::default(),
-                called_at: Mutex::default(),
-                lost: AtomicU64::default(),
-            });
-            all.insert(id, Arc::downgrade(&activity));
-            activity
-        })
+        if let Some(activity) = all.get(&id).and_then(Weak::upgrade) {
+            return activity;
+        }
+
+        let activity = Arc::new(Activity {
+            id,
+            all: Arc::clone(&self.activities),
+            wake: Notify::default(),
+            waiters: AtomicUsize::default(),
+            called_at: Mutex::default(),
+            lost: AtomicU64::default(),
+        });
+        all.insert(id, Arc::downgrade(&activity));
+        activity
     }
 
     /// Searches the metadata. A failure is reported only if confirmed metadata gives it too.
@@ -109,10 +112,10 @@ impl Queues {
         if let Ok(found) = find(&Known { image: self.node.image(), is_confirmed: false }) {
             return Ok(found);
         }
-        find(&self.confirmed(deadline).await?)
+        find(&self.confirmed_metadata(deadline).await?)
     }
 
-    pub(crate) async fn confirmed(&self, deadline: Deadline) -> Result<Known, RouteError> {
+    pub(crate) async fn confirmed_metadata(&self, deadline: Deadline) -> Result<Known, RouteError> {
         if !self.node.confirm_image_unpaced(deadline).await {
             return Err(RouteError::MetadataUnavailable);
         }
@@ -128,12 +131,12 @@ impl Queues {
     ) -> Result<(Arc<LedPartition>, Arc<QueueRecord>), QueueError> {
         let find = |known: &Known| Ok((queue.find(known)?, known.route(queue.topic, index)?));
         let (record, route) = self.look_up(deadline, find).await?;
-        let led = self.led_with(route.partition, &[queue.id], deadline).await?;
+        let led = self.wait_for_partition(route.partition, &[queue.id], deadline).await?;
         Ok((led, record))
     }
 
     /// Returns a partition that this node leads, as soon as these queues exist in it.
-    pub(crate) async fn led_with(
+    pub(crate) async fn wait_for_partition(
         &self,
         partition: PartitionId,
         queues: &[QueueId],
@@ -145,10 +148,11 @@ impl Queues {
             self.node.led_shard(shard)?;
 
             let led = self.led.read().get(&partition).cloned();
-            let has_all = |led: &Arc<LedPartition>| {
-                led.shard.id() == shard && queues.iter().all(|id| led.state().get(*id).is_some())
-            };
-            if let Some(led) = led.filter(|led| has_all(led) && led.knows_time()) {
+            if let Some(led) = led
+                && led.shard.id() == shard
+                && queues.iter().all(|id| led.state().get(*id).is_some())
+                && led.knows_time()
+            {
                 return Ok(led);
             }
 

@@ -26,6 +26,9 @@ const INLINE_BYTES_MAX: usize = 128 << 10;
 /// How long a failed read counts as a problem. Queues repeat it sooner than that.
 const FAILURE_SHOWN: Duration = Duration::from_secs(5);
 
+/// With this limit, a read returns only the batch that contains the offset.
+pub(crate) const NO_READ_AHEAD: usize = 0;
+
 type Repair = Box<dyn Fn(PartitionId, Offset) + Send + Sync>;
 
 pub(crate) struct Reader {
@@ -33,9 +36,17 @@ pub(crate) struct Reader {
     cache: Mutex<Cache>,
     /// Bounds the memory and the threads of concurrent reads.
     reads: Arc<Semaphore>,
-    failure: Mutex<Option<(Deadline, PartitionId, String)>>,
+    failure: Mutex<Option<Failure>>,
     pub(crate) log: LogLimiter,
     pub(crate) repair: OnceLock<Repair>,
+}
+
+/// The last read that failed.
+#[derive(Clone)]
+struct Failure {
+    partition: PartitionId,
+    reason: String,
+    shown_until: Deadline,
 }
 
 impl Reader {
@@ -75,7 +86,8 @@ impl Reader {
             return Ok(batch);
         }
 
-        let tail = handle.read_in_memory(offset, 0).ok().flatten().unwrap_or_default();
+        // After an error, the read from the disk below reports the cause.
+        let tail = handle.read_in_memory(offset, NO_READ_AHEAD).ok().flatten().unwrap_or_default();
         if let Some(batch) = tail.first().and_then(|stored| decode(stored, INLINE_BYTES_MAX)) {
             return Ok(self.cache.lock().insert(partition, batch));
         }
@@ -89,27 +101,38 @@ impl Reader {
         let log = handle.clone();
         let job = move || {
             let read = log.read_committed(offset, ahead_bytes);
-            (read.map(|it| decode_run(&it, ahead_bytes)), permit)
+            (read.map(|stored| decode_run(&stored, ahead_bytes)), permit)
         };
         let (read, _permit) = run_blocking(job).await.map_err(|_| RouteError::Stopping)?;
-        let batches = read.map_err(|error| self.report(partition, offset, &error))?;
+        let batches = read.map_err(|error| self.report_failure(partition, offset, &error))?;
 
         let mut cache = self.cache.lock();
-        let batches: Vec<_> = batches.into_iter().map(|it| cache.insert(partition, it)).collect();
-        batches.into_iter().next().ok_or_else(|| {
-            let progress = handle.progress();
-            if offset < progress.high_watermark() {
-                // The record is behind an open transaction.
-                return RouteError::NotReady.into();
-            }
-            let log_start = progress.log_start();
-            QueueError::OffsetOutOfRange { offset, log_start, high_watermark: offset }
-        })
+        let mut first = None;
+        for batch in batches {
+            let cached = cache.insert(partition, batch);
+            first.get_or_insert(cached);
+        }
+        if let Some(first) = first {
+            return Ok(first);
+        }
+
+        let progress = handle.progress();
+        if offset < progress.high_watermark() {
+            // The record is behind an open transaction.
+            return Err(RouteError::NotReady.into());
+        }
+        let log_start = progress.log_start();
+        Err(QueueError::OffsetOutOfRange { offset, log_start, high_watermark: offset })
     }
 
-    fn report(&self, partition: PartitionId, offset: Offset, error: &ReadError) -> QueueError {
+    fn report_failure(
+        &self,
+        partition: PartitionId,
+        offset: Offset,
+        error: &ReadError,
+    ) -> QueueError {
         let reason = error.to_string();
-        let reported = match *error {
+        let queue_error = match *error {
             ReadError::Closed => return RouteError::NotReady.into(),
             ReadError::OffsetOutOfRange { log_start, high_watermark, .. } => {
                 return QueueError::OffsetOutOfRange { offset, log_start, high_watermark };
@@ -126,17 +149,21 @@ impl Reader {
         if let Some(suppressed) = self.log.admit(&self.clock) {
             tracing::warn!(%partition, %offset, %error, suppressed, "a queue cannot read a record; retrying");
         }
-        let until = Deadline::after(&self.clock, FAILURE_SHOWN);
-        *self.failure.lock() = Some((until, partition, error.to_string()));
-        reported
+        let shown_until = Deadline::after(&self.clock, FAILURE_SHOWN);
+        *self.failure.lock() = Some(Failure { partition, reason: error.to_string(), shown_until });
+        queue_error
     }
 
     pub(crate) fn recent_failure(&self) -> Option<(PartitionId, String)> {
-        let (until, partition, reason) = self.failure.lock().clone()?;
-        (!until.is_past(&self.clock)).then_some((partition, reason))
+        let failure = self.failure.lock().clone()?;
+        if failure.shown_until.is_past(&self.clock) {
+            return None;
+        }
+        Some((failure.partition, failure.reason))
     }
 }
 
+/// `None` if the batch cannot be decompressed within `bytes_max`.
 /// The result is a copy, because `stored` may be a slice of a much larger buffer.
 fn decode(stored: &Bytes, bytes_max: usize) -> Option<IndexedRecords> {
     let header = BatchHeader::decode(stored)?;
@@ -151,15 +178,19 @@ fn decode(stored: &Bytes, bytes_max: usize) -> Option<IndexedRecords> {
 /// Decodes batches until they exceed `bytes_max`. One that cannot be decompressed keeps its offsets,
 /// and has no records.
 fn decode_run(stored: &[Bytes], bytes_max: usize) -> Vec<IndexedRecords> {
-    let mut bytes = 0;
-    let batches = stored.iter().map_while(|stored| {
-        let header = BatchHeader::decode(stored).filter(|_| bytes <= bytes_max)?;
-        let batch = decode(stored, DECOMPRESSED_BYTES_MAX)
+    let mut batches = Vec::new();
+    let mut decoded_bytes = 0;
+    for encoded in stored {
+        if decoded_bytes > bytes_max {
+            break;
+        }
+        let Some(header) = BatchHeader::decode(encoded) else { break };
+        let batch = decode(encoded, DECOMPRESSED_BYTES_MAX)
             .unwrap_or_else(|| IndexedRecords::new(header, Bytes::new()));
-        bytes += batch.size_bytes();
-        Some(batch)
-    });
-    batches.collect()
+        decoded_bytes += batch.size_bytes();
+        batches.push(batch);
+    }
+    batches
 }
 
 /// Evicts the oldest batch first, because queues read a batch when they admit it and deliver it
@@ -167,27 +198,30 @@ fn decode_run(stored: &[Bytes], bytes_max: usize) -> Vec<IndexedRecords> {
 #[derive(Default)]
 struct Cache {
     batches: BTreeMap<(PartitionId, Offset), Arc<IndexedRecords>>,
+    /// The key and the size in bytes of each batch, oldest first.
     order: VecDeque<((PartitionId, Offset), usize)>,
     bytes: usize,
 }
 
 impl Cache {
     fn get(&self, partition: PartitionId, offset: Offset) -> Option<Arc<IndexedRecords>> {
-        let mut before = self.batches.range((partition, Offset::ZERO)..=(partition, offset));
-        before.next_back().map(|(_, it)| it).filter(|it| offset < it.offsets().end).cloned()
+        let (_, batch) =
+            self.batches.range((partition, Offset::ZERO)..=(partition, offset)).next_back()?;
+        if offset < batch.offsets().end { Some(Arc::clone(batch)) } else { None }
     }
 
     fn insert(&mut self, partition: PartitionId, batch: IndexedRecords) -> Arc<IndexedRecords> {
         let key = (partition, batch.offsets().start);
         let bytes = batch.size_bytes() + CACHE_OVERHEAD_BYTES;
         let batch = Arc::new(batch);
-        if self.batches.insert(key, Arc::clone(&batch)).is_none() {
+        let replaced = self.batches.insert(key, Arc::clone(&batch));
+        if replaced.is_none() {
             self.bytes += bytes;
             while self.bytes > CACHE_BYTES_MAX
-                && let Some((oldest, freed)) = self.order.pop_front()
+                && let Some((oldest, freed_bytes)) = self.order.pop_front()
             {
                 self.batches.remove(&oldest);
-                self.bytes -= freed;
+                self.bytes -= freed_bytes;
             }
             self.order.push_back((key, bytes));
         }

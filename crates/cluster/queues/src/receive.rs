@@ -12,13 +12,14 @@ use quipu_types::limits::{
     QUEUE_CALL_ITEMS_MAX, QUEUE_RECEIVE_BYTES_MAX, QUEUE_RECEIVER_BYTES_MAX,
 };
 use quipu_types::queue::{QueueSettings, Verdict};
-use quipu_types::record::Record;
+use quipu_types::record::{IndexedRecords, Record};
 use quipu_types::{PartitionIndex, QueueId};
 use tokio::sync::oneshot;
 
 use crate::error::{QueueError, check_bounds};
 use crate::led::LedPartition;
 use crate::queues::{QueueRef, Queues};
+use crate::reader::NO_READ_AHEAD;
 
 /// How long a call that finds nothing ready waits for an admission in progress.
 const ADMISSION_WAIT: Duration = Duration::from_millis(250);
@@ -71,8 +72,15 @@ impl Locks {
         verdict: Verdict,
         pause_ms: Option<u64>,
     ) {
-        let of = |it: &Delivery| Settlement { offset: it.offset, lock: it.lock, verdict, pause_ms };
-        let settlements: Vec<_> = records.into_iter().map(of).collect();
+        let settlements: Vec<_> = records
+            .into_iter()
+            .map(|delivery| Settlement {
+                offset: delivery.offset,
+                lock: delivery.lock,
+                verdict,
+                pause_ms,
+            })
+            .collect();
         if !settlements.is_empty() {
             let queue = self.queue;
             let rules = self.rules;
@@ -85,8 +93,13 @@ impl Locks {
 
 impl Drop for Locks {
     fn drop(&mut self) {
-        let all = self.read.iter().map(|it| &it.0).chain(&self.unread).chain(&self.unreadable);
-        self.settle(all, Verdict::Defer, Some(UNDELIVERED_PAUSE_MS));
+        let undelivered = self
+            .read
+            .iter()
+            .map(|(delivery, _)| delivery)
+            .chain(&self.unread)
+            .chain(&self.unreadable);
+        self.settle(undelivered, Verdict::Defer, Some(UNDELIVERED_PAUSE_MS));
     }
 }
 
@@ -113,15 +126,17 @@ impl Queues {
         *self.activity(queue.id).called_at.lock() = Some(clock.monotonic());
 
         let mut records = Vec::new();
-        if becomes_ready(&led, queue.id, deadline).await {
-            let locks = self.lock(&led, &command, Rules::from(&queue.settings));
-            let read =
-                async { self.read(locks.await.map_err(|_| ControlError::LeadershipLost)??).await };
+        if wait_until_ready(&led, queue.id, deadline).await {
+            let locking = self.lock(&led, &command, Rules::from(&queue.settings));
+            let read = async {
+                let locks = locking.await.map_err(|_| ControlError::LeadershipLost)??;
+                self.read(locks).await
+            };
             records = deadline.timeout(clock, read).await.map_err(|_| ControlError::Deadline)??;
         }
 
         if let Some((first, _)) = records.first() {
-            led.note_holder(queue.id, first.lock, &command.receiver);
+            led.record_holder(queue.id, first.lock, &command.receiver);
         }
 
         let bytes = records.iter().map(|(_, record)| quipu_delivery::size(record) as usize).sum();
@@ -149,17 +164,19 @@ impl Queues {
         let bytes_max = if command.bytes_max == 0 { limit } else { command.bytes_max };
 
         let command = Command::Receive { queue, now, rules, records_max, bytes_max };
-        let applied = led.propose(command, led.command_deadline());
+        let proposal = led.propose(command, led.command_deadline());
 
         let led = Arc::clone(led);
-        let (respond, response) = oneshot::channel();
+        let (responder, response) = oneshot::channel();
         self.node.tasks.spawn("queue-receive", OnExit::Log, async move {
-            let _ = respond.send(applied.await.and_then(|reply| {
+            let result = proposal.await.and_then(|reply| {
                 let Reply::Received(locked) = reply else { return Err(ControlError::Reply.into()) };
                 let read = Vec::with_capacity(locked.len());
                 let unreadable = Vec::new();
                 Ok(Locks { led, queue, rules, unread: locked.into(), read, unreadable })
-            }));
+            });
+            // If the caller has left, this drops the locks, which defers their records.
+            let _ = responder.send(result);
         });
         response
     }
@@ -167,40 +184,34 @@ impl Queues {
     async fn read(&self, mut locks: Locks) -> Result<Vec<(Delivery, Record)>, QueueError> {
         let clock = &self.node.clock;
         let partition = locks.led.handle.id();
-        let mut until = None::<Deadline>;
-        let mut failure = None;
+        let mut read_deadline = None::<Deadline>;
+        let mut first_error = None;
 
         while let Some(offset) = locks.unread.front().map(|it| it.offset) {
             let batch = match self.reader.cached(partition, offset) {
                 Some(batch) => Ok(batch),
-                None if until.is_some_and(|until| until.is_past(clock)) => break,
+                None if read_deadline.is_some_and(|read_deadline| read_deadline.is_past(clock)) => {
+                    break;
+                }
                 None => {
-                    until.get_or_insert_with(|| Deadline::after(clock, READ_TIME_MAX));
-                    let is_near = |next: &Delivery| next.offset <= offset.plus(NEAR_OFFSETS);
-                    let ahead =
-                        if locks.unread.get(1).is_some_and(is_near) { AHEAD_BYTES } else { 0 };
-                    self.reader.batch(&locks.led.handle, offset, ahead).await
+                    read_deadline.get_or_insert_with(|| Deadline::after(clock, READ_TIME_MAX));
+                    let is_next_near = locks
+                        .unread
+                        .get(1)
+                        .is_some_and(|next| next.offset <= offset.plus(NEAR_OFFSETS));
+                    let ahead_bytes = if is_next_near { AHEAD_BYTES } else { NO_READ_AHEAD };
+                    self.reader.batch(&locks.led.handle, offset, ahead_bytes).await
                 }
             };
 
             match batch {
-                Ok(batch) => {
-                    let count = locks.unread.partition_point(|it| it.offset < batch.offsets().end);
-                    let (erased, kept): (Vec<_>, Vec<_>) =
-                        locks.unread.drain(..count).partition(|it| batch.is_gap(it.offset));
-                    locks.settle(&erased, Verdict::Ack, None);
-                    for delivery in kept {
-                        let record = batch.get(delivery.offset).map(|record| (delivery, record));
-                        let record =
-                            record.unwrap_or_else(|| self.reject_undecodable(&locks, delivery));
-                        locks.read.push(record);
-                    }
-                }
+                Ok(batch) => self.read_from_batch(&mut locks, &batch),
                 Err(error) => {
-                    locks.unreadable.extend(locks.unread.pop_front());
+                    let delivery = locks.unread.pop_front().expect("its offset was just read");
+                    locks.unreadable.push(delivery);
                     let is_trimmed = matches!(error, QueueError::OffsetOutOfRange { .. });
-                    if failure.is_none() && !is_trimmed {
-                        failure = Some(error);
+                    if first_error.is_none() && !is_trimmed {
+                        first_error = Some(error);
                     }
                 }
             }
@@ -210,11 +221,27 @@ impl Queues {
         locks.unread.clear();
         let records = std::mem::take(&mut locks.read);
         if records.is_empty()
-            && let Some(error) = failure
+            && let Some(error) = first_error
         {
             return Err(error);
         }
         Ok(records)
+    }
+
+    /// Reads the unread records that a batch covers, and acknowledges those that were erased.
+    fn read_from_batch(&self, locks: &mut Locks, batch: &IndexedRecords) {
+        let count = locks.unread.partition_point(|delivery| delivery.offset < batch.offsets().end);
+        let (erased, present): (Vec<_>, Vec<_>) =
+            locks.unread.drain(..count).partition(|delivery| batch.is_gap(delivery.offset));
+        locks.settle(&erased, Verdict::Ack, None);
+
+        for delivery in present {
+            let received = match batch.get(delivery.offset) {
+                Some(record) => (delivery, record),
+                None => self.reject_undecodable(locks, delivery),
+            };
+            locks.read.push(received);
+        }
     }
 
     fn reject_undecodable(&self, locks: &Locks, delivery: Delivery) -> (Delivery, Record) {
@@ -229,7 +256,7 @@ impl Queues {
 }
 
 /// Whether a record is ready, once those that are in the log now have been admitted.
-async fn becomes_ready(led: &LedPartition, queue: QueueId, deadline: Deadline) -> bool {
+async fn wait_until_ready(led: &LedPartition, queue: QueueId, deadline: Deadline) -> bool {
     let clock = &led.node.clock;
     let end = led.end();
     let deadline = deadline.earlier(Deadline::after(clock, ADMISSION_WAIT));

@@ -10,6 +10,7 @@ use quipu_types::{Offset, PartitionId, PartitionIndex};
 
 use crate::error::{QueueError, check_bounds};
 use crate::queues::{QueueRef, Queues};
+use crate::reader::NO_READ_AHEAD;
 
 impl Queues {
     /// Applies verdicts, and returns one outcome for each. Dropping the future may not cancel them.
@@ -49,25 +50,33 @@ impl Queues {
         deadline: Deadline,
     ) -> Result<(), QueueError> {
         // A queue that this node does not know yet would deliver the record.
-        let route = self.confirmed(deadline).await?.route(partition.topic, partition.index)?;
+        let route =
+            self.confirmed_metadata(deadline).await?.route(partition.topic, partition.index)?;
         let handle = route.find(&self.node.led_shard(route.shard)?)?;
         if offset < handle.progress().log_start() {
             return Err(QueueError::TooLate { offset });
         }
 
-        let record = self.reader.batch(&handle, offset, 0).await?.get(offset).unwrap_or_default();
+        let Some(record) = self.reader.batch(&handle, offset, NO_READ_AHEAD).await?.get(offset)
+        else {
+            // The record was erased or cannot be decoded, so it has no due time.
+            return Err(QueueError::NotDelayed { offset });
+        };
         let due = quipu_delivery::due(&record).ok_or(QueueError::NotDelayed { offset })?;
 
-        let queues = route.topic.queues.iter();
-        let queues =
-            queues.filter(|(name, it)| quipu_delivery::delivers(&record, name, &it.settings));
-        let queues: Vec<_> = queues.map(|(_, queue)| queue.id).collect();
+        let mut queues = Vec::new();
+        for (name, queue) in &route.topic.queues {
+            if quipu_delivery::delivers(&record, name, &queue.settings) {
+                queues.push(queue.id);
+            }
+        }
+        // The record keeps its batch in memory, so it must not be held across an await.
         drop(record);
         if queues.is_empty() {
             return Ok(());
         }
 
-        let led = self.led_with(partition, &queues, deadline).await?;
+        let led = self.wait_for_partition(partition, &queues, deadline).await?;
         if due <= self.node.cluster_time() {
             return Err(QueueError::TooLate { offset });
         }

@@ -18,7 +18,7 @@ pub(crate) async fn run(led: &LedPartition) {
     loop {
         topic.mark_unchanged();
         let counter = led.state().counter();
-        if wanted(led).is_some() {
+        if queues_to_sync(led).is_some() {
             if let Err(error) = Box::pin(sync(led, counter)).await {
                 let partition = led.handle.id();
                 tracing::debug!(%partition, %error, "cannot create or remove queues; retrying");
@@ -38,24 +38,28 @@ pub(crate) async fn run(led: &LedPartition) {
 }
 
 /// The queues in the image with their start offsets, if the partition has other queues.
-fn wanted(led: &LedPartition) -> Option<Vec<(QueueId, Offset)>> {
+fn queues_to_sync(led: &LedPartition) -> Option<Vec<(QueueId, Offset)>> {
     let image = led.node.image();
     let partition = led.handle.id();
-    let queues = image.topic_by_id(&partition.topic)?.queues.values();
-    let mut queues: Vec<_> = queues.map(|it| (it.id, it.start(partition.index))).collect();
+    let topic = image.topic_by_id(&partition.topic)?;
+    let mut queues: Vec<_> =
+        topic.queues.values().map(|queue| (queue.id, queue.start(partition.index))).collect();
     queues.sort_unstable();
-    led.state().ids().ne(queues.iter().map(|(id, _)| *id)).then_some(queues)
+
+    let is_in_sync = led.state().ids().eq(queues.iter().map(|(id, _)| *id));
+    if is_in_sync { None } else { Some(queues) }
 }
 
 async fn sync(led: &LedPartition, counter: u64) -> Result<(), QueueError> {
     let deadline = led.command_deadline();
+    // A test can plant a deliberate bug that skips the confirmation.
     if !quipu_failpoint::is_planted("plant.queues.sync-unconfirmed")
         && !led.node.confirm_image_unpaced(deadline).await
     {
         return Err(RouteError::MetadataUnavailable.into());
     }
 
-    let Some(queues) = wanted(led) else { return Ok(()) };
+    let Some(queues) = queues_to_sync(led) else { return Ok(()) };
     let reply = led.propose(Command::Sync { counter, queues }, deadline).await?;
     if reply == Reply::Done { Ok(()) } else { Err(RouteError::NotReady.into()) }
 }

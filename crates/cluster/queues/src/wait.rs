@@ -6,12 +6,13 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::select_all;
+use quipu_delivery::Queue;
 use quipu_node::Known;
 use quipu_node::error::RouteError;
 use quipu_runtime::{Clock, Deadline};
 use quipu_types::limits::{QUEUE_CALL_ITEMS_MAX, QUEUE_WAIT_MS_MAX};
 use quipu_types::queue::Handling;
-use quipu_types::{Offset, PartitionId, PartitionIndex, QueueId, TopicId};
+use quipu_types::{Offset, PartitionId, PartitionIndex, QueueId, TimestampMs, TopicId};
 
 use crate::error::{QueueError, check_bounds};
 use crate::led::LedPartition;
@@ -23,19 +24,22 @@ const WAKE_ALL_AFTER: Duration = Duration::from_millis(100);
 const SLEEP_MAX: Duration = Duration::from_secs(5);
 
 /// Counts as a waiting receiver until it is dropped.
-struct Waiter<'a>(Arc<Activity>, &'a Clock);
+struct Waiter<'a> {
+    activity: Arc<Activity>,
+    clock: &'a Clock,
+}
 
 impl<'a> Waiter<'a> {
     fn new(activity: Arc<Activity>, clock: &'a Clock) -> Self {
         activity.waiters.fetch_add(1, Ordering::SeqCst);
-        Self(activity, clock)
+        Self { activity, clock }
     }
 }
 
 impl Drop for Waiter<'_> {
     fn drop(&mut self) {
-        *self.0.called_at.lock() = Some(self.1.monotonic());
-        self.0.waiters.fetch_sub(1, Ordering::SeqCst);
+        *self.activity.called_at.lock() = Some(self.clock.monotonic());
+        self.activity.waiters.fetch_sub(1, Ordering::SeqCst);
     }
 }
 
@@ -53,82 +57,95 @@ impl Queues {
     ) -> Result<Vec<(QueueId, PartitionIndex)>, QueueError> {
         check_bounds("the number of queues", queues.len(), 1..=QUEUE_CALL_ITEMS_MAX)?;
         let clock = &self.node.clock;
-        let until = self.end_of(wait)?;
-        let catch_up = Deadline::after(clock, CATCH_UP_WAIT);
+        let deadline = self.deadline_after(wait)?;
+        let catch_up_deadline = Deadline::after(clock, CATCH_UP_WAIT);
 
         let topics: BTreeMap<_, _> = queues.iter().map(|queue| (queue.id, queue.topic)).collect();
         let waiters: Vec<_> =
             topics.keys().map(|id| Waiter::new(self.activity(*id), clock)).collect();
         let mut images = self.node.metadata.watch();
-        let mut led_before = 0;
+        let mut led_count_before = 0;
         let mut ends = BTreeMap::new();
 
         loop {
             images.mark_unchanged();
-            let find = |known: &Known| queues.iter().try_for_each(|it| it.find(known).map(drop));
-            self.look_up(Deadline::after(clock, CATCH_UP_WAIT), find).await?;
+            let find_all =
+                |known: &Known| queues.iter().try_for_each(|queue| queue.find(known).map(drop));
+            self.look_up(Deadline::after(clock, CATCH_UP_WAIT), find_all).await?;
 
-            let mut woken: Vec<_> =
-                waiters.iter().map(|it| Box::pin(it.0.wake.notified())).collect();
-            for notified in &mut woken {
+            // Register for the wake-ups before the check below, so that none is missed.
+            let mut wake_ups: Vec<_> =
+                waiters.iter().map(|waiter| Box::pin(waiter.activity.wake.notified())).collect();
+            for notified in &mut wake_ups {
                 notified.as_mut().enable();
             }
 
-            let is_over = until.is_past(clock)
-                && (catch_up.is_past(clock) || !self.is_catching_up(&topics, &mut ends));
-            let (ready, led) = self.ready(&topics);
-            if !ready.is_empty() || is_over || led < led_before {
+            let is_over = deadline.is_past(clock)
+                && (catch_up_deadline.is_past(clock) || !self.poll_catching_up(&topics, &mut ends));
+            let (ready, led_count) = self.ready(&topics);
+            if !ready.is_empty() || is_over || led_count < led_count_before {
                 return Ok(ready);
             }
-            led_before = led;
+            led_count_before = led_count;
 
             tokio::select! {
                 biased;
-                _ = select_all(woken) => {}
+                _ = select_all(wake_ups) => {}
                 changed = images.changed() => changed.map_err(|_| RouteError::Stopping)?,
-                () = tokio::time::sleep(until.remaining(clock).max(CATCH_UP_POLL)) => {}
+                () = tokio::time::sleep(deadline.remaining(clock).max(CATCH_UP_POLL)) => {}
             }
         }
     }
 
-    /// The partitions with ready records, and the number of those that were checked.
+    /// The partitions with ready records, and the number of partitions of the queues that this node
+    /// leads.
     fn ready(
         &self,
         topics: &BTreeMap<QueueId, TopicId>,
     ) -> (Vec<(QueueId, PartitionIndex)>, usize) {
-        let all = self.led.read();
+        let led_partitions = self.led.read();
         let mut ready = Vec::new();
-        let mut checked = 0;
+        let mut led_count = 0;
         for (&queue, &topic) in topics {
-            let at = |index| PartitionId::new(topic, PartitionIndex::new(index));
-            for (partition, led) in all.range(at(0)..=at(u32::MAX)) {
+            let partition_at = |index| PartitionId::new(topic, PartitionIndex::new(index));
+            for (partition, led) in led_partitions.range(partition_at(0)..=partition_at(u32::MAX)) {
                 if led.has_ready(queue) {
                     ready.push((queue, partition.index));
                 }
-                checked += 1;
+                led_count += 1;
             }
         }
-        (ready, checked)
+        (ready, led_count)
     }
 
-    /// Whether this node still admits records below `ends`, which it fills in at the first call.
-    fn is_catching_up(
+    /// Returns whether this node still admits records below `ends`. It adds the current end of each
+    /// partition that it checks for the first time.
+    fn poll_catching_up(
         &self,
         topics: &BTreeMap<QueueId, TopicId>,
         ends: &mut BTreeMap<PartitionId, Offset>,
     ) -> bool {
         let image = self.node.image();
-        let all = self.led.read();
-        topics.iter().any(|(queue, topic)| {
-            let mut placed = image.topic_by_id(topic).into_iter().flat_map(|topic| topic.placed());
-            placed.any(|(partition, shard)| match all.get(&partition) {
-                Some(led) => {
-                    let end = *ends.entry(partition).or_insert_with(|| led.end());
-                    led.is_admitting(*queue, end)
+        let led_partitions = self.led.read();
+        for (queue, topic_id) in topics {
+            let Some(topic) = image.topic_by_id(topic_id) else { continue };
+            for (partition, shard) in topic.placed() {
+                let is_behind = match led_partitions.get(&partition) {
+                    Some(led) => {
+                        let end = *ends.entry(partition).or_insert_with(|| led.end());
+                        led.is_admitting(*queue, end)
+                    }
+                    // If this node leads the shard, the partition's task is about to start.
+                    None => {
+                        self.node.shards.get(shard).is_some_and(|shard| shard.is_ready_leader())
+                    }
+                };
+                if is_behind {
+                    return true;
                 }
-                None => self.node.shards.get(shard).is_some_and(|shard| shard.is_ready_leader()),
-            })
-        })
+            }
+        }
+        false
     }
 
     /// Waits until a record has left a queue, but at most for `wait`.
@@ -143,7 +160,7 @@ impl Queues {
         wait: Duration,
     ) -> Result<Handling, QueueError> {
         let clock = &self.node.clock;
-        let until = self.end_of(wait)?;
+        let deadline = self.deadline_after(wait)?;
         loop {
             let (led, _) =
                 self.route(queue, partition, Deadline::after(clock, CATCH_UP_WAIT)).await?;
@@ -152,7 +169,7 @@ impl Queues {
             let mut topic = led.topic.clone();
             let handling =
                 |state: &quipu_delivery::Queues| Some(state.get(queue.id)?.handling(offset));
-            let left = async {
+            let settled = async {
                 let state =
                     state.wait_for(|state| handling(state) != Some(Handling::Pending)).await;
                 state.map(|state| handling(&state))
@@ -160,19 +177,61 @@ impl Queues {
 
             tokio::select! {
                 biased;
-                left = left => if let Some(handling) = left.map_err(|_| RouteError::NotReady)? {
-                    return Ok(handling);
-                },
+                result = settled => {
+                    if let Some(handling) = result.map_err(|_| RouteError::NotReady)? {
+                        return Ok(handling);
+                    }
+                }
+                // The channel closes when this node no longer leads the partition.
                 () = async { while topic.changed().await.is_ok() {} } => {}
-                () = tokio::time::sleep(until.remaining(clock)) => return Ok(Handling::Pending),
+                () = tokio::time::sleep(deadline.remaining(clock)) => return Ok(Handling::Pending),
             }
         }
     }
 
-    fn end_of(&self, wait: Duration) -> Result<Deadline, QueueError> {
+    fn deadline_after(&self, wait: Duration) -> Result<Deadline, QueueError> {
         check_bounds("wait_ms", wait.as_millis(), 0..=QUEUE_WAIT_MS_MAX as usize)?;
         Ok(Deadline::after(&self.node.clock, wait))
     }
+}
+
+/// Wakes the receivers of one queue for the records of one partition.
+struct QueueWaker {
+    id: QueueId,
+    activity: Arc<Activity>,
+    /// When all receivers are woken, if records are still ready by then.
+    wake_all_at: Option<Deadline>,
+}
+
+impl QueueWaker {
+    /// Returns the time after which it must be called again even if the queue does not change.
+    fn wake(&mut self, queue: &Queue, now: TimestampMs, clock: &Clock) -> Option<Duration> {
+        let ready_count = queue.ready(now, self.activity.waiters.load(Ordering::SeqCst));
+        for _ in 0..ready_count {
+            self.activity.wake.notify_one();
+        }
+
+        if ready_count == 0 {
+            self.wake_all_at = None;
+        } else if self.wake_all_at.is_none() {
+            self.wake_all_at = Some(Deadline::after(clock, WAKE_ALL_AFTER));
+        }
+        if self.wake_all_at.is_some_and(|at| at.is_past(clock)) {
+            self.wake_all_at = None;
+            self.activity.wake.notify_waiters();
+        }
+
+        let until_due = queue
+            .next_ready_at(now)
+            .map(|due| Duration::from_millis(due.get().abs_diff(now.get())));
+        let until_wake_all = self.wake_all_at.map(|at| at.remaining(clock));
+        shorter(until_due, until_wake_all)
+    }
+}
+
+/// The shorter of two waits, where `None` is unlimited.
+fn shorter(first: Option<Duration>, second: Option<Duration>) -> Option<Duration> {
+    first.into_iter().chain(second).min()
 }
 
 /// Wakes one waiting receiver for each ready record, when the state changes or a record is due.
@@ -180,37 +239,29 @@ pub(crate) async fn wake_receivers(queues: &Queues, led: &LedPartition) {
     let clock = &led.node.clock;
     let mut changes = led.handle.queues().clone();
     let mut counter = None;
-    let mut activities = Vec::new();
+    let mut wakers: Vec<QueueWaker> = Vec::new();
 
     loop {
         let sleep = {
             let state = changes.borrow_and_update();
             let now = led.node.cluster_time();
-            if counter.replace(state.counter()) != Some(state.counter()) {
-                activities = state.ids().map(|id| (id, queues.activity(id), None)).collect();
+            // The counter changes when queues are created or removed.
+            if counter != Some(state.counter()) {
+                counter = Some(state.counter());
+                wakers = state
+                    .ids()
+                    .map(|id| QueueWaker { id, activity: queues.activity(id), wake_all_at: None })
+                    .collect();
             }
 
-            let sleeps = activities.iter_mut().filter_map(|(id, activity, wake_all)| {
-                let queue = state.get(*id)?;
-                let ready = queue.ready(now, activity.waiters.load(Ordering::SeqCst));
-                for _ in 0..ready {
-                    activity.wake.notify_one();
+            let mut sleep = None;
+            for waker in &mut wakers {
+                if let Some(queue) = state.get(waker.id) {
+                    let wake_again_in = waker.wake(queue, now, clock);
+                    sleep = shorter(sleep, wake_again_in);
                 }
-
-                *wake_all = match *wake_all {
-                    _ if ready == 0 => None,
-                    None => Some(Deadline::after(clock, WAKE_ALL_AFTER)),
-                    pending @ Some(_) => pending,
-                };
-                if wake_all.take_if(|at| at.is_past(clock)).is_some() {
-                    activity.wake.notify_waiters();
-                }
-
-                let due_ms = queue.next_ready_at(now).map(|at| at.get().abs_diff(now.get()));
-                let others = wake_all.map(|at| at.remaining(clock));
-                due_ms.map(Duration::from_millis).into_iter().chain(others).min()
-            });
-            sleeps.min()
+            }
+            sleep
         };
 
         tokio::select! {

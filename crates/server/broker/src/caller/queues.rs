@@ -8,7 +8,7 @@ use std::time::Duration;
 use quipu_access::{AccessError, Action};
 use quipu_metadata::TopicRecord;
 use quipu_queues::delivery::Settlement;
-use quipu_queues::{DescribedPartition, QueueError, QueueRef, ReceiveCommand, Received};
+use quipu_queues::{DescribedPartition, Detail, QueueError, QueueRef, ReceiveCommand, Received};
 use quipu_runtime::Deadline;
 use quipu_types::limits::QUEUE_RECEIVE_BYTES_MAX;
 use quipu_types::queue::{self, Handling, QueueChange, SettleOutcome, Verdict};
@@ -141,11 +141,15 @@ impl Caller {
 
         let (queues, _) = self.list_queues(topic, name, deadline).await?;
         let rights = self.rights()?;
-        let with_oldest = !topic.is_empty() && !name.is_empty();
+        let detail = if !topic.is_empty() && !name.is_empty() {
+            Detail::WithOldest
+        } else {
+            Detail::Summary
+        };
         let mut described = Vec::new();
         for NamedQueue { topic, name, record } in queues {
             if rights.may_describe_queue(topic.name.as_str(), &name) {
-                described.extend(self.broker().queues().describe(&topic, &record, with_oldest));
+                described.extend(self.broker().queues().describe(&topic, &record, detail));
                 // Each description scans entries, and must not delay other requests.
                 tokio::task::yield_now().await;
             }
