@@ -41,6 +41,7 @@ impl Database {
         let table = state.table.get_or_init(|| Ok(Arc::new(self.location.open()?))).clone();
         let result = table.and_then(|table| job(&state, &table));
         if let Err(error @ StreamsError::Index { .. }) = &result {
+            // If a concurrent call has failed first, its failure is kept.
             let _ = state.failure.set(error.clone());
         }
         result
@@ -53,8 +54,8 @@ impl Database {
         job: impl FnOnce(&mut Index) -> Result<T, StreamsError>,
     ) -> Result<T, StreamsError> {
         self.with_table(|state, table| {
-            let new = || Arc::new(Mutex::new(Index::new(Arc::clone(table), partition)));
-            let index = Arc::clone(state.indexes.lock().entry(partition).or_insert_with(new));
+            let new_index = || Arc::new(Mutex::new(Index::new(Arc::clone(table), partition)));
+            let index = Arc::clone(state.indexes.lock().entry(partition).or_insert_with(new_index));
             job(&mut index.lock())
         })
     }
@@ -63,15 +64,22 @@ impl Database {
         self.with_table(|_, table| Ok(table.flush()?))
     }
 
-    /// Deletes the rows of all other partitions.
+    /// Deletes the rows of the partitions that `keep` rejects.
     pub(crate) fn retain(&self, keep: impl Fn(PartitionId) -> bool) -> Result<(), StreamsError> {
         let stored: Vec<PartitionId> = self.with_table(|state, table| {
+            // An index that a call is using stays, so that its partition never has two.
             state.indexes.lock().retain(|id, index| keep(*id) || Arc::strong_count(index) > 1);
             let rows = table.range(&[COVERAGE], vec![COVERAGE + 1], usize::MAX)?;
             let malformed = || StreamsError::damaged_index("a row is malformed");
             rows.iter().map(|(key, _)| covered_partition(key).ok_or_else(malformed)).collect()
         })?;
-        stored.into_iter().filter(|id| !keep(*id)).try_for_each(|id| self.with(id, Index::clear))
+
+        for id in stored {
+            if !keep(id) {
+                self.with(id, Index::clear)?;
+            }
+        }
+        Ok(())
     }
 
     /// Closes the database if it has failed, and deletes it if it is damaged.

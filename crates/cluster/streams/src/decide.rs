@@ -28,6 +28,14 @@ pub enum Decision {
     },
 }
 
+/// The result of comparing a write with its stream, unless the write is rejected.
+enum Comparison {
+    /// The stream already has the events, which were appended with this result.
+    Duplicate(Appended),
+    /// The write may follow the revision `head`. The index ended at `checked_at`.
+    New { head: u64, checked_at: Offset },
+}
+
 impl Streams {
     /// Compares a write with its stream, in a partition that this node leads. It has no effect.
     pub async fn decide(
@@ -40,14 +48,18 @@ impl Streams {
         let clock = &self.node.clock;
         loop {
             self.node.led_shard(route.shard)?;
-            let lock =
+            let slot_mutex =
                 Arc::clone(self.callers(route.partition).slots.lock().entry(slot).or_default());
-            let lock = deadline.timeout(clock, lock.lock_owned()).await.ok();
-            let lock = lock.filter(|_| !deadline.is_past(clock)).ok_or(StreamsError::Deadline)?;
+            let Ok(lock) = deadline.timeout(clock, slot_mutex.lock_owned()).await else {
+                return Err(StreamsError::Deadline);
+            };
+            if deadline.is_past(clock) {
+                return Err(StreamsError::Deadline);
+            }
 
             match self.compare(route, write, deadline).await {
-                Ok((Some(earlier), ..)) => return Ok(Decision::Duplicate(earlier)),
-                Ok((None, head, checked_at)) => {
+                Ok(Comparison::Duplicate(earlier)) => return Ok(Decision::Duplicate(earlier)),
+                Ok(Comparison::New { head, checked_at }) => {
                     return Ok(Decision::Propose {
                         head,
                         check: SlotCheck { slot, checked_at },
@@ -60,28 +72,34 @@ impl Streams {
 
             // A deposed leader lacks the newest events, which may overturn a rejection. The second
             // comparison takes no lock, so that it does not wait for all other writers again.
-            self.confirm(route.shard, deadline).await?;
-            let compared = self.compare(route, write, deadline).await;
-            if let Err(StreamsError::Rejected(StreamError::Conflict { .. })) = compared {
-                metrics::count_conflict();
+            self.confirm_leader(route.shard, deadline).await?;
+            if let Err(error) = self.compare(route, write, deadline).await {
+                if matches!(error, StreamsError::Rejected(StreamError::Conflict { .. })) {
+                    metrics::count_conflict();
+                }
+                return Err(error);
             }
-            compared?;
+            // The rejection was overturned, so decide again under the lock.
         }
     }
 
-    /// Returns the earlier result of a duplicate, the head, and the end of the index.
     async fn compare(
         self: &Arc<Self>,
         route: &Route,
         write: &Arc<Write>,
         deadline: Deadline,
-    ) -> Result<(Option<Appended>, u64, Offset), StreamsError> {
+    ) -> Result<Comparison, StreamsError> {
         let write = Arc::clone(write);
         let compare = move |index: &Index, _| {
             let head = index.head(write.stream())?;
-            let found: Result<Vec<_>, _> =
-                write.ids().map(|id| index.find(write.stream(), id)).collect();
-            Ok((write.decide(head, &found?)?, head.revision, index.end()))
+            let stored_events = write
+                .ids()
+                .map(|id| index.find(write.stream(), id))
+                .collect::<Result<Vec<_>, _>>()?;
+            match write.decide(head, &stored_events)? {
+                Some(earlier) => Ok(Comparison::Duplicate(earlier)),
+                None => Ok(Comparison::New { head: head.revision, checked_at: index.end() }),
+            }
         };
         self.look_up(route, deadline, compare).await
     }

@@ -24,26 +24,27 @@ impl Streams {
         let id = handle.id();
         let log = handle.progress();
 
-        let mut at = first.max(log.log_start());
-        let mut erased = Vec::<Range<Offset>>::new();
-        while at <= last && at < log.high_watermark() {
+        let mut next_offset = first.max(log.log_start());
+        let mut erased_ranges = Vec::<Range<Offset>>::new();
+        while next_offset <= last && next_offset < log.high_watermark() {
             self.check_running()?;
-            for (header, _) in read_batches(handle, at, READ_BYTES)? {
-                at = header.end_offset();
+            for (header, _) in read_batches(handle, next_offset, READ_BYTES)? {
+                next_offset = header.end_offset();
                 // The events of a batch belong to one stream, so all or none of them are erased.
                 if header.is_empty() {
-                    erased.push(header.base_offset..at);
+                    erased_ranges.push(header.base_offset..next_offset);
                 }
             }
         }
 
-        let is_erased = |at| {
-            erased.get(erased.partition_point(|it| it.end <= at)).is_some_and(|it| it.contains(&at))
+        let is_erased = |offset: Offset| {
+            let candidate = erased_ranges.partition_point(|range| range.end <= offset);
+            erased_ranges.get(candidate).is_some_and(|range| range.contains(&offset))
         };
-        let mut next = Some(row::event_keys(id).start);
-        while let Some(from) = next {
+        let mut next_key = Some(row::event_keys(id).start);
+        while let Some(from_key) = next_key {
             self.check_running()?;
-            next = self.database.with(id, |index| index.remove(&from, is_erased))?;
+            next_key = self.database.with(id, |index| index.remove(&from_key, is_erased))?;
         }
         self.database.flush()
     }

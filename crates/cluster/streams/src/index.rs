@@ -23,6 +23,13 @@ const STEP_ROWS: usize = 2_000;
 
 type Result<T> = std::result::Result<T, StreamsError>;
 
+/// The role of this node's replica of a partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Role {
+    Leader,
+    Follower,
+}
+
 pub(crate) struct Index {
     table: Arc<IndexTable>,
     id: PartitionId,
@@ -33,19 +40,27 @@ pub(crate) struct Index {
     /// The log at the last step. Rows below its start do not count.
     log: Progress,
     /// The key at which the deletion of such rows continues.
-    pruning: Option<Vec<u8>>,
+    next_prune_key: Option<Vec<u8>>,
 }
 
 impl Index {
     pub(crate) fn new(table: Arc<IndexTable>, id: PartitionId) -> Self {
-        Self { table, id, coverage: None, verified: None, log: Progress::default(), pruning: None }
+        Self {
+            table,
+            id,
+            coverage: None,
+            verified: None,
+            log: Progress::default(),
+            next_prune_key: None,
+        }
     }
 
     /// Indexes some records, and returns how many remain. A follower whose log is behind the index
     /// waits for its log. If a leader gets 0, lookups see the log as it was at the call.
-    pub(crate) fn step(&mut self, handle: &PartitionHandle, is_leader: bool) -> Result<u64> {
+    pub(crate) fn step(&mut self, handle: &PartitionHandle, role: Role) -> Result<u64> {
         self.log = handle.progress();
-        if !self.verify(handle, is_leader)? {
+        self.verify(handle, role)?;
+        if self.verified.is_none() {
             return Ok(0);
         }
 
@@ -67,20 +82,21 @@ impl Index {
     }
 
     /// Discards the rows if they are those of another log: `quipu recover` and a relaxed
-    /// `journal.flush` can assign offsets again. Returns `false` if that cannot be decided yet.
-    fn verify(&mut self, handle: &PartitionHandle, is_leader: bool) -> Result<bool> {
+    /// `journal.flush` can assign offsets again. `verified` is `None` afterwards if that cannot be
+    /// decided yet.
+    fn verify(&mut self, handle: &PartitionHandle, role: Role) -> Result<()> {
         let copy = handle.watch();
         if self.verified.as_ref().is_some_and(|it| it.same_channel(&copy)) {
-            return Ok(true);
+            return Ok(());
         }
 
         self.verified = None;
-        self.pruning = None;
+        self.next_prune_key = None;
         self.coverage = self.get(&row::coverage_key(self.id))?;
         if let Some(Coverage { start, end, checksum }) = self.coverage {
             let is_behind = self.log.high_watermark() < end || self.log.log_start() < start;
-            if is_behind && !is_leader {
-                return Ok(false);
+            if is_behind && role == Role::Follower {
+                return Ok(());
             }
             if is_behind || handle.checksum_before(end) != Some(checksum) {
                 tracing::info!(partition = %self.id, %end, "the log lacks the last indexed batch; indexing its streams again");
@@ -89,7 +105,7 @@ impl Index {
         }
 
         self.verified = Some(copy);
-        Ok(true)
+        Ok(())
     }
 
     fn extend(&mut self, handle: &PartitionHandle) -> Result<()> {
@@ -98,10 +114,11 @@ impl Index {
         let mut coverage =
             self.coverage.unwrap_or(Coverage { start: from, end: from, checksum: 0 });
 
-        let batches = read_batches(handle, from, STEP_BYTES)?;
-        for (header, section) in
-            batches.take_while(|it| it.0.base_offset < self.log.high_watermark())
-        {
+        for (header, section) in read_batches(handle, from, STEP_BYTES)? {
+            if header.base_offset >= self.log.high_watermark() {
+                break;
+            }
+
             coverage.end = header.end_offset();
             coverage.checksum = header.crc;
             // A store's leader compresses nothing, so such a batch has only redriven copies.
@@ -114,6 +131,7 @@ impl Index {
                 let mut put = |key| rows.push(Change::Put(key, value.clone()));
                 put(row::revision_key(self.id, stream, head.revision));
                 put(row::id_key(self.id, stream, id));
+                // The events of a batch belong to one stream, so the last one is its head.
                 if offset.plus(1) == coverage.end {
                     put(row::head_key(self.id, stream));
                 }
@@ -126,33 +144,36 @@ impl Index {
     /// Deletes some rows below the log start, and returns whether more may remain. A pass reads all
     /// rows, so it starts only when a quarter of them can be deleted.
     pub(crate) fn prune(&mut self) -> Result<bool> {
-        let Some(mut coverage) = self.coverage.filter(|_| self.verified.is_some()) else {
+        let Some(mut coverage) = self.coverage else { return Ok(false) };
+        if self.verified.is_none() {
             return Ok(false);
-        };
+        }
 
         let log_start = self.log.log_start();
-        let trimmed = log_start.get().saturating_sub(coverage.start.get());
-        if self.pruning.is_none() && trimmed <= (coverage.end.get() - coverage.start.get()) / 4 {
+        let trimmed_records = log_start.get().saturating_sub(coverage.start.get());
+        let covered_records = coverage.end.get() - coverage.start.get();
+        if self.next_prune_key.is_none() && trimmed_records <= covered_records / 4 {
             return Ok(false);
         }
 
         let keys = row::event_keys(self.id);
-        let mut rows = WriteBatch::new();
-        let from = self.pruning.take().unwrap_or_else(|| {
+        let mut deletions = WriteBatch::new();
+        if self.next_prune_key.is_none() {
+            // A new pass starts.
             coverage.start = log_start;
-            keys.start
-        });
+        }
+        let from = self.next_prune_key.take().unwrap_or(keys.start);
 
-        let found = self.table.range(&from, keys.end, STEP_ROWS)?;
-        self.pruning = found.get(STEP_ROWS - 1).map(|(key, _)| key.to_vec());
-        for (key, value) in found {
+        let page = self.table.range(&from, keys.end, STEP_ROWS)?;
+        self.next_prune_key = page.get(STEP_ROWS - 1).map(|(key, _)| key.to_vec());
+        for (key, value) in page {
             if decode::<EventRow>(value)?.offset < coverage.start {
-                rows.push(Change::Delete(key.into()));
+                deletions.push(Change::Delete(key.into()));
             }
         }
 
-        self.write(rows, Some(coverage))?;
-        Ok(self.pruning.is_some())
+        self.write(deletions, Some(coverage))?;
+        Ok(self.next_prune_key.is_some())
     }
 
     /// Deletes some rows of erased events, from the key `from` on. Returns where to continue.
@@ -161,18 +182,18 @@ impl Index {
         from: &[u8],
         is_erased: impl Fn(Offset) -> bool,
     ) -> Result<Option<Vec<u8>>> {
-        let found = self.table.range(from, row::event_keys(self.id).end, STEP_ROWS)?;
-        let next = found.get(STEP_ROWS - 1).map(|(key, _)| key.to_vec());
+        let page = self.table.range(from, row::event_keys(self.id).end, STEP_ROWS)?;
+        let next_key = page.get(STEP_ROWS - 1).map(|(key, _)| key.to_vec());
 
-        let mut rows = WriteBatch::new();
-        for (key, value) in found {
+        let mut deletions = WriteBatch::new();
+        for (key, value) in page {
             if is_erased(decode::<EventRow>(value)?.offset) {
-                rows.push(Change::Delete(key.into()));
+                deletions.push(Change::Delete(key.into()));
             }
         }
 
-        self.table.write(rows)?;
-        Ok(next)
+        self.table.write(deletions)?;
+        Ok(next_key)
     }
 
     pub(crate) fn clear(&mut self) -> Result<()> {
@@ -213,16 +234,18 @@ impl Index {
 
     /// The offset of a revision that is not above the head.
     pub(crate) fn offset(&self, stream: &str, revision: u64) -> Result<Offset> {
-        let at = |revision| self.retained(&row::revision_key(self.id, stream.as_bytes(), revision));
-        if let Some(row) = at(revision)? {
+        let row_of =
+            |revision| self.retained(&row::revision_key(self.id, stream.as_bytes(), revision));
+        if let Some(row) = row_of(revision)? {
             return Ok(row.offset);
         }
 
+        // The event was trimmed. Bisect for the first revision that is retained, to report it.
         let mut missing = revision;
         let mut first = self.head(stream)?.revision;
         while missing + 1 < first {
             let middle = missing.midpoint(first);
-            if at(middle)?.is_some() {
+            if row_of(middle)?.is_some() {
                 first = middle;
             } else {
                 missing = middle;

@@ -13,9 +13,10 @@ use quipu_partition::PartitionHandle;
 use quipu_runtime::{Deadline, LogLimiter, OnExit, run_blocking};
 use quipu_shard::Shard;
 use quipu_types::health::Problem;
-use quipu_types::{PartitionId, PartitionIndex, ShardId};
+use quipu_types::{PartitionId, ShardId};
 
 use crate::error::StreamsError;
+use crate::index::Role;
 use crate::metrics;
 use crate::streams::Streams;
 
@@ -37,8 +38,10 @@ impl Streams {
         let weak = Arc::downgrade(&streams);
         let confirm = move |payload| {
             let shard = Payload::decode(payload).ok_or("the payload is not a shard")?;
-            let is_indexed = weak.upgrade().is_some_and(|it| it.is_indexed(shard));
-            Ok(is_indexed.then(Bytes::new).ok_or("the node is still indexing streams")?)
+            if !weak.upgrade().is_some_and(|streams| streams.is_indexed(shard)) {
+                return Err("the node is still indexing streams".to_owned());
+            }
+            Ok(Bytes::new())
         };
         node.on_call(CONFIRM_INDEXED, move |_, payload| std::future::ready(confirm(payload)));
 
@@ -82,12 +85,15 @@ impl Indexer {
     async fn run(mut self) {
         let mut images = self.streams.node.metadata.watch();
         loop {
-            let has_stores = |it: &Arc<Image>| it.topics.values().any(|it| it.config.is_store);
+            let has_stores =
+                |image: &Arc<Image>| image.topics.values().any(|topic| topic.config.is_store);
+            // Without stores, a pass still runs after the timeout, to delete the rows of old ones.
             let _ = tokio::time::timeout(CLEANUP_INTERVAL, images.wait_for(has_stores)).await;
-            let Ok((has_more, own)) = run_blocking(move || (self.pass(), self)).await else {
+            let Ok((has_more, indexer)) = run_blocking(move || (self.run_pass(), self)).await
+            else {
                 return;
             };
-            self = own;
+            self = indexer;
             if !has_more {
                 tokio::time::sleep(PAUSE).await;
             }
@@ -95,37 +101,44 @@ impl Indexer {
     }
 
     /// Takes one step in each partition, and returns whether work remains.
-    fn pass(&mut self) -> bool {
+    fn run_pass(&mut self) -> bool {
         let Streams { node, database, health, .. } = &*self.streams;
         let copies = local_copies(node);
 
         let mut has_more = false;
         let mut total_lag = 0;
-        for (&id, (shard, handle)) in copies.iter().take_while(|_| !node.is_stopping()) {
-            let stepped = database.with(id, |index| {
-                let is_open = || {
-                    shard.partition(id).is_some_and(|it| it.watch().same_channel(&handle.watch()))
-                };
-                let lag = index.step(handle, shard.is_ready_leader() && is_open());
+        for (&id, (shard, handle)) in &copies {
+            if node.is_stopping() {
+                break;
+            }
+
+            let result = database.with(id, |index| {
+                let step_result = index.step(handle, role_of(shard, handle));
+                // The lag counts even if the step has failed.
                 total_lag += index.lag();
-                let lag = lag?;
-                has_more |= lag > 0 || index.prune()?;
+                let lag = step_result?;
+                if lag > 0 {
+                    has_more = true;
+                } else {
+                    has_more |= index.prune()?;
+                }
                 if lag > LAG_MAX { Err(StreamsError::Indexing { lag }) } else { Ok(()) }
             });
 
-            match &stepped {
+            match &result {
+                // The partition was just closed or trimmed, which the next pass sees.
                 Err(StreamsError::Route(_)) => continue,
                 Ok(()) | Err(StreamsError::Indexing { .. }) => {}
                 Err(error) => {
-                    self.streams.note_damage(id, error);
+                    self.streams.repair_if_damaged(id, error);
                     self.warn(error);
                 }
             }
-            health.lock().insert(id, stepped);
+            health.lock().insert(id, result);
         }
 
         health.lock().retain(|id, _| copies.contains_key(id));
-        metrics::index_lag(total_lag);
+        metrics::set_index_lag(total_lag);
         if let Err(error) = self.maintain(!copies.is_empty()) {
             self.warn(&error);
         }
@@ -138,18 +151,13 @@ impl Indexer {
 
         if self.cleanup_at.is_past(&node.clock) {
             self.cleanup_at = Deadline::after(&node.clock, CLEANUP_INTERVAL);
-            // The image also has the partitions of shards that are not open yet.
-            let image = node.image();
-            let mut kept = local_copies(node).into_keys().collect::<BTreeSet<_>>();
-            let shards = image.shards.iter().filter(|(_, it)| it.replica_on(node.id).is_some());
-            let assigned = shards.flat_map(|(shard, _)| image.partitions_of(*shard));
-            kept.extend(assigned.filter(|(_, topic)| topic.config.is_store).map(|(id, _)| id));
+            let in_use = store_partitions(node);
 
-            callers.lock().retain(|id, _| kept.contains(id));
-            if kept.is_empty() {
+            callers.lock().retain(|id, _| in_use.contains(id));
+            if in_use.is_empty() {
                 return database.delete();
             }
-            database.retain(|id| kept.contains(&id))?;
+            database.retain(|id| in_use.contains(&id))?;
         }
 
         if has_copies && self.flush_at.is_past(&node.clock) {
@@ -166,21 +174,46 @@ impl Indexer {
     }
 }
 
+/// A copy that its shard does not serve, such as one that is still arriving, counts as a follower.
+fn role_of(shard: &Shard, copy: &PartitionHandle) -> Role {
+    let is_leader = shard.is_ready_leader()
+        && shard
+            .partition(copy.id())
+            .is_some_and(|served| served.watch().same_channel(&copy.watch()));
+    if is_leader { Role::Leader } else { Role::Follower }
+}
+
+/// The partitions of stores that are on this node, or that the image assigns to it. The image also
+/// has the partitions of shards that are not open yet.
+fn store_partitions(node: &Node) -> BTreeSet<PartitionId> {
+    let image = node.image();
+    let mut partitions: BTreeSet<PartitionId> = local_copies(node).into_keys().collect();
+    for (shard, _) in image.shards_on(node.id) {
+        for (partition, topic) in image.partitions_of(shard) {
+            if topic.config.is_store {
+                partitions.insert(partition);
+            }
+        }
+    }
+    partitions
+}
+
 /// The partitions of stores on this node. Of the two copies of a moving partition, it prefers an
 /// open one, and then the longer one.
 fn local_copies(node: &Node) -> BTreeMap<PartitionId, (Shard, PartitionHandle)> {
     let image = node.image();
     let mut copies = BTreeMap::new();
     for topic in image.topics.values().filter(|topic| topic.config.is_store) {
-        for (index, shard) in (0..).map(PartitionIndex::new).zip(&topic.partitions) {
-            let id = PartitionId::new(topic.id, index);
-            let shards = topic.moves.get(&index).map(|it| it.to).into_iter().chain([*shard]);
-            let hosted = shards
-                .filter_map(|it| node.shards.get(it))
-                .filter_map(|it| Some((it.hosted_partition(id)?, it)));
-            let best = hosted.max_by_key(|(it, _)| {
-                (it.ownership.is_open(), it.handle.progress().high_watermark())
-            });
+        for (id, current_shard) in topic.placed() {
+            let target_shard = topic.moves.get(&id.index).map(|moving| moving.to);
+            let best = [target_shard, Some(current_shard)]
+                .into_iter()
+                .flatten()
+                .filter_map(|shard_id| node.shards.get(shard_id))
+                .filter_map(|shard| Some((shard.hosted_partition(id)?, shard)))
+                .max_by_key(|(copy, _)| {
+                    (copy.ownership.is_open(), copy.handle.progress().high_watermark())
+                });
             if let Some((copy, shard)) = best {
                 copies.insert(id, (shard, copy.handle));
             }

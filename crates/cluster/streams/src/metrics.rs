@@ -18,13 +18,13 @@ pub fn describe() {
         "Records of stores that this node has not indexed yet."
     );
     counter!(CONFLICTS).increment(0);
-    index_lag(0);
+    set_index_lag(0);
 }
 
 pub(crate) fn count_conflict() {
     counter!(CONFLICTS).increment(1);
 }
 
-pub(crate) fn index_lag(records: u64) {
+pub(crate) fn set_index_lag(records: u64) {
     gauge!(INDEX_LAG).set(records as f64);
 }

@@ -14,12 +14,16 @@ use crate::error::StreamsError;
 use crate::index::{Index, read_batches};
 use crate::streams::Streams;
 
+/// With this limit, a read returns only the batch that contains the offset.
+const ONE_BATCH: usize = 0;
+
 /// The events that a read returns, before they are loaded.
 #[derive(Debug)]
 pub struct Located {
     handle: PartitionHandle,
     stream: String,
     head: u64,
+    /// The revision and the offset of each event.
     events: Vec<(u64, Offset)>,
 }
 
@@ -47,13 +51,14 @@ impl Streams {
         max: u32,
         deadline: Deadline,
     ) -> Result<Located, StreamsError> {
-        self.confirm(route.shard, deadline).await?;
+        self.confirm_leader(route.shard, deadline).await?;
         let stream = stream.to_owned();
         let find = move |index: &Index, handle| {
             let head = index.head(&stream)?;
-            let revisions = head.to_read(&stream, from, max)?;
-            let events = revisions.map(|at| index.offset(&stream, at).map(|offset| (at, offset)));
-            let events = events.collect::<Result<_, _>>()?;
+            let mut events = Vec::new();
+            for revision in head.to_read(&stream, from, max)? {
+                events.push((revision, index.offset(&stream, revision)?));
+            }
             Ok(Located { handle, stream: stream.clone(), head: head.revision, events })
         };
         self.look_up(route, deadline, find).await
@@ -66,8 +71,10 @@ impl Streams {
         bytes_max: usize,
         deadline: Deadline,
     ) -> Result<(Page, usize), StreamsError> {
-        self.blocking(located.handle.id(), deadline, move |own| own.read_log(&located, bytes_max))
-            .await
+        self.run_job(located.handle.id(), deadline, move |streams| {
+            streams.read_log(&located, bytes_max)
+        })
+        .await
     }
 
     fn read_log(&self, located: &Located, bytes_max: usize) -> Result<(Page, usize), StreamsError> {
@@ -75,30 +82,28 @@ impl Streams {
         let mut bytes = 0;
         let mut batch = None::<IndexedRecords>;
         for &(revision, offset) in &located.events {
-            if batch.as_ref().is_none_or(|it| !it.offsets().contains(&offset)) {
-                let stored = read_batches(&located.handle, offset, 0)?.next();
+            if batch.as_ref().is_none_or(|records| !records.offsets().contains(&offset)) {
+                let stored = read_batches(&located.handle, offset, ONE_BATCH)?.next();
                 batch = stored.map(|(header, section)| IndexedRecords::new(header, section));
             }
             // An erasure changes the log before the index.
-            if batch.as_ref().is_some_and(|it| it.is_gap(offset)) {
+            if batch.as_ref().is_some_and(|records| records.is_gap(offset)) {
                 return Err(StreamError::Deleted { stream: located.stream.clone() }.into());
             }
 
-            let wanted = Some((located.stream.as_bytes(), revision));
-            let is_wanted =
-                |it: &Record| Entry::of(it).map(|it| (it.stream, it.head.revision)) == wanted;
-            let Some(record) = batch.as_ref().and_then(|it| it.get(offset)).filter(is_wanted)
+            let stored = batch.as_ref().and_then(|records| records.get(offset));
+            let Some(record) = stored.filter(|record| is_event(record, &located.stream, revision))
             else {
                 // The database notes the failure, and is then rebuilt.
                 let damage = StreamsError::damaged_index("a row does not match the log");
                 return self.database.with(located.handle.id(), |_| Err(damage));
             };
 
-            let with_record = bytes + size_bytes(&record);
-            if with_record > bytes_max && !events.is_empty() {
+            let bytes_with_record = bytes + size_bytes(&record);
+            if bytes_with_record > bytes_max && !events.is_empty() {
                 break;
             }
-            bytes = with_record;
+            bytes = bytes_with_record;
             events.push((offset, record));
         }
 
@@ -106,10 +111,20 @@ impl Streams {
     }
 }
 
+/// Whether a record is the event with this revision in this stream.
+fn is_event(record: &Record, stream: &str, revision: u64) -> bool {
+    Entry::of(record)
+        .is_some_and(|entry| entry.stream == stream.as_bytes() && entry.head.revision == revision)
+}
+
 /// The memory of a decoded record, which exceeds its size in a response.
 fn size_bytes(record: &Record) -> usize {
-    let headers = record.headers.iter();
-    let names: usize = headers.clone().map(|it| size_of::<RecordHeader>() + it.key().len()).sum();
-    let values = headers.filter_map(RecordHeader::value).chain(&record.key).chain(&record.value);
-    size_of::<Record>() + names + values.map(|it| it.len()).sum::<usize>()
+    let key_bytes = record.key.as_ref().map_or(0, |key| key.len());
+    let value_bytes = record.value.as_ref().map_or(0, |value| value.len());
+    let mut bytes = size_of::<Record>() + key_bytes + value_bytes;
+    for header in &record.headers {
+        bytes += size_of::<RecordHeader>() + header.key().len();
+        bytes += header.value().map_or(0, |value| value.len());
+    }
+    bytes
 }

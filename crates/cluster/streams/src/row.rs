@@ -15,6 +15,8 @@ const HEAD: u8 = 1;
 const REVISION: u8 = 2;
 const ID: u8 = 3;
 const HASH_BYTES: usize = 16;
+/// Enough for the longest key.
+const KEY_CAPACITY_BYTES: usize = 64;
 
 /// A value of the index.
 pub trait Row: Sized {
@@ -80,7 +82,7 @@ impl Row for EventRow {
 }
 
 fn key(kind: u8, partition: PartitionId, rest: &[&[u8]]) -> Vec<u8> {
-    let mut key = Vec::with_capacity(64);
+    let mut key = Vec::with_capacity(KEY_CAPACITY_BYTES);
     key.push(kind);
     key.put_slice(&partition.topic.to_bytes());
     key.put_u32(partition.index.get());
@@ -120,7 +122,9 @@ pub(crate) fn id_key(partition: PartitionId, stream: &[u8], id: &[u8]) -> Vec<u8
 
 /// Keys have no names, because RocksDB keeps deleted keys in its files, also those of erased streams.
 fn hash(stream: &[u8], id: &[u8]) -> [u8; HASH_BYTES] {
-    let hash = Sha256::new_with_prefix((stream.len() as u64).to_be_bytes());
-    let hash = hash.chain_update(stream).chain_update(id).finalize();
+    let hash = Sha256::new_with_prefix((stream.len() as u64).to_be_bytes())
+        .chain_update(stream)
+        .chain_update(id)
+        .finalize();
     std::array::from_fn(|at| hash[at])
 }

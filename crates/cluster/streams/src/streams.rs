@@ -18,7 +18,7 @@ use tokio::sync::{Mutex as AsyncMutex, Semaphore};
 
 use crate::database::Database;
 use crate::error::StreamsError;
-use crate::index::Index;
+use crate::index::{Index, Role};
 
 /// The blocking threads that calls use, in total and for one partition. A slow partition therefore
 /// delays neither other partitions nor fetches.
@@ -89,8 +89,10 @@ impl Streams {
         Ok(route)
     }
 
-    pub(crate) fn note_damage(&self, partition: PartitionId, error: &StreamsError) {
-        if let (StreamsError::Corrupt { offset, .. }, Some(repair)) = (error, self.repair.get()) {
+    pub(crate) fn repair_if_damaged(&self, partition: PartitionId, error: &StreamsError) {
+        if let StreamsError::Corrupt { offset, .. } = error
+            && let Some(repair) = self.repair.get()
+        {
             repair(partition, *offset);
         }
     }
@@ -104,24 +106,28 @@ impl Streams {
 
     /// Waits until the shard has applied everything that was committed before the call. That does
     /// not prove that it still has a partition, which [`Self::look_up`] checks afterwards.
-    pub(crate) async fn confirm(
+    pub(crate) async fn confirm_leader(
         &self,
         shard: ShardId,
         deadline: Deadline,
     ) -> Result<(), StreamsError> {
         self.node.led_shard(shard)?;
+        // A test can plant a deliberate bug that skips the confirmation.
         if quipu_failpoint::is_planted("plant.streams.read-unconfirmed") {
             return Ok(());
         }
 
-        let shared = Arc::clone(self.confirmations.lock().entry(shard).or_default());
-        let number = shared.requested.fetch_add(1, Ordering::SeqCst) + 1;
-        let served = deadline.timeout(&self.node.clock, shared.served.lock()).await;
-        let mut served = served.map_err(|_| StreamsError::Unconfirmed)?;
+        let confirmations = Arc::clone(self.confirmations.lock().entry(shard).or_default());
+        let number = confirmations.requested.fetch_add(1, Ordering::SeqCst) + 1;
+        let mut served = deadline
+            .timeout(&self.node.clock, confirmations.served.lock())
+            .await
+            .map_err(|_| StreamsError::Unconfirmed)?;
 
         if *served < number {
-            let requested = shared.requested.load(Ordering::SeqCst);
+            let requested = confirmations.requested.load(Ordering::SeqCst);
             if self.node.led_shard(shard)?.group().ensure_linearizable(deadline).await.is_err() {
+                // If another node leads now, report that, so that the client is redirected.
                 self.node.led_shard(shard)?;
                 return Err(StreamsError::Unconfirmed);
             }
@@ -141,10 +147,10 @@ impl Streams {
         let partition = route.partition;
         let route = route.clone();
         let clock = &self.node.clock;
-        let attempt = Arc::new(move |own: &Self| {
-            own.database.with(partition, |index| {
-                let handle = route.find(&own.node.led_shard(route.shard)?)?;
-                match index.step(&handle, true)? {
+        let attempt = Arc::new(move |streams: &Self| {
+            streams.database.with(partition, |index| {
+                let handle = route.find(&streams.node.led_shard(route.shard)?)?;
+                match index.step(&handle, Role::Leader)? {
                     0 => find(index, handle),
                     lag => Err(StreamsError::Indexing { lag }),
                 }
@@ -155,7 +161,7 @@ impl Streams {
         let wait = Deadline::after(clock, INDEXING_WAIT.min(deadline.remaining(clock) / 2));
         loop {
             let attempt = Arc::clone(&attempt);
-            match self.blocking(partition, deadline, move |own| attempt(own)).await {
+            match self.run_job(partition, deadline, move |streams| attempt(streams)).await {
                 Err(StreamsError::Indexing { .. }) if !wait.is_past(clock) => {}
                 result => return result,
             }
@@ -163,27 +169,31 @@ impl Streams {
     }
 
     /// Runs a job that may wait for the disk. It keeps its permits if the future is dropped.
-    pub(crate) async fn blocking<T: Send + 'static>(
+    pub(crate) async fn run_job<T: Send + 'static>(
         self: &Arc<Self>,
         partition: PartitionId,
         deadline: Deadline,
         job: impl FnOnce(&Self) -> Result<T, StreamsError> + Send + 'static,
     ) -> Result<T, StreamsError> {
-        let own = Arc::clone(self);
+        let streams = Arc::clone(self);
         let threads = Arc::clone(&self.callers(partition).threads);
         let running = async {
-            let permits =
-                (threads.acquire_owned().await, Arc::clone(&own.threads).acquire_owned().await);
+            let partition_permit = threads.acquire_owned().await;
+            let node_permit = Arc::clone(&streams.threads).acquire_owned().await;
             let job = move || {
-                let _permits = permits;
-                job(&own)
+                let _permits = (partition_permit, node_permit);
+                job(&streams)
             };
             run_blocking(job).await.map_err(|_| RouteError::Stopping)?
         };
 
-        let result = deadline.timeout(&self.node.clock, running).await;
+        let result: Result<T, StreamsError> = deadline
+            .timeout(&self.node.clock, running)
+            .await
+            .map_err(|_| StreamsError::Deadline)?;
+        if let Err(error) = &result {
+            self.repair_if_damaged(partition, error);
+        }
         result
-            .map_err(|_| StreamsError::Deadline)?
-            .inspect_err(|it| self.note_damage(partition, it))
     }
 }

@@ -38,15 +38,15 @@ fn open(dir: &TempDir) -> Database {
 fn indexed(partition: &Partition) -> TempDir {
     let dir = TempDir::new().unwrap();
     let database = open(&dir);
-    heads(&database, partition, true).unwrap();
+    heads(&database, partition, Role::Leader).unwrap();
     database.flush().unwrap();
     dir
 }
 
 /// The heads of the streams `a` and `b`, after indexing and pruning.
-fn heads(database: &Database, partition: &Partition, is_leader: bool) -> Result<[u64; 2]> {
+fn heads(database: &Database, partition: &Partition, role: Role) -> Result<[u64; 2]> {
     database.with(ID, |index| {
-        while index.step(&partition.handle(), is_leader)? > 0 || index.prune()? {}
+        while index.step(&partition.handle(), role)? > 0 || index.prune()? {}
         Ok([index.head("a")?.revision, index.head("b")?.revision])
     })
 }
@@ -58,7 +58,7 @@ fn rows(database: &Database) -> usize {
 #[test]
 fn a_restart_continues_at_the_end_of_the_index() {
     let long = log(&[("a", 1_000); 20]);
-    let lag = |dir| open(&dir).with(ID, |index| index.step(&long.handle(), true)).unwrap();
+    let lag = |dir| open(&dir).with(ID, |index| index.step(&long.handle(), Role::Leader)).unwrap();
     assert!(lag(TempDir::new().unwrap()) > 0);
     assert_eq!(lag(indexed(&long)), 0);
 }
@@ -66,11 +66,13 @@ fn a_restart_continues_at_the_end_of_the_index() {
 #[test]
 fn rows_of_lost_events_are_discarded() {
     let (shorter, other) = (log(&[("a", 2)]), log(&[("a", 2), ("a", 3)]));
-    for (now, is_leader, expected) in
-        [(&shorter, false, [2, 3]), (&shorter, true, [2, 0]), (&other, false, [5, 0])]
-    {
+    for (now, role, expected) in [
+        (&shorter, Role::Follower, [2, 3]),
+        (&shorter, Role::Leader, [2, 0]),
+        (&other, Role::Follower, [5, 0]),
+    ] {
         let dir = indexed(&log(&[("a", 2), ("b", 3)]));
-        assert_eq!(heads(&open(&dir), now, is_leader), Ok(expected));
+        assert_eq!(heads(&open(&dir), now, role), Ok(expected));
     }
 }
 
@@ -83,7 +85,7 @@ fn trimmed_events_do_not_count_and_their_rows_are_deleted() {
     for (first, rows_left) in [(7, 4_005), (1_901, 202)] {
         partition.apply_trim(Offset::new(first)).unwrap();
         partition.publish();
-        assert_eq!(heads(&database, &partition, true), Ok([2_000, 0]));
+        assert_eq!(heads(&database, &partition, Role::Leader), Ok([2_000, 0]));
         let truncated = StreamError::Truncated { stream: "a".into(), first };
         assert_eq!(database.with(ID, |index| index.offset("a", 1)), Err(truncated.into()));
         let find = |id: u64| {
@@ -92,7 +94,7 @@ fn trimmed_events_do_not_count_and_their_rows_are_deleted() {
         assert_eq!([find(first - 1), find(first)], [None, Some((first, Offset::new(first)))]);
         assert_eq!(rows(&database), rows_left);
     }
-    assert_eq!(heads(&database, &log(&batches), true), Ok([2_000, 1]), "the trim was lost");
+    assert_eq!(heads(&database, &log(&batches), Role::Leader), Ok([2_000, 1]), "the trim was lost");
     database.retain(|_| false).unwrap();
     assert_eq!(rows(&database), 0);
 }
@@ -108,7 +110,7 @@ fn a_redriven_copy_does_not_change_its_stream() {
     batch.push(&copy).unwrap();
     partition.apply_append(LeaderEpoch::new(1), &batch.finish_plain()).unwrap().unwrap();
     partition.publish();
-    assert_eq!(heads(&open(&TempDir::new().unwrap()), &partition, true), Ok([2, 0]));
+    assert_eq!(heads(&open(&TempDir::new().unwrap()), &partition, Role::Leader), Ok([2, 0]));
 }
 
 #[test]
@@ -124,8 +126,8 @@ fn a_damaged_database_is_rebuilt() {
             }
         }
         let database = open(&dir);
-        assert!(heads(&database, &partition, true).is_err(), "{name}");
+        assert!(heads(&database, &partition, Role::Leader).is_err(), "{name}");
         database.restore().unwrap();
-        assert_eq!(heads(&database, &partition, true), Ok([2, 3]), "{name}");
+        assert_eq!(heads(&database, &partition, Role::Leader), Ok([2, 3]), "{name}");
     }
 }
