@@ -96,6 +96,7 @@ impl TopicRecord {
     }
 
     fn with_ticket(&self, ticket: Ticket) -> Self {
+        debug_assert!(self.awaits_approval(), "a ticket is never replaced");
         let mut topic = self.clone();
         if let Some(approval) = &mut topic.approval {
             Arc::make_mut(approval).ticket = Some(ticket);

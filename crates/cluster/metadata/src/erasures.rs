@@ -109,6 +109,8 @@ impl Erasures {
     }
 
     fn start(&mut self, erasure: Erasure) {
+        debug_assert!(self.open().is_none(), "only one erasure runs at a time");
+
         let id = self.kept.last().map_or(0, |it| it.id).saturating_add(1);
         self.kept.push(Arc::new(Erasure { id, completed: None, findings: Vec::new(), ..erasure }));
 
@@ -153,6 +155,8 @@ impl Erasures {
     }
 
     fn end_round(&mut self, now: TimestampMs) {
+        debug_assert!(self.open().is_some(), "a round belongs to an open erasure");
+
         self.round = self.round.wrapping_add(1);
         self.done.clear();
         if !self.has_found

@@ -229,6 +229,8 @@ impl Registry {
 
     /// Adds a schema whose id is not in use.
     pub(crate) fn insert_schema(&mut self, id: SchemaId, schema: Arc<SchemaRecord>) {
+        debug_assert!(self.schema(id).is_none(), "an id never gets another schema");
+
         let mut ids = self.ids.get(&schema.guid).cloned().unwrap_or_default();
         ids.insert(ids.partition_point(|it| *it < id), id);
         self.ids.insert(schema.guid, ids);
@@ -249,6 +251,11 @@ impl Registry {
 
     /// Replaces a subject, or removes it if it has neither versions nor settings.
     pub(crate) fn put_subject(&mut self, name: Subject, subject: Arc<SubjectRecord>) {
+        debug_assert!(
+            subject.versions.is_sorted_by(|older, newer| older.number < newer.number),
+            "the versions of a subject ascend"
+        );
+
         self.versions += subject.versions.len();
         let before = if subject.versions.is_empty() && subject.settings.is_empty() {
             self.subjects.remove(&name)

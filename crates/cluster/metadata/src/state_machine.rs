@@ -474,6 +474,7 @@ fn add_partitions(
     rule: Rule,
 ) -> Result<Outcome, Refusal> {
     let known = find_topic_by_id(&state.image, id)?;
+    debug_assert!(known.restoring.is_none(), "a topic gains no partitions during its restore");
     let before = u32::try_from(known.partitions.len())
         .expect("the partition count is limited to TOPIC_PARTITIONS_MAX");
 

@@ -1,8 +1,11 @@
 //! How a command may change the metadata. Debug builds check this at every command.
 
+use std::collections::BTreeSet;
+
 use quipu_types::{ClusterId, FormatLevel, MetadataVersion};
 
 use super::State;
+use crate::image::ShardRecord;
 
 /// The counters and sizes of a state. Taking them scans no topics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -11,6 +14,7 @@ pub(super) struct Summary {
     visible: Visible,
     is_formed: bool,
     shards: usize,
+    are_shards_valid: bool,
     slices: usize,
     next_shard: u32,
     next_replica: u64,
@@ -49,6 +53,7 @@ impl Summary {
             },
             is_formed: image.is_formed(),
             shards: image.shards.len(),
+            are_shards_valid: image.shards.values().all(|record| is_valid_shard(state, record)),
             slices: image.slices.len(),
             next_shard: state.next_shard,
             next_replica: state.next_replica,
@@ -73,6 +78,11 @@ impl Summary {
             debug_assert!(new.level >= old.level, "the format level never falls");
         }
 
+        // Loading a stored state does not check all of this, so commands only have to preserve it.
+        if self.are_shards_valid {
+            debug_assert!(after.are_shards_valid, "the record of every shard stays valid");
+        }
+
         debug_assert!(after.next_shard >= self.next_shard, "shard ids are never reused");
         debug_assert!(
             after.shards <= self.shards || after.next_shard > self.next_shard,
@@ -92,4 +102,22 @@ impl Summary {
             "partitions are deleted only with their topic"
         );
     }
+}
+
+/// What starting a move, settling it and rebuilding a node all rely on in the record of a shard.
+fn is_valid_shard(state: &State, record: &ShardRecord) -> bool {
+    let target_nodes: BTreeSet<_> = record.replicas.iter().map(|(_, node)| node).collect();
+    let all_replicas = || record.replicas.iter().chain(&record.leaving);
+
+    let has_its_class = record.replicas.len() == usize::from(record.class);
+    let has_distinct_nodes = target_nodes.len() == record.replicas.len();
+    let is_no_target_leaving =
+        record.leaving.iter().all(|replica| !record.replicas.contains(replica));
+    let are_ids_allocated = all_replicas().all(|(id, _)| id.get() < state.next_replica);
+    let are_nodes_registered = all_replicas().all(|(_, node)| state.image.nodes.contains_key(node));
+    has_its_class
+        && has_distinct_nodes
+        && is_no_target_leaving
+        && are_ids_allocated
+        && are_nodes_registered
 }

@@ -23,6 +23,7 @@ pub(super) fn begin(state: &mut State, replica_move: &ReplicaMove) -> Result<Out
 /// Like `begin`, but without validation. The shard must exist, and the nodes must be allowed to
 /// host it.
 pub(super) fn redirect(state: &mut State, replica_move: &ReplicaMove) -> ShardRecord {
+    debug_assert!(state.image.shards.contains_key(&replica_move.shard), "the shard exists");
     debug_assert!(
         replica_move.to.iter().all(|node| state.image.nodes.contains_key(node)),
         "replicas move only to registered nodes"
@@ -76,6 +77,9 @@ pub(super) fn redirect(state: &mut State, replica_move: &ReplicaMove) -> ShardRe
 }
 
 /// Records that a shard's Raft group has exactly these voters and no other members.
+///
+/// The command may be delayed for any time, so other voters or an old `as_of` are valid input, and
+/// leave the record unchanged. `invariants.rs` asserts what holds for the record itself.
 pub(super) fn settle(
     image: &mut Image,
     shard: ShardId,
@@ -92,6 +96,7 @@ pub(super) fn settle(
         record.leaving.clear();
         record.founding.clear();
         record.class_before = None;
+        debug_assert!(!record.is_moving(), "settling ends every kind of move");
     }
     Ok(Outcome::ShardSettled(record.clone()))
 }
@@ -124,6 +129,7 @@ pub(super) fn plan(image: &mut Image, planned: PlannedMoves) -> Result<Outcome, 
 
 /// Drops planned moves to a node that no longer accepts replicas.
 pub(super) fn forget_plans_for(image: &mut Image, node: NodeId) {
+    debug_assert!(image.hosts().all(|(host, _)| host != node), "the node accepts no replicas");
     image.planned.moves.retain(|planned| !planned.to.contains(&node));
 }
 

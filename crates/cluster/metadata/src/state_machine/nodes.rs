@@ -39,6 +39,8 @@ pub(super) fn set_state(
 /// Lowers the replication of internal topics and of shards to the number of nodes that remain
 /// without `node`. It fails, and changes nothing, if another topic has more replicas than that.
 fn prepare_decommissioning(state: &mut State, node: NodeId) -> Result<(), Refusal> {
+    debug_assert!(state.image.nodes.contains_key(&node), "only a member is decommissioned");
+
     let remaining = other_hosts(&state.image, node);
     let mut blocking_topics = oversized_topics(&state.image, remaining.len());
     blocking_topics.retain(|topic| !topic.name.is_internal());
@@ -209,6 +211,10 @@ fn fit_topics(image: &mut Image, node_count: usize) {
 /// another shard.
 fn fit_shards(state: &mut State, remaining: &[NodeId]) {
     debug_assert!(!remaining.is_empty(), "the last node is never decommissioned");
+    debug_assert!(
+        oversized_topics(&state.image, remaining.len()).is_empty(),
+        "a shard loses replicas only if no topic needs them"
+    );
 
     let image = &state.image;
     let oversized: Vec<ShardId> = image

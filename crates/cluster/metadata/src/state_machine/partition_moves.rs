@@ -130,6 +130,9 @@ fn set_target(
     version: MetadataVersion,
 ) {
     let position = usize::try_from(index.get()).expect("32 bits fit in a usize");
+    debug_assert!(position < topic.partitions.len(), "the partition exists");
+    debug_assert!(topic.restoring.is_none(), "no partition moves during its restore");
+
     if topic.partitions[position] == to {
         topic.moves.remove(&index);
         return;

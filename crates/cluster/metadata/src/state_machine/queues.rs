@@ -17,6 +17,8 @@ pub(super) fn change(
     change: &QueueChange,
 ) -> Result<Option<Arc<QueueRecord>>, Refusal> {
     let old = image.topic_by_id(&id).ok_or(Refusal::UnknownTopicId { id })?;
+    debug_assert!(old.restoring.is_none(), "no queue changes during the restore of its topic");
+
     let facts = QueueTopic {
         name: old.name.as_str(),
         partitions: old.partitions.len().try_into().unwrap_or(u32::MAX),

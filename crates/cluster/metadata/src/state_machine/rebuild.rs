@@ -55,6 +55,9 @@ pub(super) fn rebuild(state: &mut State, request: &NodeRebuild) -> Result<Outcom
 /// Replaces the node's replica with a new replica on the same node, and marks the old replica as
 /// outgoing. A replica that is already outgoing is not replaced.
 fn replace_replica(state: &mut State, record: &mut ShardRecord, node: NodeId) {
+    debug_assert!(record.replica_on(node).is_some(), "the node has a replica of the shard");
+    debug_assert!(record.has_majority_without(node), "an intact majority has the shard's data");
+
     if let Some((replica, _)) = record.replicas.iter_mut().find(|(_, host)| *host == node) {
         record.leaving.push((*replica, node));
         *replica = allocate_replica_id(state);

@@ -124,6 +124,20 @@ fn delete(text: &str, id: Option<u8>) -> Command {
     Command::DeleteTopic { name: name(text), id: id.map(|id| TopicId::from_bytes([id; 16])) }
 }
 
+#[cfg(debug_assertions)]
+#[test]
+#[should_panic(expected = "the record of every shard stays valid")]
+fn a_transition_that_makes_a_target_replica_outgoing_is_noticed() {
+    let mut state = formed(3);
+    let before = invariants::Summary::of(&state);
+
+    let record = state.image.shards.values_mut().next().expect("a formed cluster has shards");
+    record.leaving.push(record.replicas[0]);
+
+    let is_refused = false;
+    before.check_transition(invariants::Summary::of(&state), state.image.version, is_refused);
+}
+
 /// Checks the exact text of every refusal, and that it leaves the state unchanged.
 #[test]
 fn what_is_refused_says_why_and_changes_nothing() {
