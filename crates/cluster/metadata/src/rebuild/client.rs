@@ -92,7 +92,7 @@ impl RebuildClient {
     /// # Errors
     /// [`NotRebuilt`]. The request may have been granted anyway, so the old replicas must not be
     /// opened after this call.
-    pub async fn get(&self) -> Result<ReplicaId, NotRebuilt> {
+    pub async fn request_replicas(&self) -> Result<ReplicaId, NotRebuilt> {
         let replica = self.send_with_retries(Mode::Rebuild).await?;
         replica.ok_or_else(|| {
             NotRebuilt::Refused("the response was to a different request".to_owned())

@@ -77,7 +77,7 @@ impl Lost<'_> {
             client.dry_run().await.map_err(|refused| self.not_rebuilt(&refused))?;
             self.blocking(Identity::note_asking).await?;
         }
-        client.get().await.map_err(|refused| self.not_rebuilt(&refused))
+        client.request_replicas().await.map_err(|refused| self.not_rebuilt(&refused))
     }
 
     /// Checks that the data to fetch fits on the disk next to the quarantined data.
