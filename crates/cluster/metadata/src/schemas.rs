@@ -99,6 +99,21 @@ pub struct Version {
     pub is_deleted: bool,
 }
 
+/// Whether a lookup considers soft-deleted versions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SoftDeleted {
+    Excluded,
+    Included,
+}
+
+impl SoftDeleted {
+    /// Converts the flag of a request.
+    #[must_use]
+    pub const fn included_if(is_included: bool) -> Self {
+        if is_included { Self::Included } else { Self::Excluded }
+    }
+}
+
 impl SchemaRecord {
     /// What the schema counts towards the size limit of the registry.
     #[must_use]
@@ -148,10 +163,13 @@ impl Registry {
     pub fn versions<'a>(
         &'a self,
         subject: &str,
-        include_deleted: bool,
+        soft_deleted: SoftDeleted,
     ) -> impl DoubleEndedIterator<Item = Version> + use<'a> {
         let versions = self.subjects.get(subject).map_or(&[][..], |it| it.versions.as_slice());
-        versions.iter().copied().filter(move |version| include_deleted || !version.is_deleted)
+        versions
+            .iter()
+            .copied()
+            .filter(move |version| soft_deleted == SoftDeleted::Included || !version.is_deleted)
     }
 
     /// The versions of all subjects, including the soft-deleted ones, by subject and number.
@@ -169,9 +187,9 @@ impl Registry {
         &self,
         subject: &Subject,
         at: VersionAt,
-        include_deleted: bool,
+        soft_deleted: SoftDeleted,
     ) -> Result<Version, SchemaRefusal> {
-        let versions = || self.versions(subject.as_str(), include_deleted);
+        let versions = || self.versions(subject.as_str(), soft_deleted);
         let Some(latest) = versions().next_back() else {
             return Err(SchemaRefusal::UnknownSubject { subject: subject.clone() });
         };
@@ -184,9 +202,14 @@ impl Registry {
     /// The newest version of a subject that has the schema with this GUID. A version that is not
     /// deleted is preferred.
     #[must_use]
-    pub fn find(&self, subject: &str, guid: SchemaGuid, include_deleted: bool) -> Option<Version> {
+    pub fn find(
+        &self,
+        subject: &str,
+        guid: SchemaGuid,
+        soft_deleted: SoftDeleted,
+    ) -> Option<Version> {
         let ids = self.ids.get(&guid)?;
-        self.versions(subject, include_deleted)
+        self.versions(subject, soft_deleted)
             .filter(|it| ids.contains(&it.id))
             .max_by_key(|it| (!it.is_deleted, it.number))
     }
@@ -194,7 +217,7 @@ impl Registry {
     /// The schema that a reference names, even if that version is soft-deleted.
     #[must_use]
     pub fn referenced(&self, reference: &SchemaReference) -> Option<&Arc<SchemaRecord>> {
-        let mut versions = self.versions(reference.subject.as_str(), true);
+        let mut versions = self.versions(reference.subject.as_str(), SoftDeleted::Included);
         self.schema(versions.find(|it| it.number == reference.version)?.id)
     }
 

@@ -4,7 +4,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quipu_metadata::schemas::{Registration, Registry, SchemaRecord, SchemaRefusal, Version};
+use quipu_metadata::schemas::{
+    Registration, Registry, SchemaRecord, SchemaRefusal, SoftDeleted, Version,
+};
 use quipu_metadata::{MetadataError, Refusal};
 use quipu_node::Node;
 use quipu_runtime::{Deadline, LogLimiter};
@@ -158,7 +160,7 @@ impl Schemas {
         };
 
         if request.is_automatic && !registry.effective_settings(Some(subject)).auto_register {
-            let version = registry.find(subject.as_str(), record.guid, false);
+            let version = registry.find(subject.as_str(), record.guid, SoftDeleted::Excluded);
             let version = version.ok_or_else(|| SchemaError::NotAutomatic(subject.clone()))?;
             return Ok(((version, stored(&registry, version.id)?), false));
         }
@@ -206,11 +208,19 @@ impl Schemas {
         deadline: Deadline,
     ) -> Result<VersionedSchema, SchemaError> {
         let registry = self.current_registry(deadline).await?;
-        registry.version(subject, VersionAt::Latest, options.include_deleted)?;
+        registry.version(
+            subject,
+            VersionAt::Latest,
+            SoftDeleted::included_if(options.include_deleted),
+        )?;
         let candidate = self.compile(&registry, source, deadline).await?;
         let known = self.known_form(&registry, subject, &candidate, options.include_deleted);
         let guid = self.within(deadline, known).await?.guid;
-        let version = registry.find(subject.as_str(), guid, options.include_deleted);
+        let version = registry.find(
+            subject.as_str(),
+            guid,
+            SoftDeleted::included_if(options.include_deleted),
+        );
         let version = version.ok_or_else(|| SchemaError::NotRegistered(subject.clone()))?;
         Ok((version, self.shown(&registry, version.id, options, deadline).await?))
     }
@@ -230,12 +240,12 @@ impl Schemas {
         let versions = match request.against {
             None => registry.compared(subject, compatibility),
             Some(at @ VersionAt::Latest) => {
-                Vec::from_iter(registry.version(subject, at, false).ok())
+                Vec::from_iter(registry.version(subject, at, SoftDeleted::Excluded).ok())
             }
             Some(at @ VersionAt::Number(version)) => {
                 let unknown =
                     |_| SchemaRefusal::UnknownVersion { subject: subject.clone(), version };
-                vec![registry.version(subject, at, false).map_err(unknown)?]
+                vec![registry.version(subject, at, SoftDeleted::Excluded).map_err(unknown)?]
             }
         };
 
@@ -276,7 +286,8 @@ impl Schemas {
         deadline: Deadline,
     ) -> Result<VersionedSchema, SchemaError> {
         let registry = self.current_registry(deadline).await?;
-        let version = registry.version(subject, at, options.include_deleted)?;
+        let version =
+            registry.version(subject, at, SoftDeleted::included_if(options.include_deleted))?;
         Ok((version, self.shown(&registry, version.id, options, deadline).await?))
     }
 
@@ -323,13 +334,14 @@ impl Schemas {
         let new = &candidate.record;
         let subject = subject.as_str();
         if new.format == SchemaFormat::Json
-            || registry.find(subject, new.guid, include_deleted).is_some()
+            || registry.find(subject, new.guid, SoftDeleted::included_if(include_deleted)).is_some()
         {
             return Ok(Arc::clone(new));
         }
 
-        for Version { id, .. } in Vec::from_iter(registry.versions(subject, include_deleted).rev())
-        {
+        for Version { id, .. } in Vec::from_iter(
+            registry.versions(subject, SoftDeleted::included_if(include_deleted)).rev(),
+        ) {
             let old = stored(registry, id)?;
             if old.name == new.name && old.references == new.references {
                 let compiled = self.compiler.compiled(Purpose::Registry, registry, id).await?;
@@ -350,7 +362,7 @@ impl Schemas {
     ) -> Result<(), SchemaError> {
         let is_import = registry.effective_settings(Some(subject)).mode == SchemaMode::Import;
         let Some(error) = new.illegal_name().filter(|_| !is_import) else { return Ok(()) };
-        if let Ok(latest) = registry.version(subject, VersionAt::Latest, false) {
+        if let Ok(latest) = registry.version(subject, VersionAt::Latest, SoftDeleted::Excluded) {
             let old = self.compiler.compiled(Purpose::Registry, registry, latest.id).await?;
             if old.illegal_name().is_some() {
                 return Ok(());

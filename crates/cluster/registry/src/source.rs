@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quipu_metadata::schemas::{Registry, SchemaRecord, SchemaReference, SchemaRefusal};
+use quipu_metadata::schemas::{
+    Registry, SchemaRecord, SchemaReference, SchemaRefusal, SoftDeleted,
+};
 use quipu_schema::limits::TOTAL_BYTES_MAX;
 use quipu_schema::{Format, InvalidSchema, Reference, Schema};
 use quipu_types::limits::{SCHEMA_REFERENCES_MAX, SCHEMA_TEXT_BYTES_MAX, SUBJECT_BYTES_MAX};
@@ -115,8 +117,8 @@ fn pinned(
 ) -> Result<SchemaReference, SchemaRefusal> {
     let SchemaReference { subject, version, .. } = reference;
     let found = match *version {
-        0 => registry.version(subject, VersionAt::Latest, false),
-        number => registry.version(subject, VersionAt::Number(number), true),
+        0 => registry.version(subject, VersionAt::Latest, SoftDeleted::Excluded),
+        number => registry.version(subject, VersionAt::Number(number), SoftDeleted::Included),
     };
     let unknown = |_| SchemaRefusal::UnknownReference {
         subject: subject.clone(),

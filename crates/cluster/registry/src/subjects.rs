@@ -1,6 +1,6 @@
 //! Lists, deletes and configures subjects. None of this compiles a schema.
 
-use quipu_metadata::schemas::{Registry, SchemaChange, Version};
+use quipu_metadata::schemas::{Registry, SchemaChange, SoftDeleted, Version};
 use quipu_runtime::Deadline;
 use quipu_types::schema::{
     EffectiveSettings, SchemaFormat, SchemaId, SchemaSettingKey, SchemaSettings, Subject, VersionAt,
@@ -41,7 +41,8 @@ impl SubjectSummary {
     /// `None` if the subject has no visible version.
     #[must_use]
     pub fn of(registry: &Registry, subject: &Subject, include_deleted: bool) -> Option<Self> {
-        let versions = || registry.versions(subject.as_str(), include_deleted);
+        let versions =
+            || registry.versions(subject.as_str(), SoftDeleted::included_if(include_deleted));
         let latest = versions().max_by_key(|it| (!it.is_deleted, it.number))?;
         Some(Self {
             subject: subject.clone(),
@@ -77,8 +78,15 @@ impl Schemas {
         let registry = self.current_registry(deadline).await?;
         let found: Vec<(&Subject, Version)> = match of {
             VersionsOf::Subject(subject) => {
-                registry.version(subject, VersionAt::Latest, include_deleted)?;
-                registry.versions(subject.as_str(), true).map(|it| (subject, it)).collect()
+                registry.version(
+                    subject,
+                    VersionAt::Latest,
+                    SoftDeleted::included_if(include_deleted),
+                )?;
+                registry
+                    .versions(subject.as_str(), SoftDeleted::Included)
+                    .map(|it| (subject, it))
+                    .collect()
             }
             VersionsOf::Prefix(prefix) => {
                 registry.all_versions().filter(|it| it.0.as_str().starts_with(prefix)).collect()
@@ -88,7 +96,8 @@ impl Schemas {
                 registry.all_versions().filter(|(_, version)| version.id == *id).collect()
             }
             VersionsOf::ReferringTo(subject, at) => {
-                let target = registry.version(subject, *at, include_deleted)?;
+                let target =
+                    registry.version(subject, *at, SoftDeleted::included_if(include_deleted))?;
                 registry.referrers(subject, &[target.number]).collect()
             }
         };

@@ -14,7 +14,7 @@ use quipu_types::schema::{
 use serde::{Deserialize, Serialize};
 
 use super::error::{IMPORTED_ID_MAX, SchemaRefusal};
-use super::{Registry, SchemaRecord, SchemaReference, SubjectRecord, Version};
+use super::{Registry, SchemaRecord, SchemaReference, SoftDeleted, SubjectRecord, Version};
 use crate::restoring::RestoreRefusal;
 
 /// A change of the registry. Names of variants and fields are persisted; never reuse one.
@@ -96,7 +96,7 @@ impl Registry {
 
         let referenced_guid = |reference: &SchemaReference| {
             let at = VersionAt::Number(reference.version);
-            let version = self.version(&reference.subject, at, false).ok()?;
+            let version = self.version(&reference.subject, at, SoftDeleted::Excluded).ok()?;
             Some(self.schema(version.id)?.guid)
         };
         Basis {
@@ -117,7 +117,7 @@ impl Registry {
         } else {
             1
         };
-        self.versions(subject.as_str(), false).rev().take(count).collect()
+        self.versions(subject.as_str(), SoftDeleted::Excluded).rev().take(count).collect()
     }
 
     /// The result that a registration would have.
@@ -131,7 +131,9 @@ impl Registry {
                 && new.id.is_none_or(|id| id == existing.id)
                 && new.version.is_none_or(|number| number == existing.number)
         };
-        if let Some(version) = self.versions(new.subject.as_str(), false).rev().find(is_same) {
+        if let Some(version) =
+            self.versions(new.subject.as_str(), SoftDeleted::Excluded).rev().find(is_same)
+        {
             return Ok(Registered { version, is_new: false });
         }
 
@@ -165,7 +167,7 @@ impl Registry {
     /// The number of a new version.
     fn next_number(&self, new: &Registration) -> Result<u32, SchemaRefusal> {
         let subject = new.subject.clone();
-        let versions = || self.versions(new.subject.as_str(), true);
+        let versions = || self.versions(new.subject.as_str(), SoftDeleted::Included);
         let next = versions().next_back().map_or(1, |latest| latest.number.saturating_add(1));
         let version = new.version.unwrap_or(next);
         if !(1..=NUMBER_MAX).contains(&version) {
@@ -208,7 +210,7 @@ impl Registry {
             check_at_most(self.bytes + new.schema.bytes(), REGISTRY_BYTES_MAX, "bytes of schemas")?;
         }
 
-        let versions = self.versions(new.subject.as_str(), true).count();
+        let versions = self.versions(new.subject.as_str(), SoftDeleted::Included).count();
         check_at_most(versions + 1, SUBJECT_VERSIONS_MAX, "versions in one subject")?;
         check_at_most(self.versions + 1, REGISTRY_VERSIONS_MAX, "versions in all subjects")?;
         self.check_subject_limit(&new.subject)
@@ -232,23 +234,27 @@ impl Registry {
     ) -> Result<Vec<u32>, SchemaRefusal> {
         let name = subject.clone();
         let Some(at) = at else {
-            if self.versions(subject.as_str(), true).next().is_none() {
+            if self.versions(subject.as_str(), SoftDeleted::Included).next().is_none() {
                 return Err(SchemaRefusal::UnknownSubject { subject: name });
             }
-            let has_live_version = self.versions(subject.as_str(), false).next().is_some();
+            let has_live_version =
+                self.versions(subject.as_str(), SoftDeleted::Excluded).next().is_some();
             if is_permanent && has_live_version {
                 return Err(SchemaRefusal::SubjectNotDeleted { subject: name });
             }
             if !is_permanent && !has_live_version {
                 return Err(SchemaRefusal::SubjectDeleted { subject: name });
             }
-            return Ok(self.versions(subject.as_str(), is_permanent).map(|it| it.number).collect());
+            return Ok(self
+                .versions(subject.as_str(), SoftDeleted::included_if(is_permanent))
+                .map(|it| it.number)
+                .collect());
         };
 
         // For a soft deletion, "latest" means the latest version that is not deleted yet.
         let include_deleted = is_permanent || at != VersionAt::Latest;
         let Version { number: version, is_deleted, .. } =
-            self.version(subject, at, include_deleted)?;
+            self.version(subject, at, SoftDeleted::included_if(include_deleted))?;
         if is_permanent && !is_deleted {
             return Err(SchemaRefusal::VersionNotDeleted { subject: name, version });
         }
@@ -307,7 +313,7 @@ impl Registry {
         is_permanent: bool,
     ) -> Result<(), SchemaRefusal> {
         let selected: Vec<Version> = self
-            .versions(name.as_str(), is_permanent)
+            .versions(name.as_str(), SoftDeleted::included_if(is_permanent))
             .filter(|it| numbers.contains(&it.number))
             .collect();
         if selected.is_empty() {
@@ -368,7 +374,9 @@ impl Registry {
     /// Checks that an import starts without versions, as in Confluent's registry.
     fn check_import(&self, subject: Option<&Subject>) -> Result<(), SchemaRefusal> {
         let has_versions = match subject {
-            Some(subject) => self.versions(subject.as_str(), false).next().is_some(),
+            Some(subject) => {
+                self.versions(subject.as_str(), SoftDeleted::Excluded).next().is_some()
+            }
             None => self.all_versions().any(|(_, version)| !version.is_deleted),
         };
         if has_versions && self.effective_settings(subject).mode != SchemaMode::Import {

@@ -217,7 +217,10 @@ fn an_import_keeps_ids_and_versions_and_overwrites_nothing() {
     assert_eq!(import(registry, "a", 3, 5, 101), Err(forbidden));
     assert_eq!(import(registry, "a", 3, 0, 101), Err(ErrorCode::InvalidSchemaVersion));
     assert_eq!(import(registry, "a", 3, 6, 0), Err(ErrorCode::InvalidSchema));
-    assert_eq!(registry.versions("a", false).map(|it| it.number).collect::<Vec<_>>(), [3, 5]);
+    assert_eq!(
+        registry.versions("a", SoftDeleted::Excluded).map(|it| it.number).collect::<Vec<_>>(),
+        [3, 5]
+    );
     assert_eq!(register(registry, "old", 4), Ok((2, 101)));
     assert_eq!(import(registry, "a", 5, 6, NUMBER_MAX), Err(ErrorCode::InvalidSchema));
     import(registry, "a", 5, 6, 2_000_000_000).unwrap();

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use quipu_metadata::TopicRecord;
-use quipu_metadata::schemas::{Registry, SchemaRecord};
+use quipu_metadata::schemas::{Registry, SchemaRecord, SoftDeleted};
 use quipu_schema::wire::{self, InvalidPrefix, SchemaKey};
 use quipu_schema::{InvalidValue, shorten};
 use quipu_types::announcement::subject_of;
@@ -124,8 +124,9 @@ impl<'a> Rules<'a> {
 
     /// Checks that the topic accepts the record's type, and the schema `id` for that type.
     pub(super) fn allow(&self, record: &Record, id: SchemaId) -> Result<(), Problem> {
-        let has =
-            |subject: &str| self.registry.versions(subject, false).rev().any(|it| it.id == id);
+        let has = |subject: &str| {
+            self.registry.versions(subject, SoftDeleted::Excluded).rev().any(|it| it.id == id)
+        };
         let event_type = text(record, "ce_type");
         if let (Some(types), Some(event_type)) = (self.types, event_type)
             && !types.split(',').any(|listed| listed == event_type)

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use quipu_access::Action;
-use quipu_metadata::schemas::{Registry, SchemaRecord, Version};
+use quipu_metadata::schemas::{Registry, SchemaRecord, SoftDeleted, Version};
 use quipu_registry::{
     ChangeSchemaSettings, CheckSchema, Checked, ReadOptions, RegisterSchema, SchemaError,
     SchemaKey, Source, SubjectSummary, VersionedSchema, VersionsOf,
@@ -285,5 +285,5 @@ fn weakens_checks(request: &RegisterSchema, registry: &Registry) -> bool {
     let is_weaker = level.is_some_and(|it| !it.includes(general.or_defaults().compatibility))
         || (policy == Some(CompatibilityPolicy::Lenient)
             && general.policy == Some(CompatibilityPolicy::Strict));
-    is_weaker && registry.versions(request.subject.as_str(), false).next().is_none()
+    is_weaker && registry.versions(request.subject.as_str(), SoftDeleted::Excluded).next().is_none()
 }
