@@ -17,7 +17,7 @@ const HEADERS_MAX: usize = 24;
 /// Maximum length of the name and of the value of such a header. Any topic or group name fits.
 const HEADER_BYTES_MAX: usize = 256;
 /// The start of the content type of a structured event.
-const STRUCTURED: &str = "application/cloudevents";
+const STRUCTURED_CONTENT_TYPE: &str = "application/cloudevents";
 
 /// The attributes that a record states. Each has 1 to [`ID_BYTES_MAX`] bytes.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -45,9 +45,9 @@ impl<'a> Attributes<'a> {
     /// Reads the attributes from the value if it is a structured event, and else from the headers.
     #[must_use]
     pub fn of(headers: &'a [RecordHeader], value: &[u8]) -> Self {
-        let header = |key| text(headers, key).map(Cow::Borrowed).and_then(valid);
-        let field = |text: Option<String>| text.map(Cow::Owned).and_then(valid);
-        let mut attributes = match structured(headers, value) {
+        let header = |key| header_text(headers, key).map(Cow::Borrowed).and_then(if_valid_length);
+        let field = |text: Option<String>| text.map(Cow::Owned).and_then(if_valid_length);
+        let mut attributes = match structured_event(headers, value) {
             Some(event) => Self {
                 id: field(event.id),
                 correlation_id: field(event.correlationid),
@@ -63,7 +63,9 @@ impl<'a> Attributes<'a> {
                 event_type: header("ce_type"),
             },
         };
-        attributes.id = attributes.id.or_else(|| original_position(headers).and_then(valid));
+        if attributes.id.is_none() {
+            attributes.id = original_position(headers).and_then(if_valid_length);
+        }
         attributes
     }
 }
@@ -75,38 +77,60 @@ pub(crate) fn type_in(value: &[u8]) -> Option<String> {
         r#type: String,
     }
     let tagged: Tagged = parse(json_object(value)?)?;
-    valid(tagged.r#type.into()).map(Cow::into_owned)
+    if_valid_length(tagged.r#type.into()).map(Cow::into_owned)
 }
 
 /// The headers that describe a dead letter or a redrive, bounded in number and length.
-pub(crate) fn own_headers(headers: &[RecordHeader]) -> BTreeMap<String, String> {
-    let cut = |text: &str| text[..text.floor_char_boundary(HEADER_BYTES_MAX)].to_owned();
-    // Workers append their headers to those of the event.
-    let own = headers.iter().rev().filter(|header| header.key().starts_with("quipu-"));
-    let pair = |it: &RecordHeader| Some((cut(it.key()), cut(str::from_utf8(it.value()?).ok()?)));
-    own.filter_map(pair).take(HEADERS_MAX).collect()
+pub(crate) fn quipu_headers(headers: &[RecordHeader]) -> BTreeMap<String, String> {
+    // The last headers are preferred, because workers append theirs to the event's headers.
+    headers
+        .iter()
+        .rev()
+        .filter(|header| header.key().starts_with("quipu-"))
+        .filter_map(|header| {
+            let value = str::from_utf8(header.value()?).ok()?;
+            Some((shorten(header.key()), shorten(value)))
+        })
+        .take(HEADERS_MAX)
+        .collect()
 }
 
-fn structured(headers: &[RecordHeader], value: &[u8]) -> Option<Structured> {
-    let format = text(headers, "content-type").and_then(|it| it.get(..STRUCTURED.len()));
-    if format.is_some_and(|format| format.eq_ignore_ascii_case(STRUCTURED)) {
+fn shorten(text: &str) -> String {
+    text[..text.floor_char_boundary(HEADER_BYTES_MAX)].to_owned()
+}
+
+fn structured_event(headers: &[RecordHeader], value: &[u8]) -> Option<Structured> {
+    let prefix = header_text(headers, "content-type")
+        .and_then(|content_type| content_type.get(..STRUCTURED_CONTENT_TYPE.len()));
+    if prefix.is_some_and(|prefix| prefix.eq_ignore_ascii_case(STRUCTURED_CONTENT_TYPE)) {
         return Some(json_object(value).and_then(parse).unwrap_or_default());
     }
-    if text(headers, "ce_type").is_some() {
+    if header_text(headers, "ce_type").is_some() {
         return None;
     }
-    // Most values are no structured events, and the check for the name is cheaper than parsing them.
-    let event: Structured = parse(json_object(value).filter(|it| it.contains("\"specversion\""))?)?;
-    (event.specversion.is_some() && event.id.is_some() && event.r#type.is_some()).then_some(event)
+
+    // Most values are not structured events, and searching for the name is cheaper than parsing.
+    let json = json_object(value)?;
+    if !json.contains("\"specversion\"") {
+        return None;
+    }
+    let event: Structured = parse(json)?;
+    let has_required_fields =
+        event.specversion.is_some() && event.id.is_some() && event.r#type.is_some();
+    if has_required_fields { Some(event) } else { None }
 }
 
 /// The text of a value that starts like a JSON object, after the prefix of Confluent's serializers.
 fn json_object(value: &[u8]) -> Option<&str> {
     let json = match value {
+        // The prefix is a zero byte and a schema id.
         [0, _, _, _, _, json @ ..] => json,
         json => json.trim_ascii_start(),
     };
-    json.starts_with(b"{").then(|| str::from_utf8(json).ok())?
+    if !json.starts_with(b"{") {
+        return None;
+    }
+    str::from_utf8(json).ok()
 }
 
 fn parse<T: DeserializeOwned>(json: &str) -> Option<T> {
@@ -115,18 +139,21 @@ fn parse<T: DeserializeOwned>(json: &str) -> Option<T> {
 
 /// Where the event of a dead letter, or a redriven event, was first stored.
 fn original_position(headers: &[RecordHeader]) -> Option<Cow<'_, str>> {
-    let header = |key| text(headers, key);
-    header("quipu-redrive-origin").map(Cow::Borrowed).or_else(|| {
-        let topic = header("quipu-dlq-topic")?;
-        let partition = header("quipu-dlq-partition")?;
-        Some(format!("{topic}/{partition}@{}", header("quipu-dlq-offset")?).into())
-    })
+    if let Some(origin) = header_text(headers, "quipu-redrive-origin") {
+        return Some(Cow::Borrowed(origin));
+    }
+
+    let topic = header_text(headers, "quipu-dlq-topic")?;
+    let partition = header_text(headers, "quipu-dlq-partition")?;
+    let offset = header_text(headers, "quipu-dlq-offset")?;
+    Some(Cow::Owned(format!("{topic}/{partition}@{offset}")))
 }
 
-fn text<'a>(headers: &'a [RecordHeader], key: &str) -> Option<&'a str> {
-    str::from_utf8(headers.iter().find(|header| header.key() == key)?.value()?).ok()
+fn header_text<'a>(headers: &'a [RecordHeader], key: &str) -> Option<&'a str> {
+    let header = headers.iter().find(|header| header.key() == key)?;
+    str::from_utf8(header.value()?).ok()
 }
 
-fn valid(text: Cow<'_, str>) -> Option<Cow<'_, str>> {
-    (1..=ID_BYTES_MAX).contains(&text.len()).then_some(text)
+fn if_valid_length(text: Cow<'_, str>) -> Option<Cow<'_, str>> {
+    if (1..=ID_BYTES_MAX).contains(&text.len()) { Some(text) } else { None }
 }

@@ -33,7 +33,7 @@ impl IdHash {
         Self(hasher.finish())
     }
 
-    /// The bytes and masks of the id's bits in a filter.
+    /// The index of the byte and the mask of each of the id's bits in a filter, by double hashing.
     fn bits(self) -> impl Iterator<Item = (usize, u8)> {
         let first = self.0 >> 32;
         let step = (self.0 & 0xffff_ffff) | 1;
@@ -60,6 +60,7 @@ impl Filter {
 
     /// Adds all ids of the offsets in `part`.
     fn add(&mut self, part: Range<u64>, ids: &[(u64, IdHash)]) {
+        // A filter covers consecutive offsets, so it starts over if `part` would leave a gap.
         if part.start > self.covered.end || part.end < self.covered.start {
             self.covered = part.start..part.start;
             self.bits.fill(0);
@@ -77,7 +78,7 @@ impl Filter {
 /// A partition, and an offset divided by [`RANGE_OFFSETS`].
 type RangeId = (PartitionId, u64);
 
-/// A node's filters. When they exceed the memory limit, those that were created first are removed.
+/// A node's filters. When they exceed the memory limit, the oldest filters are removed.
 #[derive(Debug)]
 pub(crate) struct Index {
     filters: BTreeMap<RangeId, Filter>,
@@ -98,16 +99,21 @@ impl Index {
     }
 
     /// The first of `offsets` at which a record may have the id, or else their end.
-    pub(crate) fn skip(&self, partition: PartitionId, offsets: Range<u64>, id: IdHash) -> u64 {
-        let mut at = offsets.start;
-        while at < offsets.end
-            && let Some(filter) = self.filters.get(&(partition, at / RANGE_OFFSETS))
-            && filter.covered.contains(&at)
+    pub(crate) fn first_candidate(
+        &self,
+        partition: PartitionId,
+        offsets: Range<u64>,
+        id: IdHash,
+    ) -> u64 {
+        let mut offset = offsets.start;
+        while offset < offsets.end
+            && let Some(filter) = self.filters.get(&(partition, offset / RANGE_OFFSETS))
+            && filter.covered.contains(&offset)
             && !filter.may_contain(id)
         {
-            at = filter.covered.end;
+            offset = filter.covered.end;
         }
-        at.min(offsets.end)
+        offset.min(offsets.end)
     }
 
     /// Records that `ids`, which are sorted by offset, are all ids at these offsets of one batch.
@@ -123,28 +129,35 @@ impl Index {
             return;
         }
 
-        let mut at = offsets.start;
-        while at < offsets.end {
-            let range = at / RANGE_OFFSETS;
+        let mut start = offsets.start;
+        while start < offsets.end {
+            let range = start / RANGE_OFFSETS;
             let end = offsets.end.min((range + 1) * RANGE_OFFSETS);
-            let (own, later) = ids.split_at(ids.partition_point(|(offset, _)| *offset < end));
+            let (range_ids, later_ids) =
+                ids.split_at(ids.partition_point(|(offset, _)| *offset < end));
             let filter = self.filters.entry((partition, range)).or_insert_with(|| {
                 self.by_age.push_back((partition, range));
                 self.bytes += ENTRY_BYTES;
-                Filter { covered: at..at, bits: Vec::new() }
+                Filter { covered: start..start, bits: Vec::new() }
             });
 
-            let before = filter.bits.len();
-            filter.add(at..end, own);
-            self.bytes += filter.bits.len() - before;
-            at = end;
-            ids = later;
+            let bytes_before = filter.bits.len();
+            filter.add(start..end, range_ids);
+            self.bytes += filter.bits.len() - bytes_before;
+            start = end;
+            ids = later_ids;
         }
 
-        while self.bytes > self.bytes_max
-            && let Some(oldest) = self.by_age.pop_front()
-        {
-            self.bytes -= self.filters.remove(&oldest).map_or(0, |it| ENTRY_BYTES + it.bits.len());
+        self.evict_oldest();
+    }
+
+    /// Removes filters until the index is within its memory limit.
+    fn evict_oldest(&mut self) {
+        while self.bytes > self.bytes_max {
+            let Some(oldest) = self.by_age.pop_front() else { break };
+            if let Some(filter) = self.filters.remove(&oldest) {
+                self.bytes -= ENTRY_BYTES + filter.bits.len();
+            }
         }
     }
 }

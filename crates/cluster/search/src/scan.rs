@@ -32,7 +32,7 @@ pub(crate) struct Scan<'a> {
     hash: IdHash,
     /// The offset that the key names, if the key is a position in this partition. Such ids are not
     /// in the index.
-    named: Option<u64>,
+    key_offset: Option<u64>,
     page: SearchPage,
     work_bytes: usize,
     bytes_max: usize,
@@ -48,8 +48,7 @@ impl<'a> Scan<'a> {
         bytes_max: usize,
     ) -> Self {
         let position_prefix = format!("{topic}/{}@", partition.index);
-        let digits = key.text().strip_prefix(&position_prefix);
-        let named = digits.and_then(|it| it.parse().ok().filter(|at: &u64| at.to_string() == it));
+        let key_offset = key.text().strip_prefix(&position_prefix).and_then(parse_offset);
         let page = SearchPage { start, next: start, end, ..SearchPage::default() };
         let hash = IdHash::of(key.text());
         Self {
@@ -57,7 +56,7 @@ impl<'a> Scan<'a> {
             position_prefix,
             key,
             hash,
-            named,
+            key_offset,
             page,
             work_bytes: 0,
             bytes_max,
@@ -72,7 +71,7 @@ impl<'a> Scan<'a> {
         index: &mut Index,
         read: impl Fn(Offset, usize) -> Result<Vec<Bytes>, ReadError>,
     ) -> Result<SearchPage, FetchError> {
-        self.skip(index);
+        self.skip_ruled_out(index);
         while !self.is_done() {
             let from = self.page.next;
             let batches = match read(from, READ_BYTES) {
@@ -89,7 +88,7 @@ impl<'a> Scan<'a> {
                 self.work_bytes += batch.len();
                 self.page.bytes_read += batch.len() as u64;
                 self.search_batch(index, batch);
-                self.skip(index);
+                self.skip_ruled_out(index);
                 if self.is_done() {
                     break;
                 }
@@ -108,24 +107,30 @@ impl<'a> Scan<'a> {
             || self.found_bytes >= PAGE_FOUND_BYTES
     }
 
-    fn skip(&mut self, index: &Index) {
-        let at = self.page.next.get();
+    fn skip_ruled_out(&mut self, index: &Index) {
+        let next = self.page.next.get();
         let end = self.page.end.get();
-        let stop = self.named.filter(|named| (at..end).contains(named)).unwrap_or(end);
-        self.page.next = Offset::new(index.skip(self.partition, at..stop, self.hash));
+        // The record that the key names by its position must be read, whatever the index says.
+        let stop = self.key_offset.filter(|offset| (next..end).contains(offset)).unwrap_or(end);
+        self.page.next = Offset::new(index.first_candidate(self.partition, next..stop, self.hash));
     }
 
     /// Searches the records from the page's next offset to the end of the batch or of the page.
     fn search_batch(&mut self, index: &mut Index, batch: Bytes) {
         let start = self.page.next;
-        let end = BatchHeader::decode(&batch).map(|it| it.end_offset().min(self.page.end));
-        let Some(end) = end.filter(|end| *end > start) else { return };
+        let Some(header) = BatchHeader::decode(&batch) else { return };
+        let end = header.end_offset().min(self.page.end);
+        if end <= start {
+            return;
+        }
+
         self.page.next = end;
         match self.search_records(batch, start) {
             Some(ids) => index.add(self.partition, start.get()..self.page.next.get(), &ids),
             // The batch is not indexed, so every search reports it.
             None => {
                 self.page.undecodable_batches += 1;
+                // The failed attempt may have been expensive, so it ends the page.
                 self.work_bytes += PAGE_WORK_BYTES;
             }
         }
@@ -140,8 +145,8 @@ impl<'a> Scan<'a> {
         }
 
         let stored = batch.section();
-        let section = quipu_compression::decompress(batch.codec(), &stored, DECOMPRESSED_BYTES_MAX);
-        let section = section.ok()?;
+        let section =
+            quipu_compression::decompress(batch.codec(), &stored, DECOMPRESSED_BYTES_MAX).ok()?;
         self.work_bytes += section.len().saturating_sub(stored.len());
 
         let mut ids = Vec::new();
@@ -157,8 +162,9 @@ impl<'a> Scan<'a> {
             self.page.records_read += 1;
             let value = record.value.as_deref().unwrap_or_default();
             let attributes = Attributes::of(&record.headers, value);
-            let stated = [&attributes.id, &attributes.correlation_id].into_iter().flatten();
-            ids.extend(stated.map(|id| (offset.get(), IdHash::of(id))));
+            for id in [&attributes.id, &attributes.correlation_id].into_iter().flatten() {
+                ids.push((offset.get(), IdHash::of(id)));
+            }
 
             if self.matches(offset, &attributes) {
                 self.add_event(offset, &record, attributes);
@@ -171,19 +177,27 @@ impl<'a> Scan<'a> {
     }
 
     fn matches(&self, offset: Offset, attributes: &Attributes<'_>) -> bool {
-        let stated = match self.key {
+        let stated_id = match self.key {
             SearchKey::EventId(_) => attributes.id.as_deref(),
             SearchKey::CorrelationId(_) => {
                 attributes.correlation_id.as_deref().or(attributes.id.as_deref())
             }
         };
-        stated.map_or_else(|| self.named == Some(offset.get()), |id| id == self.key.text())
+        match stated_id {
+            Some(id) => id == self.key.text(),
+            None => self.key_offset == Some(offset.get()),
+        }
     }
 
     fn add_event(&mut self, offset: Offset, record: &Record, attributes: Attributes<'_>) {
-        let position = || format!("{}{offset}", self.position_prefix);
-        let id = attributes.id.map_or_else(position, Cow::into_owned);
-        let type_in_value = || attributes::type_in(record.value.as_deref()?);
+        let id = match attributes.id {
+            Some(id) => id.into_owned(),
+            None => format!("{}{offset}", self.position_prefix),
+        };
+        let event_type = match attributes.event_type {
+            Some(event_type) => Some(event_type.into_owned()),
+            None => record.value.as_deref().and_then(attributes::type_in),
+        };
         let event = FoundEvent {
             offset,
             timestamp: record.timestamp,
@@ -191,14 +205,30 @@ impl<'a> Scan<'a> {
             id,
             causation_id: attributes.causation_id.map(Cow::into_owned),
             source: attributes.source.map(Cow::into_owned),
-            event_type: attributes.event_type.map(Cow::into_owned).or_else(type_in_value),
-            headers: attributes::own_headers(&record.headers),
+            event_type,
+            headers: attributes::quipu_headers(&record.headers),
         };
 
-        let optional = [&event.causation_id, &event.source, &event.event_type];
-        let texts = optional.into_iter().flatten().chain([&event.id, &event.correlation_id]);
-        let texts = texts.chain(event.headers.keys()).chain(event.headers.values());
-        self.found_bytes += size_of::<FoundEvent>() + texts.map(String::len).sum::<usize>();
+        self.found_bytes += event_bytes(&event);
         self.page.events.push(event);
     }
+}
+
+/// Parses an offset only in the form in which a position has it: without a sign or leading zeros.
+fn parse_offset(digits: &str) -> Option<u64> {
+    let offset: u64 = digits.parse().ok()?;
+    if offset.to_string() == digits { Some(offset) } else { None }
+}
+
+/// The estimated size of an event in a response.
+fn event_bytes(event: &FoundEvent) -> usize {
+    let text_bytes: usize = [&event.causation_id, &event.source, &event.event_type]
+        .into_iter()
+        .flatten()
+        .chain([&event.id, &event.correlation_id])
+        .chain(event.headers.keys())
+        .chain(event.headers.values())
+        .map(String::len)
+        .sum();
+    size_of::<FoundEvent>() + text_bytes
 }

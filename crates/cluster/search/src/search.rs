@@ -133,16 +133,17 @@ impl Search {
     ) -> Result<SearchPage, SearchError> {
         let partition = command.partition;
         // A former leader could otherwise report a complete search that lacks the newest events.
-        let confirmed = self.node.own_bounds(partition, deadline).await?.high_watermark();
+        let confirmed_end = self.node.own_bounds(partition, deadline).await?.high_watermark();
         let known = self.node.image_with_partitions(std::iter::once(partition), deadline).await;
         let route = known.route(partition.topic, partition.index)?;
         let handle = route.find(&self.node.led_shard(route.shard)?)?;
-        let end = command.end.unwrap_or(confirmed).min(confirmed).min(handle.last_stable());
+        let end = command.end.unwrap_or(confirmed_end).min(confirmed_end).min(handle.last_stable());
 
-        let queued = Arc::clone(&self.index).lock_owned();
-        let index = deadline.timeout(&self.node.clock, queued).await;
         // The job owns the lock, so a client that cancels its calls cannot run several jobs.
-        let mut index = index.map_err(|_| SearchError::Busy)?;
+        let mut index = deadline
+            .timeout(&self.node.clock, Arc::clone(&self.index).lock_owned())
+            .await
+            .map_err(|_| SearchError::Busy)?;
 
         let search = run_blocking(move || {
             let start = start_of(&handle, &command, end)?;
@@ -171,12 +172,15 @@ fn start_of(
     end: Offset,
 ) -> Result<Offset, FetchError> {
     let log_start = handle.progress().log_start();
-    let by_time = match command.since.map(|since| handle.offset_for_timestamp(since)) {
-        None => log_start,
-        Some(Ok(found)) => found.map_or(end, |(offset, _)| offset),
-        // The log was trimmed during the lookup.
-        Some(Err(ReadError::OffsetOutOfRange { .. })) => return Err(RouteError::NotReady.into()),
-        Some(Err(error)) => return Err(FetchError::from_read(&error, log_start)),
-    };
-    Ok(by_time.max(command.from).min(end))
+    let mut start = log_start;
+    if let Some(since) = command.since {
+        start = match handle.offset_for_timestamp(since) {
+            Ok(Some((offset, _))) => offset,
+            Ok(None) => end,
+            // The log was trimmed during the lookup.
+            Err(ReadError::OffsetOutOfRange { .. }) => return Err(RouteError::NotReady.into()),
+            Err(error) => return Err(FetchError::from_read(&error, log_start)),
+        };
+    }
+    Ok(start.max(command.from).min(end))
 }
