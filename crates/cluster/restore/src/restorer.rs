@@ -35,7 +35,7 @@ pub struct RestoreTopic {
     /// Empty for the name in the record.
     pub name: String,
     pub is_whole_cluster: bool,
-    /// Settings that replace those in the record.
+    /// Settings that replace the settings in the record.
     pub config: BTreeMap<String, String>,
     /// The end offset of each partition in the backup.
     pub ends: Vec<u64>,
@@ -102,18 +102,22 @@ impl RestoringTopic {
     fn of(image: &Image, topic: &TopicRecord) -> Option<Self> {
         let mark = Restoring::clone(topic.restoring.as_ref()?);
         let config = image.effective(topic);
-        let retention_ms = config.retention_ms.filter(|_| config.cleanup.is_deleted());
-        let name = topic.name.clone();
-        let id = topic.id;
-        let replication = topic.replication;
-        Some(Self { name, id, mark, replication, retention_ms })
+        let retention_ms = if config.cleanup.is_deleted() { config.retention_ms } else { None };
+        Some(Self {
+            name: topic.name.clone(),
+            id: topic.id,
+            mark,
+            replication: topic.replication,
+            retention_ms,
+        })
     }
 }
 
 /// A partition of a topic that is being restored from the backup of the request.
 struct Target {
     route: Route,
-    by: MoveId,
+    /// A restored partition arrives in its shard as if by this move.
+    move_id: MoveId,
     is_whole_cluster: bool,
 }
 
@@ -124,10 +128,12 @@ impl Target {
         let Some(mark) = &route.topic.restoring else {
             return Err(RestoreRefusal::Finished(topic).into());
         };
-        let Some(by) = route.arrived_by.filter(|_| mark.backup == backup) else {
-            return Err(RestoreRefusal::OtherRestore { topic, backup: mark.backup.clone() }.into());
-        };
-        Ok(Self { is_whole_cluster: mark.is_whole_cluster, route, by })
+        match route.arrived_by {
+            Some(move_id) if mark.backup == backup => {
+                Ok(Self { is_whole_cluster: mark.is_whole_cluster, route, move_id })
+            }
+            _ => Err(RestoreRefusal::OtherRestore { topic, backup: mark.backup.clone() }.into()),
+        }
     }
 
     fn invalid(&self, why: impl std::fmt::Display) -> RestoreRefusal {
@@ -135,8 +141,13 @@ impl Target {
         RestoreRefusal::Invalid(format!("partition {}/{}: {why}", topic.name, partition.index))
     }
 
-    fn adopt(&self, epoch_after: LeaderEpoch, state: Bytes) -> PartitionControl {
-        PartitionControl::Adopt { partition: self.route.partition, by: self.by, epoch_after, state }
+    fn adopt_command(&self, epoch_after: LeaderEpoch, state: Bytes) -> PartitionControl {
+        PartitionControl::Adopt {
+            partition: self.route.partition,
+            by: self.move_id,
+            epoch_after,
+            state,
+        }
     }
 
     fn progress(&self, shard: &Shard) -> Option<Restored> {
@@ -145,10 +156,11 @@ impl Target {
         Some(Restored { end, is_complete: hosted.ownership.is_open() })
     }
 
-    fn batches(&self, mut bytes: Bytes) -> Result<Vec<ValidatedBatch>, RestoreRefusal> {
+    fn parse_batches(&self, mut bytes: Bytes) -> Result<Vec<ValidatedBatch>, RestoreRefusal> {
         let mut batches = Vec::new();
         while !bytes.is_empty() {
-            let batch = ValidatedBatch::split_first(&mut bytes).map_err(|it| self.invalid(it))?;
+            let batch =
+                ValidatedBatch::split_first(&mut bytes).map_err(|error| self.invalid(error))?;
 
             let end = batch.header().end_offset();
             let size = batch.bytes().len();
@@ -160,13 +172,13 @@ impl Target {
         Ok(batches)
     }
 
-    fn checkpoint(&self, saved: &Bytes) -> Result<PartitionCheckpoint, RestoreRefusal> {
+    fn decode_checkpoint(&self, saved: &Bytes) -> Result<PartitionCheckpoint, RestoreRefusal> {
         if saved.is_empty() {
             return Ok(PartitionCheckpoint::default());
         }
 
-        let mut state = PartitionCheckpoint::decode(saved).map_err(|it| self.invalid(it))?;
-        // Their coordinators are not restored, so only the backup knows their results.
+        let mut state = PartitionCheckpoint::decode(saved).map_err(|error| self.invalid(error))?;
+        // The coordinators of transactions are not restored, so nothing would end an open one.
         if !state.open_transactions().is_empty() {
             return Err(self.invalid("its checkpoint has open transactions"));
         }
@@ -189,16 +201,25 @@ fn empty_batch(
 ) -> Option<ValidatedBatch> {
     let count = i64::try_from(until.get()).ok()?.checked_sub_unsigned(from.get())?;
     let record_count = i32::try_from(count).ok().filter(|count| *count > 0)?;
+
+    // The header is taken from a batch whose only record was removed, as by compaction.
     let mut builder = BatchBuilder::new(now);
     builder.push(&Record { timestamp: now, ..Record::default() }).ok()?;
-
-    let one = builder.finish_plain();
-    let empty = *one.with_gaps(&one.section(), |_, _| false).ok()??.header();
+    let template = builder.finish_plain();
+    let Ok(Some(emptied)) = template.with_gaps(&template.section(), |_, _| false) else {
+        return None;
+    };
+    let empty_header = *emptied.header();
 
     let last_offset_delta = record_count - 1;
     let mut bytes = vec![0; HEADER_BYTES];
-    let header =
-        BatchHeader { base_offset: from, leader_epoch, record_count, last_offset_delta, ..empty };
+    let header = BatchHeader {
+        base_offset: from,
+        leader_epoch,
+        record_count,
+        last_offset_delta,
+        ..empty_header
+    };
     _ = header.seal(&mut bytes);
     ValidatedBatch::parse(bytes.into()).ok()
 }
@@ -219,19 +240,21 @@ impl Restorer {
     /// Reports an unfinished restore. Only the controller does, so that it is listed once.
     #[must_use]
     pub fn warnings(&self) -> Vec<NodeWarning> {
+        if self.node.metadata.controller() != Some(self.node.id) {
+            return Vec::new();
+        }
+
         let image = self.node.image();
-        let mut marked = image.topics.values().filter(|topic| topic.restoring.is_some());
-        let first = marked.next().filter(|_| self.node.metadata.controller() == Some(self.node.id));
-        Vec::from_iter(first.map(|topic| NodeWarning {
-            kind: WarningKind::Restore,
-            problem: match marked.count() {
-                0 => format!("topic {} is not served until its restore finishes", topic.name),
-                more => format!("{} topics are not served until their restore finishes", more + 1),
-            },
-            advice:
-                "if `quipu backup restore` was interrupted, run it again to continue".to_owned(),
-            is_accepted: false,
-        }))
+        let topics: Vec<_> =
+            image.topics.values().filter(|topic| topic.restoring.is_some()).collect();
+        let problem = match topics.as_slice() {
+            [] => return Vec::new(),
+            [topic] => format!("topic {} is not served until its restore finishes", topic.name),
+            _ => format!("{} topics are not served until their restore finishes", topics.len()),
+        };
+        let advice =
+            "if `quipu backup restore` was interrupted, run it again to continue".to_owned();
+        vec![NodeWarning { kind: WarningKind::Restore, problem, advice, is_accepted: false }]
     }
 
     /// The topics that are being restored.
@@ -239,11 +262,11 @@ impl Restorer {
         &self,
         deadline: Deadline,
     ) -> Result<Vec<RestoringTopic>, RestoreError> {
-        let image = self.confirmed(deadline).await?.image;
+        let image = self.confirmed_image(deadline).await?.image;
         Ok(image.topics.values().filter_map(|topic| RestoringTopic::of(&image, topic)).collect())
     }
 
-    async fn confirmed(&self, deadline: Deadline) -> Result<Known, RestoreError> {
+    async fn confirmed_image(&self, deadline: Deadline) -> Result<Known, RestoreError> {
         if !self.node.confirm_image_unpaced(deadline).await {
             return Err(MetadataError::ControllerUnavailable.into());
         }
@@ -266,7 +289,7 @@ impl Restorer {
             return Err(RestoreRefusal::Invalid(why).into());
         }
 
-        let image = self.confirmed(deadline).await?.image;
+        let image = self.confirmed_image(deadline).await?.image;
         if !name.is_empty() && name != record.name.as_str() {
             record.name = TopicName::new(&name)?;
             if let Some(rule) = &image.names.rule {
@@ -275,7 +298,8 @@ impl Restorer {
             record.queues.clear();
         }
 
-        let source = std::mem::replace(&mut record.id, TopicId::new(uuid::Uuid::new_v4()));
+        let source = record.id;
+        record.id = TopicId::new(uuid::Uuid::new_v4());
         let mark = Restoring { backup: backup.to_owned(), source, is_whole_cluster };
         let lineage = Lineage::new(self.node.cluster_time(), record.lineage.as_deref(), ends);
         record.restoring = Some(Arc::new(mark));
@@ -300,11 +324,14 @@ impl Restorer {
         deadline: Deadline,
     ) -> Result<Vec<String>, RestoreError> {
         let mut entries: Vec<Entry> = restore::decode(part)?;
-        entries.retain(
-            |it| !matches!(it, Entry::Token(id, _) if !valid_tokens.contains(&id.to_string())),
-        );
+        entries.retain(|entry| {
+            let Entry::Token(id, _) = entry else { return true };
+            valid_tokens.contains(&id.to_string())
+        });
+
         let change = RestoreChange::Settings { backup: backup.to_owned(), entries };
-        Ok(Vec::try_from(self.node.metadata.restore(change, deadline).await?)?)
+        let outcome = self.node.metadata.restore(change, deadline).await?;
+        Ok(Vec::try_from(outcome)?)
     }
 
     /// Stores the next piece of a partition that this node leads.
@@ -314,41 +341,85 @@ impl Restorer {
         request: RestorePartition,
         deadline: Deadline,
     ) -> Result<Restored, RestoreError> {
-        let partition = request.partition;
+        let RestorePartition { partition, log_start, leader_epoch, offset_gap, .. } = request;
         let bytes = request.batches.len();
         let known = self.node.image_with_partitions(std::iter::once(partition), deadline).await;
         let target = Target::find(&known, backup, partition)?;
         let shard = self.node.led_shard(target.route.shard)?;
-        let by = target.by;
 
-        let batches = target.batches(request.batches)?;
-        let state = request.checkpoint.map(|saved| target.checkpoint(&saved)).transpose()?;
-        let mut end = match target.progress(&shard) {
+        let batches = target.parse_batches(request.batches)?;
+        let state = request.checkpoint.map(|saved| target.decode_checkpoint(&saved)).transpose()?;
+        let stored_end = match target.progress(&shard) {
             Some(restored) if restored.is_complete => return Ok(restored),
             Some(restored) => restored.end,
             None => {
                 let config =
                     quipu_hosting::partition_config(&known.image.effective(&target.route.topic));
-                let receive =
-                    PartitionControl::Receive { partition, by, is_restart: false, config };
+                let receive = PartitionControl::Receive {
+                    partition,
+                    by: target.move_id,
+                    is_restart: false,
+                    config,
+                };
                 shard.control_as_leader(receive, deadline).await?;
                 Offset::ZERO
             }
         };
 
         self.node.consensus.disk().admit(bytes).map_err(RestoreError::StorageFull)?;
-        let admitted = deadline.timeout(&self.node.clock, shard.admit(bytes)).await;
-        let _permit = admitted.map_err(|_| ControlError::Overloaded)?;
+        let _permit = deadline
+            .timeout(&self.node.clock, shard.admit(bytes))
+            .await
+            .map_err(|_| ControlError::Overloaded)?;
 
+        let end =
+            self.import_batches(&target, &shard, batches, log_start, stored_end, deadline).await?;
+        let Some(mut state) = state else { return Ok(Restored { end, is_complete: false }) };
+
+        // An earlier attempt may have stored a part of the gap.
+        let gap_start = end.max(state.progress().high_watermark());
+        state.skip_offsets(offset_gap);
+        let gap_end = state.progress().high_watermark();
+        if let Some(gap) = empty_batch(gap_start, gap_end, leader_epoch, self.node.cluster_time()) {
+            // If batches are missing, this has no effect, and the adoption fails.
+            shard.import(partition, target.move_id, log_start, gap, deadline).await?;
+        }
+
+        let adopt = target.adopt_command(leader_epoch, state.encode());
+        let bounds = state.progress();
+        let Outcome::Opened { .. } = shard.control_as_leader(adopt, deadline).await? else {
+            let start = bounds.log_start();
+            let expected = bounds.high_watermark();
+            let why = format!(
+                "its batches end at offset {end}, but it had the offsets {start} to {expected}"
+            );
+            return Err(target.invalid(why).into());
+        };
+        Ok(Restored { end: bounds.high_watermark(), is_complete: true })
+    }
+
+    /// Appends batches to a partition that ends at `end`, and returns its new end.
+    async fn import_batches(
+        &self,
+        target: &Target,
+        shard: &Shard,
+        batches: Vec<ValidatedBatch>,
+        log_start: Offset,
+        mut end: Offset,
+        deadline: Deadline,
+    ) -> Result<Offset, RestoreError> {
+        let partition = target.route.partition;
         let mut imports = Vec::new();
         for batch in batches {
             let base = batch.header().base_offset;
-            imports.push((base, shard.import(partition, by, request.log_start, batch, deadline)));
+            let import = shard.import(partition, target.move_id, log_start, batch, deadline);
+            imports.push((base, import));
         }
+
         for (base, import) in imports {
             if let Outcome::Imported(progress) = import.await? {
                 end = progress.high_watermark();
-            } else if self.is_restored(&target, deadline).await? {
+            } else if self.is_restored(target, deadline).await? {
                 // An earlier attempt has just completed the partition, which a retry reports.
                 return Err(RouteError::NotReady.into());
             } else {
@@ -356,39 +427,19 @@ impl Restorer {
                 return Err(target.invalid(why).into());
             }
         }
-
-        let Some(mut state) = state else { return Ok(Restored { end, is_complete: false }) };
-        // An earlier attempt may have stored a part of the gap.
-        let from = end.max(state.progress().high_watermark());
-        state.skip_offsets(request.offset_gap);
-        let until = state.progress().high_watermark();
-        if let Some(gap) = empty_batch(from, until, request.leader_epoch, self.node.cluster_time())
-        {
-            // If batches are missing, this has no effect, and the adoption fails.
-            shard.import(partition, by, request.log_start, gap, deadline).await?;
-        }
-
-        let adopt = target.adopt(request.leader_epoch, state.encode());
-        let whole = state.progress();
-        let Outcome::Opened { .. } = shard.control_as_leader(adopt, deadline).await? else {
-            let start = whole.log_start();
-            let expected = whole.high_watermark();
-            let why = format!(
-                "its batches end at offset {end}, but it had the offsets {start} to {expected}"
-            );
-            return Err(target.invalid(why).into());
-        };
-        Ok(Restored { end: whole.high_watermark(), is_complete: true })
+        Ok(end)
     }
 
     async fn is_restored(&self, target: &Target, deadline: Deadline) -> Result<bool, RestoreError> {
-        let shard = self.node.shards.get(target.route.shard);
-        if shard.and_then(|it| target.progress(&it)).is_some_and(|it| it.is_complete) {
+        if let Some(shard) = self.node.shards.get(target.route.shard)
+            && target.progress(&shard).is_some_and(|progress| progress.is_complete)
+        {
             return Ok(true);
         }
 
-        // Without a state, the command changes nothing, and succeeds only as a repetition.
-        let probe = target.adopt(LeaderEpoch::new(0), Bytes::new());
+        // An adoption without a state changes nothing. It succeeds only if the partition is already
+        // adopted, because the shard then treats it as a retry.
+        let probe = target.adopt_command(LeaderEpoch::new(0), Bytes::new());
         let outcome = self.node.control(target.route.shard, probe, deadline).await?;
         Ok(matches!(outcome, Outcome::Opened { .. }))
     }
@@ -401,7 +452,7 @@ impl Restorer {
         positions: &[CommitPosition],
         deadline: Deadline,
     ) -> Result<(), RestoreError> {
-        let known = self.confirmed(deadline).await?;
+        let known = self.confirmed_image(deadline).await?;
         for position in positions {
             Target::find(&known, backup, position.partition)?;
         }
@@ -415,29 +466,35 @@ impl Restorer {
         topics: BTreeSet<TopicId>,
         deadline: Deadline,
     ) -> Result<(), RestoreError> {
-        let known = self.confirmed(deadline).await?;
+        let known = self.confirmed_image(deadline).await?;
 
         let mut targets = Vec::new();
         for id in &topics {
             let topic = known.image.topic_by_id(id).ok_or_else(|| known.missing(*id))?;
-            for (partition, _) in topic.placed().filter(|_| topic.restoring.is_some()) {
+            if topic.restoring.is_none() {
+                // An earlier attempt may have finished this topic.
+                continue;
+            }
+            for (partition, _) in topic.placed() {
                 targets.push(Target::find(&known, backup, partition)?);
             }
         }
 
-        let check = |target: Target| async move {
-            let is_restored = self.is_restored(&target, deadline).await?;
-            if is_restored {
-                Ok(())
-            } else {
-                Err(RestoreError::from(target.invalid("it is incomplete")))
-            }
-        };
-        stream::iter(targets).map(Ok).try_for_each_concurrent(CHECKS_MAX, check).await?;
+        stream::iter(targets)
+            .map(Ok)
+            .try_for_each_concurrent(CHECKS_MAX, |target| self.check_restored(target, deadline))
+            .await?;
 
         let change = RestoreChange::Finish(topics.into_iter().collect());
         self.node.metadata.restore(change, deadline).await?;
         tracing::info!(backup, "finished a restore");
+        Ok(())
+    }
+
+    async fn check_restored(&self, target: Target, deadline: Deadline) -> Result<(), RestoreError> {
+        if !self.is_restored(&target, deadline).await? {
+            return Err(target.invalid("it is incomplete").into());
+        }
         Ok(())
     }
 }
