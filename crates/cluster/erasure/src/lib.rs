@@ -13,5 +13,6 @@ mod service;
 mod task;
 
 pub use service::{
-    Described, ErasureEnv, ErasureError, ErasureService, NOT_COVERED, StartErasure, Topics, select,
+    ErasureDescription, ErasureEnv, ErasureError, ErasureService, NOT_COVERED, StartErasure,
+    Topics, select,
 };

@@ -44,6 +44,9 @@ const CALLS_IN_FLIGHT_MAX: usize = 32;
 /// An erasure that takes longer is reported. A killed backup delays one by 5 minutes.
 const SLOW_MINUTES: i64 = 15;
 const STATUS_WAIT: Duration = Duration::from_secs(1);
+const MINUTE_MS: i64 = 60_000;
+/// The head that is reported for a stream that is deleted or was never written.
+const NO_LIVE_HEAD: u64 = 0;
 
 /// A request to erase keys. It has no `Debug`, so that they cannot be logged.
 pub struct StartErasure {
@@ -66,8 +69,13 @@ impl StartErasure {
     }
 }
 
-/// An erasure, and the status of each node that it waits for.
-pub type Described = (Arc<Erasure>, Vec<(NodeId, String)>);
+/// An erasure and its progress.
+#[derive(Debug)]
+pub struct ErasureDescription {
+    pub erasure: Arc<Erasure>,
+    /// The nodes that the erasure waits for, each with its status.
+    pub awaited_nodes: Vec<(NodeId, String)>,
+}
 
 /// Why an erasure was not started or described. No message contains a key, because messages are
 /// written to the audit log.
@@ -123,51 +131,95 @@ fn check_count(what: &'static str, actual: usize, limit: usize) -> Result<(), Er
 /// The topics of an erasure.
 pub type Topics = BTreeMap<TopicName, Arc<TopicRecord>>;
 
-/// The topics that these names stand for, and those that have copies of their records.
+/// The topics that these names stand for, and the topics that have copies of their records.
 pub fn select(image: &Image, names: &[String]) -> Result<Topics, ErasureError> {
     check_count("topics", names.len(), PARTITIONS_MAX)?;
-    let patterns = names.iter().filter(|it| it.contains('*')).count();
-    check_count("patterns", patterns.max(1), PATTERNS_MAX)?;
+    let pattern_count = names.iter().filter(|name| name.contains('*')).count();
+    if pattern_count > 0 {
+        check_count("patterns", pattern_count, PATTERNS_MAX)?;
+    }
 
     let mut pending = Vec::new();
     for name in names {
-        let before = pending.len();
-        let topic = format!("{name:.300}");
-        if TopicName::is_reserved(name) {
-            return Err(ErasureError::Protected { topic });
-        } else if name.contains('*') {
-            let pattern = TopicPattern::new(name).map_err(ErasureError::invalid)?;
-            let public = image.topics.values().filter(|it| !it.name.is_internal());
-            pending.extend(public.filter(|it| pattern.is_match(it.name.as_str())));
-        } else {
-            let name = TopicName::new(name).map_err(ErasureError::invalid)?;
-            pending.extend(image.names.topics_of(&name).iter().filter_map(|it| image.topic(it)));
-        }
-        if pending.len() == before {
-            return Err(ErasureError::NoTopic { topic });
-        }
+        pending.extend(matching_topics(image, name)?);
     }
 
     let mut topics = Topics::new();
     while let Some(topic) = pending.pop() {
-        if topics.insert(topic.name.clone(), Arc::clone(topic)).is_some() {
+        if topics.contains_key(&topic.name) {
             continue;
         }
-
-        let name = topic.name.as_str();
-        let suffixes =
-            [TOPIC_SUFFIX].into_iter().chain(topic.config.is_store.then_some(SNAPSHOTS_SUFFIX));
-        let suffixed = suffixes.filter_map(|it| TopicName::new(&format!("{name}{it}")).ok());
-        let of_queues =
-            topic.queues.values().filter_map(|it| it.settings.dead_letter_topic(name).ok());
-        for copy in suffixed.chain(of_queues) {
-            pending.extend(image.names.topics_of(&copy).iter().filter_map(|it| image.topic(it)));
+        topics.insert(topic.name.clone(), Arc::clone(topic));
+        for copy in names_of_copies(topic) {
+            pending.extend(resolve_name(image, &copy));
         }
     }
 
-    let partitions: usize = topics.values().map(|it| it.partitions.len()).sum();
-    check_count("partitions", partitions, PARTITIONS_MAX)?;
+    let partition_count: usize = topics.values().map(|topic| topic.partitions.len()).sum();
+    check_count("partitions", partition_count, PARTITIONS_MAX)?;
     Ok(topics)
+}
+
+/// The topics that a name, an alias or a pattern stands for. There is at least one.
+fn matching_topics<'a>(
+    image: &'a Image,
+    name: &str,
+) -> Result<Vec<&'a Arc<TopicRecord>>, ErasureError> {
+    let shortened_name = format!("{name:.300}");
+    if TopicName::is_reserved(name) {
+        return Err(ErasureError::Protected { topic: shortened_name });
+    }
+
+    let topics: Vec<_> = if name.contains('*') {
+        let pattern = TopicPattern::new(name).map_err(ErasureError::invalid)?;
+        image
+            .topics
+            .values()
+            .filter(|topic| !topic.name.is_internal() && pattern.is_match(topic.name.as_str()))
+            .collect()
+    } else {
+        let name = TopicName::new(name).map_err(ErasureError::invalid)?;
+        resolve_name(image, &name)
+    };
+    if topics.is_empty() {
+        return Err(ErasureError::NoTopic { topic: shortened_name });
+    }
+    Ok(topics)
+}
+
+/// The topic with this name, or the topics of the alias with this name.
+fn resolve_name<'a>(image: &'a Image, name: &TopicName) -> Vec<&'a Arc<TopicRecord>> {
+    image.names.topics_of(name).iter().filter_map(|topic| image.topic(topic)).collect()
+}
+
+/// The names under which a topic's dead letters and snapshots would be stored. An invalid name is
+/// omitted, because no topic can have it.
+fn names_of_copies(topic: &TopicRecord) -> Vec<TopicName> {
+    let name = topic.name.as_str();
+    let mut suffixes = vec![TOPIC_SUFFIX];
+    if topic.config.is_store {
+        suffixes.push(SNAPSHOTS_SUFFIX);
+    }
+
+    let mut copies = Vec::new();
+    for suffix in suffixes {
+        if let Ok(copy) = TopicName::new(&format!("{name}{suffix}")) {
+            copies.push(copy);
+        }
+    }
+    for queue in topic.queues.values() {
+        if let Ok(copy) = queue.settings.dead_letter_topic(name) {
+            copies.push(copy);
+        }
+    }
+    copies
+}
+
+/// Whether the topic `name` holds the snapshots of one of the stores among `topics`.
+fn holds_snapshots(name: &TopicName, topics: &Topics) -> bool {
+    let Some(source) = name.as_str().strip_suffix(SNAPSHOTS_SUFFIX) else { return false };
+    let Ok(source_name) = TopicName::new(source) else { return false };
+    topics.get(&source_name).is_some_and(|topic| topic.config.is_store)
 }
 
 /// What [`ErasureService`] needs in addition to the node: the owners of records and their copies.
@@ -198,10 +250,11 @@ impl ErasureService {
     ) -> Result<Arc<Erasure>, ErasureError> {
         let keys = KeyHashes::new(request.salt, &request.keys);
         if let Some(earlier) = image.erasures.admit(&keys)? {
-            let is_same = earlier.topics.values().all(|it| topics.contains_key(&it.name))
-                && earlier.topics.len() == topics.len();
-            let reason = "an erasure of other topics has this salt: use a new one";
-            if !is_same {
+            let has_same_topics =
+                earlier.topics.values().all(|topic| topics.contains_key(&topic.name))
+                    && earlier.topics.len() == topics.len();
+            if !has_same_topics {
+                let reason = "an erasure of other topics has this salt: use a new one";
                 return Err(ErasureError::invalid(reason));
             }
             return Ok(Arc::clone(earlier));
@@ -223,30 +276,33 @@ impl ErasureService {
         Ok(Arc::new(Erasure { id, ..erasure }))
     }
 
-    /// Reads the ends of the topics. It then checks their streams, so that none can have been
-    /// created below those ends after the check.
+    /// Reads the end offsets of the topics, and checks that no key is a live stream of a store. The
+    /// check comes second, so that a stream that is created after it starts above those offsets.
     async fn erasable_ends(
         &self,
         topics: &Topics,
         keys: &[Bytes],
         deadline: Deadline,
     ) -> Result<BTreeMap<TopicId, ErasedTopic>, ErasureError> {
-        let mut erased = BTreeMap::new();
+        let mut erased_topics = BTreeMap::new();
         for (name, topic) in topics {
             let partitions: Vec<_> = topic.placed().map(|(id, _)| id).collect();
-            let ends = stream::iter(partitions).map(|id| self.end_of(name, id, deadline));
-            let ends = ends.buffered(CALLS_IN_FLIGHT_MAX).try_collect().await?;
-            erased.insert(topic.id, ErasedTopic { name: name.clone(), ends });
+            let ends = stream::iter(partitions)
+                .map(|id| self.end_of(name, id, deadline))
+                .buffered(CALLS_IN_FLIGHT_MAX)
+                .try_collect()
+                .await?;
+            erased_topics.insert(topic.id, ErasedTopic { name: name.clone(), ends });
 
-            let source = name.as_str().strip_suffix(SNAPSHOTS_SUFFIX);
-            let source = source.and_then(|it| topics.get(&TopicName::new(it).ok()?));
-            if topic.config.is_store && source.is_none_or(|it| !it.config.is_store) {
-                let checks = stream::iter(0..keys.len())
-                    .map(|at| self.check_deleted(topic, &keys[at], at + 1, deadline));
-                checks.buffered(CALLS_IN_FLIGHT_MAX).try_collect::<()>().await?;
+            if topic.config.is_store && !holds_snapshots(name, topics) {
+                stream::iter(0..keys.len())
+                    .map(|index| self.check_deleted(topic, &keys[index], index + 1, deadline))
+                    .buffered(CALLS_IN_FLIGHT_MAX)
+                    .try_collect::<()>()
+                    .await?;
             }
         }
-        Ok(erased)
+        Ok(erased_topics)
     }
 
     async fn end_of(
@@ -255,12 +311,15 @@ impl ErasureService {
         id: PartitionId,
         deadline: Deadline,
     ) -> Result<Offset, ErasureError> {
-        let own = async { self.node.own_bounds(id, deadline).await.map_err(|it| it.to_string()) };
+        let local_query =
+            async { self.node.own_bounds(id, deadline).await.map_err(|it| it.to_string()) };
         let call = (calls::PARTITION_BOUNDS, id.encode());
-        let bounds: Progress = self.query_leader(topic, id, call, Box::pin(own), deadline).await?;
+        let bounds: Progress =
+            self.query_leader(topic, id, call, Box::pin(local_query), deadline).await?;
         Ok(bounds.high_watermark())
     }
 
+    /// Checks that a key names no live stream. The error has the key's `number` instead of the key.
     async fn check_deleted(
         &self,
         store: &TopicRecord,
@@ -271,56 +330,57 @@ impl ErasureService {
         let index = PartitionIndex::new(partition_for_key(key, store.partitions_first));
         let id = PartitionId::new(store.id, index);
         let Some(name) = str::from_utf8(key).ok().filter(|it| check_name(it).is_ok()) else {
+            // No stream can have this key as its name.
             return Ok(());
         };
 
         let call = (calls::STREAM_HEAD, (id, name).encode());
-        let own = self.live_head(id, name, deadline);
-        match self.query_leader(&store.name, id, call, own, deadline).await? {
-            0 => Ok(()),
-            _ => Err(ErasureError::LiveStream { topic: store.name.clone(), number }),
+        let local_query = self.live_head(id, name, deadline);
+        let head = self.query_leader(&store.name, id, call, local_query, deadline).await?;
+        if head != NO_LIVE_HEAD {
+            return Err(ErasureError::LiveStream { topic: store.name.clone(), number });
         }
+        Ok(())
     }
 
-    /// Serves [`calls::STREAM_HEAD`].
+    /// The head of a stream, or [`NO_LIVE_HEAD`]. Serves [`calls::STREAM_HEAD`].
     pub(crate) async fn live_head(
         &self,
         id: PartitionId,
         name: &str,
         deadline: Deadline,
     ) -> Result<u64, String> {
-        let located = async {
+        let lookup = async {
             let route = self.env.streams.route(id, name, deadline).await?;
             self.env.streams.locate(&route, name, None, 1, deadline).await
         };
-        match Box::pin(located).await {
+        match Box::pin(lookup).await {
             Ok(located) => Ok(located.head()),
-            Err(StreamsError::Rejected(StreamError::Deleted { .. })) => Ok(0),
-            // The message of a rejection has the stream's name.
+            Err(StreamsError::Rejected(StreamError::Deleted { .. })) => Ok(NO_LIVE_HEAD),
+            // Only the code is returned, because the message has the stream's name, which is a key.
             Err(StreamsError::Rejected(error)) => Err(error.code().name().to_owned()),
             Err(error) => Err(error.to_string()),
         }
     }
 
-    /// Calls the leader of a partition, or runs `own` if that is no other node.
+    /// Calls the leader of a partition, or runs `local_query` if no other node is known to lead it.
     async fn query_leader<T: Payload + DeserializeOwned>(
         &self,
         topic: &TopicName,
         id: PartitionId,
         (kind, payload): (u32, Bytes),
-        own: impl Future<Output = Result<T, String>>,
+        local_query: impl Future<Output = Result<T, String>>,
         deadline: Deadline,
     ) -> Result<T, ErasureError> {
-        let result =
-            match self.node.image().shard_of(id).and_then(|it| self.node.leader_elsewhere(it)) {
-                Some(node) => match self.node.consensus.call(node, kind, payload, deadline).await {
-                    Ok(bytes) => {
-                        T::decode(bytes).ok_or_else(|| "the response is malformed".to_owned())
-                    }
-                    Err(error) => Err(error.to_string()),
-                },
-                None => own.await,
-            };
+        let remote_leader =
+            self.node.image().shard_of(id).and_then(|shard| self.node.leader_elsewhere(shard));
+        let result = match remote_leader {
+            Some(leader) => match self.node.consensus.call(leader, kind, payload, deadline).await {
+                Ok(bytes) => T::decode(bytes).ok_or_else(|| "the response is malformed".to_owned()),
+                Err(error) => Err(error.to_string()),
+            },
+            None => local_query.await,
+        };
         result.map_err(|reason| ErasureError::Unavailable {
             topic: topic.clone(),
             partition: id.index,
@@ -350,13 +410,22 @@ impl ErasureService {
     pub fn warning(&self) -> Option<NodeWarning> {
         let image = self.node.image();
         let node = &self.node;
-        let open = image.erasures.open().filter(|_| node.metadata.controller() == Some(node.id))?;
+        let erasure = image.erasures.open()?;
+        if node.metadata.controller() != Some(node.id) {
+            return None;
+        }
 
-        let minutes = self.node.cluster_time().get().saturating_sub(open.started.get()) / 60_000;
-        let id = open.id;
+        let minutes = node.cluster_time().get().saturating_sub(erasure.started.get()) / MINUTE_MS;
         let mut nodes = rounds::awaited(&image);
-        nodes.retain(|it| minutes >= SLOW_MINUTES || !node.consensus.is_alive(*it));
-        (!nodes.is_empty()).then(|| NodeWarning {
+        if minutes < SLOW_MINUTES {
+            nodes.retain(|awaited| !node.consensus.is_alive(*awaited));
+        }
+        if nodes.is_empty() {
+            return None;
+        }
+
+        let id = erasure.id;
+        Some(NodeWarning {
             kind: WarningKind::Erasure,
             problem: format!(
                 "erasure {id} is incomplete after {minutes} min, and waits for {}",

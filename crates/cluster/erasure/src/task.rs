@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quipu_hosting::Searched;
 use quipu_metadata::erasures::{ErasureChange, rounds};
 use quipu_metadata::{Command, Image};
 use quipu_node::{Node, Payload, calls};
@@ -16,8 +17,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The pause after a failed attempt is as long as the attempt, within these bounds.
 const RETRY_MIN: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(60);
-/// Findings per command.
-const REPORTED_MAX: usize = 1_000;
+const FINDINGS_PER_COMMAND_MAX: usize = 1_000;
 
 impl ErasureService {
     /// Starts the task, and serves the calls of other nodes.
@@ -26,8 +26,11 @@ impl ErasureService {
         let service = Arc::new(Self { node: Arc::clone(node), env });
         serve_peers(&service);
 
-        let task =
-            Task { service: Arc::clone(&service), cleared: None, log: LogLimiter::default() };
+        let task = Task {
+            service: Arc::clone(&service),
+            journal_cleared_for: None,
+            log: LogLimiter::default(),
+        };
         node.tasks.spawn("erasure", OnExit::StopNode, task.run());
         service
     }
@@ -37,10 +40,10 @@ fn serve_peers(service: &Arc<ErasureService>) {
     // The node owns the handlers, so a strong reference would form a cycle.
     let weak = Arc::downgrade(service);
     let upgrade = move || weak.upgrade().ok_or("the node is shutting down");
-    let for_status = upgrade.clone();
+    let upgrade_for_status = upgrade.clone();
 
     service.node.on_call(calls::ERASURE_STATUS, move |_, _| {
-        let service = for_status();
+        let service = upgrade_for_status();
         async move { Ok(service?.status().into()) }
     });
 
@@ -57,10 +60,16 @@ fn serve_peers(service: &Arc<ErasureService>) {
 
 struct Task {
     service: Arc<ErasureService>,
-    /// The erasure and the placement for which the journal was cleared. Old records enter the
-    /// journal again only when something moves.
-    cleared: Option<(u64, u32)>,
+    /// Old records enter the journal again only when something moves, so the journal is cleared
+    /// once for each erasure and placement.
+    journal_cleared_for: Option<ErasurePlacement>,
     log: LogLimiter,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct ErasurePlacement {
+    erasure_id: u64,
+    placement: u32,
 }
 
 impl Task {
@@ -68,19 +77,21 @@ impl Task {
         let mut images = self.service.node.metadata.watch();
         loop {
             self.set_status("starting");
-            let open = images.borrow_and_update().erasures.open().map(|it| it.id);
-            match open {
-                Some(id) => Box::pin(self.complete(id)).await,
-                None if images.changed().await.is_ok() => {}
-                None => std::future::pending().await,
+            let open_id = images.borrow_and_update().erasures.open().map(|erasure| erasure.id);
+            if let Some(id) = open_id {
+                Box::pin(self.complete(id)).await;
+            } else if images.changed().await.is_err() {
+                // The node is stopping, and a return would count as a failure of this task.
+                std::future::pending::<()>().await;
             }
         }
     }
 
+    /// Takes part in the rounds of an erasure until the erasure is complete.
     async fn complete(&mut self, id: u64) {
         loop {
             let image = self.service.node.image();
-            let begun = self.service.node.clock.monotonic();
+            let started_at = self.service.node.clock.monotonic();
             let Some(erasure) = image.erasures.get(id) else { return };
             if erasure.is_complete() {
                 tracing::info!(erasure = id, "an erasure is complete");
@@ -90,53 +101,36 @@ impl Task {
 
             let mut pause = POLL_INTERVAL;
             if rounds::awaited(&image).contains(&self.service.node.id)
-                && let Err(why) = Box::pin(self.round(&image, erasure)).await
+                && let Err(why) = Box::pin(self.run_round(&image, erasure)).await
             {
                 if let Some(suppressed) = self.log.admit(&self.service.node.clock) {
                     tracing::warn!(erasure = id, why, suppressed, "an erasure waits for this node");
                 }
                 self.set_status(&why);
-                pause = (self.service.node.clock.monotonic() - begun).clamp(RETRY_MIN, RETRY_MAX);
+                pause =
+                    (self.service.node.clock.monotonic() - started_at).clamp(RETRY_MIN, RETRY_MAX);
             }
             tokio::time::sleep(pause).await;
         }
     }
 
-    async fn round(&mut self, image: &Image, erasure: &Arc<Erasure>) -> Result<(), String> {
+    async fn run_round(&mut self, image: &Image, erasure: &Arc<Erasure>) -> Result<(), String> {
         let service = &self.service;
         let id = erasure.id;
         let erasing = &service.env.hosting.erasing;
         let round = rounds::current(image).ok_or("a partition or a replica is moving")?;
 
         let replicas = erasing.search(image, erasure).await?;
-        let findings: Vec<_> = replicas
-            .iter()
-            .map(|it| it.finding)
-            .filter(|it| it.records + it.undecodable > 0)
-            .collect();
-        for part in findings.chunks(REPORTED_MAX) {
-            self.report(ErasureChange::Found { id, findings: part.to_vec() }).await?;
-        }
+        self.report_findings(id, &replicas).await?;
 
         erasing.erase(erasure, &replicas).await?;
         service.env.queues.forget_erased();
+        self.update_stream_index(image, id, replicas).await?;
 
-        let latest = service.node.image();
-        for replica in replicas {
-            let handle = replica.handle;
-            let streams = Arc::clone(&service.env.streams);
-            if image.topic_by_id(&handle.id().topic).is_some_and(|it| it.config.is_store)
-                && let Some(range) = latest.erasures.get(id).and_then(|it| it.range(handle.id()))
-            {
-                self.set_status("updating its index of streams");
-                let done = run_blocking(move || streams.forget_erased(&handle, range)).await;
-                done.map_err(|it| it.to_string())?.map_err(|it| it.to_string())?;
-            }
-        }
-
-        if self.cleared != Some((id, round.placement)) {
+        let placement = ErasurePlacement { erasure_id: id, placement: round.placement };
+        if self.journal_cleared_for != Some(placement) {
             erasing.clear_journal().await?;
-            self.cleared = Some((id, round.placement));
+            self.journal_cleared_for = Some(placement);
         }
 
         self.set_status("starting the next search");
@@ -144,11 +138,50 @@ impl Task {
         self.report(ErasureChange::Done { node: service.node.id, round, now }).await
     }
 
+    async fn report_findings(&self, id: u64, replicas: &[Searched]) -> Result<(), String> {
+        let findings: Vec<_> = replicas
+            .iter()
+            .map(|replica| replica.finding)
+            .filter(|finding| finding.records + finding.undecodable > 0)
+            .collect();
+        for part in findings.chunks(FINDINGS_PER_COMMAND_MAX) {
+            self.report(ErasureChange::Found { id, findings: part.to_vec() }).await?;
+        }
+        Ok(())
+    }
+
+    /// Removes the erased records of stores from the index of streams.
+    async fn update_stream_index(
+        &self,
+        image: &Image,
+        id: u64,
+        replicas: Vec<Searched>,
+    ) -> Result<(), String> {
+        // `image` is older than the findings of this round.
+        let latest_image = self.service.node.image();
+        let Some(erasure) = latest_image.erasures.get(id) else { return Ok(()) };
+
+        for replica in replicas {
+            let handle = replica.handle;
+            let is_store =
+                image.topic_by_id(&handle.id().topic).is_some_and(|topic| topic.config.is_store);
+            if is_store && let Some(range) = erasure.range(handle.id()) {
+                self.set_status("updating its index of streams");
+                let streams = Arc::clone(&self.service.env.streams);
+                let job = run_blocking(move || streams.forget_erased(&handle, range));
+                let result = job.await.map_err(|lost| lost.to_string())?;
+                result.map_err(|error| error.to_string())?;
+            }
+        }
+        Ok(())
+    }
+
     async fn report(&self, change: ErasureChange) -> Result<(), String> {
         let deadline = Deadline::after(&self.service.node.clock, calls::WAIT_MAX);
-        let done =
-            self.service.node.metadata.propose(Command::ChangeErasure(change), deadline).await;
-        done.map(drop).map_err(|it| format!("cannot report its progress: {it}"))
+        match self.service.node.metadata.propose(Command::ChangeErasure(change), deadline).await {
+            Ok(_) => Ok(()),
+            Err(error) => Err(format!("cannot report its progress: {error}")),
+        }
     }
 
     fn set_status(&self, status: &str) {

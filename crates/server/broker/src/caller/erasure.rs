@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use quipu_access::{AccessError, Action};
-use quipu_erasure::{Described, ErasureError, StartErasure, select};
+use quipu_erasure::{ErasureDescription, ErasureError, StartErasure, select};
 use quipu_metadata::Image;
 use quipu_runtime::Deadline;
 use quipu_types::erasure::Erasure;
@@ -68,7 +68,7 @@ impl Caller {
         &self,
         id: Option<u64>,
         deadline: Deadline,
-    ) -> Result<Vec<Described>, ErasureError> {
+    ) -> Result<Vec<ErasureDescription>, ErasureError> {
         let image = self.confirmed_for_erasure(deadline).await?;
         let rights = self.rights()?;
         // `delete` includes `describe`, but `check_any` compares only the actions of rules.
@@ -97,7 +97,7 @@ impl Caller {
             } else {
                 self.broker().erasure().awaited_nodes(&image).await
             };
-            described.push((erasure, nodes));
+            described.push(ErasureDescription { erasure, awaited_nodes: nodes });
         }
         Ok(described)
     }

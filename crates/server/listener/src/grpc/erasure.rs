@@ -1,6 +1,6 @@
 //! The service `Erase`.
 
-use quipu_erasure::{NOT_COVERED, StartErasure};
+use quipu_erasure::{ErasureDescription, NOT_COVERED, StartErasure};
 use quipu_proto::v1;
 use quipu_types::TimestampMs;
 use quipu_types::erasure::Erasure;
@@ -28,9 +28,10 @@ async fn describe(
 ) -> Handled<v1::DescribeErasuresResponse> {
     let convert = if it.id.is_some() { receipt } else { summary };
     let described = call.caller.describe_erasures(it.id, call.deadline).await?;
-    let erasures = described.into_iter().map(|(erasure, nodes)| {
-        let nodes =
-            nodes.into_iter().map(|(node, status)| v1::ErasingNode { node: node.get(), status });
+    let erasures = described.into_iter().map(|ErasureDescription { erasure, awaited_nodes }| {
+        let nodes = awaited_nodes
+            .into_iter()
+            .map(|(node, status)| v1::ErasingNode { node: node.get(), status });
         v1::ErasureReceipt { waiting_for: nodes.collect(), ..convert(&erasure) }
     });
     Ok(v1::DescribeErasuresResponse { erasures: erasures.collect(), error: None })
