@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use quipu_metadata::schemas::Registry;
+use quipu_metadata::schemas::{Registry, SchemaRecord};
 use quipu_schema::limits::STACK_BYTES;
 use quipu_schema::{InvalidSchema, Schema};
 use quipu_types::schema::{SchemaGuid, SchemaId};
@@ -40,18 +40,20 @@ pub(crate) enum Purpose {
 /// The threads and the cache of one node.
 #[derive(Debug)]
 pub(crate) struct Compiler {
+    /// One permit, which the running job for producers holds.
     produce: Arc<Semaphore>,
+    /// One permit, which the running job for the registry holds.
     registry: Arc<Semaphore>,
+    /// One permit for each request to the registry that waits for a job.
     waiting: Semaphore,
     cache: Arc<Mutex<Cache>>,
 }
 
 impl Default for Compiler {
     fn default() -> Self {
-        let thread = || Arc::new(Semaphore::new(1));
         Self {
-            produce: thread(),
-            registry: thread(),
+            produce: Arc::new(Semaphore::new(1)),
+            registry: Arc::new(Semaphore::new(1)),
             waiting: Semaphore::new(WAITING_MAX),
             cache: Arc::default(),
         }
@@ -66,27 +68,33 @@ impl Compiler {
         purpose: Purpose,
         job: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, SchemaError> {
-        let (turn, _place) = match purpose {
+        let (semaphore, _waiting_permit) = match purpose {
             Purpose::Produce => (&self.produce, None),
             Purpose::Registry => {
-                (&self.registry, Some(self.waiting.try_acquire().map_err(|_| SchemaError::Busy)?))
+                let permit = self.waiting.try_acquire().map_err(|_| SchemaError::Busy)?;
+                (&self.registry, Some(permit))
             }
         };
-        let turn = Arc::clone(turn).acquire_owned().await.expect("the semaphore is never closed");
+        let thread_permit =
+            Arc::clone(semaphore).acquire_owned().await.expect("the semaphore is never closed");
 
-        let (done, result) = oneshot::channel();
-        let thread = std::thread::Builder::new().name("schemas".to_owned()).stack_size(STACK_BYTES);
-        let started = thread.spawn(move || {
-            let _turn = turn;
-            drop(done.send(job()));
+        let (sender, receiver) = oneshot::channel();
+        let builder =
+            std::thread::Builder::new().name("schemas".to_owned()).stack_size(STACK_BYTES);
+        let thread = builder.spawn(move || {
+            let _thread_permit = thread_permit;
+            // Sending fails only if the caller no longer waits for the result.
+            drop(sender.send(job()));
         });
-        if let Err(error) = started {
+        if let Err(error) = thread {
             tracing::error!(%error, "cannot start the thread that compiles schemas");
         }
-        result.await.map_err(|_| SchemaError::Lost)
+        // If the thread did not start or has panicked, the sender was dropped.
+        receiver.await.map_err(|_| SchemaError::Lost)
     }
 
-    /// The compiled schema with this GUID, if it is in the cache.
+    /// The compiled schema with this GUID, if it is in the cache. Only [`Self::compiled`] reports a
+    /// cached failure.
     pub(crate) fn cached(&self, guid: SchemaGuid) -> Option<Arc<Schema>> {
         self.cache.lock().get(guid)?.ok()
     }
@@ -109,26 +117,36 @@ impl Compiler {
                 let cache = Arc::clone(&self.cache);
                 let registry = Arc::clone(registry);
                 let record = Arc::clone(record);
-                let job = move || {
-                    // An earlier job may have compiled the schema while this one was waiting.
-                    let cached = cache.lock().get(record.guid);
-                    cached.unwrap_or_else(|| {
-                        let compiled = compile_record(&registry, &record);
-                        let weight = compiled.as_ref().map_or(0, |(schema, bytes)| {
-                            bytes * WEIGHT_PER_BYTE + schema.pattern_bytes()
-                        });
-                        let compiled = compiled.map(|(schema, _)| Arc::new(schema));
-                        let evicted = cache.lock().insert(record.guid, compiled.clone(), weight);
-                        // Freeing a large schema takes time, so the lock is released first.
-                        drop(evicted);
-                        compiled
-                    })
-                };
-                self.run(purpose, job).await?
+                self.run(purpose, move || compile_into_cache(&cache, &registry, &record)).await?
             }
         };
         compiled.map_err(|reason| SchemaError::Stored { id, reason })
     }
+}
+
+/// Compiles a registered schema, and caches the result. Blocks, and needs a large stack.
+fn compile_into_cache(
+    cache: &Mutex<Cache>,
+    registry: &Registry,
+    record: &SchemaRecord,
+) -> Compiled {
+    // An earlier job may have compiled the schema while this job was waiting.
+    let cached = cache.lock().get(record.guid);
+    if let Some(compiled) = cached {
+        return compiled;
+    }
+
+    let (compiled, weight) = match compile_record(registry, record) {
+        Ok((schema, text_bytes)) => {
+            let weight = text_bytes * WEIGHT_PER_BYTE + schema.pattern_bytes();
+            (Ok(Arc::new(schema)), weight)
+        }
+        Err(error) => (Err(error), WEIGHT_MIN),
+    };
+    let evicted = cache.lock().insert(record.guid, compiled.clone(), weight);
+    // Freeing a large schema takes time, so the lock is released first.
+    drop(evicted);
+    compiled
 }
 
 /// The most recently used schemas. The key is the GUID, because an import can give the id of a
@@ -137,8 +155,8 @@ impl Compiler {
 struct Cache {
     entries: BTreeMap<SchemaGuid, Entry>,
     weight: usize,
-    /// Counts the accesses.
-    now: u64,
+    /// The clock of `Entry::used_at`.
+    access_count: u64,
 }
 
 #[derive(Debug)]
@@ -151,25 +169,32 @@ struct Entry {
 impl Cache {
     fn get(&mut self, guid: SchemaGuid) -> Option<Compiled> {
         let entry = self.entries.get_mut(&guid)?;
-        self.now += 1;
-        entry.used_at = self.now;
+        self.access_count += 1;
+        entry.used_at = self.access_count;
         Some(entry.compiled.clone())
     }
 
     /// Returns the entries that were removed to stay within the limit.
     fn insert(&mut self, guid: SchemaGuid, compiled: Compiled, weight: usize) -> Vec<Entry> {
         let weight = weight.max(WEIGHT_MIN);
-        let mut evicted = Vec::from_iter(self.remove(guid));
+        let mut evicted = Vec::new();
+        if let Some(replaced) = self.remove(guid) {
+            evicted.push(replaced);
+        }
         while self.weight + weight > CACHE_WEIGHT_MAX {
-            let oldest = self.entries.iter().min_by_key(|(_, entry)| entry.used_at);
-            let Some(oldest) = oldest.map(|(guid, _)| *guid) else { break };
-            evicted.extend(self.remove(oldest));
+            let Some(oldest) = self.remove_least_recently_used() else { break };
+            evicted.push(oldest);
         }
 
-        self.now += 1;
+        self.access_count += 1;
         self.weight += weight;
-        self.entries.insert(guid, Entry { compiled, weight, used_at: self.now });
+        self.entries.insert(guid, Entry { compiled, weight, used_at: self.access_count });
         evicted
+    }
+
+    fn remove_least_recently_used(&mut self) -> Option<Entry> {
+        let (&guid, _) = self.entries.iter().min_by_key(|(_, entry)| entry.used_at)?;
+        self.remove(guid)
     }
 
     fn remove(&mut self, guid: SchemaGuid) -> Option<Entry> {

@@ -68,7 +68,7 @@ pub enum SchemaError {
     /// The schema violates the subject's compatibility level.
     #[error(
         "the schema is incompatible with subject \"{subject}\" at the level {compatibility}:{}",
-        lines(.findings)
+        format_findings(.findings)
     )]
     #[op(IncompatibleSchema, effect = None, subject, compatibility)]
     Incompatible {
@@ -76,7 +76,7 @@ pub enum SchemaError {
         subject: Subject,
         /// The level that was applied.
         compatibility: Compatibility,
-        /// The differences, those of the newest version first.
+        /// The differences, starting with the newest version.
         findings: Vec<VersionFinding>,
     },
     /// No schema has the id, as confirmed by the metadata group.
@@ -118,9 +118,10 @@ pub enum SchemaError {
     Lost,
 }
 
-fn lines(findings: &[VersionFinding]) -> String {
+fn format_findings(findings: &[VersionFinding]) -> String {
     let mut text = String::new();
     for finding in findings.iter().take(FINDINGS_SHOWN_MAX) {
+        // Writing to a string cannot fail.
         let _ = write!(text, "\n- {finding}");
     }
     if findings.len() > FINDINGS_SHOWN_MAX {

@@ -22,7 +22,8 @@ pub use error::{SchemaError, VersionFinding};
 pub use metrics::describe as describe_metrics;
 pub use quipu_metadata::schemas::{SchemaRecord, SchemaReference, SchemaRefusal, Version};
 pub use schemas::{
-    CheckSchema, Checked, ReadOptions, RegisterSchema, SchemaKey, Schemas, VersionedSchema,
+    CheckSchema, Checked, FoundSchema, ReadOptions, RegisterSchema, RegisteredVersion, SchemaKey,
+    Schemas, VersionedSchema,
 };
 pub use source::Source;
 pub use subjects::{ChangeSchemaSettings, SubjectSummary, VersionsOf};

@@ -1,5 +1,6 @@
 //! The operations of the schema registry that compile or compare schemas. The node that receives a
-//! request does that work itself, and the metadata group only checks that its basis is unchanged.
+//! request does that work itself. The metadata group only checks that the versions and settings
+//! that the node used, called the basis, are unchanged.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -61,7 +62,7 @@ pub struct CheckSchema {
 /// The result of a compatibility check.
 #[derive(Clone, Debug)]
 pub struct Checked {
-    /// Empty if the schema is compatible. Those of the newest version come first.
+    /// Empty if the schema is compatible. The findings for the newest version come first.
     pub findings: Vec<VersionFinding>,
     /// The level that was applied.
     pub compatibility: Compatibility,
@@ -90,12 +91,36 @@ pub struct ReadOptions {
 /// A version with its schema.
 pub type VersionedSchema = (Version, Arc<SchemaRecord>);
 
+/// The result of a registration.
+#[derive(Clone, Debug)]
+pub struct RegisteredVersion {
+    pub version: Version,
+    pub record: Arc<SchemaRecord>,
+    /// False if the subject already had the schema.
+    pub is_new: bool,
+}
+
+impl RegisteredVersion {
+    fn existing(registry: &Registry, version: Version) -> Result<Self, SchemaError> {
+        Ok(Self { version, record: stored_record(registry, version.id)?, is_new: false })
+    }
+}
+
+/// The schema that a [`SchemaKey`] selects.
+#[derive(Clone, Debug)]
+pub struct FoundSchema {
+    pub id: SchemaId,
+    pub record: Arc<SchemaRecord>,
+    /// The highest id that the registry has assigned to any schema.
+    pub max_id: u32,
+}
+
 /// The schema registry of a node.
 pub struct Schemas {
     pub(crate) node: Arc<Node>,
     pub(crate) compiler: Compiler,
     /// Limits concurrent schema validations, which must not delay the inspections of other topics.
-    pub(crate) validating: Arc<Semaphore>,
+    pub(crate) validation_permits: Arc<Semaphore>,
     /// Limits the log lines about invalid records.
     pub(crate) invalid_log: LogLimiter,
 }
@@ -107,7 +132,7 @@ impl Schemas {
         Arc::new(Self {
             node: Arc::clone(node),
             compiler: Compiler::default(),
-            validating: Arc::new(Semaphore::new(BATCH_CHECKS_MAX)),
+            validation_permits: Arc::new(Semaphore::new(BATCH_CHECKS_MAX)),
             invalid_log: LogLimiter::default(),
         })
     }
@@ -126,13 +151,13 @@ impl Schemas {
         Ok(Arc::clone(&self.node.image().schemas))
     }
 
-    /// Returns the version that has the schema, and whether it is new. If another change of the
-    /// subject is applied first, the schema is checked again.
+    /// Adds a schema to a subject, unless the subject has it. If another change of the subject is
+    /// applied first, the schema is checked again.
     pub async fn register(
         &self,
         request: &RegisterSchema,
         deadline: Deadline,
-    ) -> Result<(VersionedSchema, bool), SchemaError> {
+    ) -> Result<RegisteredVersion, SchemaError> {
         loop {
             let result = self.try_register(request, deadline).await;
             let Err(SchemaError::Metadata(MetadataError::Refused(refusal))) = &result else {
@@ -149,54 +174,62 @@ impl Schemas {
         &self,
         request: &RegisterSchema,
         deadline: Deadline,
-    ) -> Result<(VersionedSchema, bool), SchemaError> {
+    ) -> Result<RegisteredVersion, SchemaError> {
         let subject = &request.subject;
         let registry = self.current_registry(deadline).await?;
         let candidate = self.compile(&registry, &request.source, deadline).await?;
         let record = if request.id.is_none() && request.version.is_none() {
-            self.within(deadline, self.known_form(&registry, subject, &candidate, false)).await?
+            let lookup =
+                self.registered_form(&registry, subject, &candidate, ReadOptions::default());
+            self.with_deadline(deadline, lookup).await?
         } else {
             Arc::clone(&candidate.record)
         };
 
         if request.is_automatic && !registry.effective_settings(Some(subject)).auto_register {
-            let version = registry.find(subject.as_str(), record.guid, SoftDeleted::Excluded);
-            let version = version.ok_or_else(|| SchemaError::NotAutomatic(subject.clone()))?;
-            return Ok(((version, stored(&registry, version.id)?), false));
+            let Some(version) = registry.find(subject.as_str(), record.guid, SoftDeleted::Excluded)
+            else {
+                return Err(SchemaError::NotAutomatic(subject.clone()));
+            };
+            return RegisteredVersion::existing(&registry, version);
         }
 
         let basis = registry.basis(subject, &record.references);
-        let compatibility = request.initial_compatibility;
-        let policy = request.initial_policy;
         let registration = Registration {
             subject: subject.clone(),
             schema: Arc::clone(&record),
             id: request.id,
             version: request.version,
-            initial: SchemaSettings { compatibility, policy, ..SchemaSettings::default() },
+            initial: SchemaSettings {
+                compatibility: request.initial_compatibility,
+                policy: request.initial_policy,
+                ..SchemaSettings::default()
+            },
             basis: basis.clone(),
         };
 
         let preview = registry.preview(&registration)?;
         if !preview.is_new {
-            return Ok(((preview.version, stored(&registry, preview.version.id)?), false));
+            return RegisteredVersion::existing(&registry, preview.version);
         }
 
-        self.within(deadline, self.check_names(&registry, subject, &candidate.schema)).await?;
+        self.with_deadline(deadline, self.check_names(&registry, subject, &candidate.schema))
+            .await?;
         let compatibility = basis.compatibility;
         let policy = basis.policy;
         let comparing =
             self.compare(&registry, &candidate.schema, &basis.versions, compatibility, policy);
-        let findings = self.within(deadline, comparing).await?;
+        let findings = self.with_deadline(deadline, comparing).await?;
         if !findings.is_empty() {
             let subject = subject.clone();
             return Err(SchemaError::Incompatible { subject, compatibility, findings });
         }
 
-        let done = self.node.metadata.register_schema(registration, deadline).await?;
+        let outcome = self.node.metadata.register_schema(registration, deadline).await?;
         // Another subject may already have the schema, with another text.
-        let record = stored(&self.node.image().schemas, done.version.id).unwrap_or(record);
-        Ok(((done.version, record), done.is_new))
+        let record =
+            stored_record(&self.node.image().schemas, outcome.version.id).unwrap_or(record);
+        Ok(RegisteredVersion { version: outcome.version, record, is_new: outcome.is_new })
     }
 
     /// The version of a subject that has a schema.
@@ -208,21 +241,26 @@ impl Schemas {
         deadline: Deadline,
     ) -> Result<VersionedSchema, SchemaError> {
         let registry = self.current_registry(deadline).await?;
+        // An unknown subject is reported before the schema is compiled.
         registry.version(
             subject,
             VersionAt::Latest,
             SoftDeleted::included_if(options.include_deleted),
         )?;
+
         let candidate = self.compile(&registry, source, deadline).await?;
-        let known = self.known_form(&registry, subject, &candidate, options.include_deleted);
-        let guid = self.within(deadline, known).await?.guid;
-        let version = registry.find(
+        let lookup = self.registered_form(&registry, subject, &candidate, options);
+        let guid = self.with_deadline(deadline, lookup).await?.guid;
+        let Some(version) = registry.find(
             subject.as_str(),
             guid,
             SoftDeleted::included_if(options.include_deleted),
-        );
-        let version = version.ok_or_else(|| SchemaError::NotRegistered(subject.clone()))?;
-        Ok((version, self.shown(&registry, version.id, options, deadline).await?))
+        ) else {
+            return Err(SchemaError::NotRegistered(subject.clone()));
+        };
+        let record =
+            self.record_in_requested_form(&registry, version.id, options, deadline).await?;
+        Ok((version, record))
     }
 
     /// Compares a schema with the versions of a subject.
@@ -239,42 +277,46 @@ impl Schemas {
         let policy = request.policy.unwrap_or(settings.policy);
         let versions = match request.against {
             None => registry.compared(subject, compatibility),
-            Some(at @ VersionAt::Latest) => {
-                Vec::from_iter(registry.version(subject, at, SoftDeleted::Excluded).ok())
-            }
-            Some(at @ VersionAt::Number(version)) => {
-                let unknown =
-                    |_| SchemaRefusal::UnknownVersion { subject: subject.clone(), version };
-                vec![registry.version(subject, at, SoftDeleted::Excluded).map_err(unknown)?]
-            }
+            Some(at) => match (registry.version(subject, at, SoftDeleted::Excluded), at) {
+                (Ok(version), _) => vec![version],
+                // Every schema is compatible with a subject that has no version.
+                (Err(_), VersionAt::Latest) => Vec::new(),
+                (Err(_), VersionAt::Number(version)) => {
+                    let subject = subject.clone();
+                    return Err(SchemaRefusal::UnknownVersion { subject, version }.into());
+                }
+            },
         };
 
         let candidate = self.compile(&registry, &request.source, deadline).await?;
-        self.within(deadline, self.check_names(&registry, subject, &candidate.schema)).await?;
+        self.with_deadline(deadline, self.check_names(&registry, subject, &candidate.schema))
+            .await?;
         let comparing =
             self.compare(&registry, &candidate.schema, &versions, compatibility, policy);
-        Ok(Checked { findings: self.within(deadline, comparing).await?, compatibility, policy })
+        let findings = self.with_deadline(deadline, comparing).await?;
+        Ok(Checked { findings, compatibility, policy })
     }
 
-    /// A schema with its id, and the highest id. The metadata is confirmed only if this node does
-    /// not have the schema, so consumers can decode records while the metadata group is unavailable.
+    /// Finds a schema. The metadata is confirmed only if this node does not have the schema, so
+    /// consumers can decode records while the metadata group is unavailable.
     pub async fn schema(
         &self,
         key: SchemaKey,
         options: ReadOptions,
         deadline: Deadline,
-    ) -> Result<(SchemaId, Arc<SchemaRecord>, u32), SchemaError> {
-        let find = |registry: &Registry| match key {
-            SchemaKey::Id(id) => stored(registry, id).map(|_| id),
+    ) -> Result<FoundSchema, SchemaError> {
+        let find_id = |registry: &Registry| match key {
+            SchemaKey::Id(id) => stored_record(registry, id).map(|_| id),
             SchemaKey::Guid(guid) => registry.id_of(guid).ok_or(SchemaError::UnknownGuid(guid)),
         };
 
         let mut registry = Arc::clone(&self.node.image().schemas);
-        if find(&registry).is_err() {
+        if find_id(&registry).is_err() {
             registry = self.current_registry(deadline).await?;
         }
-        let id = find(&registry)?;
-        Ok((id, self.shown(&registry, id, options, deadline).await?, registry.last_id()))
+        let id = find_id(&registry)?;
+        let record = self.record_in_requested_form(&registry, id, options, deadline).await?;
+        Ok(FoundSchema { id, record, max_id: registry.last_id() })
     }
 
     /// One version of a subject.
@@ -288,25 +330,27 @@ impl Schemas {
         let registry = self.current_registry(deadline).await?;
         let version =
             registry.version(subject, at, SoftDeleted::included_if(options.include_deleted))?;
-        Ok((version, self.shown(&registry, version.id, options, deadline).await?))
+        let record =
+            self.record_in_requested_form(&registry, version.id, options, deadline).await?;
+        Ok((version, record))
     }
 
     /// A registered schema in the form that the caller asked for.
-    async fn shown(
+    async fn record_in_requested_form(
         &self,
         registry: &Arc<Registry>,
         id: SchemaId,
         options: ReadOptions,
         deadline: Deadline,
     ) -> Result<Arc<SchemaRecord>, SchemaError> {
-        let record = stored(registry, id)?;
+        let record = stored_record(registry, id)?;
         if !options.is_serialized || record.format != SchemaFormat::Protobuf {
             return Ok(record);
         }
 
         let compiling = self.compiler.compiled(Purpose::Registry, registry, id);
-        let text =
-            self.within(deadline, compiling).await?.protobuf_serialized().unwrap_or_default();
+        let schema = self.with_deadline(deadline, compiling).await?;
+        let text = schema.protobuf_serialized().unwrap_or_default();
         Ok(Arc::new(SchemaRecord { text, ..SchemaRecord::clone(&record) }))
     }
 
@@ -318,18 +362,19 @@ impl Schemas {
     ) -> Result<Candidate, SchemaError> {
         let registry = Arc::clone(registry);
         let source = source.clone();
-        let job = move || source.compile(&registry);
-        self.within(deadline, self.compiler.run(Purpose::Registry, job)).await?
+        let compiling = self.compiler.run(Purpose::Registry, move || source.compile(&registry));
+        self.with_deadline(deadline, compiling).await?
     }
 
-    /// The schema of the subject that a serializer may send as the candidate, or else the candidate.
-    /// A serializer does not send the file that was registered, but what its library has kept of it.
-    async fn known_form(
+    /// A serializer does not send the file that was registered, but what its library has kept of
+    /// that file. Returns the subject's schema from which the candidate can have been derived in
+    /// this way, or else the candidate.
+    async fn registered_form(
         &self,
         registry: &Arc<Registry>,
         subject: &Subject,
         candidate: &Candidate,
-        include_deleted: bool,
+        ReadOptions { include_deleted, .. }: ReadOptions,
     ) -> Result<Arc<SchemaRecord>, SchemaError> {
         let new = &candidate.record;
         let subject = subject.as_str();
@@ -339,10 +384,10 @@ impl Schemas {
             return Ok(Arc::clone(new));
         }
 
-        for Version { id, .. } in Vec::from_iter(
-            registry.versions(subject, SoftDeleted::included_if(include_deleted)).rev(),
-        ) {
-            let old = stored(registry, id)?;
+        let newest_first: Vec<Version> =
+            registry.versions(subject, SoftDeleted::included_if(include_deleted)).rev().collect();
+        for Version { id, .. } in newest_first {
+            let old = stored_record(registry, id)?;
             if old.name == new.name && old.references == new.references {
                 let compiled = self.compiler.compiled(Purpose::Registry, registry, id).await?;
                 if compiled.may_be_sent_as(&candidate.schema) {
@@ -353,15 +398,19 @@ impl Schemas {
         Ok(Arc::clone(new))
     }
 
-    /// Only an import introduces illegal names. Later versions need them to stay compatible.
+    /// Rejects a schema with an illegal name, unless it is imported. If the latest version has an
+    /// illegal name, the next version may have one too, because it must stay compatible.
     async fn check_names(
         &self,
         registry: &Arc<Registry>,
         subject: &Subject,
         new: &Schema,
     ) -> Result<(), SchemaError> {
-        let is_import = registry.effective_settings(Some(subject)).mode == SchemaMode::Import;
-        let Some(error) = new.illegal_name().filter(|_| !is_import) else { return Ok(()) };
+        let Some(error) = new.illegal_name() else { return Ok(()) };
+        if registry.effective_settings(Some(subject)).mode == SchemaMode::Import {
+            return Ok(());
+        }
+
         if let Ok(latest) = registry.version(subject, VersionAt::Latest, SoftDeleted::Excluded) {
             let old = self.compiler.compiled(Purpose::Registry, registry, latest.id).await?;
             if old.illegal_name().is_some() {
@@ -399,11 +448,12 @@ impl Schemas {
                 let old = compiler.compiled(Purpose::Registry, registry, version.id).await?;
                 let new = Arc::clone(new);
                 let job = move || quipu_schema::compare(&new, &old, direction, policy);
-                let found = compiler.run(Purpose::Registry, job).await?;
-                let version = version.number;
+                let differences = compiler.run(Purpose::Registry, job).await?;
+
                 let is_backward = direction == Direction::Backward;
-                let of_version = |finding| VersionFinding { version, is_backward, finding };
-                findings.extend(found.into_iter().map(of_version));
+                for finding in differences {
+                    findings.push(VersionFinding { version: version.number, is_backward, finding });
+                }
             }
         }
 
@@ -411,7 +461,7 @@ impl Schemas {
         Ok(findings)
     }
 
-    async fn within<T>(
+    async fn with_deadline<T>(
         &self,
         deadline: Deadline,
         work: impl Future<Output = Result<T, SchemaError>>,
@@ -420,6 +470,6 @@ impl Schemas {
     }
 }
 
-fn stored(registry: &Registry, id: SchemaId) -> Result<Arc<SchemaRecord>, SchemaError> {
+fn stored_record(registry: &Registry, id: SchemaId) -> Result<Arc<SchemaRecord>, SchemaError> {
     registry.schema(id).cloned().ok_or(SchemaError::UnknownId(id))
 }

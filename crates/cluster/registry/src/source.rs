@@ -17,6 +17,9 @@ use crate::error::SchemaError;
 const _: () = assert!(SCHEMA_TEXT_BYTES_MAX == quipu_schema::limits::TEXT_BYTES_MAX);
 const _: () = assert!(SCHEMA_REFERENCES_MAX == quipu_schema::limits::REFERENCES_MAX);
 
+/// In a reference that a client sent, this number selects the latest version.
+const LATEST_VERSION: u32 = 0;
+
 const TOO_MANY_REFERENCES: InvalidSchema =
     InvalidSchema::TooComplex { what: "references", limit: SCHEMA_REFERENCES_MAX };
 
@@ -25,11 +28,11 @@ const TOO_MANY_REFERENCES: InvalidSchema =
 pub struct Source {
     format: SchemaFormat,
     text: Arc<str>,
-    /// Sorted by name. The version 0 means the latest.
+    /// Sorted by name. A version may be [`LATEST_VERSION`].
     references: Arc<[SchemaReference]>,
 }
 
-/// A compiled schema that may not be registered.
+/// A compiled schema that is not necessarily registered.
 #[derive(Clone, Debug)]
 pub(crate) struct Candidate {
     pub(crate) record: Arc<SchemaRecord>,
@@ -73,9 +76,12 @@ impl Source {
     /// Compiles the schema. Blocks, and needs a large stack.
     pub(crate) fn compile(&self, registry: &Registry) -> Result<Candidate, SchemaError> {
         let format = self.format;
-        let references = self.references.iter().map(|reference| pinned(registry, reference));
-        let references = references.collect::<Result<Vec<_>, _>>()?;
-        let texts = texts(registry, format, &references)?;
+        let references = self
+            .references
+            .iter()
+            .map(|reference| resolve_version(registry, reference))
+            .collect::<Result<Vec<_>, _>>()?;
+        let texts = referenced_texts(registry, format, &references)?;
         let schema = Schema::parse(library_format(format), &self.text, &texts)?;
 
         // This form is stored, so that a read needs no compilation.
@@ -97,9 +103,10 @@ pub(crate) fn compile_record(
     registry: &Registry,
     record: &SchemaRecord,
 ) -> Result<(Schema, usize), InvalidSchema> {
-    let texts = texts(registry, record.format, &record.references)?;
-    let bytes = record.text.len() + texts.iter().map(|it| it.text.len()).sum::<usize>();
-    Ok((Schema::parse(library_format(record.format), &record.text, &texts)?, bytes))
+    let texts = referenced_texts(registry, record.format, &record.references)?;
+    let referenced_bytes: usize = texts.iter().map(|reference| reference.text.len()).sum();
+    let schema = Schema::parse(library_format(record.format), &record.text, &texts)?;
+    Ok((schema, record.text.len() + referenced_bytes))
 }
 
 const fn library_format(format: SchemaFormat) -> Format {
@@ -111,58 +118,64 @@ const fn library_format(format: SchemaFormat) -> Format {
 }
 
 /// The reference with the number of an existing version.
-fn pinned(
+fn resolve_version(
     registry: &Registry,
     reference: &SchemaReference,
 ) -> Result<SchemaReference, SchemaRefusal> {
     let SchemaReference { subject, version, .. } = reference;
-    let found = match *version {
-        0 => registry.version(subject, VersionAt::Latest, SoftDeleted::Excluded),
+    let lookup = match *version {
+        LATEST_VERSION => registry.version(subject, VersionAt::Latest, SoftDeleted::Excluded),
         number => registry.version(subject, VersionAt::Number(number), SoftDeleted::Included),
     };
-    let unknown = |_| SchemaRefusal::UnknownReference {
-        subject: subject.clone(),
-        version: (*version).max(1),
+    let Ok(existing) = lookup else {
+        // A subject without a latest version lacks its first one.
+        let version = if *version == LATEST_VERSION { 1 } else { *version };
+        return Err(SchemaRefusal::UnknownReference { subject: subject.clone(), version });
     };
-    Ok(SchemaReference { version: found.map_err(unknown)?.number, ..reference.clone() })
+    Ok(SchemaReference { version: existing.number, ..reference.clone() })
 }
 
-/// The texts of the direct and indirect references, each after those that it refers to. A name must
-/// always mean the same schema, because clients differ in which of two they would use.
-fn texts(
+/// The texts of the direct and indirect references. Each text follows the texts that it refers to.
+/// A name must always mean the same schema, because clients differ in which of two they would use.
+fn referenced_texts(
     registry: &Registry,
     format: SchemaFormat,
     references: &[SchemaReference],
 ) -> Result<Vec<Reference>, InvalidSchema> {
-    let mut walk = Walk { registry, format, names: BTreeMap::new(), bytes: 0, texts: Vec::new() };
+    let mut walk =
+        ReferenceWalk { registry, format, names: BTreeMap::new(), bytes: 0, texts: Vec::new() };
     walk.visit(references)?;
     Ok(walk.texts)
 }
 
-struct Walk<'a> {
+struct ReferenceWalk<'a> {
     registry: &'a Registry,
     format: SchemaFormat,
-    /// A reference with each name, and its schema. Their number also bounds the depth of the
-    /// recursion.
+    /// For each name that was visited, a reference with that name and the GUID of its schema. The
+    /// limit on the number of names also bounds the depth of the recursion.
     names: BTreeMap<&'a str, (&'a SchemaReference, SchemaGuid)>,
     bytes: usize,
     texts: Vec<Reference>,
 }
 
-impl<'a> Walk<'a> {
+impl<'a> ReferenceWalk<'a> {
     fn visit(&mut self, references: &'a [SchemaReference]) -> Result<(), InvalidSchema> {
         let registry = self.registry;
         for reference in references {
             let name = &reference.name;
-            let unknown = || InvalidSchema::UnknownReference { name: name.clone() };
-            let record = registry.referenced(reference).ok_or_else(unknown)?;
-            match self.names.insert(name, (reference, record.guid)) {
-                Some((_, guid)) if guid == record.guid => continue,
-                Some((other, _)) => return Err(ambiguous(other, reference)),
-                None if self.names.len() > SCHEMA_REFERENCES_MAX => {
-                    return Err(TOO_MANY_REFERENCES);
+            let Some(record) = registry.referenced(reference) else {
+                return Err(InvalidSchema::UnknownReference { name: name.clone() });
+            };
+
+            let earlier = self.names.insert(name, (reference, record.guid));
+            if let Some((earlier_reference, earlier_guid)) = earlier {
+                if earlier_guid != record.guid {
+                    return Err(ambiguous_name_error(earlier_reference, reference));
                 }
-                None => {}
+                continue;
+            }
+            if self.names.len() > SCHEMA_REFERENCES_MAX {
+                return Err(TOO_MANY_REFERENCES);
             }
 
             if record.format != self.format {
@@ -185,7 +198,7 @@ impl<'a> Walk<'a> {
     }
 }
 
-fn ambiguous(one: &SchemaReference, other: &SchemaReference) -> InvalidSchema {
+fn ambiguous_name_error(one: &SchemaReference, other: &SchemaReference) -> InvalidSchema {
     let reason = format!(
         "the references use the name {:?} for two different schemas, version {} of \"{}\" and \
          version {} of \"{}\": refer to versions that all use the same one",

@@ -76,8 +76,9 @@ impl Schemas {
         deadline: Deadline,
     ) -> Result<Vec<(Subject, Version)>, SchemaError> {
         let registry = self.current_registry(deadline).await?;
-        let found: Vec<(&Subject, Version)> = match of {
+        let versions: Vec<(&Subject, Version)> = match of {
             VersionsOf::Subject(subject) => {
+                // Fails if the subject has no visible version.
                 registry.version(
                     subject,
                     VersionAt::Latest,
@@ -88,11 +89,14 @@ impl Schemas {
                     .map(|it| (subject, it))
                     .collect()
             }
-            VersionsOf::Prefix(prefix) => {
-                registry.all_versions().filter(|it| it.0.as_str().starts_with(prefix)).collect()
-            }
+            VersionsOf::Prefix(prefix) => registry
+                .all_versions()
+                .filter(|(subject, _)| subject.as_str().starts_with(prefix))
+                .collect(),
             VersionsOf::Id(id) => {
-                registry.schema(*id).ok_or(SchemaError::UnknownId(*id))?;
+                if registry.schema(*id).is_none() {
+                    return Err(SchemaError::UnknownId(*id));
+                }
                 registry.all_versions().filter(|(_, version)| version.id == *id).collect()
             }
             VersionsOf::ReferringTo(subject, at) => {
@@ -102,8 +106,11 @@ impl Schemas {
             }
         };
 
-        let found = found.into_iter().filter(|(_, version)| include_deleted || !version.is_deleted);
-        Ok(found.map(|(subject, version)| (subject.clone(), version)).collect())
+        Ok(versions
+            .into_iter()
+            .filter(|(_, version)| include_deleted || !version.is_deleted)
+            .map(|(subject, version)| (subject.clone(), version))
+            .collect())
     }
 
     /// Deletes one version, or with `None` all versions, and returns their numbers.

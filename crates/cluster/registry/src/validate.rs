@@ -24,7 +24,7 @@ use crate::error::SchemaError;
 use crate::metrics;
 use crate::schemas::Schemas;
 pub use error::{InvalidRecord, ValidationError};
-use rules::{Named, Problem, Rules};
+use rules::{NamedSchema, Problem, Rules};
 
 /// How long a request keeps a thread before it waits for its next turn.
 const SLICE: Duration = Duration::from_millis(100);
@@ -35,7 +35,7 @@ const REPORTS_MAX: usize = 1_000;
 /// A batch for a topic that validates schemas.
 pub struct Unvalidated {
     /// Its position in the request.
-    pub at: usize,
+    pub index: usize,
     pub topic: Arc<TopicRecord>,
     /// Its records are known to be well-formed.
     pub batch: ValidatedBatch,
@@ -50,14 +50,21 @@ struct Validator {
     /// The batches that are not finished.
     batches: VecDeque<Unvalidated>,
     /// The number of records of the first batch that have been checked.
-    checked: usize,
-    /// The invalid ones among them.
-    invalid: Vec<InvalidRecord>,
+    checked_records: usize,
+    /// The checked records of the first batch that are invalid.
+    invalid_records: Vec<InvalidRecord>,
     reports_left: usize,
-    /// The schema that was used last, or why it does not compile. It is usually needed next, and the
-    /// cache may evict it at any time.
-    schema: Option<(SchemaGuid, Result<Arc<Schema>, String>)>,
-    rejected: Vec<(usize, ValidationError)>,
+    /// The schema that was used last. It is usually needed next, and the cache may evict it at any
+    /// time.
+    last_schema: Option<LoadedSchema>,
+    /// Each with its position in the request.
+    rejected_batches: Vec<(usize, ValidationError)>,
+}
+
+struct LoadedSchema {
+    guid: SchemaGuid,
+    /// The schema, or why it does not compile.
+    compiled: Result<Arc<Schema>, String>,
 }
 
 /// Why a slice ended before the last record.
@@ -83,46 +90,59 @@ impl Schemas {
     ) -> Result<Vec<(usize, ValidationError)>, ValidationError> {
         let clock = &self.node.clock;
         let mut validator = Validator::new(Arc::clone(self), image, batches);
-        let mut may_confirm = true;
+        let mut has_tried_to_confirm = false;
         loop {
-            let turn = Arc::clone(&self.validating).acquire_owned();
-            let turn =
-                deadline.timeout(clock, turn).await.map_err(|_| ValidationError::Overloaded)?;
+            let permit = deadline
+                .timeout(clock, Arc::clone(&self.validation_permits).acquire_owned())
+                .await
+                .map_err(|_| ValidationError::Overloaded)?;
 
             let slice = run_blocking(move || {
-                let _turn = turn;
-                (validator.run(), validator)
+                let _permit = permit;
+                (validator.run_slice(), validator)
             });
-            let ended;
-            (ended, validator) = slice.await.map_err(|_| ValidationError::Stopping)?;
+            let outcome;
+            (outcome, validator) = slice.await.map_err(|_| ValidationError::Stopping)?;
 
-            match ended {
-                Ok(()) => return Ok(validator.rejected),
-                Err(_) if deadline.is_past(clock) => return Err(ValidationError::Overloaded),
-                Err(Pause::Yield) => {}
-                Err(Pause::Confirm) => {
-                    if std::mem::take(&mut may_confirm) && self.node.confirm_image(deadline).await {
+            let Err(pause) = outcome else { return Ok(validator.rejected_batches) };
+            if deadline.is_past(clock) {
+                return Err(ValidationError::Overloaded);
+            }
+            match pause {
+                Pause::Yield => {}
+                Pause::Confirm => {
+                    if !has_tried_to_confirm && self.node.confirm_image(deadline).await {
                         validator.image = self.node.image();
                         validator.is_confirmed = true;
                     } else {
                         // The client retries, and gets the result once the controller responds.
                         validator.finish_batch(Some(ValidationError::Unconfirmed));
                     }
+                    has_tried_to_confirm = true;
                 }
-                Err(Pause::Compile(id, guid)) => {
-                    let registry = Arc::clone(&validator.image.schemas);
-                    let compiled = self.compiler.compiled(Purpose::Produce, &registry, id);
-                    let compiled = deadline
-                        .timeout(clock, compiled)
-                        .await
-                        .map_err(|_| ValidationError::Overloaded)?;
-                    if matches!(compiled, Err(SchemaError::Lost)) {
-                        return Err(ValidationError::Overloaded);
-                    }
-                    validator.schema = Some((guid, compiled.map_err(|error| error.to_string())));
+                Pause::Compile(id, guid) => {
+                    let schema = self.load_schema(&validator.image, id, guid, deadline).await?;
+                    validator.last_schema = Some(schema);
                 }
             }
         }
+    }
+
+    async fn load_schema(
+        &self,
+        image: &Image,
+        id: SchemaId,
+        guid: SchemaGuid,
+        deadline: Deadline,
+    ) -> Result<LoadedSchema, ValidationError> {
+        let compiling = self.compiler.compiled(Purpose::Produce, &image.schemas, id);
+        let Ok(result) = deadline.timeout(&self.node.clock, compiling).await else {
+            return Err(ValidationError::Overloaded);
+        };
+        if matches!(result, Err(SchemaError::Lost)) {
+            return Err(ValidationError::Overloaded);
+        }
+        Ok(LoadedSchema { guid, compiled: result.map_err(|error| error.to_string()) })
     }
 }
 
@@ -133,22 +153,22 @@ impl Validator {
             image,
             is_confirmed: false,
             batches,
-            checked: 0,
-            invalid: Vec::new(),
+            checked_records: 0,
+            invalid_records: Vec::new(),
             reports_left: REPORTS_MAX,
-            schema: None,
-            rejected: Vec::new(),
+            last_schema: None,
+            rejected_batches: Vec::new(),
         }
     }
 
     /// Checks records for one slice, starting where the previous slice ended.
-    fn run(&mut self) -> Result<(), Pause> {
+    fn run_slice(&mut self) -> Result<(), Pause> {
         let image = Arc::clone(&self.image);
         let mut slice_end = None;
         while let Some(Unvalidated { topic, batch, .. }) = self.batches.front() {
             // A confirmed image may have newer settings.
             let topic = Arc::clone(image.topic_by_id(&topic.id).unwrap_or(topic));
-            let error = match records(batch) {
+            let error = match decode_records(batch) {
                 Ok(records) => self.check_batch(records, &topic, &image, &mut slice_end)?,
                 Err(error) => Some(error),
             };
@@ -170,7 +190,7 @@ impl Validator {
         }
 
         let rules = Rules::new(topic, &image.schemas);
-        for (record, index) in records.zip(0..).skip(self.checked) {
+        for (record, index) in records.zip(0..).skip(self.checked_records) {
             let record = match record {
                 Ok((_, record)) => record,
                 Err(error) => return Ok(Some(ValidationError::Record(error))),
@@ -185,17 +205,19 @@ impl Validator {
             }
 
             self.check_record(index, &record, &rules, topic)?;
-            self.checked += 1;
-            if self.reports_left == 0 && !self.invalid.is_empty() {
+            self.checked_records += 1;
+            if self.reports_left == 0 && !self.invalid_records.is_empty() {
                 break;
             }
         }
 
-        let invalid = std::mem::take(&mut self.invalid);
-        Ok((!invalid.is_empty()).then_some(ValidationError::InvalidRecords(invalid)))
+        if self.invalid_records.is_empty() {
+            return Ok(None);
+        }
+        Ok(Some(ValidationError::InvalidRecords(std::mem::take(&mut self.invalid_records))))
     }
 
-    /// Adds the record to `invalid` if it has a problem. Tombstones have none.
+    /// Adds the record to `invalid_records` if it has a problem. Tombstones have none.
     fn check_record(
         &mut self,
         index: i32,
@@ -205,11 +227,12 @@ impl Validator {
     ) -> Result<(), Pause> {
         let Some(value) = &record.value else { return Ok(()) };
 
-        let named = rules.named(record, value);
+        let named = rules.named_schema(record, value);
         let problem = match &named {
-            Ok(named) => match rules.allow(record, named.id) {
+            Ok(named) => match rules.check_allowed(record, named.id) {
                 Ok(()) if topic.config.validation == Validation::Full => self.check_value(named)?,
-                allowed => allowed.err(),
+                Ok(()) => None,
+                Err(problem) => Some(problem),
             },
             Err(problem) => Some(problem.clone()),
         };
@@ -220,7 +243,8 @@ impl Validator {
 
         metrics::invalid_record(problem.label());
         let report = rules::report(index, record, named.as_ref().ok(), &problem);
-        // Clients based on librdkafka do not show the reason. The message may quote the value.
+        // This is logged because clients based on librdkafka do not show the reason. The report's
+        // message is left out, because it may quote the value.
         if let Some(suppressed) = self.schemas.invalid_log.admit(&self.schemas.node.clock) {
             tracing::warn!(
                 topic = %topic.name, schema = report.schema.map(SchemaId::get),
@@ -229,35 +253,47 @@ impl Validator {
             );
         }
 
-        self.invalid.push(report);
+        self.invalid_records.push(report);
         self.reports_left = self.reports_left.saturating_sub(1);
         Ok(())
     }
 
-    fn check_value(&mut self, named: &Named<'_>) -> Result<Option<Problem>, Pause> {
+    fn check_value(&mut self, named: &NamedSchema<'_>) -> Result<Option<Problem>, Pause> {
         let guid = named.schema.guid;
-        let last = self.schema.take().filter(|(last, _)| *last == guid);
-        let cached = || Some((guid, Ok(self.schemas.compiler.cached(guid)?)));
-        let schema = last.or_else(cached).ok_or(Pause::Compile(named.id, guid))?;
-        Ok(match &self.schema.insert(schema).1 {
+        let loaded = match self.last_schema.take() {
+            Some(last) if last.guid == guid => last,
+            _ => {
+                let Some(schema) = self.schemas.compiler.cached(guid) else {
+                    return Err(Pause::Compile(named.id, guid));
+                };
+                LoadedSchema { guid, compiled: Ok(schema) }
+            }
+        };
+
+        let problem = match &loaded.compiled {
             Ok(schema) => schema.validate(&named.value).err().map(Problem::Value),
             Err(reason) => Some(Problem::Unusable(reason.clone())),
-        })
+        };
+        self.last_schema = Some(loaded);
+        Ok(problem)
     }
 
     fn finish_batch(&mut self, error: Option<ValidationError>) {
-        let at = self.batches.pop_front().map(|batch| batch.at);
-        self.rejected.extend(at.zip(error));
-        self.checked = 0;
-        self.invalid.clear();
+        let batch = self.batches.pop_front();
+        if let (Some(batch), Some(error)) = (batch, error) {
+            self.rejected_batches.push((batch.index, error));
+        }
+        self.checked_records = 0;
+        self.invalid_records.clear();
     }
 }
 
-fn records(batch: &ValidatedBatch) -> Result<RecordsIter, ValidationError> {
+fn decode_records(batch: &ValidatedBatch) -> Result<RecordsIter, ValidationError> {
     let section =
-        quipu_compression::decompress(batch.codec(), &batch.section(), BATCH_PLAIN_BYTES_MAX);
+        quipu_compression::decompress(batch.codec(), &batch.section(), BATCH_PLAIN_BYTES_MAX)
+            .map_err(ValidationError::Decompress)?;
     // With this timestamp type the iterator accepts any timestamp. Inspection has checked them.
     let attributes = BatchHeader::attributes(batch.codec(), TimestampType::LogAppend);
     let header = BatchHeader { attributes, ..*batch.header() };
-    Ok(RecordsIter::new(header, section.map_err(ValidationError::Decompress)?))
+    Ok(RecordsIter::new(header, section))
 }

@@ -177,9 +177,11 @@ impl Broker {
             if topic.config.validation != Validation::Off && inspected[at].is_ok() {
                 // A follower must reject the batch here, because it may be the leader when it appends.
                 match self.node.led_shard(shard) {
-                    Ok(_) => {
-                        unvalidated.push_back(Unvalidated { at, topic, batch: entry.batch.clone() })
-                    }
+                    Ok(_) => unvalidated.push_back(Unvalidated {
+                        index: at,
+                        topic,
+                        batch: entry.batch.clone(),
+                    }),
                     Err(error) => inspected[at] = Err(error.into()),
                 }
             }

@@ -62,7 +62,7 @@ impl Problem {
 }
 
 /// The registered schema that a record names.
-pub(super) struct Named<'a> {
+pub(super) struct NamedSchema<'a> {
     pub(super) id: SchemaId,
     pub(super) schema: &'a SchemaRecord,
     /// The value without its prefix. A Protobuf value starts with its message indexes.
@@ -82,74 +82,94 @@ pub(super) struct Rules<'a> {
 
 impl<'a> Rules<'a> {
     pub(super) fn new(topic: &'a TopicRecord, registry: &'a Registry) -> Self {
-        let own = topic.config.schema_subject.as_deref();
+        let configured_subject = topic.config.schema_subject.as_deref();
         let types = topic.config.event_types.as_deref();
-        let default = || types.is_none().then(|| format!("{}-value", topic.name));
-        let subject = own.map(str::to_owned).or_else(default);
-        Self { registry, subject, has_type_subjects: own.is_none() || types.is_some(), types }
+        let subject = match (configured_subject, types) {
+            (Some(subject), _) => Some(subject.to_owned()),
+            (None, None) => Some(format!("{}-value", topic.name)),
+            (None, Some(_)) => None,
+        };
+        let has_type_subjects = configured_subject.is_none() || types.is_some();
+        Self { registry, subject, has_type_subjects, types }
     }
 
     /// Finds the schema that a record with this `value` names.
-    pub(super) fn named(&self, record: &Record, value: &'a [u8]) -> Result<Named<'a>, Problem> {
-        let key = header(record, wire::VALUE_HEADER);
-        let uri = text(record, "ce_dataschema").filter(|_| key.is_none());
-        let of_uri = uri.and_then(SchemaId::from_uri).map(SchemaId::get);
-        if let Some(id) = of_uri.filter(|id| !value.starts_with(&wire::prefix(*id))) {
-            let mut named = self.find(SchemaKey::Id(id), value.into())?;
+    pub(super) fn named_schema(
+        &self,
+        record: &Record,
+        value: &'a [u8],
+    ) -> Result<NamedSchema<'a>, Problem> {
+        let schema_header = header(record, wire::VALUE_HEADER);
+
+        // A value whose schema is named by `ce_dataschema` needs no prefix.
+        if schema_header.is_none()
+            && let Some(id) = header_text(record, "ce_dataschema").and_then(SchemaId::from_uri)
+            && !value.starts_with(&wire::prefix(id.get()))
+        {
+            let mut named = self.find(SchemaKey::Id(id.get()), value.into())?;
             if named.schema.format == SchemaFormat::Protobuf {
                 named.value = [FIRST_MESSAGE, value].concat().into();
             }
             return Ok(named);
         }
 
-        match wire::read(key, value) {
+        match wire::read(schema_header, value) {
             Ok((key, value)) => self.find(key, value),
-            Err(InvalidPrefix::Missing) if key.is_none() => Err(Problem::NoSchema),
+            Err(InvalidPrefix::Missing) if schema_header.is_none() => Err(Problem::NoSchema),
             Err(invalid) => Err(Problem::Prefix(invalid)),
         }
     }
 
-    fn find(&self, key: SchemaKey, value: Cow<'a, [u8]>) -> Result<Named<'a>, Problem> {
+    fn find(&self, key: SchemaKey, value: Cow<'a, [u8]>) -> Result<NamedSchema<'a>, Problem> {
         let id = match key {
             SchemaKey::Id(id) => SchemaId::new(id),
             SchemaKey::Guid(guid) => {
                 let guid = SchemaGuid::from_bytes(guid);
-                let unknown = || Problem::UnknownSchema(format!("GUID {guid}"));
-                self.registry.id_of(guid).ok_or_else(unknown)?
+                self.registry
+                    .id_of(guid)
+                    .ok_or_else(|| Problem::UnknownSchema(format!("GUID {guid}")))?
             }
         };
-        let unknown = || Problem::UnknownSchema(format!("id {id}"));
-        Ok(Named { id, schema: self.registry.schema(id).ok_or_else(unknown)?, value })
+        let Some(schema) = self.registry.schema(id) else {
+            return Err(Problem::UnknownSchema(format!("id {id}")));
+        };
+        Ok(NamedSchema { id, schema, value })
     }
 
     /// Checks that the topic accepts the record's type, and the schema `id` for that type.
-    pub(super) fn allow(&self, record: &Record, id: SchemaId) -> Result<(), Problem> {
-        let has = |subject: &str| {
-            self.registry.versions(subject, SoftDeleted::Excluded).rev().any(|it| it.id == id)
-        };
-        let event_type = text(record, "ce_type");
+    pub(super) fn check_allowed(&self, record: &Record, id: SchemaId) -> Result<(), Problem> {
+        let event_type = header_text(record, "ce_type");
         if let (Some(types), Some(event_type)) = (self.types, event_type)
             && !types.split(',').any(|listed| listed == event_type)
         {
             return Err(Problem::Type(shorten(types, FIELD_BYTES_MAX)));
         }
 
-        let version = text(record, "ce_eventversion").and_then(|text| text.parse().ok());
-        let of_type = event_type.filter(|_| self.has_type_subjects);
-        let of_type = of_type.map(|name| subject_of(name, version.unwrap_or(1)));
-        // The type of a record without `ce_type` is given by its schema.
-        let listed = self.types.filter(|_| event_type.is_none());
-        let listed = listed.into_iter().flat_map(|types| types.split(','));
-        let subjects = of_type.as_deref().into_iter().chain(self.subject.as_deref());
-        if subjects.clone().any(has) || listed.clone().any(has) {
+        let type_subject = match event_type {
+            Some(event_type) if self.has_type_subjects => {
+                // A version that is missing or is not a number counts as the first version.
+                let version =
+                    header_text(record, "ce_eventversion").and_then(|text| text.parse().ok());
+                Some(subject_of(event_type, version.unwrap_or(1)))
+            }
+            _ => None,
+        };
+        // A record without `ce_type` may use the subject of any type that the topic lists.
+        let listed_types = if event_type.is_none() { self.types } else { None };
+        let allowed_subjects = [type_subject.as_deref(), self.subject.as_deref()]
+            .into_iter()
+            .flatten()
+            .chain(listed_types.into_iter().flat_map(|types| types.split(',')));
+        if allowed_subjects.clone().any(|subject| self.has_schema(subject, id)) {
             return Ok(());
         }
 
-        let mut names = Vec::from_iter(subjects);
-        for name in listed {
-            names.push(name);
-        }
+        let names: Vec<&str> = allowed_subjects.collect();
         Err(Problem::Subject(shorten(names.join(" or "), FIELD_BYTES_MAX)))
+    }
+
+    fn has_schema(&self, subject: &str, id: SchemaId) -> bool {
+        self.registry.versions(subject, SoftDeleted::Excluded).rev().any(|version| version.id == id)
     }
 }
 
@@ -157,13 +177,17 @@ impl<'a> Rules<'a> {
 pub(super) fn report(
     index: i32,
     record: &Record,
-    named: Option<&Named<'_>>,
+    named: Option<&NamedSchema<'_>>,
     problem: &Problem,
 ) -> InvalidRecord {
     // A publisher can name any id, and may not be allowed to read a schema that the topic rejects.
-    let allowed = named.filter(|_| !matches!(problem, Problem::Subject(_) | Problem::Type(_)));
-    let event_type = text(record, "ce_type").or_else(|| allowed?.schema.name.as_deref());
-    let event_type = event_type.map(|name| shorten(name, FIELD_BYTES_MAX));
+    let schema_name = if matches!(problem, Problem::Subject(_) | Problem::Type(_)) {
+        None
+    } else {
+        named.and_then(|named| named.schema.name.as_deref())
+    };
+    let event_type =
+        header_text(record, "ce_type").or(schema_name).map(|name| shorten(name, FIELD_BYTES_MAX));
     let schema = named.map(|named| named.id);
 
     let message = match (&event_type, schema) {
@@ -173,17 +197,20 @@ pub(super) fn report(
         (None, None) => problem.to_string(),
     };
 
-    let path = if let Problem::Value(invalid) = problem { Some(&invalid.path) } else { None };
-    let path = path.map(|path| shorten(path, FIELD_BYTES_MAX));
+    let path = if let Problem::Value(invalid) = problem {
+        Some(shorten(&invalid.path, FIELD_BYTES_MAX))
+    } else {
+        None
+    };
     InvalidRecord { index, message: shorten(message, MESSAGE_BYTES_MAX), event_type, schema, path }
 }
 
-/// The value of the last header with this key, which is the one that Kafka's deserializers read.
+/// The value of the last header with this key. Kafka's deserializers also read the last header.
 fn header<'a>(record: &'a Record, key: &str) -> Option<&'a [u8]> {
-    let found = record.headers.iter().rfind(|header| header.key() == key)?;
-    found.value().map(|value| &value[..])
+    let last_header = record.headers.iter().rfind(|header| header.key() == key)?;
+    last_header.value().map(|value| &value[..])
 }
 
-fn text<'a>(record: &'a Record, key: &str) -> Option<&'a str> {
+fn header_text<'a>(record: &'a Record, key: &str) -> Option<&'a str> {
     std::str::from_utf8(header(record, key)?).ok()
 }

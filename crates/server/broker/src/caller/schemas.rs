@@ -1,18 +1,16 @@
 //! The permissions for the schema registry. A subject counts as the topic `schema.SUBJECT`, and is
 //! judged before it is looked up. Dropping a future does not cancel a change.
 
-use std::sync::Arc;
-
 use quipu_access::Action;
-use quipu_metadata::schemas::{Registry, SchemaRecord, SoftDeleted, Version};
+use quipu_metadata::schemas::{Registry, SoftDeleted, Version};
 use quipu_registry::{
-    ChangeSchemaSettings, CheckSchema, Checked, ReadOptions, RegisterSchema, SchemaError,
-    SchemaKey, Source, SubjectSummary, VersionedSchema, VersionsOf,
+    ChangeSchemaSettings, CheckSchema, Checked, FoundSchema, ReadOptions, RegisterSchema,
+    RegisteredVersion, SchemaError, SchemaKey, Source, SubjectSummary, VersionedSchema, VersionsOf,
 };
 use quipu_runtime::Deadline;
 use quipu_types::schema::{
-    CompatibilityPolicy, EffectiveSettings, SchemaId, SchemaMode, SchemaSettingKey, SchemaSettings,
-    Subject, VersionAt,
+    CompatibilityPolicy, EffectiveSettings, SchemaMode, SchemaSettingKey, SchemaSettings, Subject,
+    VersionAt,
 };
 use quipu_types::{ErrorCode, OperationError};
 
@@ -44,7 +42,7 @@ impl Caller {
         &self,
         request: &RegisterSchema,
         deadline: Deadline,
-    ) -> Result<(VersionedSchema, bool)> {
+    ) -> Result<RegisteredVersion> {
         let RegisterSchema { subject, source, id, version, .. } = request;
         let name = name_of(subject);
         let rights = self.rights_for(|rights| rights.allow(Action::Create, &name)).await?;
@@ -55,7 +53,10 @@ impl Caller {
             let absent = [ErrorCode::UnknownSubject, ErrorCode::UnknownSchema];
             match self.look_up_schema(subject, source, ReadOptions::default(), deadline).await {
                 Err(error) if absent.contains(&error.code()) => {}
-                found => return Ok((found?, false)),
+                found => {
+                    let (version, record) = found?;
+                    return Ok(RegisteredVersion { version, record, is_new: false });
+                }
             }
         }
 
@@ -117,10 +118,10 @@ impl Caller {
         key: SchemaKey,
         options: ReadOptions,
         deadline: Deadline,
-    ) -> Result<(SchemaId, Arc<SchemaRecord>, u32)> {
+    ) -> Result<FoundSchema> {
         self.rights()?;
         let found = self.broker().schemas().schema(key, options, deadline).await?;
-        self.require_schema(found.0).await?;
+        self.require_schema(found.id).await?;
         Ok(found)
     }
 

@@ -6,9 +6,9 @@ use quipu_proto::v1;
 use quipu_proto::v1::get_schema_request::Key;
 use quipu_proto::v1::list_schema_versions_request::Of;
 use quipu_registry::{
-    ChangeSchemaSettings, CheckSchema, ReadOptions, RegisterSchema, SchemaError, SchemaKey,
-    SchemaRecord, SchemaReference, SchemaRefusal, Source, SubjectSummary, Version, VersionFinding,
-    VersionsOf,
+    ChangeSchemaSettings, CheckSchema, FoundSchema, ReadOptions, RegisterSchema, RegisteredVersion,
+    SchemaError, SchemaKey, SchemaRecord, SchemaReference, SchemaRefusal, Source, SubjectSummary,
+    Version, VersionFinding, VersionsOf,
 };
 use quipu_types::schema::{
     EffectiveSettings, InvalidValue, NUMBER_MAX, SchemaId, SchemaSettings, Subject, VersionAt,
@@ -44,7 +44,8 @@ async fn register_schema(
         is_automatic: request.is_automatic,
     };
 
-    let ((found, record), is_new) = call.caller.register_schema(&request, call.deadline).await?;
+    let RegisteredVersion { version: found, record, is_new } =
+        call.caller.register_schema(&request, call.deadline).await?;
     let version = Some(version(&request.subject, found));
     let schema = Some(schema(found.id, &record));
     Ok(v1::RegisterSchemaResponse { version, schema, is_new, error: None })
@@ -93,7 +94,8 @@ async fn get_schema(call: Call, request: v1::GetSchemaRequest) -> Handled<v1::Ge
     };
 
     let options = ReadOptions { include_deleted: true, is_serialized: request.serialized };
-    let (id, record, max_id) = call.caller.schema(key, options, call.deadline).await?;
+    let FoundSchema { id, record, max_id } =
+        call.caller.schema(key, options, call.deadline).await?;
     Ok(v1::GetSchemaResponse { schema: Some(schema(id, &record)), max_id, error: None })
 }
 
