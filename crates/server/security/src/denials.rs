@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use quipu_access::{Permission, Principal};
 
 /// Maximum number of entries.
@@ -32,43 +32,45 @@ pub struct Occurrences {
 
 /// The denials that a node remembers.
 #[derive(Debug, Default)]
-pub struct Denials(Mutex<BTreeMap<Denial, Occurrences>>);
+pub struct Denials {
+    entries: Mutex<BTreeMap<Denial, Occurrences>>,
+}
 
 impl Denials {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Denial, Occurrences>> {
-        self.0.lock()
-    }
-
     /// Records a denial. If the table is full, the caller with the most entries loses its older
     /// half, so that one client cannot hide the others.
     pub fn record(&self, mut denial: Denial, now_ms: i64) {
         denial.permission.name = format!("{:.NAME_CHARS_MAX$}", denial.permission.name);
-        let mut entries = self.lock();
+        let mut entries = self.entries.lock();
         if entries.len() >= ENTRIES_MAX && !entries.contains_key(&denial) {
-            let mut callers: BTreeMap<_, Vec<_>> = BTreeMap::new();
-            for (known, seen) in &*entries {
-                callers
-                    .entry((&known.principal, known.address))
-                    .or_default()
-                    .push((seen.last_ms, known));
-            }
-
-            let mut most = callers.into_values().max_by_key(Vec::len).unwrap_or_default();
-            most.sort_unstable();
-            let older = most.iter().take(most.len().div_ceil(2));
-            for old in older.map(|(_, old)| Denial::clone(old)).collect::<Vec<_>>() {
-                entries.remove(&old);
+            for evicted in entries_to_evict(&entries) {
+                entries.remove(&evicted);
             }
         }
 
-        let seen = entries.entry(denial).or_default();
-        *seen = Occurrences { count: seen.count + 1, last_ms: now_ms };
+        let occurrences = entries.entry(denial).or_default();
+        occurrences.count += 1;
+        occurrences.last_ms = now_ms;
     }
 
     /// All entries, sorted by principal.
     pub fn list(&self) -> Vec<(Denial, Occurrences)> {
-        self.lock().clone().into_iter().collect()
+        self.entries.lock().clone().into_iter().collect()
     }
+}
+
+/// The older half of the entries of the caller that has the most entries.
+fn entries_to_evict(entries: &BTreeMap<Denial, Occurrences>) -> Vec<Denial> {
+    let mut by_caller: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for (denial, occurrences) in entries {
+        let caller = (&denial.principal, denial.address);
+        by_caller.entry(caller).or_default().push((occurrences.last_ms, denial));
+    }
+
+    let mut by_time = by_caller.into_values().max_by_key(Vec::len).unwrap_or_default();
+    by_time.sort_unstable();
+    by_time.truncate(by_time.len().div_ceil(2));
+    by_time.into_iter().map(|(_, denial)| Denial::clone(denial)).collect()
 }
 
 #[cfg(test)]

@@ -19,14 +19,25 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(60 * 60);
 /// The pause after a failed fetch, and between two fetches that unknown key ids cause.
 const PAUSE: Duration = Duration::from_secs(30);
 /// How long keys are used while their issuer is unreachable.
-const KEYS_LAST: Duration = Duration::from_secs(24 * 60 * 60);
+const KEYS_LIFETIME: Duration = Duration::from_secs(24 * 60 * 60);
 const FETCH_WAIT: Duration = Duration::from_secs(10);
 /// How long a login waits for a fetch. A connection that has not logged in is closed after 10 s.
 const LOGIN_WAIT: Duration = Duration::from_secs(5);
 
 /// The keys of all issuers.
 #[derive(Debug, Default)]
-pub struct IssuerKeys(Mutex<Vec<Arc<Keys>>>);
+pub struct IssuerKeys {
+    entries: Mutex<Vec<Arc<Keys>>>,
+}
+
+/// An issuer whose keys could not be fetched at the last attempt.
+#[derive(Debug, PartialEq, Eq)]
+pub struct FetchFailure {
+    pub issuer: Arc<str>,
+    pub error: String,
+    /// Whether the keys of an earlier fetch are still in use.
+    pub has_keys: bool,
+}
 
 /// The keys of one version of one issuer. A changed issuer starts without keys.
 #[derive(Debug)]
@@ -50,20 +61,26 @@ struct State {
 }
 
 impl IssuerKeys {
-    /// The keys of this version of an issuer.
-    pub(crate) fn of(&self, name: &Arc<str>, issuer: &Arc<Issuer>, clock: &Clock) -> Arc<Keys> {
-        let mut all = self.0.lock();
-        if let Some(keys) = all.iter().find(|keys| keys.name == *name && keys.issuer == *issuer) {
+    /// The keys of this version of an issuer. An entry is created if there is none.
+    pub(crate) fn get_or_insert(
+        &self,
+        name: &Arc<str>,
+        issuer: &Arc<Issuer>,
+        clock: &Clock,
+    ) -> Arc<Keys> {
+        let mut entries = self.entries.lock();
+        if let Some(keys) = entries.iter().find(|keys| keys.name == *name && keys.issuer == *issuer)
+        {
             return Arc::clone(keys);
         }
 
         let keys = Arc::new(Keys::new(Arc::clone(name), Arc::clone(issuer), clock));
-        all.push(Arc::clone(&keys));
+        entries.push(Arc::clone(&keys));
         keys
     }
 
     /// Keeps the keys of the issuers in the latest image up to date. Never returns.
-    pub async fn keep<F: Future<Output = Result<KeySet, String>>>(
+    pub async fn keep_up_to_date<F: Future<Output = Result<KeySet, String>>>(
         &self,
         mut images: watch::Receiver<Arc<Image>>,
         clock: &Clock,
@@ -71,47 +88,53 @@ impl IssuerKeys {
     ) {
         loop {
             let directory = Arc::clone(&images.borrow_and_update().access);
-            let mut keepers = Vec::new();
-            for keys in self.retain(&directory, clock) {
+            let mut fetchers = Vec::new();
+            for keys in self.sync_with(&directory, clock) {
+                // Keys that are part of the issuer's settings are never fetched.
                 if keys.issuer.keys.is_empty() {
-                    keepers.push(self.keep_one(keys, clock, &fetch));
+                    fetchers.push(self.fetch_when_due(keys, clock, &fetch));
                 }
             }
 
-            let changed = async {
-                if images.wait_for(|it| it.access.issuers != directory.issuers).await.is_err() {
+            let issuers_changed = async {
+                if images.wait_for(|image| image.access.issuers != directory.issuers).await.is_err()
+                {
                     std::future::pending::<()>().await;
                 }
             };
             // An interrupted fetch is still due, and starts again.
-            let has_keepers = !keepers.is_empty();
+            let has_fetchers = !fetchers.is_empty();
             tokio::select! {
                 biased;
-                () = changed => {}
-                _ = join_all(keepers), if has_keepers => {}
+                () = issuers_changed => {}
+                _ = join_all(fetchers), if has_fetchers => {}
             }
         }
     }
 
-    /// The issuers whose last fetch failed, each with the reason and with whether it still has keys.
-    pub fn failures(&self, clock: &Clock) -> Vec<(Arc<str>, String, bool)> {
-        let all = self.0.lock();
-        let failure = |keys: &Arc<Keys>| {
-            let error = keys.state.borrow().error.clone()?;
-            Some((Arc::clone(&keys.name), error, keys.current(clock).is_some()))
-        };
-        all.iter().filter_map(failure).collect()
+    /// The issuers whose last fetch failed.
+    pub fn failures(&self, clock: &Clock) -> Vec<FetchFailure> {
+        let mut failures = Vec::new();
+        for keys in self.entries.lock().iter() {
+            let Some(error) = keys.state.borrow().error.clone() else { continue };
+            let has_keys = keys.current(clock).is_some();
+            failures.push(FetchFailure { issuer: Arc::clone(&keys.name), error, has_keys });
+        }
+        failures
     }
 
-    /// Forgets the keys of deleted and changed issuers, and returns those of the current ones.
-    fn retain(&self, directory: &Directory, clock: &Clock) -> Vec<Arc<Keys>> {
-        let is_current = |keys: &Arc<Keys>| directory.issuers.get(&keys.name) == Some(&keys.issuer);
-        self.0.lock().retain(is_current);
+    /// Forgets the keys of deleted and changed issuers, and returns the keys of all issuers.
+    fn sync_with(&self, directory: &Directory, clock: &Clock) -> Vec<Arc<Keys>> {
+        self.entries.lock().retain(|keys| directory.issuers.get(&keys.name) == Some(&keys.issuer));
         metrics::issuers_failing(self.failures(clock).len());
-        directory.issuers.iter().map(|(name, issuer)| self.of(name, issuer, clock)).collect()
+        directory
+            .issuers
+            .iter()
+            .map(|(name, issuer)| self.get_or_insert(name, issuer, clock))
+            .collect()
     }
 
-    async fn keep_one<F: Future<Output = Result<KeySet, String>>>(
+    async fn fetch_when_due<F: Future<Output = Result<KeySet, String>>>(
         &self,
         keys: Arc<Keys>,
         clock: &Clock,
@@ -121,13 +144,16 @@ impl IssuerKeys {
         loop {
             let next_fetch = states.borrow().next_fetch;
             let requested = async { states.wait_for(|state| state.is_fetching).await.is_ok() };
+            // A fetch is due both after a request and after the timeout.
             let _ = next_fetch.timeout(clock, requested).await;
 
             keys.state.send_modify(|state| state.is_fetching = true);
             let fetching = fetch(Arc::clone(&keys.issuer));
-            let fetched = Deadline::after(clock, FETCH_WAIT).timeout(clock, fetching).await;
-            let too_slow = |_| Err(format!("no complete response within {FETCH_WAIT:?}"));
-            keys.record(fetched.unwrap_or_else(too_slow), clock);
+            let result = match Deadline::after(clock, FETCH_WAIT).timeout(clock, fetching).await {
+                Ok(result) => result,
+                Err(_) => Err(format!("no complete response within {FETCH_WAIT:?}")),
+            };
+            keys.record_fetch(result, clock);
             metrics::issuers_failing(self.failures(clock).len());
         }
     }
@@ -136,9 +162,10 @@ impl IssuerKeys {
 impl Keys {
     fn new(name: Arc<str>, issuer: Arc<Issuer>, clock: &Clock) -> Self {
         let now = Deadline::after(clock, Duration::ZERO);
-        let inline = KeySet::parse(issuer.keys.as_bytes()).ok();
+        // The text is empty, and does not parse, if the keys are to be fetched.
+        let inline_keys = KeySet::parse(issuer.keys.as_bytes()).ok();
         let state = State {
-            set: inline.map(|set| (Arc::new(set), Deadline::after(clock, Duration::MAX))),
+            set: inline_keys.map(|set| (Arc::new(set), Deadline::after(clock, Duration::MAX))),
             is_fetching: issuer.keys.is_empty(),
             next_fetch: now,
             pause_end: now,
@@ -147,10 +174,12 @@ impl Keys {
         Self { name, issuer, state: watch::Sender::new(state) }
     }
 
-    /// The keys, unless there are none or they are too old. The address changes only if the keys do.
+    /// The keys, unless there are none or they are too old. The same `Arc` is returned until the
+    /// keys change, so callers may compare pointers.
     pub(crate) fn current(&self, clock: &Clock) -> Option<Arc<KeySet>> {
         let state = self.state.borrow();
-        state.set.as_ref().filter(|(_, end)| !end.is_past(clock)).map(|(set, _)| Arc::clone(set))
+        let (set, expires_at) = state.set.as_ref()?;
+        if expires_at.is_past(clock) { None } else { Some(Arc::clone(set)) }
     }
 
     /// Requests a fetch, unless one was requested in the last 30 s, and waits for a fetch in
@@ -167,27 +196,32 @@ impl Keys {
         });
 
         let mut states = self.state.subscribe();
-        let done = async {
-            states.wait_for(|state| !state.is_fetching).await.is_ok_and(|it| it.error.is_none())
+        let fetch_succeeded = async {
+            states
+                .wait_for(|state| !state.is_fetching)
+                .await
+                .is_ok_and(|state| state.error.is_none())
         };
-        Deadline::after(clock, LOGIN_WAIT).timeout(clock, done).await.unwrap_or(false)
+        Deadline::after(clock, LOGIN_WAIT).timeout(clock, fetch_succeeded).await.unwrap_or(false)
     }
 
-    fn record(&self, fetched: Result<KeySet, String>, clock: &Clock) {
+    fn record_fetch(&self, result: Result<KeySet, String>, clock: &Clock) {
         let issuer = &*self.name;
-        metrics::issuer_keys_fetched(fetched.is_ok());
+        metrics::issuer_keys_fetched(result.is_ok());
         self.state.send_modify(|state| {
-            let pause = if fetched.is_ok() { REFRESH_INTERVAL } else { PAUSE };
+            let pause = if result.is_ok() { REFRESH_INTERVAL } else { PAUSE };
             state.is_fetching = false;
             state.next_fetch = Deadline::after(clock, pause);
-            match fetched {
-                Ok(new) => {
-                    let same = state.set.take().map(|(old, _)| old).filter(|old| **old == new);
-                    if state.error.take().is_some() || same.is_none() {
+            match result {
+                Ok(new_set) => {
+                    let unchanged_set =
+                        state.set.take().map(|(set, _)| set).filter(|set| **set == new_set);
+                    if state.error.is_some() || unchanged_set.is_none() {
                         tracing::info!(issuer, "fetched the keys of an issuer");
                     }
-                    let set = same.unwrap_or_else(|| Arc::new(new));
-                    state.set = Some((set, Deadline::after(clock, KEYS_LAST)));
+                    state.error = None;
+                    let set = unchanged_set.unwrap_or_else(|| Arc::new(new_set));
+                    state.set = Some((set, Deadline::after(clock, KEYS_LIFETIME)));
                 }
                 Err(error) => {
                     if state.error.as_ref() != Some(&error) {

@@ -23,11 +23,10 @@ const QUEUES: u64 = 256;
 pub struct Accepted {
     /// What it states.
     pub jwt: VerifiedJwt,
-    /// The name of its issuer.
-    name: Arc<str>,
+    issuer_name: Arc<str>,
     /// Its issuer, as it was at the time of the check.
     pub issuer: Arc<Issuer>,
-    set: Arc<KeySet>,
+    key_set: Arc<KeySet>,
 }
 
 /// Why a JWT was not accepted. The texts are for the log.
@@ -82,12 +81,12 @@ impl Cache {
 impl Accepted {
     /// Whether its issuer still exists and has not been changed.
     pub fn has_issuer(&self, directory: &Directory) -> bool {
-        directory.issuers.get(&self.name) == Some(&self.issuer)
+        directory.issuers.get(&self.issuer_name) == Some(&self.issuer)
     }
 
-    fn has_keys(&self, keys: &IssuerKeys, clock: &Clock) -> bool {
-        let current = keys.of(&self.name, &self.issuer, clock).current(clock);
-        current.is_some_and(|set| Arc::ptr_eq(&set, &self.set))
+    fn has_current_keys(&self, keys: &IssuerKeys, clock: &Clock) -> bool {
+        let current = keys.get_or_insert(&self.issuer_name, &self.issuer, clock).current(clock);
+        current.is_some_and(|key_set| Arc::ptr_eq(&key_set, &self.key_set))
     }
 }
 
@@ -114,37 +113,43 @@ impl Jwts {
     ) -> Result<Arc<Accepted>, JwtFailure> {
         let digest = Digest::of(text);
         let cached = self.cache.lock().get(&digest);
-        if let Some(accepted) =
-            cached.filter(|it| it.has_issuer(directory) && it.has_keys(&self.keys, clock))
+        if let Some(accepted) = cached
+            && accepted.has_issuer(directory)
+            && accepted.has_current_keys(&self.keys, clock)
         {
             return Ok(accepted);
         }
 
-        let jwt = Arc::new(Jwt::parse(text).map_err(|it| JwtFailure::Malformed(it.to_string()))?);
-        let Some((name, issuer)) = directory.issuers.iter().find(|(_, it)| it.iss == jwt.iss())
+        let jwt =
+            Arc::new(Jwt::parse(text).map_err(|error| JwtFailure::Malformed(error.to_string()))?);
+        let Some((name, issuer)) =
+            directory.issuers.iter().find(|(_, issuer)| issuer.iss == jwt.iss())
         else {
             let iss = format!("{:.300}", jwt.iss());
             return Err(JwtFailure::UnknownIssuer(format!("no issuer has the iss {iss:?}")));
         };
 
-        let keys = self.keys.of(name, issuer, clock);
-        let mut checked = self.check(&jwt, &keys, address, clock).await;
-        if let Err(error @ (InvalidJwt::UnknownKey | InvalidJwt::WrongKey)) = &checked {
-            if keys.refresh(clock).await {
-                checked = self.check(&jwt, &keys, address, clock).await;
+        let keys = self.keys.get_or_insert(name, issuer, clock);
+        let mut result = self.check_signature(&jwt, &keys, address, clock).await;
+        if let Err(error @ (InvalidJwt::UnknownKey | InvalidJwt::WrongKey)) = &result {
+            // The issuer may have rotated its keys.
+            let are_keys_current = keys.refresh(clock).await;
+            if are_keys_current {
+                result = self.check_signature(&jwt, &keys, address, clock).await;
             } else if *error == InvalidJwt::UnknownKey {
                 return Err(JwtFailure::NoKeys(format!("the keys of issuer {name} are missing")));
             }
         }
 
-        let invalid = |error| JwtFailure::Invalid(format!("issuer {name}: {error}"));
-        let accepted = Arc::new(checked.map_err(invalid)?);
-        let mut cache = self.cache.lock();
-        cache.insert(digest, text.len(), Arc::clone(&accepted));
+        let accepted = match result {
+            Ok(accepted) => Arc::new(accepted),
+            Err(error) => return Err(JwtFailure::Invalid(format!("issuer {name}: {error}"))),
+        };
+        self.cache.lock().insert(digest, text.len(), Arc::clone(&accepted));
         Ok(accepted)
     }
 
-    async fn check(
+    async fn check_signature(
         &self,
         jwt: &Arc<Jwt>,
         keys: &Keys,
@@ -152,19 +157,19 @@ impl Jwts {
         clock: &Clock,
     ) -> Result<Accepted, InvalidJwt> {
         let queue = usize::try_from(self.hasher.hash_one(address) % QUEUES).unwrap_or(0);
-        let _first_of_address = self.queues[queue].acquire().await;
-        let thread = Arc::clone(&self.thread).acquire_owned().await;
+        let _queue_permit = self.queues[queue].acquire().await;
+        let thread_permit = Arc::clone(&self.thread).acquire_owned().await;
 
-        let set = keys.current(clock).ok_or(InvalidJwt::UnknownKey)?;
+        let key_set = keys.current(clock).ok_or(InvalidJwt::UnknownKey)?;
         let jwt = Arc::clone(jwt);
-        let name = Arc::clone(&keys.name);
+        let issuer_name = Arc::clone(&keys.name);
         let issuer = Arc::clone(&keys.issuer);
         metrics::jwt_checked();
         let checking = run_blocking(move || {
             // The job holds the permit, because it continues if the client cancels its call.
-            let _thread = thread;
-            let jwt = jwt.verify(&name, &issuer, &set)?;
-            Ok(Accepted { jwt, name, issuer, set })
+            let _thread_permit = thread_permit;
+            let jwt = jwt.verify(&issuer_name, &issuer, &key_set)?;
+            Ok(Accepted { jwt, issuer_name, issuer, key_set })
         });
         checking.await.unwrap_or_else(|lost| Err(InvalidJwt::Rejected(lost.to_string())))
     }

@@ -72,7 +72,8 @@ fn describe_audit() {
 
     counter!(AUDIT_RECORDS, "kind" => "admin").increment(0);
     audit_lost(0);
-    audit_file(0, false);
+    audit_waiting(0);
+    set_audit_full(false);
     audit_stalled(Duration::ZERO);
 }
 
@@ -84,14 +85,17 @@ pub(crate) fn audit_lost(count: u64) {
     counter!(AUDIT_LOST).increment(count);
 }
 
-pub(crate) fn audit_file(waiting_bytes: usize, is_full: bool) {
-    gauge!(AUDIT_WAITING).set(waiting_bytes as f64);
+pub(crate) fn audit_waiting(bytes: usize) {
+    gauge!(AUDIT_WAITING).set(bytes as f64);
+}
+
+pub(crate) fn set_audit_full(is_full: bool) {
     gauge!(AUDIT_FULL).set(u8::from(is_full));
 }
 
 /// Sets for how long the topic `__audit` has accepted no records.
-pub(crate) fn audit_stalled(lasted: Duration) {
-    gauge!(AUDIT_STALLED).set(lasted.as_secs_f64());
+pub(crate) fn audit_stalled(stalled_for: Duration) {
+    gauge!(AUDIT_STALLED).set(stalled_for.as_secs_f64());
 }
 
 fn describe_jwts() {

@@ -9,27 +9,27 @@ use quipu_types::ProducerId;
 use sha2::{Digest, Sha256};
 
 /// Set in every id that has an owner. All lower bits of other ids are random.
-const OWNED: i64 = 1 << 62;
+const OWNED_BIT: i64 = 1 << 62;
 /// The bits of an owned id that depend on its owner and on its other bits.
-const TAG: i64 = (1 << 20) - 1;
+const TAG_MASK: i64 = (1 << 20) - 1;
 
 /// Issues an id. If it has no owner, any caller may use it.
 pub fn issue(owner: Option<&Principal>) -> ProducerId {
     let random = getrandom::u64().expect("the operating system provides random bytes");
-    let id = random.cast_signed() & (OWNED - 1);
+    let id = random.cast_signed() & (OWNED_BIT - 1);
     ProducerId::new(owner.map_or(id, |owner| tagged(id, owner)))
 }
 
 /// Whether the id was issued to another principal.
 pub fn is_foreign(id: ProducerId, principal: &Principal) -> bool {
-    id.get() >= OWNED && id.get() != tagged(id.get(), principal)
+    id.get() >= OWNED_BIT && id.get() != tagged(id.get(), principal)
 }
 
 fn tagged(id: i64, owner: &Principal) -> i64 {
-    let untagged = (id | OWNED) & !TAG;
+    let untagged = (id | OWNED_BIT) & !TAG_MASK;
     let hash = Sha256::new().chain_update(untagged.to_be_bytes()).chain_update(owner.as_str());
     let [a, b, c, ..]: [u8; 32] = hash.finalize().into();
-    untagged | (i64::from(u32::from_be_bytes([0, a, b, c])) & TAG)
+    untagged | (i64::from(u32::from_be_bytes([0, a, b, c])) & TAG_MASK)
 }
 
 #[cfg(test)]

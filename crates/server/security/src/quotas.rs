@@ -25,7 +25,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// The pause after a connection was rejected.
 const CONNECTION_PAUSE: Duration = Duration::from_millis(500);
 /// How often the first request of a queue checks whether its quota has changed.
-const RECHECK: Duration = Duration::from_millis(250);
+const RECHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// The number of accounts that get their own label in metrics.
 const LABELS_MAX: usize = 100;
 /// The number of accounts for which one connection counts. A proxy may send the calls of any number
@@ -35,6 +35,8 @@ const CONNECTION_ACCOUNTS_MAX: usize = 32;
 const SWEEP_MIN: usize = 64;
 /// A principal may change its own tokens once in this many seconds, on average.
 const TOKEN_CHANGE_SECONDS: u64 = 60 / TOKEN_CHANGES_PER_MINUTE;
+/// The bucket of token changes counts seconds, so it gains one unit per second.
+const TOKEN_BUCKET_RATE: u64 = 1;
 /// The debt up to which such changes pass. It allows the changes of a minute in one burst.
 const TOKEN_DEBT_MAX: Duration = Duration::from_secs(60 - TOKEN_CHANGE_SECONDS);
 
@@ -71,6 +73,14 @@ struct Account {
     connections: AtomicU64,
 }
 
+impl Account {
+    /// Whether the account has recovered from all charges, and is therefore like a new one.
+    fn is_refilled(&self, now: Duration) -> bool {
+        self.buckets.lock().iter().all(|bucket| bucket.is_full(now))
+            && self.token_changes.lock().is_full(now)
+    }
+}
+
 /// The accounts that are in use or have recently been charged.
 #[derive(Debug, Default)]
 pub struct Accounts {
@@ -88,14 +98,19 @@ struct Table {
 
 /// The accounts for which a connection counts. Keep it for as long as the connection is open.
 #[derive(Debug, Default)]
-pub struct ConnectionAccounts(Mutex<VecDeque<CountedConnection>>);
+pub struct ConnectionAccounts {
+    counted: Mutex<VecDeque<CountedConnection>>,
+}
 
+/// Counts as one connection of an account until it is dropped.
 #[derive(Debug)]
-struct CountedConnection(Arc<Account>);
+struct CountedConnection {
+    account: Arc<Account>,
+}
 
 impl Drop for CountedConnection {
     fn drop(&mut self) {
-        self.0.connections.fetch_sub(1, Ordering::Relaxed);
+        self.account.connections.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -121,17 +136,17 @@ impl Accounts {
         principal: &Principal,
         now: Duration,
     ) -> Result<(), AccessError> {
-        let account = self.get(&QuotaTarget::User(principal.clone()), now);
+        let account = self.get_or_insert(&QuotaTarget::User(principal.clone()), now);
         let mut bucket = account.token_changes.lock();
-        let pause = bucket.pause(1, now).saturating_sub(TOKEN_DEBT_MAX);
+        let pause = bucket.pause(TOKEN_BUCKET_RATE, now).saturating_sub(TOKEN_DEBT_MAX);
         if !pause.is_zero() {
             return Err(AccessError::TooManyTokenChanges { pause });
         }
-        bucket.charge(TOKEN_CHANGE_SECONDS, 1, now);
+        bucket.charge(TOKEN_CHANGE_SECONDS, TOKEN_BUCKET_RATE, now);
         Ok(())
     }
 
-    fn get(&self, target: &QuotaTarget, now: Duration) -> Arc<Account> {
+    fn get_or_insert(&self, target: &QuotaTarget, now: Duration) -> Arc<Account> {
         let mut table = self.table.lock();
         if let Some(account) = table.accounts.get(target) {
             return Arc::clone(account);
@@ -139,9 +154,8 @@ impl Accounts {
 
         if table.accounts.len() >= table.sweep_at {
             table.accounts.retain(|_, account| {
-                Arc::strong_count(account) > 1
-                    || !account.buckets.lock().iter().all(|bucket| bucket.is_full(now))
-                    || !account.token_changes.lock().is_full(now)
+                let is_in_use = Arc::strong_count(account) > 1;
+                is_in_use || !account.is_refilled(now)
             });
             table.sweep_at = SWEEP_MIN.max(2 * table.accounts.len());
         }
@@ -157,7 +171,8 @@ impl Accounts {
         account
     }
 
-    fn label(&self, target: &QuotaTarget) -> String {
+    /// The account's label in metrics. Only the first [`LABELS_MAX`] accounts get their own.
+    fn assign_label(&self, target: &QuotaTarget) -> String {
         let mut labelled = self.labelled.lock();
         if labelled.len() < LABELS_MAX {
             labelled.insert(target.clone());
@@ -174,13 +189,13 @@ impl<F: Fn(&QuotaTarget) -> Option<u64>> Meter<'_, F> {
 
     /// Waits until no account has a debt, then charges `amount`. Dropping the future charges nothing.
     pub async fn take(&self, amount: u64, deadline: Deadline) -> Result<(), Throttled> {
-        let accounts = self.limited();
+        let accounts = self.limited_accounts();
         let mut turns = Vec::with_capacity(accounts.len());
         for (account, value) in &accounts {
             if !self.debt(account).is_zero() {
-                metrics::quota_delayed(self.accounts.label(&account.target), self.limit);
+                metrics::quota_delayed(self.accounts.assign_label(&account.target), self.limit);
             }
-            match deadline.timeout(self.clock, self.turn(account)).await {
+            match deadline.timeout(self.clock, self.wait_for_turn(account)).await {
                 Ok(turn) => turns.push(turn),
                 Err(_) => return Err(self.reject(account, *value, self.debt(account))),
             }
@@ -192,39 +207,37 @@ impl<F: Fn(&QuotaTarget) -> Option<u64>> Meter<'_, F> {
 
     /// Charges `amount` without waiting.
     pub fn charge(&self, amount: u64) {
-        for (account, rate) in self.limited() {
-            account.buckets.lock()[self.limit as usize].charge(
-                amount,
-                rate,
-                self.clock.monotonic(),
-            );
+        for (account, rate) in self.limited_accounts() {
+            let mut buckets = account.buckets.lock();
+            buckets[self.limit as usize].charge(amount, rate, self.clock.monotonic());
         }
     }
 
     /// How long the client should wait before its next request.
     pub fn pause(&self) -> Duration {
-        let debts = self.limited().into_iter().map(|(account, _)| self.debt(&account));
+        let debts = self.limited_accounts().into_iter().map(|(account, _)| self.debt(&account));
         debts.max().unwrap_or_default().min(PAUSE_MAX)
     }
 
     /// Counts a connection for the accounts that do not count it yet. It is counted even without a
     /// limit, because one may be set later.
     pub fn connect(&self, connection: &ConnectionAccounts) -> Result<(), Throttled> {
-        let mut counted = connection.0.lock();
+        let mut counted = connection.counted.lock();
         let mut added = Vec::new();
         for target in &self.targets {
-            if counted.iter().any(|it| it.0.target == *target) {
+            if counted.iter().any(|entry| entry.account.target == *target) {
                 continue;
             }
 
-            let account = self.accounts.get(target, self.clock.monotonic());
-            let most = (self.value_of)(target).unwrap_or(u64::MAX);
-            let before = account.connections.fetch_add(1, Ordering::Relaxed);
-            let new = CountedConnection(account);
-            if before >= most {
-                return Err(self.reject(&new.0, most, CONNECTION_PAUSE));
+            let account = self.accounts.get_or_insert(target, self.clock.monotonic());
+            let connections_max = (self.value_of)(target).unwrap_or(u64::MAX);
+            let other_connections = account.connections.fetch_add(1, Ordering::Relaxed);
+            let entry = CountedConnection { account };
+            if other_connections >= connections_max {
+                // Dropping `entry` and `added` takes their counts back.
+                return Err(self.reject(&entry.account, connections_max, CONNECTION_PAUSE));
             }
-            added.push(new);
+            added.push(entry);
         }
 
         counted.extend(added);
@@ -234,12 +247,14 @@ impl<F: Fn(&QuotaTarget) -> Option<u64>> Meter<'_, F> {
     }
 
     /// The accounts that have the limit, each with its value.
-    fn limited(&self) -> Vec<(Arc<Account>, u64)> {
-        let limited = |target: &QuotaTarget| {
-            let value = (self.value_of)(target)?;
-            Some((self.accounts.get(target, self.clock.monotonic()), value))
-        };
-        self.targets.iter().filter_map(limited).collect()
+    fn limited_accounts(&self) -> Vec<(Arc<Account>, u64)> {
+        let mut accounts = Vec::new();
+        for target in &self.targets {
+            if let Some(value) = (self.value_of)(target) {
+                accounts.push((self.accounts.get_or_insert(target, self.clock.monotonic()), value));
+            }
+        }
+        accounts
     }
 
     /// How long it takes an account to pay its debt.
@@ -248,21 +263,22 @@ impl<F: Fn(&QuotaTarget) -> Option<u64>> Meter<'_, F> {
         account.buckets.lock()[self.limit as usize].pause(rate, self.clock.monotonic())
     }
 
-    async fn turn<'a>(&self, account: &'a Account) -> tokio::sync::MutexGuard<'a, ()> {
+    /// Waits until the request is the first in the account's queue, and the account has no debt.
+    async fn wait_for_turn<'a>(&self, account: &'a Account) -> tokio::sync::MutexGuard<'a, ()> {
         let turn = account.queues[self.limit as usize].lock().await;
         loop {
             let debt = self.debt(account);
             if debt.is_zero() {
                 return turn;
             }
-            tokio::time::sleep(debt.min(RECHECK)).await;
+            tokio::time::sleep(debt.min(RECHECK_INTERVAL)).await;
         }
     }
 
     fn reject(&self, account: &Account, value: u64, pause: Duration) -> Throttled {
         let account = account.target.clone();
         let limit = self.limit;
-        metrics::quota_rejected(self.accounts.label(&account), limit);
+        metrics::quota_rejected(self.accounts.assign_label(&account), limit);
         if let Some(suppressed) = self.accounts.log.admit(self.clock) {
             tracing::warn!(%account, quota = limit.name(), value, suppressed, "a client was throttled");
         }

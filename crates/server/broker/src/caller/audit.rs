@@ -199,7 +199,7 @@ impl Caller {
                     }
                 }
             }
-            recorder.write(false).await;
+            recorder.flush_queue().await;
             result
         }
     }
@@ -235,7 +235,7 @@ impl Caller {
             ticket,
             trace: self.trace_id(),
             claimed_address: self.claimed_address.map(|it| it.to_string()),
-            ..recorder.describe(Some(actor), kind, Outcome::Unknown)
+            ..recorder.new_record(Some(actor), kind, Outcome::Unknown)
         }
     }
 
@@ -268,7 +268,7 @@ impl Caller {
             detail: Some(format!("{why:.500}")),
             trace: self.trace_id(),
             claimed_address: self.claimed_address.map(|it| it.to_string()),
-            ..recorder.describe(Some(actor), Kind::Denial, Outcome::Denied)
+            ..recorder.new_record(Some(actor), Kind::Denial, Outcome::Denied)
         });
     }
 
@@ -306,7 +306,10 @@ impl Caller {
         let Some((recorder, actor)) = self.audit() else { return };
         let queue = queue.map(Arc::from);
         for offset in offsets.map(Offset::get) {
-            recorder.add_consumed(actor, queue.as_ref(), partition, offset..offset + 1);
+            match &queue {
+                Some(queue) => recorder.add_committed(actor, queue, partition, offset..offset + 1),
+                None => recorder.add_read(actor, partition, offset..offset + 1),
+            }
         }
     }
 
@@ -324,7 +327,7 @@ impl Caller {
         let [first, last] = [batches.first(), batches.last()].map(|it| BatchHeader::decode(it?));
         if let Some((first, last)) = first.zip(last) {
             let offsets = first.base_offset.get()..last.end_offset().get();
-            recorder.add_consumed(actor, None, partition, offsets);
+            recorder.add_read(actor, partition, offsets);
         }
     }
 
@@ -362,7 +365,7 @@ impl Committing<'_> {
             return;
         };
         for ((partition, offsets), _) in moves.into_iter().zip(results).filter(|it| it.1.is_ok()) {
-            recorder.add_consumed(actor, Some(&group), partition, offsets);
+            recorder.add_committed(actor, &group, partition, offsets);
         }
     }
 }

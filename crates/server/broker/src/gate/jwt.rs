@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use quipu_access::{AccessError, Issuer, KeySet};
 use quipu_runtime::Deadline;
+use quipu_security::issuer_keys::FetchFailure;
 use quipu_security::jwts::{Accepted, JwtFailure};
 use quipu_types::health::WarningKind;
 
@@ -28,12 +29,12 @@ impl Gate {
             return std::future::pending().await;
         }
         let broker = self.broker();
-        self.0.jwts.keys.keep(broker.node.metadata.watch(), broker.clock(), fetch).await;
+        self.0.jwts.keys.keep_up_to_date(broker.node.metadata.watch(), broker.clock(), fetch).await;
     }
 
     /// A warning for each issuer whose keys this node cannot fetch, or whose name is reserved.
     pub(crate) fn issuer_warnings(&self) -> Vec<NodeWarning> {
-        let warning = |(name, error, has_keys): (Arc<str>, String, bool)| {
+        let warning = |FetchFailure { issuer: name, error, has_keys }| {
             let effect = if has_keys {
                 "the previous keys stay in use until 24 hours after they were fetched"
             } else {

@@ -5,8 +5,7 @@ use quipu_types::erasure::Erasure;
 
 use super::tasks::AuditLog;
 
-/// Findings per audit record.
-const AUDITED_MAX: usize = 20;
+const FINDINGS_PER_RECORD_MAX: usize = 20;
 
 impl AuditLog {
     /// Writes this node's part of the receipt to its audit log.
@@ -14,29 +13,28 @@ impl AuditLog {
         let Erasure { id, requested_by, ticket, topics, findings, .. } = erasure;
         let Some(recorder) = self.recorder() else { return };
 
-        let own = findings.iter().filter(|it| it.node == self.node.id).filter_map(|it| {
-            let name = &topics.get(&it.partition.topic)?.name;
-            let index = it.partition.index;
-            let range = it
-                .range
-                .map(|(first, last)| format!(" offsets={first}-{last}"))
-                .unwrap_or_default();
-            Some(format!(
-                "{name}/{index} records={}{range} undecodable={}",
-                it.records, it.undecodable
-            ))
-        });
-
-        let mut lines: Vec<_> = own.collect();
+        let mut lines = Vec::new();
+        for finding in findings.iter().filter(|finding| finding.node == self.node.id) {
+            let Some(topic) = topics.get(&finding.partition.topic) else { continue };
+            let range = match finding.range {
+                Some((first, last)) => format!(" offsets={first}-{last}"),
+                None => String::new(),
+            };
+            lines.push(format!(
+                "{}/{} records={}{range} undecodable={}",
+                topic.name, finding.partition.index, finding.records, finding.undecodable
+            ));
+        }
         if lines.is_empty() {
             lines.push("nothing found".to_owned());
         }
-        for part in lines.chunks(AUDITED_MAX) {
+
+        for part in lines.chunks(FINDINGS_PER_RECORD_MAX) {
             recorder.add(Record {
                 operation: Some("CompleteErasure".to_owned()),
                 detail: Some(format!("erasure {id} of {requested_by}: {}", part.join("; "))),
                 ticket: ticket.clone(),
-                ..recorder.describe(None, Kind::Admin, Outcome::Ok)
+                ..recorder.new_record(None, Kind::Admin, Outcome::Ok)
             });
         }
     }

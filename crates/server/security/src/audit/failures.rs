@@ -14,67 +14,98 @@ const PER_CALLER_MAX: usize = 50;
 const ENTRIES_MAX: usize = 6_000;
 const COUNT_ONLY: &str = "further failures, of which only the number was kept";
 
-type Key = (Kind, Outcome, [Option<String>; 7]);
+/// The fields in which the repetitions of a failure agree.
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct FailureKey {
+    kind: Kind,
+    outcome: Outcome,
+    caller: CallerKey,
+    credential: Option<String>,
+    claimed_address: Option<String>,
+    action: Option<String>,
+    operation: Option<String>,
+    detail: Option<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct CallerKey {
+    principal: Option<String>,
+    address: Option<String>,
+}
 
 /// The failures of the current interval.
 #[derive(Debug, Default)]
 pub(super) struct Failures {
     /// `count` is the number of occurrences that are not recorded yet.
-    entries: HashMap<Key, Record>,
-    /// The number of entries by principal and address.
-    callers: HashMap<(Option<String>, Option<String>), usize>,
-    /// A second of the monotonic clock, and the number of entries that were added in it.
-    second: (u64, usize),
+    entries: HashMap<FailureKey, Record>,
+    entries_by_caller: HashMap<CallerKey, usize>,
+    /// The second of the monotonic clock that `entries_in_second` counts.
+    second: u64,
+    entries_in_second: usize,
 }
 
 impl Failures {
     /// Returns the record if it is the first of its kind, and must be stored now.
     pub(super) fn add(&mut self, record: Record, now: Duration) -> Option<Record> {
         let key = key_of(&record);
-        if let Some(known) = self.entries.get_mut(&key) {
-            repeat(known, &record);
+        if let Some(entry) = self.entries.get_mut(&key) {
+            count_repetition(entry, &record);
             return None;
         }
 
-        if self.second.0 != now.as_secs() {
-            self.second = (now.as_secs(), 0);
+        if self.second != now.as_secs() {
+            self.second = now.as_secs();
+            self.entries_in_second = 0;
         }
 
-        let caller = (record.principal.clone(), record.address.clone());
-        let is_caller_full = self.callers.get(&caller).is_some_and(|it| *it >= PER_CALLER_MAX);
-        if !is_caller_full && self.second.1 < PER_SECOND_MAX && self.entries.len() < ENTRIES_MAX {
-            self.second.1 += 1;
-            *self.callers.entry(caller).or_default() += 1;
+        let is_caller_full =
+            self.entries_by_caller.get(&key.caller).is_some_and(|count| *count >= PER_CALLER_MAX);
+        let is_node_full =
+            self.entries_in_second >= PER_SECOND_MAX || self.entries.len() >= ENTRIES_MAX;
+        if !is_caller_full && !is_node_full {
+            self.entries_in_second += 1;
+            *self.entries_by_caller.entry(key.caller.clone()).or_default() += 1;
             self.entries.insert(key, Record { trace: None, ..record.clone() });
             return Some(record);
         }
 
-        let (principal, address) = if is_caller_full { caller } else { (None, None) };
-        let bare = Record::new(record.time, record.kind, record.outcome);
-        let bare = Record { principal, address, detail: Some(COUNT_ONLY.to_owned()), ..bare };
-        repeat(self.entries.entry(key_of(&bare)).or_insert(bare), &record);
+        // Only a count is kept: for the caller if it is at its own limit, and else for all callers.
+        let mut counter = Record::new(record.time, record.kind, record.outcome);
+        counter.detail = Some(COUNT_ONLY.to_owned());
+        if is_caller_full {
+            counter.principal = key.caller.principal;
+            counter.address = key.caller.address;
+        }
+        let entry = self.entries.entry(key_of(&counter)).or_insert(counter);
+        count_repetition(entry, &record);
         None
     }
 
     /// Ends the interval, and returns one record for the repetitions of each failure.
     pub(super) fn drain(&mut self) -> Vec<Record> {
-        self.callers = HashMap::new();
+        self.entries_by_caller = HashMap::new();
         let entries = std::mem::take(&mut self.entries).into_values();
         entries.filter(|record| record.count.is_some()).collect()
     }
 }
 
-fn key_of(record: &Record) -> Key {
-    let Record { principal, credential, address, action, operation, detail, .. } = record;
-    let texts =
-        [principal, credential, address, &record.claimed_address, action, operation, detail];
-    (record.kind, record.outcome, texts.map(Clone::clone))
+fn key_of(record: &Record) -> FailureKey {
+    FailureKey {
+        kind: record.kind,
+        outcome: record.outcome,
+        caller: CallerKey { principal: record.principal.clone(), address: record.address.clone() },
+        credential: record.credential.clone(),
+        claimed_address: record.claimed_address.clone(),
+        action: record.action.clone(),
+        operation: record.operation.clone(),
+        detail: record.detail.clone(),
+    }
 }
 
-fn repeat(known: &mut Record, again: &Record) {
-    known.count = Some(known.count.unwrap_or(0) + 1);
-    known.since = known.since.or(Some(again.time));
-    known.time = again.time;
+fn count_repetition(entry: &mut Record, repetition: &Record) {
+    entry.count = Some(entry.count.unwrap_or(0) + 1);
+    entry.since = entry.since.or(Some(repetition.time));
+    entry.time = repetition.time;
 }
 
 #[cfg(test)]

@@ -78,18 +78,18 @@ struct TrafficKey {
     group: Option<Arc<str>>,
 }
 
-/// When a login was last recorded and last used, on the monotonic clock.
-struct Seen {
-    recorded: Duration,
-    used: Duration,
-    /// The claimed addresses of the records since `recorded`.
-    claims: Vec<Option<IpAddr>>,
+/// A login that has a record in the current period. The times are from the monotonic clock.
+struct RecentLogin {
+    recorded_at: Duration,
+    used_at: Duration,
+    /// The claimed addresses of the records since `recorded_at`.
+    claimed_addresses: Vec<Option<IpAddr>>,
     /// The hashes of the certificates or JWTs that those records name.
     identities: Vec<u64>,
 }
 
 /// Adds a value unless the list has it or is full. Returns whether it was added.
-fn insert<T: PartialEq>(list: &mut Vec<T>, value: T) -> bool {
+fn insert_variant<T: PartialEq>(list: &mut Vec<T>, value: T) -> bool {
     let is_added = list.len() < LOGIN_VARIANTS_MAX && !list.contains(&value);
     if is_added {
         list.push(value);
@@ -100,7 +100,24 @@ fn insert<T: PartialEq>(list: &mut Vec<T>, value: T) -> bool {
 #[derive(Default)]
 struct Queue {
     records: Vec<Record>,
-    lost: u64,
+    lost_records: u64,
+}
+
+/// A time during which the topic accepts no records.
+#[derive(Clone)]
+pub(super) struct Stall {
+    /// On the monotonic clock.
+    pub(super) since: Duration,
+    pub(super) why: String,
+}
+
+/// What a flush writes to the file.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum FlushScope {
+    /// The queued records, and the offset ranges only if they use too much memory.
+    Queue,
+    /// The queued records, the offset ranges and the repeated failures.
+    Interval,
 }
 
 /// The audit log of a node.
@@ -111,14 +128,13 @@ pub struct Recorder {
     queue: Mutex<Queue>,
     failures: Mutex<Failures>,
     traffic: Mutex<Traffic<TrafficKey>>,
-    logins: Mutex<HashMap<Arc<Actor>, Seen>>,
+    logins: Mutex<HashMap<Arc<Actor>, RecentLogin>>,
     /// Wakes the task that writes the file.
     pub(super) has_work: Notify,
     spool: Arc<tokio::sync::Mutex<Spool>>,
     /// The progress of the local file.
     pub(super) status: watch::Sender<Status>,
-    /// Since when, on the monotonic clock, the topic accepts no records, and why.
-    pub(super) stall: watch::Sender<Option<(Duration, String)>>,
+    pub(super) stall: watch::Sender<Option<Stall>>,
 }
 
 impl Recorder {
@@ -144,7 +160,7 @@ impl Recorder {
     }
 
     /// A record of the current time, which names the actor if there is one.
-    pub fn describe(&self, actor: Option<&Actor>, kind: Kind, outcome: Outcome) -> Record {
+    pub fn new_record(&self, actor: Option<&Actor>, kind: Kind, outcome: Outcome) -> Record {
         Record {
             principal: actor.map(|actor| actor.principal.to_string()),
             credential: actor.map(|actor| actor.credential.clone()),
@@ -154,13 +170,13 @@ impl Recorder {
         }
     }
 
-    /// Queues a record. It is on disk after the next [`Self::write`].
+    /// Queues a record. It is on disk after the next [`Self::flush_queue`].
     pub fn add(&self, record: Record) {
         let mut queue = self.queue.lock();
         if queue.records.len() < QUEUE_MAX {
             queue.records.push(record);
         } else {
-            queue.lost += 1;
+            queue.lost_records += 1;
         }
         self.has_work.notify_one();
     }
@@ -169,8 +185,8 @@ impl Recorder {
     pub fn add_failure(&self, record: Record) -> bool {
         let now = self.node.clock.monotonic();
 
-        let first = self.failures.lock().add(record, now);
-        let Some(record) = first else { return false };
+        let first_occurrence = self.failures.lock().add(record, now);
+        let Some(record) = first_occurrence else { return false };
         self.add(record);
         true
     }
@@ -190,7 +206,7 @@ impl Recorder {
             address: address.map(|address| address.to_string()),
             claimed_address: claimed_address.map(|address| address.to_string()),
             detail: Some(why),
-            ..self.describe(None, Kind::Login, Outcome::Failed)
+            ..self.new_record(None, Kind::Login, Outcome::Failed)
         });
     }
 
@@ -212,10 +228,12 @@ impl Recorder {
         let detail = format!("started: {:.8000}", act.detail.as_deref().unwrap_or_default());
         let record = Record { detail: Some(detail), ..act.clone() };
         let now = self.now();
-        let stored = self.with_spool(move |spool| {
-            spool.append(vec![record], now).map(|()| !spool.has_write_failed())
+        let storing = self.with_spool(move |spool| {
+            spool.append(vec![record], now)?;
+            Ok(!spool.has_write_failed())
         });
-        if stored.await == Some(true) { Ok(()) } else { Err(AccessError::AuditFull) }
+        let is_stored = storing.await.unwrap_or(false);
+        if is_stored { Ok(()) } else { Err(AccessError::AuditFull) }
     }
 
     /// Records a login, unless the same one was recorded recently. While logins are refused, known
@@ -228,34 +246,35 @@ impl Recorder {
         claimed_address: Option<IpAddr>,
         identity: Option<&str>,
     ) -> Result<Arc<Actor>, AccessError> {
-        let claiming = match claimed_address {
+        let claiming_actor = match claimed_address {
             Some(_) => Arc::new(Actor { claimed_address, ..Actor::clone(actor) }),
             None => Arc::clone(actor),
         };
 
         let now = self.node.clock.monotonic();
         let mut logins = self.logins.lock();
-        let hash = logins.hasher().hash_one(identity);
-        let first = || Seen {
-            recorded: now,
-            used: now,
-            claims: vec![claimed_address],
-            identities: vec![hash],
+        let identity_hash = logins.hasher().hash_one(identity);
+        let new_period = || RecentLogin {
+            recorded_at: now,
+            used_at: now,
+            claimed_addresses: vec![claimed_address],
+            identities: vec![identity_hash],
         };
 
-        let mut is_new = true;
+        let mut needs_record = true;
         let mut is_claim_kept = true;
-        if let Some(seen) = logins.get_mut(actor) {
-            seen.used = now;
-            let may_record = self.admit().is_ok();
-            if may_record && now.saturating_sub(seen.recorded) >= LOGIN_PERIOD {
-                *seen = first();
+        if let Some(login) = logins.get_mut(actor) {
+            login.used_at = now;
+            if self.admit().is_err() {
+                needs_record = false;
+            } else if now.saturating_sub(login.recorded_at) >= LOGIN_PERIOD {
+                *login = new_period();
             } else {
-                is_new = may_record
-                    && (insert(&mut seen.claims, claimed_address)
-                        | insert(&mut seen.identities, hash));
-                is_claim_kept = seen.claims.contains(&claimed_address);
+                let is_new_address = insert_variant(&mut login.claimed_addresses, claimed_address);
+                let is_new_identity = insert_variant(&mut login.identities, identity_hash);
+                needs_record = is_new_address || is_new_identity;
             }
+            is_claim_kept = login.claimed_addresses.contains(&claimed_address);
         } else {
             if !actor.principal.is_node() {
                 self.admit()?;
@@ -263,18 +282,33 @@ impl Recorder {
             if logins.len() >= LOGINS_MAX {
                 logins.clear();
             }
-            logins.insert(Arc::clone(actor), first());
+            logins.insert(Arc::clone(actor), new_period());
         }
 
-        if is_new {
-            let record = self.describe(Some(&claiming), Kind::Login, Outcome::Ok);
+        if needs_record {
+            let record = self.new_record(Some(&claiming_actor), Kind::Login, Outcome::Ok);
             self.add(Record { detail: identity.map(str::to_owned), ..record });
         }
-        Ok(if is_claim_kept { claiming } else { Arc::clone(actor) })
+        Ok(if is_claim_kept { claiming_actor } else { Arc::clone(actor) })
     }
 
-    /// Notes offsets that a caller read, or with a group, that it committed.
-    pub fn add_consumed(
+    /// Records offsets that a caller has read.
+    pub fn add_read(&self, actor: &Arc<Actor>, partition: PartitionId, offsets: Range<u64>) {
+        self.add_consumed(actor, None, partition, offsets);
+    }
+
+    /// Records offsets that a caller has committed for a group or a queue.
+    pub fn add_committed(
+        &self,
+        actor: &Arc<Actor>,
+        group: &Arc<str>,
+        partition: PartitionId,
+        offsets: Range<u64>,
+    ) {
+        self.add_consumed(actor, Some(group), partition, offsets);
+    }
+
+    fn add_consumed(
         &self,
         actor: &Arc<Actor>,
         group: Option<&Arc<str>>,
@@ -292,7 +326,7 @@ impl Recorder {
             topic: partition.topic,
             group: group.cloned(),
         };
-        self.add_events(key, Events::At(partition.index.get(), offsets));
+        self.add_events(key, Events::At { partition: partition.index.get(), offsets });
     }
 
     fn add_events(&self, key: TrafficKey, events: Events) {
@@ -304,7 +338,7 @@ impl Recorder {
         let TrafficKey { kind, outcome, topic, .. } = key;
         let actor = Arc::clone(&key.actor);
         let group = key.group.clone();
-        let describe = || {
+        let new_record = || {
             let name = self.node.image().topic_by_id(&topic).map(|topic| topic.name.to_string());
             let action = if kind == Kind::Publish { Action::Publish } else { Action::Subscribe };
             Record {
@@ -313,36 +347,49 @@ impl Recorder {
                 topic: name,
                 topic_id: Some(topic.to_string()),
                 group: group.as_deref().map(str::to_owned),
-                ..self.describe(Some(&actor), kind, outcome)
+                ..self.new_record(Some(&actor), kind, outcome)
             }
         };
 
         let mut traffic = self.traffic.lock();
-        traffic.add(key, events, describe);
+        traffic.add(key, events, new_record);
         if traffic.is_large() {
             self.has_work.notify_one();
         }
     }
 
-    /// Flushes the queued records to disk, and with `ends_interval` also the offset ranges and the
-    /// repeated failures. Concurrent calls share one flush. Cancel-safe.
-    pub async fn write(self: &Arc<Self>, ends_interval: bool) {
+    /// Flushes the queued records to disk. Concurrent calls share one flush. Cancel-safe.
+    pub async fn flush_queue(self: &Arc<Self>) {
+        self.flush(FlushScope::Queue).await;
+    }
+
+    /// Flushes the queued records, the offset ranges and the repeated failures. Cancel-safe.
+    pub(super) async fn end_interval(self: &Arc<Self>) {
+        self.flush(FlushScope::Interval).await;
+    }
+
+    async fn flush(self: &Arc<Self>, scope: FlushScope) {
+        let ends_interval = scope == FlushScope::Interval;
         let this = Arc::clone(self);
         self.with_spool(move |spool| {
-            let Queue { mut records, lost } = std::mem::take(&mut *this.queue.lock());
-            spool.count_lost(lost);
+            let Queue { mut records, lost_records } = std::mem::take(&mut *this.queue.lock());
+            spool.count_lost(lost_records);
 
             let now = this.now();
             if ends_interval {
                 let monotonic = this.node.clock.monotonic();
-                this.logins.lock().retain(|_, it| monotonic.saturating_sub(it.used) < LOGIN_PERIOD);
+                this.logins
+                    .lock()
+                    .retain(|_, login| monotonic.saturating_sub(login.used_at) < LOGIN_PERIOD);
                 records.extend(this.failures.lock().drain());
             }
             if ends_interval || this.traffic.lock().is_large() {
                 let traffic = std::mem::take(&mut *this.traffic.lock());
-                let (ranges, lost) = traffic.into_records();
-                records.extend(ranges.into_iter().map(|it| Record { time: now, ..it }));
-                spool.count_lost(lost);
+                let (traffic_records, lost_ranges) = traffic.into_records();
+                records.extend(
+                    traffic_records.into_iter().map(|record| Record { time: now, ..record }),
+                );
+                spool.count_lost(lost_ranges);
             }
 
             spool.append(records, now)
@@ -350,34 +397,40 @@ impl Recorder {
         .await;
     }
 
-    /// Runs `work` on the blocking pool. If it fails, the node stops, as after a failed flush of the
-    /// journal.
+    /// Runs `work` on the blocking pool. If it fails, the result is `None` and the node stops, as
+    /// after a failed flush of the journal.
     pub(super) async fn with_spool<T: Send + 'static>(
         self: &Arc<Self>,
         work: impl FnOnce(&mut Spool) -> io::Result<T> + Send + 'static,
     ) -> Option<T> {
         let this = Arc::clone(self);
         let mut spool = Arc::clone(&self.spool).lock_owned().await;
-        let done = run_blocking(move || {
-            let done = work(&mut spool).inspect_err(|error| {
+        let job = run_blocking(move || {
+            let result = work(&mut spool);
+            if let Err(error) = &result {
                 let dir = this.config.dir.display();
                 this.node.tasks.fatal().stop_node(format!("the audit file in {dir}: {error}"));
-            });
-
-            let status = spool.status();
-            let is_full = status.is_full;
-            metrics::audit_file(status.written - status.shipped, is_full);
-            let was_full = this.status.send_replace(status).is_full;
-            if is_full && !was_full {
-                let when_full = this.config.when_full;
-                tracing::error!(?when_full, "the audit file is full, so audit records are lost");
-            } else if was_full && !is_full {
-                tracing::info!("the audit file accepts records again");
-                this.has_work.notify_one();
             }
-            done.ok()
+            this.publish_status(spool.status());
+            result.ok()
         });
-        done.await.ok().flatten()
+        // The job is lost only if it panics or the runtime shuts down.
+        job.await.ok().flatten()
+    }
+
+    fn publish_status(&self, status: Status) {
+        let is_full = status.is_full;
+        metrics::audit_waiting(status.written_bytes - status.shipped_bytes);
+        metrics::set_audit_full(is_full);
+
+        let was_full = self.status.send_replace(status).is_full;
+        if is_full && !was_full {
+            let when_full = self.config.when_full;
+            tracing::error!(?when_full, "the audit file is full, so audit records are lost");
+        } else if was_full && !is_full {
+            tracing::info!("the audit file accepts records again");
+            self.has_work.notify_one();
+        }
     }
 }
 
@@ -406,9 +459,15 @@ pub struct Publishing {
 impl Drop for Publishing {
     fn drop(&mut self) {
         let Self { partition, count, base, .. } = *self;
+        if count == 0 {
+            return;
+        }
+
         let (outcome, events) = match base.map(Offset::get) {
-            _ if count == 0 => return,
-            Some(base) => (Outcome::Ok, Events::At(partition.index.get(), base..base + count)),
+            Some(base) => {
+                let offsets = base..base + count;
+                (Outcome::Ok, Events::At { partition: partition.index.get(), offsets })
+            }
             None => (Outcome::Unknown, Events::Counted(count)),
         };
 

@@ -18,13 +18,16 @@ const SHIPPED: &str = "shipped.json";
 const DAMAGED: &str = "damaged.jsonl";
 /// A batch has at most this many bytes of lines, which is below a topic's default limit.
 const BATCH_BYTES_MAX: usize = 2 * LINE_BYTES_MAX;
+/// The file is rewritten only if that removes at least its limit divided by this number.
+const REWRITE_DIVISOR: usize = 16;
 
 /// How many bytes may wait, and which records may exceed that.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Limit {
     /// The limit for the records that are not yet in the topic.
     pub(super) bytes: usize,
-    /// Logins and acts are rejected while the file is full, so only those in progress exceed it.
+    /// Whether logins and administrative calls are stored beyond the limit. New ones are then
+    /// rejected while the file is full, so only the calls in progress exceed the limit.
     pub(super) keeps_admitted: bool,
 }
 
@@ -32,9 +35,9 @@ pub(super) struct Limit {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Status {
     /// The bytes that were flushed to the file.
-    pub(super) written: usize,
+    pub(super) written_bytes: usize,
     /// The bytes that are in the topic.
-    pub(super) shipped: usize,
+    pub(super) shipped_bytes: usize,
     /// Whether the file is at its limit, or cannot be written.
     pub(super) is_full: bool,
     /// The last record of each chain that is known to be in the topic.
@@ -47,21 +50,63 @@ pub(super) struct Spool {
     disk: Arc<dyn Disk>,
     path: PathBuf,
     file: Box<dyn DiskFile>,
+    /// Holds the head of the last line that is in the topic.
     marker: Box<dyn DiskFile>,
     limit: Limit,
     chain: Chain,
     /// The length of the flushed lines.
-    end: usize,
+    flushed_bytes: usize,
     /// The length of the lines that are in the topic.
-    shipped: usize,
+    shipped_bytes: usize,
     /// The bytes that were removed from the start of the file since it was opened.
-    removed: usize,
+    removed_bytes: usize,
     heads: BTreeMap<ChainId, Head>,
     /// Lost records that no record counts yet.
-    lost: u64,
+    lost_records: u64,
     /// Whether the file has a record that says that records are being lost.
     is_loss_recorded: bool,
     has_write_failed: bool,
+}
+
+/// The lines at the start of a file that are complete, intact and correctly chained.
+#[derive(Default)]
+struct IntactPrefix {
+    bytes: usize,
+    /// The length of the lines that are in the topic.
+    shipped_bytes: usize,
+    /// The last record of each chain that is in the topic.
+    shipped_heads: BTreeMap<ChainId, Head>,
+    last_head: Option<Head>,
+}
+
+impl IntactPrefix {
+    /// `reported` are heads that are in the topic.
+    fn scan(contents: &[u8], reported: &[Head]) -> Self {
+        let mut prefix = Self::default();
+        for text in contents.split_inclusive(|byte| *byte == b'\n') {
+            let Some(json) = text.strip_suffix(b"\n") else { break };
+            let Ok(line) = Line::parse(json) else { break };
+            let is_chained =
+                line.seq == 1 || prefix.last_head.is_none_or(|last| last.hash == line.prev);
+            if !line.is_intact() || !is_chained {
+                break;
+            }
+
+            prefix.bytes += text.len();
+            // A file that was shortened starts with its last shipped record.
+            let starts_shortened_file = prefix.last_head.is_none() && line.seq > 1;
+            if starts_shortened_file || reported.contains(&line.head()) {
+                prefix.shipped_bytes = prefix.bytes;
+                prefix.shipped_heads.insert(line.chain, line.head());
+            }
+            prefix.last_head = Some(line.head());
+        }
+        prefix
+    }
+
+    fn ends_before(&self, head: &Head) -> bool {
+        self.last_head.is_some_and(|last| head.chain == last.chain && head.seq > last.seq)
+    }
 }
 
 impl Spool {
@@ -77,57 +122,49 @@ impl Spool {
     ) -> io::Result<(Self, Option<String>)> {
         disk.create_dir_all(dir)?;
         let path = dir.join(RECORDS);
-        let file = open(&*disk, &path)?;
-        let marker = open(&*disk, &dir.join(SHIPPED))?;
-        reported.extend(serde_json::from_slice::<Head>(&read_all(&*marker)?).ok());
-
-        let bytes = read_all(&*file)?;
-        let mut last = None::<Head>;
-        let mut end = 0;
-        let mut shipped = 0;
-        let mut heads = BTreeMap::new();
-        for text in bytes.split_inclusive(|byte| *byte == b'\n') {
-            let line = text.strip_suffix(b"\n").and_then(|text| Line::parse(text).ok());
-            let follows = |line: &Line| line.seq == 1 || last.is_none_or(|it| it.hash == line.prev);
-            let Some(line) = line.filter(|line| line.is_intact() && follows(line)) else { break };
-            end += text.len();
-            // A file that was shortened starts with its last shipped record.
-            if reported.contains(&line.head()) || (last.is_none() && line.seq > 1) {
-                shipped = end;
-                heads.insert(line.chain, line.head());
-            }
-            last = Some(line.head());
+        let file = open_or_create(&*disk, &path)?;
+        let marker = open_or_create(&*disk, &dir.join(SHIPPED))?;
+        // The marker may be empty or torn. Without it, records are only sent twice.
+        if let Ok(head) = serde_json::from_slice::<Head>(&read_all(&*marker)?) {
+            reported.push(head);
         }
 
-        let is_ahead = |it: &Head| last.is_some_and(|at| it.chain == at.chain && it.seq > at.seq);
-        let problem = if bytes[end..].contains(&b'\n') {
-            write_atomic(&*disk, &dir.join(DAMAGED), &bytes[end..])?;
+        let contents = read_all(&*file)?;
+        let intact = IntactPrefix::scan(&contents, &reported);
+        let end = intact.bytes;
+        // A rest without a line end is a torn write. A complete line in the rest is damage.
+        let rest = &contents[end..];
+        let problem = if rest.contains(&b'\n') {
+            write_atomic(&*disk, &dir.join(DAMAGED), rest)?;
             Some(format!("{RECORDS} was damaged after byte {end}; the rest is in {DAMAGED}"))
-        } else if reported.iter().any(is_ahead) {
+        } else if reported.iter().any(|head| intact.ends_before(head)) {
             Some(format!("{RECORDS} ends before records that the topic already has"))
         } else {
             None
         };
 
         // The last process may have exited between a write and its flush.
-        file.set_len(wide(end))?;
+        file.set_len(to_u64(end))?;
         file.sync_data()?;
         disk.sync_dir(dir)?;
         disk.sync_dir(dir.parent().unwrap_or(dir))?;
 
-        let chain = last.filter(|_| problem.is_none()).map(Chain::resume);
+        let chain = match intact.last_head {
+            Some(head) if problem.is_none() => Chain::resume(head),
+            _ => Chain::new(new_chain),
+        };
         let spool = Self {
             disk,
             path,
             file,
             marker,
             limit,
-            chain: chain.unwrap_or_else(|| Chain::new(new_chain)),
-            end,
-            shipped,
-            removed: 0,
-            heads,
-            lost: 0,
+            chain,
+            flushed_bytes: end,
+            shipped_bytes: intact.shipped_bytes,
+            removed_bytes: 0,
+            heads: intact.shipped_heads,
+            lost_records: 0,
             is_loss_recorded: false,
             has_write_failed: false,
         };
@@ -136,8 +173,8 @@ impl Spool {
 
     pub(super) fn status(&self) -> Status {
         Status {
-            written: self.removed + self.end,
-            shipped: self.removed + self.shipped,
+            written_bytes: self.removed_bytes + self.flushed_bytes,
+            shipped_bytes: self.removed_bytes + self.shipped_bytes,
             is_full: self.has_write_failed || !self.has_space(0),
             heads: self.heads.clone(),
         }
@@ -148,39 +185,35 @@ impl Spool {
         self.has_write_failed
     }
 
-    fn has_space(&self, unwritten: usize) -> bool {
-        self.end - self.shipped + unwritten < self.limit.bytes
+    fn has_space(&self, unwritten_bytes: usize) -> bool {
+        self.flushed_bytes - self.shipped_bytes + unwritten_bytes < self.limit.bytes
+    }
+
+    fn may_exceed_limit(&self, record: &Record) -> bool {
+        let is_admitted = matches!(record.kind, Kind::Login | Kind::Admin | Kind::Access)
+            && record.outcome != Outcome::Failed;
+        matches!(record.kind, Kind::Node | Kind::Lost) || (is_admitted && self.limit.keeps_admitted)
     }
 
     /// Counts records that cannot be stored. The next record of the kind `lost` includes them.
     pub(super) fn count_lost(&mut self, count: u64) {
-        self.lost += count;
+        self.lost_records += count;
         metrics::audit_lost(count);
     }
 
-    /// Stores and flushes records. Those that do not fit, or cannot be written, are counted as lost.
+    /// Stores and flushes records. A record that does not fit or cannot be written counts as lost.
     ///
     /// # Errors
     /// The flush failed. The spool must not be used again.
     pub(super) fn append(&mut self, records: Vec<Record>, now: TimestampMs) -> io::Result<()> {
+        // The spool's chain advances only if the write succeeds.
         let mut chain = self.chain.clone();
         let mut text = String::new();
         let mut kinds = Vec::new();
-        let mut add = |text: &mut String, record| {
-            for line in chain.append(record) {
-                text.extend([line.as_str(), "\n"]);
-            }
-        };
-
         for record in records {
-            let is_admitted = matches!(record.kind, Kind::Login | Kind::Admin | Kind::Access)
-                && record.outcome != Outcome::Failed;
-            if self.has_space(text.len())
-                || matches!(record.kind, Kind::Node | Kind::Lost)
-                || (is_admitted && self.limit.keeps_admitted)
-            {
+            if self.has_space(text.len()) || self.may_exceed_limit(&record) {
                 kinds.push(record.kind);
-                add(&mut text, record);
+                push_lines(&mut text, &mut chain, record);
             } else {
                 self.count_lost(1);
             }
@@ -188,24 +221,26 @@ impl Spool {
 
         // The first loss is recorded immediately, because a crash would erase the count.
         let has_space = self.has_space(text.len());
-        let records_loss =
-            self.lost > 0 && (has_space || !self.is_loss_recorded || kinds.contains(&Kind::Node));
-        if records_loss {
-            let lost = Record::new(now, Kind::Lost, Outcome::Failed);
-            let detail = Some("the node's audit file was full or could not be written".to_owned());
-            add(&mut text, Record { count: Some(self.lost), detail, ..lost });
+        let must_record_loss = self.lost_records > 0
+            && (has_space || !self.is_loss_recorded || kinds.contains(&Kind::Node));
+        if must_record_loss {
+            let mut loss = Record::new(now, Kind::Lost, Outcome::Failed);
+            loss.count = Some(self.lost_records);
+            loss.detail = Some("the node's audit file was full or could not be written".to_owned());
+            push_lines(&mut text, &mut chain, loss);
         }
         if text.is_empty() {
             return Ok(());
         }
 
-        if let Err(error) = self.file.write_all_at(text.as_bytes(), wide(self.end)) {
-            if !std::mem::replace(&mut self.has_write_failed, true) {
+        if let Err(error) = self.file.write_all_at(text.as_bytes(), to_u64(self.flushed_bytes)) {
+            if !self.has_write_failed {
                 tracing::error!(path = %self.path.display(), %error, "cannot write audit records");
             }
+            self.has_write_failed = true;
             // If this fails too, the next write or the next start deals with the partial write.
-            drop(self.file.set_len(wide(self.end)));
-            self.count_lost(wide(kinds.len()));
+            drop(self.file.set_len(to_u64(self.flushed_bytes)));
+            self.count_lost(to_u64(kinds.len()));
             return Ok(());
         }
         self.file.sync_data()?;
@@ -215,22 +250,26 @@ impl Spool {
         }
         self.chain = chain;
         self.has_write_failed = false;
-        self.end += text.len();
-        self.is_loss_recorded = !has_space && (self.is_loss_recorded || records_loss);
-        if records_loss {
-            self.lost = 0;
+        self.flushed_bytes += text.len();
+        self.is_loss_recorded = !has_space && (self.is_loss_recorded || must_record_loss);
+        if must_record_loss {
+            self.lost_records = 0;
         }
         Ok(())
     }
 
     /// The oldest lines that are not in the topic, without their line ends.
     pub(super) fn unshipped(&self) -> io::Result<Vec<Bytes>> {
-        let mut bytes = vec![0; BATCH_BYTES_MAX.min(self.end - self.shipped)];
-        self.file.read_exact_at(&mut bytes, wide(self.shipped))?;
-        let bytes = Bytes::from(bytes);
-        let lines = bytes.split_inclusive(|byte| *byte == b'\n');
-        let lines = lines.filter_map(|line| line.strip_suffix(b"\n"));
-        Ok(lines.map(|line| bytes.slice_ref(line)).collect())
+        let mut buffer = vec![0; BATCH_BYTES_MAX.min(self.flushed_bytes - self.shipped_bytes)];
+        self.file.read_exact_at(&mut buffer, to_u64(self.shipped_bytes))?;
+
+        // A line that the end of the buffer cuts off is left for the next call.
+        let bytes = Bytes::from(buffer);
+        Ok(bytes
+            .split_inclusive(|byte| *byte == b'\n')
+            .filter_map(|line| line.strip_suffix(b"\n"))
+            .map(|line| bytes.slice_ref(line))
+            .collect())
     }
 
     /// Notes that the lines from [`Self::unshipped`] are in the topic, and may remove them.
@@ -238,44 +277,61 @@ impl Spool {
     /// # Errors
     /// The file may have been replaced. The spool must not be used again.
     pub(super) fn mark_shipped(&mut self, lines: &[Bytes]) -> io::Result<()> {
-        let Some(last) = lines.last() else { return Ok(()) };
-        self.shipped += lines.iter().map(|line| line.len() + 1).sum::<usize>();
+        let Some(last_line) = lines.last() else { return Ok(()) };
+        self.shipped_bytes += lines.iter().map(|line| line.len() + 1).sum::<usize>();
 
         let heads: Vec<Head> =
-            lines.iter().filter_map(|it| Some(Line::parse(it).ok()?.head())).collect();
+            lines.iter().filter_map(|line| Some(Line::parse(line).ok()?.head())).collect();
         if let Some(head) = heads.last() {
-            let json = serde_json::to_vec(head).expect("a head has only strings and numbers");
             // Without the marker, records are only sent twice.
-            let written = self.marker.write_all_at(&json, 0);
-            drop(written.and_then(|()| self.marker.set_len(wide(json.len()))));
+            drop(self.write_marker(head));
         }
         self.heads.extend(heads.into_iter().map(|head| (head.chain, head)));
 
         // The last shipped line stays, because the chain continues from it.
-        let obsolete = self.shipped - last.len() - 1;
-        if obsolete < (self.limit.bytes / 16).max(self.end - obsolete) {
-            return Ok(());
+        let obsolete_bytes = self.shipped_bytes - last_line.len() - 1;
+        let kept_bytes = self.flushed_bytes - obsolete_bytes;
+        if obsolete_bytes >= kept_bytes && obsolete_bytes >= self.limit.bytes / REWRITE_DIVISOR {
+            self.remove_prefix(obsolete_bytes)?;
         }
+        Ok(())
+    }
 
-        let mut rest = vec![0; self.end - obsolete];
-        self.file.read_exact_at(&mut rest, wide(obsolete))?;
-        let replaced = write_atomic(&*self.disk, &self.path, &rest);
+    fn write_marker(&self, head: &Head) -> io::Result<()> {
+        let json = serde_json::to_vec(head).expect("a head has only strings and numbers");
+        self.marker.write_all_at(&json, 0)?;
+        self.marker.set_len(to_u64(json.len()))
+    }
+
+    /// Replaces the file with a copy that lacks its first `obsolete_bytes`.
+    fn remove_prefix(&mut self, obsolete_bytes: usize) -> io::Result<()> {
+        let mut rest = vec![0; self.flushed_bytes - obsolete_bytes];
+        self.file.read_exact_at(&mut rest, to_u64(obsolete_bytes))?;
+        let write_result = write_atomic(&*self.disk, &self.path, &rest);
         self.file = self.disk.open(&self.path, OpenMode::ReadWrite)?;
-        match replaced {
+        match write_result {
             Ok(()) => {
-                self.end = rest.len();
-                self.shipped -= obsolete;
-                self.removed += obsolete;
+                self.flushed_bytes = rest.len();
+                self.shipped_bytes -= obsolete_bytes;
+                self.removed_bytes += obsolete_bytes;
                 Ok(())
             }
             // The old file is still in place, as on a full disk.
-            Err(_) if self.file.len()? >= wide(self.end) => Ok(()),
+            Err(_) if self.file.len()? >= to_u64(self.flushed_bytes) => Ok(()),
             Err(error) => Err(error),
         }
     }
 }
 
-fn open(disk: &dyn Disk, path: &Path) -> io::Result<Box<dyn DiskFile>> {
+/// Appends a record to a chain, and the record's lines to `text`.
+fn push_lines(text: &mut String, chain: &mut Chain, record: Record) {
+    for line in chain.append(record) {
+        text.push_str(line.as_str());
+        text.push('\n');
+    }
+}
+
+fn open_or_create(disk: &dyn Disk, path: &Path) -> io::Result<Box<dyn DiskFile>> {
     disk.open(path, if disk.exists(path) { OpenMode::ReadWrite } else { OpenMode::CreateNew })
 }
 
@@ -285,7 +341,7 @@ fn read_all(file: &dyn DiskFile) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-fn wide(count: usize) -> u64 {
+fn to_u64(count: usize) -> u64 {
     u64::try_from(count).expect("a length fits in 64 bits")
 }
 

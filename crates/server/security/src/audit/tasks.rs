@@ -11,7 +11,7 @@ use quipu_node::{Node, calls};
 use quipu_runtime::{Deadline, LOG_ALWAYS, OnExit, Rng, run_blocking};
 use quipu_types::{NodeId, TimestampMs};
 
-use super::recorder::{AuditConfig, Recorder, STALL_WARNING, WhenFull};
+use super::recorder::{AuditConfig, Recorder, STALL_WARNING, Stall, WhenFull};
 use super::spool::{Limit, Spool};
 use super::topic::Appender;
 use crate::metrics;
@@ -52,7 +52,8 @@ impl AuditLog {
         node.on_call(calls::AUDIT_FLUSH, move |_, _| {
             let log = weak.upgrade().ok_or("the node is shutting down");
             async move {
-                if !log?.flush(FLUSH_WAIT).await {
+                let is_flushed = log?.flush(FLUSH_WAIT).await;
+                if !is_flushed {
                     return Err("the flush did not complete".to_owned());
                 }
                 Ok(Bytes::new())
@@ -67,31 +68,41 @@ impl AuditLog {
     /// If the local file cannot be opened or repaired.
     pub async fn start(self: &Arc<Self>, config: AuditConfig) -> io::Result<()> {
         let [a, b, c, d, ..] = Rng::from_entropy().next_u64().to_le_bytes();
+        let random = u32::from_le_bytes([a, b, c, d]);
         let started = TimestampMs::new(self.node.clock.wall_ms());
-        let random = [a, b, c, d];
-        let chain = ChainId { node: self.node.id, started, random: u32::from_le_bytes(random) };
+        let chain = ChainId { node: self.node.id, started, random };
 
         let keeps_admitted = config.when_full == WhenFull::Refuse;
         let limit = Limit { bytes: config.file_bytes, keeps_admitted };
         let dir = config.dir.clone();
         let heads = self.node.image().audit.values().copied().collect();
-        let opening = move || Spool::open(quipu_disk::real(), &dir, limit, chain, heads);
-        let (spool, problem) = run_blocking(opening).await.map_err(io::Error::other)??;
+        let opening =
+            run_blocking(move || Spool::open(quipu_disk::real(), &dir, limit, chain, heads));
+        let (spool, problem) = opening.await.map_err(io::Error::other)??;
 
         let recorder = Arc::new(Recorder::new(Arc::clone(&self.node), config, spool));
         if let Some(problem) = problem {
             tracing::error!(problem, "audit records may be lost; this node starts a new chain");
-            let lost = recorder.describe(None, Kind::Lost, Outcome::Unknown);
+            let lost = recorder.new_record(None, Kind::Lost, Outcome::Unknown);
             recorder.add(Record { detail: Some(problem), ..lost });
         }
 
-        record_event(&recorder, Record::START);
+        record_node_event(&recorder, Record::START);
+        // This cannot fail, because the log is started only once.
         let _ = self.recorder.set(Arc::clone(&recorder));
 
         let tasks = &self.node.tasks;
-        tasks.spawn("audit-file", OnExit::StopNode, write(Arc::clone(self), Arc::clone(&recorder)));
-        tasks.spawn("audit-topic", OnExit::StopNode, ship(Arc::clone(self), Arc::clone(&recorder)));
-        tasks.spawn("audit-heads", OnExit::StopNode, report(Arc::clone(self), recorder));
+        tasks.spawn(
+            "audit-file",
+            OnExit::StopNode,
+            run_writer(Arc::clone(self), Arc::clone(&recorder)),
+        );
+        tasks.spawn(
+            "audit-topic",
+            OnExit::StopNode,
+            run_shipper(Arc::clone(self), Arc::clone(&recorder)),
+        );
+        tasks.spawn("audit-heads", OnExit::StopNode, run_head_reporter(Arc::clone(self), recorder));
         Ok(())
     }
 
@@ -99,14 +110,15 @@ impl AuditLog {
     /// it while the node's Raft groups still run.
     pub async fn stop(&self, wait: Duration) {
         let Some(recorder) = self.recorder() else { return };
-        record_event(recorder, Record::STOP);
+        record_node_event(recorder, Record::STOP);
+        // If the flush does not complete, the next start sends the remaining records.
         self.flush(wait).await;
     }
 
     /// Writes to the local file what the last requests recorded after [`Self::stop`].
     pub async fn close(&self) {
         if let Some(recorder) = self.recorder() {
-            recorder.write(true).await;
+            recorder.end_interval().await;
         }
     }
 
@@ -121,42 +133,46 @@ impl AuditLog {
         flush: bool,
         deadline: Deadline,
     ) -> Result<AuditDescription, MetadataError> {
-        let image = self.node.image();
-        let consensus = &self.node.consensus;
-        let until = deadline.earlier(Deadline::after(&self.node.clock, FLUSH_WAIT));
-        let flush_one = |node: NodeId| async move {
-            let is_flushed = consensus.is_alive(node)
-                && consensus.call(node, calls::AUDIT_FLUSH, Bytes::new(), until).await.is_ok();
-            (!is_flushed).then_some(node)
-        };
-
-        let nodes: Vec<NodeId> = image.nodes.keys().copied().collect();
-        let nodes = if flush { nodes } else { Vec::new() };
-        let unflushed = futures::future::join_all(nodes.into_iter().map(flush_one)).await;
+        let unflushed = if flush { self.flush_all_nodes(deadline).await } else { Vec::new() };
 
         if !self.node.confirm_image(deadline).await {
             return Err(MetadataError::ControllerUnavailable);
         }
         Ok(AuditDescription {
             heads: self.node.image().audit.values().copied().collect(),
-            unflushed: unflushed.into_iter().flatten().collect(),
+            unflushed,
             is_enabled: self.recorder().is_some(),
         })
     }
 
-    /// Ends the interval. Returns whether all records reached the topic, and the head the metadata
-    /// group, within `wait`.
+    /// Requests a flush from every node, and returns the nodes that did not complete it.
+    async fn flush_all_nodes(&self, deadline: Deadline) -> Vec<NodeId> {
+        let consensus = &self.node.consensus;
+        let deadline = deadline.earlier(Deadline::after(&self.node.clock, FLUSH_WAIT));
+        let nodes: Vec<NodeId> = self.node.image().nodes.keys().copied().collect();
+        let flushes = nodes.into_iter().map(|node| async move {
+            let is_flushed = consensus.is_alive(node)
+                && consensus.call(node, calls::AUDIT_FLUSH, Bytes::new(), deadline).await.is_ok();
+            if is_flushed { None } else { Some(node) }
+        });
+        futures::future::join_all(flushes).await.into_iter().flatten().collect()
+    }
+
+    /// Ends the interval. Returns whether, within `wait`, the topic has stored all records and the
+    /// metadata group has stored their heads.
     async fn flush(&self, wait: Duration) -> bool {
         let Some(recorder) = self.recorder() else { return true };
-        recorder.write(true).await;
+        recorder.end_interval().await;
 
         let deadline = Deadline::after(&self.node.clock, wait);
         let mut status = recorder.status.subscribe();
-        let written = status.borrow().written;
-        let shipped = async { status.wait_for(|status| status.shipped >= written).await.is_ok() };
-        let is_shipped = deadline.timeout(&self.node.clock, shipped).await.unwrap_or(false);
+        let written_bytes = status.borrow().written_bytes;
+        let shipping =
+            async { status.wait_for(|status| status.shipped_bytes >= written_bytes).await.is_ok() };
+        let is_shipped = deadline.timeout(&self.node.clock, shipping).await.unwrap_or(false);
 
-        self.report_heads(recorder, deadline).await && is_shipped
+        let is_reported = self.report_heads(recorder, deadline).await;
+        is_shipped && is_reported
     }
 
     /// Logs and proposes the heads that the metadata group lacks. Returns whether it now has all.
@@ -178,31 +194,35 @@ impl AuditLog {
     }
 }
 
-fn record_event(recorder: &Recorder, operation: &str) {
-    let record = recorder.describe(None, Kind::Node, Outcome::Ok);
+fn record_node_event(recorder: &Recorder, operation: &str) {
+    let record = recorder.new_record(None, Kind::Node, Outcome::Ok);
     recorder.add(Record { operation: Some(operation.to_owned()), ..record });
 }
 
-async fn write(log: Arc<AuditLog>, recorder: Arc<Recorder>) {
+/// Writes queued records to the file, and ends each interval.
+async fn run_writer(log: Arc<AuditLog>, recorder: Arc<Recorder>) {
     let clock = &log.node.clock;
     loop {
-        let end = Deadline::after(clock, recorder.config.interval);
-        while !end.is_past(clock) && end.timeout(clock, recorder.has_work.notified()).await.is_ok()
-        {
-            recorder.write(false).await;
+        let interval_end = Deadline::after(clock, recorder.config.interval);
+        while !interval_end.is_past(clock) {
+            if interval_end.timeout(clock, recorder.has_work.notified()).await.is_err() {
+                break;
+            }
+            recorder.flush_queue().await;
             tokio::time::sleep(WRITE_PAUSE).await;
         }
-        recorder.write(true).await;
+        recorder.end_interval().await;
     }
 }
 
-async fn ship(log: Arc<AuditLog>, recorder: Arc<Recorder>) {
+/// Appends the records in the file to the topic.
+async fn run_shipper(log: Arc<AuditLog>, recorder: Arc<Recorder>) {
     let mut status = recorder.status.subscribe();
     let mut appender = Appender::default();
-    while status.wait_for(|status| status.written > status.shipped).await.is_ok() {
+    while status.wait_for(|status| status.written_bytes > status.shipped_bytes).await.is_ok() {
         let lines = recorder.with_spool(|spool| spool.unshipped()).await.unwrap_or_default();
         if lines.is_empty() {
-            // The file cannot be read, or was changed by another process.
+            // The file cannot be read, or was changed by another process. Returning stops the node.
             return;
         }
 
@@ -210,12 +230,13 @@ async fn ship(log: Arc<AuditLog>, recorder: Arc<Recorder>) {
         let mut pause = RETRY_PAUSE;
         let mut is_logged = false;
         while let Err(why) = Box::pin(appender.append(&log.node, &lines)).await {
-            let lasted = log.node.clock.monotonic().saturating_sub(since);
-            if lasted >= STALL_WARNING && !std::mem::replace(&mut is_logged, true) {
+            let stalled_for = log.node.clock.monotonic().saturating_sub(since);
+            if stalled_for >= STALL_WARNING && !is_logged {
+                is_logged = true;
                 tracing::warn!(why, "the audit topic accepts no records; they wait in the file");
             }
-            metrics::audit_stalled(lasted);
-            recorder.stall.send_replace(Some((since, why)));
+            metrics::audit_stalled(stalled_for);
+            recorder.stall.send_replace(Some(Stall { since, why }));
             tokio::time::sleep(pause).await;
             pause = RETRY_PAUSE_MAX.min(2 * pause);
         }
@@ -226,7 +247,8 @@ async fn ship(log: Arc<AuditLog>, recorder: Arc<Recorder>) {
     }
 }
 
-async fn report(log: Arc<AuditLog>, recorder: Arc<Recorder>) {
+/// Reports new heads once per interval. A failed report is repeated in the next interval.
+async fn run_head_reporter(log: Arc<AuditLog>, recorder: Arc<Recorder>) {
     loop {
         tokio::time::sleep(recorder.config.interval).await;
         log.report_heads(&recorder, Deadline::after(&log.node.clock, FLUSH_WAIT)).await;

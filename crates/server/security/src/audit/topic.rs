@@ -10,7 +10,7 @@ use quipu_runtime::Deadline;
 use quipu_types::record::{BatchBuilder, Record, ValidatedBatch};
 use quipu_types::{
     ErrorCode, OperationError, PartitionId, PartitionIndex, ProducerEpoch, ProducerId, Sequence,
-    TopicId, TopicName, limits,
+    TimestampMs, TopicId, TopicName, limits,
 };
 
 use crate::producer_id;
@@ -22,12 +22,52 @@ const ATTEMPT_WAIT: Duration = Duration::from_secs(5);
 /// The first field of the response to `AUDIT_APPEND` if the batch is stored. Otherwise it is an
 /// error code, and the message follows.
 const STORED: u32 = 0;
+/// A new producer takes over at this sequence number, long before the number wraps.
+const SEQUENCE_MAX: i32 = i32::MAX / 2;
+/// After these errors, the next attempt needs a new producer.
+const PRODUCER_ERRORS: [ErrorCode; 3] =
+    [ErrorCode::UnknownProducer, ErrorCode::OutOfOrderSequence, ErrorCode::ProducerFenced];
 
 /// An idempotent producer with one batch in flight, so that a retry cannot reorder the records.
 #[derive(Debug, Default)]
 pub(super) struct Appender {
-    /// The producer and its next sequence number.
-    producer: Option<(ProducerId, ProducerEpoch, i32)>,
+    producer: Option<Producer>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Producer {
+    id: ProducerId,
+    next_sequence: i32,
+}
+
+impl Producer {
+    fn new() -> Self {
+        Self { id: producer_id::issue(None), next_sequence: 0 }
+    }
+
+    fn build_batch(
+        self,
+        lines: &[Bytes],
+        timestamp: TimestampMs,
+    ) -> Result<ValidatedBatch, String> {
+        let mut builder = BatchBuilder::new(timestamp);
+        for line in lines {
+            let record = Record { timestamp, value: Some(line.clone()), ..Record::default() };
+            builder.push(&record).map_err(|error| error.to_string())?;
+        }
+
+        let mut batch = builder.finish_plain();
+        batch
+            .set_producer(self.id, ProducerEpoch::new(0), Sequence::new(self.next_sequence))
+            .map_err(|error| error.to_string())?;
+        Ok(batch)
+    }
+
+    /// The producer after it has stored these records, or `None` if its sequences are used up.
+    fn advanced_by(self, record_count: usize) -> Option<Self> {
+        let next_sequence = self.next_sequence.checked_add(i32::try_from(record_count).ok()?)?;
+        if next_sequence < SEQUENCE_MAX { Some(Self { next_sequence, ..self }) } else { None }
+    }
 }
 
 impl Appender {
@@ -35,7 +75,7 @@ impl Appender {
     pub(super) async fn append(&mut self, node: &Node, lines: &[Bytes]) -> Result<(), String> {
         let deadline = Deadline::after(&node.clock, ATTEMPT_WAIT);
         if node.image().audit_topic().is_none() {
-            create(node, deadline).await?;
+            create_topic(node, deadline).await?;
         }
 
         let image = node.image();
@@ -44,33 +84,24 @@ impl Appender {
         let (partition, shard) = topic.placed().nth(index).expect("the index is a remainder");
         let leader = node.leader_of(shard).ok_or_else(|| format!("shard {shard} has no leader"))?;
 
-        let new_producer = || (producer_id::issue(None), ProducerEpoch::new(0), 0);
-        let (id, epoch, sequence) = *self.producer.get_or_insert_with(new_producer);
-        let timestamp = node.cluster_time();
-        let mut builder = BatchBuilder::new(timestamp);
-        for line in lines {
-            let record = Record { timestamp, value: Some(line.clone()), ..Record::default() };
-            builder.push(&record).map_err(|error| error.to_string())?;
-        }
-        let mut batch = builder.finish_plain();
-        batch.set_producer(id, epoch, Sequence::new(sequence)).map_err(|it| it.to_string())?;
+        let producer = *self.producer.get_or_insert_with(Producer::new);
+        let batch = producer.build_batch(lines, node.cluster_time())?;
 
         let payload = partition.index.encode_with(std::slice::from_ref(batch.bytes()));
-        let response = node.consensus.call(leader, calls::AUDIT_APPEND, payload, deadline).await;
-        let response = response.map_err(|error| format!("node {leader}: {error}"))?;
+        let response = node
+            .consensus
+            .call(leader, calls::AUDIT_APPEND, payload, deadline)
+            .await
+            .map_err(|error| format!("node {leader}: {error}"))?;
         let (code, message) = <(u32, String)>::decode(response).ok_or("the response is invalid")?;
 
-        let is = |expected: ErrorCode| code == u32::from(expected.number());
-        if code == STORED || is(ErrorCode::DuplicateSequence) {
-            let next = i32::try_from(lines.len()).ok().and_then(|it| sequence.checked_add(it));
-            // A new producer takes over long before the sequence number wraps.
-            self.producer = next.filter(|next| *next < i32::MAX / 2).map(|next| (id, epoch, next));
+        let has_code = |expected: ErrorCode| code == u32::from(expected.number());
+        if code == STORED || has_code(ErrorCode::DuplicateSequence) {
+            self.producer = producer.advanced_by(lines.len());
             return Ok(());
         }
 
-        let codes =
-            [ErrorCode::UnknownProducer, ErrorCode::OutOfOrderSequence, ErrorCode::ProducerFenced];
-        if codes.into_iter().any(is) {
+        if PRODUCER_ERRORS.into_iter().any(has_code) {
             self.producer = None;
         }
         Err(format!("node {leader}: {message:.300}"))
@@ -89,16 +120,16 @@ pub async fn append_here<E: OperationError, F: Future<Output = Result<(), E>>>(
     let topic = node.image().audit_topic().ok_or("the topic is not known here yet")?.id;
 
     let deadline = Deadline::after(&node.clock, ATTEMPT_WAIT);
-    let stored = produce(PartitionId::new(topic, partition), batch, deadline).await;
+    let result = produce(PartitionId::new(topic, partition), batch, deadline).await;
 
-    Ok(match stored {
+    Ok(match result {
         Ok(_) => (STORED, "").encode(),
         Err(error) => (u32::from(error.code().number()), error.to_string()).encode(),
     })
 }
 
 /// Creates the topic, unless another node was faster.
-async fn create(node: &Node, deadline: Deadline) -> Result<(), String> {
+async fn create_topic(node: &Node, deadline: Deadline) -> Result<(), String> {
     let image = node.image();
     if image.slices.is_empty() {
         return Err("the cluster has no shards yet".to_owned());
@@ -114,10 +145,9 @@ async fn create(node: &Node, deadline: Deadline) -> Result<(), String> {
     };
 
     match node.metadata.create_topic(topic, None, deadline).await {
-        Err(error) if error.code() != ErrorCode::TopicExists => {
-            Err(format!("the topic cannot be created: {error}"))
-        }
-        Ok(_) | Err(_) => Ok(()),
+        Ok(_) => Ok(()),
+        Err(error) if error.code() == ErrorCode::TopicExists => Ok(()),
+        Err(error) => Err(format!("the topic cannot be created: {error}")),
     }
 }
 

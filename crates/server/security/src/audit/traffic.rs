@@ -15,8 +15,9 @@ const ENTRY_WEIGHT: usize = 32;
 #[derive(Debug)]
 pub(super) struct Traffic<K> {
     entries: HashMap<K, Entry>,
+    /// The estimated memory, in ranges.
     weight: usize,
-    lost: u64,
+    lost_ranges: u64,
 }
 
 #[derive(Debug)]
@@ -25,17 +26,32 @@ struct Entry {
     partitions: BTreeMap<u32, Vec<Range<u64>>>,
 }
 
+impl Entry {
+    fn into_record(self) -> Record {
+        let Self { mut record, partitions } = self;
+        for (partition, mut ranges) in partitions {
+            ranges.sort_unstable_by_key(|range| range.start);
+            ranges.dedup_by(|next, last| try_merge(last, next));
+            for Range { start, end } in ranges {
+                record.ranges.push(OffsetRange { partition, start, end });
+            }
+        }
+        record
+    }
+}
+
 /// What a request did with the events of a partition.
 #[derive(Clone, Debug)]
 pub(super) enum Events {
-    At(u32, Range<u64>),
+    /// They have these offsets.
+    At { partition: u32, offsets: Range<u64> },
     /// Their offsets are not known.
     Counted(u64),
 }
 
 impl<K> Default for Traffic<K> {
     fn default() -> Self {
-        Self { entries: HashMap::new(), weight: 0, lost: 0 }
+        Self { entries: HashMap::new(), weight: 0, lost_ranges: 0 }
     }
 }
 
@@ -43,7 +59,7 @@ impl<K: Eq + Hash> Traffic<K> {
     /// Adds events. `describe` returns the fields of the record, and runs once per key and interval.
     pub(super) fn add(&mut self, key: K, events: Events, describe: impl FnOnce() -> Record) {
         if self.weight >= 2 * RANGES_MAX {
-            self.lost += 1;
+            self.lost_ranges += 1;
             return;
         }
 
@@ -52,10 +68,11 @@ impl<K: Eq + Hash> Traffic<K> {
             Entry { record: describe(), partitions: BTreeMap::new() }
         });
         match events {
-            Events::At(partition, range) => {
+            Events::At { partition, offsets } => {
                 let ranges = entry.partitions.entry(partition).or_default();
-                if !ranges.last_mut().is_some_and(|last| extend(last, &range)) {
-                    ranges.push(range);
+                let is_merged = ranges.last_mut().is_some_and(|last| try_merge(last, &offsets));
+                if !is_merged {
+                    ranges.push(offsets);
                     self.weight += 1;
                 }
             }
@@ -70,21 +87,12 @@ impl<K: Eq + Hash> Traffic<K> {
 
     /// One record per key with its ranges in order, and the number of ranges that were lost.
     pub(super) fn into_records(self) -> (Vec<Record>, u64) {
-        let record = |Entry { mut record, partitions }| {
-            for (partition, mut ranges) in partitions {
-                ranges.sort_unstable_by_key(|range: &Range<u64>| range.start);
-                ranges.dedup_by(|next, last| extend(last, next));
-                let stored = |Range { start, end }| OffsetRange { partition, start, end };
-                record.ranges.extend(ranges.into_iter().map(stored));
-            }
-            record
-        };
-        (self.entries.into_values().map(record).collect(), self.lost)
+        (self.entries.into_values().map(Entry::into_record).collect(), self.lost_ranges)
     }
 }
 
-/// Extends `last` by `next` if the two overlap or are adjacent.
-fn extend(last: &mut Range<u64>, next: &Range<u64>) -> bool {
+/// Extends `last` by `next` if the two overlap or are adjacent, and returns whether it did.
+fn try_merge(last: &mut Range<u64>, next: &Range<u64>) -> bool {
     let touches = next.start <= last.end && last.start <= next.end;
     if touches {
         *last = last.start.min(next.start)..last.end.max(next.end);
@@ -109,7 +117,7 @@ mod tests {
         for (partition, range) in
             [(1, 7..9), (0, 5..6), (1, 0..3), (1, 20..21), (1, 3..7), (1, 1..2)]
         {
-            traffic.add((), Events::At(partition, range), record);
+            traffic.add((), Events::At { partition, offsets: range }, record);
         }
         let (records, lost) = traffic.into_records();
         let ranges = records[0].ranges.iter().map(|it| (it.partition, it.start, it.end));
@@ -122,9 +130,13 @@ mod tests {
     #[test]
     fn sequential_reading_takes_no_memory_and_scattered_reading_is_bounded() {
         let mut traffic = Traffic::default();
-        (0..300_000).for_each(|at| traffic.add((), Events::At(0, at..at + 1), record));
+        (0..300_000).for_each(|at| {
+            traffic.add((), Events::At { partition: 0, offsets: at..at + 1 }, record)
+        });
         assert_eq!(traffic.weight, ENTRY_WEIGHT + 1);
-        (0..300_000).for_each(|at| traffic.add((), Events::At(1, 2 * at..2 * at + 1), record));
+        (0..300_000).for_each(|at| {
+            traffic.add((), Events::At { partition: 1, offsets: 2 * at..2 * at + 1 }, record)
+        });
         assert!(traffic.is_large() && traffic.weight == 2 * RANGES_MAX);
         let (records, lost) = traffic.into_records();
         assert_eq!(records[0].ranges.len() + usize::try_from(lost).unwrap(), 300_001);

@@ -44,8 +44,10 @@ impl Bench {
         };
         bench.set_audience("quipu");
         let fetch = |_| std::future::ready(bench.respond());
+        let updating =
+            bench.jwts.keys.keep_up_to_date(bench.images.subscribe(), &bench.clock, fetch);
         tokio::select! {
-            () = bench.jwts.keys.keep(bench.images.subscribe(), &bench.clock, fetch) => panic!(),
+            () = updating => panic!(),
             () = test(&bench) => {}
         }
     }
@@ -93,9 +95,10 @@ async fn keys_outlast_failed_fetches_for_24_hours_cases_71_and_72() {
     Bench::run(async |bench| {
         bench.log_in(1).await.unwrap();
         bench.offered.set(None);
-        sleep(KEYS_LAST - PAUSE).await;
+        sleep(KEYS_LIFETIME - PAUSE).await;
         bench.log_in(1).await.unwrap();
-        assert_eq!(bench.jwts.keys.failures(&bench.clock), [("corp".into(), "down".into(), true)]);
+        let failure = FetchFailure { issuer: "corp".into(), error: "down".into(), has_keys: true };
+        assert_eq!(bench.jwts.keys.failures(&bench.clock), [failure]);
         sleep(2 * PAUSE).await;
         assert!(matches!(bench.log_in(1).await, Err(JwtFailure::NoKeys(_))));
         bench.offered.set(Some(1));

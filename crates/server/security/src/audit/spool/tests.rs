@@ -55,7 +55,7 @@ fn a_power_cut_loses_no_flushed_record_and_never_forks_a_chain() {
             match chain.get(usize::try_from(line.seq).unwrap() - 1) {
                 Some(known) => assert_eq!(*known, line, "seed {seed}: a fork"),
                 None => {
-                    assert_eq!(line.seq, wide(chain.len()) + 1, "seed {seed}: a gap");
+                    assert_eq!(line.seq, to_u64(chain.len()) + 1, "seed {seed}: a gap");
                     assert!(chain.last().is_none_or(|it| it.hash == line.prev), "seed {seed}");
                     chain.push(line);
                 }
@@ -106,7 +106,7 @@ fn a_damaged_or_shortened_file_ends_its_chain() {
 fn every_record_that_does_not_fit_is_counted() {
     let mut spool = spool(&FaultyDisk::new(1, Faults::default()), TINY);
     (0..20).for_each(|_| spool.append(records(Kind::Admin, 2), NOW).unwrap());
-    assert!(spool.status().is_full && spool.end < 2 * TINY.bytes);
+    assert!(spool.status().is_full && spool.flushed_bytes < 2 * TINY.bytes);
     let mut lines = ship(&mut spool);
     assert_eq!(lines.last().unwrap().record.kind, Kind::Lost);
     assert!(!spool.status().is_full);
