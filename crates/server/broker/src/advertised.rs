@@ -33,8 +33,9 @@ impl Advertised {
 
     /// Records that a listener was reached, if `is_used` holds for its advertised address.
     pub fn confirm(&self, listener: &str, is_used: impl FnOnce(&str) -> bool) {
-        let is_news = self.unconfirmed.read().get(listener).is_some_and(|it| is_used(&it.address));
-        if is_news {
+        let is_first_use =
+            self.unconfirmed.read().get(listener).is_some_and(|it| is_used(&it.address));
+        if is_first_use {
             self.unconfirmed.write().remove(listener);
         }
     }

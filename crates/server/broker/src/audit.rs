@@ -50,7 +50,8 @@ impl Broker {
             entries: vec![ProduceEntry { topic, partition, batch, corrects_max_timestamp: false }],
         };
         let admitted = self.admit(command).await?;
-        self.produce(admitted.of_node()).swap_remove(0).await?;
+        // The command has one batch, so there is one acknowledgement.
+        self.produce(admitted.written_by_node()).swap_remove(0).await?;
         Ok(())
     }
 }

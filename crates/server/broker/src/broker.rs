@@ -46,7 +46,7 @@ pub(crate) struct Inner {
     pub(crate) audit: Arc<AuditLog>,
     pub(crate) erasure: Arc<ErasureService>,
     /// Limits concurrent inspections of large batches.
-    pub(crate) inspecting: Semaphore,
+    pub(crate) inspection_permits: Semaphore,
     pub(crate) compression: Sampler,
     pub(crate) advertised: Advertised,
     pub(crate) tls_ports: OnceLock<Vec<(&'static str, Arc<quipu_tls::PortTls>)>>,
@@ -56,6 +56,7 @@ pub(crate) struct Inner {
     pub(crate) accounts: Accounts,
     pub(crate) stand_ins: StandIns,
     pub(crate) meters: Mutex<Meters>,
+    /// Notified when this node becomes isolated.
     pub(crate) isolated: Notify,
     /// When the broker's counters started, in milliseconds since 1970.
     pub(crate) counting_since_ms: i64,
@@ -68,10 +69,10 @@ pub(crate) type LogControl = Box<dyn Fn(&str, Duration) -> Result<String, String
 pub(crate) type Reporter = Box<dyn Fn() -> Vec<Problem> + Send + Sync>;
 
 impl Broker {
-    /// Adds the problems that `look` finds outside the broker to this node's health report. Only
+    /// Adds the problems that `check` finds outside the broker to this node's health report. Only
     /// the first call has an effect.
-    pub fn add_health_check(&self, look: impl Fn() -> Vec<Problem> + Send + Sync + 'static) {
-        let _ = self.inner.reporter.set(Box::new(look));
+    pub fn add_health_check(&self, check: impl Fn() -> Vec<Problem> + Send + Sync + 'static) {
+        let _ = self.inner.reporter.set(Box::new(check));
     }
 
     /// What is known about the addresses that this node advertises.

@@ -44,11 +44,14 @@ use crate::error::RouteError;
 use crate::fetch::FetchQuota;
 use crate::gate::{CONFIRM_WAIT, Gate};
 
-pub use access::{AccessChangeError, Identity, NewToken};
+pub use access::{AccessChangeError, Identity, IssuedToken, NewToken, TestedAccess};
 pub use announcements::AnnounceError;
 pub use groups::Member;
 pub use quotas::Usage;
 pub use records::Admitted;
+
+/// The name in a permission for an action on the whole cluster.
+const CLUSTER: &str = "";
 
 /// How a caller was authenticated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -77,6 +80,14 @@ impl fmt::Display for Credential {
     }
 }
 
+/// Why a credential is no longer valid.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum EndReason {
+    Expired,
+    Revoked,
+    Disabled,
+}
+
 /// The result of checking a credential.
 #[derive(Clone, Debug)]
 pub(crate) struct Login {
@@ -84,7 +95,7 @@ pub(crate) struct Login {
     pub(crate) credential: Credential,
     /// In milliseconds since 1970.
     pub(crate) expires_ms: Option<i64>,
-    /// Of a JWT, or of the JWT that created a browser token.
+    /// The claims of a JWT, or of the JWT that created a browser token.
     pub(crate) claims: Option<Arc<Claims>>,
     pub(crate) jwt: Option<Arc<Accepted>>,
     /// Which certificate or JWT it is, for the audit log.
@@ -112,7 +123,7 @@ impl Login {
 
     /// Whether the credential is an ID token for the console.
     pub(crate) fn is_for_console(&self) -> bool {
-        self.jwt.as_ref().is_some_and(|it| it.jwt.is_for_console)
+        self.jwt.as_ref().is_some_and(|accepted| accepted.jwt.is_for_console)
     }
 
     pub(crate) fn of_jwt(accepted: Arc<Accepted>) -> Self {
@@ -136,7 +147,7 @@ pub struct Caller {
     address: Option<IpAddr>,
     /// When the credential expires. This uses the monotonic clock, so that setting the wall clock
     /// back does not extend an open stream.
-    ends: Option<Deadline>,
+    expires_at: Option<Deadline>,
     /// The caller's name in the audit log, if the node has one.
     actor: Option<Arc<Actor>>,
     /// The trace id of the request.
@@ -167,20 +178,25 @@ struct Rights<'a> {
 impl Caller {
     pub(crate) fn new(gate: Gate, login: Login, address: Option<IpAddr>) -> Self {
         let node = &gate.broker().node;
-        let ends_ms = login.jwt.as_ref().map(|it| it.jwt.ends_ms()).or(login.expires_ms);
-        let ends = ends_ms.map(|ends_ms| {
-            let left = ends_ms.saturating_sub(node.cluster_time().get());
-            Deadline::after(&node.clock, Duration::from_millis(left.try_into().unwrap_or(0)))
+        let ends_ms =
+            login.jwt.as_ref().map(|accepted| accepted.jwt.ends_ms()).or(login.expires_ms);
+        let expires_at = ends_ms.map(|ends_ms| {
+            let remaining_ms = ends_ms.saturating_sub(node.cluster_time().get());
+            let remaining = Duration::from_millis(remaining_ms.try_into().unwrap_or(0));
+            Deadline::after(&node.clock, remaining)
         });
 
-        let actor = gate.broker().audit().recorder().map(|_| {
+        let mut actor = None;
+        if gate.broker().audit().recorder().is_some() {
             let principal = login.principal.clone();
-            let mut credential = login.credential.to_string();
-            credential.extend(login.serial.iter().flat_map(|serial| [" ", &**serial]));
-            Arc::new(Actor { principal, credential, address, claimed_address: None })
-        });
+            let credential = match &login.serial {
+                Some(serial) => format!("{} {serial}", login.credential),
+                None => login.credential.to_string(),
+            };
+            actor = Some(Arc::new(Actor { principal, credential, address, claimed_address: None }));
+        }
 
-        Self { gate, login, address, ends, actor, trace: None, claimed_address: None }
+        Self { gate, login, address, expires_at, actor, trace: None, claimed_address: None }
     }
 
     /// The caller's name.
@@ -224,52 +240,57 @@ impl Caller {
     pub fn fetch_share(&self, client: SocketAddr) -> FetchQuota {
         let memory = &self.broker().inner.fetch_memory;
         if self.credential() == Credential::None {
-            return memory.share(client);
+            return memory.anonymous_quota(client);
         }
-        memory.share_of(self.principal().clone(), client)
+        memory.principal_quota(self.principal().clone(), client)
     }
 
     /// For how long the credential is still accepted, if it expires.
     #[must_use]
     pub fn expires_in(&self) -> Option<Duration> {
-        self.ends.map(|ends| ends.remaining(self.clock()))
+        self.expires_at.map(|expires_at| expires_at.remaining(self.clock()))
     }
 
     /// Waits until the credential expires or is revoked, or its user is disabled. Cancel-safe.
     pub async fn ended(&self) -> AccessError {
-        self.lost(|_| Ok(())).await
+        self.wait_until_denied(|_| Ok(())).await
     }
 
-    /// Why the credential is no longer valid, as a label for metrics.
-    pub(crate) fn why_ended(&self, image: &Image) -> Option<&'static str> {
-        let access = &image.access;
-        let is_revoked = |id| access.tokens.get(&id).is_none_or(|token| token.is_revoked);
-        if self.ends.is_some_and(|ends| ends.is_past(self.clock())) {
-            Some("expired")
-        } else if matches!(self.credential(), Credential::Token(id) if is_revoked(id))
-            || self.login.jwt.as_ref().is_some_and(|jwt| !jwt.has_issuer(access))
-        {
-            Some("revoked")
-        } else if !self.is_admin()
-            && access.users.get(self.principal()).is_some_and(|user| user.is_disabled)
-        {
-            Some("disabled")
-        } else if self.principal().is_node()
-            && image.expelled.iter().any(|node| *self.principal() == Principal::node(Some(*node)))
-        {
-            Some("revoked")
-        } else {
-            None
+    /// Why the credential is no longer valid, or `None` if it still is.
+    pub(crate) fn end_reason(&self, image: &Image) -> Option<EndReason> {
+        if self.expires_at.is_some_and(|expires_at| expires_at.is_past(self.clock())) {
+            return Some(EndReason::Expired);
         }
+
+        let access = &image.access;
+        if let Credential::Token(id) = self.credential()
+            && access.tokens.get(&id).is_none_or(|token| token.is_revoked)
+        {
+            return Some(EndReason::Revoked);
+        }
+        if self.login.jwt.as_ref().is_some_and(|jwt| !jwt.has_issuer(access)) {
+            return Some(EndReason::Revoked);
+        }
+
+        let principal = self.principal();
+        if !self.is_admin() && access.users.get(principal).is_some_and(|user| user.is_disabled) {
+            return Some(EndReason::Disabled);
+        }
+        if principal.is_node()
+            && image.expelled.iter().any(|node| *principal == Principal::node(Some(*node)))
+        {
+            return Some(EndReason::Revoked);
+        }
+        None
     }
 
     fn enforcement(&self) -> Enforcement {
-        self.gate.0.config.enforcement
+        self.gate.state.config.enforcement
     }
 
     fn is_admin(&self) -> bool {
         self.credential() == Credential::AdminToken
-            || self.gate.0.config.admins.contains(self.principal())
+            || self.gate.state.config.admins.contains(self.principal())
     }
 
     /// The caller's rights according to this node's image.
@@ -278,33 +299,34 @@ impl Caller {
         if self.enforcement() == Enforcement::Off {
             return Ok(Rights { caller: self, known, grants: None });
         }
-        if self.why_ended(&known.image).is_some() {
+        if self.end_reason(&known.image).is_some() {
             return Err(AccessError::Ended);
         }
 
         let access = &known.image.access;
-        let token = if let Credential::Token(id) = self.credential() {
-            access.tokens.get(&id)
-        } else {
-            None
-        };
         let Login { principal, claims, jwt, .. } = &self.login;
-        let scopes = token.map(|it| &it.scopes).or_else(|| jwt.as_ref().map(|it| &it.jwt.scopes));
-        let scopes = scopes.cloned().unwrap_or_default();
+        let scopes = if let Credential::Token(id) = self.credential()
+            && let Some(token) = access.tokens.get(&id)
+        {
+            Arc::clone(&token.scopes)
+        } else if let Some(accepted) = jwt {
+            Arc::clone(&accepted.jwt.scopes)
+        } else {
+            Arc::default()
+        };
 
-        let grants =
-            Some(access.grants_with(principal, self.is_admin(), scopes, claims.as_deref()));
-        Ok(Rights { caller: self, known, grants })
+        let grants = access.grants_with(principal, self.is_admin(), scopes, claims.as_deref());
+        Ok(Rights { caller: self, known, grants: Some(grants) })
     }
 
     /// The caller's rights. If they do not suffice, the image is first brought up to date, because
     /// a rule may have been added a moment ago through another node.
     async fn rights_for(
         &self,
-        suffice: impl Fn(&Rights<'_>) -> bool,
+        are_sufficient: impl Fn(&Rights<'_>) -> bool,
     ) -> Result<Rights<'_>, AccessError> {
         let rights = self.rights()?;
-        if !rights.is_enforced() || suffice(&rights) {
+        if !rights.is_enforced() || are_sufficient(&rights) {
             return Ok(rights);
         }
 
@@ -315,9 +337,21 @@ impl Caller {
         Ok(rights)
     }
 
-    /// Checks one permission. The name is empty for an action on the cluster.
+    /// Checks one permission. The name is [`CLUSTER`] for an action on the cluster.
     async fn require(&self, action: Action, name: &str) -> Result<(), AccessError> {
-        self.rights_for(|rights| rights.allow(action, name)).await?.check(action, name)
+        self.rights_for(|rights| rights.allows(action, name)).await?.check(action, name)
+    }
+
+    /// Checks a permission on every name that starts with `prefix`.
+    async fn require_prefix(&self, action: Action, prefix: &str) -> Result<(), AccessError> {
+        let rights = self.rights_for(|rights| rights.allows_prefix(action, prefix)).await?;
+        rights
+            .check_with(action, &format!("{prefix}*"), |grants| grants.judge_prefix(action, prefix))
+    }
+
+    /// Checks a permission on the topic with this id.
+    async fn require_topic(&self, action: Action, id: TopicId) -> Result<(), RouteError> {
+        self.rights_for(|rights| rights.allows_topic(action, id)).await?.check_topic(action, id)
     }
 
     /// Checks a permission, and runs the operation only if it is granted.
@@ -341,25 +375,18 @@ impl Caller {
         action: Action,
         ids: impl Iterator<Item = TopicId> + Clone,
     ) -> Vec<Result<(), RouteError>> {
-        let suffice = |rights: &Rights<'_>| rights.allow_topics(action, ids.clone());
-        let rights = self.rights_for(suffice).await;
-
-        // A request lists the partitions of a topic together, so each topic is judged once.
-        let mut last: Option<(TopicId, Result<(), RouteError>)> = None;
-        let check = |id| match (&rights, &last) {
-            (Err(error), _) => Err(error.clone().into()),
-            (_, Some((same, result))) if *same == id => result.clone(),
-            (Ok(rights), _) => {
-                let result = rights.check_topic(action, id);
-                last = Some((id, result.clone()));
-                result
-            }
-        };
-        ids.map(check).collect()
+        let rights = self.rights_for(|rights| rights.allows_topics(action, ids.clone())).await;
+        match rights {
+            Ok(rights) => rights.check_topics(action, ids),
+            Err(error) => vec![Err(error.into()); ids.count()],
+        }
     }
 
     /// Waits until the credential ends, or `check` fails after a change of the rules. Cancel-safe.
-    async fn lost(&self, check: impl Fn(&Rights<'_>) -> Result<(), AccessError>) -> AccessError {
+    async fn wait_until_denied(
+        &self,
+        check: impl Fn(&Rights<'_>) -> Result<(), AccessError>,
+    ) -> AccessError {
         if self.credential() == Credential::None {
             return std::future::pending().await;
         }
@@ -367,7 +394,7 @@ impl Caller {
         let mut images = self.broker().node.metadata.watch();
         let watching = async {
             loop {
-                let (access, expelled) = {
+                let (access, expelled_count) = {
                     let image = images.borrow_and_update();
                     (Arc::clone(&image.access), image.expelled.len())
                 };
@@ -376,16 +403,19 @@ impl Caller {
                 }
 
                 let has_changed = |image: &Arc<Image>| {
-                    !Arc::ptr_eq(&image.access, &access) || image.expelled.len() != expelled
+                    !Arc::ptr_eq(&image.access, &access) || image.expelled.len() != expelled_count
                 };
                 if images.wait_for(has_changed).await.is_err() {
+                    // The node is stopping, so the rules no longer change.
                     return std::future::pending().await;
                 }
             }
         };
 
-        match self.ends {
-            Some(ends) => ends.timeout(self.clock(), watching).await.unwrap_or(AccessError::Ended),
+        match self.expires_at {
+            Some(expires_at) => {
+                expires_at.timeout(self.clock(), watching).await.unwrap_or(AccessError::Ended)
+            }
             None => watching.await,
         }
     }
@@ -403,20 +433,38 @@ impl Rights<'_> {
     }
 
     /// Whether a check would pass. Use it to filter lists; it records nothing.
-    fn allow(&self, action: Action, name: &str) -> bool {
-        let grants = self.grants.as_ref().filter(|_| self.enforces(action));
-        grants.is_none_or(|grants| grants.judge(action, name).is_allowed())
+    fn allows(&self, action: Action, name: &str) -> bool {
+        match &self.grants {
+            Some(grants) if self.enforces(action) => grants.judge(action, name).is_allowed(),
+            _ => true,
+        }
     }
 
-    fn holds(&self, test: impl FnOnce(&Grants) -> bool) -> bool {
-        self.grants.as_ref().filter(|_| self.is_enforced()).is_none_or(test)
+    /// Whether the grants pass a test, or are not enforced.
+    fn satisfies(&self, test: impl FnOnce(&Grants) -> bool) -> bool {
+        !self.is_enforced() || self.grants.as_ref().is_none_or(test)
     }
 
-    /// Whether all these topics are known and the action is allowed on them.
-    fn allow_topics(&self, action: Action, mut ids: impl Iterator<Item = TopicId>) -> bool {
-        let mut last = None;
-        let allow = |id| self.name_of(id).is_some_and(|name| self.allow(action, name));
-        !self.is_enforced() || ids.all(|id| last.replace(id) == Some(id) || allow(id))
+    /// Whether the action is allowed on every name that starts with `prefix`.
+    fn allows_prefix(&self, action: Action, prefix: &str) -> bool {
+        self.satisfies(|grants| grants.judge_prefix(action, prefix).is_allowed())
+    }
+
+    /// Whether the topic is known and the action is allowed on it, or the rules are not enforced.
+    fn allows_topic(&self, action: Action, id: TopicId) -> bool {
+        !self.is_enforced() || self.name_of(id).is_some_and(|name| self.allows(action, name))
+    }
+
+    /// Whether [`Self::allows_topic`] holds for all these topics.
+    fn allows_topics(&self, action: Action, ids: impl Iterator<Item = TopicId>) -> bool {
+        let mut previous_id = None;
+        for id in ids {
+            if previous_id != Some(id) && !self.allows_topic(action, id) {
+                return false;
+            }
+            previous_id = Some(id);
+        }
+        true
     }
 
     fn name_of(&self, id: TopicId) -> Option<&str> {
@@ -430,18 +478,17 @@ impl Rights<'_> {
     /// Like [`Self::check`], for a topic that the caller has reached by its id or through an alias.
     /// Without `describe`, the error has neither the name nor the deciding rule, which would show it.
     fn check_unnamed(&self, action: Action, name: &str) -> Result<(), AccessError> {
-        self.check(action, name).map_err(|error| {
-            if self.allow(Action::Describe, name) {
-                return error;
-            }
-            let principal = self.caller.principal().clone();
-            let permission = Box::new(Permission { action, name: "(a hidden topic)".to_owned() });
-            let reason = format!(
-                "{principal} lacks {permission}; `quipu access denied` shows an administrator its \
-                 name"
-            );
-            AccessError::Denied { principal, permission, reason }
-        })
+        let Err(error) = self.check(action, name) else { return Ok(()) };
+        if self.allows(Action::Describe, name) {
+            return Err(error);
+        }
+
+        let principal = self.caller.principal().clone();
+        let permission = Box::new(Permission { action, name: "(a hidden topic)".to_owned() });
+        let reason = format!(
+            "{principal} lacks {permission}; `quipu access denied` shows an administrator its name"
+        );
+        Err(AccessError::Denied { principal, permission, reason })
     }
 
     /// An unknown id fails here, because the operation could find the topic in a later image.
@@ -451,6 +498,27 @@ impl Rights<'_> {
             None if self.is_enforced() => Err(self.known.missing(id)),
             None => Ok(()),
         }
+    }
+
+    /// Returns one result per id. A request lists the partitions of a topic together, so the result
+    /// for the previous id is reused, and each topic is judged once.
+    fn check_topics(
+        &self,
+        action: Action,
+        ids: impl Iterator<Item = TopicId>,
+    ) -> Vec<Result<(), RouteError>> {
+        let (count, _) = ids.size_hint();
+        let mut results: Vec<Result<(), RouteError>> = Vec::with_capacity(count);
+        let mut previous_id = None;
+        for id in ids {
+            let result = match results.last() {
+                Some(previous) if previous_id == Some(id) => previous.clone(),
+                _ => self.check_topic(action, id),
+            };
+            results.push(result);
+            previous_id = Some(id);
+        }
+        results
     }
 
     /// Records a verdict that denies a permission, and returns it as an error if it is enforced.
@@ -469,7 +537,7 @@ impl Rights<'_> {
         // The name may be as long as the request, and one error is built per partition.
         let permission = Permission { action, name: format!("{name:.300}") };
         if !self.enforces(action) {
-            self.caller.list_denial(&permission);
+            self.caller.add_to_denials(&permission);
             return Ok(());
         }
 
@@ -487,21 +555,24 @@ impl Rights<'_> {
 }
 
 /// The items whose check passed.
-fn passed<T, E>(items: impl IntoIterator<Item = T>, checks: &[Result<(), E>]) -> Vec<T> {
+fn allowed_items<T, E>(items: impl IntoIterator<Item = T>, checks: &[Result<(), E>]) -> Vec<T> {
     items.into_iter().zip(checks).filter(|(_, check)| check.is_ok()).map(|(item, _)| item).collect()
 }
 
 /// One result per check: the next of `results` if the check passed, or else `refused` of the
 /// check's index and error.
-fn merged<T, E>(
+fn merge_results<T, E>(
     checks: Vec<Result<(), E>>,
     results: Vec<T>,
     refused: impl Fn(usize, E) -> T,
 ) -> Vec<T> {
     let mut results = results.into_iter();
-    let merge = |(at, check): (usize, Result<(), E>)| match check {
-        Ok(()) => results.next().expect("there is one result for each item that passed"),
-        Err(error) => refused(at, error),
-    };
-    checks.into_iter().enumerate().map(merge).collect()
+    let mut all_results = Vec::with_capacity(checks.len());
+    for (index, check) in checks.into_iter().enumerate() {
+        all_results.push(match check {
+            Ok(()) => results.next().expect("there is one result for each item that passed"),
+            Err(error) => refused(index, error),
+        });
+    }
+    all_results
 }

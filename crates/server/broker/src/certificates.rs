@@ -12,9 +12,11 @@ impl Broker {
     /// recorded as failed logins, because their connections end before they reach the
     /// [`Gate`](crate::Gate).
     pub fn set_tls_ports(&self, ports: Vec<(&'static str, Arc<PortTls>)>) {
-        for (_, port) in self.inner.tls_ports.get_or_init(|| ports) {
+        let ports = self.inner.tls_ports.get_or_init(|| ports);
+        let Some(recorder) = self.audit().recorder() else { return };
+        for (_, port) in ports {
             // The broker owns the port, so a strong reference would form a cycle.
-            let Some(recorder) = self.audit().recorder().map(Arc::downgrade) else { return };
+            let recorder = Arc::downgrade(recorder);
             port.on_rejection(move |from, RejectedCertificate { reason, identity }| {
                 if let Some(recorder) = recorder.upgrade() {
                     let why = format!("{reason}: {identity}");
@@ -32,12 +34,17 @@ impl Broker {
     /// The ports that accept no connection because a certificate has expired.
     /// Readiness ignores them: open connections still work, and a restart would fail.
     pub(crate) fn expired_certificates(&self) -> Vec<Problem> {
-        let ports = self.inner.tls_ports.get().into_iter().flatten();
-        let ends = ports.map(|(name, port)| (name, port.not_after()));
-        let expired = ends.filter(|(_, end)| end.as_millisecond() < self.clock().cluster_ms());
-        Vec::from_iter(expired.map(|(name, end)| Problem::CertificateExpired {
-            port: (*name).to_owned(),
-            not_after: end.to_string(),
-        }))
+        let Some(ports) = self.inner.tls_ports.get() else { return Vec::new() };
+        let mut problems = Vec::new();
+        for (name, port) in ports {
+            let not_after = port.not_after();
+            if not_after.as_millisecond() < self.clock().cluster_ms() {
+                problems.push(Problem::CertificateExpired {
+                    port: (*name).to_owned(),
+                    not_after: not_after.to_string(),
+                });
+            }
+        }
+        problems
     }
 }

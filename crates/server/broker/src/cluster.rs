@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use quipu_consensus::{Consensus, Full};
 use quipu_metadata::{Image, NodeState, TopicRecord};
 use quipu_runtime::Deadline;
 use quipu_types::health::Problem;
@@ -15,7 +16,6 @@ use crate::Broker;
 use crate::error::RouteError;
 use crate::nodes::MoveView;
 use crate::topics::{LookupError, YieldBudget};
-use quipu_consensus::{Consensus, Full};
 
 /// The metadata that a client uses to route requests.
 #[derive(Clone, Debug)]
@@ -199,9 +199,10 @@ impl Broker {
                 topics.push(Ok(self.topic_view(&image, topic)));
             }
         } else {
-            let found = self.topics_named(filter.names.iter().map(String::as_str), deadline).await;
-            for (name, found) in filter.names.iter().zip(found) {
-                topics.push(match found {
+            let results =
+                self.topics_named(filter.names.iter().map(String::as_str), deadline).await;
+            for (name, result) in filter.names.iter().zip(results) {
+                topics.push(match result {
                     Ok(topic) => {
                         budget.after(topic.partitions.len()).await;
                         Ok(self.topic_view(&self.image(), &topic))
@@ -212,14 +213,12 @@ impl Broker {
 
             let known = self.node.image_with_topics(filter.ids.iter().copied(), deadline).await;
             for id in &filter.ids {
-                let topic = *id;
-                let error = known.missing(*id);
                 topics.push(match known.image.topic_by_id(id) {
                     Some(record) => {
                         budget.after(record.partitions.len()).await;
                         Ok(self.topic_view(&known.image, record))
                     }
-                    None => Err(TopicMissing::Id { topic, error }),
+                    None => Err(TopicMissing::Id { topic: *id, error: known.missing(*id) }),
                 });
             }
         }
@@ -244,7 +243,9 @@ impl Broker {
 
         let leaders: BTreeMap<_, _> =
             shards.into_iter().map(|shard| (shard, self.node.leader_for_clients(shard))).collect();
-        for partition in metadata.topics.iter_mut().flatten().flat_map(|it| &mut it.partitions) {
+        for partition in
+            metadata.topics.iter_mut().flatten().flat_map(|topic| &mut topic.partitions)
+        {
             partition.leader = leaders[&partition.shard];
         }
 
@@ -256,21 +257,21 @@ impl Broker {
     #[must_use]
     pub(crate) fn describe_cluster(&self) -> ClusterDescription {
         let image = self.image();
-        let data = image.shards.keys().filter(|shard| **shard != ShardId::METADATA).copied();
-        let shards = std::iter::once(ShardId::METADATA).chain(data);
+        let data_shards = image.shards.keys().filter(|shard| **shard != ShardId::METADATA).copied();
+        let shards = std::iter::once(ShardId::METADATA).chain(data_shards);
         let (bytes_in, bytes_out) = self.node.metrics.bytes();
-        let survey = self.survey(&image);
+        let health = self.health_snapshot(&image);
         ClusterDescription {
             cluster: image.cluster,
             answering: self.node.id,
-            is_isolated: survey.isolation.is_some(),
+            is_isolated: health.isolation.is_some(),
             last_backup_ms: image.last_backup_ms,
             controller: self.controller(),
             nodes: self.node_views(&image, Consensus::is_alive),
             shards: shards.map(|shard| self.shard_view(&image, shard)).collect(),
             topics: image.listed_topics().count(),
             partitions: image.listed_topics().map(|topic| topic.partitions.len()).sum(),
-            problems: survey.problems(),
+            problems: health.problems(),
             planned: self.planned_moves(),
             removed: image.removed.keys().copied().collect(),
             level: image.level,
@@ -289,7 +290,7 @@ impl Broker {
         let consensus = &self.node.consensus;
         let has_majority =
             consensus.group(ShardId::METADATA).is_none_or(|group| consensus.has_majority(&group));
-        self.node.leader_of(ShardId::METADATA).filter(|_| has_majority)
+        if has_majority { self.node.leader_of(ShardId::METADATA) } else { None }
     }
 
     /// A topic with its leaders.
@@ -309,15 +310,18 @@ impl Broker {
         let image = self.image();
         let moves = topic.placed().map(|(partition, shard)| {
             let record = image.shards.get(&shard)?;
-            let target = topic.moves.get(&partition.index).map(|moving| moving.to);
-            let to = image.replica_nodes(target.or_else(|| record.is_moving().then_some(shard))?);
+            let to = match topic.moves.get(&partition.index) {
+                Some(partition_move) => image.replica_nodes(partition_move.to),
+                None if record.is_moving() => image.replica_nodes(shard),
+                None => return None,
+            };
             Some(MoveView { shard, from: record.voter_nodes().collect(), to })
         });
         moves.collect()
     }
 
     /// The bounds and the size of a partition as this node's replica knows them.
-    pub(crate) fn own_view(
+    pub(crate) fn local_bounds_and_size(
         &self,
         partition: PartitionId,
         shard: ShardId,
@@ -326,37 +330,43 @@ impl Broker {
         Some((handle.progress(), handle.size_bytes()))
     }
 
-    /// Clients get every node that runs. An operator gets this node's own view, to find broken links.
+    /// Describes all nodes. For clients, `is_alive` holds for every node that runs. For an
+    /// operator, it holds only for the nodes that this node reaches, which reveals broken links.
     fn node_views(&self, image: &Image, is_alive: fn(&Consensus, NodeId) -> bool) -> Vec<NodeView> {
-        let view = |(node, record): (&NodeId, &quipu_metadata::NodeRecord)| NodeView {
-            node: *node,
-            address: record.address_client.clone(),
-            rack: record.rack.clone(),
-            is_alive: is_alive(&self.node.consensus, *node),
-            version: record.version.clone(),
-            levels: record.levels,
-            state: record.state,
-        };
-        image.nodes.iter().map(view).collect()
+        image
+            .nodes
+            .iter()
+            .map(|(node, record)| NodeView {
+                node: *node,
+                address: record.address_client.clone(),
+                rack: record.rack.clone(),
+                is_alive: is_alive(&self.node.consensus, *node),
+                version: record.version.clone(),
+                levels: record.levels,
+                state: record.state,
+            })
+            .collect()
     }
 
     fn shard_view(&self, image: &Image, shard: ShardId) -> ShardView {
         let group = self.node.consensus.group(shard);
         let own_term = group.as_ref().map(|group| group.status().borrow().term);
-        let heard = self.node.consensus.leader_hint(shard).map(|hint| hint.term);
+        let reported_term = self.node.consensus.leader_hint(shard).map(|hint| hint.term);
         let positions = group.as_ref().map(|group| group.positions()).unwrap_or_default();
 
         let mut replicas = image.replica_nodes(shard);
-        if let Some(group) = group.filter(|_| replicas.is_empty()) {
+        if replicas.is_empty()
+            && let Some(group) = group
+        {
             replicas = group.members().into_iter().map(|member| member.node).collect();
         }
 
         let record = image.shards.get(&shard);
-        let leaving = record.into_iter().flat_map(|it| &it.leaving).map(|(_, node)| *node);
+        let leaving = record.into_iter().flat_map(|record| &record.leaving).map(|(_, node)| *node);
         ShardView {
             shard,
             leader: self.node.leader_of(shard),
-            term: own_term.max(heard).unwrap_or_default(),
+            term: own_term.max(reported_term).unwrap_or_default(),
             replicas,
             committed: positions.committed.map(|entry| entry.index),
             applied: positions.applied.map(|entry| entry.index),

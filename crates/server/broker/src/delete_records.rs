@@ -90,8 +90,8 @@ impl Broker {
         let topic = &target.topic;
         let index = target.partition;
         check_changeable(topic)?;
-        let place = self.partition_named::<DeleteRecordsError>(topic, index, deadline).await?;
-        let Route { partition, shard, .. } = place;
+        let Route { partition, shard, .. } =
+            self.partition_named::<DeleteRecordsError>(topic, index, deadline).await?;
 
         // To delete everything, use the highest offset: apply caps it at the current high
         // watermark.
@@ -99,7 +99,9 @@ impl Broker {
         let bounds = self.bounds(partition, shard, deadline).await?;
         let log_start = bounds.log_start();
         let high_watermark = bounds.high_watermark();
-        if let Some(asked) = target.before.filter(|asked| *asked > high_watermark) {
+        if let Some(asked) = target.before
+            && asked > high_watermark
+        {
             return Err(DeleteRecordsError::OffsetOutOfRange { asked, log_start, high_watermark });
         }
 
@@ -149,10 +151,12 @@ impl Broker {
                 let payload = partition.encode();
                 let call =
                     self.node.consensus.call(node, calls::PARTITION_BOUNDS, payload, deadline);
-                let answer = call.await.map_err(|source| DeleteRecordsError::Call { node, source });
-                let refused = || CallError::Refused("the response cannot be decoded".to_owned());
-                Progress::decode(answer?)
-                    .ok_or_else(|| DeleteRecordsError::Call { node, source: refused() })
+                let response =
+                    call.await.map_err(|source| DeleteRecordsError::Call { node, source })?;
+                Progress::decode(response).ok_or_else(|| {
+                    let source = CallError::Refused("the response cannot be decoded".to_owned());
+                    DeleteRecordsError::Call { node, source }
+                })
             }
             Err(error) => Err(error.into()),
         }

@@ -18,7 +18,7 @@ use tokio::sync::watch;
 use crate::Broker;
 use crate::error::RouteError;
 
-pub(crate) use memory::{Admitted, FetchMemory};
+pub(crate) use memory::{FetchMemory, Reservation};
 pub use memory::{FetchPermit, FetchQuota};
 pub use quipu_node::FetchError;
 pub use round::Isolation;
@@ -114,30 +114,36 @@ impl Broker {
     ///
     /// Errors are reported per partition. Dropping the future stops reading.
     pub(crate) async fn fetch(&self, command: FetchCommand) -> Fetched {
-        let positions = command.positions.iter();
-        let partitions = positions.map(|at| PartitionId::new(at.topic, at.partition));
+        let partitions = command
+            .positions
+            .iter()
+            .map(|position| PartitionId::new(position.topic, position.partition));
         // Even a fetch that does not wait should be able to detect that its topic was deleted.
         let confirm_by = command.deadline.max(Deadline::after(self.clock(), CONFIRM_WAIT));
         // Boxed, so that a waiting fetch does not keep the memory of this large future.
         let known = Box::pin(self.node.image_with_partitions(partitions, confirm_by)).await;
 
-        let open = |position| self.open(&known, position, command.isolation);
-        let positions: Vec<_> = command.positions.iter().map(open).collect();
-        let mut fetch = Fetch::new(&command, look_back(&command, positions).await);
+        let positions: Vec<_> = command
+            .positions
+            .iter()
+            .map(|position| self.open_position(&known, position, command.isolation))
+            .collect();
+        let mut fetch = Fetch::new(&command, read_previous_checksums(&command, positions).await);
         let mut status_watches = self.leadership_watches(&fetch);
         let mut permit = FetchPermit::default();
 
         loop {
-            fetch.survey();
+            fetch.refresh_bounds();
             if fetch.has_work() {
                 let memory = &self.inner.fetch_memory;
-                let admitted = memory.admit(&command.share, &mut permit, fetch.bytes_wanted());
-                let admitted = command.deadline.timeout(self.clock(), admitted).await;
-                let Ok(Some(Admitted { room, bytes_max })) = admitted else { break };
+                let reserving = memory.reserve(&command.share, &mut permit, fetch.bytes_wanted());
+                let reservation = command.deadline.timeout(self.clock(), reserving).await;
+                // Without more memory, the response has only what was read so far.
+                let Ok(Some(Reservation { permits, bytes_max })) = reservation else { break };
                 fetch.bytes_max = fetch.bytes_max.min(bytes_max);
-                fetch = read(fetch).await;
-                if let Some(room) = room {
-                    permit.grow(room, fetch.bytes());
+                fetch = read_available(fetch).await;
+                if let Some(permits) = permits {
+                    permit.grow(permits, fetch.bytes());
                 }
             }
 
@@ -149,14 +155,14 @@ impl Broker {
             }
 
             let watches = fetch.positions.iter_mut().filter_map(Position::watch);
-            let woken =
+            let waiting =
                 long_poll::wait(watches, &mut status_watches, self.clock(), command.deadline);
             tokio::select! {
                 biased;
-                woken = woken => if woken == long_poll::Woken::Deadline { break },
+                woken = waiting => if woken == long_poll::Woken::Deadline { break },
                 () = self.next_isolation() => {}
             }
-            self.recheck(&mut fetch, &mut status_watches);
+            self.recheck_leadership(&mut fetch, &mut status_watches);
         }
 
         let mut fetched = Fetched { partitions: fetch.finish(), permit };
@@ -173,41 +179,48 @@ impl Broker {
     async fn confirm_ends(&self, fetched: &mut [FetchedPartition]) {
         let deadline = Deadline::after(self.clock(), CONFIRM_WAIT);
         for partition in fetched {
-            let asked = match &partition.result {
-                Err(FetchError::OffsetOutOfRange { asked, high_watermark, .. })
-                    if asked > high_watermark =>
-                {
-                    *asked
-                }
-                _ => continue,
+            let Err(FetchError::OffsetOutOfRange { asked, high_watermark, .. }) = partition.result
+            else {
+                continue;
             };
+            if asked <= high_watermark {
+                continue;
+            }
 
             let id = PartitionId::new(partition.topic, partition.partition);
             partition.result = Err(match Box::pin(self.node.own_bounds(id, deadline)).await {
-                Ok(now) if asked > now.high_watermark() => FetchError::OffsetOutOfRange {
+                Ok(bounds) if asked > bounds.high_watermark() => FetchError::OffsetOutOfRange {
                     asked,
-                    log_start: now.log_start(),
-                    high_watermark: now.high_watermark(),
+                    log_start: bounds.log_start(),
+                    high_watermark: bounds.high_watermark(),
                 },
+                // The offset exists by now, or the leadership is in doubt. The client retries.
                 Ok(_) => RouteError::NotReady.into(),
                 Err(_) => RouteError::NotLeader { leader: None }.into(),
             });
         }
     }
 
-    fn open(&self, known: &Known, at: &FetchPosition, isolation: Isolation) -> Position<Source> {
-        let opened = known.route(at.topic, at.partition).and_then(|route| {
-            let shard = self.node.led_shard(route.shard)?;
-            Ok((route.shard, Source { handle: route.find(&shard)?, isolation }))
-        });
-        Position {
-            topic: at.topic,
-            partition: at.partition,
-            state: match opened {
-                Ok((shard, source)) => Ok(Reader::new(shard, source, at.offset, at.bytes_max)),
-                Err(error) => Err(error.into()),
-            },
-        }
+    fn open_position(
+        &self,
+        known: &Known,
+        position: &FetchPosition,
+        isolation: Isolation,
+    ) -> Position<Source> {
+        let state = self.open_reader(known, position, isolation).map_err(FetchError::from);
+        Position { topic: position.topic, partition: position.partition, state }
+    }
+
+    fn open_reader(
+        &self,
+        known: &Known,
+        position: &FetchPosition,
+        isolation: Isolation,
+    ) -> Result<Reader<Source>, RouteError> {
+        let route = known.route(position.topic, position.partition)?;
+        let shard = self.node.led_shard(route.shard)?;
+        let source = Source { handle: route.find(&shard)?, isolation };
+        Ok(Reader::new(route.shard, source, position.offset, position.bytes_max))
     }
 
     /// Returns one watch per affected shard, to detect leadership changes.
@@ -215,29 +228,33 @@ impl Broker {
         let mut shards: Vec<ShardId> = fetch.readers().map(|reader| reader.shard).collect();
         shards.sort_unstable();
         shards.dedup();
-        let groups = shards.into_iter().filter_map(|shard| self.node.consensus.group(shard));
-        groups
-            .map(|group| {
-                let mut status = group.status();
-                status.borrow_and_update();
-                status
-            })
-            .collect()
+
+        let mut watches = Vec::new();
+        for shard in shards {
+            let Some(group) = self.node.consensus.group(shard) else { continue };
+            let mut status = group.status();
+            // Only later changes wake the fetch.
+            status.borrow_and_update();
+            watches.push(status);
+        }
+        watches
     }
 
     /// Ends the wait for the partitions that can get no records here, but may on another node.
     fn end_without_majority(&self, fetch: &mut Fetch<Source>) {
         for position in &mut fetch.positions {
-            let waiting = position.state.as_ref().ok().filter(|reader| reader.is_empty());
-            let shard = waiting.and_then(|reader| self.node.shards.get(reader.shard));
-            if shard.is_some_and(|shard| !self.node.consensus.has_majority(shard.group())) {
+            if let Ok(reader) = &position.state
+                && reader.is_empty()
+                && let Some(shard) = self.node.shards.get(reader.shard)
+                && !self.node.consensus.has_majority(shard.group())
+            {
                 position.state = Err(RouteError::NotLeader { leader: None }.into());
             }
         }
     }
 
     /// Stops reading the partitions that this node may no longer serve.
-    fn recheck(
+    fn recheck_leadership(
         &self,
         fetch: &mut Fetch<Source>,
         status_watches: &mut [watch::Receiver<RaftGroupStatus>],
@@ -248,13 +265,13 @@ impl Broker {
         for position in &mut fetch.positions {
             let Ok(reader) = &position.state else { continue };
             let id = PartitionId::new(position.topic, position.partition);
-            let lost = match self.node.led_shard(reader.shard) {
+            let error = match self.node.led_shard(reader.shard) {
                 Ok(shard) if shard.partition(id).is_some() => continue,
                 Ok(_) => RouteError::NotReady,
                 Err(error) => error,
             };
             if reader.is_empty() {
-                position.state = Err(lost.into());
+                position.state = Err(error.into());
             } else {
                 fetch.is_cut_short = true;
             }
@@ -287,35 +304,36 @@ impl Broker {
 }
 
 /// Reads the previous checksums that the command requests, on a blocking thread.
-async fn look_back(
+async fn read_previous_checksums(
     command: &FetchCommand,
     mut positions: Vec<Position<Source>>,
 ) -> Vec<Position<Source>> {
-    let wanted = command.positions.iter().enumerate().filter(|(_, it)| it.wants_previous_checksum);
-    let wanted: Vec<usize> = wanted.map(|(at, _)| at).collect();
-    if wanted.is_empty() {
+    let mut indexes = Vec::new();
+    for (index, position) in command.positions.iter().enumerate() {
+        if position.wants_previous_checksum {
+            indexes.push(index);
+        }
+    }
+    if indexes.is_empty() {
         return positions;
     }
 
-    let read = run_blocking(move || {
-        for at in wanted {
-            let state = &mut positions[at].state;
-            if let Ok(Err(error)) = state.as_mut().map(Reader::look_back) {
-                *state = Err(error);
-            }
+    let job = run_blocking(move || {
+        for index in indexes {
+            positions[index].update(Reader::read_previous_checksum);
         }
         positions
     });
-    read.await.expect("the blocking read does not panic")
+    job.await.expect("the blocking read does not panic")
 }
 
 /// Reads the available data on a blocking thread, because an uncached page must wait for the disk.
-async fn read(mut fetch: Fetch<Source>) -> Fetch<Source> {
-    let read = run_blocking(move || {
+async fn read_available(mut fetch: Fetch<Source>) -> Fetch<Source> {
+    let job = run_blocking(move || {
         fetch.read();
         fetch
     });
-    read.await.expect("the blocking read does not panic")
+    job.await.expect("the blocking read does not panic")
 }
 
 /// One partition of a fetch in progress.
@@ -329,6 +347,14 @@ impl<R: Readable> Position<R> {
     fn watch(&mut self) -> Option<&mut watch::Receiver<Progress>> {
         self.state.as_mut().ok().map(|reader| &mut reader.watch)
     }
+
+    /// Runs a step of the reader, unless the position has failed. An error fails the position.
+    fn update(&mut self, step: impl FnOnce(&mut Reader<R>) -> Result<(), FetchError>) {
+        let Ok(reader) = &mut self.state else { return };
+        if let Err(error) = step(reader) {
+            self.state = Err(error);
+        }
+    }
 }
 
 /// A fetch in progress.
@@ -336,7 +362,9 @@ pub(crate) struct Fetch<R> {
     positions: Vec<Position<R>>,
     bytes_min: usize,
     bytes_max: usize,
+    /// The index of the position that is read first.
     first: usize,
+    /// Whether this node no longer serves a partition from which batches were read.
     is_cut_short: bool,
     lists_all: bool,
     waits_for_records: bool,
@@ -377,38 +405,37 @@ impl<R: Readable> Fetch<R> {
     }
 
     /// Checks every partition's bounds without accessing its files.
-    fn survey(&mut self) {
+    fn refresh_bounds(&mut self) {
         for position in &mut self.positions {
-            let surveyed = position.state.as_mut().map(Reader::survey);
-            if let Ok(Err(error)) = surveyed {
-                position.state = Err(error);
-            }
+            position.update(Reader::refresh_bounds);
         }
     }
 
     /// Whether a read would return data.
     fn has_work(&self) -> bool {
-        let has_room = self.bytes_left() > 0 || self.bytes() == 0;
-        has_room && self.readers().any(Reader::has_work)
+        let has_space = self.bytes_left() > 0 || self.bytes() == 0;
+        has_space && self.readers().any(Reader::has_work)
     }
 
     /// Continues reading every partition, starting at the index `first`. Blocks.
     fn read(&mut self) {
-        let mut total = self.bytes();
+        let mut total_bytes = self.bytes();
         let mut misses = 0;
-        let mut is_first = !self.readers().any(|reader| reader.has_records);
+        let mut must_return_batch = !self.readers().any(|reader| reader.has_records);
         let (head, tail) = self.positions.split_at_mut(self.first);
         for position in tail.iter_mut().chain(head) {
             let Ok(reader) = &mut position.state else { continue };
-            let left = self.bytes_max.saturating_sub(total);
-            let read = reader.read(left, is_first);
-            is_first &= !reader.has_records;
-            match read {
+            let bytes_left = self.bytes_max.saturating_sub(total_bytes);
+            let result = reader.read(bytes_left, must_return_batch);
+            if reader.has_records {
+                must_return_batch = false;
+            }
+            match result {
                 Ok(0) if reader.is_full() => misses += 1,
-                Ok(bytes) => total += bytes,
+                Ok(bytes) => total_bytes += bytes,
                 Err(error) => position.state = Err(error),
             }
-            if total >= self.bytes_max.max(1) || misses == MISSES_MAX {
+            if total_bytes >= self.bytes_max.max(1) || misses == MISSES_MAX {
                 break;
             }
         }
@@ -425,14 +452,16 @@ impl<R: Readable> Fetch<R> {
     }
 
     fn finish(self) -> Vec<FetchedPartition> {
-        let answered = self.positions.into_iter().filter_map(|position| {
+        let partitions = self.positions.into_iter().filter_map(|position| {
             let result = match position.state {
-                Ok(reader) if self.lists_all || reader.has_news() => Ok(reader.finish()),
+                Ok(reader) if self.lists_all || reader.has_something_to_report() => {
+                    Ok(reader.finish())
+                }
                 Ok(_) => return None,
                 Err(error) => Err(error),
             };
             Some(FetchedPartition { topic: position.topic, partition: position.partition, result })
         });
-        answered.collect()
+        partitions.collect()
     }
 }

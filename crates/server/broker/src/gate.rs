@@ -14,7 +14,7 @@ use quipu_tls::{Certificate, PeerNames};
 use quipu_types::Enforcement;
 use quipu_types::health::NodeWarning;
 
-use crate::caller::{Caller, Credential, Login};
+use crate::caller::{Caller, Credential, EndReason, Login};
 use crate::denials::Denials;
 use crate::{Broker, metrics};
 
@@ -59,8 +59,9 @@ impl AuthConfig {
     /// Whether these settings give rights or certificates to names with this prefix. No issuer may
     /// have such a name, because its provider could then choose to be any of those users.
     pub(crate) fn reserves(&self, prefix: &str) -> bool {
-        let has_prefix =
-            |it: &Principal| it.as_str().split_once('/').is_some_and(|it| it.0 == prefix);
+        let has_prefix = |admin: &Principal| {
+            admin.as_str().split_once('/').is_some_and(|(start, _)| start == prefix)
+        };
         self.user_names.has_prefix(prefix) || self.admins.iter().any(has_prefix)
     }
 }
@@ -87,7 +88,9 @@ pub struct Presented<'a> {
 /// Authenticates requests. Front ends can reach the broker's operations only through the
 /// [`Caller`] that it returns. Cheap to clone.
 #[derive(Clone)]
-pub struct Gate(pub(crate) Arc<GateState>);
+pub struct Gate {
+    pub(crate) state: Arc<GateState>,
+}
 
 pub(crate) struct GateState {
     pub(crate) broker: Broker,
@@ -98,19 +101,63 @@ pub(crate) struct GateState {
     failure_log: LogLimiter,
 }
 
-/// A failed login: the label `reason` of its metric, the text for the log, and the client's error.
-struct Failure(&'static str, String, AccessError);
-
-fn invalid(reason: &'static str, text: impl Into<String>) -> Failure {
-    Failure(reason, text.into(), AccessError::Unauthenticated)
+/// A failed login.
+struct Failure {
+    reason: Reason,
+    /// For the node's log and the audit log. The client does not get it.
+    why: String,
+    client_error: AccessError,
 }
 
-/// The name is not logged, because a client may have put its token into that field.
-fn if_of_user(login: Login, user: Option<&str>) -> Result<Login, Failure> {
+impl Failure {
+    fn unauthenticated(reason: Reason, why: impl Into<String>) -> Self {
+        Self { reason, why: why.into(), client_error: AccessError::Unauthenticated }
+    }
+
+    /// The credential is unknown here, and this node's metadata may be out of date.
+    fn unconfirmed(why: String) -> Self {
+        Self { reason: Reason::Unconfirmed, why, client_error: AccessError::Unconfirmed }
+    }
+}
+
+/// The kind of a failed login.
+#[derive(Clone, Copy)]
+enum Reason {
+    Missing,
+    Malformed,
+    PlainText,
+    Unknown,
+    Unconfirmed,
+    Invalid,
+    NoKeys,
+    Ended(EndReason),
+}
+
+impl Reason {
+    /// The name in the metric and in the audit log.
+    const fn label(self) -> &'static str {
+        match self {
+            Self::Missing => "missing",
+            Self::Malformed => "malformed",
+            Self::PlainText => "plain-text",
+            Self::Unknown => "unknown",
+            Self::Unconfirmed => "unconfirmed",
+            Self::Invalid => "invalid",
+            Self::NoKeys => "no-keys",
+            Self::Ended(EndReason::Expired) => "expired",
+            Self::Ended(EndReason::Revoked) => "revoked",
+            Self::Ended(EndReason::Disabled) => "disabled",
+        }
+    }
+}
+
+/// Rejects a login of another user than the client has named. The client's text is not logged,
+/// because a client may have put its token into that field.
+fn check_user(login: Login, user: Option<&str>) -> Result<Login, Failure> {
     let Login { principal, credential, .. } = &login;
     if user.is_some_and(|user| user != principal.as_str()) {
         let why = format!("the user name must be {principal}, the owner of {credential}");
-        return Err(invalid("unknown", why));
+        return Err(Failure::unauthenticated(Reason::Unknown, why));
     }
     Ok(login)
 }
@@ -122,28 +169,27 @@ impl Gate {
         config: AuthConfig,
         findings: impl Fn() -> Vec<NodeWarning> + Send + Sync + 'static,
     ) -> Self {
-        let denials = Denials::default();
-        let failure_log = LogLimiter::default();
-        Self(Arc::new(GateState {
+        let state = GateState {
             broker,
             config,
-            denials,
+            denials: Denials::default(),
             findings: Box::new(findings),
             jwts: Jwts::default(),
-            failure_log,
-        }))
+            failure_log: LogLimiter::default(),
+        };
+        Self { state: Arc::new(state) }
     }
 
     /// The broker, for its clock and its health.
     #[must_use]
     pub fn broker(&self) -> &Broker {
-        &self.0.broker
+        &self.state.broker
     }
 
     /// Whether a request without credentials is rejected.
     #[must_use]
     pub fn requires_login(&self) -> bool {
-        self.0.config.enforcement == Enforcement::Require
+        self.state.config.enforcement == Enforcement::Require
     }
 
     /// The caller of a connection that has not logged in. It has no rights if logins are required.
@@ -161,44 +207,63 @@ impl Gate {
     /// `AUDIT_FULL` if the login cannot be recorded and `audit.when-full` is `refuse`.
     pub async fn authenticate(&self, presented: Presented<'_>) -> Result<Caller, AccessError> {
         let Presented { token, user, certificate, address, claimed_address, .. } = presented;
-        let (mechanism, login) = match (self.0.config.enforcement, token, certificate) {
+        let (mechanism, login) = match (self.state.config.enforcement, token, certificate) {
             (Enforcement::Off, ..) | (Enforcement::Accept, None, None) => {
                 return self.anonymous(address).record_login(claimed_address);
             }
             (_, Some(token), _) => {
                 let mechanism = if token.is_ok_and(Jwt::has_form) { "jwt" } else { "token" };
                 let login = self.token_login(token, presented).await;
-                (mechanism, login.and_then(|login| self.if_not_reserved(login)))
+                (mechanism, login.and_then(|login| self.check_not_reserved(login)))
             }
             (_, None, Some(certificate)) => ("certificate", self.certificate_login(certificate)),
             (_, None, None) => {
-                ("none", Err(invalid("missing", "no token and no client certificate")))
+                let why = "no token and no client certificate";
+                ("none", Err(Failure::unauthenticated(Reason::Missing, why)))
             }
         };
 
-        let login = login.and_then(|login| if_of_user(login, user));
-        let principal = login.as_ref().ok().map(|login| login.principal.clone());
-        let caller = login.and_then(|login| self.if_current(login, address));
-        let caller = caller.map_err(|Failure(reason, why, error)| {
-            metrics::auth_failed(mechanism, reason);
-            if let Some(recorder) = self.broker().audit().recorder() {
-                let why = format!("{reason}: {why:.500}");
-                recorder.add_failed_login(principal, mechanism, address, claimed_address, why);
-            }
-            if let Some(suppressed) = self.0.failure_log.admit(self.broker().clock()) {
-                let address = address.map(tracing::field::display);
-                tracing::warn!(address, mechanism, why, suppressed, "a client failed to log in");
-            }
-            error
-        })?;
+        let login = match login.and_then(|login| check_user(login, user)) {
+            Ok(login) => login,
+            Err(failure) => return Err(self.record_failure(failure, mechanism, None, presented)),
+        };
 
-        caller.record_login(claimed_address)
+        let principal = login.principal.clone();
+        match self.caller_unless_ended(login, address) {
+            Ok(caller) => caller.record_login(claimed_address),
+            Err(failure) => {
+                Err(self.record_failure(failure, mechanism, Some(principal), presented))
+            }
+        }
+    }
+
+    /// Counts, audits and logs a failed login, and returns the error for the client. `principal` is
+    /// known if the credential is genuine but no longer valid.
+    fn record_failure(
+        &self,
+        Failure { reason, why, client_error }: Failure,
+        mechanism: &'static str,
+        principal: Option<Principal>,
+        Presented { address, claimed_address, .. }: Presented<'_>,
+    ) -> AccessError {
+        metrics::auth_failed(mechanism, reason.label());
+        if let Some(recorder) = self.broker().audit().recorder() {
+            let detail = format!("{}: {why:.500}", reason.label());
+            recorder.add_failed_login(principal, mechanism, address, claimed_address, detail);
+        }
+        if let Some(suppressed) = self.state.failure_log.admit(self.broker().clock()) {
+            let address = address.map(tracing::field::display);
+            tracing::warn!(address, mechanism, why, suppressed, "a client failed to log in");
+        }
+        client_error
     }
 
     /// Whether a login with this certificate alone would succeed now. Nothing is counted or logged.
     #[must_use]
     pub fn accepts(&self, certificate: &Certificate) -> bool {
-        self.certificate_login(certificate).and_then(|login| self.if_current(login, None)).is_ok()
+        self.certificate_login(certificate)
+            .and_then(|login| self.caller_unless_ended(login, None))
+            .is_ok()
     }
 
     async fn token_login(
@@ -206,10 +271,12 @@ impl Gate {
         text: Result<&str, &'static str>,
         Presented { is_encrypted, address, is_login_call, .. }: Presented<'_>,
     ) -> Result<Login, Failure> {
-        let GateState { broker, config, .. } = &*self.0;
-        let text = text.map_err(|why| invalid("malformed", why))?;
-        if !(is_encrypted || config.is_insecure || address.is_some_and(|it| it.is_loopback())) {
-            return Err(invalid("plain-text", "a token was sent without TLS: revoke it"));
+        let config = &self.state.config;
+        let text = text.map_err(|why| Failure::unauthenticated(Reason::Malformed, why))?;
+        let is_local = address.is_some_and(|address| address.is_loopback());
+        if !is_encrypted && !is_local && !config.is_insecure {
+            let why = "a token was sent without TLS: revoke it";
+            return Err(Failure::unauthenticated(Reason::PlainText, why));
         }
 
         if config.admin_token.as_ref().is_some_and(|digest| *digest == Digest::of(text)) {
@@ -221,34 +288,41 @@ impl Gate {
             let login = Box::pin(self.jwt_login(text, address)).await?;
             if login.is_for_console() && !is_login_call {
                 let why = "only Access.Login accepts the console's ID token: send an access token";
-                return Err(invalid("invalid", why));
+                return Err(Failure::unauthenticated(Reason::Invalid, why));
             }
             return Ok(login);
         }
 
-        let malformed = || invalid("malformed", "the token is incomplete or mistyped");
-        let Token { id, digest } = Token::parse(text).ok_or_else(malformed)?;
+        self.stored_token_login(text).await
+    }
+
+    /// Checks an API token or a browser token against the metadata.
+    async fn stored_token_login(&self, text: &str) -> Result<Login, Failure> {
+        let GateState { broker, config, .. } = &*self.state;
+        let Some(Token { id, digest }) = Token::parse(text) else {
+            let why = "the token is incomplete or mistyped";
+            return Err(Failure::unauthenticated(Reason::Malformed, why));
+        };
+
         // The token may have been created a moment ago through another node.
         if !broker.image().access.tokens.contains_key(&id)
             && !broker.node.confirm_image(Deadline::after(broker.clock(), CONFIRM_WAIT)).await
         {
-            return Err(Failure(
-                "unconfirmed",
-                format!("token {id} is not known here"),
-                AccessError::Unconfirmed,
-            ));
+            return Err(Failure::unconfirmed(format!("token {id} is not known here")));
         }
 
         let image = broker.image();
-        let record = image.access.tokens.get(&id).filter(|record| record.digest == digest);
-        let record = record.ok_or_else(|| {
-            invalid("unknown", format!("this cluster has no token {id} with this secret"))
-        })?;
+        let Some(record) = image.access.tokens.get(&id).filter(|record| record.digest == digest)
+        else {
+            let why = format!("this cluster has no token {id} with this secret");
+            return Err(Failure::unauthenticated(Reason::Unknown, why));
+        };
         if let Some(Parent::AdminToken(salted)) = &record.parent
-            && config.admin_token.as_ref().is_none_or(|own| own.salted(text) != *salted)
+            && config.admin_token.as_ref().is_none_or(|current| current.salted(text) != *salted)
         {
             let why = format!("token {id} was created with another auth.admin-token");
-            return Err(Failure("revoked", why, AccessError::Revoked));
+            let reason = Reason::Ended(EndReason::Revoked);
+            return Err(Failure { reason, why, client_error: AccessError::Revoked });
         }
 
         let login = Login::new(record.user.clone(), Credential::Token(id), record.expires_ms);
@@ -256,20 +330,19 @@ impl Gate {
     }
 
     fn certificate_login(&self, certificate: &Certificate) -> Result<Login, Failure> {
-        let AuthConfig { user_names, node_names, .. } = &self.0.config;
+        let AuthConfig { user_names, node_names, .. } = &self.state.config;
         let Certificate { common_name, uris, dns_names, subject, not_after, .. } = certificate;
         let names = Names { common_name: common_name.as_deref(), uris, dns_names };
 
-        // A mapping of users may also match the certificates of nodes.
+        // Nodes come first, because a mapping of users may also match their certificates.
         let node = node_names.node(certificate).ok().map(Principal::node);
-        let principal = node.or_else(|| user_names.user(names));
-        let principal = principal.ok_or_else(|| {
+        let Some(principal) = node.or_else(|| user_names.user(names)) else {
             let why = format!(
                 "the certificate {subject:?} with URIs {uris:?} names no user: check cluster.name \
                  and auth.certificate-names"
             );
-            invalid("unknown", why)
-        })?;
+            return Err(Failure::unauthenticated(Reason::Unknown, why));
+        };
 
         let login =
             Login::new(principal, Credential::Certificate, Some(not_after.as_millisecond()));
@@ -280,28 +353,35 @@ impl Gate {
         })
     }
 
-    fn if_current(&self, login: Login, address: Option<IpAddr>) -> Result<Caller, Failure> {
+    fn caller_unless_ended(
+        &self,
+        login: Login,
+        address: Option<IpAddr>,
+    ) -> Result<Caller, Failure> {
         let identity = login.identity.clone();
         let caller = Caller::new(self.clone(), login, address);
-        let Some(reason) = caller.why_ended(&self.broker().image()) else { return Ok(caller) };
+        let Some(end_reason) = caller.end_reason(&self.broker().image()) else { return Ok(caller) };
 
         let principal = caller.principal();
         let credential = caller.credential();
-        // A certificate is presented once per connection, so the client may already have a newer one.
-        let error = match reason {
-            "expired" if credential == Credential::Certificate => AccessError::Ended,
-            "expired" => AccessError::Expired,
-            // Its issuer was changed during the check, so the next check may pass.
-            "revoked" if credential == Credential::Jwt => AccessError::Ended,
-            _ => AccessError::Revoked,
+        let client_error = match end_reason {
+            // A certificate is presented once per connection, so the client may have a newer one.
+            EndReason::Expired if credential == Credential::Certificate => AccessError::Ended,
+            EndReason::Expired => AccessError::Expired,
+            // The JWT's issuer was changed during the check, so the next check may pass.
+            EndReason::Revoked if credential == Credential::Jwt => AccessError::Ended,
+            EndReason::Revoked | EndReason::Disabled => AccessError::Revoked,
         };
-        let identity = identity.map(|it| format!("; {it}")).unwrap_or_default();
-        Err(Failure(reason, format!("{credential} of {principal}: {reason}{identity}"), error))
+
+        let reason = Reason::Ended(end_reason);
+        let suffix = identity.map(|identity| format!("; {identity}")).unwrap_or_default();
+        let why = format!("{credential} of {principal}: {}{suffix}", reason.label());
+        Err(Failure { reason, why, client_error })
     }
 }
 
 impl std::fmt::Debug for Gate {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Gate").field("config", &self.0.config).finish_non_exhaustive()
+        f.debug_struct("Gate").field("config", &self.state.config).finish_non_exhaustive()
     }
 }

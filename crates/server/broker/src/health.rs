@@ -49,7 +49,7 @@ pub(crate) struct HealthSnapshot {
     pub(crate) full: Option<Full>,
     /// Corruption on this node that could not be repaired.
     pub(crate) damages: Vec<Problem>,
-    /// Problems outside the broker.
+    /// Problems that other parts of this node have found.
     pub(crate) reported: Vec<Problem>,
 }
 
@@ -70,47 +70,55 @@ pub(crate) struct ShardHealth {
 impl HealthSnapshot {
     /// Number of partitions whose shard has no leader that can commit.
     pub(crate) fn leaderless_partitions(&self) -> usize {
-        let led = self.shards.values().filter(|shard| !self.is_led(shard));
-        led.map(|shard| shard.partitions).sum()
+        self.count_partitions(|shard| !self.is_led(shard))
+    }
+
+    /// Number of partitions in the shards for which `is_counted` holds.
+    fn count_partitions(&self, is_counted: impl Fn(&ShardHealth) -> bool) -> usize {
+        self.shards.values().filter(|shard| is_counted(shard)).map(|shard| shard.partitions).sum()
     }
 
     /// Whether a shard has a leader and a quorum of its voters is reachable. Both are checked
     /// because a leader without a quorum does not step down. A single voter is its own quorum, even
     /// if only other nodes can reach it.
     fn is_led(&self, shard: &ShardHealth) -> bool {
-        let alive = shard.voters.iter().filter(|node| !self.down.contains_key(node)).count();
-        shard.has_leader && (shard.voters.len() == 1 || alive > shard.voters.len() / 2)
+        let live_voters = shard.voters.iter().filter(|node| !self.down.contains_key(node)).count();
+        shard.has_leader && (shard.voters.len() == 1 || live_voters > shard.voters.len() / 2)
     }
 
     /// Number of partitions whose shard has an unresponsive replica.
     pub(crate) fn under_replicated_partitions(&self) -> usize {
-        let is_short = |shard: &&ShardHealth| {
+        self.count_partitions(|shard| {
             !shard.silent.is_empty() || shard.voters.iter().any(|node| self.down.contains_key(node))
-        };
-        self.shards.values().filter(is_short).map(|shard| shard.partitions).sum()
+        })
     }
 
     /// Number of under-replicated partitions that have no quorum or would lose it with one more
     /// failure.
     pub(crate) fn at_risk_partitions(&self) -> usize {
-        let is_at_risk = |shard: &&ShardHealth| {
-            let replicas = shard.voters.len();
-            let missing = self.missing(shard);
-            missing > 0 && replicas.saturating_sub(missing) <= replicas / 2 + 1
-        };
-        self.shards.values().filter(is_at_risk).map(|shard| shard.partitions).sum()
+        self.count_partitions(|shard| {
+            let voters = shard.voters.len();
+            let majority = voters / 2 + 1;
+            let missing_voters = self.count_missing_voters(shard);
+            missing_voters > 0 && voters.saturating_sub(missing_voters) <= majority
+        })
     }
 
     /// Number of a shard's voters that do not respond.
-    fn missing(&self, shard: &ShardHealth) -> usize {
-        let is_missing =
-            |node: NodeId| self.down.contains_key(&node) || shard.silent.contains(&node);
-        shard.voters.iter().filter(|node| is_missing(**node)).count()
+    fn count_missing_voters(&self, shard: &ShardHealth) -> usize {
+        shard
+            .voters
+            .iter()
+            .filter(|&node| self.down.contains_key(node) || shard.silent.contains(node))
+            .count()
     }
 
     /// All current problems.
     pub(crate) fn problems(&self) -> Vec<Problem> {
-        let mut problems = Vec::from_iter(self.isolation.as_ref().map(Isolation::problem));
+        let mut problems = Vec::new();
+        if let Some(isolation) = &self.isolation {
+            problems.push(isolation.problem());
+        }
         if matches!(self.isolation, Some(Isolation::Removed { .. })) {
             return problems;
         }
@@ -192,22 +200,24 @@ const fn rejection_cause(rejection: &Rejection) -> RejectionCause {
 
 impl Broker {
     /// Collects the inputs to the health check.
-    pub(crate) fn survey(&self, image: &Image) -> HealthSnapshot {
+    pub(crate) fn health_snapshot(&self, image: &Image) -> HealthSnapshot {
         let consensus = &self.node.consensus;
-        let own = self.node.id;
         let down = image.nodes.iter().filter(|(node, _)| !consensus.is_alive(**node));
-        let peers = consensus.peers().into_iter();
-        let peers: Vec<PeerStatus> =
-            peers.filter(|peer| !image.removed.contains_key(&peer.node)).collect();
-        let reason = |peer: &PeerStatus| Some((peer.node, peer.unreachable.clone()?));
-        let reasons = peers.iter().filter_map(reason).collect();
 
-        let rejections = peers.into_iter().filter_map(|peer| self.rejection(peer));
-        let alive = image.nodes.keys().filter(|node| consensus.is_alive(**node));
-        let returned = alive.filter_map(|old| {
-            let new = image.successor(*old).filter(|new| !consensus.is_up(*new))?;
-            Some(Problem::ReplacedNodeReturned { old: *old, new })
-        });
+        let mut reasons = BTreeMap::new();
+        let mut rejections = Vec::new();
+        for peer in consensus.peers() {
+            if image.removed.contains_key(&peer.node) {
+                continue;
+            }
+            if let Some(reason) = &peer.unreachable {
+                reasons.insert(peer.node, reason.clone());
+            }
+            if let Some(problem) = self.rejection(peer) {
+                rejections.push(problem);
+            }
+        }
+        rejections.extend(self.returned_nodes(image));
 
         let is_known =
             |node: &NodeId| image.nodes.contains_key(node) || image.removed.contains_key(node);
@@ -219,36 +229,59 @@ impl Broker {
             down: down.map(|(node, record)| (*node, record.address_peer.clone())).collect(),
             unregistered: unregistered.copied().collect(),
             reasons,
-            rejections: rejections.chain(returned).collect(),
-            shards: shards.map(|shard| (*shard, self.survey_shard(image, *shard))).collect(),
-            has_controller: match consensus.group(ShardId::METADATA) {
-                Some(group) => {
-                    self.node.known_leader_of(ShardId::METADATA).is_some()
-                        && consensus.has_majority(&group)
-                }
-                None => self.node.leader_of(ShardId::METADATA).is_some(),
-            },
+            rejections,
+            shards: shards.map(|shard| (*shard, self.shard_health(image, *shard))).collect(),
+            has_controller: self.has_controller(),
             missing_voters: self.node.metadata.missing_voters(),
-            is_registered: image.nodes.contains_key(&own),
+            is_registered: image.nodes.contains_key(&self.node.id),
             rebuilding: self.node.metadata.rebuilding(),
             unopened: self.inner.hosting.unopened(),
             ended: self.inner.hosting.ended(),
             full: self.node.consensus.disk().full(),
             damages: self.inner.hosting.unrepaired(image),
-            reported: {
-                let reported = self.inner.reporter.get().map(|look| look()).unwrap_or_default();
-                reported
-                    .into_iter()
-                    .chain(self.expired_certificates())
-                    .chain(self.advertised().problems())
-                    .chain(self.shared_address(image))
-                    .chain(self.stalled_moves(image))
-                    .chain(self.node.clock_problem())
-                    .chain(self.queues().problem())
-                    .chain(self.streams().problem())
-                    .collect()
-            },
+            reported: self.reported_problems(image),
         }
+    }
+
+    fn has_controller(&self) -> bool {
+        let consensus = &self.node.consensus;
+        match consensus.group(ShardId::METADATA) {
+            Some(group) => {
+                self.node.known_leader_of(ShardId::METADATA).is_some()
+                    && consensus.has_majority(&group)
+            }
+            None => self.node.leader_of(ShardId::METADATA).is_some(),
+        }
+    }
+
+    /// A problem for each replaced node that runs again while its successor is down.
+    fn returned_nodes(&self, image: &Image) -> Vec<Problem> {
+        let consensus = &self.node.consensus;
+        let mut problems = Vec::new();
+        for &old in image.nodes.keys() {
+            if consensus.is_alive(old)
+                && let Some(new) = image.successor(old)
+                && !consensus.is_up(new)
+            {
+                problems.push(Problem::ReplacedNodeReturned { old, new });
+            }
+        }
+        problems
+    }
+
+    /// The problems that other parts of this node have found.
+    fn reported_problems(&self, image: &Image) -> Vec<Problem> {
+        let outside_broker = self.inner.reporter.get().map(|check| check()).unwrap_or_default();
+        outside_broker
+            .into_iter()
+            .chain(self.expired_certificates())
+            .chain(self.advertised().problems())
+            .chain(self.shared_address(image))
+            .chain(self.stalled_moves(image))
+            .chain(self.node.clock_problem())
+            .chain(self.queues().problem())
+            .chain(self.streams().problem())
+            .collect()
     }
 
     /// The rejection between this node and a peer, in either direction.
@@ -277,9 +310,9 @@ impl Broker {
     #[must_use]
     pub fn peer_at(&self, address: &str) -> Option<NodeId> {
         let image = self.image();
-        let (other, _) = image.nodes.iter().find(|(node, it)| {
+        let (other, _) = image.nodes.iter().find(|(node, record)| {
             **node != self.node.id
-                && it.address_client == address
+                && record.address_client == address
                 && self.node.consensus.is_alive(**node)
         })?;
         Some(*other)
@@ -292,19 +325,24 @@ impl Broker {
         Some(Problem::AddressShared { node: other, address: address.clone() })
     }
 
-    fn survey_shard(&self, image: &Image, shard: ShardId) -> ShardHealth {
-        let group = self.node.consensus.group(shard).filter(|group| group.leadership().is_some());
-        let silent = group.map(|group| group.replication()).unwrap_or_default();
-        let silent = silent
-            .into_iter()
-            .filter(|(_, node, matched)| matched.is_none() && *node != self.node.id);
+    fn shard_health(&self, image: &Image, shard: ShardId) -> ShardHealth {
+        let mut silent = Vec::new();
+        if let Some(group) = self.node.consensus.group(shard)
+            && group.leadership().is_some()
+        {
+            for (_, node, matched) in group.replication() {
+                if matched.is_none() && node != self.node.id {
+                    silent.push(node);
+                }
+            }
+        }
 
         let voters = self.voters(image, shard);
-        let live = voters.iter().filter(|node| self.node.consensus.is_alive(**node)).count();
-        let below_min_insync = if live < voters.len() {
-            let partitions = image.partitions_of(shard);
-            partitions
-                .filter(|(_, topic)| usize::from(self.min_insync(topic, shard)) > live)
+        let live_voters = voters.iter().filter(|node| self.node.consensus.is_alive(**node)).count();
+        let below_min_insync = if live_voters < voters.len() {
+            image
+                .partitions_of(shard)
+                .filter(|(_, topic)| usize::from(self.min_insync(topic, shard)) > live_voters)
                 .count()
         } else {
             0
@@ -316,14 +354,14 @@ impl Broker {
             partitions: image.partition_count(shard),
             voters,
             below_min_insync,
-            silent: silent.map(|(_, node, _)| node).collect(),
+            silent,
         }
     }
 
     /// What is wrong with the cluster as this node sees it.
     #[must_use]
     pub fn cluster_problems(&self) -> Vec<Problem> {
-        self.survey(&self.image()).problems()
+        self.health_snapshot(&self.image()).problems()
     }
 
     /// Why this node is not ready for clients: it is isolated, or has [`Hosting::ready_problems`].
@@ -341,23 +379,23 @@ impl Broker {
     /// Updates the gauges that are computed on demand. Call this before a scrape.
     pub async fn refresh_metrics(&self) {
         let image = self.image();
-        let survey = self.survey(&image);
+        let health = self.health_snapshot(&image);
         let shards = self.node.shards.all();
         for shard in &shards {
             Shard::refresh_metrics(shard);
         }
 
         metrics::set(&[
-            (metrics::LEADERLESS, survey.leaderless_partitions()),
-            (metrics::UNDER_REPLICATED, survey.under_replicated_partitions()),
-            (metrics::AT_RISK, survey.at_risk_partitions()),
-            (metrics::NODES_DOWN, survey.down.len()),
+            (metrics::LEADERLESS, health.leaderless_partitions()),
+            (metrics::UNDER_REPLICATED, health.under_replicated_partitions()),
+            (metrics::AT_RISK, health.at_risk_partitions()),
+            (metrics::NODES_DOWN, health.down.len()),
             (metrics::TOPICS, image.topics.len()),
-            (metrics::PARTITIONS, survey.shards.values().map(|shard| shard.partitions).sum()),
+            (metrics::PARTITIONS, health.shards.values().map(|shard| shard.partitions).sum()),
             (metrics::PARTITIONS_MOVING, image.partitions_moving()),
             (metrics::SHARDS_LED, shards.iter().filter(|shard| shard.is_ready_leader()).count()),
             (metrics::SHARDS_OPEN, shards.len()),
-            (metrics::STORAGE_FULL, usize::from(survey.full.is_some())),
+            (metrics::STORAGE_FULL, usize::from(health.full.is_some())),
         ]);
 
         self.inner.hosting.refresh_topics(&image, &self.groups().live().topics()).await;
@@ -366,11 +404,11 @@ impl Broker {
         metrics::raft_groups(&roles);
         metrics::controller(self.controller());
         metrics::clock_offset(self.node.clock_offset_ms());
-        metrics::fetch_memory(self.inner.fetch_memory.held());
+        metrics::fetch_memory(self.inner.fetch_memory.held_bytes());
     }
 
     /// Removes from a metrics page the series of objects that were deleted or that another node now
-    /// measures, and adds those of queues.
+    /// measures, and adds the series of queues.
     #[must_use]
     pub fn finish_metrics_page(&self, page: &str) -> String {
         metrics::without_stale_series(page, &self.image(), self.groups().live())

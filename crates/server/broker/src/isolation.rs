@@ -13,7 +13,9 @@ impl Broker {
     #[must_use]
     pub fn is_isolated(&self) -> bool {
         let nodes = &self.image().nodes;
-        2 * nodes.keys().filter(|node| self.node.consensus.is_mutual(**node)).count() <= nodes.len()
+        let connected_nodes =
+            nodes.keys().filter(|node| self.node.consensus.is_mutual(**node)).count();
+        2 * connected_nodes <= nodes.len()
     }
 
     /// Resolves the next time that this node becomes isolated. Cancel-safe.

@@ -11,18 +11,21 @@ impl Broker {
     #[must_use]
     pub fn kafka_addresses(&self, listener: &str) -> Vec<(NodeId, String)> {
         let image = self.image();
-        let nodes = image.kafka.iter();
-        nodes.filter_map(|(node, all)| Some((*node, all.get(listener)?.clone()))).collect()
+        image
+            .kafka
+            .iter()
+            .filter_map(|(node, addresses)| Some((*node, addresses.get(listener)?.clone())))
+            .collect()
     }
 
-    /// What keeps Kafka clients from using this node, whose addresses are `own`.
+    /// What keeps Kafka clients from using this node.
     #[must_use]
-    pub fn kafka_warnings(&self, own: &KafkaAddresses) -> Vec<NodeWarning> {
-        warnings(&self.image(), self.node(), own)
+    pub fn kafka_warnings(&self, own_addresses: &KafkaAddresses) -> Vec<NodeWarning> {
+        warnings(&self.image(), self.node(), own_addresses)
     }
 }
 
-fn warnings(image: &Image, node: NodeId, own: &KafkaAddresses) -> Vec<NodeWarning> {
+fn warnings(image: &Image, node: NodeId, own_addresses: &KafkaAddresses) -> Vec<NodeWarning> {
     let warning = |problem, advice: &str| NodeWarning {
         kind: WarningKind::Kafka,
         problem,
@@ -30,11 +33,17 @@ fn warnings(image: &Image, node: NodeId, own: &KafkaAddresses) -> Vec<NodeWarnin
         is_accepted: false,
     };
 
-    let others = image.kafka.iter().filter(|(other, _)| **other != node);
-    let theirs = others.flat_map(|(other, all)| all.iter().map(move |it| (other, it)));
+    let mut other_listeners = Vec::new();
+    for (other, addresses) in image.kafka.iter().filter(|(other, _)| **other != node) {
+        for (listener, address) in addresses {
+            other_listeners.push((other, listener, address));
+        }
+    }
+
     let mut warnings = Vec::new();
-    let lacking = theirs.clone().find(|(_, (listener, _))| !own.contains_key(*listener));
-    if let Some((other, (listener, _))) = lacking {
+    let missing_here =
+        other_listeners.iter().find(|(_, listener, _)| !own_addresses.contains_key(*listener));
+    if let Some((other, listener, _)) = missing_here {
         warnings.push(warning(
             format!(
                 "listeners.{listener} is set on node {other} but not here, so its Kafka clients \
@@ -44,8 +53,10 @@ fn warnings(image: &Image, node: NodeId, own: &KafkaAddresses) -> Vec<NodeWarnin
         ));
     }
 
-    let same = theirs.clone().find(|(_, (listener, address))| own.get(*listener) == Some(*address));
-    if let Some((other, (listener, address))) = same {
+    let with_same_address = other_listeners
+        .iter()
+        .find(|(_, listener, address)| own_addresses.get(*listener) == Some(*address));
+    if let Some((other, listener, address)) = with_same_address {
         warnings.push(warning(
             format!("this node and node {other} both advertise {address} to Kafka clients"),
             &format!(
@@ -55,10 +66,11 @@ fn warnings(image: &Image, node: NodeId, own: &KafkaAddresses) -> Vec<NodeWarnin
         ));
     }
 
-    for (listener, address) in own {
-        let mut nodes = image.nodes.iter();
-        let taken = nodes.find(|(_, it)| [&it.address_client, &it.address_peer].contains(&address));
-        if let Some((other, _)) = taken {
+    for (listener, address) in own_addresses {
+        let owner = image.nodes.iter().find(|(_, record)| {
+            record.address_client == *address || record.address_peer == *address
+        });
+        if let Some((other, _)) = owner {
             warnings.push(warning(
                 format!(
                     "Kafka clients are sent to {address}, which is another port of node {other}"

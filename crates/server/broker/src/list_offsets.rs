@@ -75,7 +75,8 @@ pub enum ListOffsetsError {
     },
 }
 
-type Confirmed = BTreeMap<ShardId, Result<(), ReadIndexError>>;
+/// For each shard, whether a quorum has confirmed that this node is its leader.
+type Confirmations = BTreeMap<ShardId, Result<(), ReadIndexError>>;
 
 impl Broker {
     /// Looks up offsets. Returns one result per query, in order.
@@ -87,15 +88,15 @@ impl Broker {
         queries: &[OffsetQuery],
         deadline: Deadline,
     ) -> Vec<Result<FoundOffset, ListOffsetsError>> {
-        let asked = queries.iter().map(|query| PartitionId::new(query.topic, query.partition));
-        let known = self.node.image_with_partitions(asked, deadline).await;
-        let confirmed = self.confirm_leadership(&known, queries, deadline).await;
+        let partitions = queries.iter().map(|query| PartitionId::new(query.topic, query.partition));
+        let known = self.node.image_with_partitions(partitions, deadline).await;
+        let confirmations = self.confirm_leadership(&known, queries, deadline).await;
 
-        let mut answers = Vec::with_capacity(queries.len());
+        let mut results = Vec::with_capacity(queries.len());
         for query in queries {
-            answers.push(self.find_offset(&known, query, &confirmed).await);
+            results.push(self.find_offset(&known, query, &confirmations).await);
         }
-        answers
+        results
     }
 
     /// Confirms once per shard that this node is still the leader, for the shards whose latest
@@ -105,39 +106,45 @@ impl Broker {
         known: &Known,
         queries: &[OffsetQuery],
         deadline: Deadline,
-    ) -> Confirmed {
-        let latest = queries.iter().filter(|query| query.at == OffsetSpec::Latest);
-        let shards = latest
+    ) -> Confirmations {
+        // A query that cannot be routed is skipped here. `find_offset` reports its error.
+        let shards: BTreeMap<ShardId, _> = queries
+            .iter()
+            .filter(|query| query.at == OffsetSpec::Latest)
             .filter_map(|query| known.route(query.topic, query.partition).ok())
-            .filter_map(|route| self.node.led_shard(route.shard).ok());
-        let shards: BTreeMap<ShardId, _> = shards.map(|shard| (shard.id(), shard)).collect();
-        let questions = shards
+            .filter_map(|route| self.node.led_shard(route.shard).ok())
+            .map(|shard| (shard.id(), shard))
+            .collect();
+        let requests = shards
             .into_iter()
             .map(async |(id, shard)| (id, shard.group().ensure_linearizable(deadline).await));
-        futures::future::join_all(questions).await.into_iter().collect()
+        futures::future::join_all(requests).await.into_iter().collect()
     }
 
     async fn find_offset(
         &self,
         known: &Known,
         query: &OffsetQuery,
-        confirmed: &Confirmed,
+        confirmations: &Confirmations,
     ) -> Result<FoundOffset, ListOffsetsError> {
         let route = known.route(query.topic, query.partition)?;
         let shard = self.node.led_shard(route.shard)?;
         let handle = route.find(&shard)?;
 
-        let at = |offset| FoundOffset { offset: Some(offset), timestamp: None };
+        let without_timestamp = |offset| FoundOffset { offset: Some(offset), timestamp: None };
         let end = match query.isolation {
             Isolation::Committed => handle.last_stable(),
             Isolation::Uncommitted => handle.progress().high_watermark(),
         };
         match query.at {
-            OffsetSpec::Earliest => Ok(at(handle.progress().log_start())),
-            OffsetSpec::Latest => match confirmed.get(&route.shard) {
+            OffsetSpec::Earliest => Ok(without_timestamp(handle.progress().log_start())),
+            OffsetSpec::Latest => match confirmations.get(&route.shard) {
                 Some(Ok(())) => {
-                    let beyond = quipu_failpoint::is_planted("plant.end.beyond-high-watermark");
-                    Ok(at(end.plus(u64::from(beyond))))
+                    // A deliberate bug, which is turned on only to check that tests detect it.
+                    if quipu_failpoint::is_planted("plant.end.beyond-high-watermark") {
+                        return Ok(without_timestamp(end.plus(1)));
+                    }
+                    Ok(without_timestamp(end))
                 }
                 Some(Err(error)) => Err(BoundsError::Unconfirmed(error.clone()).into()),
                 // This node became the leader after the confirmation was requested.
@@ -157,12 +164,11 @@ async fn find_by_time(
     find: impl FnOnce() -> Result<Option<(Offset, TimestampMs)>, ReadError> + Send + 'static,
     end: Offset,
 ) -> Result<FoundOffset, ListOffsetsError> {
-    let found = run_blocking(find).await.expect("the blocking lookup does not panic");
-    match found.map(|found| found.filter(|(offset, _)| *offset < end)) {
-        Ok(found) => Ok(FoundOffset {
-            offset: found.map(|(offset, _)| offset),
-            timestamp: found.map(|(_, timestamp)| timestamp),
-        }),
+    match run_blocking(find).await.expect("the blocking lookup does not panic") {
+        Ok(Some((offset, timestamp))) if offset < end => {
+            Ok(FoundOffset { offset: Some(offset), timestamp: Some(timestamp) })
+        }
+        Ok(_) => Ok(FoundOffset { offset: None, timestamp: None }),
         Err(error) => {
             let cause = error.to_string();
             Err(match error {

@@ -52,7 +52,10 @@ impl Broker {
         if !filter.is_empty() && !DURATIONS.contains(&duration) {
             return Err(LogFilterError::Duration(duration));
         }
-        let apply = self.inner.log_control.get().ok_or_else(|| "this node has no log".to_owned());
-        apply.and_then(|apply| apply(filter, duration)).map_err(LogFilterError::Rejected)
+
+        let Some(apply) = self.inner.log_control.get() else {
+            return Err(LogFilterError::Rejected("this node has no log".to_owned()));
+        };
+        apply(filter, duration).map_err(LogFilterError::Rejected)
     }
 }

@@ -7,7 +7,18 @@ use quipu_types::{PartitionIndex, TopicId};
 
 #[derive(Default)]
 pub(crate) struct Meters {
-    /// The partitions that this node leads, and the sum of their high watermarks.
-    pub(crate) topics: HashMap<TopicId, (Vec<PartitionIndex>, RateMeter)>,
-    pub(crate) traffic: Option<(RateMeter, RateMeter)>,
+    pub(crate) topics: HashMap<TopicId, TopicMeter>,
+    pub(crate) traffic: Option<TrafficMeters>,
+}
+
+pub(crate) struct TopicMeter {
+    /// The partitions that this node leads.
+    pub(crate) led_indexes: Vec<PartitionIndex>,
+    /// Observes the sum of the high watermarks of those partitions.
+    pub(crate) written_records: RateMeter,
+}
+
+pub(crate) struct TrafficMeters {
+    pub(crate) bytes_in: RateMeter,
+    pub(crate) bytes_out: RateMeter,
 }

@@ -155,10 +155,10 @@ fn begin_at_zero() {
 }
 
 /// Counts one completed request.
-pub fn request(api: &'static str, error: Option<ErrorCode>, took: Duration) {
+pub fn request(api: &'static str, error: Option<ErrorCode>, duration: Duration) {
     let error = error.map_or("OK", ErrorCode::name);
     counter!(REQUESTS, "api" => api, "error" => error).increment(1);
-    histogram!(REQUEST_SECONDS, "api" => api).record(took.as_secs_f64());
+    histogram!(REQUEST_SECONDS, "api" => api).record(duration.as_secs_f64());
 }
 
 /// Sets the controller as this node sees it.
@@ -201,23 +201,31 @@ pub fn panicked(api: &'static str) {
 /// recorder still holds them.
 pub(crate) fn without_stale_series(page: &str, image: &Image, groups: &LiveGroups) -> String {
     let topics: BTreeSet<&str> = image.topics.iter().map(|(name, _)| name.as_str()).collect();
-    let is_topic_gone = |topic: &str| topic != OTHER && !topics.contains(topic);
-    let is_kept = |line: &&str| {
+
+    let mut live_page = String::new();
+    for line in page.lines() {
         let topic = label(line, "topic");
-        let of_group = |group| groups.has(group, topic);
         let peer = label(line, "peer").and_then(|peer| peer.parse().ok()).map(NodeId::new);
-        !topic.is_some_and(is_topic_gone)
-            && label(line, "group").is_none_or(of_group)
-            && !peer.is_some_and(|peer| image.removed.contains_key(&peer))
-    };
-    page.lines().filter(is_kept).flat_map(|line| [line, "\n"]).collect()
+        let is_stale = topic.is_some_and(|topic| topic != OTHER && !topics.contains(topic))
+            || label(line, "group").is_some_and(|group| !groups.has(group, topic))
+            || peer.is_some_and(|peer| image.removed.contains_key(&peer));
+        if !is_stale {
+            live_page.push_str(line);
+            live_page.push('\n');
+        }
+    }
+    live_page
 }
 
 /// The value of a label of a series. Topic and group names never need escaping.
 fn label<'a>(line: &'a str, name: &str) -> Option<&'a str> {
-    let labels = line.split_once('{')?.1;
-    let values = labels.split(',').filter_map(|pair| pair.split_once("=\""));
-    values.into_iter().find(|(found, _)| *found == name)?.1.split_once('"').map(|(value, _)| value)
+    let (_, labels) = line.split_once('{')?;
+    let (_, after_quote) = labels
+        .split(',')
+        .filter_map(|pair| pair.split_once("=\""))
+        .find(|(key, _)| *key == name)?;
+    let (value, _) = after_quote.split_once('"')?;
+    Some(value)
 }
 
 /// Sets the gauges.

@@ -1,11 +1,12 @@
 //! Topic aliases, and the rule for the names of new topics.
 
+use std::sync::Arc;
+
 use quipu_metadata::names::NameChange;
 use quipu_node::name_rule::{RuleError, with_rule};
 use quipu_runtime::Deadline;
 use quipu_types::TopicName;
 use quipu_types::limits::TOPIC_NAME_BYTES_MAX;
-use std::sync::Arc;
 
 use crate::{AdminError, Broker};
 
@@ -48,12 +49,18 @@ impl Broker {
     /// Validates a new rule, and returns the existing topics that do not match it.
     async fn mismatched_topics(&self, text: &str) -> Result<Vec<TopicName>, RuleError> {
         let image = self.image();
-        let found = with_rule(text, move |rule| {
-            let names = image.listed_topics().map(|topic| &topic.name);
-            let names = names.filter(|name| !rule.allows(name.as_str()));
-            (rule.matches_any_name() != Some(false)).then(|| names.cloned().collect::<Vec<_>>())
+        let matching = with_rule(text, move |rule| {
+            if rule.matches_any_name() == Some(false) {
+                return None;
+            }
+            let mismatched: Vec<TopicName> = image
+                .listed_topics()
+                .filter(|topic| !rule.allows(topic.name.as_str()))
+                .map(|topic| topic.name.clone())
+                .collect();
+            Some(mismatched)
         });
-        found.await?.ok_or_else(|| RuleError::Invalid {
+        matching.await?.ok_or_else(|| RuleError::Invalid {
             reason: format!(
                 "no name can match `{text}`: it must match a whole name of 1 to \
                  {TOPIC_NAME_BYTES_MAX} of A-Z a-z 0-9 . _ -"

@@ -50,6 +50,21 @@ pub enum NodeChange {
     Shrink,
 }
 
+/// A drain whose duration has been checked.
+#[derive(Clone, Copy)]
+struct Drain {
+    until_ms: u64,
+    until_restart: bool,
+    is_forced: bool,
+}
+
+impl Drain {
+    fn requested_state(self, record: &NodeRecord) -> NodeState {
+        let start = if self.until_restart { Some(record.start) } else { None };
+        NodeState::Drained { until_ms: self.until_ms, start, is_forced: self.is_forced }
+    }
+}
+
 /// A move of a shard's replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MoveView {
@@ -138,23 +153,22 @@ impl Broker {
         change: NodeChange,
         deadline: Deadline,
     ) -> Result<Vec<String>, ClusterChangeError> {
-        let state = match change {
+        let metadata = &self.node.metadata;
+        match change {
             NodeChange::Drain { span, until_restart, force } => {
-                let until_ms = self.end_of_drain(span)?;
-                let drained = |record: &NodeRecord| {
-                    let start = until_restart.then_some(record.start);
-                    state_after_drain(
-                        record,
-                        NodeState::Drained { until_ms, start, is_forced: force },
-                    )
-                };
-                return self.drain(node, force, drained, deadline).await;
+                let drain =
+                    Drain { until_ms: self.end_of_drain(span)?, until_restart, is_forced: force };
+                return self.check_stop_and_drain(node, Some(drain), deadline).await;
             }
-            NodeChange::CheckStop => return self.drain(node, false, |_| None, deadline).await,
-            NodeChange::Activate => NodeState::Active,
+            NodeChange::CheckStop => return self.check_stop_and_drain(node, None, deadline).await,
+            NodeChange::Activate => {
+                let command = Command::SetNodeState { node, state: NodeState::Active };
+                metadata.propose(command, deadline).await?;
+            }
             NodeChange::Decommission => {
                 self.check_can_leave(node)?;
-                NodeState::Decommissioning
+                let command = Command::SetNodeState { node, state: NodeState::Decommissioning };
+                metadata.propose(command, deadline).await?;
             }
             NodeChange::Replace => {
                 self.check_isolation(&self.image())?;
@@ -163,34 +177,29 @@ impl Broker {
                 }
                 self.check_can_leave(node)?;
                 let command = Command::SetNodeState { node, state: NodeState::Decommissioning };
-                let replaced = self.node.metadata.propose(command, deadline).await;
-                return replaced.map(|_| Vec::new()).map_err(of_replacement);
+                metadata.propose(command, deadline).await.map_err(replacement_error)?;
             }
             NodeChange::Expel => {
                 let image = self.image();
                 self.check_isolation(&image)?;
                 let shards = image.used_shards_on(node).chain([ShardId::METADATA]);
                 self.check_majorities_without(&image, shards, Some(node))?;
-                self.node.metadata.expel_node(node, deadline).await.map_err(of_replacement)?;
-                return Ok(Vec::new());
+                metadata.expel_node(node, deadline).await.map_err(replacement_error)?;
             }
             NodeChange::Shrink => {
                 self.check_can_leave(node)?;
-                self.node.metadata.propose(Command::Shrink { node }, deadline).await?;
-                return Ok(Vec::new());
+                metadata.propose(Command::Shrink { node }, deadline).await?;
             }
-        };
-        self.node.metadata.propose(Command::SetNodeState { node, state }, deadline).await?;
+        }
         Ok(Vec::new())
     }
 
-    /// Checks that a node may stop, and gives it the state that `drained` returns, if any. A drained
-    /// node is checked again, because another node may have failed since.
-    async fn drain(
+    /// Checks that a node may stop, applies `drain` if there is one, and returns the warnings. A
+    /// node that is already drained is checked again, because another node may have failed since.
+    async fn check_stop_and_drain(
         &self,
         node: NodeId,
-        force: bool,
-        drained: impl Fn(&NodeRecord) -> Option<NodeState>,
+        drain: Option<Drain>,
         deadline: Deadline,
     ) -> Result<Vec<String>, ClusterChangeError> {
         let retry_until = deadline.earlier(Deadline::after(self.clock(), CATCH_UP_WAIT));
@@ -206,11 +215,9 @@ impl Broker {
             self.check_isolation(&image)?;
 
             let may_retry = !retry_until.is_past(self.clock());
-            if let Some(why) = verdict.objection()
-                && !force
-                && !was_forced(record)
-            {
-                if may_retry && verdict.may_pass() {
+            let is_forced = drain.is_some_and(|drain| drain.is_forced) || was_forced(record);
+            if !is_forced && let Some(why) = verdict.objection() {
+                if may_retry && verdict.may_be_transient() {
                     tokio::time::sleep(CHECK_PAUSE).await;
                     continue;
                 }
@@ -218,10 +225,13 @@ impl Broker {
                 return Err(ClusterChangeError::Needed { node, why });
             }
 
-            let Some(state) = drained(record) else { return Ok(verdict.warnings()) };
+            let new_state =
+                drain.and_then(|drain| state_after_drain(record, drain.requested_state(record)));
+            let Some(state) = new_state else { return Ok(verdict.warnings()) };
             match self.node.metadata.propose(drain_command(&image, node, state), deadline).await {
+                Ok(_) => return Ok(verdict.warnings()),
                 Err(MetadataError::Refused(Refusal::DrainOutdated { .. })) if may_retry => {}
-                proposed => return Ok(proposed.map(|_| verdict.warnings())?),
+                Err(error) => return Err(error.into()),
             }
         }
     }
@@ -247,11 +257,11 @@ impl Broker {
         let voters = self.voters(&image, ShardId::METADATA);
         let mut plan = target.plan(&image, &voters, |node| consensus.is_up(node))?;
 
-        let leaving = plan.remove.keys().flat_map(|node| image.used_shards_on(*node));
-        self.check_majorities(&image, leaving)?;
-        let used = image.shards.keys().copied().filter(|shard| !image.is_idle(*shard));
+        let affected_shards = plan.remove.keys().flat_map(|node| image.used_shards_on(*node));
+        self.check_majorities(&image, affected_shards)?;
+        let used_shards = image.shards.keys().copied().filter(|shard| !image.is_idle(*shard));
         if !plan.pending.is_empty()
-            && let Err(lost) = self.check_majorities(&image, used)
+            && let Err(lost) = self.check_majorities(&image, used_shards)
         {
             plan.warnings.push(lost.to_string());
         }
@@ -277,9 +287,9 @@ impl Broker {
         if !(Duration::from_secs(1)..=DRAIN_MAX).contains(&given) {
             return Err(ClusterChangeError::InvalidDrain { given });
         }
-        let span = i64::try_from(given.as_millis()).unwrap_or(i64::MAX);
-        let until = self.node.clock.cluster_ms().saturating_add(span);
-        Ok(u64::try_from(until).unwrap_or(0))
+        let span_ms = i64::try_from(given.as_millis()).unwrap_or(i64::MAX);
+        let until_ms = self.node.clock.cluster_ms().saturating_add(span_ms);
+        Ok(u64::try_from(until_ms).unwrap_or(0))
     }
 
     /// Starts moving the replicas of a shard. Returns once the decision is committed.
@@ -294,15 +304,18 @@ impl Broker {
     ) -> Result<(), ClusterChangeError> {
         let image = self.image();
         self.check_isolation(&image)?;
-        self.check_majorities(&image, image.shards.contains_key(&shard).then_some(shard))?;
-
-        let nodes = self.down_targets(&image, shard, &to);
-        if !nodes.is_empty() {
-            return Err(TargetDown(nodes).into());
+        // The metadata group rejects an unknown shard.
+        if image.shards.contains_key(&shard) {
+            self.check_majorities(&image, [shard])?;
         }
 
-        let to = ReplicaMove { shard, to };
-        self.node.metadata.propose(Command::MoveReplicas(to), deadline).await?;
+        let down_nodes = self.down_targets(&image, shard, &to);
+        if !down_nodes.is_empty() {
+            return Err(TargetDown(down_nodes).into());
+        }
+
+        let command = Command::MoveReplicas(ReplicaMove { shard, to });
+        self.node.metadata.propose(command, deadline).await?;
         Ok(())
     }
 
@@ -313,9 +326,8 @@ impl Broker {
     pub(crate) fn preview_rebalance(&self) -> Result<Vec<MoveView>, ClusterChangeError> {
         let image = self.image();
         self.check_isolation(&image)?;
-        let answers = |node| self.node.consensus.is_alive(node);
-        let moves = balance::plan(&image, answers);
-        Ok(moves.iter().map(|planned| view(&image, planned)).collect())
+        let moves = balance::plan(&image, |node| self.node.consensus.is_alive(node));
+        Ok(moves.iter().map(|planned| move_view(&image, planned)).collect())
     }
 
     /// Plans the moves that balance replicas over the nodes, replacing any earlier plan. Returns
@@ -354,8 +366,8 @@ impl Broker {
         deadline: Deadline,
     ) -> Result<Vec<MoveView>, ClusterChangeError> {
         let views = self.planned_moves();
-        let nothing = PlannedMoves::default();
-        self.node.metadata.propose(Command::PlanMoves(nothing), deadline).await?;
+        let empty_plan = PlannedMoves::default();
+        self.node.metadata.propose(Command::PlanMoves(empty_plan), deadline).await?;
         Ok(views)
     }
 
@@ -363,7 +375,7 @@ impl Broker {
     #[must_use]
     pub(crate) fn planned_moves(&self) -> Vec<MoveView> {
         let image = self.image();
-        image.planned.moves.iter().map(|planned| view(&image, planned)).collect()
+        image.planned.moves.iter().map(|planned| move_view(&image, planned)).collect()
     }
 }
 
@@ -372,15 +384,15 @@ impl Broker {
 fn state_after_drain(record: &NodeRecord, mut drained: NodeState) -> Option<NodeState> {
     if let NodeState::Drained { until_ms, start, is_forced } = &mut drained {
         *is_forced |= was_forced(record);
-        if let NodeState::Drained { until_ms: longer, start: None, .. } = record.state
+        if let NodeState::Drained { until_ms: current_until_ms, start: None, .. } = record.state
             && start.is_some()
-            && longer >= *until_ms
+            && current_until_ms >= *until_ms
         {
-            *until_ms = longer;
+            *until_ms = current_until_ms;
             *start = None;
         }
     }
-    record.state.may_host().then_some(drained)
+    if record.state.may_host() { Some(drained) } else { None }
 }
 
 fn was_forced(record: &NodeRecord) -> bool {
@@ -389,21 +401,22 @@ fn was_forced(record: &NodeRecord) -> bool {
 
 /// The command for a drain that was checked against `image`.
 fn drain_command(image: &Image, node: NodeId, state: NodeState) -> Command {
-    let staying = image.nodes.iter().filter(|(other, it)| **other != node && !it.may_stop());
+    let staying =
+        image.nodes.iter().filter(|(other, record)| **other != node && !record.may_stop());
     let counted = staying.map(|(other, record)| (*other, record.start)).collect();
     Command::DrainNode { node, state, counted }
 }
 
 /// The usual advice for too few nodes, to lower the replication, is harmful while a replacement is
 /// about to join.
-fn of_replacement(error: MetadataError) -> ClusterChangeError {
+fn replacement_error(error: MetadataError) -> ClusterChangeError {
     if let MetadataError::Refused(Refusal::TooFewNodes { node, .. }) = error {
         return ClusterChangeError::NoReplacement { node };
     }
     error.into()
 }
 
-fn view(image: &Image, planned: &ReplicaMove) -> MoveView {
+fn move_view(image: &Image, planned: &ReplicaMove) -> MoveView {
     let from = image.replica_nodes(planned.shard);
     MoveView { shard: planned.shard, from, to: planned.to.clone() }
 }

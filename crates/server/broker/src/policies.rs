@@ -46,12 +46,15 @@ impl Broker {
         let metadata = &self.node.metadata;
         if request.is_validate_only {
             let (image, policy) = metadata.preview_policy(PolicyChange::Set(policy))?;
-            let before = self.image();
-            let shortened = image.topics.values().filter(|topic| {
-                policy.pattern.is_match(topic.name.as_str())
-                    && deletes_sooner(&before.effective(topic), &image.effective(topic))
-            });
-            let shortened_topics = shortened.count();
+            let current_image = self.image();
+            let shortened_topics = image
+                .topics
+                .values()
+                .filter(|topic| {
+                    policy.pattern.is_match(topic.name.as_str())
+                        && deletes_sooner(&current_image.effective(topic), &image.effective(topic))
+                })
+                .count();
             return Ok(PolicyDescription { shortened_topics, ..describe(&image, policy) });
         }
 
@@ -76,7 +79,8 @@ impl Broker {
         let metadata = &self.node.metadata;
         let topics = self.image().topics_under(&pattern);
         let policy = if is_validate_only {
-            metadata.preview_policy(PolicyChange::Delete(pattern))?.1
+            let (_, policy) = metadata.preview_policy(PolicyChange::Delete(pattern))?;
+            policy
         } else {
             metadata.delete_policy(pattern, deadline).await?
         };

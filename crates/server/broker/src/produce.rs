@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
+use futures::future::{BoxFuture, Shared};
 use quipu_metadata::{Image, TopicRecord, Validation};
 use quipu_node::{Known, Route};
 use quipu_registry::{InvalidRecord, Unvalidated};
@@ -43,7 +44,7 @@ const UNKNOWN_WAIT: Duration = Duration::from_millis(250);
 const CONFIRM_WAIT: Duration = Duration::from_secs(1);
 
 /// Age in milliseconds below which events are not checked against their topic's retention time.
-const OLD_MS: i64 = 10_000;
+const EXPIRY_CHECK_AGE_MS_MIN: i64 = 10_000;
 
 /// Batches to append, in this order.
 #[derive(Clone, Debug)]
@@ -77,16 +78,16 @@ pub(crate) struct Admitted {
     known: Known,
     /// The inspection result of each batch.
     inspected: Vec<Inspected>,
-    room: BTreeMap<ShardId, Permit>,
+    permits: BTreeMap<ShardId, Permit>,
     /// Whether a node wrote the batches, which may then be for an internal topic.
-    is_of_node: bool,
+    is_written_by_node: bool,
     /// The condition, if the command is one append to a stream.
     check: Option<SlotCheck>,
 }
 
 impl Admitted {
-    pub(crate) fn of_node(self) -> Self {
-        Self { is_of_node: true, ..self }
+    pub(crate) fn written_by_node(self) -> Self {
+        Self { is_written_by_node: true, ..self }
     }
 
     pub(crate) fn only_if(self, check: SlotCheck) -> Self {
@@ -99,11 +100,13 @@ impl Admitted {
 
     /// The reports about the records that failed schema validation.
     pub(crate) fn invalid_records(&mut self) -> impl Iterator<Item = &mut InvalidRecord> {
-        let reports = self.inspected.iter_mut().filter_map(|inspected| match inspected {
-            Err(ProduceError::InvalidRecords(records)) => Some(records),
-            Ok(_) | Err(_) => None,
-        });
-        reports.flatten()
+        self.inspected
+            .iter_mut()
+            .filter_map(|inspected| {
+                let Err(ProduceError::InvalidRecords(records)) = inspected else { return None };
+                Some(records)
+            })
+            .flatten()
     }
 }
 
@@ -114,6 +117,7 @@ struct ProduceParams {
     deadline: Deadline,
     begun: Duration,
     check: Option<SlotCheck>,
+    is_written_by_node: bool,
 }
 
 /// A batch that passed all checks that precede its submission to the shard.
@@ -126,15 +130,6 @@ struct Checked {
     /// The size of the batch before the leader compressed it.
     sent_bytes: usize,
     is_expired: bool,
-}
-
-impl Checked {
-    fn unless_internal(self) -> Result<Self, ProduceError> {
-        if self.topic.name.is_internal() {
-            return Err(ProduceError::Protected(self.topic.name.clone()));
-        }
-        Ok(self)
-    }
 }
 
 impl Broker {
@@ -153,36 +148,37 @@ impl Broker {
         let known = Known { image: self.image(), is_confirmed: false };
         let mut inspected = self.inspect(&command.entries, &known, deadline).await?;
 
-        let mut bytes: BTreeMap<ShardId, usize> = BTreeMap::new();
+        let mut bytes_by_shard: BTreeMap<ShardId, usize> = BTreeMap::new();
         let mut unvalidated = VecDeque::new();
-        let mut newer: Option<Known> = None;
-        for (at, entry) in command.entries.iter().enumerate() {
+        let mut newer_known: Option<Known> = None;
+        for (index, entry) in command.entries.iter().enumerate() {
             let Ok(Route { topic, shard, .. }) = known.route(entry.topic, entry.partition) else {
                 continue;
             };
             if topic.awaits_approval() {
                 // It may have been approved a moment ago through another node.
-                if newer.is_none() {
+                if newer_known.is_none() {
                     let confirm_by = deadline.earlier(Deadline::after(self.clock(), CONFIRM_WAIT));
-                    newer = Some(Box::pin(self.clone().newer_image(confirm_by)).await);
+                    newer_known = Some(Box::pin(self.clone().newer_image(confirm_by)).await);
                 }
-                let current = newer.as_ref().and_then(|it| it.image.topic_by_id(&topic.id));
-                if current.is_none_or(|topic| topic.awaits_approval()) {
-                    inspected[at] = Err(ProduceError::NotApproved(topic.name.clone()));
+                let current_topic =
+                    newer_known.as_ref().and_then(|newer| newer.image.topic_by_id(&topic.id));
+                if current_topic.is_none_or(|topic| topic.awaits_approval()) {
+                    inspected[index] = Err(ProduceError::NotApproved(topic.name.clone()));
                     continue;
                 }
             }
 
-            *bytes.entry(shard).or_default() += entry.batch.bytes().len();
-            if topic.config.validation != Validation::Off && inspected[at].is_ok() {
-                // A follower must reject the batch here, because it may be the leader when it appends.
+            *bytes_by_shard.entry(shard).or_default() += entry.batch.bytes().len();
+            if topic.config.validation != Validation::Off && inspected[index].is_ok() {
+                // Only the leader validates. A follower rejects the batch now, because it could
+                // become the leader before the append, and would then store an unvalidated batch.
                 match self.node.led_shard(shard) {
-                    Ok(_) => unvalidated.push_back(Unvalidated {
-                        index: at,
-                        topic,
-                        batch: entry.batch.clone(),
-                    }),
-                    Err(error) => inspected[at] = Err(error.into()),
+                    Ok(_) => {
+                        let batch = entry.batch.clone();
+                        unvalidated.push_back(Unvalidated { index, topic, batch });
+                    }
+                    Err(error) => inspected[index] = Err(error.into()),
                 }
             }
         }
@@ -191,19 +187,30 @@ impl Broker {
             // Boxed, so that it does not enlarge the future of every request.
             let validation =
                 Box::pin(self.schemas().validate(unvalidated, Arc::clone(&known.image), deadline));
-            for (at, error) in validation.await? {
-                inspected[at] = Err(error.into());
+            for (index, error) in validation.await? {
+                inspected[index] = Err(error.into());
             }
         }
 
-        let mut room = BTreeMap::new();
-        for (id, bytes) in bytes {
-            if let Some(shard) = self.node.shards.get(id) {
-                let permit = deadline.timeout(&self.node.clock, shard.admit(bytes)).await;
-                room.insert(id, permit.map_err(|_| ProduceError::Append(AppendError::Overloaded))?);
-            }
+        let permits = self.reserve_queues(bytes_by_shard, deadline).await?;
+        Ok(Admitted { command, known, inspected, permits, is_written_by_node: false, check: None })
+    }
+
+    /// Waits for capacity in the queue of each shard that has a replica here, in shard order.
+    async fn reserve_queues(
+        &self,
+        bytes_by_shard: BTreeMap<ShardId, usize>,
+        deadline: Deadline,
+    ) -> Result<BTreeMap<ShardId, Permit>, ProduceError> {
+        let mut permits = BTreeMap::new();
+        for (id, bytes) in bytes_by_shard {
+            let Some(shard) = self.node.shards.get(id) else { continue };
+            let Ok(permit) = deadline.timeout(&self.node.clock, shard.admit(bytes)).await else {
+                return Err(ProduceError::Append(AppendError::Overloaded));
+            };
+            permits.insert(id, permit);
         }
-        Ok(Admitted { command, known, inspected, room, is_of_node: false, check: None })
+        Ok(permits)
     }
 
     /// Appends the batches. When this returns, all of them are in their queues, in order. Returns
@@ -215,52 +222,54 @@ impl Broker {
     /// The futures return [`ProduceError`].
     #[must_use = "the futures carry the acknowledgements"]
     pub(crate) fn produce(&self, admitted: Admitted) -> Vec<ProduceFuture> {
-        let Admitted { command, known, inspected, mut room, is_of_node, check } = admitted;
+        let Admitted { command, known, inspected, mut permits, is_written_by_node, check } =
+            admitted;
         let ProduceCommand { acks, deadline, begun, entries } = command;
-        let terms = ProduceParams { acks, deadline, begun, check };
+        let params = ProduceParams { acks, deadline, begun, check, is_written_by_node };
 
-        let entries = entries.into_iter().zip(inspected);
-        let check = |(entry, found): (ProduceEntry, _)| {
-            let place = (entry.topic, entry.partition);
-            let checked = self.check(&known, entry, found, terms);
-            (place, checked.and_then(|it| if is_of_node { Ok(it) } else { it.unless_internal() }))
-        };
-        let checked: Vec<_> = entries.map(check).collect();
-
-        // The last batch of each shard holds the permit for all of that shard's batches, because it
-        // completes last.
-        let last: BTreeMap<ShardId, usize> = checked
-            .iter()
-            .enumerate()
-            .filter_map(|(at, (_, checked))| checked.as_ref().ok().map(|it| (it.shard, at)))
-            .collect();
-
-        let mut newer = None;
-        let append = |(at, ((topic, partition), checked))| match checked {
-            Ok(checked) => {
-                let checked: Checked = checked;
-                let is_last = last.get(&checked.shard) == Some(&at);
-                let permit = if is_last { room.remove(&checked.shard) } else { None };
-                self.append(checked, terms, permit)
+        let mut results = Vec::with_capacity(entries.len());
+        let mut last_index_by_shard = BTreeMap::new();
+        for (index, (entry, inspected)) in entries.into_iter().zip(inspected).enumerate() {
+            let partition = PartitionId::new(entry.topic, entry.partition);
+            let result = self.check_entry(&known, entry, inspected, params);
+            if let Ok(checked) = &result {
+                last_index_by_shard.insert(checked.shard, index);
             }
-            Err(ProduceError::Route(RouteError::MetadataUnavailable)) => {
-                let newer = newer.get_or_insert_with(|| {
-                    let shared = Deadline::after(&self.node.clock, UNKNOWN_WAIT);
-                    let confirm_by =
-                        if last.is_empty() { deadline } else { deadline.earlier(shared) };
-                    self.clone().newer_image(confirm_by).boxed().shared()
-                });
-                let newer = newer.clone();
-                ProduceFuture::unknown(async move {
-                    let route = newer.await.route(topic, partition);
-                    // If the newer image has the partition, it was created recently, and the client
-                    // must resend the batch.
-                    route.map_or_else(|error| error, |_| RouteError::NotReady).into()
-                })
-            }
-            Err(error) => ProduceFuture::refused(error),
-        };
-        checked.into_iter().enumerate().map(append).collect()
+            results.push((partition, result));
+        }
+
+        // All batches for unknown partitions share one request to the controller.
+        let mut newer_image = None;
+        let mut futures = Vec::with_capacity(results.len());
+        for (index, (partition, result)) in results.into_iter().enumerate() {
+            let future = match result {
+                Ok(checked) => {
+                    // The last batch of each shard holds the permit for all of that shard's
+                    // batches, because it completes last.
+                    let is_last = last_index_by_shard.get(&checked.shard) == Some(&index);
+                    let permit = if is_last { permits.remove(&checked.shard) } else { None };
+                    self.append(checked, params, permit)
+                }
+                Err(ProduceError::Route(RouteError::MetadataUnavailable)) => {
+                    let shared_request = newer_image.get_or_insert_with(|| {
+                        let delays_other_batches = !last_index_by_shard.is_empty();
+                        let confirm_by = if delays_other_batches {
+                            deadline.earlier(Deadline::after(&self.node.clock, UNKNOWN_WAIT))
+                        } else {
+                            deadline
+                        };
+                        self.clone().newer_image(confirm_by).boxed().shared()
+                    });
+                    ProduceFuture::unknown(unknown_partition_error(
+                        shared_request.clone(),
+                        partition,
+                    ))
+                }
+                Err(error) => ProduceFuture::refused(error),
+            };
+            futures.push(future);
+        }
+        futures
     }
 
     /// An image with every change made before the call, if the controller responds in time.
@@ -269,17 +278,17 @@ impl Broker {
         Known { image: self.image(), is_confirmed }
     }
 
-    fn check(
+    fn check_entry(
         &self,
         known: &Known,
         entry: ProduceEntry,
         inspected: Inspected,
-        ProduceParams { acks, check, .. }: ProduceParams,
+        ProduceParams { acks, check, is_written_by_node, .. }: ProduceParams,
     ) -> Result<Checked, ProduceError> {
         let route = known.route(entry.topic, entry.partition)?;
         if route.topic.config.is_store
             && check.is_none()
-            && inspected.as_ref().is_ok_and(|it| !it.is_redrive)
+            && inspected.as_ref().is_ok_and(|findings| !findings.is_redrive)
         {
             return Err(StreamError::StreamsOnly { topic: route.topic.name.to_string() }.into());
         }
@@ -296,16 +305,20 @@ impl Broker {
         let now = self.node.cluster_time();
         let sent_bytes = entry.batch.bytes().len();
         let batch = check::batch(entry.batch, inspected, &route.topic.config, acks, now)?;
-        let is_expired = self.is_expired(&known.image, &route, &batch, now);
+        let is_expired = self.report_if_expired(&known.image, &route, &batch, now);
+
         let Route { topic, partition, shard, arrived_by } = route;
+        if topic.name.is_internal() && !is_written_by_node {
+            return Err(ProduceError::Protected(topic.name.clone()));
+        }
         Ok(Checked { topic, partition, shard, arrived_by, batch, sent_bytes, is_expired })
     }
 
-    /// Whether a batch is already past its topic's retention time. This happens when old events are
-    /// imported, or when the producer's clock is far behind. Such events are acknowledged and then
-    /// deleted almost immediately. The producer is notified in the acknowledgement, and the
-    /// operator by a metric and a log line.
-    fn is_expired(
+    /// Counts and logs a batch that is already past its topic's retention time, and returns whether
+    /// it is, for the acknowledgement. This happens when old events are imported, or when the
+    /// producer's clock is far behind. Such events are acknowledged and then deleted almost
+    /// immediately.
+    fn report_if_expired(
         &self,
         image: &Image,
         route: &Route,
@@ -314,14 +327,15 @@ impl Broker {
     ) -> bool {
         let topic = &route.topic;
         let newest = batch.header().max_timestamp;
-        if now.get().saturating_sub(newest.get()) < OLD_MS
+        if now.get().saturating_sub(newest.get()) < EXPIRY_CHECK_AGE_MS_MIN
             || !check::is_expired(batch, &image.effective(topic), now)
         {
             return false;
         }
 
         let metrics = self.node.metrics.topic(topic);
-        if metrics.expired(batch.record_count(), self.node.clock.monotonic()) {
+        let is_warning_due = metrics.expired(batch.record_count(), self.node.clock.monotonic());
+        if is_warning_due {
             tracing::warn!(
                 topic = %topic.name, partition = %route.partition.index, timestamp = %newest,
                 "received events that are older than this topic's retention time: the next \
@@ -338,15 +352,16 @@ impl Broker {
     /// down as before.
     pub(crate) fn min_insync(&self, topic: &TopicRecord, shard: ShardId) -> u8 {
         let image = self.image();
-        let has = image.shards.get(&shard).map_or(topic.replication, |record| record.class);
-        let missing = topic.replication.saturating_sub(has);
-        topic.config.min_insync.saturating_sub(missing).max(1)
+        let shard_replicas =
+            image.shards.get(&shard).map_or(topic.replication, |record| record.class);
+        let missing_replicas = topic.replication.saturating_sub(shard_replicas);
+        topic.config.min_insync.saturating_sub(missing_replicas).max(1)
     }
 
     fn append(
         &self,
         checked: Checked,
-        ProduceParams { acks, deadline, begun, check }: ProduceParams,
+        ProduceParams { acks, deadline, begun, check, .. }: ProduceParams,
         permit: Option<Permit>,
     ) -> ProduceFuture {
         let Checked { topic, partition, shard, arrived_by, batch, sent_bytes, is_expired } =
@@ -359,7 +374,7 @@ impl Broker {
             return ProduceFuture::refused(RouteError::NotReady.into());
         }
 
-        let counted = self.node.metrics.topic(&topic).appending(&batch, sent_bytes);
+        let metrics = self.node.metrics.topic(&topic).appending(&batch, sent_bytes);
         let min_insync = self.min_insync(&topic, shard.id());
         // A moving partition is about to be sealed, and a batch that only the leader has might then
         // be lost. Wait for a quorum instead.
@@ -367,14 +382,36 @@ impl Broker {
         let (acks, min_insync) =
             if is_moving && acks == Acks::Leader { (Acks::Quorum, 1) } else { (acks, min_insync) };
 
-        let sent = batch.header().is_idempotent().then(|| SentBatch {
-            broker: self.clone(),
-            shard: shard.id(),
-            partition,
-            batch: batch.clone(),
-        });
+        let sent_batch = if batch.header().is_idempotent() {
+            Some(SentBatch {
+                broker: self.clone(),
+                shard: shard.id(),
+                partition,
+                batch: batch.clone(),
+            })
+        } else {
+            None
+        };
 
         let request = AppendRequest { partition, batch, acks, min_insync, deadline, begun, check };
-        ProduceFuture::waiting(shard.append_admitted(request, permit), sent, counted, is_expired)
+        ProduceFuture::waiting(
+            shard.append_admitted(request, permit),
+            sent_batch,
+            metrics,
+            is_expired,
+        )
+    }
+}
+
+/// The error for a batch whose partition was unknown to this node when the batch arrived.
+async fn unknown_partition_error(
+    newer_image: Shared<BoxFuture<'static, Known>>,
+    partition: PartitionId,
+) -> ProduceError {
+    let known = newer_image.await;
+    match known.route(partition.topic, partition.index) {
+        // The partition was created recently, and the client must resend the batch.
+        Ok(_) => RouteError::NotReady.into(),
+        Err(error) => error.into(),
     }
 }

@@ -37,7 +37,8 @@ pub struct NamedQueue {
 #[must_use]
 pub fn new_id() -> QueueId {
     // The variant bits of a UUID make this half nonzero.
-    QueueId::new(Uuid::new_v4().as_u64_pair().1)
+    let (_, low_half) = Uuid::new_v4().as_u64_pair();
+    QueueId::new(low_half)
 }
 
 impl Broker {
@@ -51,7 +52,8 @@ impl Broker {
         check_changeable(topic)?;
         let topic = self.topic_named(topic, deadline).await?;
         let metadata = &self.node.metadata;
-        let named = |record| NamedQueue { topic: Arc::clone(&topic), name: name.clone(), record };
+        let with_names =
+            |record| NamedQueue { topic: Arc::clone(&topic), name: name.clone(), record };
 
         let mut record = metadata.preview_queue(topic.id, name, change.clone())?;
         if let QueueChange::Declare { id, starts, .. } | QueueChange::Reset { id, starts } = change
@@ -59,7 +61,7 @@ impl Broker {
             // Every worker declares its queue when it starts. If the queue exists, that writes
             // nothing, and succeeds without the metadata group.
             if record.as_ref().is_some_and(|existing| existing.id != *id) {
-                return Ok(record.map(named));
+                return Ok(record.map(with_names));
             }
             self.check_starts(&topic, starts, deadline).await?;
         }
@@ -67,21 +69,25 @@ impl Broker {
         if !is_validate_only {
             record = metadata.change_queue(topic.id, name, change.clone(), deadline).await?;
         }
-        Ok(record.map(named))
+        Ok(record.map(with_names))
     }
 
+    /// Checks that no start offset is above the end of its partition.
     async fn check_starts(
         &self,
         topic: &TopicRecord,
         starts: &[(u32, u64)],
         deadline: Deadline,
     ) -> Result<(), QueueError> {
-        let partition = |index| PartitionId::new(topic.id, PartitionIndex::new(index));
-        let starts =
-            starts.iter().map(|(index, at)| (partition(*index), Offset::new(*at))).collect();
+        let starts = starts
+            .iter()
+            .map(|&(index, offset)| {
+                (PartitionId::new(topic.id, PartitionIndex::new(index)), Offset::new(offset))
+            })
+            .collect();
         let known = Known { image: self.image(), is_confirmed: true };
-        let found = self.groups().first_beyond_end(starts, &known, deadline).await;
-        let Some(BeyondEnd { partition, offset, end }) = found else { return Ok(()) };
+        let invalid_start = self.groups().first_beyond_end(starts, &known, deadline).await;
+        let Some(BeyondEnd { partition, offset, end }) = invalid_start else { return Ok(()) };
 
         let topic = topic.name.to_string();
         let partition = partition.index.get();

@@ -81,8 +81,8 @@ impl Broker {
         index: PartitionIndex,
         deadline: Deadline,
     ) -> Result<ReplicaView, ReplicaError> {
-        let place = self.partition_named::<ReplicaError>(topic, index, deadline).await?;
-        let Route { partition, shard: id, .. } = place;
+        let route = self.partition_named::<ReplicaError>(topic, index, deadline).await?;
+        let Route { partition, shard: id, .. } = route;
         let shard = self.node.shards.get(id);
         let group = self.node.consensus.group(id);
         let (Some(shard), Some(group)) = (shard, group) else {
@@ -93,7 +93,7 @@ impl Broker {
         Ok(ReplicaView {
             shard: id,
             role,
-            stored: self.own_view(partition, id),
+            stored: self.local_bounds_and_size(partition, id),
             positions: group.positions(),
             receiving: shard.receiving(),
         })
@@ -111,23 +111,22 @@ impl Broker {
         index: PartitionIndex,
         deadline: Deadline,
     ) -> Result<(Progress, u32), ReplicaError> {
-        let place = self.partition_named::<ReplicaError>(topic, index, deadline).await?;
-        let Route { partition, shard: id, .. } = place;
+        let route = self.partition_named::<ReplicaError>(topic, index, deadline).await?;
+        let Route { partition, shard: id, .. } = route;
         let Some(shard) = self.node.shards.get(id) else {
             return Err(ReplicaError::NoReplica { nodes: self.node.nodes_to_ask(id)? });
         };
-        let handle = shard.partition(partition);
-        let handle = handle.ok_or(RouteError::NotReady)?;
+        let handle = shard.partition(partition).ok_or(RouteError::NotReady)?;
 
         let image = self.image();
         let topic = image.topic_by_id(&partition.topic);
         let is_compacted = topic.is_some_and(|topic| topic.was_compacted);
-        let read = move || {
+        let job = run_blocking(move || {
             if is_compacted { handle.key_checksum(KEYS_MAX) } else { handle.checksum() }
-        };
-        let read = run_blocking(read).await.expect("the blocking read does not panic");
+        });
+        let result = job.await.expect("the blocking read does not panic");
 
-        read.map_err(|error| {
+        result.map_err(|error| {
             let cause = error.to_string();
             match error {
                 // The log was trimmed, or the partition was closed, during the read.

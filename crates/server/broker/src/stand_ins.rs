@@ -35,9 +35,10 @@ impl Broker {
     #[must_use]
     pub fn stand_in(&self) -> BTreeSet<NodeId> {
         let image = self.image();
-        let nodes = image.nodes.keys().copied();
-        let mut absent: BTreeSet<_> = nodes.filter(|it| !self.node.consensus.is_up(*it)).collect();
-        self.inner.stand_ins.absent.send_modify(|all| all.extend(&absent));
+        let mut absent: BTreeSet<_> =
+            image.nodes.keys().copied().filter(|node| !self.node.consensus.is_up(*node)).collect();
+        self.inner.stand_ins.absent.send_modify(|watched| watched.extend(&absent));
+        // Removed nodes never return, so they are not watched.
         absent.extend(image.removed.keys());
         absent
     }
@@ -56,9 +57,9 @@ pub(crate) async fn run(broker: Broker) {
     while changes.wait_for(|absent| !absent.is_empty()).await.is_ok() {
         tokio::time::sleep(POLL_INTERVAL).await;
         let has_returned = absent.send_if_modified(|absent| {
-            let before = absent.len();
+            let count_before = absent.len();
             absent.retain(|node| !broker.node.consensus.is_up(*node));
-            absent.len() < before
+            absent.len() < count_before
         });
         if has_returned {
             ended.send_replace(());

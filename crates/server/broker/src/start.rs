@@ -3,6 +3,7 @@
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quipu_erasure::{ErasureEnv, ErasureService};
 use quipu_groups::Coordinator;
 use quipu_hosting::Hosting;
@@ -17,6 +18,7 @@ use quipu_streams::{IndexLocation, Streams};
 use quipu_types::limits;
 use tokio::sync::{Notify, Semaphore};
 
+use crate::advertised::Advertised;
 use crate::broker::{Broker, Inner};
 use crate::fetch::FetchMemory;
 use crate::produce::Sampler;
@@ -37,8 +39,10 @@ impl Broker {
     ) -> Self {
         node.on_call(calls::TRANSFER_LEADER, |local, payload| async move {
             let (shard, node) = Payload::decode(payload).ok_or("payload is not a transfer")?;
-            let transferred = transfer_own(&local, shard, node).await;
-            transferred.map(|()| Bytes::new()).map_err(|error| error.to_string())
+            match transfer_own(&local, shard, node).await {
+                Ok(()) => Ok(Bytes::new()),
+                Err(error) => Err(error.to_string()),
+            }
         });
 
         let hosting = Arc::new(hosting);
@@ -48,12 +52,12 @@ impl Broker {
         let restorer = Restorer::new(&node, &groups);
         let audit = AuditLog::new(&node);
 
-        let receipts = Arc::clone(&audit);
+        let erasure_audit = Arc::clone(&audit);
         let env = ErasureEnv {
             hosting: Arc::clone(&hosting),
             queues: Arc::clone(&queues),
             streams: Arc::clone(&streams),
-            on_complete: Box::new(move |erasure| receipts.record_erasure(erasure)),
+            on_complete: Box::new(move |erasure| erasure_audit.record_erasure(erasure)),
         };
         let erasure = ErasureService::start(&node, env);
 
@@ -67,25 +71,25 @@ impl Broker {
             restorer,
             audit,
             erasure,
-            inspecting: Semaphore::new(limits::BATCH_CHECKS_MAX),
+            inspection_permits: Semaphore::new(limits::BATCH_CHECKS_MAX),
             compression: Sampler::default(),
-            advertised: <_>::default(),
+            advertised: Advertised::default(),
             tls_ports: OnceLock::new(),
             reporter: OnceLock::new(),
             log_control: OnceLock::new(),
             fetch_memory: FetchMemory::default(),
             accounts: Accounts::default(),
             stand_ins: StandIns::default(),
-            meters: <_>::default(),
+            meters: Mutex::default(),
             isolated: Notify::new(),
             counting_since_ms: node.clock.wall_ms(),
         });
 
         let weak = Arc::downgrade(&inner);
         let local = Arc::clone(&node);
-        let repair = move |partition, at| {
+        let repair = move |partition, offset| {
             if let Some(inner) = weak.upgrade() {
-                inner.hosting.note_damage(&local.image(), partition, at);
+                inner.hosting.note_damage(&local.image(), partition, offset);
             }
         };
         inner.queues.on_damage(repair.clone());

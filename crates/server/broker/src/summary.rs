@@ -14,6 +14,7 @@ use quipu_types::limits::{SUMMARY_NAMES_MAX, SUMMARY_POINTS, SUMMARY_STEP_MS};
 use quipu_types::{ShardId, TopicName, dead_letters};
 
 use crate::Broker;
+use crate::meters::{TopicMeter, TrafficMeters};
 use crate::topics::YieldBudget;
 
 /// How often the counters are read without a request, so that every step has a reading.
@@ -72,6 +73,13 @@ pub struct Rate {
     pub series: Vec<f32>,
 }
 
+/// Whether a figure is reported with its history.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Series {
+    Included,
+    Omitted,
+}
+
 /// Keeps the series of rates up to date, until cancelled.
 pub(crate) async fn run(broker: Broker) {
     loop {
@@ -91,38 +99,52 @@ impl Broker {
         let sampler = Sampler::new(self);
         let mut budget = YieldBudget::default();
         let image = &sampler.image;
-        let measured = self.groups().measured(sampler.led.values());
+        let measured = self.groups().measured(sampler.led_shards.values());
 
         let mut groups = Vec::new();
-        let mut settled = None;
-        let mut readers = 0;
-        let named = selection.topics.iter().filter(|name| sees_topic(name));
-        let named: Vec<_> = named.filter_map(|name| image.topics.get(name.as_str())).collect();
-        for of_shard in measured.values() {
-            for (name, group) in of_shard.iter() {
+        let mut dead_letter_group = None;
+        let mut reader_count = 0;
+        let named_topics: Vec<_> = selection
+            .topics
+            .iter()
+            .filter(|name| sees_topic(name))
+            .filter_map(|name| image.topics.get(name.as_str()))
+            .collect();
+        for shard_groups in measured.values() {
+            for (name, group) in shard_groups.iter() {
                 budget.after(1 + group.topics.len()).await;
                 let name = name.as_str();
                 let is_named = selection.groups.contains(name);
-                let is_reader = named.iter().any(|topic| group.topics.contains_key(&topic.id));
+                let is_reader =
+                    named_topics.iter().any(|topic| group.topics.contains_key(&topic.id));
                 if name == dead_letters::GROUP {
-                    settled = Some(group);
+                    dead_letter_group = Some(group);
                 } else if (selection.is_all || is_named || is_reader) && sees_group(name) {
                     if is_reader {
-                        readers += 1;
+                        reader_count += 1;
                     }
-                    let has_series = is_named || is_reader && readers <= SUMMARY_NAMES_MAX;
-                    groups.push(sampler.group(name, group, has_series, &sees_topic));
+                    let series = if is_named || (is_reader && reader_count <= SUMMARY_NAMES_MAX) {
+                        Series::Included
+                    } else {
+                        Series::Omitted
+                    };
+                    groups.push(sampler.group_load(name, group, series, &sees_topic));
                 }
             }
         }
 
-        let selected = if selection.is_all { image.listed_topics().collect() } else { named };
+        let selected_topics =
+            if selection.is_all { image.listed_topics().collect() } else { named_topics };
         let mut topics = Vec::new();
-        for topic in selected {
+        for topic in selected_topics {
             budget.after(topic.partitions.len()).await;
             if sees_topic(topic.name.as_str()) {
-                let load = sampler.topic(topic, selection.topics.contains(topic.name.as_str()));
-                let dead_letters = settled.and_then(|it| it.topics.get(&topic.id)?.records);
+                let is_named = selection.topics.contains(topic.name.as_str());
+                let series = if is_named { Series::Included } else { Series::Omitted };
+                let load = sampler.sample_topic(topic, series);
+                // The lag of the dead-letter group is the number of open dead letters.
+                let dead_letters =
+                    dead_letter_group.and_then(|group| group.topics.get(&topic.id)?.records);
                 topics.push(TopicLoad { dead_letters, ..load });
             }
         }
@@ -131,7 +153,7 @@ impl Broker {
         Summary {
             topics,
             groups,
-            traffic: Some(sampler.traffic()),
+            traffic: Some(sampler.sample_traffic()),
             slices: image.slices.len(),
             reported_slices: reported.map(|(slice, _)| slice).collect(),
             series_end_ms: i64::from(sampler.step) * SUMMARY_STEP_MS,
@@ -143,7 +165,7 @@ impl Broker {
 struct Sampler<'a> {
     broker: &'a Broker,
     image: Arc<Image>,
-    led: BTreeMap<ShardId, Shard>,
+    led_shards: BTreeMap<ShardId, Shard>,
     now: Duration,
     step: u32,
 }
@@ -152,79 +174,109 @@ impl<'a> Sampler<'a> {
     fn new(broker: &'a Broker) -> Self {
         let node = &broker.node;
         // A leader without a majority may have been replaced.
-        let leads = |it: &Shard| it.is_ready_leader() && node.consensus.has_majority(it.group());
-        let led = node.shards.all().into_iter().filter(leads).map(|it| (it.id(), it)).collect();
+        let led_shards = node
+            .shards
+            .all()
+            .into_iter()
+            .filter(|shard| shard.is_ready_leader() && node.consensus.has_majority(shard.group()))
+            .map(|shard| (shard.id(), shard))
+            .collect();
         let now = node.clock.monotonic();
         let step = step_at(node.cluster_time());
-        Self { broker, image: node.image(), led, now, step }
+        Self { broker, image: node.image(), led_shards, now, step }
     }
 
     async fn sample_all(self) {
         self.broker.inner.meters.lock().topics.retain(|id, _| self.image.topic_by_id(id).is_some());
-        self.traffic();
+        self.sample_traffic();
         let mut budget = YieldBudget::default();
         for topic in self.image.topics.values() {
             budget.after(topic.partitions.len()).await;
-            self.topic(topic, false);
+            self.sample_topic(topic, Series::Omitted);
         }
     }
 
-    fn topic(&self, topic: &Arc<TopicRecord>, has_series: bool) -> TopicLoad {
-        let mut led = Vec::new();
-        let mut written = 0;
+    fn sample_topic(&self, topic: &Arc<TopicRecord>, series: Series) -> TopicLoad {
+        let mut led_indexes = Vec::new();
+        let mut written_records = 0;
         let mut records = 0;
         let mut bytes = 0;
-        for handle in topic.placed().filter_map(|(id, shard)| self.led.get(&shard)?.partition(id)) {
+        for (partition, shard_id) in topic.placed() {
+            let Some(shard) = self.led_shards.get(&shard_id) else { continue };
+            let Some(handle) = shard.partition(partition) else { continue };
             let progress = handle.progress();
-            led.push(handle.id().index);
-            written += progress.high_watermark().get();
+            led_indexes.push(handle.id().index);
+            written_records += progress.high_watermark().get();
             records += progress.high_watermark().get() - progress.log_start().get();
             bytes += handle.size_bytes();
         }
-        let led_partitions = led.len();
+        let led_partitions = led_indexes.len();
 
         let meters = &mut self.broker.inner.meters.lock().topics;
         // Sums over different partitions cannot be compared.
-        if meters.get(&topic.id).is_some_and(|(before, _)| *before != led) {
+        if meters.get(&topic.id).is_some_and(|meter| meter.led_indexes != led_indexes) {
             meters.remove(&topic.id);
         }
-        let rate = (led_partitions > 0).then(|| {
-            let new = || (led, RateMeter::new(self.now, written));
-            self.rate(&mut meters.entry(topic.id).or_insert_with(new).1, written, has_series)
-        });
+        let mut rate = None;
+        if led_partitions > 0 {
+            let meter = meters.entry(topic.id).or_insert_with(|| TopicMeter {
+                led_indexes,
+                written_records: RateMeter::new(self.now, written_records),
+            });
+            rate = Some(self.observe(&mut meter.written_records, written_records, series));
+        }
 
         let topic = Arc::clone(topic);
         TopicLoad { topic, led_partitions, records, bytes, rate, dead_letters: None }
     }
 
-    fn traffic(&self) -> (Rate, Rate) {
+    /// Returns the rates of bytes in and out.
+    fn sample_traffic(&self) -> (Rate, Rate) {
         let (bytes_in, bytes_out) = self.broker.node.metrics.bytes();
         let mut meters = self.broker.inner.meters.lock();
-        let new = || (RateMeter::new(self.now, bytes_in), RateMeter::new(self.now, bytes_out));
-        let (ins, outs) = meters.traffic.get_or_insert_with(new);
-        (self.rate(ins, bytes_in, true), self.rate(outs, bytes_out, true))
+        let traffic = meters.traffic.get_or_insert_with(|| TrafficMeters {
+            bytes_in: RateMeter::new(self.now, bytes_in),
+            bytes_out: RateMeter::new(self.now, bytes_out),
+        });
+        let rate_in = self.observe(&mut traffic.bytes_in, bytes_in, Series::Included);
+        let rate_out = self.observe(&mut traffic.bytes_out, bytes_out, Series::Included);
+        (rate_in, rate_out)
     }
 
-    fn rate(&self, meter: &mut RateMeter, total: u64, has_series: bool) -> Rate {
+    /// Adds a reading of a counter to its meter, and returns the rate.
+    fn observe(&self, meter: &mut RateMeter, total: u64, series: Series) -> Rate {
         meter.observe(self.now, self.step, total);
-        let series = if has_series { meter.history().series(self.step) } else { Vec::new() };
+        let series = match series {
+            Series::Included => meter.history().series(self.step),
+            Series::Omitted => Vec::new(),
+        };
         Rate { current: meter.current(), series }
     }
 
-    fn group(
+    fn group_load(
         &self,
         name: &str,
         group: &MeasuredGroup,
-        has_series: bool,
+        series: Series,
         sees_topic: impl Fn(&str) -> bool,
     ) -> GroupLoad {
-        let mut lag_series = vec![0.0; if has_series { SUMMARY_POINTS } else { 0 }];
+        let mut lag_series = match series {
+            Series::Included => vec![0.0; SUMMARY_POINTS],
+            Series::Omitted => Vec::new(),
+        };
         let mut topics = Vec::new();
         for (id, lag) in &group.topics {
-            let topic = self.image.topic_by_id(id).map(|topic| topic.name.clone());
-            let Some(topic) = topic.filter(|name| sees_topic(name.as_str())) else { continue };
-            topics.push(TopicLag { topic, records: lag.records, age_ms: lag.age_ms });
-            if has_series {
+            let Some(topic) = self.image.topic_by_id(id) else { continue };
+            if !sees_topic(topic.name.as_str()) {
+                continue;
+            }
+
+            topics.push(TopicLag {
+                topic: topic.name.clone(),
+                records: lag.records,
+                age_ms: lag.age_ms,
+            });
+            if series == Series::Included {
                 let parts = lag.history.series(self.step);
                 for (sum, part) in lag_series.iter_mut().zip(parts) {
                     *sum += part;

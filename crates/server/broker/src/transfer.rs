@@ -107,28 +107,41 @@ impl Broker {
         if shard != ShardId::METADATA && !image.shards.contains_key(&shard) {
             return Err(TransferLeaderError::UnknownShard { shard });
         }
-        if !self.may_lead(&image, shard, node) {
+        if !self.may_have_replica(&image, shard, node) {
             return Err(TransferLeaderError::NoReplica { shard, node });
         }
-        if let Some(why) = self.objection(&image, shard, node) {
+        if let Some(why) = self.transfer_objection(&image, shard, node) {
             return Err(TransferLeaderError::WouldBeUndone { shard, node, why });
         }
 
         self.transfer_now(shard, node, deadline).await?;
+
+        // The first replica is the preferred leader. The other replicas keep their order.
         let mut to = self.image().replica_nodes(shard);
-        if let Some(place @ 1..) = to.iter().position(|it| *it == node) {
-            to[..=place].rotate_right(1);
+        if let Some(index) = to.iter().position(|replica| *replica == node)
+            && index > 0
+        {
+            to[..=index].rotate_right(1);
             let command = Command::MoveReplicas(ReplicaMove { shard, to });
-            let proposed = self.node.metadata.propose(command, deadline).await;
-            proposed.map_err(TransferLeaderError::NotPreferred)?;
+            self.node
+                .metadata
+                .propose(command, deadline)
+                .await
+                .map_err(TransferLeaderError::NotPreferred)?;
         }
         Ok(())
     }
 
     /// Why a node would not get or keep the leadership, and what to do.
-    fn objection(&self, image: &Image, shard: ShardId, node: NodeId) -> Option<&'static str> {
-        let state = |node: &NodeId| image.nodes.get(node).map_or(NodeState::Active, |it| it.state);
-        if !state(&node).may_lead() {
+    fn transfer_objection(
+        &self,
+        image: &Image,
+        shard: ShardId,
+        node: NodeId,
+    ) -> Option<&'static str> {
+        let state_of =
+            |node: &NodeId| image.nodes.get(node).map_or(NodeState::Active, |record| record.state);
+        if !state_of(&node).may_lead() {
             return Some("it is drained or being decommissioned: run `quipu node undrain` first");
         }
         if !self.node.consensus.is_alive(node) {
@@ -138,11 +151,15 @@ impl Broker {
             return Some("it is low on disk space: free some first");
         }
 
-        let record = image.shards.get(&shard).filter(|it| it.nodes().first() != Some(&node))?;
-        let moves = record.is_moving()
-            || image.planned.moves.iter().any(|it| it.shard == shard)
-            || record.nodes().iter().any(|it| !state(it).may_host());
-        moves.then_some("the shard's replicas are being moved: wait until they have arrived")
+        let record = image.shards.get(&shard)?;
+        let is_preferred_leader = record.nodes().first() == Some(&node);
+        let has_move = record.is_moving()
+            || image.planned.moves.iter().any(|planned| planned.shard == shard)
+            || record.nodes().iter().any(|replica| !state_of(replica).may_host());
+        if has_move && !is_preferred_leader {
+            return Some("the shard's replicas are being moved: wait until they have arrived");
+        }
+        None
     }
 
     /// Transfers the leadership, forwarding the request to the current leader if necessary.
@@ -152,25 +169,26 @@ impl Broker {
         node: NodeId,
         deadline: Deadline,
     ) -> Result<(), TransferLeaderError> {
-        match transfer_own(&self.node, shard, node).await {
-            Err(TransferLeaderError::Group(TransferError::NotLeader { leader: Some(leader) }))
-                if leader != self.node.id =>
-            {
-                if leader == node {
-                    return Ok(());
-                }
-                let payload = (shard, node).encode();
-                let consensus = &self.node.consensus;
-                let call = consensus.call(leader, calls::TRANSFER_LEADER, payload, deadline);
-                let called = call.await.map(drop);
-                called.map_err(|source| TransferLeaderError::Call { node: leader, source })
-            }
-            answered => answered,
+        let leader =
+            match transfer_own(&self.node, shard, node).await {
+                Err(TransferLeaderError::Group(TransferError::NotLeader {
+                    leader: Some(leader),
+                })) if leader != self.node.id => leader,
+                result => return result,
+            };
+        if leader == node {
+            return Ok(());
+        }
+
+        let payload = (shard, node).encode();
+        match self.node.consensus.call(leader, calls::TRANSFER_LEADER, payload, deadline).await {
+            Ok(_) => Ok(()),
+            Err(source) => Err(TransferLeaderError::Call { node: leader, source }),
         }
     }
 
     /// Whether a node has a replica of the shard, as far as this node knows.
-    fn may_lead(&self, image: &Image, shard: ShardId, node: NodeId) -> bool {
+    fn may_have_replica(&self, image: &Image, shard: ShardId, node: NodeId) -> bool {
         let members = match self.node.consensus.group(shard) {
             Some(group) => group.members().into_iter().map(|member| member.node).collect(),
             None => Vec::new(),
@@ -201,8 +219,9 @@ pub(crate) async fn transfer_own(
     }
 
     let members = group.members();
-    let successor = members.iter().find(|member| member.node == node && member.is_voter);
-    let successor = successor.ok_or(TransferLeaderError::NoReplica { shard, node })?;
-    let transferred = group.transfer_leadership(successor.replica).await;
-    transferred.map_err(TransferLeaderError::Group)
+    let Some(successor) = members.iter().find(|member| member.node == node && member.is_voter)
+    else {
+        return Err(TransferLeaderError::NoReplica { shard, node });
+    };
+    group.transfer_leadership(successor.replica).await.map_err(TransferLeaderError::Group)
 }

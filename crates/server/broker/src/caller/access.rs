@@ -1,12 +1,13 @@
-//! Manages roles, users, tokens, issuers and user groups. This needs `govern`, except for a user's own tokens.
+//! Manages roles, users, tokens, issuers and user groups. This needs `govern`, except for a user's
+//! own tokens.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use quipu_access::Action::Govern;
 use quipu_access::{
-    AccessError, Change, Claims, Creator, Directory, InvalidAccess, Permission, Principal, Rule,
-    Token, TokenId, TokenRecord,
+    AccessError, BUILT_IN_ROLES, Change, Claims, Creator, Directory, InvalidAccess, Issuer,
+    Permission, Principal, QuotaTarget, Rule, Token, TokenId, TokenRecord,
 };
 use quipu_metadata::{MetadataError, Refusal};
 use quipu_runtime::Deadline;
@@ -14,7 +15,7 @@ use quipu_tls::Https;
 use quipu_types::{Enforcement, Secret};
 
 use super::audit::Act;
-use super::{Caller, Credential, Guarded};
+use super::{CLUSTER, Caller, Credential, Guarded};
 use crate::denials::{Denial, Occurrences};
 
 /// Why roles, users or tokens were not changed.
@@ -55,13 +56,28 @@ pub struct NewToken {
     pub lasts: Option<Duration>,
 }
 
+/// A token that was just created.
+pub struct IssuedToken {
+    pub id: TokenId,
+    pub record: Arc<TokenRecord>,
+    /// The text that a client presents. It is stored nowhere.
+    pub secret: Secret,
+}
+
+/// Whether the rules give a permission, and why.
+#[derive(Clone, Debug)]
+pub struct TestedAccess {
+    pub is_allowed: bool,
+    pub reason: String,
+}
+
 impl Caller {
     /// Describes the caller.
     ///
     /// # Errors
     /// If its credential has just ended.
     pub async fn identity(&self, deadline: Deadline) -> Result<Identity, AccessError> {
-        self.current_directory(deadline).await;
+        self.broker().node.confirm_for_reader(deadline).await;
         let grants = self.rights()?.grants;
         Ok(Identity {
             principal: self.principal().clone(),
@@ -79,7 +95,7 @@ impl Caller {
     /// # Errors
     /// If the permission is missing.
     pub async fn directory(&self, deadline: Deadline) -> Result<Arc<Directory>, AccessError> {
-        self.require(Govern, "").await?;
+        self.require(Govern, CLUSTER).await?;
         Ok(self.current_directory(deadline).await)
     }
 
@@ -93,70 +109,63 @@ impl Caller {
         is_validate_only: bool,
         deadline: Deadline,
     ) -> Result<(), AccessChangeError> {
-        let act = Act::new("ChangeAccess", Govern, "")
+        let act = Act::new("ChangeAccess", Govern, CLUSTER)
             .detail(changes_text(&changes))
             .dry_run(is_validate_only);
         self.audited(act, async {
             let directory = self.directory(deadline).await?;
             self.deny_browser_token()?;
 
-            // The metadata group accepts the deletion of what does not exist, so that it can be retried.
             for change in &changes {
-                if let Change::DeleteRole(name) = change
-                    && !directory.roles.contains_key(name)
-                    && !quipu_access::BUILT_IN_ROLES.contains_key(name)
-                {
-                    return Err(InvalidAccess::unknown("role", name).into());
-                } else if let Change::DeleteUser(name) = change
-                    && !directory.users.contains_key(name)
-                {
-                    return Err(InvalidAccess::unknown("user", name).into());
-                } else if let Change::DeleteIssuer(name) = change
-                    && !directory.issuers.contains_key(name)
-                {
-                    return Err(InvalidAccess::unknown("issuer", name).into());
-                } else if let Change::DeleteGroup(name) = change
-                    && !directory.groups.contains_key(name)
-                {
-                    return Err(InvalidAccess::unknown("user-group", name).into());
-                } else if matches!(change, Change::SetIssuer(..))
-                    && self.enforcement() == Enforcement::Off
-                {
-                    // Any client could otherwise make the nodes send their token files to its server.
-                    let why = "issuers cannot be set while auth.client is off: set it to accept or \
-                               require";
-                    return Err(InvalidAccess::Invalid(why.to_owned()).into());
-                } else if let Change::SetIssuer(name, issuer) = change
-                    && !issuer.ca.is_empty()
-                    && let Err(error) = Https::trusting(&issuer.ca)
-                {
-                    let name = format!("{name:.64}");
-                    return Err(InvalidAccess::Invalid(format!("issuer {name:?}: {error}")).into());
-                } else if let Change::DeleteQuota(target) = change
-                    && !directory.quotas.contains(target)
-                {
-                    return Err(InvalidAccess::unknown("quota", target).into());
-                } else if let Change::SetQuota(quipu_access::QuotaTarget::User(name), _) = change
-                    && self.gate.0.config.admins.contains(name)
-                {
-                    let why =
-                        format!("{name} is in auth.admins, and no quota applies to those users");
-                    return Err(InvalidAccess::Invalid(why).into());
-                } else if let Change::SetDisabled(name, true) = change
-                    && self.gate.0.config.admins.contains(name)
-                {
-                    return Err(InvalidAccess::Invalid(format!(
-                    "{name} is in auth.admins and cannot be disabled: revoke its certificate with \
-                     `quipu cert revoke`, or remove it from that setting on every node"
-                ))
-                .into());
-                }
+                check_deleted_exists(change, &directory)?;
+                self.check_against_node(change)?;
             }
 
-            let changes = directory.reviewed(changes, |it| self.gate.0.config.reserves(it))?;
-            self.propose(changes, is_validate_only, deadline).await
+            let changes =
+                directory.reviewed(changes, |prefix| self.gate.state.config.reserves(prefix))?;
+            if is_validate_only {
+                let metadata = &self.broker().node.metadata;
+                return metadata.preview_access(changes).map_err(Guarded::Failed);
+            }
+            self.propose_access(changes, deadline).await
         })
         .await
+    }
+
+    /// The checks of a change that the metadata group cannot make, because they need this node's
+    /// settings or its TLS library.
+    fn check_against_node(&self, change: &Change) -> Result<(), InvalidAccess> {
+        if let Change::SetIssuer(name, issuer) = change {
+            if self.enforcement() == Enforcement::Off {
+                // Any client could otherwise make the nodes send their token files to its server.
+                let why =
+                    "issuers cannot be set while auth.client is off: set it to accept or require";
+                return Err(InvalidAccess::Invalid(why.to_owned()));
+            }
+            if !issuer.ca.is_empty()
+                && let Err(error) = Https::trusting(&issuer.ca)
+            {
+                let name = format!("{name:.64}");
+                return Err(InvalidAccess::Invalid(format!("issuer {name:?}: {error}")));
+            }
+        }
+
+        let admins = &self.gate.state.config.admins;
+        if let Change::SetQuota(QuotaTarget::User(name), _) = change
+            && admins.contains(name)
+        {
+            let why = format!("{name} is in auth.admins, and no quota applies to those users");
+            return Err(InvalidAccess::Invalid(why));
+        }
+        if let Change::SetDisabled(name, true) = change
+            && admins.contains(name)
+        {
+            return Err(InvalidAccess::Invalid(format!(
+                "{name} is in auth.admins and cannot be disabled: revoke its certificate with \
+                 `quipu cert revoke`, or remove it from that setting on every node"
+            )));
+        }
+        Ok(())
     }
 
     /// Creates a token and returns its text, which is stored nowhere.
@@ -171,39 +180,37 @@ impl Caller {
         &self,
         NewToken { user, scopes, lasts }: NewToken,
         deadline: Deadline,
-    ) -> Result<(TokenId, Arc<TokenRecord>, Secret), AccessChangeError> {
+    ) -> Result<IssuedToken, AccessChangeError> {
         let directory = self.current_directory(deadline).await;
         let user = user.unwrap_or_else(|| self.principal().clone());
         let created_ms = self.broker().node.cluster_time().get();
-        let end = |lasts: Duration| {
-            created_ms.saturating_add(lasts.as_millis().try_into().unwrap_or(i64::MAX))
-        };
-        let mut expires_ms = lasts.map(end);
+        let mut expires_ms = lasts.map(|lifetime| {
+            created_ms.saturating_add(lifetime.as_millis().try_into().unwrap_or(i64::MAX))
+        });
 
         let rights = self.rights()?;
         let is_own = user == *self.principal();
         if !is_own || self.credential() != Credential::Certificate {
-            rights.check(Govern, "")?;
+            rights.check(Govern, CLUSTER)?;
         }
         self.deny_browser_token()?;
-        if is_own {
-            expires_ms = expires_ms.into_iter().chain(self.login.expires_ms).min();
+        if is_own && let Some(login_expires_ms) = self.login.expires_ms {
+            expires_ms = Some(expires_ms.unwrap_or(i64::MAX).min(login_expires_ms));
         }
 
         // Nodes and anonymous callers are not users.
         let user = Principal::user(user.as_str())?;
         // The admins in the settings are users even if they were never created.
         let is_implied =
-            self.gate.0.config.admins.contains(&user) && !directory.users.contains_key(&user);
+            self.gate.state.config.admins.contains(&user) && !directory.users.contains_key(&user);
         let mut changes = Vec::new();
         if is_implied {
             changes.push(Change::SetUser(user.clone(), [].into()));
         }
 
-        let mut random = [0; Token::RANDOM_BYTES];
-        getrandom::fill(&mut random).expect("the operating system provides random bytes");
-        let (Token { id, digest }, text) = Token::generate(&random);
-        let token = if let Credential::Token(id) = self.credential() { Some(id) } else { None };
+        let (Token { id, digest }, secret) = generate_token();
+        let creator_token =
+            if let Credential::Token(id) = self.credential() { Some(id) } else { None };
         let record = TokenRecord {
             user,
             digest,
@@ -212,12 +219,15 @@ impl Caller {
             expires_ms,
             is_revoked: false,
             parent: None,
-            creator: Some(Creator { principal: self.principal().to_string(), token }),
+            creator: Some(Creator {
+                principal: self.principal().to_string(),
+                token: creator_token,
+            }),
         };
 
         changes.push(Change::AddToken(id, record.clone()));
         self.change_tokens("CreateToken", changes, deadline).await?;
-        Ok((id, Arc::new(record), text))
+        Ok(IssuedToken { id, record: Arc::new(record), secret })
     }
 
     /// The caller's tokens, or with `govern` all tokens.
@@ -229,7 +239,7 @@ impl Caller {
         deadline: Deadline,
     ) -> Result<Vec<(TokenId, Arc<TokenRecord>)>, AccessError> {
         let directory = self.current_directory(deadline).await;
-        let sees_all = self.rights()?.allow(Govern, "");
+        let sees_all = self.rights()?.allows(Govern, CLUSTER);
         let visible = directory
             .tokens
             .iter()
@@ -248,11 +258,14 @@ impl Caller {
         deadline: Deadline,
     ) -> Result<(), AccessChangeError> {
         let directory = self.current_directory(deadline).await;
-        let own = directory.tokens.get(&id).filter(|token| token.user == *self.principal());
-        let may_revoke =
+        let uses_certificate_or_this_token =
             [Credential::Certificate, Credential::Token(id)].contains(&self.credential());
-        if !own.is_some_and(|token| may_revoke || token.parent.is_some()) {
-            self.rights()?.check(Govern, "")?;
+        let may_revoke_as_owner = directory.tokens.get(&id).is_some_and(|token| {
+            let is_browser_token = token.parent.is_some();
+            token.user == *self.principal() && (uses_certificate_or_this_token || is_browser_token)
+        });
+        if !may_revoke_as_owner {
+            self.rights()?.check(Govern, CLUSTER)?;
             self.deny_browser_token()?;
         }
         self.change_tokens("RevokeToken", vec![Change::RevokeToken(id)], deadline).await
@@ -268,32 +281,37 @@ impl Caller {
         user: Option<(Principal, Claims)>,
         permission: &Permission,
         deadline: Deadline,
-    ) -> Result<(bool, String), AccessError> {
+    ) -> Result<TestedAccess, AccessError> {
         let directory = self.current_directory(deadline).await;
         let rights = self.rights()?;
 
         let grants = match (user, &rights.grants) {
-            (None, Some(own)) => own.clone(),
+            (None, Some(caller_grants)) => caller_grants.clone(),
             (user, _) => {
-                rights.check(Govern, "")?;
+                rights.check(Govern, CLUSTER)?;
                 let (user, claims) =
                     user.unwrap_or_else(|| (Principal::anonymous(), Claims::default()));
-                let is_admin = self.gate.0.config.admins.contains(&user);
+                let is_admin = self.gate.state.config.admins.contains(&user);
                 if !is_admin && directory.users.get(&user).is_some_and(|user| user.is_disabled) {
-                    return Ok((false, format!("user {user} is disabled")));
+                    let reason = format!("user {user} is disabled");
+                    return Ok(TestedAccess { is_allowed: false, reason });
                 }
                 directory.grants_with(&user, is_admin, Arc::default(), Some(&claims))
             }
         };
 
         if permission.is_any_create() {
-            let has_any = grants.has_any(permission.action);
-            let article = if has_any { "a" } else { "no" };
-            return Ok((has_any, format!("{article} rule allows creating some name")));
+            let is_allowed = grants.has_any(permission.action);
+            let article = if is_allowed { "a" } else { "no" };
+            let reason = format!("{article} rule allows creating some name");
+            return Ok(TestedAccess { is_allowed, reason });
         }
 
         let verdict = grants.judge(permission.action, &permission.name);
-        Ok((verdict.is_allowed(), grants.explain(verdict, permission)))
+        Ok(TestedAccess {
+            is_allowed: verdict.is_allowed(),
+            reason: grants.explain(verdict, permission),
+        })
     }
 
     /// What this node has denied since it started, or with `auth.client = accept` would have denied.
@@ -301,16 +319,16 @@ impl Caller {
     /// # Errors
     /// If the permission is missing.
     pub async fn denials(&self) -> Result<Vec<(Denial, Occurrences)>, AccessError> {
-        self.require(Govern, "").await?;
-        Ok(self.gate.0.denials.list())
+        self.require(Govern, CLUSTER).await?;
+        Ok(self.gate.state.denials.list())
     }
 
     /// Adds an entry to [`Self::denials`].
-    pub(super) fn list_denial(&self, permission: &Permission) {
+    pub(super) fn add_to_denials(&self, permission: &Permission) {
         let principal = self.principal().clone();
         let permission = permission.clone();
         let denial = Denial { principal, address: self.address, permission };
-        self.gate.0.denials.record(denial, self.clock().cluster_ms());
+        self.gate.state.denials.record(denial, self.clock().cluster_ms());
     }
 
     /// The directory with every change made before the call, unless the metadata group is
@@ -327,62 +345,101 @@ impl Caller {
         changes: Vec<Change>,
         deadline: Deadline,
     ) -> Result<(), AccessChangeError> {
-        if !self.rights()?.allow(Govern, "") {
+        if !self.rights()?.allows(Govern, CLUSTER) {
             let accounts = &self.broker().inner.accounts;
             accounts.admit_token_change(self.principal(), self.clock().monotonic())?;
         }
-        let act = Act::new(operation, Govern, "").detail(changes_text(&changes)).authorized();
-        self.audited(act, self.propose(changes, false, deadline)).await
+        let act = Act::new(operation, Govern, CLUSTER).detail(changes_text(&changes)).authorized();
+        self.audited(act, self.propose_access(changes, deadline)).await
     }
 
-    async fn propose(
+    async fn propose_access(
         &self,
         changes: Vec<Change>,
-        is_validate_only: bool,
         deadline: Deadline,
     ) -> Result<(), AccessChangeError> {
-        let metadata = &self.broker().node.metadata;
-        let by = self.principal();
-        if is_validate_only {
-            return metadata.preview_access(changes).map_err(Guarded::Failed);
-        }
+        let change_texts: Vec<String> = changes.iter().map(Change::to_string).collect();
+        let description = format!("{:.2000}", change_texts.join("; "));
 
-        let described = format!(
-            "{:.2000}",
-            changes.iter().map(Change::to_string).collect::<Vec<_>>().join("; ")
-        );
+        let metadata = &self.broker().node.metadata;
         metadata.change_access(changes, deadline).await.map_err(Guarded::Failed)?;
-        tracing::info!(%by, changes = described, "access was changed");
+        tracing::info!(by = %self.principal(), changes = description, "access was changed");
         Ok(())
     }
 }
 
+/// A random token, and the text that a client presents.
+pub(super) fn generate_token() -> (Token, Secret) {
+    let mut random = [0; Token::RANDOM_BYTES];
+    getrandom::fill(&mut random).expect("the operating system provides random bytes");
+    Token::generate(&random)
+}
+
+/// Rejects the deletion of something that does not exist. The metadata group accepts such a
+/// deletion, so that its command can be retried.
+fn check_deleted_exists(change: &Change, directory: &Directory) -> Result<(), InvalidAccess> {
+    if let Change::DeleteRole(name) = change
+        && !directory.roles.contains_key(name)
+        && !BUILT_IN_ROLES.contains_key(name)
+    {
+        return Err(InvalidAccess::unknown("role", name));
+    }
+    if let Change::DeleteUser(name) = change
+        && !directory.users.contains_key(name)
+    {
+        return Err(InvalidAccess::unknown("user", name));
+    }
+    if let Change::DeleteIssuer(name) = change
+        && !directory.issuers.contains_key(name)
+    {
+        return Err(InvalidAccess::unknown("issuer", name));
+    }
+    if let Change::DeleteGroup(name) = change
+        && !directory.groups.contains_key(name)
+    {
+        return Err(InvalidAccess::unknown("user-group", name));
+    }
+    if let Change::DeleteQuota(target) = change
+        && !directory.quotas.contains(target)
+    {
+        return Err(InvalidAccess::unknown("quota", target));
+    }
+    Ok(())
+}
+
 /// The changes for the audit log, with the rules that they grant.
 fn changes_text(changes: &[Change]) -> String {
-    let rules = |rules: &[Rule]| rules.iter().map(Rule::to_string).collect::<Vec<_>>().join(" ");
-    let text = |change: &Change| {
-        if let Change::SetRole(_, role) = change {
-            format!("{change} to allow [{}] and deny [{}]", rules(&role.allow), rules(&role.deny))
-        } else if let Change::SetIssuer(_, issuer) = change {
-            // These documents are long, and their hashes show whether they have changed.
-            let hashed = |text: &str| match text {
-                "" => String::new(),
-                _ => format!("SHA-256 {}", quipu_audit::Hash::of(text.as_bytes())),
-            };
-            let keys = hashed(&issuer.keys);
-            let ca = hashed(&issuer.ca);
-            let issuer = quipu_access::Issuer { keys, ca, ..(**issuer).clone() };
-            format!("{change} with {}", serde_json::json!(issuer))
-        } else if let Change::AddToken(_, token) = change {
-            let expires = token.expires_ms.map(|ms| format!(", until {ms} ms after 1970"));
-            format!(
-                "{change} with the scopes [{}]{}",
-                rules(&token.scopes),
-                expires.unwrap_or_default()
-            )
-        } else {
-            change.to_string()
-        }
-    };
-    changes.iter().map(text).collect::<Vec<_>>().join("; ")
+    changes.iter().map(change_text).collect::<Vec<_>>().join("; ")
+}
+
+fn change_text(change: &Change) -> String {
+    if let Change::SetRole(_, role) = change {
+        let allowed = rules_text(&role.allow);
+        let denied = rules_text(&role.deny);
+        format!("{change} to allow [{allowed}] and deny [{denied}]")
+    } else if let Change::SetIssuer(_, issuer) = change {
+        // These documents are long, and their hashes show whether they have changed.
+        let keys = hash_text(&issuer.keys);
+        let ca = hash_text(&issuer.ca);
+        let issuer = Issuer { keys, ca, ..Issuer::clone(issuer) };
+        format!("{change} with {}", serde_json::json!(issuer))
+    } else if let Change::AddToken(_, token) = change {
+        let scopes = rules_text(&token.scopes);
+        let expiry =
+            token.expires_ms.map(|ms| format!(", until {ms} ms after 1970")).unwrap_or_default();
+        format!("{change} with the scopes [{scopes}]{expiry}")
+    } else {
+        change.to_string()
+    }
+}
+
+fn rules_text(rules: &[Rule]) -> String {
+    rules.iter().map(Rule::to_string).collect::<Vec<_>>().join(" ")
+}
+
+fn hash_text(document: &str) -> String {
+    if document.is_empty() {
+        return String::new();
+    }
+    format!("SHA-256 {}", quipu_audit::Hash::of(document.as_bytes()))
 }

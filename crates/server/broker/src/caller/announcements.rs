@@ -8,7 +8,7 @@ use quipu_runtime::Deadline;
 use quipu_types::announcement::{Announcement, InvalidAnnouncement, PER_REQUEST_MAX};
 use quipu_types::{InvalidTopicName, OperationError};
 
-use super::{Caller, Guarded, Rights, passed};
+use super::{Caller, Guarded, Rights, allowed_items};
 
 const DAY_MS: i64 = 24 * 3_600_000;
 
@@ -33,8 +33,8 @@ pub enum AnnounceError {
 }
 
 impl Caller {
-    /// Records announcements for today. That of a handler needs `subscribe` on its topic, and that
-    /// of a publisher needs `publish`. Dropping the future does not cancel it.
+    /// Records announcements for today. A handler needs `subscribe` on the announced topic, and a
+    /// publisher needs `publish`. Dropping the future does not cancel the change.
     ///
     /// # Errors
     /// If a permission is missing, the other announcements are stored nevertheless. The call is
@@ -45,19 +45,22 @@ impl Caller {
         deadline: Deadline,
     ) -> Result<(), Guarded<AnnounceError>> {
         check_request(&announcements).map_err(Guarded::Failed)?;
-        let suffice = |rights: &Rights<'_>| {
-            announcements.iter().all(|it| rights.allow(action_of(it), it.topic.as_str()))
+        let are_sufficient = |rights: &Rights<'_>| {
+            announcements.iter().all(|it| rights.allows(action_of(it), it.topic.as_str()))
         };
-        let rights = self.rights_for(suffice).await?;
+        let rights = self.rights_for(are_sufficient).await?;
         let checks: Vec<_> =
             announcements.iter().map(|it| rights.check(action_of(it), it.topic.as_str())).collect();
 
         let node = &self.broker().node;
         let today = u32::try_from(node.cluster_time().get() / DAY_MS).unwrap_or(0);
-        let stored = node.metadata.announce(passed(announcements, &checks), today, deadline).await;
+        let result =
+            node.metadata.announce(allowed_items(announcements, &checks), today, deadline).await;
 
-        checks.into_iter().collect::<Result<(), AccessError>>()?;
-        stored.map_err(|error| Guarded::Failed(error.into()))
+        for check in checks {
+            check?;
+        }
+        result.map_err(|error| Guarded::Failed(error.into()))
     }
 
     /// The announcements for the topics that the caller may describe, in order, each with its last
@@ -71,9 +74,13 @@ impl Caller {
     ) -> Result<Vec<(Arc<Announcement>, u32)>, AccessError> {
         self.refresh_metadata(deadline).await;
         let rights = self.rights()?;
-        let all = rights.known.image.announcements.iter();
-        let visible = all.filter(|(it, _)| rights.allow(Action::Describe, it.topic.as_str()));
-        Ok(visible.map(|(it, day)| (Arc::clone(it), day)).collect())
+        let mut visible = Vec::new();
+        for (announcement, last_day) in rights.known.image.announcements.iter() {
+            if rights.allows(Action::Describe, announcement.topic.as_str()) {
+                visible.push((Arc::clone(announcement), last_day));
+            }
+        }
+        Ok(visible)
     }
 }
 

@@ -32,8 +32,8 @@ impl Caller {
                 Principal::user(self.principal().as_str()).map_err(|_| ApprovalRefusal::NoUser)?;
             let topic = broker.topic_named(name, deadline).await?.id;
             let ticket = Ticket { id, approved_by, approved_ms: broker.node.cluster_time().get() };
-            let approved = broker.node.metadata.approve_topic(topic, ticket, deadline).await?;
-            Ok(broker.describe_record(&Arc::new(approved)))
+            let record = broker.node.metadata.approve_topic(topic, ticket, deadline).await?;
+            Ok(broker.describe_record(&Arc::new(record)))
         };
         let act = Act::new("ApproveTopic", Action::Approve, name).ticket(ticket);
         self.perform(act, approving).await
@@ -42,7 +42,7 @@ impl Caller {
     /// The caller's name, if a topic that it creates needs approval under a policy with
     /// `require-ticket`. The metadata group reads the policy, because this node's copy may be old.
     pub(super) fn requester(&self, topic: &str) -> Result<Option<Principal>, AccessError> {
-        if self.principal().is_node() || self.rights()?.allow(Action::Approve, topic) {
+        if self.principal().is_node() || self.rights()?.allows(Action::Approve, topic) {
             return Ok(None);
         }
         Ok(Some(self.principal().clone()))
@@ -56,6 +56,7 @@ impl Caller {
         value: Option<&String>,
         deadline: Deadline,
     ) -> bool {
+        // The operation itself rejects an invalid pattern.
         let Ok(pattern) = TopicPattern::new(pattern) else { return false };
         if self.enforcement() == Enforcement::Off {
             return false;
@@ -64,7 +65,8 @@ impl Caller {
         self.refresh_metadata(deadline).await;
         let image = self.broker().image();
         let key = ConfigKey::RequireTicket;
-        let current = image.policies.get(&pattern).into_iter().flatten().find(|it| it.key() == key);
+        let current =
+            image.policies.get(&pattern).into_iter().flatten().find(|setting| setting.key() == key);
         current.map(Setting::value).as_deref() != value.map(|value| value.trim())
     }
 }

@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quipu_access::{AccessError, Action, Permission, Verdict};
+use quipu_access::{AccessError, Action, Grants, Permission, Verdict};
 use quipu_audit::{Kind, Outcome, Record};
 use quipu_groups::GroupError;
 use quipu_metadata::MetadataError;
@@ -21,12 +21,13 @@ use super::{Caller, Credential, Guarded};
 use crate::AuditDescription;
 use crate::error::RouteError;
 use crate::fetch::{Fetched, FetchedBatches};
-use crate::produce::{self, ProduceEntry, ProduceFuture};
+use crate::produce::{self, ProduceFuture};
 
 /// A longer `detail` continues in the next record.
 const DETAIL_BYTES: usize = 8_000;
 /// A request may repeat a partition, and its text is longer than its encoding.
 const PARTITIONS_LISTED_MAX: usize = 10_000;
+const TRACE_ID_DIGITS: usize = 32;
 
 /// An administrative operation, as its record describes it.
 pub(super) struct Act {
@@ -39,7 +40,7 @@ pub(super) struct Act {
 }
 
 impl Act {
-    /// `operation` is the name of the RPC. `name` is empty for an action on the cluster.
+    /// `operation` is the name of the RPC. `name` is the topic or group, or [`super::CLUSTER`].
     pub(super) fn new(operation: &'static str, action: Action, name: &str) -> Self {
         let permission = Permission { action, name: name.to_owned() };
         Self {
@@ -103,17 +104,21 @@ impl Refusable for GroupError {
 
 /// Records an act with the outcome `unknown` if its future is dropped, because the change may still
 /// take effect after the client has disconnected.
-struct InProgress<'a>(&'a Recorder, Option<Record>);
+struct ActInProgress<'a> {
+    recorder: &'a Recorder,
+    /// Taken when the operation completes.
+    record: Option<Record>,
+}
 
-impl Drop for InProgress<'_> {
+impl Drop for ActInProgress<'_> {
     fn drop(&mut self) {
-        let Some(mut record) = self.1.take() else { return };
+        let Some(mut record) = self.record.take() else { return };
         record.detail = record.detail.map(|detail| format!("{detail:.DETAIL_BYTES$}"));
         if record.rule.is_some() {
-            self.0.add(record);
+            self.recorder.add(record);
         } else {
-            // A caller without the permission could otherwise fill the log.
-            self.0.add_failure(record);
+            // No rule allowed the act. Failures are merged, so such a caller cannot fill the log.
+            self.recorder.add_failure(record);
         }
     }
 }
@@ -135,8 +140,7 @@ impl Caller {
 
     /// Makes the caller's audit records name the trace in a W3C `traceparent` header.
     pub fn set_trace(&mut self, traceparent: &str) {
-        let id = traceparent.split('-').nth(1).filter(|id| id.len() == 32);
-        self.trace = id.and_then(|id| u128::from_str_radix(id, 16).ok()).map(u128::to_be_bytes);
+        self.trace = parse_trace_id(traceparent);
     }
 
     /// Records the login, if there was one, and makes later records name the claimed address.
@@ -164,42 +168,36 @@ impl Caller {
         // Boxed, because the future would otherwise have space for the large operation twice.
         let operation = Box::pin(operation);
         async move {
-            let Some((recorder, actor)) = self.audit().filter(|_| !act.is_dry_run) else {
-                return operation.await;
+            let (recorder, actor) = match self.audit() {
+                Some(audit) if !act.is_dry_run => audit,
+                _ => return operation.await,
             };
             recorder.admit().map_err(E::refused)?;
 
-            // A caller without the permission could otherwise fill the log.
+            // Only an allowed act is announced, so that other callers cannot fill the log.
             let Permission { action, name } = &act.permission;
             let is_allowed =
-                act.is_authorized || self.rights().is_ok_and(|rights| rights.allow(*action, name));
+                act.is_authorized || self.rights().is_ok_and(|rights| rights.allows(*action, name));
             let record = self.act_record(recorder, actor, act);
             if is_allowed {
                 Box::pin(recorder.announce(&record)).await.map_err(E::refused)?;
             }
 
-            let mut in_progress = InProgress(recorder, Some(record));
+            let mut in_progress = ActInProgress { recorder, record: Some(record) };
             let result = operation.await;
-            let mut record = in_progress.1.take().expect("it was set above");
+            let mut record = in_progress.record.take().expect("it was set above");
             record.time = recorder.now();
 
-            match &result {
-                Ok(_) => add_in_parts(recorder, Record { outcome: Outcome::Ok, ..record }),
-                // The check of the permission has recorded it.
-                Err(error) if error.code() == ErrorCode::Denied => return result,
-                Err(error) => {
-                    let asked = record.detail.map(|it| format!("{it:.1000}; ")).unwrap_or_default();
-                    let code = error.code().name();
-                    let message = error.to_string();
-                    record.detail = Some(format!("{asked}{code}: {message:.500}"));
-                    if error.effect() != Effect::None {
-                        recorder.add(record);
-                    } else if !recorder.add_failure(Record { outcome: Outcome::Failed, ..record }) {
-                        return result;
-                    }
+            let is_queued = match &result {
+                Ok(_) => {
+                    add_in_parts(recorder, Record { outcome: Outcome::Ok, ..record });
+                    true
                 }
+                Err(error) => add_failed_act(recorder, record, error),
+            };
+            if is_queued {
+                recorder.flush_queue().await;
             }
-            recorder.flush_queue().await;
             result
         }
     }
@@ -217,21 +215,15 @@ impl Caller {
 
     fn act_record(&self, recorder: &Recorder, actor: &Actor, act: Act) -> Record {
         let Act { operation, permission, detail, ticket, .. } = act;
+        // If the credential has ended, no rule applies, and the operation reports that error.
         let grants = self.rights().ok().and_then(|rights| rights.grants);
         let kind = if permission.action == Action::Govern { Kind::Access } else { Kind::Admin };
 
         Record {
-            rule: grants.and_then(|grants| {
-                let verdict = if permission.action == Action::Create {
-                    grants.judge_dead_letter_topic(&permission.name)
-                } else {
-                    grants.judge(permission.action, &permission.name)
-                };
-                rule_of(verdict).filter(|_| verdict.is_allowed())
-            }),
+            rule: grants.and_then(|grants| allowing_rule(&grants, &permission)),
             action: Some(format!("{:.320}", permission.to_string())),
             operation: Some(operation.to_owned()),
-            detail: Some(detail).filter(|detail| !detail.is_empty()),
+            detail: if detail.is_empty() { None } else { Some(detail) },
             ticket,
             trace: self.trace_id(),
             claimed_address: self.claimed_address.map(|it| it.to_string()),
@@ -245,12 +237,18 @@ impl Caller {
         partitions: impl Iterator<Item = (PartitionId, Option<u64>)>,
     ) -> String {
         let image = self.broker().image();
-        let text = |(PartitionId { topic, index }, offset): (_, Option<u64>)| {
-            let name = image.topic_by_id(&topic).map(|topic| topic.name.to_string());
-            let offset = offset.map(|offset| format!("={offset}")).unwrap_or_default();
-            format!("{}/{index}{offset}", name.unwrap_or_else(|| topic.to_string()))
-        };
-        partitions.take(PARTITIONS_LISTED_MAX).map(text).collect::<Vec<_>>().join(" ")
+        let mut texts = Vec::new();
+        for (PartitionId { topic, index }, offset) in partitions.take(PARTITIONS_LISTED_MAX) {
+            let name = match image.topic_by_id(&topic) {
+                Some(record) => record.name.to_string(),
+                None => topic.to_string(),
+            };
+            texts.push(match offset {
+                Some(offset) => format!("{name}/{index}={offset}"),
+                None => format!("{name}/{index}"),
+            });
+        }
+        texts.join(" ")
     }
 
     fn trace_id(&self) -> Option<String> {
@@ -259,7 +257,7 @@ impl Caller {
 
     /// Counts and records that a permission was denied, by this verdict or for this reason.
     pub(super) fn record_denial(&self, permission: &Permission, verdict: Verdict<'_>, why: &str) {
-        self.list_denial(permission);
+        self.add_to_denials(permission);
         crate::metrics::denied(permission.action);
         let Some((recorder, actor)) = self.audit() else { return };
         recorder.add_failure(Record {
@@ -276,10 +274,14 @@ impl Caller {
     pub(super) fn produce_audited(&self, admitted: produce::Admitted) -> Vec<ProduceFuture> {
         let Some((recorder, actor)) = self.audit() else { return self.broker().produce(admitted) };
 
-        let batch = |it: &ProduceEntry| {
-            (PartitionId::new(it.topic, it.partition), u64::from(it.batch.record_count()))
-        };
-        let batches: Vec<_> = admitted.entries().iter().map(batch).collect();
+        let batches: Vec<_> = admitted
+            .entries()
+            .iter()
+            .map(|entry| {
+                let partition = PartitionId::new(entry.topic, entry.partition);
+                (partition, u64::from(entry.batch.record_count()))
+            })
+            .collect();
 
         let mut futures = self.broker().produce(admitted);
         for (future, (partition, count)) in futures.iter_mut().zip(batches) {
@@ -296,20 +298,29 @@ impl Caller {
         futures
     }
 
-    /// Records single offsets as read, or with the name of a queue, as committed.
-    pub(super) fn record_offsets(
+    /// Records single offsets as read.
+    pub(super) fn record_read_offsets(
         &self,
-        queue: Option<&str>,
         partition: PartitionId,
         offsets: impl Iterator<Item = Offset>,
     ) {
         let Some((recorder, actor)) = self.audit() else { return };
-        let queue = queue.map(Arc::from);
         for offset in offsets.map(Offset::get) {
-            match &queue {
-                Some(queue) => recorder.add_committed(actor, queue, partition, offset..offset + 1),
-                None => recorder.add_read(actor, partition, offset..offset + 1),
-            }
+            recorder.add_read(actor, partition, offset..offset + 1);
+        }
+    }
+
+    /// Records the offsets that a receiver has acknowledged, as committed under the queue's name.
+    pub(super) fn record_acked_offsets(
+        &self,
+        queue: &str,
+        partition: PartitionId,
+        offsets: impl Iterator<Item = Offset>,
+    ) {
+        let Some((recorder, actor)) = self.audit() else { return };
+        let queue: Arc<str> = Arc::from(queue);
+        for offset in offsets.map(Offset::get) {
+            recorder.add_committed(actor, &queue, partition, offset..offset + 1);
         }
     }
 
@@ -324,64 +335,117 @@ impl Caller {
     /// Records consecutive batches as read.
     pub(super) fn record_batches(&self, partition: PartitionId, batches: &[Bytes]) {
         let Some((recorder, actor)) = self.audit() else { return };
-        let [first, last] = [batches.first(), batches.last()].map(|it| BatchHeader::decode(it?));
-        if let Some((first, last)) = first.zip(last) {
+        let first = batches.first().and_then(|batch| BatchHeader::decode(batch));
+        let last = batches.last().and_then(|batch| BatchHeader::decode(batch));
+        if let (Some(first), Some(last)) = (first, last) {
             let offsets = first.base_offset.get()..last.end_offset().get();
             recorder.add_read(actor, partition, offsets);
         }
     }
 
     /// Reads the positions that an offset commit is about to replace with `positions`.
-    pub(super) fn committing(
+    pub(super) fn begin_commit_audit(
         &self,
         group: &str,
         positions: impl Iterator<Item = (PartitionId, u64)>,
     ) -> Committing<'_> {
-        let moves = self.audit().map(|_| {
-            let positions: Vec<_> = positions.collect();
-            let partitions = positions.iter().map(|(partition, _)| *partition);
-            let old = self.broker().groups().applied_offsets(group, partitions);
-            let moves = positions.into_iter().zip(old);
-            let moves = moves.map(|((partition, new), old)| (partition, old.get()..new));
-            (Arc::from(group), moves.collect())
-        });
-        Committing { caller: self, moves }
+        if self.audit().is_none() {
+            return Committing { caller: self, change: None };
+        }
+
+        let positions: Vec<_> = positions.collect();
+        let partitions = positions.iter().map(|(partition, _)| *partition);
+        let old_offsets = self.broker().groups().applied_offsets(group, partitions);
+        let ranges = positions
+            .into_iter()
+            .zip(old_offsets)
+            .map(|((partition, new), old)| (partition, old.get()..new))
+            .collect();
+        Committing {
+            caller: self,
+            change: Some(PositionChange { group: Arc::from(group), ranges }),
+        }
     }
 }
-
-type Moves = Vec<(PartitionId, Range<u64>)>;
 
 /// An offset commit in progress.
 pub(super) struct Committing<'a> {
     caller: &'a Caller,
-    /// The group, and the old and the new position in each partition. `None` without an audit log.
-    moves: Option<(Arc<str>, Moves)>,
+    /// `None` without an audit log.
+    change: Option<PositionChange>,
+}
+
+struct PositionChange {
+    group: Arc<str>,
+    /// For each partition, the offsets from the old position to the new one.
+    ranges: Vec<(PartitionId, Range<u64>)>,
 }
 
 impl Committing<'_> {
     /// Records the positions that were stored. There is one result per position.
     pub(super) fn finish<E>(self, results: &[Result<(), E>]) {
-        let Some(((recorder, actor), (group, moves))) = self.caller.audit().zip(self.moves) else {
-            return;
-        };
-        for ((partition, offsets), _) in moves.into_iter().zip(results).filter(|it| it.1.is_ok()) {
-            recorder.add_committed(actor, &group, partition, offsets);
+        let Some((recorder, actor)) = self.caller.audit() else { return };
+        let Some(PositionChange { group, ranges }) = self.change else { return };
+        for ((partition, offsets), result) in ranges.into_iter().zip(results) {
+            if result.is_ok() {
+                recorder.add_committed(actor, &group, partition, offsets);
+            }
         }
     }
 }
 
+/// The trace id in a header of the form `VERSION-TRACE-PARENT-FLAGS`, unless it is malformed.
+fn parse_trace_id(traceparent: &str) -> Option<[u8; 16]> {
+    let digits = traceparent.split('-').nth(1)?;
+    if digits.len() != TRACE_ID_DIGITS {
+        return None;
+    }
+    u128::from_str_radix(digits, 16).ok().map(u128::to_be_bytes)
+}
+
+/// Records an act that returned an error. Returns whether a record was queued.
+fn add_failed_act(recorder: &Recorder, mut record: Record, error: &impl OperationError) -> bool {
+    // The check of the permission has already recorded a denial.
+    if error.code() == ErrorCode::Denied {
+        return false;
+    }
+
+    let request = record.detail.map(|detail| format!("{detail:.1000}; ")).unwrap_or_default();
+    let code = error.code().name();
+    let message = error.to_string();
+    record.detail = Some(format!("{request}{code}: {message:.500}"));
+
+    if error.effect() == Effect::None {
+        return recorder.add_failure(Record { outcome: Outcome::Failed, ..record });
+    }
+    // The act may have taken effect, so its outcome stays `unknown`.
+    recorder.add(record);
+    true
+}
+
+/// Queues a record, or several if its detail is longer than [`DETAIL_BYTES`].
 fn add_in_parts(recorder: &Recorder, mut record: Record) {
     let detail = record.detail.take().unwrap_or_default();
     let mut rest = detail.as_str();
     loop {
         let part;
         (part, rest) = rest.split_at(rest.floor_char_boundary(DETAIL_BYTES));
-        let detail = (!part.is_empty()).then(|| part.to_owned());
+        let detail = if part.is_empty() { None } else { Some(part.to_owned()) };
         recorder.add(Record { detail, ..record.clone() });
         if rest.is_empty() {
             return;
         }
     }
+}
+
+/// The rule that gives a permission, as a record names it.
+fn allowing_rule(grants: &Grants, permission: &Permission) -> Option<String> {
+    let verdict = if permission.action == Action::Create {
+        grants.judge_dead_letter_topic(&permission.name)
+    } else {
+        grants.judge(permission.action, &permission.name)
+    };
+    if verdict.is_allowed() { rule_of(verdict) } else { None }
 }
 
 fn rule_of(verdict: Verdict<'_>) -> Option<String> {

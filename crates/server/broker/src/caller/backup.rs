@@ -9,21 +9,21 @@ use quipu_runtime::Deadline;
 use quipu_types::TimestampMs;
 
 use super::audit::Act;
-use super::{Caller, Guarded};
-use crate::fetch::{Admitted, FetchPermit, FetchQuota};
+use super::{CLUSTER, Caller, Guarded};
+use crate::fetch::{FetchPermit, FetchQuota, Reservation};
 
-type Outcome<T> = Result<T, Guarded<BackupError>>;
+type BackupResult<T> = Result<T, Guarded<BackupError>>;
 
 impl Caller {
     /// Takes a backup point, and pauses writes for at most `hold`.
-    pub async fn begin_backup(&self, hold: Duration, deadline: Deadline) -> Outcome<Point> {
+    pub async fn begin_backup(&self, hold: Duration, deadline: Deadline) -> BackupResult<Point> {
         let taking = self.broker().inner.hosting.take_point(hold, deadline);
-        self.perform(Act::new("BeginBackup", Backup, ""), taking).await
+        self.perform(Act::new("BeginBackup", Backup, CLUSTER), taking).await
     }
 
     /// A page of this node's view of a point.
-    pub async fn describe_backup(&self, point: u64, from: u64) -> Outcome<Page> {
-        self.guard(Backup, "", self.broker().inner.hosting.describe_view(point, from)).await
+    pub async fn describe_backup(&self, point: u64, from: u64) -> BackupResult<Page> {
+        self.guard(Backup, CLUSTER, self.broker().inner.hosting.describe_view(point, from)).await
     }
 
     /// Reads batches from this node's view, and is charged like a fetch. Hold the permit until the
@@ -31,17 +31,20 @@ impl Caller {
     pub async fn read_backup(
         &self,
         read: Read,
-        share: &FetchQuota,
+        quota: &FetchQuota,
         deadline: Deadline,
-    ) -> Outcome<(Vec<Bytes>, FetchPermit)> {
+    ) -> BackupResult<(Vec<Bytes>, FetchPermit)> {
         let reading = async {
             let inner = &self.broker().inner;
             let mut permit = FetchPermit::default();
             let topic = self.broker().image().topic_by_id(&read.partition.topic).cloned();
-            let largest = read.bytes_max.max(topic.map_or(0, |it| it.config.max_batch_bytes));
-            let admitted = inner.fetch_memory.admit(share, &mut permit, largest);
-            let admitted = deadline.timeout(self.clock(), admitted).await;
-            let Ok(Some(Admitted { room, bytes_max })) = admitted else {
+            // The first batch is returned whatever its size.
+            let reserved_bytes =
+                read.bytes_max.max(topic.map_or(0, |topic| topic.config.max_batch_bytes));
+            let reserving = inner.fetch_memory.reserve(quota, &mut permit, reserved_bytes);
+            let Ok(Some(Reservation { permits, bytes_max })) =
+                deadline.timeout(self.clock(), reserving).await
+            else {
                 return Err(BackupError::Busy);
             };
 
@@ -49,14 +52,14 @@ impl Caller {
             let batches = inner.hosting.read_view(Read { bytes_max, ..read }, deadline).await?;
             let bytes: usize = batches.iter().map(Bytes::len).sum();
 
-            if let Some(room) = room {
-                permit.grow(room, bytes);
+            if let Some(permits) = permits {
+                permit.grow(permits, bytes);
             }
             self.charge_read([bytes as u64]);
             self.record_batches(read.partition, &batches);
             Ok((batches, permit))
         };
-        self.guard(Backup, "", reading).await
+        self.guard(Backup, CLUSTER, reading).await
     }
 
     /// Drops the views of a point. With `taken_at`, also records that its backup is complete.
@@ -65,7 +68,7 @@ impl Caller {
         point: u64,
         taken_at: Option<TimestampMs>,
         deadline: Deadline,
-    ) -> Outcome<()> {
+    ) -> BackupResult<()> {
         let detail = if taken_at.is_some() { "complete" } else { "abandoned" };
         let finishing = async {
             let broker = self.broker();
@@ -75,7 +78,7 @@ impl Caller {
             let taken_at = taken_at.min(broker.cluster_time());
             Ok(broker.node.metadata.record_backup(taken_at, deadline).await?)
         };
-        self.perform(Act::new("FinishBackup", Backup, "").detail(detail.to_owned()), finishing)
-            .await
+        let act = Act::new("FinishBackup", Backup, CLUSTER).detail(detail.to_owned());
+        self.perform(act, finishing).await
     }
 }

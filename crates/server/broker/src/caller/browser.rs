@@ -3,17 +3,18 @@
 use std::sync::Arc;
 
 use quipu_access::{
-    AccessError, Action, Change, InvalidAccess, Parent, Permission, Token, TokenId, TokenRecord,
-    Verdict,
+    AccessError, Action, Change, Directory, InvalidAccess, Parent, Permission, Token, TokenId,
+    TokenRecord, Verdict,
 };
 use quipu_runtime::Deadline;
 use quipu_types::Secret;
 
+use super::access::{IssuedToken, generate_token};
 use super::{AccessChangeError, Caller, Credential};
 
-const LASTS_MS: i64 = 12 * 60 * 60 * 1_000;
+const LIFETIME_MS: i64 = 12 * 60 * 60 * 1_000;
 /// An ID token expires within minutes, so its browser token lasts a working day instead.
-const CONSOLE_LASTS_MS: i64 = 8 * 60 * 60 * 1_000;
+const CONSOLE_LIFETIME_MS: i64 = 8 * 60 * 60 * 1_000;
 
 impl Caller {
     /// Creates a token with the caller's scopes, user groups and tenant, and returns its text. It
@@ -25,28 +26,12 @@ impl Caller {
     pub async fn create_browser_token(
         &self,
         deadline: Deadline,
-    ) -> Result<(TokenId, Arc<TokenRecord>, Secret), AccessChangeError> {
+    ) -> Result<IssuedToken, AccessChangeError> {
         let directory = self.current_directory(deadline).await;
-        let scopes = self.rights()?.grants.map(|it| it.scopes().into()).unwrap_or_default();
+        let scopes = self.rights()?.grants.map(|grants| grants.scopes().into()).unwrap_or_default();
 
-        let mut random = [0; Token::RANDOM_BYTES];
-        getrandom::fill(&mut random).expect("the operating system provides random bytes");
-        let (Token { id, digest }, text) = Token::generate(&random);
-
-        let is_api_token = |id| directory.tokens.get(&id).is_some_and(|it| it.parent.is_none());
-        let parent = match self.credential() {
-            Credential::None => None,
-            Credential::Certificate => (!self.principal().is_node()).then_some(Parent::Certificate),
-            Credential::AdminToken => {
-                let own = self.gate.0.config.admin_token.as_ref();
-                own.map(|digest| Parent::AdminToken(digest.salted(text.expose())))
-            }
-            Credential::Token(id) => is_api_token(id).then_some(Parent::Token(id)),
-            Credential::Jwt => self.login.jwt.as_ref().map(|accepted| Parent::Jwt {
-                issuer: accepted.issuer.digest(),
-                claims: Arc::new(directory.relevant(self.principal(), &accepted.jwt.claims)),
-            }),
-        };
+        let (Token { id, digest }, secret) = generate_token();
+        let parent = self.browser_token_parent(&directory, &secret);
         if parent.is_none() {
             let why = "only a user with a certificate, an API token or a JWT can create a browser \
                        token, and only if auth.client is not off";
@@ -54,30 +39,54 @@ impl Caller {
         }
 
         let created_ms = self.broker().node.cluster_time().get();
-        let end = if self.login.is_for_console() {
-            created_ms.saturating_add(CONSOLE_LASTS_MS)
+        let expires_ms = if self.login.is_for_console() {
+            created_ms.saturating_add(CONSOLE_LIFETIME_MS)
         } else {
-            created_ms.saturating_add(LASTS_MS).min(self.login.expires_ms.unwrap_or(i64::MAX))
+            created_ms.saturating_add(LIFETIME_MS).min(self.login.expires_ms.unwrap_or(i64::MAX))
         };
         let record = TokenRecord {
             user: self.principal().clone(),
             digest,
             scopes,
             created_ms,
-            expires_ms: Some(end),
+            expires_ms: Some(expires_ms),
             is_revoked: false,
             parent,
             creator: None,
         };
 
         self.change_tokens("Login", vec![Change::AddToken(id, record.clone())], deadline).await?;
-        Ok((id, Arc::new(record), text))
+        Ok(IssuedToken { id, record: Arc::new(record), secret })
     }
 
-    /// Denies a browser token what would let its thief keep access after the token has ended.
+    /// The caller's credential as the parent of the browser token with this secret. `None` if the
+    /// credential may not create a browser token.
+    fn browser_token_parent(&self, directory: &Directory, secret: &Secret) -> Option<Parent> {
+        match self.credential() {
+            Credential::None => None,
+            Credential::Certificate if self.principal().is_node() => None,
+            Credential::Certificate => Some(Parent::Certificate),
+            Credential::AdminToken => {
+                let digest = self.gate.state.config.admin_token.as_ref()?;
+                Some(Parent::AdminToken(digest.salted(secret.expose())))
+            }
+            Credential::Token(id) if is_api_token(directory, id) => Some(Parent::Token(id)),
+            Credential::Token(_) => None,
+            Credential::Jwt => {
+                let accepted = self.login.jwt.as_ref()?;
+                Some(Parent::Jwt {
+                    issuer: accepted.issuer.digest(),
+                    claims: Arc::new(directory.relevant(self.principal(), &accepted.jwt.claims)),
+                })
+            }
+        }
+    }
+
+    /// Fails if the caller uses a browser token. It guards the operations with which the thief of
+    /// such a token could keep access after the token has ended.
     pub(super) fn deny_browser_token(&self) -> Result<(), AccessError> {
         let Credential::Token(id) = self.credential() else { return Ok(()) };
-        if self.broker().image().access.tokens.get(&id).is_some_and(|it| it.parent.is_none()) {
+        if is_api_token(&self.broker().image().access, id) {
             return Ok(());
         }
 
@@ -91,4 +100,8 @@ impl Caller {
             reason: reason.to_owned(),
         })
     }
+}
+
+fn is_api_token(directory: &Directory, id: TokenId) -> bool {
+    directory.tokens.get(&id).is_some_and(|token| token.parent.is_none())
 }

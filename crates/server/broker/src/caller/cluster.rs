@@ -10,7 +10,7 @@ use quipu_types::health::NodeWarning;
 use quipu_types::{FormatLevel, NodeId, PartitionIndex, Progress, ShardId};
 
 use super::audit::Act;
-use super::{Caller, Guarded};
+use super::{CLUSTER, Caller, Guarded};
 use crate::AdminError;
 use crate::cluster::ClusterDescription;
 use crate::levels::FinalizedLevel;
@@ -21,7 +21,7 @@ use crate::summary::{Selection, Summary};
 use crate::topics::{Destination, MovePartitions, TopicDescription};
 use crate::transfer::TransferLeaderError;
 
-type Changed<T> = Result<T, Guarded<ClusterChangeError>>;
+type ChangeResult<T> = Result<T, Guarded<ClusterChangeError>>;
 
 impl Caller {
     /// Describes the cluster without its topics, and the weaknesses of this node's security.
@@ -31,14 +31,14 @@ impl Caller {
     pub async fn describe_cluster(
         &self,
     ) -> Result<(ClusterDescription, Vec<NodeWarning>), AccessError> {
-        self.require(Inspect, "").await?;
-        let warnings = [
-            (self.gate.0.findings)(),
-            self.gate.issuer_warnings(),
-            self.broker().restorer().warnings(),
-            Vec::from_iter(self.broker().erasure().warning()),
-        ]
-        .concat();
+        self.require(Inspect, CLUSTER).await?;
+
+        let mut warnings = (self.gate.state.findings)();
+        warnings.extend(self.gate.issuer_warnings());
+        warnings.extend(self.broker().restorer().warnings());
+        if let Some(warning) = self.broker().erasure().warning() {
+            warnings.push(warning);
+        }
         Ok((self.broker().describe_cluster(), warnings))
     }
 
@@ -49,9 +49,13 @@ impl Caller {
     /// If the credential has ended.
     pub async fn summary(&self, selection: &Selection) -> Result<Summary, AccessError> {
         let rights = self.rights()?;
-        let sees_topic = |name: &str| rights.allow(Describe, name);
-        let summary = self.broker().summary(selection, sees_topic, |it| rights.may_see(it)).await;
-        Ok(Summary { traffic: summary.traffic.filter(|_| rights.allow(Inspect, "")), ..summary })
+        let sees_topic = |name: &str| rights.allows(Describe, name);
+        let sees_group = |name: &str| rights.may_see_group(name);
+        let mut summary = self.broker().summary(selection, sees_topic, sees_group).await;
+        if !rights.allows(Inspect, CLUSTER) {
+            summary.traffic = None;
+        }
+        Ok(summary)
     }
 
     /// Checks `inspect`, for a front end that reports this node's settings.
@@ -59,7 +63,7 @@ impl Caller {
     /// # Errors
     /// If the permission is denied.
     pub async fn require_inspect(&self) -> Result<(), AccessError> {
-        self.require(Inspect, "").await
+        self.require(Inspect, CLUSTER).await
     }
 
     /// Describes this node's replica of a partition.
@@ -72,7 +76,7 @@ impl Caller {
         index: PartitionIndex,
         deadline: Deadline,
     ) -> Result<ReplicaView, Guarded<ReplicaError>> {
-        self.require(Inspect, "").await?;
+        self.require(Inspect, CLUSTER).await?;
         self.guard(Describe, topic, self.broker().describe_replica(topic, index, deadline)).await
     }
 
@@ -86,7 +90,7 @@ impl Caller {
         index: PartitionIndex,
         deadline: Deadline,
     ) -> Result<(Progress, u32), Guarded<ReplicaError>> {
-        self.require(Inspect, "").await?;
+        self.require(Inspect, CLUSTER).await?;
         self.guard(Describe, topic, self.broker().partition_checksum(topic, index, deadline)).await
     }
 
@@ -100,8 +104,8 @@ impl Caller {
         filter: &str,
         duration: Duration,
     ) -> Result<String, Guarded<LogFilterError>> {
-        let act =
-            Act::new("SetLogFilter", Operate, "").detail(format!("{filter:?} for {duration:?}"));
+        let act = Act::new("SetLogFilter", Operate, CLUSTER)
+            .detail(format!("{filter:?} for {duration:?}"));
         self.perform(act, async { self.broker().set_log_filter(filter, duration) }).await
     }
 
@@ -110,7 +114,7 @@ impl Caller {
     /// # Errors
     /// If the permission is denied.
     pub async fn require_operate(&self) -> Result<(), AccessError> {
-        self.require(Operate, "").await
+        self.require(Operate, CLUSTER).await
     }
 
     /// Transfers the leadership of a shard to a node.
@@ -123,8 +127,8 @@ impl Caller {
         node: NodeId,
         deadline: Deadline,
     ) -> Result<(), Guarded<TransferLeaderError>> {
-        let act =
-            Act::new("TransferLeader", Operate, "").detail(format!("shard {shard} to node {node}"));
+        let act = Act::new("TransferLeader", Operate, CLUSTER)
+            .detail(format!("shard {shard} to node {node}"));
         self.perform(act, self.broker().transfer_leader(shard, node, deadline)).await
     }
 
@@ -137,18 +141,18 @@ impl Caller {
         request: &MovePartitions,
         deadline: Deadline,
     ) -> Result<TopicDescription, Guarded<AdminError>> {
-        let act = Act::new("MovePartitions", Operate, "")
+        let act = Act::new("MovePartitions", Operate, CLUSTER)
             .detail(format!("topic {:?}: {}", request.name, destination_text(&request.to)))
             .dry_run(request.is_validate_only);
         self.audited(act, async {
-            self.require(Operate, "").await?;
+            self.require(Operate, CLUSTER).await?;
             let moving = self.broker().move_partitions(request, deadline);
             self.guard(Describe, &request.name, moving).await
         })
         .await
     }
 
-    /// Changes a node's state. A node needs no permission to drain itself.
+    /// Changes a node's state. A check, and a node that drains itself, need only `inspect`.
     ///
     /// # Errors
     /// [`ClusterChangeError`]. A rejected request changes nothing.
@@ -157,11 +161,12 @@ impl Caller {
         node: NodeId,
         change: NodeChange,
         deadline: Deadline,
-    ) -> Changed<Vec<String>> {
+    ) -> ChangeResult<Vec<String>> {
         let is_check = change == NodeChange::CheckStop;
-        let is_own = matches!(change, NodeChange::Drain { .. }) && self.principal().may_be(node);
-        let action = if is_check || is_own { Inspect } else { Operate };
-        let act = Act::new("ChangeNode", action, "")
+        let drains_itself =
+            matches!(change, NodeChange::Drain { .. }) && self.principal().may_be(node);
+        let action = if is_check || drains_itself { Inspect } else { Operate };
+        let act = Act::new("ChangeNode", action, CLUSTER)
             .detail(format!("node {node}: {}", change_text(change)));
         self.perform(act.dry_run(is_check), self.broker().change_node(node, change, deadline)).await
     }
@@ -175,14 +180,14 @@ impl Caller {
         target: &scale::Target,
         is_validate_only: bool,
         deadline: Deadline,
-    ) -> Changed<scale::Plan> {
+    ) -> ChangeResult<scale::Plan> {
         let scale::Target { addresses, remove_only, lower_replication } = target;
-        let act = Act::new("Scale", Operate, "").detail(format!(
+        let act = Act::new("Scale", Operate, CLUSTER).detail(format!(
             "remove-only={remove_only} lower-replication={lower_replication} addresses={}",
             serde_json::json!(addresses)
         ));
-        let scaled = self.broker().scale(target, is_validate_only, deadline);
-        self.perform(act.dry_run(is_validate_only), scaled).await
+        let scaling = self.broker().scale(target, is_validate_only, deadline);
+        self.perform(act.dry_run(is_validate_only), scaling).await
     }
 
     /// Starts moving the replicas of a shard.
@@ -194,9 +199,9 @@ impl Caller {
         shard: ShardId,
         to: Vec<NodeId>,
         deadline: Deadline,
-    ) -> Changed<()> {
+    ) -> ChangeResult<()> {
         let nodes: Vec<u64> = to.iter().map(|node| node.get()).collect();
-        let act = Act::new("MoveReplicas", Operate, "")
+        let act = Act::new("MoveReplicas", Operate, CLUSTER)
             .detail(format!("shard {shard} to the nodes {nodes:?}"));
         self.perform(act, self.broker().move_replicas(shard, to, deadline)).await
     }
@@ -211,10 +216,10 @@ impl Caller {
         at_once: u32,
         is_validate_only: bool,
         deadline: Deadline,
-    ) -> Changed<Vec<MoveView>> {
-        let act = Act::new("Rebalance", Operate, "").dry_run(is_validate_only);
+    ) -> ChangeResult<Vec<MoveView>> {
+        let act = Act::new("Rebalance", Operate, CLUSTER).dry_run(is_validate_only);
         self.audited(act, async {
-            self.require(Operate, "").await?;
+            self.require(Operate, CLUSTER).await?;
             if is_validate_only {
                 return self.broker().preview_rebalance().map_err(Guarded::Failed);
             }
@@ -231,12 +236,12 @@ impl Caller {
         &self,
         is_validate_only: bool,
         deadline: Deadline,
-    ) -> Changed<Vec<MoveView>> {
-        let act = Act::new("Rebalance", Operate, "")
+    ) -> ChangeResult<Vec<MoveView>> {
+        let act = Act::new("Rebalance", Operate, CLUSTER)
             .detail("cancel the planned moves".to_owned())
             .dry_run(is_validate_only);
         self.audited(act, async {
-            self.require(Operate, "").await?;
+            self.require(Operate, CLUSTER).await?;
             if is_validate_only {
                 return Ok(self.broker().planned_moves());
             }
@@ -254,13 +259,13 @@ impl Caller {
         level: Option<FormatLevel>,
         is_validate_only: bool,
         deadline: Deadline,
-    ) -> Changed<FinalizedLevel> {
+    ) -> ChangeResult<FinalizedLevel> {
         let level = level.unwrap_or_else(|| self.broker().newest_level());
-        let act = Act::new("FinalizeLevel", Operate, "")
+        let act = Act::new("FinalizeLevel", Operate, CLUSTER)
             .detail(format!("level {level}"))
             .dry_run(is_validate_only);
         self.audited(act, async {
-            self.require(Operate, "").await?;
+            self.require(Operate, CLUSTER).await?;
             let broker = self.broker();
             if is_validate_only {
                 return broker.preview_finalize_level(level).map_err(Guarded::Failed);
@@ -273,7 +278,7 @@ impl Caller {
 
 /// A change of a node, for the audit log.
 fn change_text(change: NodeChange) -> String {
-    let word = match change {
+    let text = match change {
         NodeChange::Drain { span, until_restart, force } => {
             return format!("drain for {span:?} until-restart={until_restart} force={force}");
         }
@@ -284,7 +289,7 @@ fn change_text(change: NodeChange) -> String {
         NodeChange::Expel => "expel",
         NodeChange::Shrink => "decommission, and lower the replication",
     };
-    word.to_owned()
+    text.to_owned()
 }
 
 /// The destination of partitions, for the audit log.

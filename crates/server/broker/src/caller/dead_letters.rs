@@ -16,7 +16,8 @@ impl Rights<'_> {
     /// Whether the caller may create the topic `T.dlq` only because it reads the topic `T`.
     fn creates_as_reader(&self, name: &str, source: &str) -> bool {
         let topics = &self.known.image.topics;
-        // If the topic exists, a worker must learn that, even after its source was deleted.
+        // If `T.dlq` exists, a worker must get `TopicExists` and not a denial, even after `T` was
+        // deleted.
         (topics.contains_key(source) || topics.contains_key(name))
             && self.grants.as_ref().is_some_and(|grants| {
                 !grants.judge(Action::Create, name).is_allowed()
@@ -33,22 +34,28 @@ impl Caller {
         let source = name.strip_suffix(TOPIC_SUFFIX)?;
         let config =
             ConfigTexts::from(topic_settings().map(|(key, value)| (key.to_owned(), value)));
-        // A worker may read dead letters, but each new topic must not allow yet another one.
+        // A worker may read `T.dlq` and create `T.dlq.dlq`, but the chain of topics ends there.
         let is_chain =
-            source.strip_suffix(TOPIC_SUFFIX).is_some_and(|it| it.ends_with(TOPIC_SUFFIX));
-        if is_chain || request.config.iter().any(|(key, value)| config.get(key) != Some(value)) {
+            source.strip_suffix(TOPIC_SUFFIX).is_some_and(|origin| origin.ends_with(TOPIC_SUFFIX));
+        let has_other_settings =
+            request.config.iter().any(|(key, value)| config.get(key) != Some(value));
+        if is_chain || has_other_settings {
             return None;
         }
 
-        let suffice = |rights: &Rights<'_>| {
-            rights.allow(Action::Create, name) || rights.creates_as_reader(name, source)
+        let are_sufficient = |rights: &Rights<'_>| {
+            rights.allows(Action::Create, name) || rights.creates_as_reader(name, source)
         };
-        let rights = self.rights_for(suffice).await.ok()?;
+        // If the credential has ended, the check of `create` reports that.
+        let rights = self.rights_for(are_sufficient).await.ok()?;
         if !rights.creates_as_reader(name, source) {
             return None;
         }
 
-        let chosen = CreateTopic { partitions: 1, replication: 0, config, ..request.clone() };
-        Some(if rights.is_enforced() { chosen } else { request.clone() })
+        if !rights.is_enforced() {
+            return Some(request.clone());
+        }
+        // The replication 0 selects the default.
+        Some(CreateTopic { partitions: 1, replication: 0, config, ..request.clone() })
     }
 }

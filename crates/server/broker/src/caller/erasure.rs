@@ -29,23 +29,31 @@ impl Caller {
         request: &StartErasure,
         deadline: Deadline,
     ) -> Result<Arc<Erasure>, ErasureError> {
-        let image = self.confirmed_for_erasure(deadline).await?;
+        let image = self.confirmed_image(deadline).await?;
         let rights = self.rights()?;
-        for name in
-            request.topics.iter().filter(|it| !it.contains('*') && image.names.alias(it).is_none())
-        {
-            rights.check(Action::Delete, name)?;
+        for name in &request.topics {
+            let is_topic_name = !name.contains('*') && image.names.alias(name).is_none();
+            if is_topic_name {
+                rights.check(Action::Delete, name)?;
+            }
         }
         rights.check_any(Action::Delete)?;
 
+        // An error of the selection is returned later, so that the audit log records it.
         let topics = select(&image, &request.topics);
-        let names: Vec<_> =
-            topics.iter().flat_map(|it| it.keys()).map(ToString::to_string).collect();
-        names.iter().try_for_each(|name| rights.check_unnamed(Action::Delete, name))?;
+        let names: Vec<String> = match &topics {
+            Ok(topics) => topics.keys().map(ToString::to_string).collect(),
+            Err(_) => Vec::new(),
+        };
+        for name in &names {
+            rights.check_unnamed(Action::Delete, name)?;
+        }
 
-        let first = names.iter().chain(&request.topics).next().map_or("", String::as_str);
-        let mut act = Act::new("StartErasure", Action::Delete, first).dry_run(request.is_dry_run);
-        act = act.detail(format!("keys={} topics={}", request.keys.len(), names.join(",")));
+        let first_name =
+            names.first().or_else(|| request.topics.first()).map_or("", String::as_str);
+        let mut act = Act::new("StartErasure", Action::Delete, first_name)
+            .dry_run(request.is_dry_run)
+            .detail(format!("keys={} topics={}", request.keys.len(), names.join(",")));
         if let Some(ticket) = &request.ticket {
             act = act.ticket(ticket);
         }
@@ -69,40 +77,42 @@ impl Caller {
         id: Option<u64>,
         deadline: Deadline,
     ) -> Result<Vec<ErasureDescription>, ErasureError> {
-        let image = self.confirmed_for_erasure(deadline).await?;
+        let image = self.confirmed_image(deadline).await?;
         let rights = self.rights()?;
         // `delete` includes `describe`, but `check_any` compares only the actions of rules.
         if !rights.grants.as_ref().is_some_and(|grants| grants.has_any(Action::Delete)) {
             rights.check_any(Action::Describe)?;
         }
 
-        let shown: Vec<_> = if let Some(id) = id {
+        let erasures: Vec<_> = if let Some(id) = id {
             let erasure = image.erasures.get(id).ok_or(ErasureError::Unknown { id })?;
-            erasure
-                .topics
-                .values()
-                .try_for_each(|it| rights.check_unnamed(Action::Describe, it.name.as_str()))?;
+            for topic in erasure.topics.values() {
+                rights.check_unnamed(Action::Describe, topic.name.as_str())?;
+            }
             vec![Arc::clone(erasure)]
         } else {
-            let is_shown = |it: &Erasure| {
-                it.topics.values().all(|it| rights.allow(Action::Describe, it.name.as_str()))
+            let is_visible = |erasure: &Erasure| {
+                erasure
+                    .topics
+                    .values()
+                    .all(|topic| rights.allows(Action::Describe, topic.name.as_str()))
             };
-            image.erasures.all().filter(|it| is_shown(it)).cloned().collect()
+            image.erasures.all().filter(|erasure| is_visible(erasure)).cloned().collect()
         };
 
-        let mut described = Vec::new();
-        for erasure in shown {
-            let nodes = if erasure.is_complete() {
+        let mut descriptions = Vec::new();
+        for erasure in erasures {
+            let awaited_nodes = if erasure.is_complete() {
                 Vec::new()
             } else {
                 self.broker().erasure().awaited_nodes(&image).await
             };
-            described.push(ErasureDescription { erasure, awaited_nodes: nodes });
+            descriptions.push(ErasureDescription { erasure, awaited_nodes });
         }
-        Ok(described)
+        Ok(descriptions)
     }
 
-    async fn confirmed_for_erasure(&self, deadline: Deadline) -> Result<Arc<Image>, RouteError> {
+    async fn confirmed_image(&self, deadline: Deadline) -> Result<Arc<Image>, RouteError> {
         if !self.broker().node.confirm_image(deadline).await {
             return Err(RouteError::MetadataUnavailable);
         }

@@ -1,5 +1,6 @@
 //! The permissions for consumer groups. [`Coordinator`] documents the operations and their errors.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quipu_access::{AccessError, Action, Permission, Verdict};
@@ -19,7 +20,7 @@ use quipu_types::{
 
 use super::audit::Act;
 use super::dead_letters::is_named_for_dead_letters;
-use super::{Caller, Credential, Rights, merged, passed};
+use super::{CLUSTER, Caller, Credential, Rights, allowed_items, merge_results};
 use crate::error::RouteError;
 
 pub(super) type Result<T, E = GroupError> = std::result::Result<T, E>;
@@ -41,18 +42,20 @@ pub struct Member {
 }
 
 impl Rights<'_> {
-    pub(super) fn may_see(&self, group: &str) -> bool {
-        self.allow(Action::Join, group) || self.allow(Action::Inspect, "")
+    pub(super) fn may_see_group(&self, group: &str) -> bool {
+        self.allows(Action::Join, group) || self.allows(Action::Inspect, CLUSTER)
     }
 
-    pub(super) fn check_sees(&self, group: &str) -> Result<(), AccessError> {
-        let inspects =
-            self.grants.as_ref().is_some_and(|it| it.judge(Action::Inspect, "").is_allowed());
-        if inspects { Ok(()) } else { self.check(Action::Join, group) }
+    pub(super) fn check_may_see_group(&self, group: &str) -> Result<(), AccessError> {
+        let may_inspect = self
+            .grants
+            .as_ref()
+            .is_some_and(|grants| grants.judge(Action::Inspect, CLUSTER).is_allowed());
+        if may_inspect { Ok(()) } else { self.check(Action::Join, group) }
     }
 
     /// Whether the rules allow changing a group from outside, even if they are not enforced yet.
-    pub(super) fn administers(&self, group: &str) -> bool {
+    pub(super) fn may_administer(&self, group: &str) -> bool {
         let allows = |action| {
             self.grants.as_ref().is_some_and(|grants| grants.judge(action, group).is_allowed())
         };
@@ -61,20 +64,26 @@ impl Rights<'_> {
 
     /// Whether the rules allow settling the dead letters in all these topics, even if they are not
     /// enforced yet.
-    fn settles_all(&self, topics: &[TopicId]) -> bool {
+    fn may_settle_dead_letters(&self, topics: &[TopicId]) -> bool {
         let Some(grants) = &self.grants else { return true };
-        let reads = |name| grants.judge(Action::Subscribe, name).is_allowed();
+        let may_read = |name| grants.judge(Action::Subscribe, name).is_allowed();
         grants.judge(Action::Join, dead_letters::GROUP).is_allowed()
-            && topics.iter().all(|id| self.name_of(*id).is_some_and(reads))
+            && topics.iter().all(|id| self.name_of(*id).is_some_and(may_read))
     }
 
     fn check_member(&self, group: &str, wanted: &TopicSelection) -> Result<(), AccessError> {
         self.check(Action::Join, group)?;
-        wanted.topics.iter().try_for_each(|name| self.check_subscription(name.as_str()))
+        for name in &wanted.topics {
+            self.check_subscription(name.as_str())?;
+        }
+        Ok(())
     }
 
     /// The topics that a subscription names, directly or through an alias.
-    fn named<'a>(&'a self, wanted: &'a TopicSelection) -> impl Iterator<Item = &'a str> {
+    fn subscribed_topics<'a>(
+        &'a self,
+        wanted: &'a TopicSelection,
+    ) -> impl Iterator<Item = &'a str> {
         let names = &self.known.image.names;
         wanted.topics.iter().flat_map(move |name| names.topics_of(name)).map(TopicName::as_str)
     }
@@ -93,7 +102,7 @@ impl Caller {
         let limited_at = self.broker().image().version;
         command.subscription.wanted = self.allowed_selection(&group, &wanted).await?;
 
-        // While this group had a member, no worker could store its first dead letter.
+        // A member of this group would keep every worker from storing its first dead letter.
         if group == dead_letters::GROUP {
             return Err(GroupError::Reserved { group: dead_letters::GROUP });
         }
@@ -112,17 +121,18 @@ impl Caller {
         deadline: Deadline,
     ) -> Result<Vec<Result<(), Refusal>>> {
         let topics: Vec<_> = command.positions.iter().map(|it| it.partition.topic).collect();
-        if command.group == dead_letters::GROUP
+        let is_registration = command.group == dead_letters::GROUP
             && !topics.is_empty()
-            && command.positions.iter().all(|it| it.offset == 0 && it.metadata.is_empty())
-            && !self.rights().is_ok_and(|rights| rights.settles_all(&topics))
+            && command.positions.iter().all(|it| it.offset == 0 && it.metadata.is_empty());
+        if is_registration
+            && !self.rights().is_ok_and(|rights| rights.may_settle_dead_letters(&topics))
         {
             return self.register_dead_letters(command, topics, deadline).await;
         }
 
         self.check_commit(&command).await?;
         let positions = command.positions.iter().map(|it| (it.partition, it.offset));
-        let committing = self.committing(&command.group, positions);
+        let committing = self.begin_commit_audit(&command.group, positions);
         let results = self.groups().commit_offsets(command, deadline).await?;
         committing.finish(&results);
         Ok(results)
@@ -177,7 +187,8 @@ impl Caller {
     ) -> Result<Vec<StoredOffset>> {
         let Positions { stored, staged } =
             self.fetch_positions(group, partitions, deadline).await?;
-        if partitions.is_some_and(|named| named.iter().any(|it| staged.contains(it))) {
+        if partitions.is_some_and(|named| named.iter().any(|partition| staged.contains(partition)))
+        {
             return self.groups().fetch_offsets(group, partitions, deadline).await;
         }
         Ok(stored)
@@ -196,7 +207,8 @@ impl Caller {
         }
 
         if let Some(partitions) = partitions {
-            // Omitting a position would make a consumer start again. A topic may have been deleted.
+            // A hidden topic fails the request, because omitting its position would make a consumer
+            // start again. An unknown topic is no error, because it may have been deleted.
             let topics: Vec<_> = partitions.iter().map(|it| it.topic).collect();
             for check in self.check_topics(Action::Describe, topics.into_iter()).await {
                 if matches!(check, Err(RouteError::Access(_))) {
@@ -208,15 +220,13 @@ impl Caller {
 
         let Positions { mut stored, mut staged } =
             self.groups().fetch_positions(group, None, deadline).await?;
-        let is_known = |rights: &Rights<'_>| {
+        let knows_all_topics = |rights: &Rights<'_>| {
             stored.iter().all(|it| rights.name_of(it.partition.topic).is_some())
         };
-        let rights = self.rights_for(is_known).await.map_err(refused)?;
+        let rights = self.rights_for(knows_all_topics).await.map_err(refused)?;
 
-        let is_visible =
-            |it: &PartitionId| rights.allow_topics(Action::Describe, std::iter::once(it.topic));
-        stored.retain(|it| is_visible(&it.partition));
-        staged.retain(is_visible);
+        stored.retain(|position| rights.allows_topic(Action::Describe, position.partition.topic));
+        staged.retain(|partition| rights.allows_topic(Action::Describe, partition.topic));
         Ok(Positions { stored, staged })
     }
 
@@ -224,18 +234,16 @@ impl Caller {
     #[must_use]
     pub fn list_groups(&self) -> (Vec<GroupSummary>, Vec<ShardId>) {
         let (mut groups, shards) = self.groups().list_groups();
-        let rights = self.rights();
-        groups.retain(|group| {
-            rights.as_ref().is_ok_and(|rights| rights.may_see(group.name.as_str()))
-        });
+        let Ok(rights) = self.rights() else { return (Vec::new(), shards) };
+        groups.retain(|group| rights.may_see_group(group.name.as_str()));
         (groups, shards)
     }
 
     /// Describes a group, without the topics that the caller may not see. Needs `join` or `inspect`.
     pub async fn describe_group(&self, group: &str, deadline: Deadline) -> Result<DescribedGroup> {
         self.require_to_see(group).await?;
-        let described = self.groups().describe_group(group, deadline).await?;
-        Ok(self.rights().map_err(refused)?.visible_group(described))
+        let description = self.groups().describe_group(group, deadline).await?;
+        Ok(self.rights().map_err(refused)?.visible_group(description))
     }
 
     /// Sets positions manually. Needs `reset`, and `subscribe` on each topic.
@@ -246,9 +254,9 @@ impl Caller {
         fence: bool,
         deadline: Deadline,
     ) -> Result<()> {
-        let named = positions.iter().map(|it| (it.partition, Some(it.offset)));
+        let targets = positions.iter().map(|it| (it.partition, Some(it.offset)));
         let act =
-            Act::new("ResetOffsets", Action::Reset, group).detail(self.partitions_text(named));
+            Act::new("ResetOffsets", Action::Reset, group).detail(self.partitions_text(targets));
         self.audited(act, async {
             self.require(Action::Reset, group).await.map_err(refused)?;
             let topics = positions.iter().map(|it| it.partition.topic).collect();
@@ -276,16 +284,16 @@ impl Caller {
         partitions: &[PartitionId],
         deadline: Deadline,
     ) -> Result<Vec<Result<()>>> {
-        let named = partitions.iter().map(|partition| (*partition, None));
+        let targets = partitions.iter().map(|partition| (*partition, None));
         let act =
-            Act::new("DeleteOffsets", Action::Reset, group).detail(self.partitions_text(named));
+            Act::new("DeleteOffsets", Action::Reset, group).detail(self.partitions_text(targets));
         self.audited(act, async {
             self.require(Action::Reset, group).await.map_err(refused)?;
             let topics: Vec<_> = partitions.iter().map(|it| it.topic).collect();
             let checks = self.check_topics(Action::Subscribe, topics.into_iter()).await;
-            let allowed = passed(partitions.iter().copied(), &checks);
+            let allowed = allowed_items(partitions.iter().copied(), &checks);
             let results = self.groups().delete_offsets(group, &allowed, deadline).await?;
-            Ok(merged(checks, results, |_, error| Err(error.into())))
+            Ok(merge_results(checks, results, |_, error| Err(error.into())))
         })
         .await
     }
@@ -297,18 +305,19 @@ impl Caller {
     }
 
     pub(super) async fn require_to_find(&self, group: &str) -> Result<()> {
-        let suffice = |rights: &Rights<'_>| rights.may_see(group) || rights.administers(group);
-        let rights = self.rights_for(suffice).await.map_err(refused)?;
-        if !rights.administers(group) {
-            rights.check_sees(group).map_err(refused)?;
+        let are_sufficient =
+            |rights: &Rights<'_>| rights.may_see_group(group) || rights.may_administer(group);
+        let rights = self.rights_for(are_sufficient).await.map_err(refused)?;
+        if !rights.may_administer(group) {
+            rights.check_may_see_group(group).map_err(refused)?;
         }
         Ok(())
     }
 
     /// The shards that host groups and transactions, on any node.
     pub fn coordinator_shards(&self) -> impl Iterator<Item = ShardId> {
-        std::collections::BTreeSet::from_iter(self.broker().image().slices.iter().copied())
-            .into_iter()
+        let shards: BTreeSet<ShardId> = self.broker().image().slices.iter().copied().collect();
+        shards.into_iter()
     }
 
     /// Whether [`Self::list_groups`] omits groups that this node is about to coordinate.
@@ -320,9 +329,9 @@ impl Caller {
     /// Like [`Self::describe_group`], in the terms of Kafka's classic protocol.
     pub async fn describe_as_classic(&self, group: &str) -> Result<Option<Description>> {
         self.require_to_see(group).await?;
-        let described = self.groups().describe_as_classic(group)?;
+        let description = self.groups().describe_as_classic(group)?;
         let rights = self.rights().map_err(refused)?;
-        Ok(described.map(|it| rights.visible_classic_group(it)))
+        Ok(description.map(|it| rights.visible_classic_group(it)))
     }
 
     /// Kafka's `JoinGroup`. Needs `join`.
@@ -361,7 +370,7 @@ impl Caller {
         members: &[MemberIds],
     ) -> Result<Vec<Result<()>>> {
         self.require(Action::Join, group).await.map_err(refused)?;
-        if !self.rights().map_err(refused)?.administers(group) {
+        if !self.rights().map_err(refused)?.may_administer(group) {
             for MemberIds { member, instance } in members {
                 self.check_owner(group, member, instance.as_deref())?;
             }
@@ -392,24 +401,28 @@ impl Caller {
 
         let topics: Vec<_> = commit.positions.iter().map(|it| it.partition.topic).collect();
         let checks = self.check_topics(Action::Subscribe, topics.into_iter()).await;
-        commit.positions = passed(commit.positions, &checks);
+        commit.positions = allowed_items(commit.positions, &checks);
 
-        let positions = commit.positions.iter();
-        let positions = positions.map(|it| (it.partition, it.offset.try_into().unwrap_or(0)));
-        let committing = self.committing(&commit.group, positions);
+        // A Kafka client may commit a negative offset, which covers no records in the audit log.
+        let positions =
+            commit.positions.iter().map(|it| (it.partition, it.offset.try_into().unwrap_or(0)));
+        let committing = self.begin_commit_audit(&commit.group, positions);
         let results = self.groups().commit_classic(commit, transaction, deadline).await?;
         committing.finish(&results);
-        Ok(merged(checks, results, |_, error| Err(error.into())))
+        Ok(merge_results(checks, results, |_, error| Err(error.into())))
     }
 
     async fn require_to_see(&self, group: &str) -> Result<()> {
-        let rights = self.rights_for(|rights| rights.may_see(group)).await;
-        rights.and_then(|rights| rights.check_sees(group)).map_err(refused)
+        let rights =
+            self.rights_for(|rights| rights.may_see_group(group)).await.map_err(refused)?;
+        rights.check_may_see_group(group).map_err(refused)
     }
 
     pub(super) async fn require_topics(&self, action: Action, topics: Vec<TopicId>) -> Result<()> {
-        let checks = self.check_topics(action, topics.into_iter()).await;
-        Ok(checks.into_iter().collect::<Result<(), _>>()?)
+        for check in self.check_topics(action, topics.into_iter()).await {
+            check?;
+        }
+        Ok(())
     }
 
     /// The host of an authenticated member is stored as `principal@address`
@@ -447,21 +460,22 @@ impl Caller {
         group: &str,
         wanted: &TopicSelection,
     ) -> Result<TopicSelection> {
-        let suffice = |rights: &Rights<'_>| {
-            rights.allow(Action::Join, group)
-                && rights.named(wanted).all(|topic| rights.allow(Action::Subscribe, topic))
+        let are_sufficient = |rights: &Rights<'_>| {
+            rights.allows(Action::Join, group)
+                && rights
+                    .subscribed_topics(wanted)
+                    .all(|topic| rights.allows(Action::Subscribe, topic))
         };
-        let rights = self.rights_for(suffice).await.map_err(refused)?;
+        let rights = self.rights_for(are_sufficient).await.map_err(refused)?;
         rights.check_member(group, wanted).map_err(refused)?;
 
-        if wanted.patterns.is_empty()
-            || rights.holds(|it| it.judge_prefix(Action::Subscribe, "").is_allowed())
-        {
+        // Every name starts with the empty prefix.
+        if wanted.patterns.is_empty() || rights.allows_prefix(Action::Subscribe, "") {
             return Ok(wanted.clone());
         }
 
         let mut topics = self.groups().topics_matching(&wanted.patterns).await?;
-        topics.retain(|topic| rights.allow(Action::Subscribe, topic.as_str()));
+        topics.retain(|topic| rights.allows(Action::Subscribe, topic.as_str()));
         topics.extend(wanted.topics.iter().cloned());
         topics.sort();
         topics.dedup();
@@ -495,9 +509,10 @@ impl Member {
     /// coordinates the group.
     pub async fn next_assignment(&mut self) -> Result<Assignment> {
         let Self { caller, membership, group, wanted, .. } = self;
+        let denial = caller.wait_until_denied(|rights| rights.check_member(group, wanted));
         tokio::select! {
             biased;
-            error = caller.lost(|rights| rights.check_member(group, wanted)) => Err(refused(error)),
+            error = denial => Err(refused(error)),
             assignment = membership.next_assignment() => assignment,
         }
     }

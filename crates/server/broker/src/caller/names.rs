@@ -8,7 +8,7 @@ use quipu_runtime::Deadline;
 use quipu_types::TopicName;
 
 use super::audit::Act;
-use super::{Caller, Guarded, Rights};
+use super::{CLUSTER, Caller, Guarded, Rights};
 use crate::AdminError;
 use crate::cluster::{ClusterMetadata, TopicFilter};
 use crate::names::Alias;
@@ -21,10 +21,16 @@ impl Rights<'_> {
     /// The alias with this name, if the caller has `describe` on the name or on one of its topics.
     fn alias(&self, name: &str) -> Option<Alias> {
         let (name, topics) = self.known.image.names.aliases.get_key_value(name)?;
-        let may_see = |name: &TopicName| self.allow(Action::Describe, name.as_str());
-        let shown = |it: &TopicName| Arc::from(if may_see(it) { it.as_str() } else { HIDDEN });
-        (may_see(name) || topics.iter().any(may_see))
-            .then(|| Alias { name: name.clone(), topics: topics.iter().map(shown).collect() })
+        let may_see = |name: &TopicName| self.allows(Action::Describe, name.as_str());
+        if !may_see(name) && !topics.iter().any(may_see) {
+            return None;
+        }
+
+        let topics = topics
+            .iter()
+            .map(|topic| Arc::from(if may_see(topic) { topic.as_str() } else { HIDDEN }))
+            .collect();
+        Some(Alias { name: name.clone(), topics })
     }
 
     /// Checks `subscribe` on a topic, or on each topic of an alias. An alias that the caller may not
@@ -33,8 +39,10 @@ impl Rights<'_> {
         if self.alias(name).is_none() {
             self.check(Action::Subscribe, name)?;
         }
-        let mut topics = self.known.image.names.alias(name).unwrap_or_default().iter();
-        topics.try_for_each(|topic| self.check_unnamed(Action::Subscribe, topic.as_str()))
+        for topic in self.known.image.names.alias(name).unwrap_or_default() {
+            self.check_unnamed(Action::Subscribe, topic.as_str())?;
+        }
+        Ok(())
     }
 }
 
@@ -49,33 +57,37 @@ impl Caller {
         let (mut aliases, mut resolved) = self.resolve_aliases(filter);
         loop {
             let metadata = self.cluster_metadata(&resolved, deadline).await;
-            // The lookup may have brought this node's image up to date. The aliases must be those
-            // of the metadata's version, because clients ignore responses with older versions.
-            let before = aliases;
+            // The lookup may have brought this node's image up to date. The aliases must belong to
+            // the metadata's version, because clients ignore responses with older versions.
+            let aliases_before = aliases;
             (aliases, resolved) = self.resolve_aliases(filter);
-            if aliases == before || deadline.is_past(self.clock()) {
-                return (metadata, before);
+            if aliases == aliases_before || deadline.is_past(self.clock()) {
+                return (metadata, aliases_before);
             }
         }
     }
 
     /// The aliases that a filter names, and the filter with their last topics instead of them.
     fn resolve_aliases(&self, filter: &TopicFilter) -> (Vec<Alias>, TopicFilter) {
-        let mut aliases = Vec::new();
-        let mut resolved = filter.clone();
-        let Ok(rights) = self.rights() else { return (aliases, resolved) };
+        // If the credential has ended, the lookup of the names reports that.
+        let Ok(rights) = self.rights() else { return (Vec::new(), filter.clone()) };
 
-        resolved.names.retain(|name| {
-            let Some(alias) = rights.alias(name) else { return true };
-            aliases.push(alias);
-            false
-        });
-        for last in aliases.iter().filter_map(|alias| alias.topics.last()).map(|it| &**it) {
-            if rights.allow(Action::Describe, last) && resolved.names.iter().all(|it| it != last) {
-                resolved.names.push(last.to_owned());
+        let mut aliases = Vec::new();
+        let mut names = Vec::new();
+        for name in &filter.names {
+            match rights.alias(name) {
+                Some(alias) => aliases.push(alias),
+                None => names.push(name.clone()),
             }
         }
-        (aliases, resolved)
+
+        for alias in &aliases {
+            let Some(last_topic) = alias.topics.last().map(ToString::to_string) else { continue };
+            if rights.allows(Action::Describe, &last_topic) && !names.contains(&last_topic) {
+                names.push(last_topic);
+            }
+        }
+        (aliases, TopicFilter { names, ids: filter.ids.clone(), is_all: filter.is_all })
     }
 
     /// The naming rule, and the aliases that the caller may see, sorted by name. The result includes
@@ -113,7 +125,9 @@ impl Caller {
             for topic in rights.known.image.names.alias(name).unwrap_or_default() {
                 rights.check_unnamed(Action::Alter, topic.as_str())?;
             }
-            topics.iter().try_for_each(|topic| rights.check(Action::Alter, topic))?;
+            for topic in topics {
+                rights.check(Action::Alter, topic)?;
+            }
             self.broker().set_alias(name, topics, deadline).await.map_err(Guarded::Failed)
         })
         .await
@@ -144,15 +158,15 @@ impl Caller {
         deadline: Deadline,
     ) -> Result<Vec<TopicName>, Guarded<AdminError>> {
         let detail = rule.clone().unwrap_or_else(|| "no rule".to_owned());
-        let act = Act::new("SetTopicNameRule", Action::Operate, "")
+        let act = Act::new("SetTopicNameRule", Action::Operate, CLUSTER)
             .detail(detail)
             .dry_run(is_validate_only);
         let setting = self.broker().set_name_rule(rule, is_validate_only, deadline);
         let mut topics = self.perform(act, setting).await?;
-        let rights = self.rights();
-        topics.retain(|name| {
-            rights.as_ref().is_ok_and(|it| it.allow(Action::Describe, name.as_str()))
-        });
+
+        // The change has succeeded, so a credential that has just ended only hides the topics.
+        let Ok(rights) = self.rights() else { return Ok(Vec::new()) };
+        topics.retain(|name| rights.allows(Action::Describe, name.as_str()));
         Ok(topics)
     }
 }

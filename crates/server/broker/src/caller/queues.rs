@@ -18,7 +18,7 @@ use super::audit::Act;
 use super::{Caller, Guarded, Rights};
 use crate::AdminError;
 use crate::error::{RouteError, not_leader};
-use crate::fetch::{Admitted, FetchPermit, FetchQuota};
+use crate::fetch::{FetchPermit, FetchQuota, Reservation};
 use crate::queues::{ChangeQueue, NamedQueue};
 use crate::topics::LookupError;
 
@@ -30,44 +30,52 @@ const RESERVED_BYTES_MIN: usize = 1 << 20;
 
 impl Rights<'_> {
     fn may_receive(&self, queues: &[QueueRef]) -> bool {
-        queues.iter().all(|queue| self.allow(Action::Join, &queue.name))
-            && self.allow_topics(Action::Subscribe, queues.iter().map(|queue| queue.topic))
+        queues.iter().all(|queue| self.allows(Action::Join, &queue.name))
+            && self.allows_topics(Action::Subscribe, queues.iter().map(|queue| queue.topic))
     }
 
     fn check_receives(&self, queues: &[QueueRef]) -> Result<(), RouteError> {
-        queues.iter().try_for_each(|queue| {
+        for queue in queues {
             self.check(Action::Join, &queue.name)?;
-            self.check_topic(Action::Subscribe, queue.topic)
-        })
+            self.check_topic(Action::Subscribe, queue.topic)?;
+        }
+        Ok(())
     }
 
     fn may_describe_queue(&self, topic: &str, name: &str) -> bool {
-        self.allow(Action::Describe, topic) && self.may_see(name)
+        self.allows(Action::Describe, topic) && self.may_see_group(name)
     }
 
     /// A publisher needs the definitions, to check a delay or to wait for a queue.
     fn may_list_queue(&self, topic: &str, name: &str) -> bool {
-        self.allow(Action::Publish, topic)
-            || self.allow(Action::Describe, topic) && (self.may_see(name) || self.administers(name))
+        self.allows(Action::Publish, topic)
+            || (self.allows(Action::Describe, topic)
+                && (self.may_see_group(name) || self.may_administer(name)))
     }
 
     /// The queues that the caller may list, sorted. An empty `topic` or `name` matches all.
     fn queues(&self, topic: &str, name: &str) -> Vec<NamedQueue> {
-        let all = &self.known.image.topics;
-        let topics: Vec<&Arc<TopicRecord>> =
-            if topic.is_empty() { all.values().collect() } else { Vec::from_iter(all.get(topic)) };
+        let all_topics = &self.known.image.topics;
+        let topics: Vec<&Arc<TopicRecord>> = if topic.is_empty() {
+            all_topics.values().collect()
+        } else {
+            Vec::from_iter(all_topics.get(topic))
+        };
 
-        let mut found = Vec::new();
+        let mut queues = Vec::new();
         for topic in topics {
-            for (name, record) in topic.queues.iter().filter(|it| name.is_empty() || it.0 == name) {
-                if self.may_list_queue(topic.name.as_str(), name) {
-                    let topic = Arc::clone(topic);
-                    let record = Arc::clone(record);
-                    found.push(NamedQueue { topic, name: name.clone(), record });
+            for (queue_name, record) in topic.queues.iter() {
+                let is_selected = name.is_empty() || queue_name == name;
+                if is_selected && self.may_list_queue(topic.name.as_str(), queue_name) {
+                    queues.push(NamedQueue {
+                        topic: Arc::clone(topic),
+                        name: queue_name.clone(),
+                        record: Arc::clone(record),
+                    });
                 }
             }
         }
-        found
+        queues
     }
 }
 
@@ -79,7 +87,7 @@ impl Caller {
         request: &ChangeQueue,
         deadline: Deadline,
     ) -> Result<Option<NamedQueue>, Guarded<AdminError>> {
-        let (operation, on_queue, on_topic) = match request.change {
+        let (operation, queue_action, topic_action) = match request.change {
             QueueChange::Declare { .. } => ("DeclareQueue", Action::Join, Action::Subscribe),
             QueueChange::Alter { .. } => ("AlterQueue", Action::Reset, Action::Subscribe),
             QueueChange::Reset { .. } => ("ResetQueue", Action::Reset, Action::Subscribe),
@@ -87,13 +95,13 @@ impl Caller {
         };
 
         let changing = async {
-            self.require(on_queue, &request.name).await?;
-            self.require(on_topic, &request.topic).await?;
+            self.require(queue_action, &request.name).await?;
+            self.require(topic_action, &request.topic).await?;
             self.refresh_metadata(deadline).await;
             self.broker().change_queue(request, deadline).await.map_err(Guarded::Failed)
         };
 
-        let act = Act::new(operation, on_queue, &request.name).detail(detail(request));
+        let act = Act::new(operation, queue_action, &request.name).detail(change_text(request));
         self.audited(act.dry_run(request.is_validate_only), changing).await
     }
 
@@ -113,9 +121,9 @@ impl Caller {
         let mut delay_max = Duration::ZERO;
         if !topic.is_empty() {
             let record = self.topics_named(vec![topic], deadline).await.swap_remove(0)?;
-            let retention = self.broker().image().effective(&record);
-            let time = retention.retention_ms.filter(|_| retention.cleanup.is_deleted());
-            delay_max = queue::delay_max(time.map(Duration::from_millis));
+            let config = self.broker().image().effective(&record);
+            let retention_ms = if config.cleanup.is_deleted() { config.retention_ms } else { None };
+            delay_max = queue::delay_max(retention_ms.map(Duration::from_millis));
         }
 
         Ok((self.rights()?.queues(topic, name), delay_max))
@@ -136,7 +144,9 @@ impl Caller {
         deadline: Deadline,
     ) -> Result<Vec<DescribedPartition>, LookupError> {
         if !name.is_empty() {
-            self.rights_for(|rights| rights.may_see(name)).await?.check_sees(name)?;
+            self.rights_for(|rights| rights.may_see_group(name))
+                .await?
+                .check_may_see_group(name)?;
         }
 
         let (queues, _) = self.list_queues(topic, name, deadline).await?;
@@ -146,15 +156,15 @@ impl Caller {
         } else {
             Detail::Summary
         };
-        let mut described = Vec::new();
+        let mut descriptions = Vec::new();
         for NamedQueue { topic, name, record } in queues {
             if rights.may_describe_queue(topic.name.as_str(), &name) {
-                described.extend(self.broker().queues().describe(&topic, &record, detail));
+                descriptions.extend(self.broker().queues().describe(&topic, &record, detail));
                 // Each description scans entries, and must not delay other requests.
                 tokio::task::yield_now().await;
             }
         }
-        Ok(described)
+        Ok(descriptions)
     }
 
     /// Waits for ready records. Needs `join` and `subscribe` for each queue.
@@ -173,35 +183,50 @@ impl Caller {
     pub async fn receive(
         &self,
         mut command: ReceiveCommand,
-        share: &FetchQuota,
+        quota: &FetchQuota,
         deadline: Deadline,
     ) -> Result<(Received, FetchPermit), QueueError> {
         self.require_receiver(slice::from_ref(&command.queue)).await?;
 
         let partition = PartitionId::new(command.queue.topic, command.partition);
-        let reserved = (command.records_max as usize).saturating_mul(RESERVED_RECORD_BYTES);
-        let reserved = reserved.clamp(RESERVED_BYTES_MIN, QUEUE_RECEIVE_BYTES_MAX);
+        let reserved_bytes = (command.records_max as usize)
+            .saturating_mul(RESERVED_RECORD_BYTES)
+            .clamp(RESERVED_BYTES_MIN, QUEUE_RECEIVE_BYTES_MAX);
         let memory = &self.broker().inner.fetch_memory;
         let mut permit = FetchPermit::default();
-        let admitted = deadline.timeout(self.clock(), memory.admit(share, &mut permit, reserved));
-        let Ok(Some(Admitted { room, bytes_max })) = admitted.await else {
+        let reserving = memory.reserve(quota, &mut permit, reserved_bytes);
+        let Ok(Some(Reservation { permits, bytes_max })) =
+            deadline.timeout(self.clock(), reserving).await
+        else {
             return Err(QueueError::NoResponseMemory);
         };
 
-        let allowed = self.fetch_bytes_max(reserved.min(bytes_max)).max(1);
+        let allowed_bytes = self.fetch_bytes_max(reserved_bytes.min(bytes_max)).max(1);
         // A size above the limit stays as it is, and is rejected.
-        let requested = command.bytes_max as usize;
-        if requested == 0 || (allowed..=QUEUE_RECEIVE_BYTES_MAX).contains(&requested) {
-            command.bytes_max = allowed.try_into().expect("it is at most 8 MiB");
+        let requested_bytes = command.bytes_max as usize;
+        if requested_bytes == 0
+            || (allowed_bytes..=QUEUE_RECEIVE_BYTES_MAX).contains(&requested_bytes)
+        {
+            command.bytes_max = allowed_bytes.try_into().expect("it is at most 8 MiB");
         }
 
         let received = self.broker().queues().receive(command, deadline).await?;
-        let excess = received.bytes.checked_sub(reserved).and_then(|it| memory.take(share, it));
-        for room in room.into_iter().chain(excess) {
-            permit.grow(room, received.bytes);
+
+        // The first record may exceed the reservation. The excess is reserved if memory is free.
+        let excess_permits = received
+            .bytes
+            .checked_sub(reserved_bytes)
+            .and_then(|excess_bytes| memory.try_acquire(quota, excess_bytes));
+        if let Some(permits) = permits {
+            permit.grow(permits, received.bytes);
         }
+        if let Some(permits) = excess_permits {
+            permit.grow(permits, received.bytes);
+        }
+
         self.charge_read([received.bytes as u64]);
-        self.record_offsets(None, partition, received.records.iter().map(|it| it.0.offset));
+        let offsets = received.records.iter().map(|(delivery, _)| delivery.offset);
+        self.record_read_offsets(partition, offsets);
         Ok((received, permit))
     }
 
@@ -215,15 +240,18 @@ impl Caller {
     ) -> Result<Vec<SettleOutcome>, QueueError> {
         self.require_receiver(slice::from_ref(queue)).await?;
 
-        let acks: Vec<_> = settlements
+        let requests: Vec<_> = settlements
             .iter()
-            .map(|it| (it.verdict == Verdict::Ack).then_some(it.offset))
+            .map(|settlement| (settlement.offset, settlement.verdict == Verdict::Ack))
             .collect();
         let outcomes = self.broker().queues().settle(queue, index, settlements, deadline).await?;
 
-        let done = acks.into_iter().zip(&outcomes).filter(|it| *it.1 == SettleOutcome::Done);
-        let partition = PartitionId::new(queue.topic, index);
-        self.record_offsets(Some(&queue.name), partition, done.filter_map(|(ack, _)| ack));
+        let acked_offsets = requests
+            .into_iter()
+            .zip(&outcomes)
+            .filter(|((_, is_ack), outcome)| *is_ack && **outcome == SettleOutcome::Done)
+            .map(|((offset, _), _)| offset);
+        self.record_acked_offsets(&queue.name, PartitionId::new(queue.topic, index), acked_offsets);
         Ok(outcomes)
     }
 
@@ -234,7 +262,8 @@ impl Caller {
         offset: Offset,
         deadline: Deadline,
     ) -> Result<(), QueueError> {
-        self.check_topics(Action::Publish, [partition.topic].into_iter()).await.swap_remove(0)?;
+        self.require_topic(Action::Publish, partition.topic).await?;
+
         let name = self.broker().topic_name(&partition.topic);
         let act =
             Act::new("CancelDelayed", Action::Publish, name.as_ref().map_or("", |it| it.as_str()))
@@ -250,21 +279,23 @@ impl Caller {
         offset: Offset,
         wait: Duration,
     ) -> Result<Handling, QueueError> {
-        let describes = |rights: &Rights<'_>| {
-            rights.name_of(queue.topic).is_some_and(|it| rights.may_describe_queue(it, &queue.name))
+        let may_describe = |rights: &Rights<'_>| {
+            rights
+                .name_of(queue.topic)
+                .is_some_and(|topic| rights.may_describe_queue(topic, &queue.name))
         };
-        let suffice = |rights: &Rights<'_>| {
-            describes(rights) || rights.allow_topics(Action::Publish, [queue.topic].into_iter())
+        let are_sufficient = |rights: &Rights<'_>| {
+            may_describe(rights) || rights.allows_topic(Action::Publish, queue.topic)
         };
         let check = |rights: &Rights<'_>| {
-            if describes(rights) {
+            if may_describe(rights) {
                 Ok(())
             } else {
                 rights.check_topic(Action::Publish, queue.topic)
             }
         };
 
-        check(&self.rights_for(suffice).await.map_err(RouteError::from)?)?;
+        check(&self.rights_for(are_sufficient).await.map_err(RouteError::from)?)?;
         let waiting = Box::pin(self.broker().queues().wait_settled(queue, index, offset, wait));
         self.while_allowed(check, waiting).await
     }
@@ -286,14 +317,14 @@ impl Caller {
         tokio::select! {
             biased;
             result = waiting => result,
-            error = self.lost(check) => Err(RouteError::from(error).into()),
+            error = self.wait_until_denied(check) => Err(RouteError::from(error).into()),
             () = self.broker().next_isolation() => Err(not_leader(None).into()),
         }
     }
 }
 
 /// A change as its audit record shows it.
-fn detail(ChangeQueue { topic, change, .. }: &ChangeQueue) -> String {
+fn change_text(ChangeQueue { topic, change, .. }: &ChangeQueue) -> String {
     let mut parts = vec![format!("topic={topic:.255}")];
     if let QueueChange::Declare { settings, .. } | QueueChange::Alter { settings } = change {
         parts.extend(settings.iter().map(|(key, value)| format!("{key}={value}")));

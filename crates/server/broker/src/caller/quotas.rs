@@ -7,7 +7,7 @@ use std::time::Duration;
 use quipu_access::{AccessError, Action, Limit, Quota, QuotaTarget};
 use quipu_runtime::Deadline;
 
-use super::{Caller, Credential};
+use super::{CLUSTER, Caller, Credential};
 use crate::fetch::Fetched;
 use crate::quotas::{ConnectionAccounts, Meter, Throttled};
 
@@ -88,14 +88,22 @@ impl Caller {
     }
 
     /// Lowers the size limit of a fetch to one second of quota, so that events arrive evenly.
-    pub(super) fn fetch_bytes_max(&self, requested: usize) -> usize {
-        let rate = self.has_quotas().then(|| self.meter(Limit::Fetch).value()).flatten();
-        rate.and_then(|rate| usize::try_from(rate).ok()).map_or(requested, |it| it.min(requested))
+    pub(super) fn fetch_bytes_max(&self, requested_bytes: usize) -> usize {
+        if !self.has_quotas() {
+            return requested_bytes;
+        }
+        let Some(rate) = self.meter(Limit::Fetch).value() else { return requested_bytes };
+        requested_bytes.min(usize::try_from(rate).unwrap_or(usize::MAX))
     }
 
     pub(super) fn charge_fetched(&self, fetched: &Fetched) {
-        let read = fetched.partitions.iter().filter_map(|it| it.result.as_ref().ok());
-        self.charge_read(read.flat_map(|it| &it.batches).map(|batch| batch.len() as u64));
+        let batch_sizes = fetched
+            .partitions
+            .iter()
+            .filter_map(|partition| partition.result.as_ref().ok())
+            .flat_map(|result| &result.batches)
+            .map(|batch| batch.len() as u64);
+        self.charge_read(batch_sizes);
     }
 
     /// Charges the sum of `bytes` to the limit on fetching.
@@ -112,12 +120,15 @@ impl Caller {
     fn meter(&self, limit: Limit) -> Meter<'_, impl Fn(&QuotaTarget) -> Option<u64>> {
         let broker = self.broker();
         let mut targets = vec![QuotaTarget::User(self.principal().clone())];
-        targets.extend(self.tenant().map(|tenant| QuotaTarget::Tenant(tenant.into())));
+        if let Some(tenant) = self.tenant() {
+            targets.push(QuotaTarget::Tenant(tenant.into()));
+        }
 
-        let governs = move || self.rights().is_ok_and(|rights| rights.allow(Action::Govern, ""));
         let value_of = move |target: &QuotaTarget| {
-            let value = broker.image().access.quotas.limit(target, limit);
-            value.filter(|_| limit != Limit::Connections || !governs())
+            let value = broker.image().access.quotas.limit(target, limit)?;
+            let is_exempt = limit == Limit::Connections
+                && self.rights().is_ok_and(|rights| rights.allows(Action::Govern, CLUSTER));
+            if is_exempt { None } else { Some(value) }
         };
         Meter { accounts: &broker.inner.accounts, clock: self.clock(), targets, limit, value_of }
     }

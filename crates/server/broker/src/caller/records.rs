@@ -7,9 +7,9 @@ use quipu_runtime::Deadline;
 use quipu_search::{SearchCommand, SearchError, SearchPage};
 use quipu_security::producer_id;
 use quipu_types::limits::SEARCH_CALLS_MAX;
-use quipu_types::{Enforcement, ProducerEpoch, ProducerId};
+use quipu_types::{Enforcement, ProducerEpoch, ProducerId, TopicId};
 
-use super::{Caller, Credential, Rights, merged, passed};
+use super::{Caller, Credential, Rights, allowed_items, merge_results};
 use crate::error::RouteError;
 use crate::fetch::{FetchCommand, FetchPosition, Fetched, FetchedPartition};
 use crate::list_offsets::{FoundOffset, ListOffsetsError, OffsetQuery};
@@ -21,6 +21,22 @@ pub struct Admitted {
     checks: Vec<Result<(), ProduceError>>,
 }
 
+impl Rights<'_> {
+    /// Checks `subscribe` again for a fetch in progress, and records no denial. The client never
+    /// sees this error, because the fetch starts over and then reports each denied position.
+    fn recheck_fetch(&self, topics: &[TopicId]) -> Result<(), AccessError> {
+        for id in topics {
+            // A topic that was deleted has no name. The fetch reports that itself.
+            if let Some(name) = self.name_of(*id)
+                && !self.allows(Action::Subscribe, name)
+            {
+                return Err(AccessError::Ended);
+            }
+        }
+        Ok(())
+    }
+}
+
 impl Caller {
     /// Inspects the batches for whose topics the caller has `publish` and whose producer ids it
     /// may use, and waits until their shards have capacity. Dropping the future appends nothing.
@@ -29,14 +45,18 @@ impl Caller {
     /// `Overloaded`: the command's deadline passed first; nothing was appended.
     pub async fn admit(&self, command: ProduceCommand) -> Result<Admitted, ProduceError> {
         let topics: Vec<_> = command.entries.iter().map(|entry| entry.topic).collect();
-        let checks = self.check_topics(Action::Publish, topics.into_iter()).await;
-        let checks: Vec<_> = (checks.into_iter().zip(&command.entries))
-            .map(|(check, entry)| {
-                check.map_err(Into::into).and_then(|()| self.check_producer_id(entry))
+        let topic_checks = self.check_topics(Action::Publish, topics.into_iter()).await;
+        let checks: Vec<Result<(), ProduceError>> = topic_checks
+            .into_iter()
+            .zip(&command.entries)
+            .map(|(topic_check, entry)| {
+                topic_check?;
+                self.check_producer_id(entry)
             })
             .collect();
 
-        let command = ProduceCommand { entries: passed(command.entries, &checks), ..command };
+        let command =
+            ProduceCommand { entries: allowed_items(command.entries, &checks), ..command };
         Ok(Admitted { allowed: self.broker().admit(command).await?, checks })
     }
 
@@ -64,7 +84,9 @@ impl Caller {
     #[must_use = "the futures carry the acknowledgements"]
     pub fn produce(&self, Admitted { mut allowed, checks }: Admitted) -> Vec<ProduceFuture> {
         self.hide_schemas(allowed.invalid_records());
-        merged(checks, self.produce_audited(allowed), |_, error| ProduceFuture::refused(error))
+        merge_results(checks, self.produce_audited(allowed), |_, error| {
+            ProduceFuture::refused(error)
+        })
     }
 
     /// Issues a new producer id, which only this caller's principal may use.
@@ -72,13 +94,16 @@ impl Caller {
     /// # Errors
     /// The caller has `publish` on no topic.
     pub async fn init_producer(&self) -> Result<(ProducerId, ProducerEpoch), AccessError> {
-        let suffice = |rights: &Rights<'_>| rights.holds(|grants| grants.has_any(Action::Publish));
-        self.rights_for(suffice).await?.check_any(Action::Publish)?;
+        let are_sufficient =
+            |rights: &Rights<'_>| rights.satisfies(|grants| grants.has_any(Action::Publish));
+        self.rights_for(are_sufficient).await?.check_any(Action::Publish)?;
         Ok((self.new_producer_id(), ProducerEpoch::new(0)))
     }
 
     pub(super) fn new_producer_id(&self) -> ProducerId {
-        producer_id::issue((self.credential() != Credential::None).then(|| self.principal()))
+        let owner =
+            if self.credential() == Credential::None { None } else { Some(self.principal()) };
+        producer_id::issue(owner)
     }
 
     /// Reads batches, and waits for them until the command's deadline. Each position needs
@@ -88,31 +113,25 @@ impl Caller {
     /// Errors are reported per partition. Dropping the future stops reading.
     pub async fn fetch(&self, command: FetchCommand) -> Fetched {
         loop {
-            let topics: Vec<_> = command.positions.iter().map(|at| at.topic).collect();
+            let topics: Vec<_> = command.positions.iter().map(|position| position.topic).collect();
             let checks = self.check_topics(Action::Subscribe, topics.iter().copied()).await;
-            let topics = passed(topics, &checks);
 
             let mut allowed = command.clone();
             allowed.bytes_max = self.fetch_bytes_max(command.bytes_max);
-            if topics.len() < checks.len() {
-                allowed.positions = passed(allowed.positions, &checks);
+            if checks.iter().any(Result::is_err) {
+                // The errors are reported without waiting for records.
+                allowed.positions = allowed_items(allowed.positions, &checks);
                 allowed.deadline = Deadline::after(self.clock(), Duration::ZERO);
             }
 
-            // A topic that was deleted has no name. The fetch reports that itself.
-            let still_allowed = |rights: &Rights<'_>| {
-                let mut last = None;
-                let topics = topics.iter().filter(|id| last.replace(**id) != Some(**id));
-                let mut names = topics.filter_map(|id| rights.name_of(*id));
-                // The error is not shown: the next round reports each position.
-                let is_allowed = names.all(|name| rights.allow(Action::Subscribe, name));
-                if is_allowed { Ok(()) } else { Err(AccessError::Ended) }
-            };
+            let mut topics = allowed_items(topics, &checks);
+            topics.dedup();
+            let still_allowed = |rights: &Rights<'_>| rights.recheck_fetch(&topics);
 
             let fetched = tokio::select! {
                 biased;
                 fetched = self.broker().fetch(allowed) => fetched,
-                _ = self.lost(still_allowed), if !topics.is_empty() => continue,
+                _ = self.wait_until_denied(still_allowed), if !topics.is_empty() => continue,
             };
             if topics.is_empty() || self.rights().and_then(|rights| still_allowed(&rights)).is_ok()
             {
@@ -132,9 +151,11 @@ impl Caller {
     ) -> Vec<Result<FoundOffset, ListOffsetsError>> {
         let topics: Vec<_> = queries.iter().map(|query| query.topic).collect();
         let checks = self.check_topics(Action::Describe, topics.into_iter()).await;
-        let found =
-            self.broker().list_offsets(&passed(queries.iter().copied(), &checks), deadline).await;
-        merged(checks, found, |_, error| Err(error.into()))
+        let results = self
+            .broker()
+            .list_offsets(&allowed_items(queries.iter().copied(), &checks), deadline)
+            .await;
+        merge_results(checks, results, |_, error| Err(error.into()))
     }
 
     /// Searches one partition for events, and returns one page. Needs `subscribe`. The batches
@@ -147,14 +168,13 @@ impl Caller {
         command: SearchCommand,
         deadline: Deadline,
     ) -> Result<SearchPage, SearchError> {
-        let topic = std::iter::once(command.partition.topic);
-        self.check_topics(Action::Subscribe, topic).await.into_iter().try_for_each(|it| it)?;
+        self.require_topic(Action::Subscribe, command.partition.topic).await?;
 
         let partition = command.partition;
         let bytes_max = self.fetch_bytes_max(usize::MAX).div_ceil(SEARCH_CALLS_MAX);
         let page = self.broker().search().page(command, bytes_max, deadline).await?;
         self.charge_read([page.bytes_read]);
-        self.record_offsets(None, partition, page.events.iter().map(|event| event.offset));
+        self.record_read_offsets(partition, page.events.iter().map(|event| event.offset));
         Ok(page)
     }
 }
@@ -165,16 +185,18 @@ fn with_refused(
     command: &FetchCommand,
     checks: Vec<Result<(), RouteError>>,
 ) -> Fetched {
-    let refused = |at: usize, error: RouteError| {
-        let FetchPosition { topic, partition, .. } = command.positions[at];
+    let refused = |index: usize, error: RouteError| {
+        let FetchPosition { topic, partition, .. } = command.positions[index];
         FetchedPartition { topic, partition, result: Err(error.into()) }
     };
     if command.lists_all {
-        fetched.partitions = merged(checks, fetched.partitions, refused);
+        fetched.partitions = merge_results(checks, fetched.partitions, refused);
     } else {
-        let errors =
-            checks.into_iter().enumerate().filter_map(|(at, check)| Some((at, check.err()?)));
-        fetched.partitions.extend(errors.map(|(at, error)| refused(at, error)));
+        for (index, check) in checks.into_iter().enumerate() {
+            if let Err(error) = check {
+                fetched.partitions.push(refused(index, error));
+            }
+        }
     }
     fetched
 }

@@ -11,24 +11,25 @@ use quipu_types::TopicId;
 use serde::Deserialize;
 
 use super::audit::Act;
-use super::{Caller, Guarded};
+use super::{CLUSTER, Caller, Guarded};
 
 type Result<T> = std::result::Result<T, Guarded<RestoreError>>;
 
 /// The part of a topic's record that the audit log shows.
 #[derive(Default, Deserialize)]
-struct Named {
+struct TopicInBackup {
     name: String,
 }
 
-fn act(backup: &str, what: &str) -> Act {
-    Act::new("Restore", Action::Govern, "").detail(format!("backup {backup}: {what:.1000}"))
+fn restore_act(backup: &str, what: &str) -> Act {
+    Act::new("Restore", Action::Govern, CLUSTER).detail(format!("backup {backup}: {what:.1000}"))
 }
 
 impl Caller {
     /// The topics that are being restored.
     pub async fn restoring_topics(&self, deadline: Deadline) -> Result<Vec<RestoringTopic>> {
-        self.guard(Action::Govern, "", self.broker().restorer().restoring_topics(deadline)).await
+        self.guard(Action::Govern, CLUSTER, self.broker().restorer().restoring_topics(deadline))
+            .await
     }
 
     /// Creates a topic that is marked as restoring, unless an earlier attempt has.
@@ -38,9 +39,12 @@ impl Caller {
         request: RestoreTopic,
         deadline: Deadline,
     ) -> Result<Option<RestoringTopic>> {
-        let Named { name: old } = serde_json::from_slice(&request.record).unwrap_or_default();
-        let new = if request.name.is_empty() { &old } else { &request.name };
-        let act = act(backup, &format!("topic {old} as {new}")).dry_run(request.is_validate_only);
+        // The restorer rejects a malformed record, and the audit log then shows an empty name.
+        let TopicInBackup { name: old_name } =
+            serde_json::from_slice(&request.record).unwrap_or_default();
+        let new_name = if request.name.is_empty() { &old_name } else { &request.name };
+        let act = restore_act(backup, &format!("topic {old_name} as {new_name}"))
+            .dry_run(request.is_validate_only);
         self.perform(act, self.broker().restorer().restore_topic(backup, request, deadline)).await
     }
 
@@ -55,7 +59,7 @@ impl Caller {
         self.deny_browser_token()?;
         let restoring =
             self.broker().restorer().restore_settings(backup, part, valid_tokens, deadline);
-        self.perform(act(backup, "access, schemas, policies and names"), restoring).await
+        self.perform(restore_act(backup, "access, schemas, policies and names"), restoring).await
     }
 
     /// Stores the next piece of a partition. The audit record of its topic covers this.
@@ -66,7 +70,7 @@ impl Caller {
         deadline: Deadline,
     ) -> Result<Restored> {
         let restoring = self.broker().restorer().restore_partition(backup, request, deadline);
-        self.guard(Action::Govern, "", restoring).await
+        self.guard(Action::Govern, CLUSTER, restoring).await
     }
 
     /// Sets positions in topics that are being restored. The group's members rejoin.
@@ -77,7 +81,7 @@ impl Caller {
         positions: &[CommitPosition],
         deadline: Deadline,
     ) -> Result<()> {
-        let act = act(backup, &format!("{} positions of group {group}", positions.len()));
+        let act = restore_act(backup, &format!("{} positions of group {group}", positions.len()));
         let restorer = self.broker().restorer();
         self.perform(act, restorer.restore_positions(backup, group, positions, deadline)).await
     }
@@ -89,7 +93,7 @@ impl Caller {
         topics: BTreeSet<TopicId>,
         deadline: Deadline,
     ) -> Result<()> {
-        let act = act(backup, &format!("finish {} topics", topics.len()));
+        let act = restore_act(backup, &format!("finish {} topics", topics.len()));
         self.perform(act, self.broker().restorer().finish(backup, topics, deadline)).await
     }
 }

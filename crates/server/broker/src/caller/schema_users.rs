@@ -20,8 +20,8 @@ const DETAILED_SCHEMAS_MAX: usize = 16;
 
 impl Rights<'_> {
     /// Whether the rules allow reading a schema, even if they are not enforced yet.
-    fn reads_schema(&self, id: SchemaId) -> bool {
-        self.grants.as_ref().is_none_or(|grants| reads_schema(grants, &self.known.image, id))
+    fn may_read_schema(&self, id: SchemaId) -> bool {
+        self.grants.as_ref().is_none_or(|grants| may_read_schema(grants, &self.known.image, id))
     }
 }
 
@@ -31,13 +31,14 @@ impl Caller {
     pub(super) fn hide_schemas<'a>(&self, reports: impl Iterator<Item = &'a mut InvalidRecord>) {
         let mut readable = BTreeMap::new();
         for report in reports {
-            let Some(id) = report.schema.filter(|_| report.path.is_some()) else { continue };
-            let is_checked = readable.len() < DETAILED_SCHEMAS_MAX;
-            let reads = || {
-                self.rights()
-                    .is_ok_and(|it| !it.is_enforced() || (is_checked && it.reads_schema(id)))
-            };
-            if !*readable.entry(id).or_insert_with(reads) {
+            // Only the report about a mismatching value has a path.
+            let (Some(id), Some(_)) = (report.schema, &report.path) else { continue };
+            let is_within_limit = readable.len() < DETAILED_SCHEMAS_MAX;
+            let is_readable = *readable.entry(id).or_insert_with(|| {
+                let Ok(rights) = self.rights() else { return false };
+                !rights.is_enforced() || (is_within_limit && rights.may_read_schema(id))
+            });
+            if !is_readable {
                 report.message = format!(
                     "the value does not match schema {id}: the details need describe on its subject"
                 );
@@ -49,8 +50,8 @@ impl Caller {
 
     /// Checks that the caller may read a schema. A denial does not name the schema's subjects.
     pub(super) async fn require_schema(&self, id: SchemaId) -> Result<(), AccessError> {
-        let rights = self.rights_for(|rights| rights.reads_schema(id)).await?;
-        if rights.reads_schema(id) {
+        let rights = self.rights_for(|rights| rights.may_read_schema(id)).await?;
+        if rights.may_read_schema(id) {
             return Ok(());
         }
         let name = format!("(a subject or topic with schema {id})");
@@ -76,17 +77,17 @@ impl Caller {
     }
 }
 
-fn reads_schema(grants: &Grants, image: &Image, id: SchemaId) -> bool {
+fn may_read_schema(grants: &Grants, image: &Image, id: SchemaId) -> bool {
     if grants.judge_prefix(Action::Describe, PREFIX).is_allowed() {
         return true;
     }
 
-    let sees = |topic: &str| {
+    let may_see_topic = |topic: &str| {
         grants.judge(Action::Describe, topic).is_allowed()
             || grants.judge(Action::Subscribe, &format!("{topic}{TOPIC_SUFFIX}")).is_allowed()
     };
 
-    let record = image.schemas.schema(id).and_then(|schema| schema.name.as_deref());
+    let record_name = image.schemas.schema(id).and_then(|schema| schema.name.as_deref());
     let mut subjects = BTreeSet::new();
     for (subject, _) in image.schemas.all_versions().filter(|(_, version)| version.id == id) {
         let name = format!("{PREFIX}{subject}");
@@ -94,29 +95,34 @@ fn reads_schema(grants: &Grants, image: &Image, id: SchemaId) -> bool {
             continue;
         }
         if grants.judge(Action::Describe, &name).is_allowed()
-            || topic_of(subject.as_str(), record).is_some_and(sees)
+            || topic_of(subject.as_str(), record_name).is_some_and(may_see_topic)
         {
             return true;
         }
         subjects.insert(subject.as_str());
     }
 
-    let types: BTreeSet<&str> = subjects.iter().flat_map(|it| [*it, event_type_of(it)]).collect();
+    let types: BTreeSet<&str> =
+        subjects.iter().flat_map(|subject| [*subject, event_type_of(subject)]).collect();
     image.topics.values().any(|topic| {
-        let mut listed = topic.config.event_types.iter().flat_map(|list| list.split(','));
-        let is_used =
-            topic.config.schema_subject.as_deref().is_some_and(|it| subjects.contains(it))
-                || listed.any(|name| types.contains(name));
-        is_used && sees(topic.name.as_str())
+        let mut listed_types = topic.config.event_types.iter().flat_map(|list| list.split(','));
+        let is_used = topic
+            .config
+            .schema_subject
+            .as_deref()
+            .is_some_and(|subject| subjects.contains(subject))
+            || listed_types.any(|name| types.contains(name));
+        is_used && may_see_topic(topic.name.as_str())
     })
 }
 
 /// The topic after which serializers name a subject: `T-key`, `T-value`, or `T-` and the name of the
 /// schema's record, with or without its namespace.
-fn topic_of<'a>(subject: &'a str, record: Option<&str>) -> Option<&'a str> {
-    let (topic, end) = subject.rsplit_once('-')?;
-    let is_record = record.is_some_and(|name| name.rsplit('.').next() == end.rsplit('.').next());
-    (is_record || matches!(end, "key" | "value")).then_some(topic)
+fn topic_of<'a>(subject: &'a str, record_name: Option<&str>) -> Option<&'a str> {
+    let (topic, suffix) = subject.rsplit_once('-')?;
+    let is_record =
+        record_name.is_some_and(|name| name.rsplit('.').next() == suffix.rsplit('.').next());
+    if is_record || matches!(suffix, "key" | "value") { Some(topic) } else { None }
 }
 
 #[cfg(test)]

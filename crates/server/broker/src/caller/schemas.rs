@@ -15,20 +15,34 @@ use quipu_types::schema::{
 use quipu_types::{ErrorCode, OperationError};
 
 use super::audit::Act;
-use super::{Caller, Rights};
+use super::{CLUSTER, Caller, Rights};
 
 type Result<T> = std::result::Result<T, SchemaError>;
 
 /// What rules put before the name of a subject.
 pub(super) const PREFIX: &str = "schema.";
 
-fn name_of(subject: &Subject) -> String {
+fn permission_name(subject: &Subject) -> String {
     format!("{PREFIX}{subject}")
 }
 
 impl Rights<'_> {
     fn may_see_subject(&self, subject: &Subject) -> bool {
-        self.allow(Action::Describe, &name_of(subject))
+        self.allows(Action::Describe, &permission_name(subject))
+    }
+
+    /// Whether the subject is `T-value` or `T-key` for a topic `T` to which the caller may publish,
+    /// and no rule hides the subject.
+    fn publishes_with_subject(&self, subject: &Subject) -> bool {
+        let name = subject.as_str();
+        let Some(topic) = name.strip_suffix("-value").or_else(|| name.strip_suffix("-key")) else {
+            return false;
+        };
+        let is_hidden = self
+            .grants
+            .as_ref()
+            .is_some_and(|grants| grants.denies(Action::Describe, &permission_name(subject)));
+        self.allows(Action::Publish, topic) && !is_hidden
     }
 }
 
@@ -44,19 +58,19 @@ impl Caller {
         deadline: Deadline,
     ) -> Result<RegisteredVersion> {
         let RegisterSchema { subject, source, id, version, .. } = request;
-        let name = name_of(subject);
-        let rights = self.rights_for(|rights| rights.allow(Action::Create, &name)).await?;
+        let name = permission_name(subject);
+        let rights = self.rights_for(|rights| rights.allows(Action::Create, &name)).await?;
 
         // Serializers register their schema at every start, even if CI has already done so.
         let is_plain = id.is_none() && version.is_none();
-        if is_plain && !rights.allow(Action::Create, &name) && rights.may_see_subject(subject) {
-            let absent = [ErrorCode::UnknownSubject, ErrorCode::UnknownSchema];
+        if is_plain && !rights.allows(Action::Create, &name) && rights.may_see_subject(subject) {
+            let absence_codes = [ErrorCode::UnknownSubject, ErrorCode::UnknownSchema];
             match self.look_up_schema(subject, source, ReadOptions::default(), deadline).await {
-                Err(error) if absent.contains(&error.code()) => {}
-                found => {
-                    let (version, record) = found?;
+                Ok((version, record)) => {
                     return Ok(RegisteredVersion { version, record, is_new: false });
                 }
+                Err(error) if absence_codes.contains(&error.code()) => {}
+                Err(error) => return Err(error),
             }
         }
 
@@ -85,7 +99,7 @@ impl Caller {
         options: ReadOptions,
         deadline: Deadline,
     ) -> Result<VersionedSchema> {
-        self.require(Action::Describe, &name_of(subject)).await?;
+        self.require(Action::Describe, &permission_name(subject)).await?;
         self.require_references(source).await?;
         Box::pin(self.broker().schemas().look_up(subject, source, options, deadline)).await
     }
@@ -95,15 +109,16 @@ impl Caller {
     /// # Errors
     /// [`SchemaError`]. An incompatible schema is not an error.
     pub async fn check_schema(&self, request: &CheckSchema, deadline: Deadline) -> Result<Checked> {
-        self.require(Action::Describe, &name_of(&request.subject)).await?;
+        self.require(Action::Describe, &permission_name(&request.subject)).await?;
         self.require_references(&request.source).await?;
         Box::pin(self.broker().schemas().check(request, deadline)).await
     }
 
-    /// A reference reveals whether a version exists, and prevents its deletion.
+    /// Checks `describe` on the referenced subjects, because a reference reveals whether a version
+    /// exists, and prevents its deletion.
     async fn require_references(&self, source: &Source) -> Result<()> {
         for reference in source.references() {
-            self.require(Action::Describe, &name_of(&reference.subject)).await?;
+            self.require(Action::Describe, &permission_name(&reference.subject)).await?;
         }
         Ok(())
     }
@@ -119,10 +134,11 @@ impl Caller {
         options: ReadOptions,
         deadline: Deadline,
     ) -> Result<FoundSchema> {
+        // Fails if the credential has ended.
         self.rights()?;
-        let found = self.broker().schemas().schema(key, options, deadline).await?;
-        self.require_schema(found.id).await?;
-        Ok(found)
+        let schema = self.broker().schemas().schema(key, options, deadline).await?;
+        self.require_schema(schema.id).await?;
+        Ok(schema)
     }
 
     /// One version of a subject. Needs `describe`.
@@ -136,7 +152,7 @@ impl Caller {
         options: ReadOptions,
         deadline: Deadline,
     ) -> Result<VersionedSchema> {
-        self.require(Action::Describe, &name_of(subject)).await?;
+        self.require(Action::Describe, &permission_name(subject)).await?;
         self.broker().schemas().version(subject, at, options, deadline).await
     }
 
@@ -152,13 +168,13 @@ impl Caller {
         deadline: Deadline,
     ) -> Result<Vec<(Subject, Version)>> {
         if let VersionsOf::Subject(subject) | VersionsOf::ReferringTo(subject, _) = of {
-            self.require(Action::Describe, &name_of(subject)).await?;
+            self.require(Action::Describe, &permission_name(subject)).await?;
         }
 
-        let mut found = self.broker().schemas().versions(of, include_deleted, deadline).await?;
+        let mut versions = self.broker().schemas().versions(of, include_deleted, deadline).await?;
         let rights = self.rights()?;
-        found.retain(|(subject, _)| rights.may_see_subject(subject));
-        Ok(found)
+        versions.retain(|(subject, _)| rights.may_see_subject(subject));
+        Ok(versions)
     }
 
     /// The subjects that start with `prefix`, have a version, and that the caller may see.
@@ -173,22 +189,19 @@ impl Caller {
     ) -> Result<Vec<SubjectSummary>> {
         let registry = self.broker().schemas().current_registry(deadline).await?;
         let rights = self.rights()?;
-        let subjects = registry.subjects().keys().filter(|it| it.as_str().starts_with(prefix));
 
-        // Without its topic's subject, a publisher would store JSON that the readers cannot decode.
-        let topic = prefix.strip_suffix("-value").or_else(|| prefix.strip_suffix("-key"));
-        let is_published = |it: &Subject| {
-            it.as_str() == prefix
-                && topic.is_some_and(|topic| rights.allow(Action::Publish, topic))
-                && rights
-                    .grants
-                    .as_ref()
-                    .is_none_or(|grants| !grants.denies(Action::Describe, &name_of(it)))
+        // A publisher may look up the subject of its topic by the exact name. It would otherwise
+        // assume that there is no schema, and store JSON that the readers cannot decode.
+        let is_visible = |subject: &Subject| {
+            rights.may_see_subject(subject)
+                || (subject.as_str() == prefix && rights.publishes_with_subject(subject))
         };
-
-        let subjects = subjects.filter(|it| rights.may_see_subject(it) || is_published(it));
-        let summary = |subject| SubjectSummary::of(&registry, subject, include_deleted);
-        Ok(subjects.filter_map(summary).collect())
+        Ok(registry
+            .subjects()
+            .keys()
+            .filter(|subject| subject.as_str().starts_with(prefix) && is_visible(subject))
+            .filter_map(|subject| SubjectSummary::of(&registry, subject, include_deleted))
+            .collect())
     }
 
     /// Deletes one version, or with `None` all versions, and returns their numbers. Needs `delete`.
@@ -203,10 +216,10 @@ impl Caller {
         deadline: Deadline,
     ) -> Result<Vec<u32>> {
         let versions = at.map_or_else(|| "all versions".to_owned(), |at| format!("version {at}"));
-        let act = Act::new("DeleteSchemaVersions", Action::Delete, &name_of(&subject))
+        let act = Act::new("DeleteSchemaVersions", Action::Delete, &permission_name(&subject))
             .detail(format!("{versions}, permanently: {is_permanent}"));
         self.audited(act, async {
-            self.require(Action::Delete, &name_of(&subject)).await?;
+            self.require(Action::Delete, &permission_name(&subject)).await?;
             self.broker().schemas().delete_versions(subject, at, is_permanent, deadline).await
         })
         .await
@@ -222,9 +235,10 @@ impl Caller {
         subject: Option<&Subject>,
         deadline: Deadline,
     ) -> Result<(SchemaSettings, EffectiveSettings)> {
+        // Fails if the credential has ended.
         self.rights()?;
         if let Some(subject) = subject {
-            self.require(Action::Describe, &name_of(subject)).await?;
+            self.require(Action::Describe, &permission_name(subject)).await?;
         }
         let registry = self.broker().schemas().current_registry(deadline).await?;
         Ok((registry.own_settings(subject), registry.effective_settings(subject)))
@@ -243,7 +257,7 @@ impl Caller {
     ) -> Result<(SchemaSettings, EffectiveSettings)> {
         // A request may name a key any number of times.
         reset = SchemaSettingKey::ALL.iter().copied().filter(|key| reset.contains(key)).collect();
-        let name = subject.as_ref().map_or_else(|| format!("{PREFIX}*"), name_of);
+        let name = subject.as_ref().map_or_else(|| format!("{PREFIX}*"), permission_name);
         let act = Act::new("ChangeSchemaSettings", Action::Alter, &name).detail(format!(
             "set {}, reset {}",
             serde_json::json!(set),
@@ -252,21 +266,11 @@ impl Caller {
 
         self.audited(act, async {
             match &subject {
-                Some(subject) => self.require(Action::Alter, &name_of(subject)).await?,
-                None => {
-                    let may_alter = |rights: &Rights<'_>| {
-                        rights
-                            .holds(|grants| grants.judge_prefix(Action::Alter, PREFIX).is_allowed())
-                    };
-                    let rights = self.rights_for(may_alter).await?;
-                    let all = format!("{PREFIX}*");
-                    rights.check_with(Action::Alter, &all, |it| {
-                        it.judge_prefix(Action::Alter, PREFIX)
-                    })?;
-                }
+                Some(subject) => self.require(Action::Alter, &permission_name(subject)).await?,
+                None => self.require_prefix(Action::Alter, PREFIX).await?,
             }
             if set.mode == Some(SchemaMode::Import) {
-                self.require(Action::Operate, "").await?;
+                self.require(Action::Operate, CLUSTER).await?;
             }
 
             let change = ChangeSchemaSettings { subject, set, reset, force };
@@ -279,12 +283,20 @@ impl Caller {
 /// Whether a subject would get initial settings that omit a check of the registry's settings. Typed
 /// services request the policy `LENIENT`, so it counts only if the operator has chosen `STRICT`.
 fn weakens_checks(request: &RegisterSchema, registry: &Registry) -> bool {
-    let own = registry.own_settings(Some(&request.subject));
-    let general = registry.own_settings(None);
-    let level = request.initial_compatibility.filter(|_| own.compatibility.is_none());
-    let policy = request.initial_policy.filter(|_| own.policy.is_none());
-    let is_weaker = level.is_some_and(|it| !it.includes(general.or_defaults().compatibility))
-        || (policy == Some(CompatibilityPolicy::Lenient)
-            && general.policy == Some(CompatibilityPolicy::Strict));
-    is_weaker && registry.versions(request.subject.as_str(), SoftDeleted::Excluded).next().is_none()
+    // An initial setting applies only with the first version, and only if the subject lacks it.
+    let has_version =
+        registry.versions(request.subject.as_str(), SoftDeleted::Excluded).next().is_some();
+    if has_version {
+        return false;
+    }
+
+    let subject_settings = registry.own_settings(Some(&request.subject));
+    let registry_settings = registry.own_settings(None);
+    let required_level = registry_settings.or_defaults().compatibility;
+    let weakens_level = subject_settings.compatibility.is_none()
+        && request.initial_compatibility.is_some_and(|level| !level.includes(required_level));
+    let weakens_policy = subject_settings.policy.is_none()
+        && request.initial_policy == Some(CompatibilityPolicy::Lenient)
+        && registry_settings.policy == Some(CompatibilityPolicy::Strict);
+    weakens_level || weakens_policy
 }

@@ -1,6 +1,5 @@
 //! The permissions for streams, which are those of their store.
 
-use std::iter::once;
 use std::sync::Arc;
 
 use quipu_access::{AccessError, Action};
@@ -13,7 +12,7 @@ use quipu_types::{Acks, PartitionId};
 
 use super::Caller;
 use super::audit::{Act, Refusable};
-use crate::fetch::{Admitted, FetchPermit, FetchQuota};
+use crate::fetch::{FetchPermit, FetchQuota, Reservation};
 use crate::produce::{ProduceCommand, ProduceEntry, ProduceError};
 use crate::streams::{ReadStream, WriteError};
 
@@ -33,8 +32,7 @@ impl Caller {
         deadline: Deadline,
     ) -> Result<Appended, WriteError> {
         let action = if write.is_deletion() { Action::Delete } else { Action::Publish };
-        let allowed = self.check_topics(action, once(partition.topic)).await.swap_remove(0);
-        allowed.map_err(StreamsError::from)?;
+        self.require_topic(action, partition.topic).await.map_err(StreamsError::from)?;
 
         let write = Arc::new(write);
         let writing = Box::pin(self.decide_and_append(partition, &write, deadline));
@@ -50,16 +48,16 @@ impl Caller {
     /// Repeats the decision until apply accepts it. A decision fails after the deadline.
     async fn decide_and_append(
         &self,
-        at: PartitionId,
+        id: PartitionId,
         write: &Arc<Write>,
         deadline: Deadline,
     ) -> Result<Appended, WriteError> {
         let broker = self.broker();
         let begun = self.clock().monotonic();
-        let PartitionId { topic, index: partition } = at;
+        let PartitionId { topic, index: partition } = id;
 
         loop {
-            let route = broker.streams().route(at, write.stream(), deadline).await?;
+            let route = broker.streams().route(id, write.stream(), deadline).await?;
             let (head, check, _lock) =
                 match broker.streams().decide(&route, write, deadline).await? {
                     Decision::Duplicate(earlier) => return Ok(earlier),
@@ -75,11 +73,13 @@ impl Caller {
             self.hide_schemas(admitted.invalid_records());
 
             match self.produce_audited(admitted).swap_remove(0).await {
-                Err(ProduceError::Append(AppendError::Refused(AppendRefused::SlotChanged))) => {}
-                result => {
-                    let offset = result?.base_offset.expect("a committed batch has an offset");
+                Ok(produced) => {
+                    let offset = produced.base_offset.expect("a committed batch has an offset");
                     return Ok(write.stored(head, offset));
                 }
+                // Another write was applied after the decision.
+                Err(ProduceError::Append(AppendError::Refused(AppendRefused::SlotChanged))) => {}
+                Err(error) => return Err(error.into()),
             }
         }
     }
@@ -89,32 +89,34 @@ impl Caller {
     pub async fn read_stream(
         &self,
         request: &ReadStream,
-        share: &FetchQuota,
+        quota: &FetchQuota,
         deadline: Deadline,
     ) -> Result<(Page, FetchPermit), StreamsError> {
         let broker = self.broker();
         let &ReadStream { partition, ref stream, from, max } = request;
-        self.check_topics(Action::Subscribe, once(partition.topic)).await.swap_remove(0)?;
+        self.require_topic(Action::Subscribe, partition.topic).await?;
         let route = broker.streams().route(partition, stream, deadline).await?;
         let located = broker.streams().locate(&route, stream, from, max, deadline).await?;
 
-        let reserved = page_bytes_max(located.event_count());
+        let page_bytes = page_bytes_max(located.event_count());
         // The first event is returned whatever its size.
-        let largest = reserved.max(route.topic.config.max_batch_bytes);
+        let reserved_bytes = page_bytes.max(route.topic.config.max_batch_bytes);
         let memory = &broker.inner.fetch_memory;
         let mut permit = FetchPermit::default();
-        let admitted = deadline.timeout(self.clock(), memory.admit(share, &mut permit, largest));
-        let Ok(Some(Admitted { room, bytes_max })) = admitted.await else {
+        let reserving = memory.reserve(quota, &mut permit, reserved_bytes);
+        let Ok(Some(Reservation { permits, bytes_max })) =
+            deadline.timeout(self.clock(), reserving).await
+        else {
             return Err(StreamsError::NoResponseMemory);
         };
 
-        let bytes_max = self.fetch_bytes_max(reserved.min(bytes_max));
+        let bytes_max = self.fetch_bytes_max(page_bytes.min(bytes_max));
         let (page, bytes) = broker.streams().load(located, bytes_max, deadline).await?;
-        if let Some(room) = room {
-            permit.grow(room, bytes);
+        if let Some(permits) = permits {
+            permit.grow(permits, bytes);
         }
         self.charge_read([bytes as u64]);
-        self.record_offsets(None, partition, page.events.iter().map(|(offset, _)| *offset));
+        self.record_read_offsets(partition, page.events.iter().map(|(offset, _)| *offset));
         Ok((page, permit))
     }
 }

@@ -9,7 +9,7 @@ use quipu_runtime::Deadline;
 use quipu_types::{Offset, TopicId};
 
 use super::audit::Act;
-use super::{Caller, Guarded, Rights, merged, passed};
+use super::{CLUSTER, Caller, Guarded, Rights, allowed_items, merge_results};
 use crate::AdminError;
 use crate::cluster::{ClusterMetadata, TopicFilter, TopicMissing};
 use crate::delete_records::{DeleteRecordsError, DeleteRecordsTarget};
@@ -31,12 +31,12 @@ impl Caller {
         request: &CreateTopic,
         deadline: Deadline,
     ) -> Result<TopicDescription, Guarded<AdminError>> {
-        let of_reader = self.dead_letter_topic(request).await;
-        let request = of_reader.as_ref().unwrap_or(request);
+        let dead_letter_request = self.dead_letter_topic(request).await;
+        let request = dead_letter_request.as_ref().unwrap_or(request);
 
-        let CreateTopic { partitions, replication, config, .. } = request;
-        let [partitions, replication] = [partitions, replication]
-            .map(|count| if *count == 0 { "default".into() } else { count.to_string() });
+        let partitions = count_text(request.partitions);
+        let replication = count_text(request.replication);
+        let config = &request.config;
         let act = Act::new("CreateTopic", Action::Create, &request.name)
             .detail(format!(
                 "partitions {partitions}, replication {replication}, settings {config:?}"
@@ -45,9 +45,9 @@ impl Caller {
 
         self.audited(act, async {
             if request.assumed_name_rule.is_some() {
-                self.require(Action::Operate, "").await?;
+                self.require(Action::Operate, CLUSTER).await?;
             }
-            if of_reader.is_none() {
+            if dead_letter_request.is_none() {
                 self.require(Action::Create, &request.name).await?;
             }
             self.require_subjects(config).await?;
@@ -62,7 +62,7 @@ impl Caller {
     /// Whether the caller has `publish` on a topic. No denial is recorded.
     #[must_use]
     pub fn may_publish(&self, topic: &str) -> bool {
-        self.rights().is_ok_and(|rights| rights.allow(Action::Publish, topic))
+        self.rights().is_ok_and(|rights| rights.allows(Action::Publish, topic))
     }
 
     /// Deletes a topic. Needs `delete`. Dropping the future does not cancel the deletion.
@@ -88,7 +88,7 @@ impl Caller {
         deadline: Deadline,
     ) -> Result<Offset, Guarded<DeleteRecordsError>> {
         let before =
-            target.before.map_or_else(|| "its end".to_owned(), |it| format!("offset {it}"));
+            target.before.map_or_else(|| "its end".to_owned(), |offset| format!("offset {offset}"));
         let act = Act::new("DeleteRecords", Action::Delete, &target.topic)
             .detail(format!("partition {} before {before}", target.partition));
         self.perform(act, self.broker().delete_records(target, deadline)).await
@@ -128,7 +128,7 @@ impl Caller {
             self.require(Action::Alter, name).await?;
             self.require_subjects(&request.set).await?;
 
-            let rights = self.rights_for(|rights| rights.allow(Action::Delete, name)).await?;
+            let rights = self.rights_for(|rights| rights.allows(Action::Delete, name)).await?;
             let lacks_delete = rights
                 .grants
                 .as_ref()
@@ -152,8 +152,8 @@ impl Caller {
     #[must_use]
     pub fn deletes_sooner(&self, after: &TopicRecord) -> bool {
         let image = self.broker().image();
-        let before = image.topic(&after.name).map(|before| image.effective(before));
-        before.is_none_or(|before| deletes_sooner(&before, &image.effective(after)))
+        let Some(before) = image.topic(&after.name) else { return true };
+        deletes_sooner(&image.effective(before), &image.effective(after))
     }
 
     /// Waits until later lookups include every change that any node has completed, unless the
@@ -172,8 +172,8 @@ impl Caller {
         deadline: Deadline,
     ) -> Vec<Result<Arc<TopicRecord>, LookupError>> {
         let checks = self.check_names(&names).await;
-        let found = self.broker().topics_named(passed(names, &checks), deadline).await;
-        merged(checks, found, |_, error| Err(error.into()))
+        let results = self.broker().topics_named(allowed_items(names, &checks), deadline).await;
+        merge_results(checks, results, |_, error| Err(error.into()))
     }
 
     /// The effective settings of a topic that the caller has looked up, each with its origin.
@@ -191,22 +191,21 @@ impl Caller {
         deadline: Deadline,
     ) -> Vec<(String, Result<TopicDescription, LookupError>)> {
         if names.is_empty() {
-            let mut all = self.broker().describe_topics(&[], deadline).await;
-            let rights = self.rights();
-            all.retain(|(name, _)| {
-                rights.as_ref().is_ok_and(|it| it.allow(Action::Describe, name))
-            });
-            return all;
+            let mut descriptions = self.broker().describe_topics(&[], deadline).await;
+            let Ok(rights) = self.rights() else { return Vec::new() };
+            descriptions.retain(|(name, _)| rights.allows(Action::Describe, name));
+            return descriptions;
         }
 
         let checks = self.check_names(names).await;
-        let allowed = passed(names.iter().cloned(), &checks);
+        let allowed = allowed_items(names.iter().cloned(), &checks);
         // An empty list would select all topics.
-        let found = match allowed[..] {
-            [] => Vec::new(),
-            _ => self.broker().describe_topics(&allowed, deadline).await,
+        let results = if allowed.is_empty() {
+            Vec::new()
+        } else {
+            self.broker().describe_topics(&allowed, deadline).await
         };
-        merged(checks, found, |at, error| (names[at].clone(), Err(error.into())))
+        merge_results(checks, results, |index, error| (names[index].clone(), Err(error.into())))
     }
 
     /// Returns the nodes, and the leaders of the selected topics. Each topic needs `describe`; a
@@ -219,26 +218,30 @@ impl Caller {
         if filter.is_all {
             let mut metadata = self.broker().cluster_metadata(filter, deadline).await;
             let rights = self.rights();
-            metadata.topics.retain(|found| match (&rights, found) {
-                (Ok(rights), Ok(view)) => rights.allow(Action::Describe, view.topic.name.as_str()),
+            metadata.topics.retain(|topic| match (&rights, topic) {
+                (Ok(rights), Ok(view)) => rights.allows(Action::Describe, view.topic.name.as_str()),
                 _ => false,
             });
             return metadata;
         }
 
-        let by_name = self.check_names(&filter.names).await;
-        let by_id = self.check_topics(Action::Describe, filter.ids.clone().into_iter()).await;
-        let names = passed(filter.names.iter().cloned(), &by_name);
-        let allowed =
-            TopicFilter { names, ids: passed(filter.ids.iter().copied(), &by_id), is_all: false };
+        let name_checks = self.check_names(&filter.names).await;
+        let id_checks = self.check_topics(Action::Describe, filter.ids.clone().into_iter()).await;
+        let names = allowed_items(filter.names.iter().cloned(), &name_checks);
+        let allowed = TopicFilter {
+            names,
+            ids: allowed_items(filter.ids.iter().copied(), &id_checks),
+            is_all: false,
+        };
 
         let mut metadata = self.broker().cluster_metadata(&allowed, deadline).await;
-        let with_ids = metadata.topics.split_off(allowed.names.len());
-        metadata.topics = merged(by_name, metadata.topics, |at, error| {
-            Err(TopicMissing::Name { name: filter.names[at].clone(), error: error.into() })
+        let results_by_id = metadata.topics.split_off(allowed.names.len());
+        metadata.topics = merge_results(name_checks, metadata.topics, |index, error| {
+            Err(TopicMissing::Name { name: filter.names[index].clone(), error: error.into() })
         });
-        let refused = |at: usize, error| Err(TopicMissing::Id { topic: filter.ids[at], error });
-        metadata.topics.extend(merged(by_id, with_ids, refused));
+        metadata.topics.extend(merge_results(id_checks, results_by_id, |index, error| {
+            Err(TopicMissing::Id { topic: filter.ids[index], error })
+        }));
         metadata
     }
 
@@ -293,25 +296,29 @@ impl Caller {
         &self,
         deadline: Deadline,
     ) -> Result<Vec<PolicyDescription>, AccessError> {
-        self.require(Action::Inspect, "").await?;
+        self.require(Action::Inspect, CLUSTER).await?;
         let mut policies = self.broker().policies(deadline).await;
         let rights = self.rights()?;
-        let sees = |name: &str| rights.allow(Action::Describe, name);
+        let may_see = |name: &str| rights.allows(Action::Describe, name);
         policies.retain(|PolicyDescription { policy, .. }| {
             let mut names = rights.known.image.topics.values().map(|topic| topic.name.as_str());
-            sees(policy.pattern.as_str()) || names.any(|it| policy.pattern.is_match(it) && sees(it))
+            may_see(policy.pattern.as_str())
+                || names.any(|name| policy.pattern.is_match(name) && may_see(name))
         });
         Ok(policies)
     }
 
     async fn check_names(&self, names: &[impl AsRef<str>]) -> Vec<Result<(), AccessError>> {
-        let suffice = |rights: &Rights<'_>| {
-            names.iter().all(|it| rights.allow(Action::Describe, it.as_ref()))
+        let are_sufficient = |rights: &Rights<'_>| {
+            names.iter().all(|name| rights.allows(Action::Describe, name.as_ref()))
         };
-        let rights = self.rights_for(suffice).await;
-        let check =
-            |name: &str| rights.as_ref().map_err(Clone::clone)?.check(Action::Describe, name);
-        names.iter().map(|name| check(name.as_ref())).collect()
+        let rights = self.rights_for(are_sufficient).await;
+        match rights {
+            Ok(rights) => {
+                names.iter().map(|name| rights.check(Action::Describe, name.as_ref())).collect()
+            }
+            Err(error) => vec![Err(error); names.len()],
+        }
     }
 
     /// A policy sets retention, so any change of it may delete events. `ticket_rule` is its new value
@@ -322,24 +329,24 @@ impl Caller {
         ticket_rule: Option<&String>,
         deadline: Deadline,
     ) -> Result<(), AccessError> {
-        for action in [Action::Alter, Action::Delete, Action::Approve] {
-            if action == Action::Approve
-                && !self.changes_ticket_rule(pattern, ticket_rule, deadline).await
-            {
-                break;
-            }
-
-            let Some((prefix, _)) = pattern.split_once('*') else {
-                self.require(action, pattern).await?;
-                continue;
-            };
-            let suffice = |rights: &Rights<'_>| {
-                rights.holds(|it| it.judge_prefix(action, prefix).is_allowed())
-            };
-            let rights = self.rights_for(suffice).await?;
-            rights
-                .check_with(action, &format!("{prefix}*"), |it| it.judge_prefix(action, prefix))?;
+        self.require_pattern(Action::Alter, pattern).await?;
+        self.require_pattern(Action::Delete, pattern).await?;
+        if self.changes_ticket_rule(pattern, ticket_rule, deadline).await {
+            self.require_pattern(Action::Approve, pattern).await?;
         }
         Ok(())
     }
+
+    /// Checks a permission on every name that a pattern can match.
+    async fn require_pattern(&self, action: Action, pattern: &str) -> Result<(), AccessError> {
+        match pattern.split_once('*') {
+            Some((prefix, _)) => self.require_prefix(action, prefix).await,
+            None => self.require(action, pattern).await,
+        }
+    }
+}
+
+/// A requested number of partitions or replicas, for the audit log.
+fn count_text(count: u32) -> String {
+    if count == 0 { "default".to_owned() } else { count.to_string() }
 }

@@ -48,11 +48,18 @@ impl Caller {
         let node = &self.broker().node;
         let known = node.image_with_partitions(partitions.iter().copied(), deadline).await;
 
-        let check = |(allowed, id): (Result<(), RouteError>, &PartitionId)| {
-            let topic = allowed.and_then(|()| known.route(id.topic, id.index))?.topic;
-            if topic.config.is_store { Err(GroupError::Store(topic.name.clone())) } else { Ok(()) }
-        };
-        checks.into_iter().zip(partitions).map(check).collect()
+        checks
+            .into_iter()
+            .zip(partitions)
+            .map(|(check, id)| -> Result<()> {
+                check?;
+                let topic = known.route(id.topic, id.index)?.topic;
+                if topic.config.is_store {
+                    return Err(GroupError::Store(topic.name.clone()));
+                }
+                Ok(())
+            })
+            .collect()
     }
 
     /// Adds all partitions and the group to a transaction, or none. Returns its number. Needs `join`
@@ -72,7 +79,9 @@ impl Caller {
             }
         }
 
-        self.check_participants(partitions, deadline).await.into_iter().collect::<Result<()>>()?;
+        for check in self.check_participants(partitions, deadline).await {
+            check?;
+        }
         self.groups().add_to_transaction(sender, partitions, group, deadline).await
     }
 
@@ -110,9 +119,10 @@ impl Caller {
         self.check_stager(sender, &command.group).await?;
         self.check_commit(&command).await?;
 
+        // Staging stores all positions or none.
         let results = vec![Ok::<(), Refusal>(()); command.positions.len()];
         let positions = command.positions.iter().map(|it| (it.partition, it.offset));
-        let committing = self.committing(&command.group, positions);
+        let committing = self.begin_commit_audit(&command.group, positions);
         self.groups().stage_offsets(sender, number, command, deadline).await?;
         committing.finish(&results);
         Ok(())
@@ -127,12 +137,13 @@ impl Caller {
     ) -> (Vec<(GroupName, TransactionalId)>, Vec<ShardId>) {
         let (mut ids, shards) = self.groups().list_transactions(unfinished_only);
         let Ok(rights) = self.rights() else { return (Vec::new(), shards) };
-        ids.retain(|(id, _)| rights.may_see(id.as_str()));
+        ids.retain(|(id, _)| rights.may_see_group(id.as_str()));
 
         for latest in ids.iter_mut().filter_map(|(_, row)| row.latest.as_mut()) {
-            let topic = |it: &PartitionId| std::iter::once(it.topic);
-            latest.partitions.retain(|it| rights.allow_topics(Action::Describe, topic(it)));
-            latest.groups.retain(|group| rights.may_see(group.as_str()));
+            latest
+                .partitions
+                .retain(|partition| rights.allows_topic(Action::Describe, partition.topic));
+            latest.groups.retain(|group| rights.may_see_group(group.as_str()));
         }
         (ids, shards)
     }
@@ -152,13 +163,13 @@ impl Caller {
         partition: PartitionId,
         deadline: Deadline,
     ) -> Result<Vec<OpenTransaction>, RouteError> {
-        let topic = std::iter::once(partition.topic);
-        self.check_topics(Action::Subscribe, topic).await.into_iter().try_for_each(|it| it)?;
+        self.require_topic(Action::Subscribe, partition.topic).await?;
 
         let node = &self.broker().node;
         let known = node.image_with_partitions(std::iter::once(partition), deadline).await;
         let route = known.route(partition.topic, partition.index)?;
-        Ok(route.find(&node.led_shard(route.shard)?)?.open_transactions())
+        let shard = node.led_shard(route.shard)?;
+        Ok(route.find(&shard)?.open_transactions())
     }
 
     /// The group's coordinator does not know the transactional id, so it checks the producer id.

@@ -12,7 +12,7 @@ use quipu_types::limits;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// A permit counts in units of this many bytes.
-const UNIT: usize = 1 << 10;
+const UNIT_BYTES: usize = 1 << 10;
 /// Maximum bytes of responses that a node holds at a time, the same as the limit for requests.
 const BYTES_MAX: usize = limits::NODE_REQUEST_BYTES_MAX;
 /// The limit for one IP address, so that a client that does not read its responses leaves most of
@@ -28,11 +28,11 @@ const _: () = assert!(2 * CONNECTION_BYTES_MAX <= ADDRESS_BYTES_MAX);
 
 /// Size limit of the fallback response for a connection that cannot reserve memory. It lets a
 /// client make progress while other clients at the same address do not read their responses.
-const SMALL_BYTES_MAX: usize = 128 << 10;
+const FALLBACK_BYTES_MAX: usize = 128 << 10;
 /// Maximum number of connections that hold such a fallback response at a time.
-const SMALL_MAX: usize = 1_024;
+const FALLBACKS_MAX: usize = 1_024;
 /// Maximum number of fallback responses of one principal.
-const PRINCIPAL_SMALL_MAX: usize = SMALL_MAX / 4;
+const PRINCIPAL_FALLBACKS_MAX: usize = FALLBACKS_MAX / 4;
 
 /// Limit on the memory of one IP address's fetch requests that are in progress. A long poll holds
 /// its share of the node's request memory while it waits, so without this limit one client could
@@ -47,8 +47,10 @@ const CONNECTION_REQUEST_BYTES: usize = 64 << 10;
 /// The memory available for fetch responses.
 #[derive(Clone, Debug)]
 pub(crate) struct FetchMemory {
-    room: Arc<Semaphore>,
-    small: Arc<Semaphore>,
+    /// The node's memory for ordinary responses, in units.
+    node: Arc<Semaphore>,
+    /// One permit for each fallback response that the node may hold.
+    fallback: Arc<Semaphore>,
     clients: Arc<Mutex<Clients>>,
 }
 
@@ -56,11 +58,11 @@ pub(crate) struct FetchMemory {
 #[derive(Debug, Default)]
 struct Clients {
     principals: HashMap<Principal, Weak<Semaphore>>,
-    principal_small: HashMap<Principal, Weak<Semaphore>>,
+    principal_fallback: HashMap<Principal, Weak<Semaphore>>,
     addresses: HashMap<IpAddr, Weak<Semaphore>>,
     connections: HashMap<SocketAddr, Weak<Semaphore>>,
     /// The single fallback response that each connection may hold.
-    small: HashMap<SocketAddr, Weak<Semaphore>>,
+    fallback: HashMap<SocketAddr, Weak<Semaphore>>,
     address_requests: HashMap<IpAddr, Weak<Semaphore>>,
     connection_requests: HashMap<SocketAddr, Weak<Semaphore>>,
 }
@@ -69,10 +71,10 @@ struct Clients {
 #[derive(Clone, Debug)]
 pub struct FetchQuota {
     principal: Arc<Semaphore>,
-    principal_small: Arc<Semaphore>,
+    principal_fallback: Arc<Semaphore>,
     connection: Arc<Semaphore>,
     address: Arc<Semaphore>,
-    small: Arc<Semaphore>,
+    fallback: Arc<Semaphore>,
     address_requests: Arc<Semaphore>,
     connection_requests: Arc<Semaphore>,
 }
@@ -82,11 +84,11 @@ impl FetchQuota {
     /// permit until the fetch completes. Dropping the future reserves nothing.
     pub async fn admit_request(&self, bytes: usize) -> OwnedSemaphorePermit {
         let bytes = bytes.saturating_add(FETCH_OVERHEAD_BYTES).min(ADDRESS_REQUEST_BYTES_MAX);
-        let own = wait(Arc::clone(&self.connection_requests), units(bytes));
+        let from_connection = acquire_units(Arc::clone(&self.connection_requests), units(bytes));
         tokio::select! {
             biased;
-            permit = own, if bytes <= CONNECTION_REQUEST_BYTES => permit,
-            permit = wait(Arc::clone(&self.address_requests), units(bytes)) => permit,
+            permit = from_connection, if bytes <= CONNECTION_REQUEST_BYTES => permit,
+            permit = acquire_units(Arc::clone(&self.address_requests), units(bytes)) => permit,
         }
     }
 }
@@ -95,30 +97,38 @@ impl Default for FetchQuota {
     /// The quota for the node's own reads, which may use all fetch memory.
     fn default() -> Self {
         Self {
-            principal: room(BYTES_MAX),
-            principal_small: room(UNIT),
-            connection: room(BYTES_MAX),
-            address: room(BYTES_MAX),
-            small: room(UNIT),
-            address_requests: room(ADDRESS_REQUEST_BYTES_MAX),
-            connection_requests: room(CONNECTION_REQUEST_BYTES),
+            principal: new_semaphore(BYTES_MAX),
+            principal_fallback: new_semaphore(UNIT_BYTES),
+            connection: new_semaphore(BYTES_MAX),
+            address: new_semaphore(BYTES_MAX),
+            fallback: new_semaphore(UNIT_BYTES),
+            address_requests: new_semaphore(ADDRESS_REQUEST_BYTES_MAX),
+            connection_requests: new_semaphore(CONNECTION_REQUEST_BYTES),
         }
     }
 }
 
 impl Default for FetchMemory {
     fn default() -> Self {
-        let small = Arc::new(Semaphore::new(SMALL_MAX));
-        Self { room: room(BYTES_MAX), small, clients: Arc::default() }
+        let fallback = Arc::new(Semaphore::new(FALLBACKS_MAX));
+        Self { node: new_semaphore(BYTES_MAX), fallback, clients: Arc::default() }
     }
 }
 
 /// Memory reserved for the next read.
-pub(crate) struct Admitted {
-    /// Permits to merge with those that the response already holds, once its size is known.
-    pub(crate) room: Option<QuotaPermits>,
+pub(crate) struct Reservation {
+    /// The permits to pass to [`FetchPermit::grow`] once the size of the response is known. `None`
+    /// for a fallback response, whose permits the response already holds.
+    pub(crate) permits: Option<QuotaPermits>,
     /// Size limit of the whole response.
     pub(crate) bytes_max: usize,
+}
+
+impl Reservation {
+    /// All the requested memory was reserved, so the response needs no lower limit.
+    fn full(permits: QuotaPermits) -> Self {
+        Self { permits: Some(permits), bytes_max: usize::MAX }
+    }
 }
 
 /// Permits for the same amount of memory from the quotas of the connection, its principal, its
@@ -129,67 +139,79 @@ type FallbackPermits = [OwnedSemaphorePermit; 3];
 
 impl FetchMemory {
     /// Returns the quota of a principal's client at the given address.
-    pub(crate) fn share_of(&self, principal: Principal, client: SocketAddr) -> FetchQuota {
-        let anonymous = self.share(client);
+    pub(crate) fn principal_quota(&self, principal: Principal, client: SocketAddr) -> FetchQuota {
+        let anonymous = self.anonymous_quota(client);
         let mut clients = self.clients.lock();
-        let Clients { principals, principal_small, .. } = &mut *clients;
+        let Clients { principals, principal_fallback, .. } = &mut *clients;
         FetchQuota {
-            principal: shared(principals, principal.clone(), PRINCIPAL_BYTES_MAX),
-            principal_small: shared(principal_small, principal, PRINCIPAL_SMALL_MAX * UNIT),
+            principal: client_semaphore(principals, principal.clone(), PRINCIPAL_BYTES_MAX),
+            principal_fallback: client_semaphore(
+                principal_fallback,
+                principal,
+                PRINCIPAL_FALLBACKS_MAX * UNIT_BYTES,
+            ),
             ..anonymous
         }
     }
 
     /// Returns the quota of a client without credentials at the given address.
-    pub(crate) fn share(&self, client: SocketAddr) -> FetchQuota {
+    pub(crate) fn anonymous_quota(&self, client: SocketAddr) -> FetchQuota {
         let mut clients = self.clients.lock();
         let Clients {
-            addresses, connections, small, address_requests, connection_requests, ..
+            addresses, connections, fallback, address_requests, connection_requests, ..
         } = &mut *clients;
         let address = client.ip().to_canonical();
         FetchQuota {
-            principal: room(BYTES_MAX),
-            principal_small: room(UNIT),
-            small: shared(small, client, UNIT),
-            connection: shared(connections, client, CONNECTION_BYTES_MAX),
-            address: shared(addresses, address, ADDRESS_BYTES_MAX),
-            address_requests: shared(address_requests, address, ADDRESS_REQUEST_BYTES_MAX),
-            connection_requests: shared(connection_requests, client, CONNECTION_REQUEST_BYTES),
+            principal: new_semaphore(BYTES_MAX),
+            principal_fallback: new_semaphore(UNIT_BYTES),
+            fallback: client_semaphore(fallback, client, UNIT_BYTES),
+            connection: client_semaphore(connections, client, CONNECTION_BYTES_MAX),
+            address: client_semaphore(addresses, address, ADDRESS_BYTES_MAX),
+            address_requests: client_semaphore(
+                address_requests,
+                address,
+                ADDRESS_REQUEST_BYTES_MAX,
+            ),
+            connection_requests: client_semaphore(
+                connection_requests,
+                client,
+                CONNECTION_REQUEST_BYTES,
+            ),
         }
     }
 
     /// Reserves `bytes` if that much is available.
-    pub(crate) fn take(&self, share: &FetchQuota, bytes: usize) -> Option<QuotaPermits> {
+    pub(crate) fn try_acquire(&self, quota: &FetchQuota, bytes: usize) -> Option<QuotaPermits> {
         let units = units(bytes.max(1));
-        let take = |room: &Arc<Semaphore>| Arc::clone(room).try_acquire_many_owned(units).ok();
+        let take =
+            |semaphore: &Arc<Semaphore>| Arc::clone(semaphore).try_acquire_many_owned(units).ok();
         Some([
-            take(&share.connection)?,
-            take(&share.principal)?,
-            take(&share.address)?,
-            take(&self.room)?,
+            take(&quota.connection)?,
+            take(&quota.principal)?,
+            take(&quota.address)?,
+            take(&self.node)?,
         ])
     }
 
     /// Waits until the connection's previous fallback response has been sent, and reserves the next
     /// one.
-    async fn wait_small(&self, share: &FetchQuota) -> FallbackPermits {
-        let connection = wait(Arc::clone(&share.small), 1).await;
-        let principal = wait(Arc::clone(&share.principal_small), 1).await;
-        [connection, principal, wait(Arc::clone(&self.small), 1).await]
+    async fn acquire_fallback(&self, quota: &FetchQuota) -> FallbackPermits {
+        let connection = acquire_units(Arc::clone(&quota.fallback), 1).await;
+        let principal = acquire_units(Arc::clone(&quota.principal_fallback), 1).await;
+        [connection, principal, acquire_units(Arc::clone(&self.fallback), 1).await]
     }
 
     /// Reserves memory to read up to `bytes` more into a response that holds `permit`. Waits for
     /// memory only if the response holds none yet. Returns `None` if the response must be sent with
     /// the data that it already has.
-    pub(crate) async fn admit(
+    pub(crate) async fn reserve(
         &self,
-        share: &FetchQuota,
+        quota: &FetchQuota,
         permit: &mut FetchPermit,
         bytes: usize,
-    ) -> Option<Admitted> {
-        let whole = |room| Some(Admitted { room: Some(room), bytes_max: usize::MAX });
-        if let Some(room) = self.take(share, bytes) {
-            return whole(room);
+    ) -> Option<Reservation> {
+        if let Some(permits) = self.try_acquire(quota, bytes) {
+            return Some(Reservation::full(permits));
         }
         if !permit.is_empty() {
             return None;
@@ -198,84 +220,88 @@ impl FetchMemory {
         // Both futures are cancel-safe: the future that is dropped releases what it has reserved.
         tokio::select! {
             biased;
-            small = self.wait_small(share) => {
-                permit.small = Some(small);
-                Some(Admitted { room: None, bytes_max: SMALL_BYTES_MAX })
+            fallback = self.acquire_fallback(quota) => {
+                permit.fallback = Some(fallback);
+                Some(Reservation { permits: None, bytes_max: FALLBACK_BYTES_MAX })
             }
-            room = self.wait(share, bytes) => whole(room),
+            permits = self.acquire(quota, bytes) => Some(Reservation::full(permits)),
         }
     }
 
     /// Waits until `bytes` can be reserved. Only fetches that hold no memory yet may wait, so that
     /// fetches never deadlock.
-    async fn wait(&self, share: &FetchQuota, bytes: usize) -> QuotaPermits {
+    async fn acquire(&self, quota: &FetchQuota, bytes: usize) -> QuotaPermits {
         let units = units(bytes.max(1));
         // Acquire in this order, so that a fetch that waits for its own quota holds nothing that
         // other clients wait for.
-        let connection = wait(Arc::clone(&share.connection), units).await;
-        let principal = wait(Arc::clone(&share.principal), units).await;
-        let address = wait(Arc::clone(&share.address), units).await;
-        [connection, principal, address, wait(Arc::clone(&self.room), units).await]
+        let connection = acquire_units(Arc::clone(&quota.connection), units).await;
+        let principal = acquire_units(Arc::clone(&quota.principal), units).await;
+        let address = acquire_units(Arc::clone(&quota.address), units).await;
+        [connection, principal, address, acquire_units(Arc::clone(&self.node), units).await]
     }
 
     /// Bytes of responses that are being read or have not been sent yet.
-    pub(crate) fn held(&self) -> usize {
-        let small = SMALL_MAX - self.small.available_permits();
-        BYTES_MAX - self.room.available_permits() * UNIT + small * SMALL_BYTES_MAX
+    pub(crate) fn held_bytes(&self) -> usize {
+        let fallback = FALLBACKS_MAX - self.fallback.available_permits();
+        BYTES_MAX - self.node.available_permits() * UNIT_BYTES + fallback * FALLBACK_BYTES_MAX
     }
 }
 
-async fn wait(room: Arc<Semaphore>, units: u32) -> OwnedSemaphorePermit {
-    room.acquire_many_owned(units).await.expect("the semaphore is never closed")
+async fn acquire_units(semaphore: Arc<Semaphore>, units: u32) -> OwnedSemaphorePermit {
+    semaphore.acquire_many_owned(units).await.expect("the semaphore is never closed")
 }
 
-fn room(bytes: usize) -> Arc<Semaphore> {
-    Arc::new(Semaphore::new(bytes / UNIT))
+fn new_semaphore(bytes: usize) -> Arc<Semaphore> {
+    Arc::new(Semaphore::new(bytes / UNIT_BYTES))
 }
 
 /// Returns a client's quota, which exists for as long as the client is fetching.
-fn shared<K: Hash + Eq>(
+fn client_semaphore<K: Hash + Eq>(
     clients: &mut HashMap<K, Weak<Semaphore>>,
     client: K,
     bytes: usize,
 ) -> Arc<Semaphore> {
-    if let Some(room) = clients.get(&client).and_then(Weak::upgrade) {
-        return room;
+    if let Some(semaphore) = clients.get(&client).and_then(Weak::upgrade) {
+        return semaphore;
     }
-    clients.retain(|_, room| room.strong_count() > 0);
-    let room = room(bytes);
-    clients.insert(client, Arc::downgrade(&room));
-    room
+    clients.retain(|_, semaphore| semaphore.strong_count() > 0);
+    let semaphore = new_semaphore(bytes);
+    clients.insert(client, Arc::downgrade(&semaphore));
+    semaphore
 }
 
 fn units(bytes: usize) -> u32 {
-    u32::try_from(bytes.min(BYTES_MAX).div_ceil(UNIT)).expect("the node's limit in KiB fits in u32")
+    u32::try_from(bytes.min(BYTES_MAX).div_ceil(UNIT_BYTES))
+        .expect("the node's limit in KiB fits in u32")
 }
 
 /// The memory reserved for a response. Dropping the permit releases it.
 #[derive(Debug, Default)]
 pub struct FetchPermit {
-    rooms: Option<QuotaPermits>,
-    small: Option<FallbackPermits>,
+    permits: Option<QuotaPermits>,
+    fallback: Option<FallbackPermits>,
 }
 
 impl FetchPermit {
     /// Whether nothing is held.
     fn is_empty(&self) -> bool {
-        self.rooms.is_none() && self.small.is_none()
+        self.permits.is_none() && self.fallback.is_none()
     }
 
     /// Merges additional permits, then releases everything above `bytes`.
-    pub(crate) fn grow(&mut self, mut more: QuotaPermits, bytes: usize) {
-        let needed = usize::try_from(units(bytes)).unwrap_or(usize::MAX);
-        for (more, held) in more.iter_mut().zip(self.rooms.take().into_iter().flatten()) {
-            more.merge(held);
+    pub(crate) fn grow(&mut self, mut permits: QuotaPermits, bytes: usize) {
+        if let Some(held_permits) = self.permits.take() {
+            for (permit, held_permit) in permits.iter_mut().zip(held_permits) {
+                permit.merge(held_permit);
+            }
         }
-        for room in &mut more {
-            let surplus = room.num_permits().saturating_sub(needed);
-            drop(room.split(surplus));
+
+        let needed_units = usize::try_from(units(bytes)).unwrap_or(usize::MAX);
+        for permit in &mut permits {
+            let surplus_units = permit.num_permits().saturating_sub(needed_units);
+            drop(permit.split(surplus_units));
         }
-        self.rooms = Some(more);
+        self.permits = Some(permits);
     }
 }
 
@@ -290,25 +316,25 @@ mod tests {
     #[test]
     fn a_response_keeps_only_the_memory_it_needs_and_releases_it() {
         let memory = FetchMemory::default();
-        let share = memory.share(([10, 0, 0, 1], 1).into());
+        let quota = memory.anonymous_quota(([10, 0, 0, 1], 1).into());
         let mut permit = FetchPermit::default();
-        for bytes in [10 * UNIT, 20 * UNIT] {
-            let more = memory.take(&share, 1 << 20).expect("memory is available");
+        for bytes in [10 * UNIT_BYTES, 20 * UNIT_BYTES] {
+            let more = memory.try_acquire(&quota, 1 << 20).expect("memory is available");
             permit.grow(more, bytes);
-            assert_eq!(memory.held(), bytes);
-            let left = (CONNECTION_BYTES_MAX - bytes) / UNIT;
-            assert_eq!(share.connection.available_permits(), left);
+            assert_eq!(memory.held_bytes(), bytes);
+            let left = (CONNECTION_BYTES_MAX - bytes) / UNIT_BYTES;
+            assert_eq!(quota.connection.available_permits(), left);
         }
         drop(permit);
-        assert_eq!(memory.held(), 0);
+        assert_eq!(memory.held_bytes(), 0);
     }
 
     #[test]
     fn clients_that_do_not_read_responses_leave_memory_for_other_clients() {
         let memory = FetchMemory::default();
         let take = |address: u8, port: u16, held: &mut Vec<QuotaPermits>| {
-            let share = memory.share(([10, 0, 0, address], port).into());
-            held.extend(memory.wait(&share, LARGEST).now_or_never());
+            let quota = memory.anonymous_quota(([10, 0, 0, address], port).into());
+            held.extend(memory.acquire(&quota, LARGEST).now_or_never());
         };
         let mut held = Vec::new();
         // One connection requests sixty responses, followed by other connections from the same
@@ -319,29 +345,32 @@ mod tests {
         assert_eq!(held.len(), 3, "another connection has its own quota");
         (0..50).for_each(|port| take(1, port, &mut held));
         assert_eq!(
-            memory.held(),
+            memory.held_bytes(),
             BYTES_MAX / 4,
             "an address holds at most a quarter of the memory"
         );
         take(2, 1, &mut held);
-        assert_eq!(memory.held(), BYTES_MAX / 4 + LARGEST);
+        assert_eq!(memory.held_bytes(), BYTES_MAX / 4 + LARGEST);
         // Two hundred more connections from the first address: each gets exactly one fallback
         // response.
-        let shares = (100..300).map(|port| memory.share(([10, 0, 0, 1], port).into()));
-        let small: Vec<_> = shares
-            .map(|share| {
-                assert!(memory.take(&share, 1).is_none(), "the quota of the address is exhausted");
-                let small = memory
-                    .wait_small(&share)
+        let quotas = (100..300).map(|port| memory.anonymous_quota(([10, 0, 0, 1], port).into()));
+        let fallback: Vec<_> = quotas
+            .map(|quota| {
+                assert!(
+                    memory.try_acquire(&quota, 1).is_none(),
+                    "the quota of the address is exhausted"
+                );
+                let fallback = memory
+                    .acquire_fallback(&quota)
                     .now_or_never()
                     .expect("a fallback response is available");
-                assert!(memory.wait_small(&share).now_or_never().is_none());
-                small
+                assert!(memory.acquire_fallback(&quota).now_or_never().is_none());
+                fallback
             })
             .collect();
-        drop((held, small));
-        assert_eq!(memory.held(), 0);
-        memory.share(([10, 0, 0, 9], 9).into());
+        drop((held, fallback));
+        assert_eq!(memory.held_bytes(), 0);
+        memory.anonymous_quota(([10, 0, 0, 9], 9).into());
         let clients = memory.clients.lock();
         assert_eq!(
             (clients.addresses.len(), clients.connections.len()),
@@ -355,13 +384,13 @@ mod tests {
         let memory = FetchMemory::default();
         let fetch = |user: &str, host: u32| {
             let client = (std::net::Ipv4Addr::from(host), 1).into();
-            let share = memory.share_of(Principal::user(user).expect("valid"), client);
+            let quota = memory.principal_quota(Principal::user(user).expect("valid"), client);
             let mut permit = FetchPermit::default();
-            let admitted = memory.admit(&share, &mut permit, LARGEST).now_or_never()??;
+            let admitted = memory.reserve(&quota, &mut permit, LARGEST).now_or_never()??;
             Some((admitted, permit))
         };
         let unread: Vec<_> = (0..2_000).filter_map(|host| fetch("stuck", host)).collect();
-        assert_eq!(memory.held(), (BYTES_MAX + SMALL_MAX * SMALL_BYTES_MAX) / 4);
+        assert_eq!(memory.held_bytes(), (BYTES_MAX + FALLBACKS_MAX * FALLBACK_BYTES_MAX) / 4);
         let (admitted, _) = fetch("other", 9_000).expect("memory is left");
         assert_eq!(admitted.bytes_max, usize::MAX, "it is not a fallback response");
         drop(unread);
@@ -371,24 +400,25 @@ mod tests {
     #[test]
     fn a_fetch_that_waits_for_memory_continues_when_the_small_response_before_it_is_written() {
         let memory = FetchMemory::default();
-        let share = |port| memory.share(([10, 0, 0, 1], port).into());
-        let _unread: Vec<_> = (0..4).map(|port| memory.take(&share(port), LARGEST)).collect();
-        let share = share(9);
+        let quota = |port| memory.anonymous_quota(([10, 0, 0, 1], port).into());
+        let _unread: Vec<_> =
+            (0..4).map(|port| memory.try_acquire(&quota(port), LARGEST)).collect();
+        let quota = quota(9);
         let mut first = FetchPermit::default();
         let mut second = FetchPermit::default();
-        assert!(memory.admit(&share, &mut first, LARGEST).now_or_never().is_some());
-        let mut waiting = Box::pin(memory.admit(&share, &mut second, LARGEST));
+        assert!(memory.reserve(&quota, &mut first, LARGEST).now_or_never().is_some());
+        let mut waiting = Box::pin(memory.reserve(&quota, &mut second, LARGEST));
         assert!((&mut waiting).now_or_never().is_none());
         drop(first);
         let admitted = waiting.now_or_never().flatten().expect("the small response is free");
-        assert_eq!(admitted.bytes_max, SMALL_BYTES_MAX);
+        assert_eq!(admitted.bytes_max, FALLBACK_BYTES_MAX);
     }
 
     #[test]
     fn the_long_polls_of_one_client_leave_request_memory_to_all_others() {
         let memory = FetchMemory::default();
         let fill = |address: u8, port: u16| {
-            let quota = memory.share(([10, 0, 0, address], port).into());
+            let quota = memory.anonymous_quota(([10, 0, 0, address], port).into());
             let admitted = std::iter::from_fn(|| quota.admit_request(0).now_or_never());
             (admitted.take(100_000).collect::<Vec<_>>(), quota)
         };

@@ -12,19 +12,29 @@ use super::{FetchError, FetchedBatches};
 /// isolation.
 pub(crate) trait Readable: Send + 'static {
     fn watch(&self) -> watch::Receiver<Progress>;
-    /// The last stable offset, and the offset at which this reader must stop, both within `seen`.
-    fn ends(&self, seen: Progress) -> (Offset, Offset) {
-        (seen.high_watermark(), seen.high_watermark())
+
+    /// How far a reader may read within `bounds`.
+    fn ends(&self, bounds: Progress) -> Ends {
+        Ends { last_stable: bounds.high_watermark(), readable: bounds.high_watermark() }
     }
-    /// Reads whole batches starting at `from`, up to `bytes_max`. If `must_return_batch`, the first batch is
-    /// returned even if it exceeds the limit; otherwise only the header of such a batch is read.
-    /// Blocks.
+
+    /// Reads whole batches starting at `from`, up to `bytes_max`. If `must_return_batch`, the first
+    /// batch is returned even if it exceeds the limit; otherwise only the header of such a batch is
+    /// read. Blocks.
     fn read(
         &self,
         from: Offset,
         bytes_max: usize,
         must_return_batch: bool,
     ) -> Result<Vec<Bytes>, FetchError>;
+}
+
+/// The ends of a partition for one reader. Neither is above the high watermark.
+#[derive(Clone, Copy)]
+pub(crate) struct Ends {
+    last_stable: Offset,
+    /// The offset at which the reader must stop.
+    readable: Offset,
 }
 
 /// What a reader sees of transactions.
@@ -47,12 +57,13 @@ impl Readable for Source {
         self.handle.watch()
     }
 
-    fn ends(&self, seen: Progress) -> (Offset, Offset) {
-        let stable = self.handle.last_stable().min(seen.high_watermark());
-        match self.isolation {
-            Isolation::Committed => (stable, stable),
-            Isolation::Uncommitted => (stable, seen.high_watermark()),
-        }
+    fn ends(&self, bounds: Progress) -> Ends {
+        let last_stable = self.handle.last_stable().min(bounds.high_watermark());
+        let readable = match self.isolation {
+            Isolation::Committed => last_stable,
+            Isolation::Uncommitted => bounds.high_watermark(),
+        };
+        Ends { last_stable, readable }
     }
 
     fn read(
@@ -83,11 +94,10 @@ pub(crate) struct Reader<R> {
     next: Offset,
     bytes_max: usize,
     /// The partition's bounds at the first check and at the latest check.
-    first_seen: Progress,
-    seen: Progress,
-    /// The result of [`Readable::ends`] for `seen`.
-    last_stable: Offset,
-    end: Offset,
+    first_bounds: Progress,
+    bounds: Progress,
+    /// The result of [`Readable::ends`] for `bounds`.
+    ends: Ends,
     batches: Vec<Bytes>,
     bytes: usize,
     /// False while it has read only empty batches.
@@ -101,9 +111,9 @@ pub(crate) struct Reader<R> {
 
 impl Reader<Source> {
     /// Reads the checksum of the batch before the first one to read. Blocks.
-    pub(super) fn look_back(&mut self) -> Result<(), FetchError> {
+    pub(super) fn read_previous_checksum(&mut self) -> Result<(), FetchError> {
         // An offset above the end must fail now, or the log could grow past it unchecked.
-        self.survey()?;
+        self.refresh_bounds()?;
         self.previous_checksum = self.source.handle.checksum_before(self.next);
         Ok(())
     }
@@ -112,18 +122,17 @@ impl Reader<Source> {
 impl<R: Readable> Reader<R> {
     pub(super) fn new(shard: ShardId, source: R, from: Offset, bytes_max: usize) -> Self {
         let watch = source.watch();
-        let seen = *watch.borrow();
-        let (last_stable, end) = source.ends(seen);
+        let bounds = *watch.borrow();
+        let ends = source.ends(bounds);
         Self {
             shard,
             watch,
             source,
             next: from,
             bytes_max,
-            first_seen: seen,
-            seen,
-            last_stable,
-            end,
+            first_bounds: bounds,
+            bounds,
+            ends,
             batches: Vec::new(),
             bytes: 0,
             has_records: false,
@@ -150,11 +159,11 @@ impl<R: Readable> Reader<R> {
     }
 
     /// Records the current bounds. Any later change wakes the long poll.
-    pub(super) fn survey(&mut self) -> Result<(), FetchError> {
-        self.seen = *self.watch.borrow_and_update();
-        (self.last_stable, self.end) = self.source.ends(self.seen);
-        let log_start = self.seen.log_start();
-        let high_watermark = self.seen.high_watermark();
+    pub(super) fn refresh_bounds(&mut self) -> Result<(), FetchError> {
+        self.bounds = *self.watch.borrow_and_update();
+        self.ends = self.source.ends(self.bounds);
+        let log_start = self.bounds.log_start();
+        let high_watermark = self.bounds.high_watermark();
         let is_within = log_start <= self.next && self.next <= high_watermark;
         // Batches that were read before the log start advanced are still served.
         if is_within || !self.is_empty() {
@@ -165,70 +174,85 @@ impl<R: Readable> Reader<R> {
     }
 
     pub(super) fn has_work(&self) -> bool {
-        let is_readable = self.seen.log_start() <= self.next && self.next < self.end;
+        let is_readable = self.bounds.log_start() <= self.next && self.next < self.ends.readable;
         is_readable && (self.bytes < self.bytes_max || self.is_empty())
     }
 
-    /// Continues reading up to `left` bytes. Only the first batch of the whole response may exceed
-    /// this limit. Returns the number of bytes read.
-    pub(super) fn read(&mut self, left: usize, is_first: bool) -> Result<usize, FetchError> {
-        let limit = left.min(self.bytes_left());
+    /// Continues reading, and returns the number of bytes read. `must_return_batch` is set while
+    /// the response has no records, because its first batch may exceed the limits.
+    pub(super) fn read(
+        &mut self,
+        response_bytes_left: usize,
+        must_return_batch: bool,
+    ) -> Result<usize, FetchError> {
+        let bytes_max = response_bytes_left.min(self.bytes_left());
         if !self.has_work() {
             return Ok(0);
         }
-        if limit == 0 && !is_first {
+        if bytes_max == 0 && !must_return_batch {
             self.is_full = true;
             return Ok(0);
         }
 
+        // A deliberate bug that skips a record. It is turned on only to check that tests detect it.
         let second = self.next.plus(1);
-        if second < self.seen.high_watermark()
+        if second < self.bounds.high_watermark()
             && quipu_failpoint::is_planted("plant.fetch.one-late")
         {
             self.next = second;
         }
 
-        let mut read = 0;
-        // KafkaJS does not advance past a response that has only batches without records, so these do
-        // not count as the first batch.
+        let mut bytes_read = 0;
+        // KafkaJS does not advance past a response that has only batches without records, so these
+        // do not count as the first batch.
         for _ in 0..EMPTY_READS_MAX {
-            for buffer in self.source.read(self.next, limit.saturating_sub(read), is_first)? {
-                for (header, length) in headers(&buffer) {
-                    let is_entered = header.has_gaps() && header.base_offset < self.next;
-                    self.next = header.end_offset();
-                    self.has_records |= length > HEADER_BYTES;
-                    self.has_new_records |= length > HEADER_BYTES && !is_entered;
-                }
-                read += buffer.len();
-                self.batches.push(buffer);
+            let bytes_left = bytes_max.saturating_sub(bytes_read);
+            for buffer in self.source.read(self.next, bytes_left, must_return_batch)? {
+                bytes_read += buffer.len();
+                self.push_batches(buffer);
             }
-            if !is_first || self.has_records || self.next >= self.end {
+            if !must_return_batch || self.has_records || self.next >= self.ends.readable {
                 break;
             }
         }
 
-        self.bytes += read;
-        self.is_full = self.next < self.end;
-        if self.next > self.end {
+        self.bytes += bytes_read;
+        self.is_full = self.next < self.ends.readable;
+        if self.next > self.ends.readable {
             // More batches were published between the check of the bounds and the read. Take the
             // new bounds without marking the watch as seen, so that the long poll still notices the
             // change.
-            self.seen = *self.watch.borrow();
-            (self.last_stable, self.end) = self.source.ends(self.seen);
+            self.bounds = *self.watch.borrow();
+            self.ends = self.source.ends(self.bounds);
         }
-        Ok(read)
+        Ok(bytes_read)
+    }
+
+    /// Adds concatenated batches to the response, and advances past them.
+    fn push_batches(&mut self, buffer: Bytes) {
+        for (header, length) in headers(&buffer) {
+            let has_records = length > HEADER_BYTES;
+            // Compaction may have removed all records of the batch from the requested offset on.
+            let may_have_only_old_records = header.has_gaps() && header.base_offset < self.next;
+            self.next = header.end_offset();
+            self.has_records |= has_records;
+            self.has_new_records |= has_records && !may_have_only_old_records;
+        }
+        self.batches.push(buffer);
     }
 
     /// Whether anything was read or the partition's bounds changed during the fetch.
-    pub(super) fn has_news(&self) -> bool {
-        !self.batches.is_empty() || self.previous_checksum.is_some() || self.seen != self.first_seen
+    pub(super) fn has_something_to_report(&self) -> bool {
+        !self.batches.is_empty()
+            || self.previous_checksum.is_some()
+            || self.bounds != self.first_bounds
     }
 
     /// This partition's part of the response.
     pub(super) fn finish(self) -> FetchedBatches {
         FetchedBatches {
-            progress: self.seen,
-            last_stable: self.last_stable,
+            progress: self.bounds,
+            last_stable: self.ends.last_stable,
             batches: self.batches,
             previous_checksum: self.previous_checksum,
         }

@@ -104,7 +104,7 @@ async fn a_read_stays_within_its_bytes() {
     let (fake, _sender) = partition(10, 1_000);
     let size = fake.batches[&0].len();
     let mut fetch = fetch((1, 3 * size + 1), 0, vec![(fake, 2)]);
-    fetch.survey();
+    fetch.refresh_bounds();
     assert!(fetch.has_work());
     fetch.read();
     assert_eq!(fetch.bytes(), 3 * size);
@@ -117,7 +117,7 @@ async fn only_the_first_batch_may_exceed_the_size_limit() {
     let (large, _first) = partition(3, 5_000);
     let (other, _second) = partition(3, 5_000);
     let mut fetch = fetch((1, 100), 0, vec![(large, 0), (other, 0)]);
-    fetch.survey();
+    fetch.refresh_bounds();
     fetch.read();
     assert_eq!(counts(fetch), [(0, 1)]);
 }
@@ -128,7 +128,7 @@ async fn a_fetch_reads_only_the_bytes_it_returns_even_if_many_partitions_have_mo
     let size = fake.batches[&0].len();
     let positions = (0..10_000).map(|_| (fake.clone(), 0)).collect();
     let mut fetch = fetch((1, 4 * size - 1), 0, positions);
-    fetch.survey();
+    fetch.refresh_bounds();
     fetch.read();
     assert!(fetch.is_done());
     let answered = fetch.bytes();
@@ -147,7 +147,7 @@ async fn small_batches_are_returned_after_a_large_one_is_skipped() {
     let ((first, _a), (large, _b), (small, _c)) =
         (partition(1, 1_000), partition(1, 9_000), partition(1, 10));
     let mut fetch = fetch((1, 5_000), 0, vec![(first, 0), (large, 0), (small, 0)]);
-    fetch.survey();
+    fetch.refresh_bounds();
     fetch.read();
     assert_eq!(counts(fetch), [(0, 1), (2, 1)]);
 }
@@ -160,7 +160,7 @@ async fn the_first_position_rotates_so_that_no_partition_starves() {
     let positions = vec![(busy, 0), (quiet, 0)];
     for (first, expected) in [(0, vec![(0, 2)]), (1, vec![(0, 1), (1, 1)]), (2, vec![(0, 2)])] {
         let mut fetch = fetch((1, 2 * size), first, positions.clone());
-        fetch.survey();
+        fetch.refresh_bounds();
         fetch.read();
         assert_eq!(counts(fetch), expected, "first position: {first}");
     }
@@ -174,7 +174,7 @@ async fn rounds_add_up_until_there_is_enough() {
     let mut fetch = fetch((3 * size, 10 * size), 0, vec![(fake, 0)]);
     for (high_watermark, is_done) in [(1, false), (2, false), (4, true)] {
         sender.send_replace(bounds(0, high_watermark));
-        fetch.survey();
+        fetch.refresh_bounds();
         assert!(fetch.has_work());
         fetch.read();
         assert_eq!(fetch.is_done(), is_done, "up to {high_watermark}");
@@ -190,7 +190,7 @@ async fn a_fetch_whose_next_batch_does_not_fit_waits_no_longer() {
     let size = fake.batches[&0].len();
     let bytes_max = 2 * size + 10;
     let mut fetch = fetch((bytes_max, bytes_max), 0, vec![(fake, 0)]);
-    fetch.survey();
+    fetch.refresh_bounds();
     fetch.read();
     assert!(fetch.is_done(), "more data is available, but it does not fit");
     assert_eq!(counts(fetch), [(0, 2)]);
@@ -200,12 +200,12 @@ async fn a_fetch_whose_next_batch_does_not_fit_waits_no_longer() {
 async fn a_position_at_the_end_waits_and_one_beyond_is_an_error() {
     let (fake, sender) = partition(4, 10);
     let mut waiting = fetch((1, 1 << 20), 0, vec![(fake.clone(), 4)]);
-    waiting.survey();
+    waiting.refresh_bounds();
     assert!(!waiting.has_work() && !waiting.is_done());
     assert_eq!(counts(waiting), [], "nothing to report");
 
     let mut beyond = fetch((1, 1 << 20), 0, vec![(fake.clone(), 5)]);
-    beyond.survey();
+    beyond.refresh_bounds();
     assert!(beyond.is_done());
     let error = beyond.finish().remove(0).result.expect_err("beyond the end");
     let (log_start, high_watermark) = (Offset::ZERO, Offset::new(4));
@@ -214,7 +214,7 @@ async fn a_position_at_the_end_waits_and_one_beyond_is_an_error() {
 
     sender.send_replace(bounds(3, 4));
     let mut below = fetch((1, 1 << 20), 0, vec![(fake, 2)]);
-    below.survey();
+    below.refresh_bounds();
     assert!(below.finish().remove(0).result.is_err(), "below the log start");
 }
 
@@ -222,9 +222,9 @@ async fn a_position_at_the_end_waits_and_one_beyond_is_an_error() {
 async fn changed_bounds_are_reported_without_records() {
     let (fake, sender) = partition(4, 10);
     let mut fetch = fetch((1, 1 << 20), 0, vec![(fake, 4)]);
-    fetch.survey();
+    fetch.refresh_bounds();
     sender.send_replace(bounds(2, 4));
-    fetch.survey();
+    fetch.refresh_bounds();
     let fetched = fetch.finish().remove(0).result.expect("no error");
     assert_eq!((fetched.progress, fetched.batches.len()), (bounds(2, 4), 0));
 }
@@ -234,7 +234,7 @@ fn the_high_watermark_of_a_response_covers_its_batches() {
     let (fake, sender) = partition(4, 10);
     sender.send_replace(bounds(0, 2));
     let mut reader = Reader::new(ShardId::new(1), fake, Offset::ZERO, 1_000);
-    reader.survey().expect("the offset is the log start");
+    reader.refresh_bounds().expect("the offset is the log start");
     sender.send_replace(bounds(0, 4));
     reader.read(1_000, true).expect("the read succeeds");
     let fetched = reader.finish();
@@ -246,7 +246,7 @@ async fn a_full_response_lists_partitions_without_news_in_request_order() {
     let ((idle, _a), (busy, _b)) = (partition(2, 10), partition(1, 10));
     let mut fetch = fetch((1, 1 << 20), 1, vec![(idle.clone(), 2), (busy, 0), (idle, 2)]);
     fetch.lists_all = true;
-    fetch.survey();
+    fetch.refresh_bounds();
     fetch.read();
     assert_eq!(counts(fetch), [(0, 0), (1, 1), (2, 0)]);
 }
@@ -260,7 +260,7 @@ async fn memory_is_reserved_only_for_partitions_with_unread_data() {
             let from = Offset::new(if index < unread { 0 } else { 2 });
             position.state = Ok(Reader::new(ShardId::new(1), fake.clone(), from, 1_000));
         }
-        fetch.survey();
+        fetch.refresh_bounds();
         assert_eq!(fetch.bytes_wanted(), expected, "{unread} partitions have data");
     }
 }
@@ -275,7 +275,7 @@ async fn batches_that_compaction_has_emptied_do_not_keep_a_large_batch_out_of_th
         fake.batches.insert(0, header.clone().into());
     }
     let mut fetch = fetch((1, 500), 0, vec![(emptied, 0), (large, 0)]);
-    fetch.survey();
+    fetch.refresh_bounds();
     fetch.read();
     assert_eq!(counts(fetch), [(0, 1), (1, 2)]);
 }
@@ -290,7 +290,7 @@ async fn a_kafka_fetch_waits_at_a_tail_that_compaction_has_emptied() {
         let mut fetch = Fetch { waits_for_records, ..fetch((1, 500), 0, vec![(fake, 0)]) };
         let is_done = [1, 2].map(|end| {
             published.send_replace(bounds(0, end));
-            fetch.survey();
+            fetch.refresh_bounds();
             fetch.read();
             fetch.is_done()
         });

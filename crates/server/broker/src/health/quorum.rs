@@ -12,7 +12,7 @@ use quipu_types::{NodeId, OperationError, ShardId, TopicName, named};
 use crate::Broker;
 use crate::error::RETRY_LATER;
 
-/// Why this node's view of the other nodes is not that of the cluster.
+/// Why this node's view of the other nodes may differ from the cluster's view.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, OperationError)]
 #[error("{}", self.problem())]
 #[op(no_effect)]
@@ -93,7 +93,9 @@ impl Broker {
         if record.is_none_or(quipu_metadata::ShardRecord::is_moving)
             && let Some(group) = self.node.consensus.group(shard)
         {
-            voters.extend(group.members().iter().filter(|it| it.is_voter).map(|it| it.node));
+            voters.extend(
+                group.members().iter().filter(|member| member.is_voter).map(|member| member.node),
+            );
         }
         // If this node is not a voter, use the metadata instead. Its replica may still be replaying
         // the membership changes of earlier moves.
@@ -128,8 +130,8 @@ impl Broker {
         Err(Isolation::CutOff { node, missing })
     }
 
-    /// The members of `to` that are down, and that a move would wait for: the new ones, and all of
-    /// them if a live replica leaves.
+    /// The nodes in `to` that are down, and that a move would wait for. A move waits for the nodes
+    /// that get a new replica. If a live replica leaves, it waits for all nodes in `to`.
     pub(crate) fn down_targets(
         &self,
         image: &Image,
@@ -137,41 +139,55 @@ impl Broker {
         to: &[NodeId],
     ) -> BTreeSet<NodeId> {
         let Some(record) = image.shards.get(&shard) else { return BTreeSet::new() };
-        let loses_copy =
-            record.voter_nodes().any(|it| !to.contains(&it) && self.node.consensus.is_alive(it));
-        let needed = to
-            .iter()
-            .copied()
-            .filter(|node| loses_copy || record.voter_nodes().all(|it| it != *node));
-        needed
-            .filter(|node| image.nodes.contains_key(node) && !self.node.consensus.is_alive(*node))
-            .collect()
+        let consensus = &self.node.consensus;
+        let loses_live_replica =
+            record.voter_nodes().any(|voter| !to.contains(&voter) && consensus.is_alive(voter));
+
+        let mut down = BTreeSet::new();
+        for &node in to {
+            let is_new = record.voter_nodes().all(|voter| voter != node);
+            let is_down = image.nodes.contains_key(&node) && !consensus.is_alive(node);
+            if is_down && (is_new || loses_live_replica) {
+                down.insert(node);
+            }
+        }
+        down
     }
 
     /// The moves that wait for nodes that are down, one problem for each shard or topic.
     pub(super) fn stalled_moves(&self, image: &Image) -> Vec<Problem> {
         let mut awaited: BTreeMap<Moving, BTreeSet<NodeId>> = BTreeMap::new();
-        let mut note = |what: Moving, shards: &[ShardId], mut down: BTreeSet<NodeId>| {
-            if let Err(lost) = self.check_majorities(image, shards.iter().copied()) {
-                down.extend(lost.down);
-            }
-            if !down.is_empty() && self.check_isolation(image).is_ok() {
-                awaited.entry(what).or_default().extend(down);
-            }
-        };
+        let mut add_if_stalled =
+            |moving: Moving, shards: &[ShardId], mut down: BTreeSet<NodeId>| {
+                if let Err(lost) = self.check_majorities(image, shards.iter().copied()) {
+                    down.extend(lost.down);
+                }
+                if !down.is_empty() && self.check_isolation(image).is_ok() {
+                    awaited.entry(moving).or_default().extend(down);
+                }
+            };
 
-        let moving = image.shards.iter().filter(|(_, record)| record.is_moving());
-        let planned = image.planned.moves.iter().map(|it| (it.shard, it.to.clone()));
-        for (shard, to) in moving.map(|(shard, record)| (*shard, record.nodes())).chain(planned) {
-            note(Moving::Shard(shard), &[shard], self.down_targets(image, shard, &to));
+        let started = image
+            .shards
+            .iter()
+            .filter(|(_, record)| record.is_moving())
+            .map(|(shard, record)| (*shard, record.nodes()));
+        let planned = image.planned.moves.iter().map(|planned| (planned.shard, planned.to.clone()));
+        for (shard, to) in started.chain(planned) {
+            add_if_stalled(Moving::Shard(shard), &[shard], self.down_targets(image, shard, &to));
         }
 
-        let arriving = image.shards.keys().flat_map(|shard| image.arriving_at(*shard));
-        let routes = arriving.filter_map(|(it, moving)| {
-            Some((&image.topic_by_id(&it.topic)?.name, [image.shard_of(it)?, moving.to]))
-        });
-        for (topic, shards) in BTreeSet::from_iter(routes) {
-            note(Moving::Partitions(topic.clone()), &shards, BTreeSet::new());
+        // Many partitions of a topic share their source and target, which are checked only once.
+        let mut routes = BTreeSet::new();
+        for (partition, moving) in image.shards.keys().flat_map(|shard| image.arriving_at(*shard)) {
+            if let Some(topic) = image.topic_by_id(&partition.topic)
+                && let Some(source) = image.shard_of(partition)
+            {
+                routes.insert((&topic.name, source, moving.to));
+            }
+        }
+        for (topic, source, target) in routes {
+            add_if_stalled(Moving::Partitions(topic.clone()), &[source, target], BTreeSet::new());
         }
 
         awaited.into_iter().map(|(moving, down)| Problem::MoveStalled { moving, down }).collect()
@@ -197,25 +213,26 @@ impl Broker {
         let is_down =
             |node: &NodeId| without == Some(*node) || !self.node.consensus.is_alive(*node);
 
-        let mut lost = BTreeSet::new();
+        let mut lost_shards = BTreeSet::new();
         let mut down = BTreeSet::new();
         for shard in shards {
             let voters = self.voters(image, shard);
             let missing: Vec<NodeId> = voters.iter().copied().filter(is_down).collect();
             if !missing.is_empty() && 2 * missing.len() >= voters.len() {
-                lost.insert(shard);
+                lost_shards.insert(shard);
                 down.extend(missing);
             }
         }
-        if lost.is_empty() {
+        if lost_shards.is_empty() {
             return Ok(());
         }
 
         let mut topics = BTreeSet::new();
-        if !lost.iter().any(|shard| image.slices.contains(shard)) {
-            let partitions = lost.iter().flat_map(|shard| image.partitions_of(*shard));
+        let holds_groups = lost_shards.iter().any(|shard| image.slices.contains(shard));
+        if !holds_groups {
+            let partitions = lost_shards.iter().flat_map(|shard| image.partitions_of(*shard));
             topics.extend(partitions.map(|(_, topic)| topic.name.clone()));
         }
-        Err(LostMajority { shards: lost, down, topics })
+        Err(LostMajority { shards: lost_shards, down, topics })
     }
 }

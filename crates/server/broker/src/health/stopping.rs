@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
-use quipu_consensus::{Member, Role};
+use quipu_consensus::Role;
 use quipu_metadata::Image;
 use quipu_node::calls;
 use quipu_runtime::Deadline;
@@ -28,6 +28,7 @@ struct Report {
     is_ready: bool,
     /// The nodes with which it has connections in both directions, and itself.
     connected: BTreeSet<NodeId>,
+    /// The shards whose replicas run on the node.
     running: BTreeSet<ShardId>,
     /// The voters of the shards that it leads. A joint membership has two sets.
     led: Vec<(ShardId, Voters)>,
@@ -50,6 +51,7 @@ enum Absence {
 pub(crate) struct Verdict {
     /// Shards that need the node until other nodes are back.
     needing: BTreeSet<ShardId>,
+    /// The nodes that those shards lack.
     absent: BTreeSet<(NodeId, Absence)>,
     /// Shards that always need all their replicas, so that waiting cannot help.
     without_spare: BTreeSet<ShardId>,
@@ -62,6 +64,10 @@ pub(crate) struct Verdict {
 impl Verdict {
     /// Why the node should not stop now.
     pub(crate) fn objection(&self) -> Option<String> {
+        if self.needing.is_empty() {
+            return None;
+        }
+
         let reasons = self.absent.iter().map(|(node, absence)| match absence {
             Absence::Down => format!("node {node} is down"),
             Absence::Drained => format!(
@@ -75,12 +81,11 @@ impl Verdict {
         });
         let shards = named("shard", &self.needing);
         let reasons = Vec::from_iter(reasons).join(", ");
-        (!self.needing.is_empty())
-            .then(|| format!("{shards} would have too few replicas to accept writes: {reasons}"))
+        Some(format!("{shards} would have too few replicas to accept writes: {reasons}"))
     }
 
     /// Whether the objection may be gone in a moment.
-    pub(crate) fn may_pass(&self) -> bool {
+    pub(crate) fn may_be_transient(&self) -> bool {
         self.absent.iter().any(|(_, absence)| {
             matches!(absence, Absence::Silent | Absence::Behind | Absence::Disconnected)
         })
@@ -92,23 +97,29 @@ impl Verdict {
             (&self.without_spare, "fail while the node is down: there is no spare replica"),
             (&self.lost, "already fail, because too few replicas are running"),
         ];
-        let kinds = kinds.into_iter().filter(|(shards, _)| !shards.is_empty());
-        let told =
-            kinds.map(|(shards, what)| format!("writes to {} {what}", named("shard", shards)));
-        let expired = self.expired.iter().map(|node| {
-            format!(
+        let mut warnings = Vec::new();
+        for (shards, consequence) in kinds {
+            if !shards.is_empty() {
+                warnings.push(format!("writes to {} {consequence}", named("shard", shards)));
+            }
+        }
+        for node in &self.expired {
+            warnings.push(format!(
                 "the certificate of node {node} has expired, so it cannot start, and a restarted \
                  node may be unable to connect to it: renew the certificate first"
-            )
-        });
-        told.chain(expired).chain(self.objection()).collect()
+            ));
+        }
+        if let Some(objection) = self.objection() {
+            warnings.push(objection);
+        }
+        warnings
     }
 }
 
 /// The state of all nodes at one moment.
 #[derive(Debug, Default)]
 struct Reports {
-    of: BTreeMap<NodeId, Report>,
+    by_node: BTreeMap<NodeId, Report>,
     /// Nodes that seem to run but sent no report.
     silent: BTreeSet<NodeId>,
     /// Nodes that may stop without asking again.
@@ -116,17 +127,21 @@ struct Reports {
 }
 
 impl Reports {
-    fn runs(&self, node: NodeId, shard: ShardId) -> bool {
+    /// A silent node is assumed to run all its replicas.
+    fn may_run_replica(&self, node: NodeId, shard: ShardId) -> bool {
         self.silent.contains(&node)
-            || self.of.get(&node).is_some_and(|it| it.running.contains(&shard))
+            || self.by_node.get(&node).is_some_and(|report| report.running.contains(&shard))
     }
 
-    fn absence(&self, shard: ShardId, (node, keeps_up): (NodeId, bool)) -> Option<Absence> {
-        let Some(report) = self.of.get(&node) else {
+    fn absence(&self, shard: ShardId, node: NodeId, keeps_up: bool) -> Option<Absence> {
+        let Some(report) = self.by_node.get(&node) else {
             return Some(if self.silent.contains(&node) { Absence::Silent } else { Absence::Down });
         };
-        let is_current = keeps_up && report.is_ready && self.runs(node, shard);
-        self.stopping.get(&node).copied().or_else(|| (!is_current).then_some(Absence::Behind))
+        if let Some(absence) = self.stopping.get(&node) {
+            return Some(*absence);
+        }
+        let is_current = keeps_up && report.is_ready && self.may_run_replica(node, shard);
+        if is_current { None } else { Some(Absence::Behind) }
     }
 
     /// Adds to `verdict` what a stop of `node` means for writes that need `required` of `voters`.
@@ -136,12 +151,13 @@ impl Reports {
         &self,
         verdict: &mut Verdict,
         node: NodeId,
-        (shard, voters): (ShardId, &Voters),
+        shard: ShardId,
+        voters: &Voters,
         required: usize,
     ) {
         assert!(required > voters.len() / 2, "a write needs at least a majority");
         assert!(
-            self.silent.iter().all(|silent| !self.of.contains_key(silent)),
+            self.silent.iter().all(|silent| !self.by_node.contains_key(silent)),
             "a node that sent a report is not silent"
         );
         assert!(
@@ -149,27 +165,56 @@ impl Reports {
             "a verdict is about one node, which does not wait for itself"
         );
 
-        let running = voters.iter().filter(|(voter, _)| self.runs(*voter, shard));
-        if running.clone().all(|(voter, _)| *voter != node) {
+        let running: Vec<NodeId> = voters
+            .iter()
+            .map(|(voter, _)| *voter)
+            .filter(|voter| self.may_run_replica(*voter, shard))
+            .collect();
+        if !running.contains(&node) {
+            return;
+        }
+        if running.len() < required {
+            verdict.lost.insert(shard);
+            return;
+        }
+        if required == voters.len() {
+            verdict.without_spare.insert(shard);
             return;
         }
 
-        let others = voters.iter().copied().filter(|(voter, _)| *voter != node);
-        let present = others.clone().filter(|it| self.absence(shard, *it).is_none());
-        let present: BTreeSet<NodeId> = present.map(|(voter, _)| voter).collect();
-        let reach = |leader: &NodeId| self.of[leader].connected.intersection(&present).count();
+        let mut present = BTreeSet::new();
+        let mut absent = Vec::new();
+        for &(voter, keeps_up) in voters {
+            if voter == node {
+                continue;
+            }
+            if let Some(absence) = self.absence(shard, voter, keeps_up) {
+                absent.push((voter, absence));
+            } else {
+                present.insert(voter);
+            }
+        }
 
-        if running.count() < required {
-            verdict.lost.insert(shard);
-        } else if required == voters.len() {
-            verdict.without_spare.insert(shard);
-        } else if present.iter().all(|leader| reach(leader) < required) {
-            verdict.needing.insert(shard);
-            verdict.absent.extend(others.filter_map(|it| Some((it.0, self.absence(shard, it)?))));
-            let apart = present.iter().filter(|voter| reach(voter) < present.len());
-            verdict.absent.extend(apart.map(|voter| (*voter, Absence::Disconnected)));
+        // Writes continue if one of the remaining voters, as the leader, reaches enough of them.
+        let count_reachable =
+            |voter: &NodeId| self.by_node[voter].connected.intersection(&present).count();
+        if present.iter().any(|leader| count_reachable(leader) >= required) {
+            return;
+        }
+
+        verdict.needing.insert(shard);
+        verdict.absent.extend(absent);
+        for voter in &present {
+            if count_reachable(voter) < present.len() {
+                verdict.absent.insert((*voter, Absence::Disconnected));
+            }
         }
     }
+}
+
+/// Voters whose progress no leader has reported.
+fn assumed_to_keep_up(nodes: Vec<NodeId>) -> Voters {
+    nodes.into_iter().map(|node| (node, true)).collect()
 }
 
 pub(crate) fn serve_peers(broker: &Broker) {
@@ -191,7 +236,12 @@ impl Broker {
         let mut report = Report {
             has_expired_certificate: !self.expired_certificates().is_empty(),
             is_ready: self.ready_problems().is_empty(),
-            connected: image.nodes.keys().copied().filter(|it| consensus.is_mutual(*it)).collect(),
+            connected: image
+                .nodes
+                .keys()
+                .copied()
+                .filter(|node| consensus.is_mutual(*node))
+                .collect(),
             ..Report::default()
         };
 
@@ -200,25 +250,31 @@ impl Broker {
                 report.running.insert(group.shard());
             }
             if group.leadership().is_some() && consensus.has_majority(&group) {
-                let voter = |it: &Member| (it.node, group.may_succeed(it.replica).is_ok());
-                let sets = group.voter_sets().into_iter();
-                report.led.extend(sets.map(|set| (group.shard(), set.iter().map(voter).collect())));
+                for members in group.voter_sets() {
+                    let voters = members
+                        .iter()
+                        .map(|member| (member.node, group.may_succeed(member.replica).is_ok()))
+                        .collect();
+                    report.led.push((group.shard(), voters));
+                }
             }
         }
         report
     }
 
-    async fn stop_reports(&self, image: &Image) -> Reports {
+    async fn collect_stop_reports(&self, image: &Image) -> Reports {
         let consensus = &self.node.consensus;
         let deadline = Deadline::after(self.clock(), REPORT_WAIT);
-        let ask = |node: &NodeId| consensus.call(*node, calls::STOP_REPORT, Bytes::new(), deadline);
-        let responses = join_all(image.nodes.keys().map(ask)).await;
+        let request_report =
+            |node: &NodeId| consensus.call(*node, calls::STOP_REPORT, Bytes::new(), deadline);
+        let responses = join_all(image.nodes.keys().map(request_report)).await;
 
         let mut reports = Reports::default();
         for ((&node, record), response) in image.nodes.iter().zip(responses) {
+            // A node without a valid report counts as silent or down, so it is not relied on.
             let report = response.ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
             if let Some(report) = report {
-                reports.of.insert(node, report);
+                reports.by_node.insert(node, report);
             } else if consensus.is_up(node) {
                 reports.silent.insert(node);
             }
@@ -232,32 +288,41 @@ impl Broker {
 
     /// What would happen to the metadata group and to each shard with data if `node` stopped now.
     pub(crate) async fn judge_stop(&self, image: &Image, node: NodeId) -> Verdict {
-        let reports = self.stop_reports(image).await;
-        let expired = reports.of.iter().filter(|(_, it)| it.has_expired_certificate);
+        let reports = self.collect_stop_reports(image).await;
+        let expired = reports.by_node.iter().filter(|(_, report)| report.has_expired_certificate);
         let mut verdict =
             Verdict { expired: expired.map(|(node, _)| *node).collect(), ..Verdict::default() };
 
-        let unmeasured = |nodes: Vec<NodeId>| nodes.into_iter().map(|it| (it, true)).collect();
         let shards = image.shards.keys().copied().filter(|shard| !image.is_idle(*shard));
         for shard in shards.chain([ShardId::METADATA]) {
-            let led = reports.of.values().flat_map(|it| &it.led).filter(|(led, _)| *led == shard);
-            let mut sets: Vec<Voters> = led.map(|(_, voters)| voters.clone()).collect();
-            if sets.is_empty() {
-                sets.push(unmeasured(self.voters(image, shard)));
+            let mut voter_sets: Vec<Voters> = reports
+                .by_node
+                .values()
+                .flat_map(|report| &report.led)
+                .filter(|(led_shard, _)| *led_shard == shard)
+                .map(|(_, voters)| voters.clone())
+                .collect();
+            if voter_sets.is_empty() {
+                voter_sets.push(assumed_to_keep_up(self.voters(image, shard)));
             }
 
             // A move may complete before the node stops.
-            let moving = image.shards.get(&shard).filter(|record| record.is_moving());
-            if let Some(record) = moving {
-                sets.push(unmeasured(record.nodes()));
+            if let Some(record) = image.shards.get(&shard)
+                && record.is_moving()
+            {
+                voter_sets.push(assumed_to_keep_up(record.nodes()));
             }
 
-            let topics = image.partitions_of(shard).map(|(_, topic)| self.min_insync(topic, shard));
-            let min_insyncs: BTreeSet<u8> = topics.chain([1]).collect();
-            for voters in &sets {
+            let mut min_insyncs: BTreeSet<u8> = image
+                .partitions_of(shard)
+                .map(|(_, topic)| self.min_insync(topic, shard))
+                .collect();
+            // The writes of groups and of the metadata need only a majority.
+            min_insyncs.insert(1);
+            for voters in &voter_sets {
                 for min_insync in &min_insyncs {
                     let required = usize::from(*min_insync).max(voters.len() / 2 + 1);
-                    reports.judge(&mut verdict, node, (shard, voters), required);
+                    reports.judge(&mut verdict, node, shard, voters, required);
                 }
             }
         }
@@ -283,13 +348,13 @@ mod tests {
                 running: [shard].into(),
                 ..Report::default()
             };
-            reports.of.extend((!"ds".contains(letter)).then_some((node, report)));
+            reports.by_node.extend((!"ds".contains(letter)).then_some((node, report)));
             reports.silent.extend((letter == 's').then_some(node));
             reports.stopping.extend((letter == 'r').then_some((node, Absence::Drained)));
         }
         let voters = nodes.map(|(node, letter)| (node, letter != 'l')).collect();
         let mut verdict = Verdict::default();
-        reports.judge(&mut verdict, NodeId::new(1), (shard, &voters), required);
+        reports.judge(&mut verdict, NodeId::new(1), shard, &voters, required);
         verdict
     }
 

@@ -31,33 +31,38 @@ pub(super) fn batch(
         return Err(ProduceError::RecordTooLarge { actual, limit });
     }
 
+    // An error of the inspection is returned last, so that an invalid header takes precedence.
     let batch = inspected.as_mut().ok().and_then(Findings::take_replacement).unwrap_or(batch);
-    let checked = batch.check_from_producer(now, config.timestamp_ahead_max_ms);
-    let batch = match (checked, config.timestamp_type) {
+    let header_check = batch.check_from_producer(now, config.timestamp_ahead_max_ms);
+    let batch = match (header_check, config.timestamp_type) {
         // The leader's time replaces the producer's timestamps.
         (Ok(()) | Err(InvalidBatch::FutureTimestamp { .. }), TimestampType::LogAppend) => {
             batch.with_log_append_time(now)
         }
         (Ok(()), TimestampType::Create) => batch,
-        (Err(refused), TimestampType::Create | TimestampType::LogAppend) => {
-            return Err(ProduceError::Invalid(refused));
+        (Err(error), TimestampType::Create | TimestampType::LogAppend) => {
+            return Err(ProduceError::Invalid(error));
         }
     };
 
-    match inspected?.first_without_key {
-        Some(index) if config.cleanup.is_compacted() => Err(ProduceError::NoKey { index }),
-        _ => Ok(batch),
+    let findings = inspected?;
+    if config.cleanup.is_compacted()
+        && let Some(index) = findings.first_without_key
+    {
+        return Err(ProduceError::NoKey { index });
     }
+    Ok(batch)
 }
 
 /// Whether all events of a batch are older than the topic's retention time. The next retention pass
 /// deletes them, unless the same segment also holds younger events.
 pub(super) fn is_expired(batch: &ValidatedBatch, config: &TopicConfig, now: TimestampMs) -> bool {
-    let Some(kept) = config.retention_ms.filter(|_| config.cleanup.is_deleted()) else {
+    if !config.cleanup.is_deleted() {
         return false;
-    };
-    let kept = i64::try_from(kept).unwrap_or(i64::MAX);
-    batch.header().max_timestamp.get().saturating_add(kept) <= now.get()
+    }
+    let Some(retention_ms) = config.retention_ms else { return false };
+    let newest_ms = batch.header().max_timestamp.get();
+    newest_ms.saturating_add(i64::try_from(retention_ms).unwrap_or(i64::MAX)) <= now.get()
 }
 
 const fn strength(acks: Acks) -> u8 {

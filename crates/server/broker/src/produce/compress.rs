@@ -43,7 +43,7 @@ pub(crate) struct Sampler {
 }
 
 impl Sampler {
-    /// The codec to try on a batch, if any.
+    /// The codec to try on a batch, if any. Counts the batch if its topic is only sampled.
     pub(super) fn choose(
         &self,
         topic: TopicId,
@@ -61,7 +61,7 @@ impl Sampler {
             return Some(codec);
         };
         *count += 1;
-        (*count).is_multiple_of(SAMPLE_INTERVAL).then_some(codec)
+        if (*count).is_multiple_of(SAMPLE_INTERVAL) { Some(codec) } else { None }
     }
 
     /// Records an attempt, and logs it if it failed.
@@ -101,18 +101,22 @@ pub(super) fn attempt(
     codec: Codec,
     compress: impl FnOnce(Codec, &[u8]) -> Result<Bytes, CompressError>,
 ) -> Attempt {
-    let smaller = match batch.compressed(codec, |plain| compress(codec, plain)) {
-        Ok(smaller) => smaller,
+    let compressed = match batch.compressed(codec, |plain| compress(codec, plain)) {
+        Ok(compressed) => compressed,
         Err(error) => return Attempt::Failed(error.to_string()),
     };
 
-    let sent = batch.bytes().len();
+    let sent_bytes = batch.bytes().len();
     let plain = batch.section();
-    if smaller.bytes().len() > sent - sent / 8 {
+    if compressed.bytes().len() > sent_bytes - sent_bytes / 8 {
         return Attempt::Incompressible;
     }
-    match with_decompressed(codec, &smaller.section(), plain.len(), |found| *found == plain[..]) {
-        Ok(true) => Attempt::Smaller(smaller),
+
+    let is_identical = with_decompressed(codec, &compressed.section(), plain.len(), |section| {
+        *section == plain[..]
+    });
+    match is_identical {
+        Ok(true) => Attempt::Smaller(compressed),
         Ok(false) => Attempt::Failed(format!("{codec} stream decompresses to other records")),
         Err(error) => Attempt::Failed(error.to_string()),
     }

@@ -13,7 +13,7 @@ use super::ProduceError;
 use crate::Broker;
 
 /// The batch may be stored, and a retry finds the partition's new place or its repaired segment.
-const UNKNOWN: ProduceError = ProduceError::Append(AppendError::LeadershipLost);
+const UNKNOWN_OUTCOME: ProduceError = ProduceError::Append(AppendError::LeadershipLost);
 
 /// A batch of an idempotent producer, kept until it is known whether it is a duplicate.
 #[derive(Debug)]
@@ -29,10 +29,16 @@ impl SentBatch {
     pub(super) async fn confirm(self, duplicate: Appended) -> Result<Appended, ProduceError> {
         let Self { broker, shard, partition, batch } = self;
         let Some(offset) = duplicate.base_offset else { return Ok(duplicate) };
-        let log =
-            broker.node.shards.get(shard).and_then(|it| it.partition(partition)).ok_or(UNKNOWN)?;
-        let _turn = broker.inner.inspecting.acquire().await;
-        run_blocking(move || compare(&log, &batch, offset)).await.unwrap_or(Err(UNKNOWN))?;
+        let log = broker
+            .node
+            .shards
+            .get(shard)
+            .and_then(|shard| shard.partition(partition))
+            .ok_or(UNKNOWN_OUTCOME)?;
+        let _permit = broker.inner.inspection_permits.acquire().await;
+        run_blocking(move || compare(&log, &batch, offset))
+            .await
+            .unwrap_or(Err(UNKNOWN_OUTCOME))?;
         Ok(duplicate)
     }
 }
@@ -44,13 +50,16 @@ fn compare(
 ) -> Result<(), ProduceError> {
     let progress = log.progress();
     if offset >= progress.high_watermark() {
-        return Err(UNKNOWN);
+        return Err(UNKNOWN_OUTCOME);
     }
 
-    let last = offset.plus(u64::from(sent.record_count()) - 1);
-    let stored = match log.read(last, 0) {
+    let last_offset = offset.plus(u64::from(sent.record_count()) - 1);
+    // A read returns its first batch even with a limit of 0 bytes.
+    let stored = match log.read(last_offset, 0) {
         Ok(mut batches) => batches.pop().and_then(|bytes| ValidatedBatch::parse(bytes).ok()),
-        Err(ReadError::Closed | ReadError::Corrupt(_) | ReadError::Io(_)) => return Err(UNKNOWN),
+        Err(ReadError::Closed | ReadError::Corrupt(_) | ReadError::Io(_)) => {
+            return Err(UNKNOWN_OUTCOME);
+        }
         // These offsets are trimmed, so the batch would be deleted even if it had been stored.
         Err(ReadError::OffsetOutOfRange { .. }) => None,
     };

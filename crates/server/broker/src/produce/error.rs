@@ -1,6 +1,7 @@
 //! Produce errors.
 
 use quipu_compression::DecompressError;
+use quipu_consensus::Full;
 use quipu_registry::{InvalidRecord, ValidationError};
 use quipu_shard::AppendError;
 use quipu_types::record::{InvalidBatch, RecordError};
@@ -8,7 +9,6 @@ use quipu_types::stream::StreamError;
 use quipu_types::{Acks, Offset, OperationError, ProducerId, Sequence, TopicName};
 
 use crate::error::{RETRY_LATER, RouteError, not_leader};
-use quipu_consensus::Full;
 
 /// The reason why a batch was not acknowledged.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, OperationError)]

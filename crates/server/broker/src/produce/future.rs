@@ -27,15 +27,53 @@ enum State {
     /// The partition is unknown to this node. The error is determined once the controller has been
     /// queried.
     Unknown(Pending<ProduceError>),
-    Waiting {
-        append: AppendFuture,
-        sent: Option<SentBatch>,
-        /// The comparison with the stored batch, after the append has found a duplicate.
-        confirming: Option<Pending<Result<Appended, ProduceError>>>,
-        counted: Appending,
-        is_expired: bool,
-        audit: Option<Box<Publishing>>,
-    },
+    Waiting(Waiting),
+}
+
+/// A batch that was submitted to its shard.
+#[derive(Debug)]
+struct Waiting {
+    append: AppendFuture,
+    sent_batch: Option<SentBatch>,
+    /// The comparison with the stored batch, after the append has found a duplicate.
+    confirming: Option<Pending<Result<Appended, ProduceError>>>,
+    metrics: Appending,
+    is_expired: bool,
+    /// Adds the batch to the audit log when it is dropped.
+    audit: Option<Box<Publishing>>,
+}
+
+impl Waiting {
+    /// Waits for the append and, if the batch is a duplicate, for the comparison.
+    fn poll_result(&mut self, context: &mut Context<'_>) -> Poll<Result<Appended, ProduceError>> {
+        if let Some(Pending(confirming)) = &mut self.confirming {
+            return confirming.as_mut().poll(context);
+        }
+
+        let result = ready!(Pin::new(&mut self.append).poll(context));
+        match (result, self.sent_batch.take()) {
+            (Ok(appended), Some(sent_batch)) if appended.is_duplicate => {
+                self.confirming = Some(Pending(Box::pin(sent_batch.confirm(appended))));
+                self.poll_result(context)
+            }
+            (result, _) => Poll::Ready(result.map_err(ProduceError::Append)),
+        }
+    }
+
+    /// Updates the metrics and the audit log.
+    fn record_result(&mut self, result: &Result<Appended, ProduceError>) {
+        if let Ok(appended) = result {
+            self.metrics.done(appended.is_duplicate);
+        }
+
+        let Some(mut publishing) = self.audit.take() else { return };
+        match result {
+            Ok(appended) => publishing.base = appended.base_offset,
+            Err(error) if error.effect() == Effect::None => publishing.count = 0,
+            // The events may be stored, so they are recorded without their offsets.
+            Err(_) => {}
+        }
+    }
 }
 
 struct Pending<T>(BoxFuture<'static, T>);
@@ -60,17 +98,24 @@ impl ProduceFuture {
     /// A future that waits for the shard's append.
     pub(super) fn waiting(
         append: AppendFuture,
-        sent: Option<SentBatch>,
-        counted: Appending,
+        sent_batch: Option<SentBatch>,
+        metrics: Appending,
         is_expired: bool,
     ) -> Self {
-        Self(State::Waiting { append, sent, confirming: None, counted, is_expired, audit: None })
+        Self(State::Waiting(Waiting {
+            append,
+            sent_batch,
+            confirming: None,
+            metrics,
+            is_expired,
+            audit: None,
+        }))
     }
 
     /// Records the batch in the audit log if it was submitted to its shard.
     pub(crate) fn audit_with(&mut self, publishing: impl FnOnce() -> Publishing) {
-        if let State::Waiting { audit, .. } = &mut self.0 {
-            *audit = Some(Box::new(publishing()));
+        if let State::Waiting(waiting) = &mut self.0 {
+            waiting.audit = Some(Box::new(publishing()));
         }
     }
 
@@ -84,7 +129,7 @@ impl ProduceFuture {
     /// deletes them soon.
     #[must_use]
     pub fn is_expired(&self) -> bool {
-        matches!(self.0, State::Waiting { is_expired: true, .. })
+        matches!(self.0, State::Waiting(Waiting { is_expired: true, .. }))
     }
 }
 
@@ -97,30 +142,10 @@ impl Future for ProduceFuture {
                 Poll::Ready(Err(error.take().expect("a future is not polled after it was ready")))
             }
             State::Unknown(Pending(reason)) => reason.as_mut().poll(context).map(Err),
-            State::Waiting { append, sent, confirming, counted, audit, .. } => {
-                let answer = loop {
-                    if let Some(Pending(confirming)) = confirming {
-                        break ready!(confirming.as_mut().poll(context));
-                    }
-                    match (ready!(Pin::new(&mut *append).poll(context)), sent.take()) {
-                        (Ok(appended), Some(sent)) if appended.is_duplicate => {
-                            *confirming = Some(Pending(Box::pin(sent.confirm(appended))));
-                        }
-                        (answer, _) => break answer.map_err(ProduceError::Append),
-                    }
-                };
-
-                if let Ok(appended) = &answer {
-                    counted.done(appended.is_duplicate);
-                }
-                if let Some(mut publishing) = audit.take() {
-                    match &answer {
-                        Ok(appended) => publishing.base = appended.base_offset,
-                        Err(error) if error.effect() == Effect::None => publishing.count = 0,
-                        Err(_) => {}
-                    }
-                }
-                Poll::Ready(answer)
+            State::Waiting(waiting) => {
+                let result = ready!(waiting.poll_result(context));
+                waiting.record_result(&result);
+                Poll::Ready(result)
             }
         }
     }

@@ -54,12 +54,12 @@ pub(super) struct Findings {
 }
 
 impl Findings {
-    /// The batch to store instead of the one that was sent, if any.
+    /// The batch to store instead of the batch that was sent, if any.
     pub(super) fn take_replacement(&mut self) -> Option<ValidatedBatch> {
-        match self.compression.take() {
-            Some(Attempt::Smaller(batch)) => Some(batch),
-            Some(Attempt::Incompressible | Attempt::Failed(_)) | None => self.corrected.take(),
+        if let Some(Attempt::Smaller(batch)) = self.compression.take() {
+            return Some(batch);
         }
+        self.corrected.take()
     }
 }
 
@@ -85,88 +85,95 @@ impl Broker {
         known: &Known,
         deadline: Deadline,
     ) -> Result<Vec<Inspected>, ProduceError> {
-        let uninspected = |entry: &ProduceEntry| {
-            let route = known.route(entry.topic, entry.partition);
-            let is_for_store = route.as_ref().is_ok_and(|route| route.topic.config.is_store);
-            let compression = route.as_ref().ok().and_then(|route| {
-                self.inner.compression.choose(entry.topic, &route.topic.config, &entry.batch)
-            });
-            let timestamps = route.map(|route| route.topic.config.timestamp_type);
-            UninspectedBatch {
-                batch: entry.batch.clone(),
-                timestamps: timestamps.unwrap_or(TimestampType::Create),
-                corrects_max_timestamp: entry.corrects_max_timestamp,
-                is_for_store,
-                compression,
-            }
-        };
-
-        let mut found = Vec::with_capacity(entries.len());
-        let mut uninspected: Vec<UninspectedBatch> = entries.iter().map(uninspected).collect();
-        inspect_inline(&uninspected, &mut found).await;
-        uninspected.drain(..found.len());
+        let mut results = Vec::with_capacity(entries.len());
+        let mut uninspected: Vec<UninspectedBatch> =
+            entries.iter().map(|entry| self.prepare_inspection(entry, known)).collect();
+        inspect_inline(&uninspected, &mut results).await;
+        uninspected.drain(..results.len());
 
         while !uninspected.is_empty() {
-            let turn = deadline.timeout(&self.node.clock, self.inner.inspecting.acquire()).await;
-            let _turn = turn.map_err(|_| ProduceError::Append(AppendError::Overloaded))?;
-            let looked = run_blocking(move || {
-                let found = inspect_on_pool(&uninspected);
-                uninspected.drain(..found.len());
-                (found, uninspected)
+            let _permit = deadline
+                .timeout(&self.node.clock, self.inner.inspection_permits.acquire())
+                .await
+                .map_err(|_| ProduceError::Append(AppendError::Overloaded))?;
+            let job = run_blocking(move || {
+                let results = inspect_on_pool(&uninspected);
+                uninspected.drain(..results.len());
+                (results, uninspected)
             });
-            let (more, rest) =
-                looked.await.map_err(|_| ProduceError::Append(AppendError::Stopping))?;
-            found.extend(more);
+            let (job_results, rest) =
+                job.await.map_err(|_| ProduceError::Append(AppendError::Stopping))?;
+            results.extend(job_results);
             uninspected = rest;
         }
 
-        for (entry, inspected) in entries.iter().zip(&found) {
+        for (entry, inspected) in entries.iter().zip(&results) {
             if let Ok(Findings { compression: Some(attempt), .. }) = inspected {
                 self.inner.compression.record(entry.topic, attempt, &self.node.clock);
             }
         }
-        Ok(found)
+        Ok(results)
+    }
+
+    /// Adds to a batch what its topic's settings require of the inspection.
+    fn prepare_inspection(&self, entry: &ProduceEntry, known: &Known) -> UninspectedBatch {
+        let mut uninspected = UninspectedBatch {
+            batch: entry.batch.clone(),
+            timestamps: TimestampType::Create,
+            corrects_max_timestamp: entry.corrects_max_timestamp,
+            is_for_store: false,
+            compression: None,
+        };
+        // A batch that cannot be routed is rejected after the inspection.
+        if let Ok(route) = known.route(entry.topic, entry.partition) {
+            let config = &route.topic.config;
+            uninspected.timestamps = config.timestamp_type;
+            uninspected.is_for_store = config.is_store;
+            uninspected.compression =
+                self.inner.compression.choose(entry.topic, config, &entry.batch);
+        }
+        uninspected
     }
 }
 
 /// Inspects batches inline from the start of the list, as many as fit into the inline budget.
-async fn inspect_inline(uninspected: &[UninspectedBatch], found: &mut Vec<Inspected>) {
-    let sent: usize = uninspected.iter().map(|it| it.batch.bytes().len()).sum();
-    let mut room = INLINE_BYTES + sent * INLINE_EXPANSION;
-    let mut since_yield = 0;
-    for uninspected in uninspected {
-        if since_yield >= YIELD_BYTES {
+async fn inspect_inline(batches: &[UninspectedBatch], results: &mut Vec<Inspected>) {
+    let sent_bytes: usize = batches.iter().map(|it| it.batch.bytes().len()).sum();
+    let mut budget_bytes = INLINE_BYTES + sent_bytes * INLINE_EXPANSION;
+    let mut cost_since_yield = 0;
+    for uninspected in batches {
+        if cost_since_yield >= YIELD_BYTES {
             tokio::task::yield_now().await;
-            since_yield = 0;
+            cost_since_yield = 0;
         }
 
-        let (inspected, cost) = inspect(uninspected, room.min(INLINE_BYTES));
+        let (inspected, cost) = inspect(uninspected, budget_bytes.min(INLINE_BYTES));
         // The batch exceeds only the inline budget. It may still be valid, so leave it to the
         // blocking pool.
         if matches!(inspected, Err(ProduceError::Decompress(DecompressError::TooLarge { .. }))) {
             return;
         }
 
-        found.push(inspected);
-        room = room.saturating_sub(cost);
-        since_yield += cost.max(BATCH_COST);
+        results.push(inspected);
+        budget_bytes = budget_bytes.saturating_sub(cost);
+        cost_since_yield += cost.max(BATCH_COST);
     }
 }
 
 /// Inspects batches from the start of the list, in one job on the blocking pool. Stops once
 /// `POOL_JOB_BYTES` are spent, but always inspects at least one batch.
-fn inspect_on_pool(uninspected: &[UninspectedBatch]) -> Vec<Inspected> {
-    let mut found = Vec::new();
-    let mut spent = 0;
-    for uninspected in uninspected {
-        if spent >= POOL_JOB_BYTES {
+fn inspect_on_pool(batches: &[UninspectedBatch]) -> Vec<Inspected> {
+    let mut results = Vec::new();
+    let mut total_cost = 0;
+    for uninspected in batches {
+        if total_cost >= POOL_JOB_BYTES {
             break;
         }
         let (inspected, cost) = inspect(uninspected, BATCH_PLAIN_BYTES_MAX);
-        found.push(inspected);
-        spent += cost;
+        results.push(inspected);
+        total_cost += cost;
     }
-    found
+    results
 }
 
 /// Decompresses a batch to at most `limit` bytes, checks each record once, and compresses the batch
@@ -180,9 +187,10 @@ fn inspect(uninspected: &UninspectedBatch, limit: usize) -> (Inspected, usize) {
     let check = |section: &[u8]| {
         let mut inspected = check_records(uninspected, section).map_err(ProduceError::Record);
         let mut cost = section.len();
-        if let (Ok(found), Some(codec)) = (&mut inspected, uninspected.compression) {
-            let batch = found.corrected.as_ref().unwrap_or(&uninspected.batch);
-            found.compression = Some(compress::attempt(batch, codec, quipu_compression::compress));
+        if let (Ok(findings), Some(codec)) = (&mut inspected, uninspected.compression) {
+            let batch = findings.corrected.as_ref().unwrap_or(&uninspected.batch);
+            findings.compression =
+                Some(compress::attempt(batch, codec, quipu_compression::compress));
             cost *= COMPRESSION_COST;
         }
         (inspected, cost + BATCH_COST)
@@ -210,9 +218,10 @@ fn check_records(uninspected: &UninspectedBatch, section: &[u8]) -> Result<Findi
 }
 
 fn is_redrive(batch: &ValidatedBatch, section: &[u8]) -> bool {
+    // `records` avoids the copy, but works only for an uncompressed batch.
     let mut records =
         batch.records().unwrap_or_else(|_| batch.records_of(Bytes::copy_from_slice(section)));
-    records.all(|it| it.is_ok_and(|(_, record)| record.header(REDRIVE_COUNT).is_some()))
+    records.all(|result| result.is_ok_and(|(_, record)| record.header(REDRIVE_COUNT).is_some()))
 }
 
 /// Checks the records without an upper bound on their timestamps, and copies the batch with the
@@ -231,8 +240,8 @@ fn correct_max_timestamp(batch: &ValidatedBatch, section: &[u8]) -> Result<Findi
 
     let mut bytes = BytesMut::from(&batch.bytes()[..]);
     header.seal(&mut bytes);
-    let corrected = ValidatedBatch::parse(bytes.freeze());
-    let corrected = corrected.expect("a higher max_timestamp keeps a header valid");
+    let corrected =
+        ValidatedBatch::parse(bytes.freeze()).expect("a higher max_timestamp keeps a header valid");
     Ok(Findings { first_without_key, corrected: Some(corrected), ..Findings::default() })
 }
 

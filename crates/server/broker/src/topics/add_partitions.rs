@@ -61,13 +61,12 @@ impl Broker {
             metadata.preview_add_partitions(id, request.total)?
         } else {
             let (record, before) = metadata.add_partitions(id, request.total, deadline).await?;
-            let present = usize::try_from(before).expect("32 bits fit in a usize");
-            let waited = self.wait_served(record.placed().skip(present).collect(), deadline).await;
-            waited.map_err(|waiting| AdminError::AddedNotServed {
-                name: record.name.clone(),
-                waiting,
-                partitions: record.partitions.len(),
-            })?;
+            let old_count = usize::try_from(before).expect("32 bits fit in a usize");
+            let new_partitions = record.placed().skip(old_count).collect();
+            if let Err(waiting) = self.wait_served(new_partitions, deadline).await {
+                let partitions = record.partitions.len();
+                return Err(AdminError::AddedNotServed { name: record.name, waiting, partitions });
+            }
             (record, before)
         };
         Ok(GrownTopic { topic: self.describe_record(&Arc::new(record)), before })

@@ -39,32 +39,28 @@ impl Broker {
         let reset = parse_keys(&request.reset)?;
 
         let metadata = &self.node.metadata;
-        let altered = if request.is_validate_only {
+        let record = if request.is_validate_only {
             // The lookup refreshes the image if the topic was just created through another node.
+            // If the lookup fails, the preview reports the unknown topic.
             drop(self.topic_named(&request.name, deadline).await);
             metadata.preview_alter_topic(name, set, reset)?
         } else {
             metadata.alter_topic(name, set, reset, deadline).await?
         };
-        Ok(self.describe_record(&Arc::new(altered)))
+        Ok(self.describe_record(&Arc::new(record)))
     }
 }
 
 /// Whether a change of settings lowers a limit of retention or compaction, or turns one of them on.
 /// A limit counts even while it is not in effect, because a concurrent request could turn it on.
 pub(crate) fn deletes_sooner(before: &TopicConfig, after: &TopicConfig) -> bool {
-    let kept = |config: &TopicConfig| {
-        [
-            config.retention_ms.unwrap_or(u64::MAX),
-            config.retention_bytes.unwrap_or(u64::MAX),
-            config.compaction_lag_min_ms,
-            config.tombstone_ms,
-            config.timestamp_ahead_max_ms,
-            u64::from(!config.cleanup.is_deleted()),
-            u64::from(!config.cleanup.is_compacted()),
-        ]
-    };
-    kept(after).into_iter().zip(kept(before)).any(|(after, before)| after < before)
+    after.retention_ms.unwrap_or(u64::MAX) < before.retention_ms.unwrap_or(u64::MAX)
+        || after.retention_bytes.unwrap_or(u64::MAX) < before.retention_bytes.unwrap_or(u64::MAX)
+        || after.compaction_lag_min_ms < before.compaction_lag_min_ms
+        || after.tombstone_ms < before.tombstone_ms
+        || after.timestamp_ahead_max_ms < before.timestamp_ahead_max_ms
+        || (after.cleanup.is_deleted() && !before.cleanup.is_deleted())
+        || (after.cleanup.is_compacted() && !before.cleanup.is_compacted())
 }
 
 #[cfg(test)]

@@ -17,9 +17,9 @@ use crate::{AdminError, Broker};
 pub struct CreateTopic {
     /// Its name.
     pub name: String,
-    /// The number of partitions. 0 means that of a policy, or else 1, or 12 for a store.
+    /// The number of partitions. 0 means a policy's number, or else 1, or 12 for a store.
     pub partitions: u32,
-    /// The replication factor. 0 means that of a policy, or else the cluster's default.
+    /// The replication factor. 0 means a policy's factor, or else the cluster's default.
     pub replication: u32,
     /// Settings other than the defaults.
     pub config: ConfigTexts,
@@ -45,7 +45,9 @@ impl Broker {
     ) -> Result<TopicDescription, AdminError> {
         if request.is_validate_only {
             match request.assumed_name_rule.as_deref() {
-                None => drop(self.check_new_name(&request.name, deadline).await?),
+                None => {
+                    self.check_new_name(&request.name, deadline).await?;
+                }
                 Some("") => {}
                 Some(rule) => check_name(&request.name, rule).await?,
             }
@@ -54,14 +56,13 @@ impl Broker {
             return Ok(self.describe_record(&Arc::new(preview)));
         }
 
-        let created = self.propose_topic(request, requester, deadline).await?;
-        let waited = self.wait_served(created.placed().collect(), deadline).await;
-        waited.map_err(|waiting| AdminError::CreatedNotServed {
-            name: created.name.clone(),
-            waiting,
-            partitions: created.partitions.len(),
-        })?;
-        Ok(self.describe_record(&Arc::new(created)))
+        let record = self.propose_topic(request, requester, deadline).await?;
+        let new_partitions = record.placed().collect();
+        if let Err(waiting) = self.wait_served(new_partitions, deadline).await {
+            let partitions = record.partitions.len();
+            return Err(AdminError::CreatedNotServed { name: record.name, waiting, partitions });
+        }
+        Ok(self.describe_record(&Arc::new(record)))
     }
 
     /// Checks the name and proposes the topic. Repeats both if this node's naming rule was stale.
@@ -71,13 +72,18 @@ impl Broker {
         requester: Option<Principal>,
         deadline: Deadline,
     ) -> Result<TopicRecord, AdminError> {
-        let stale = MetadataError::Refused(NameRefusal::RuleChanged.into());
+        let rule_changed = MetadataError::Refused(NameRefusal::RuleChanged.into());
         loop {
             let rule = self.check_new_name(&request.name, deadline).await?;
             let topic = self.new_topic(request, requester.clone())?;
-            let created = self.node.metadata.create_topic(topic, rule, deadline).await;
-            if created.as_ref().err() != Some(&stale) || !self.node.confirm_image(deadline).await {
-                return Ok(created?);
+            match self.node.metadata.create_topic(topic, rule, deadline).await {
+                Ok(record) => return Ok(record),
+                Err(error) if error == rule_changed => {}
+                Err(error) => return Err(error.into()),
+            }
+
+            if !self.node.confirm_image(deadline).await {
+                return Err(rule_changed.into());
             }
         }
     }
@@ -114,16 +120,18 @@ impl Broker {
         requested_by: Option<Principal>,
     ) -> Result<NewTopic, AdminError> {
         let given = request.replication;
-        let replication =
-            u8::try_from(given).ok().filter(|count| *count <= limits::REPLICATION_MAX);
-        let replication = replication.ok_or(AdminError::Replication { given })?;
+        let replication = match u8::try_from(given) {
+            Ok(0) => None,
+            Ok(count) if count <= limits::REPLICATION_MAX => Some(count),
+            _ => return Err(AdminError::Replication { given }),
+        };
 
         // The metadata group reads the policies, because this node's copy may be old.
         Ok(NewTopic {
             name: TopicName::new(&request.name)?,
             id: TopicId::new(uuid::Uuid::new_v4()),
             partitions: request.partitions,
-            replication: (replication > 0).then_some(replication),
+            replication,
             config: parse_settings(&request.config)?,
             requested_by,
         })

@@ -46,39 +46,42 @@ impl Broker {
         let mut budget = YieldBudget::default();
         if names.is_empty() {
             let image = self.image();
-            let mut described = Vec::with_capacity(image.topics.len());
+            let mut descriptions = Vec::with_capacity(image.topics.len());
             for topic in image.listed_topics() {
                 budget.after(topic.partitions.len()).await;
-                described.push((topic.name.to_string(), Ok(self.describe_record(topic))));
+                descriptions.push((topic.name.to_string(), Ok(self.describe_record(topic))));
             }
-            return described;
+            return descriptions;
         }
 
-        let mut described = Vec::with_capacity(names.len());
+        let mut descriptions = Vec::with_capacity(names.len());
         for name in names {
             let topic = self.topic_named(name, deadline).await;
             budget.after(topic.as_ref().map_or(1, |topic| topic.partitions.len())).await;
-            described.push((name.clone(), topic.map(|topic| self.describe_record(&topic))));
+            descriptions.push((name.clone(), topic.map(|topic| self.describe_record(&topic))));
         }
-        described
+        descriptions
     }
 
     /// A topic with what this node knows of its partitions.
     pub(crate) fn describe_record(&self, topic: &Arc<TopicRecord>) -> TopicDescription {
         let image = self.image();
         let views = self.topic_view(&image, topic).partitions;
-        let partitions = topic.placed().zip(views).map(|((partition, shard), view)| {
-            let own = self.own_view(partition, shard);
-            let moving = topic.moves.get(&partition.index);
-            PartitionDescription {
-                view,
-                moving_to: moving.map(|moving| moving.to),
-                progress: own.map(|(progress, _)| progress),
-                size_bytes: own.map(|(_, bytes)| bytes),
-            }
-        });
+        let partitions = topic
+            .placed()
+            .zip(views)
+            .map(|((partition, shard), view)| {
+                let replica = self.local_bounds_and_size(partition, shard);
+                let moving = topic.moves.get(&partition.index);
+                PartitionDescription {
+                    view,
+                    moving_to: moving.map(|moving| moving.to),
+                    progress: replica.map(|(progress, _)| progress),
+                    size_bytes: replica.map(|(_, bytes)| bytes),
+                }
+            })
+            .collect();
 
-        let partitions = partitions.collect();
         let config = image.explained(topic);
         TopicDescription { topic: Arc::clone(topic), partitions, config }
     }

@@ -22,7 +22,7 @@ pub enum LookupError {
     /// The topic name is invalid.
     #[error(transparent)]
     Invalid(#[from] InvalidTopicName),
-    /// The name is that of an alias.
+    /// The name belongs to an alias.
     #[error(transparent)]
     Alias(#[from] NameRefusal),
     /// No topic has this name, as confirmed by the metadata group.
@@ -42,7 +42,8 @@ pub enum LookupError {
 
 /// Rejects the name of an internal topic, which a lookup finds because it may be read.
 pub(crate) fn check_changeable(name: &str) -> Result<(), LookupError> {
-    Ok(TopicName::new(name).map(drop)?)
+    TopicName::new(name)?;
+    Ok(())
 }
 
 impl Broker {
@@ -55,8 +56,8 @@ impl Broker {
         deadline: Deadline,
     ) -> Result<Route, E> {
         let topic = self.topic_named(name, deadline).await?.id;
-        let asked = std::iter::once(PartitionId::new(topic, index));
-        let known = self.node.image_with_partitions(asked, deadline).await;
+        let partitions = std::iter::once(PartitionId::new(topic, index));
+        let known = self.node.image_with_partitions(partitions, deadline).await;
         Ok(known.route(topic, index)?)
     }
 
@@ -79,11 +80,11 @@ impl Broker {
     ) -> Vec<Result<Arc<TopicRecord>, LookupError>> {
         let names: Vec<_> = names.into_iter().map(TopicName::readable).collect();
         let image = self.image();
-        let is_confirmed = names.iter().flatten().all(|name| image.topic(name).is_some())
-            || self.node.confirm_image(deadline).await;
+        let knows_all = names.iter().flatten().all(|name| image.topic(name).is_some());
+        let is_confirmed = knows_all || self.node.confirm_image(deadline).await;
 
         let image = self.image();
-        let found = names.into_iter().map(|name| {
+        let results = names.into_iter().map(|name| {
             let name = name?;
             image.names.check_not_alias(&name)?;
             match image.topic(&name) {
@@ -95,6 +96,6 @@ impl Broker {
                 None => Err(LookupError::MetadataUnavailable),
             }
         });
-        found.collect()
+        results.collect()
     }
 }

@@ -65,8 +65,12 @@ impl Broker {
             self.check_can_move(image, &before, after)?;
         }
 
+        if request.is_validate_only {
+            let (_, record) = preview?;
+            return Ok(self.describe_record(&Arc::new(record)));
+        }
+
         let record = match request.to.clone() {
-            _ if request.is_validate_only => preview?.1,
             Destination::Shards(to) => metadata.move_partitions(id, to, deadline).await?,
             Destination::Replication(count) => {
                 metadata.set_replication(id, count, deadline).await?
@@ -82,11 +86,17 @@ impl Broker {
         before: &TopicRecord,
         after: &TopicRecord,
     ) -> Result<(), AdminError> {
-        let new = after.placed().filter_map(|(partition, source)| {
-            let target = |topic: &TopicRecord| topic.moves.get(&partition.index).map(|it| it.to);
-            Some((source, target(after).filter(|it| Some(*it) != target(before))?))
-        });
-        let (sources, targets): (BTreeSet<ShardId>, BTreeSet<ShardId>) = new.unzip();
+        let mut sources = BTreeSet::new();
+        let mut targets = BTreeSet::new();
+        for (partition, source) in after.placed() {
+            let Some(new_move) = after.moves.get(&partition.index) else { continue };
+            let old_move = before.moves.get(&partition.index);
+            if old_move.is_none_or(|old_move| old_move.to != new_move.to) {
+                sources.insert(source);
+                targets.insert(new_move.to);
+            }
+        }
+
         self.check_majorities(image, sources)?;
         self.check_majorities(image, targets).map_err(|lost| TargetDown(lost.down).into())
     }

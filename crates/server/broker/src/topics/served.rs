@@ -22,23 +22,22 @@ impl Broker {
     /// A client can learn of a partition before it is open. If its first batch were rejected and its
     /// second stored, a producer without sequence numbers would reorder them.
     pub async fn wait_opened(&self, partitions: &[PartitionId]) {
-        let is_opening = |known: &Known, partition: PartitionId| {
-            let route = known.route(partition.topic, partition.index).ok();
-            let shard = route.and_then(|route| self.node.shards.get(route.shard));
-            shard.is_some_and(|shard| {
-                shard.partition(partition).is_none()
-                    && self.node.leader_of(shard.id()) == Some(self.node.id)
-            })
-        };
-
         let deadline = Deadline::after(self.clock(), OPEN_WAIT);
         while !deadline.is_past(self.clock()) {
             let known = Known { image: self.image(), is_confirmed: false };
-            if !partitions.iter().any(|partition| is_opening(&known, *partition)) {
+            if !partitions.iter().any(|partition| self.is_opening(&known, *partition)) {
                 return;
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
+    }
+
+    /// Whether this node leads the shard of a partition, but has not opened the partition yet.
+    fn is_opening(&self, known: &Known, partition: PartitionId) -> bool {
+        let Ok(route) = known.route(partition.topic, partition.index) else { return false };
+        let Some(shard) = self.node.shards.get(route.shard) else { return false };
+        shard.partition(partition).is_none()
+            && self.node.leader_of(shard.id()) == Some(self.node.id)
     }
 
     /// Waits until every one of these partitions is open on a leader.
@@ -52,17 +51,23 @@ impl Broker {
     ) -> Result<(), usize> {
         let wait = async {
             while !waiting.is_empty() {
-                let looks = waiting.iter().map(|place| self.is_served(place.0, place.1, deadline));
-                let served = futures::future::join_all(looks).await;
-                let mut served = served.into_iter();
-                waiting.retain(|_| served.next() == Some(false));
+                let checks = waiting
+                    .iter()
+                    .map(|&(partition, shard)| self.is_served(partition, shard, deadline));
+                let results = futures::future::join_all(checks).await;
+                waiting = waiting
+                    .iter()
+                    .zip(results)
+                    .filter(|(_, is_served)| !is_served)
+                    .map(|(placement, _)| *placement)
+                    .collect();
                 if !waiting.is_empty() {
                     tokio::time::sleep(POLL_INTERVAL).await;
                 }
             }
         };
-        let waited = deadline.timeout(self.clock(), wait).await;
-        waited.map_err(|_| waiting.len())
+        let result = deadline.timeout(self.clock(), wait).await;
+        result.map_err(|_| waiting.len())
     }
 
     /// Whether a partition is open on a leader. If this node has a replica, it is enough that the

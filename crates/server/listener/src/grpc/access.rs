@@ -7,7 +7,7 @@ use quipu_access::{
     BUILT_IN_ROLES, Change, Claims, InvalidAccess, Issuer, Principal, Role, Rule, TokenId,
     TokenRecord,
 };
-use quipu_broker::caller::{AccessChangeError, NewToken};
+use quipu_broker::caller::{AccessChangeError, IssuedToken, NewToken, TestedAccess};
 use quipu_proto::v1;
 use quipu_proto::v1::access_change::Change as Wire;
 
@@ -36,7 +36,8 @@ async fn who_am_i(call: Call, _: v1::WhoAmIRequest) -> Handled<v1::WhoAmIRespons
 }
 
 async fn login(call: Call, _: v1::LoginRequest) -> Handled<v1::LoginResponse> {
-    let (id, record, secret) = call.caller.create_browser_token(call.deadline).await?;
+    let IssuedToken { id, record, secret } =
+        call.caller.create_browser_token(call.deadline).await?;
     Ok(v1::LoginResponse {
         token: Some(token((id, record))),
         secret: secret.expose().to_owned(),
@@ -160,7 +161,7 @@ async fn create_token(
         let new = NewToken { user, scopes, lasts: request.lasts_ms.map(Duration::from_millis) };
         call.caller.create_token(new, call.deadline).await
     };
-    let (id, record, secret) = creating.await?;
+    let IssuedToken { id, record, secret } = creating.await?;
     Ok(v1::CreateTokenResponse {
         token: Some(token((id, record))),
         secret: secret.expose().to_owned(),
@@ -191,7 +192,7 @@ async fn test_access(
         let permission = request.permission.parse()?;
         Ok::<_, AccessChangeError>(call.caller.test_access(user, &permission, call.deadline).await?)
     };
-    let (is_allowed, reason) = testing.await?;
+    let TestedAccess { is_allowed, reason } = testing.await?;
     Ok(v1::TestAccessResponse { is_allowed, reason, error: None })
 }
 
