@@ -6,6 +6,8 @@ use std::io;
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 
+const READ_BUFFER_BYTES: usize = 1 << 20;
+
 /// Returns the digest as 64 hexadecimal digits, as `sha256sum` prints it.
 ///
 /// The first call reads the whole executable and blocks meanwhile; later calls return its result.
@@ -14,15 +16,19 @@ use sha2::{Digest, Sha256};
 /// # Errors
 /// If the executable cannot be read.
 pub fn build_digest() -> io::Result<String> {
-    static KNOWN: Mutex<Option<String>> = Mutex::new(None);
-    let mut known = KNOWN.lock();
-    if let Some(digest) = &*known {
+    static CACHED_DIGEST: Mutex<Option<String>> = Mutex::new(None);
+    let mut cached_digest = CACHED_DIGEST.lock();
+    if let Some(digest) = &*cached_digest {
         return Ok(digest.clone());
     }
 
     let path =
         if cfg!(target_os = "linux") { "/proc/self/exe".into() } else { std::env::current_exe()? };
+    let mut executable = io::BufReader::with_capacity(READ_BUFFER_BYTES, File::open(path)?);
     let mut hash = Sha256::new();
-    io::copy(&mut io::BufReader::with_capacity(1 << 20, File::open(path)?), &mut hash)?;
-    Ok(known.insert(format!("{:x}", hash.finalize())).clone())
+    io::copy(&mut executable, &mut hash)?;
+
+    let digest = format!("{:x}", hash.finalize());
+    *cached_digest = Some(digest.clone());
+    Ok(digest)
 }

@@ -24,7 +24,7 @@ pub(crate) const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) const STREAM_FETCHES_MAX: usize = 64;
 /// Maximum number of responses passed to the connection but not yet written. They are encoded one
 /// at a time.
-pub(crate) const STREAM_ANSWERS_MAX: usize = 2;
+pub(crate) const STREAM_RESPONSES_MAX: usize = 2;
 /// Maximum size of an administrative request.
 pub(crate) const ADMIN_MESSAGE_BYTES_MAX: usize = 4 << 20;
 /// The timeout of a call that specifies none.

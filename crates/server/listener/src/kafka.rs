@@ -2,8 +2,8 @@
 //!
 //! `server` accepts connections. `connection` reads each request with `frame`, checks with `login`
 //! that the client may send it, passes it to `dispatch`, and writes the responses in request order.
-//! Each API has one handler that validates the request, calls the broker and builds the response. `error_map` converts
-//! errors to Kafka's codes, and `config_map` converts topic settings.
+//! Each API has one handler that validates the request, calls the broker and builds the response.
+//! `error_map` converts errors to Kafka's codes, and `config_map` converts topic settings.
 //!
 //! The port creates no fetch sessions (KIP-227). It reports leader epochs (KIP-320) only for
 //! restored topics, because replication never truncates a log below the high watermark.

@@ -10,7 +10,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use crate::metrics;
 
 /// A permit counts in units of this many bytes.
-const UNIT: usize = 1 << 10;
+const UNIT_BYTES: usize = 1 << 10;
 
 /// The memory available for requests, across all connections.
 #[derive(Clone, Debug)]
@@ -46,14 +46,14 @@ impl RequestMemory {
     /// Creates a budget of `bytes`, or of one maximum-size request if that is more.
     #[must_use]
     pub fn new(bytes: usize) -> Self {
-        let units = bytes.max(limits::GRPC_MESSAGE_BYTES_MAX).div_ceil(UNIT);
-        let units = units.min(Semaphore::MAX_PERMITS);
+        let budget_bytes = bytes.max(limits::GRPC_MESSAGE_BYTES_MAX);
+        let units = budget_bytes.div_ceil(UNIT_BYTES).min(Semaphore::MAX_PERMITS);
         Self { semaphore: Arc::new(Semaphore::new(units)), units, connection: None }
     }
 
     /// Returns a handle for the requests of one connection. While a request waits for memory, its
     /// bytes count toward that connection's limit on received but unprocessed bytes.
-    pub(crate) fn of(&self, connection: Option<ConnectionHandle>) -> Self {
+    pub(crate) fn for_connection(&self, connection: Option<ConnectionHandle>) -> Self {
         Self { connection, ..self.clone() }
     }
 
@@ -61,34 +61,35 @@ impl RequestMemory {
     /// request waits.
     ///
     /// Dropping the future reserves nothing.
-    pub(crate) async fn take(&self, bytes: usize) -> RequestPermit {
-        let units = bytes.div_ceil(UNIT).clamp(1, self.units);
-        let units = u32::try_from(units).unwrap_or(u32::MAX);
-        let permit =
-            self.wait_for(bytes, Arc::clone(&self.semaphore).acquire_many_owned(units)).await;
+    pub(crate) async fn reserve(&self, bytes: usize) -> RequestPermit {
+        let units = bytes.div_ceil(UNIT_BYTES).clamp(1, self.units);
+        let permits = u32::try_from(units).unwrap_or(u32::MAX);
+        let acquisition = Arc::clone(&self.semaphore).acquire_many_owned(permits);
+        let permit = self.wait_for(bytes, acquisition).await;
         self.update_metrics();
         // The permit keeps no handle to the connection, because a request may outlive its
         // connection.
         RequestPermit {
             permit: Some(permit.expect("the semaphore is never closed")),
-            memory: self.of(None),
+            memory: self.for_connection(None),
         }
     }
 
     /// The size of the budget.
     pub(crate) const fn bytes(&self) -> usize {
-        self.units * UNIT
+        self.units * UNIT_BYTES
     }
 
     /// Awaits `admission`. In the meantime, the waiting request's `bytes` count toward the limit of
     /// its connection.
     pub(crate) async fn wait_for<T>(&self, bytes: usize, admission: impl Future<Output = T>) -> T {
-        let _kept = self.connection.as_ref().map(|connection| connection.keep(bytes));
+        let _queued_guard = self.connection.as_ref().map(|connection| connection.keep(bytes));
         admission.await
     }
 
     fn update_metrics(&self) {
-        metrics::memory((self.units - self.semaphore.available_permits()) * UNIT, self.bytes());
+        let used_units = self.units - self.semaphore.available_permits();
+        metrics::set_memory(used_units * UNIT_BYTES, self.bytes());
     }
 }
 
@@ -101,8 +102,8 @@ mod tests {
     #[tokio::test]
     async fn a_request_waits_until_another_is_answered() {
         let memory = RequestMemory::new(0);
-        let first = memory.take(limits::GRPC_MESSAGE_BYTES_MAX).await;
-        let mut second = Box::pin(memory.take(1));
+        let first = memory.reserve(limits::GRPC_MESSAGE_BYTES_MAX).await;
+        let mut second = Box::pin(memory.reserve(1));
         assert!((&mut second).now_or_never().is_none());
         drop(first);
         assert!(second.now_or_never().is_some());
@@ -111,6 +112,6 @@ mod tests {
     #[tokio::test]
     async fn a_request_above_the_limit_takes_all_memory_and_does_not_block() {
         let memory = RequestMemory::new(0);
-        assert!(memory.take(usize::MAX).now_or_never().is_some());
+        assert!(memory.reserve(usize::MAX).now_or_never().is_some());
     }
 }

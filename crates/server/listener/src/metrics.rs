@@ -8,7 +8,7 @@ use crate::kafka::Closed;
 const STREAMS: &str = "quipu_listener_streams";
 const MEMORY: &str = "quipu_listener_request_memory_bytes";
 const MEMORY_RATIO: &str = "quipu_memory_permits_used_ratio";
-const MALFORMED: &str = "quipu_listener_refused_requests_total";
+const REFUSED: &str = "quipu_listener_refused_requests_total";
 const KAFKA_CLOSED: &str = "quipu_kafka_connections_closed_total";
 const KAFKA_TRAILING: &str = "quipu_kafka_requests_with_trailing_bytes_total";
 const KAFKA_REPAIRED: &str = "quipu_kafka_batches_repaired_total";
@@ -26,12 +26,12 @@ pub fn describe() {
     gauge!(MEMORY).set(0.0);
     gauge!(MEMORY_RATIO).set(0.0);
 
-    describe_counter!(MALFORMED, Unit::Count, "Requests refused as a whole, by error.");
+    describe_counter!(REFUSED, Unit::Count, "Requests refused as a whole, by error.");
     for api in ["produce", "fetch", "join"] {
         gauge!(STREAMS, "api" => api).set(0.0);
     }
     for error in Refusal::CODES {
-        counter!(MALFORMED, "error" => error.name()).increment(0);
+        counter!(REFUSED, "error" => error.name()).increment(0);
     }
 
     describe_counter!(
@@ -63,45 +63,47 @@ pub fn describe() {
 }
 
 /// Counts an open stream until dropped.
-pub(crate) struct StreamCount(&'static str);
+pub(crate) struct StreamCount {
+    api: &'static str,
+}
 
 impl StreamCount {
     /// Counts a newly opened stream of this API.
     pub(crate) fn new(api: &'static str) -> Self {
         gauge!(STREAMS, "api" => api).increment(1.0);
-        Self(api)
+        Self { api }
     }
 }
 
 impl Drop for StreamCount {
     fn drop(&mut self) {
-        gauge!(STREAMS, "api" => self.0).decrement(1.0);
+        gauge!(STREAMS, "api" => self.api).decrement(1.0);
     }
 }
 
 /// Sets the memory held by requests and the total budget.
-pub(crate) fn memory(bytes: usize, whole: usize) {
+pub(crate) fn set_memory(used_bytes: usize, budget_bytes: usize) {
     let kibibytes = |bytes: usize| f64::from(u32::try_from(bytes >> 10).unwrap_or(u32::MAX));
-    gauge!(MEMORY).set(kibibytes(bytes) * 1024.0);
-    gauge!(MEMORY_RATIO).set(kibibytes(bytes) / kibibytes(whole));
+    gauge!(MEMORY).set(kibibytes(used_bytes) * 1024.0);
+    gauge!(MEMORY_RATIO).set(kibibytes(used_bytes) / kibibytes(budget_bytes));
 }
 
 /// Counts a request that was rejected as a whole.
-pub(crate) fn refused(error: &'static str) {
-    counter!(MALFORMED, "error" => error).increment(1);
+pub(crate) fn count_refusal(error: &'static str) {
+    counter!(REFUSED, "error" => error).increment(1);
 }
 
 /// Counts a Kafka connection that did not end normally.
-pub(crate) fn kafka_closed(reason: &'static str) {
+pub(crate) fn count_kafka_closed(reason: &'static str) {
     counter!(KAFKA_CLOSED, "reason" => reason).increment(1);
 }
 
 /// Counts a batch whose header was corrected.
-pub(crate) fn kafka_repaired() {
+pub(crate) fn count_kafka_repaired() {
     counter!(KAFKA_REPAIRED).increment(1);
 }
 
 /// Counts a request whose frame is longer than its fields.
-pub(crate) fn kafka_trailing_bytes() {
+pub(crate) fn count_kafka_trailing_bytes() {
     counter!(KAFKA_TRAILING).increment(1);
 }

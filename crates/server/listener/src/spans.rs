@@ -30,25 +30,41 @@ pub(crate) struct CompletedRequest<'a> {
     /// The error code, if the request failed.
     pub(crate) code: Option<ErrorCode>,
     /// Time from the request to its response.
-    pub(crate) took: Duration,
-    /// The parent span as reported by the client. Not validated.
+    pub(crate) duration: Duration,
+    /// The parent span as reported by the client, or empty. Not validated.
     pub(crate) traceparent: &'a str,
     /// Number of records in the request.
     pub(crate) records: Option<u32>,
 }
 
+impl CompletedRequest<'static> {
+    /// A request that has neither a parent span nor a count of records.
+    pub(crate) const fn untraced(
+        api: &'static str,
+        code: Option<ErrorCode>,
+        duration: Duration,
+    ) -> Self {
+        Self { api, code, duration, traceparent: "", records: None }
+    }
+}
+
 /// Returns what the partitions have in common: the topic if they all belong to one topic, and the
 /// partition index if they are all the same partition.
 #[cfg_attr(not(feature = "otel"), expect(dead_code, reason = "only used to build spans"))]
-fn in_common(partitions: impl Iterator<Item = (TopicId, u32)>) -> (Option<TopicId>, Option<u32>) {
-    let mut partitions = partitions.peekable();
-    let Some(first) = partitions.peek().copied() else { return (None, None) };
-    let mut common = (Some(first.0), Some(first.1));
-    for partition in partitions {
-        common.0 = common.0.filter(|topic| *topic == partition.0);
-        common.1 = common.1.filter(|_| partition == first);
+fn in_common(
+    mut partitions: impl Iterator<Item = (TopicId, u32)>,
+) -> (Option<TopicId>, Option<u32>) {
+    let Some((first_topic, first_index)) = partitions.next() else { return (None, None) };
+    let mut common_index = Some(first_index);
+    for (topic, index) in partitions {
+        if topic != first_topic {
+            return (None, None);
+        }
+        if index != first_index {
+            common_index = None;
+        }
     }
-    common
+    (Some(first_topic), common_index)
 }
 
 impl Spans {
@@ -56,19 +72,19 @@ impl Spans {
     pub(crate) fn add(
         &self,
         broker: &Broker,
-        answered: CompletedRequest<'_>,
+        request: CompletedRequest<'_>,
         partitions: impl Iterator<Item = (TopicId, u32)>,
     ) {
         #[cfg(feature = "otel")]
         if let Some(tracer) = &self.tracer {
-            let (topic, partition) = in_common(partitions);
-            let topic = topic.and_then(|id| Some(broker.topic_name(&id)?.to_string()));
-            let now = u64::try_from(broker.clock().wall_ms()).unwrap_or_default();
-            let now = std::time::UNIX_EPOCH + Duration::from_millis(now);
-            tracer.add(answered, topic, partition, now);
+            let (topic_id, partition) = in_common(partitions);
+            let topic = topic_id.and_then(|id| broker.topic_name(&id)).map(|name| name.to_string());
+            let now_ms = u64::try_from(broker.clock().wall_ms()).unwrap_or_default();
+            let now = std::time::UNIX_EPOCH + Duration::from_millis(now_ms);
+            tracer.add(request, topic, partition, now);
         }
         #[cfg(not(feature = "otel"))]
-        let _ = (broker, answered, partitions);
+        let _ = (broker, request, partitions);
     }
 }
 
@@ -107,19 +123,19 @@ mod collected {
     impl Tracer {
         pub(super) fn add(
             &self,
-            answered: CompletedRequest<'_>,
+            request: CompletedRequest<'_>,
             topic: Option<String>,
             partition: Option<u32>,
             end: SystemTime,
         ) {
-            let parent = match answered.traceparent {
+            let parent = match request.traceparent {
                 "" => Context::new(),
                 text => {
                     let carrier = HashMap::from([("traceparent".to_owned(), text.to_owned())]);
                     self.propagator.extract_with_context(&Context::new(), &carrier)
                 }
             };
-            let operation = Operation::of(answered.api);
+            let operation = Operation::of(request.api);
             let name = match &topic {
                 Some(topic) => format!("{} {topic}", operation.name),
                 None => operation.name.to_owned(),
@@ -141,10 +157,10 @@ mod collected {
                     partition.to_string(),
                 ));
             }
-            if let Some(records) = answered.records {
+            if let Some(records) = request.records {
                 attributes.push(KeyValue::new("messaging.batch.message_count", i64::from(records)));
             }
-            let error = answered.code.map(ErrorCode::name);
+            let error = request.code.map(ErrorCode::name);
             if let Some(error) = error {
                 attributes.push(KeyValue::new("error.type", error));
             }
@@ -153,7 +169,7 @@ mod collected {
                 .tracer
                 .span_builder(name)
                 .with_kind(SpanKind::Server)
-                .with_start_time(end.checked_sub(answered.took).unwrap_or(end))
+                .with_start_time(end.checked_sub(request.duration).unwrap_or(end))
                 .with_attributes(attributes)
                 .start_with_context(&*self.tracer, &parent);
             if let Some(error) = error {

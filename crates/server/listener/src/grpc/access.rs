@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quipu_access::{
-    BUILT_IN_ROLES, Change, Claims, InvalidAccess, Issuer, Principal, Role, Rule, TokenId,
-    TokenRecord,
+    BUILT_IN_ROLES, Change, Claims, InvalidAccess, Issuer, Permission, Principal, Role, Rule,
+    TokenId, TokenRecord,
 };
 use quipu_broker::caller::{AccessChangeError, IssuedToken, NewToken, TestedAccess};
 use quipu_proto::v1;
@@ -29,9 +29,9 @@ async fn who_am_i(call: Call, _: v1::WhoAmIRequest) -> Handled<v1::WhoAmIRespons
         expires_ms: identity.expires_ms,
         roles: identity.roles,
         enforcement: identity.enforcement.to_string(),
-        groups: texts(&identity.claims.groups),
+        groups: to_strings(&identity.claims.groups),
         tenant: identity.claims.tenant.as_deref().unwrap_or_default().to_owned(),
-        scopes: texts(&identity.scopes),
+        scopes: to_strings(&identity.scopes),
     })
 }
 
@@ -39,7 +39,7 @@ async fn login(call: Call, _: v1::LoginRequest) -> Handled<v1::LoginResponse> {
     let IssuedToken { id, record, secret } =
         call.caller.create_browser_token(call.deadline).await?;
     Ok(v1::LoginResponse {
-        token: Some(token((id, record))),
+        token: Some(encode_token(id, &record)),
         secret: secret.expose().to_owned(),
         error: None,
     })
@@ -49,19 +49,21 @@ async fn list_access(call: Call, _: v1::ListAccessRequest) -> Handled<v1::ListAc
     let directory = call.caller.directory(call.deadline).await?;
     let roles = BUILT_IN_ROLES.iter().chain(&directory.roles).map(|(name, role)| v1::Role {
         name: name.to_string(),
-        allow: texts(&role.allow),
-        deny: texts(&role.deny),
+        allow: to_strings(&role.allow),
+        deny: to_strings(&role.deny),
         is_built_in: BUILT_IN_ROLES.contains_key(name),
     });
     let users = directory.users.iter().map(|(name, user)| v1::User {
         name: name.to_string(),
-        roles: texts(&user.roles),
+        roles: to_strings(&user.roles),
         is_disabled: user.is_disabled,
     });
-    let issuers = directory.issuers.iter().map(|(name, it)| encode_issuer(name, Issuer::clone(it)));
-    let groups = directory.groups.iter();
-    let groups = groups
-        .map(|(name, roles)| v1::UserGroup { name: name.to_string(), roles: texts(&**roles) });
+    let issuers =
+        directory.issuers.iter().map(|(name, issuer)| encode_issuer(name, Issuer::clone(issuer)));
+    let groups = directory
+        .groups
+        .iter()
+        .map(|(name, roles)| v1::UserGroup { name: name.to_string(), roles: to_strings(&**roles) });
 
     Ok(v1::ListAccessResponse {
         roles: roles.collect(),
@@ -96,11 +98,11 @@ macro_rules! convert_issuer {
 
 fn encode_issuer(name: &str, issuer: Issuer) -> v1::Issuer {
     let name = name.to_owned();
-    let algorithms = texts(issuer.algorithms.iter().map(|it| it.name()));
+    let algorithms = to_strings(issuer.algorithms.iter().map(|it| it.name()));
     convert_issuer!(issuer => v1::Issuer { name, algorithms })
 }
 
-fn set_issuer(issuer: v1::Issuer) -> Result<Change, InvalidAccess> {
+fn decode_set_issuer(issuer: v1::Issuer) -> Result<Change, InvalidAccess> {
     let algorithms = issuer.algorithms.iter().map(|it| it.parse()).collect::<Result<_, _>>()?;
     let revision = None;
     let decoded = convert_issuer!(issuer => Issuer { algorithms, revision });
@@ -111,15 +113,17 @@ async fn change_access(
     call: Call,
     request: v1::ChangeAccessRequest,
 ) -> Handled<v1::ChangeAccessResponse> {
-    let changing = async {
-        let changes = request.changes.into_iter().map(change).collect::<Result<_, _>>()?;
-        call.caller.change_access(changes, request.validate_only, call.deadline).await
-    };
-    changing.await?;
+    let changes = request
+        .changes
+        .into_iter()
+        .map(decode_change)
+        .collect::<Result<Vec<_>, _>>()
+        .map_err(AccessChangeError::from)?;
+    call.caller.change_access(changes, request.validate_only, call.deadline).await?;
     Ok(v1::ChangeAccessResponse::default())
 }
 
-fn change(change: v1::AccessChange) -> Result<Change, InvalidAccess> {
+fn decode_change(change: v1::AccessChange) -> Result<Change, InvalidAccess> {
     Ok(match change.change {
         Some(Wire::SetRole(v1::Role { name, allow, deny, .. })) => Change::SetRole(
             name.into(),
@@ -130,11 +134,11 @@ fn change(change: v1::AccessChange) -> Result<Change, InvalidAccess> {
             Change::SetUser(Principal::user(&name)?, roles.into_iter().map(Arc::from).collect())
         }
         Some(Wire::DeleteUser(name)) => Change::DeleteUser(Principal::user(&name)?),
-        Some(Wire::SetQuota(quota)) => super::quotas::set(&quota)?,
+        Some(Wire::SetQuota(quota)) => super::quotas::decode_set_quota(&quota)?,
         Some(Wire::DeleteQuota(target)) => Change::DeleteQuota(target.parse()?),
         Some(Wire::DisableUser(name)) => Change::SetDisabled(Principal::user(&name)?, true),
         Some(Wire::EnableUser(name)) => Change::SetDisabled(Principal::user(&name)?, false),
-        Some(Wire::SetIssuer(issuer)) => set_issuer(*issuer)?,
+        Some(Wire::SetIssuer(issuer)) => decode_set_issuer(*issuer)?,
         Some(Wire::DeleteIssuer(name)) => Change::DeleteIssuer(name.into()),
         Some(Wire::SuspendIssuer(name)) => Change::SetSuspended(name.into(), true),
         Some(Wire::ResumeIssuer(name)) => Change::SetSuspended(name.into(), false),
@@ -155,31 +159,32 @@ async fn create_token(
     call: Call,
     request: v1::CreateTokenRequest,
 ) -> Handled<v1::CreateTokenResponse> {
-    let creating = async {
-        let user = optional_user(&request.user)?;
-        let scopes = Rule::parse_allowing(&request.scopes)?;
-        let new = NewToken { user, scopes, lasts: request.lasts_ms.map(Duration::from_millis) };
-        call.caller.create_token(new, call.deadline).await
+    let new_token = NewToken {
+        user: optional_user(&request.user).map_err(AccessChangeError::from)?,
+        scopes: Rule::parse_allowing(&request.scopes).map_err(AccessChangeError::from)?,
+        lasts: request.lasts_ms.map(Duration::from_millis),
     };
-    let IssuedToken { id, record, secret } = creating.await?;
+    let IssuedToken { id, record, secret } =
+        call.caller.create_token(new_token, call.deadline).await?;
     Ok(v1::CreateTokenResponse {
-        token: Some(token((id, record))),
+        token: Some(encode_token(id, &record)),
         secret: secret.expose().to_owned(),
         error: None,
     })
 }
 
 async fn list_tokens(call: Call, _: v1::ListTokensRequest) -> Handled<v1::ListTokensResponse> {
-    let tokens = call.caller.tokens(call.deadline).await?;
-    Ok(v1::ListTokensResponse { tokens: tokens.into_iter().map(token).collect() })
+    let records = call.caller.tokens(call.deadline).await?;
+    let tokens = records.into_iter().map(|(id, record)| encode_token(id, &record)).collect();
+    Ok(v1::ListTokensResponse { tokens })
 }
 
 async fn revoke_token(
     call: Call,
     request: v1::RevokeTokenRequest,
 ) -> Handled<v1::RevokeTokenResponse> {
-    let revoking = async { call.caller.revoke_token(request.id.parse()?, call.deadline).await };
-    revoking.await?;
+    let id = request.id.parse::<TokenId>().map_err(AccessChangeError::from)?;
+    call.caller.revoke_token(id, call.deadline).await?;
     Ok(v1::RevokeTokenResponse::default())
 }
 
@@ -187,12 +192,10 @@ async fn test_access(
     call: Call,
     request: v1::TestAccessRequest,
 ) -> Handled<v1::TestAccessResponse> {
-    let testing = async {
-        let user = tested_user(&request)?;
-        let permission = request.permission.parse()?;
-        Ok::<_, AccessChangeError>(call.caller.test_access(user, &permission, call.deadline).await?)
-    };
-    let TestedAccess { is_allowed, reason } = testing.await?;
+    let user = tested_user(&request).map_err(AccessChangeError::from)?;
+    let permission = request.permission.parse::<Permission>().map_err(AccessChangeError::from)?;
+    let TestedAccess { is_allowed, reason } =
+        call.caller.test_access(user, &permission, call.deadline).await?;
     Ok(v1::TestAccessResponse { is_allowed, reason, error: None })
 }
 
@@ -207,12 +210,13 @@ async fn list_denials(call: Call, _: v1::ListDenialsRequest) -> Handled<v1::List
     Ok(v1::ListDenialsResponse { denials: denials.collect() })
 }
 
+/// The user whose access a request tests, or `None` if the caller tests its own.
 fn tested_user(
     v1::TestAccessRequest { user, groups, tenant, .. }: &v1::TestAccessRequest,
 ) -> Result<Option<(Principal, Claims)>, InvalidAccess> {
     let claims = Claims {
         groups: groups.iter().map(|group| group.as_str().into()).collect(),
-        tenant: (!tenant.is_empty()).then(|| Claims::parse_tenant(tenant)).transpose()?,
+        tenant: if tenant.is_empty() { None } else { Some(Claims::parse_tenant(tenant)?) },
         ..Claims::default()
     };
 
@@ -227,8 +231,8 @@ async fn describe_audit(
     call: Call,
     request: v1::DescribeAuditRequest,
 ) -> Handled<v1::DescribeAuditResponse> {
-    let described = call.caller.describe_audit(request.flush, call.deadline).await?;
-    let heads = described.heads.iter().map(|head| v1::AuditHead {
+    let status = call.caller.describe_audit(request.flush, call.deadline).await?;
+    let heads = status.heads.iter().map(|head| v1::AuditHead {
         node: head.chain.node.get(),
         chain: head.chain.to_string(),
         number: head.seq,
@@ -237,22 +241,25 @@ async fn describe_audit(
     });
     Ok(v1::DescribeAuditResponse {
         heads: heads.collect(),
-        unflushed_nodes: described.unflushed.iter().map(|node| node.get()).collect(),
-        is_enabled: described.is_enabled,
+        unflushed_nodes: status.unflushed.iter().map(|node| node.get()).collect(),
+        is_enabled: status.is_enabled,
         error: None,
     })
 }
 
 fn optional_user(name: &str) -> Result<Option<Principal>, InvalidAccess> {
-    (!name.is_empty()).then(|| Principal::user(name)).transpose()
+    if name.is_empty() {
+        return Ok(None);
+    }
+    Principal::user(name).map(Some)
 }
 
-fn token((id, record): (TokenId, Arc<TokenRecord>)) -> v1::Token {
+fn encode_token(id: TokenId, record: &TokenRecord) -> v1::Token {
     let creator = record.creator.as_ref();
     v1::Token {
         id: id.into(),
         user: record.user.to_string(),
-        scopes: texts(&*record.scopes),
+        scopes: to_strings(&*record.scopes),
         created_ms: record.created_ms,
         expires_ms: record.expires_ms,
         is_revoked: record.is_revoked,
@@ -262,6 +269,6 @@ fn token((id, record): (TokenId, Arc<TokenRecord>)) -> v1::Token {
     }
 }
 
-fn texts(items: impl IntoIterator<Item = impl ToString>) -> Vec<String> {
+fn to_strings(items: impl IntoIterator<Item = impl ToString>) -> Vec<String> {
     items.into_iter().map(|item| item.to_string()).collect()
 }

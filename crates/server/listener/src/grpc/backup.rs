@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use quipu_broker::backup::{HOLD_MAX, Item, Read};
 use quipu_proto::v1;
 use quipu_types::transaction::TransactionKey;
-use quipu_types::{NodeId, Offset, PartitionId, ShardId, TimestampMs, TopicId};
+use quipu_types::{NodeId, Offset, PartitionId, ShardId, TimestampMs};
 
 use super::call::{Call, Handled};
+use super::groups::topic_bytes;
 use super::methods::Methods;
 use super::refusal::Refusal;
 use super::validate;
@@ -20,8 +20,8 @@ pub(super) fn register(methods: &mut Methods) {
     methods.unary(begin).unary(describe).unary(read).unary(finish);
 }
 
-async fn begin(call: Call, it: v1::BeginBackupRequest) -> Handled<v1::BeginBackupResponse> {
-    let hold = Duration::from_millis(it.hold_ms.into());
+async fn begin(call: Call, request: v1::BeginBackupRequest) -> Handled<v1::BeginBackupResponse> {
+    let hold = Duration::from_millis(request.hold_ms.into());
     if hold.is_zero() || hold > HOLD_MAX {
         return Err(Refusal::malformed("hold_ms", "it must be from 1 to 2000").into());
     }
@@ -40,37 +40,34 @@ async fn begin(call: Call, it: v1::BeginBackupRequest) -> Handled<v1::BeginBacku
 
 async fn describe(
     call: Call,
-    it: v1::DescribeBackupRequest,
+    request: v1::DescribeBackupRequest,
 ) -> Handled<v1::DescribeBackupResponse> {
-    let page = call.caller.describe_backup(it.point, it.from).await?;
+    let page = call.caller.describe_backup(request.point, request.from).await?;
     let mut response = v1::DescribeBackupResponse { next: page.next, ..<_>::default() };
     let node = call.caller.broker().node();
     for item in page.items {
-        add(&mut response, node, item);
+        add_to_page(&mut response, node, item);
     }
     Ok(response)
 }
 
-fn add(page: &mut v1::DescribeBackupResponse, node: NodeId, item: Item) {
-    let id = |topic: TopicId| Bytes::copy_from_slice(&topic.to_bytes());
-    let transaction = |key: TransactionKey| v1::BackupTransaction {
-        producer_id: key.producer.get(),
-        number: key.number,
-    };
-
+fn add_to_page(page: &mut v1::DescribeBackupResponse, node: NodeId, item: Item) {
     match item {
         Item::Settings(part) => page.settings.push(part),
         Item::Token(token) => page.valid_tokens.push(token),
         Item::Erasure(erasure) => page.erasures.push(erasure),
         Item::Topic(topic, config, record) => page.topics.push(v1::BackupTopic {
-            topic_id: id(topic.id),
+            topic_id: topic_bytes(topic.id),
             name: topic.name.to_string(),
             shards: topic.partitions.iter().map(|shard| shard.get()).collect(),
             replication: topic.replication.into(),
             was_compacted: topic.was_compacted,
             tombstone_ms: config.tombstone_ms,
-            retention_ms: config.retention_ms.filter(|_| config.cleanup.is_deleted()),
-            config: config.entries(topic.replication).map(|it| (it.0.to_owned(), it.1)).collect(),
+            retention_ms: if config.cleanup.is_deleted() { config.retention_ms } else { None },
+            config: config
+                .entries(topic.replication)
+                .map(|(key, value, _)| (key.to_owned(), value))
+                .collect(),
             queues: topic.queues.keys().map(ToString::to_string).collect(),
             record,
         }),
@@ -80,58 +77,62 @@ fn add(page: &mut v1::DescribeBackupResponse, node: NodeId, item: Item) {
             format: schema.format.to_string(),
             text: schema.text.clone(),
         }),
-        Item::Partition(shard, it) => page.partitions.push(v1::BackupPartition {
-            topic_id: id(it.handle.id().topic),
-            partition: it.handle.id().index.get(),
+        Item::Partition(shard, partition) => page.partitions.push(v1::BackupPartition {
+            topic_id: topic_bytes(partition.handle.id().topic),
+            partition: partition.handle.id().index.get(),
             shard: shard.get(),
             node: node.get(),
-            log_start: it.progress.log_start().get(),
-            high_watermark: it.progress.high_watermark().get(),
-            leader_epoch: it.leader_epoch.get(),
-            size_bytes: it
+            log_start: partition.progress.log_start().get(),
+            high_watermark: partition.progress.high_watermark().get(),
+            leader_epoch: partition.leader_epoch.get(),
+            size_bytes: partition
                 .handle
-                .bytes_between(it.progress.log_start(), it.progress.high_watermark()),
-            checkpoint: it.checkpoint,
+                .bytes_between(partition.progress.log_start(), partition.progress.high_watermark()),
+            checkpoint: partition.checkpoint,
         }),
-        Item::Position(it) => page.positions.push(v1::BackupPosition {
-            group: it.group.to_string(),
-            topic_id: id(it.partition.topic),
-            partition: it.partition.index.get(),
-            offset: it.committed.offset.get(),
-            leader_epoch: it.committed.leader_epoch.get(),
-            metadata: it.committed.metadata,
-            committed_at_ms: it.committed.committed_at.get(),
-            staged_by: it.staged_by.map(transaction),
+        Item::Position(position) => page.positions.push(v1::BackupPosition {
+            group: position.group.to_string(),
+            topic_id: topic_bytes(position.partition.topic),
+            partition: position.partition.index.get(),
+            offset: position.committed.offset.get(),
+            leader_epoch: position.committed.leader_epoch.get(),
+            metadata: position.committed.metadata,
+            committed_at_ms: position.committed.committed_at.get(),
+            staged_by: position.staged_by.map(encode_transaction),
         }),
-        Item::Committed(key) => page.committed.push(transaction(key)),
+        Item::Committed(key) => page.committed.push(encode_transaction(key)),
     }
 }
 
-async fn read(call: Call, it: v1::ReadBackupRequest) -> Handled<v1::ReadBackupResponse> {
-    let topic = validate::topic_id(&it.topic_id, || "topic_id".to_owned())?;
+fn encode_transaction(key: TransactionKey) -> v1::BackupTransaction {
+    v1::BackupTransaction { producer_id: key.producer.get(), number: key.number }
+}
+
+async fn read(call: Call, request: v1::ReadBackupRequest) -> Handled<v1::ReadBackupResponse> {
+    let topic = validate::topic_id(&request.topic_id, || "topic_id".to_owned())?;
     let read = Read {
-        point: it.point,
-        shard: ShardId::new(it.shard),
-        partition: PartitionId::new(topic, validate::partition(it.partition)),
-        from: Offset::new(it.from),
-        bytes_max: match it.max_bytes {
+        point: request.point,
+        shard: ShardId::new(request.shard),
+        partition: PartitionId::new(topic, validate::partition(request.partition)),
+        from: Offset::new(request.from),
+        bytes_max: match request.max_bytes {
             0 => READ_BYTES_MAX,
             bytes => READ_BYTES_MAX.min(bytes as usize),
         },
     };
 
-    let share = call.share.unwrap_or_default();
-    let (batches, permit) = call.caller.read_backup(read, &share, call.deadline).await?;
-    call.reservation.get_or_init(|| permit);
+    let (batches, permit) =
+        call.caller.read_backup(read, &call.fetch_quota(), call.deadline).await?;
+    call.hold_until_written(permit);
     Ok(v1::ReadBackupResponse { batches, error: None })
 }
 
-async fn finish(call: Call, it: v1::FinishBackupRequest) -> Handled<v1::FinishBackupResponse> {
-    if it.taken_at_ms.is_some_and(|ms| ms <= 0) {
+async fn finish(call: Call, request: v1::FinishBackupRequest) -> Handled<v1::FinishBackupResponse> {
+    if request.taken_at_ms.is_some_and(|ms| ms <= 0) {
         return Err(Refusal::malformed("taken_at_ms", "it must be after 1970").into());
     }
     call.caller
-        .finish_backup(it.point, it.taken_at_ms.map(TimestampMs::new), call.deadline)
+        .finish_backup(request.point, request.taken_at_ms.map(TimestampMs::new), call.deadline)
         .await?;
     Ok(v1::FinishBackupResponse::default())
 }

@@ -26,7 +26,7 @@ use crate::spans::CompletedRequest;
 /// Continuing after a panic is safe, because handlers share no state that a panic could leave
 /// inconsistent. The broker's own state is changed only in the broker's tasks, and a panic in one
 /// of those tasks stops the node.
-pub(super) async fn guarded<T>(
+pub(super) async fn catch_panic<T>(
     api: &'static str,
     work: impl Future<Output = T>,
 ) -> Result<T, Refusal> {
@@ -40,13 +40,25 @@ pub(super) async fn guarded<T>(
 /// What a handler gets besides its request.
 pub(super) struct Call {
     pub(super) caller: Caller,
-    /// From the request's `timeout_ms`, or else from that of its method.
+    /// From the request's `timeout_ms`, or else from the default timeout of its method.
     pub(super) deadline: Deadline,
-    /// The client's share of the memory, for a long poll or a call that counts as a fetch.
-    pub(super) share: Option<FetchQuota>,
-    /// A call that counts as a fetch may put memory here, which is held until its response has been
-    /// written.
-    pub(super) reservation: Arc<OnceLock<FetchPermit>>,
+    /// Set for a long poll, and for a call that counts as a fetch.
+    fetch_quota: Option<FetchQuota>,
+    /// The memory of the response, once the handler has reserved it.
+    reservation: Arc<OnceLock<FetchPermit>>,
+}
+
+impl Call {
+    /// The client's share of the memory for fetches.
+    pub(super) fn fetch_quota(&self) -> FetchQuota {
+        self.fetch_quota.clone().unwrap_or_default()
+    }
+
+    /// Holds memory until the response has been written. Only a call that counts as a fetch may do
+    /// this, and only once.
+    pub(super) fn hold_until_written(&self, permit: FetchPermit) {
+        self.reservation.get_or_init(|| permit);
+    }
 }
 
 /// The result of a handler. `?` converts the error of any operation.
@@ -70,45 +82,47 @@ impl Failure {
     /// Puts the error into a response. A [`Refusal`], and the error of a method whose response has no
     /// field for it, end the call with a gRPC status instead.
     fn into_response<Q: Rpc>(self) -> Handled<Q::Response> {
-        let mut response = Q::Response::default();
-        let Some(field) = Q::error(&mut response).filter(|_| !self.is_refusal) else {
+        if self.is_refusal {
             return Err(self);
-        };
+        }
+
+        let mut response = Q::Response::default();
+        let Some(field) = Q::error(&mut response) else { return Err(self) };
         *field = Some(*self.error);
         Ok(response)
     }
 }
 
-/// A decoded request and its handler. Its type does not depend on the method, so [`answer`] is
+/// A decoded request and its handler. Its type does not depend on the method, so [`serve`] is
 /// compiled only once.
-pub(super) struct Prepared {
+pub(super) struct PreparedCall {
     api: &'static str,
     operation: v1::Operation,
     /// The size of the encoded request.
-    bytes: usize,
+    request_bytes: usize,
     timeout_ms: u32,
     handle: Box<dyn FnOnce(Call) -> BoxFuture<'static, Handled<Reply>> + Send>,
     /// Responds to a failure that the handler did not return itself.
     fail: fn(Failure) -> Handled<Reply>,
 }
 
-impl Prepared {
+impl PreparedCall {
     pub(super) fn new<Q, F>(encoded: Bytes, handler: fn(Call, Q) -> F) -> Result<Self, Status>
     where
         Q: Rpc,
         F: Future<Output = Handled<Q::Response>> + Send + 'static,
     {
-        let bytes = encoded.len();
+        let request_bytes = encoded.len();
         let mut request = Q::from_bytes(encoded)?;
         let timeout_ms = match request.timeout_ms() {
             None | Some(0) => Q::OPERATION.timeout_ms,
-            Some(stated) => *stated,
+            Some(timeout_ms) => *timeout_ms,
         };
 
         Ok(Self {
             api: Q::NAME,
             operation: Q::OPERATION,
-            bytes,
+            request_bytes,
             timeout_ms,
             handle: Box::new(move |call| {
                 Box::pin(async move { handler(call, request).await.map(Reply::new::<Q>) })
@@ -133,74 +147,97 @@ impl Reply {
 }
 
 /// Handles one call: reserves memory, runs the handler and records metrics.
-pub(super) async fn answer(
+pub(super) async fn serve(
     shared: Shared,
-    request: Request<Prepared>,
+    request: Request<PreparedCall>,
 ) -> Result<Response<Bytes>, Status> {
-    let mut context = shared.of(&request)?;
-    let begun = context.caller.clock().monotonic();
-    let traceparent = request.metadata().get("traceparent").cloned();
-    if let Some(text) = traceparent.as_ref().and_then(|text| text.to_str().ok()) {
-        context.caller.set_trace(text);
+    let mut context = shared.context_for(&request)?;
+    let started_at = context.caller.clock().monotonic();
+    let trace_header = request.metadata().get("traceparent").cloned();
+    // A header that is not text is no valid trace context, and must not fail the call.
+    let traceparent = trace_header.as_ref().and_then(|header| header.to_str().ok());
+    if let Some(traceparent) = traceparent {
+        context.caller.set_trace(traceparent);
     }
 
     let connection = request.extensions().get::<ConnectionHandle>().cloned();
-    let client = request.remote_addr();
-    let Prepared { api, operation, bytes, timeout_ms, handle, fail } = request.into_inner();
+    let client_address = request.remote_addr();
+    let PreparedCall { api, operation, request_bytes, timeout_ms, handle, fail } =
+        request.into_inner();
     let is_fetch = operation.quota() == v1::operation::Usage::Fetch;
-    let client = client.filter(|_| operation.long_poll || is_fetch);
-    let share = client.map(|client| context.caller.fetch_share(client));
+    let fetch_quota = if operation.long_poll || is_fetch {
+        client_address.map(|address| context.caller.fetch_share(address))
+    } else {
+        None
+    };
 
-    let kept = connection.as_ref().map(|connection| connection.keep(bytes));
-    if let Err(throttled) = quotas::admit_call(&context.caller, operation.quota(), bytes).await {
-        let took = context.caller.clock().monotonic().saturating_sub(begun);
-        metrics::request(api, Some(throttled.code()), took);
+    // Until the request has its memory, it counts toward the limit of its connection.
+    let queued_guard = connection.as_ref().map(|connection| connection.keep(request_bytes));
+    if let Err(throttled) =
+        quotas::admit_call(&context.caller, operation.quota(), request_bytes).await
+    {
+        metrics::request(api, Some(throttled.code()), context.elapsed_since(started_at));
         return Err(error_map::status(&throttled));
     }
-    // A change can wait for an election. It takes its turn only afterwards, so that it does not
-    // delay the reads of its connection, such as `Metadata`.
-    let mut turn = connection.filter(|_| operation.large);
+
+    // A connection builds only a few large responses at a time, each with a permit.
     let mut response_permit = None;
-    if let Some(connection) = turn.take_if(|_| operation.read_only) {
+    if operation.large
+        && operation.read_only
+        && let Some(connection) = &connection
+    {
         response_permit = Some(connection.turn().await);
     }
-    let polling = match share.as_ref().filter(|_| operation.long_poll) {
-        Some(share) => Some(share.admit_request(bytes).await),
-        None => None,
-    };
-    let permit = (polling, context.memory.take(bytes).await);
-    drop(kept);
+    let mut long_poll_permit = None;
+    if operation.long_poll
+        && let Some(quota) = &fetch_quota
+    {
+        long_poll_permit = Some(quota.admit_request(request_bytes).await);
+    }
+    let memory_permit = context.memory.reserve(request_bytes).await;
+    drop(queued_guard);
 
     let reservation = Arc::default();
     let call = Call {
         caller: context.caller.clone(),
         deadline: context.deadline(timeout_ms),
-        share,
+        fetch_quota,
         reservation: Arc::clone(&reservation),
     };
     let handled = tokio::select! {
         biased;
-        handled = guarded(api, handle(call)) => handled.unwrap_or_else(|it| Err(it.into())),
+        caught = catch_panic(api, handle(call)) => caught.unwrap_or_else(|panic| Err(panic.into())),
         () = context.tasks.token().cancelled_owned(), if operation.long_poll => {
             Err(RouteError::Stopping.into())
         }
     };
-    drop(permit);
-    if let Some(connection) = turn {
+    drop(long_poll_permit);
+    drop(memory_permit);
+
+    // A change can wait for an election. It gets its response permit only now, so that it does not
+    // delay the reads of its connection, such as `Metadata`.
+    if operation.large
+        && !operation.read_only
+        && let Some(connection) = &connection
+    {
         response_permit = Some(connection.turn().await);
     }
 
-    let answered = handled.or_else(fail);
-    let code = match &answered {
+    let result = handled.or_else(fail);
+    let code = match &result {
         Ok(reply) => reply.code,
         Err(failure) => Some(failure.code),
     };
-    let took = context.caller.clock().monotonic().saturating_sub(begun);
-    let traceparent = traceparent.as_ref().and_then(|text| text.to_str().ok()).unwrap_or_default();
-    context
-        .answered(CompletedRequest { api, code, took, traceparent, records: None }, iter::empty());
+    let completed = CompletedRequest {
+        api,
+        code,
+        duration: context.elapsed_since(started_at),
+        traceparent: traceparent.unwrap_or_default(),
+        records: None,
+    };
+    context.record_request(completed, iter::empty());
 
-    match answered {
+    match result {
         Ok(reply) if is_fetch && reservation.get().is_some() => {
             let mut response = Response::new(Bytes::new());
             response.extensions_mut().insert(Messages::one(&reply.message, reservation));
@@ -214,7 +251,7 @@ pub(super) async fn answer(
             Ok(response)
         }
         Err(Failure { code, error, .. }) => {
-            crate::metrics::refused(code.name());
+            crate::metrics::count_refusal(code.name());
             Err(error_map::status_of(code, &error))
         }
     }
@@ -226,11 +263,11 @@ mod tests {
 
     #[tokio::test]
     async fn a_panic_is_one_requests_failure_with_unknown_effect() {
-        let refused: Result<(), Refusal> = guarded("test", async { panic!("a defect") }).await;
+        let refused: Result<(), Refusal> = catch_panic("test", async { panic!("a defect") }).await;
         let refused = refused.expect_err("the handler panicked");
         assert_eq!(refused, Refusal::Panicked);
         assert_eq!(refused.effect(), quipu_types::Effect::Unknown);
-        assert_eq!(guarded("test", async { 7 }).await, Ok(7));
+        assert_eq!(catch_panic("test", async { 7 }).await, Ok(7));
     }
 
     #[test]

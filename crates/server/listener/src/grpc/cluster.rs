@@ -32,13 +32,13 @@ async fn describe(
         is_isolated: cluster.is_isolated,
         last_backup_ms: cluster.last_backup_ms,
         controller_node: cluster.controller.map(NodeId::get),
-        nodes: cluster.nodes.into_iter().map(metadata::node).collect(),
-        shards: cluster.shards.into_iter().map(shard).collect(),
-        topics: count(cluster.topics),
-        partitions: count(cluster.partitions),
+        nodes: cluster.nodes.into_iter().map(metadata::encode_node).collect(),
+        shards: cluster.shards.into_iter().map(encode_shard).collect(),
+        topics: saturating_count(cluster.topics),
+        partitions: saturating_count(cluster.partitions),
         is_healthy: cluster.problems.is_empty(),
         problems: cluster.problems.into_iter().map(Into::into).collect(),
-        planned_moves: cluster.planned.into_iter().map(nodes::replica_move).collect(),
+        planned_moves: cluster.planned.into_iter().map(nodes::encode_move).collect(),
         removed_nodes: cluster.removed.into_iter().map(NodeId::get).collect(),
         warnings: warnings.into_iter().map(Into::into).collect(),
         format_level: cluster.level.get(),
@@ -58,15 +58,29 @@ async fn describe(
     })
 }
 
+/// The digest of the executable. The rest of a description is useful without it, so a failure is
+/// only logged.
 async fn build_digest() -> Option<String> {
     // Concurrent first requests wait here, and not on the threads that storage needs.
-    static TURN: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
-    let turn = TURN.lock().await;
-    let digest = quipu_runtime::run_blocking(move || (crate::build_digest(), turn).0).await.ok()?;
-    digest.inspect_err(|error| tracing::warn!(%error, "cannot read the node's executable")).ok()
+    static LOCK: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+    let guard = LOCK.lock().await;
+    let job = quipu_runtime::run_blocking(move || {
+        // The job holds the lock, because it continues if its client disconnects.
+        let _guard = guard;
+        crate::build_digest()
+    });
+
+    // A job is lost only after a panic, or while the node stops.
+    match job.await.ok()? {
+        Ok(digest) => Some(digest),
+        Err(error) => {
+            tracing::warn!(%error, "cannot read the node's executable");
+            None
+        }
+    }
 }
 
-fn shard(shard: ShardView) -> v1::ShardDescription {
+fn encode_shard(shard: ShardView) -> v1::ShardDescription {
     v1::ShardDescription {
         shard: shard.shard.get(),
         leader_node: shard.leader.map(NodeId::get),
@@ -74,14 +88,14 @@ fn shard(shard: ShardView) -> v1::ShardDescription {
         replica_nodes: shard.replicas.into_iter().map(NodeId::get).collect(),
         committed_index: shard.committed.map(LogIndex::get),
         applied_index: shard.applied.map(LogIndex::get),
-        partitions: count(shard.partitions),
+        partitions: saturating_count(shard.partitions),
         leaving_nodes: shard.leaving.into_iter().map(NodeId::get).collect(),
         voter_nodes: shard.voters.into_iter().map(NodeId::get).collect(),
         is_empty: shard.is_empty,
     }
 }
 
-fn count(items: usize) -> u32 {
+fn saturating_count(items: usize) -> u32 {
     u32::try_from(items).unwrap_or(u32::MAX)
 }
 
@@ -93,7 +107,7 @@ async fn describe_replica(
     let index = validate::partition(request.partition);
     let node_id = call.caller.node().get();
     Ok(match call.caller.describe_replica(&request.topic, index, call.deadline).await {
-        Ok(view) => response(node_id, &view),
+        Ok(view) => encode_replica(node_id, &view),
         Err(error) => v1::DescribeReplicaResponse {
             node_id,
             error: Some(error_map::error(&error)),
@@ -102,7 +116,7 @@ async fn describe_replica(
     })
 }
 
-fn response(node_id: u64, view: &ReplicaView) -> v1::DescribeReplicaResponse {
+fn encode_replica(node_id: u64, view: &ReplicaView) -> v1::DescribeReplicaResponse {
     let progress = view.stored.map(|(progress, _)| progress);
     let receiving = view.receiving.map(|receipt| v1::SnapshotReceipt {
         bytes: receipt.bytes,
@@ -114,7 +128,7 @@ fn response(node_id: u64, view: &ReplicaView) -> v1::DescribeReplicaResponse {
     v1::DescribeReplicaResponse {
         node_id,
         shard: view.shard.get(),
-        role: role(view.role).into(),
+        role: encode_role(view.role).into(),
         log_start: progress.map(|progress| progress.log_start().get()),
         high_watermark: progress.map(|progress| progress.high_watermark().get()),
         size_bytes: view.stored.map_or(0, |(_, bytes)| bytes),
@@ -126,7 +140,7 @@ fn response(node_id: u64, view: &ReplicaView) -> v1::DescribeReplicaResponse {
     }
 }
 
-const fn role(role: Role) -> v1::ReplicaRole {
+const fn encode_role(role: Role) -> v1::ReplicaRole {
     match role {
         Role::Leader { .. } => v1::ReplicaRole::Leader,
         Role::Follower => v1::ReplicaRole::Follower,
@@ -142,9 +156,9 @@ async fn partition_checksum(
     request: v1::PartitionChecksumRequest,
 ) -> Handled<v1::PartitionChecksumResponse> {
     let index = validate::partition(request.partition);
-    let read = call.caller.partition_checksum(&request.topic, index, call.deadline).await;
+    let result = call.caller.partition_checksum(&request.topic, index, call.deadline).await;
     let node_id = call.caller.node().get();
-    Ok(match read {
+    Ok(match result {
         Ok((progress, crc32c)) => v1::PartitionChecksumResponse {
             node_id,
             log_start: progress.log_start().get(),
@@ -186,7 +200,7 @@ async fn finalize_level(
     call: Call,
     request: v1::FinalizeLevelRequest,
 ) -> Handled<v1::FinalizeLevelResponse> {
-    let level = (request.level != 0).then(|| FormatLevel::new(request.level));
+    let level = if request.level == 0 { None } else { Some(FormatLevel::new(request.level)) };
     let finalized = call.caller.finalize_level(level, request.validate_only, call.deadline).await?;
     Ok(v1::FinalizeLevelResponse {
         level_before: finalized.before.get(),

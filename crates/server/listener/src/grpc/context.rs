@@ -31,23 +31,30 @@ pub(crate) struct Context {
 
 impl Shared {
     /// The context for one call, tied to its caller and its connection.
-    pub(crate) fn of<T>(&self, request: &Request<T>) -> Result<Context, Status> {
-        let caller = request.extensions().get::<Caller>().cloned();
-        let caller = caller.ok_or_else(|| Status::internal("the call was not authenticated"))?;
-        let memory = self.memory.of(request.extensions().get::<ConnectionHandle>().cloned());
+    pub(crate) fn context_for<T>(&self, request: &Request<T>) -> Result<Context, Status> {
+        let Some(caller) = request.extensions().get::<Caller>().cloned() else {
+            return Err(Status::internal("the call was not authenticated"));
+        };
+        let connection = request.extensions().get::<ConnectionHandle>().cloned();
+        let memory = self.memory.for_connection(connection);
         Ok(Context { caller, memory, spans: self.spans.clone(), tasks: self.tasks.clone() })
     }
 }
 
 impl Context {
     /// Records the metrics and spans of a completed request on the given partitions.
-    pub(crate) fn answered(
+    pub(crate) fn record_request(
         &self,
-        answered: CompletedRequest<'_>,
+        request: CompletedRequest<'_>,
         partitions: impl Iterator<Item = (TopicId, u32)>,
     ) {
-        metrics::request(answered.api, answered.code, answered.took);
-        self.spans.add(self.caller.broker(), answered, partitions);
+        metrics::request(request.api, request.code, request.duration);
+        self.spans.add(self.caller.broker(), request, partitions);
+    }
+
+    /// The time since an earlier reading of the monotonic clock.
+    pub(crate) fn elapsed_since(&self, started_at: Duration) -> Duration {
+        self.caller.clock().monotonic().saturating_sub(started_at)
     }
 
     /// The deadline of a call whose request specifies `timeout_ms`; 0 means the default.

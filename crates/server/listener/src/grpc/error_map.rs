@@ -41,8 +41,8 @@ pub(crate) fn code_of(error: &v1::Error) -> Option<ErrorCode> {
 
 /// The gRPC status for a call whose response has no error field. The status details contain the
 /// encoded `v1::Error`.
-pub(crate) fn status(refused: &impl OperationError) -> Status {
-    status_of(refused.code(), &error(refused))
+pub(crate) fn status(failure: &impl OperationError) -> Status {
+    status_of(failure.code(), &error(failure))
 }
 
 /// Like [`status`], for an error that is already converted.

@@ -17,7 +17,7 @@ use quipu_proto::v1;
 use quipu_runtime::Deadline;
 use quipu_types::{ErrorCode, Offset, TopicId, limits};
 
-use super::call::guarded;
+use super::call::catch_panic;
 use super::context::Context;
 use super::pipeline::{PendingResponse, Pipeline};
 use super::refusal::Refusal;
@@ -37,66 +37,72 @@ const RECORDS_FIELD: u32 = 5;
 /// The requests of one fetch stream.
 pub(super) struct FetchPipeline {
     context: Context,
-    share: FetchQuota,
-    queue: PhaseMetric,
-    respond: PhaseMetric,
+    quota: FetchQuota,
+    queue_time: PhaseMetric,
+    respond_time: PhaseMetric,
 }
 
 impl FetchPipeline {
-    pub(super) fn new(context: Context, share: FetchQuota) -> Self {
-        let of = |phase| PhaseMetric::new(API, phase);
-        Self { context, share, queue: of(Phase::Queue), respond: of(Phase::Respond) }
+    pub(super) fn new(context: Context, quota: FetchQuota) -> Self {
+        Self {
+            context,
+            quota,
+            queue_time: PhaseMetric::new(API, Phase::Queue),
+            respond_time: PhaseMetric::new(API, Phase::Respond),
+        }
     }
 }
 
 impl Pipeline for FetchPipeline {
     type Request = v1::FetchRequest;
-    type Answer = EncodedMessage;
-    const UNANSWERED_MAX: usize = STREAM_FETCHES_MAX;
+    type Response = EncodedMessage;
+    const IN_FLIGHT_MAX: usize = STREAM_FETCHES_MAX;
 
     fn now(&self) -> Duration {
         self.context.caller.clock().monotonic()
     }
 
-    fn responded(&self, took: Duration) {
-        self.respond.record(took);
+    fn record_respond_time(&self, duration: Duration) {
+        self.respond_time.record(duration);
     }
 
-    fn take(
+    fn admit(
         &self,
         request: v1::FetchRequest,
     ) -> BoxFuture<'static, PendingResponse<EncodedMessage>> {
         let context = self.context.clone();
-        let queue = self.queue.clone();
-        let share = self.share.clone();
-        let begun = self.now();
+        let queue_time = self.queue_time.clone();
+        let quota = self.quota.clone();
+        let started_at = self.now();
         Box::pin(async move {
             let bytes = request.encoded_len();
-            let quota = context.memory.wait_for(bytes, share.admit_request(bytes)).await;
-            let memory = (quota, context.memory.take(bytes).await);
-            queue.record(context.caller.clock().monotonic().saturating_sub(begun));
+            let quota_permit = context.memory.wait_for(bytes, quota.admit_request(bytes)).await;
+            let memory_permit = context.memory.reserve(bytes).await;
+            queue_time.record(context.elapsed_since(started_at));
+
             PendingResponse::new(async move {
-                let answer = settle(&context, share, request).await;
-                drop(memory);
-                answer
+                let response = fetch(&context, quota, request).await;
+                drop(quota_permit);
+                drop(memory_permit);
+                response
             })
         })
     }
 }
 
-async fn settle(context: &Context, share: FetchQuota, request: v1::FetchRequest) -> EncodedMessage {
+async fn fetch(context: &Context, quota: FetchQuota, request: v1::FetchRequest) -> EncodedMessage {
     let request_id = request.request_id;
-    let begun = context.caller.clock().monotonic();
-    let answered = match command(context, share, request) {
-        Ok(command) => guarded(API, context.caller.fetch(command)).await,
+    let started_at = context.caller.clock().monotonic();
+    let result = match parse_command(context, quota, request) {
+        Ok(command) => catch_panic(API, context.caller.fetch(command)).await,
         Err(refusal) => Err(refusal),
     };
 
     let mut response = v1::FetchResponse { request_id, ..v1::FetchResponse::default() };
     let mut batches = Vec::new();
-    let permit = match answered {
+    let permit = match result {
         Ok(Fetched { partitions, permit }) => {
-            (response.partitions, batches) = partitions.into_iter().map(partition).unzip();
+            (response.partitions, batches) = partitions.into_iter().map(split_partition).unzip();
             permit
         }
         Err(refusal) => {
@@ -105,25 +111,25 @@ async fn settle(context: &Context, share: FetchQuota, request: v1::FetchRequest)
         }
     };
 
-    let took = context.caller.clock().monotonic().saturating_sub(begun);
-    let code = first_error(&response);
-    let partitions = response.partitions.iter();
-    let partitions =
-        partitions.filter_map(|it| Some((TopicId::from_slice(&it.topic_id)?, it.partition)));
-    let answered = CompletedRequest { api: API, code, took, traceparent: "", records: None };
-    context.answered(answered, partitions);
+    let completed =
+        CompletedRequest::untraced(API, first_error(&response), context.elapsed_since(started_at));
+    let partitions = response
+        .partitions
+        .iter()
+        .filter_map(|fetched| Some((TopicId::from_slice(&fetched.topic_id)?, fetched.partition)));
+    context.record_request(completed, partitions);
     EncodedMessage::new(&encode(response, batches), permit)
 }
 
 fn first_error(response: &v1::FetchResponse) -> Option<ErrorCode> {
-    let of_partitions = response.partitions.iter().find_map(|partition| partition.error.as_ref());
-    error_map::code_of(response.error.as_ref().or(of_partitions)?)
+    let partition_error = response.partitions.iter().find_map(|partition| partition.error.as_ref());
+    error_map::code_of(response.error.as_ref().or(partition_error)?)
 }
 
 /// Validates a request. Sizes and waits above their limits are clamped, not rejected.
-fn command(
+fn parse_command(
     context: &Context,
-    share: FetchQuota,
+    quota: FetchQuota,
     request: v1::FetchRequest,
 ) -> Result<FetchCommand, Refusal> {
     let positions = positions(&request.positions)?;
@@ -132,12 +138,12 @@ fn command(
     Ok(FetchCommand {
         positions,
         bytes_min: validate::bytes(request.min_bytes),
-        bytes_max: whole_bytes_max(request.max_bytes),
+        bytes_max: response_bytes_max(request.max_bytes),
         deadline: Deadline::after(context.caller.clock(), wait),
         // Clients number their requests consecutively. Deriving `first` from the request id
         // therefore rotates the partition that is read first, so that no partition is starved.
         first: usize::try_from(request.request_id).unwrap_or_default(),
-        share,
+        share: quota,
         lists_all: false,
         waits_for_records: false,
         isolation: Isolation::Committed,
@@ -148,11 +154,13 @@ fn command(
 /// used.
 pub(super) fn positions(positions: &[v1::FetchPosition]) -> Result<Vec<FetchPosition>, Refusal> {
     validate::count(positions.len(), "positions")?;
-    let mut named = HashSet::with_capacity(positions.len());
+    let mut seen = HashSet::with_capacity(positions.len());
     let mut checked = Vec::with_capacity(positions.len());
-    for (at, position) in positions.iter().enumerate() {
-        let topic = validate::topic_id(&position.topic_id, || format!("positions[{at}].topic_id"))?;
-        if !named.insert((topic, position.partition)) {
+    for (index, position) in positions.iter().enumerate() {
+        let topic =
+            validate::topic_id(&position.topic_id, || format!("positions[{index}].topic_id"))?;
+        let is_first = seen.insert((topic, position.partition));
+        if !is_first {
             continue;
         }
         checked.push(FetchPosition {
@@ -169,15 +177,15 @@ pub(super) fn positions(positions: &[v1::FetchPosition]) -> Result<Vec<FetchPosi
     Ok(checked)
 }
 
-pub(super) fn whole_bytes_max(bytes: u32) -> usize {
+pub(super) fn response_bytes_max(bytes: u32) -> usize {
     match bytes {
         0 => BYTES_MAX_DEFAULT,
         bytes => validate::bytes(bytes).min(limits::FETCH_RESPONSE_BYTES_MAX),
     }
 }
 
-/// A partition of the response without its records, and their batches.
-fn partition(fetched: FetchedPartition) -> (v1::FetchedPartition, Vec<Bytes>) {
+/// Splits a partition into its protocol message, which has no records, and its batches.
+fn split_partition(fetched: FetchedPartition) -> (v1::FetchedPartition, Vec<Bytes>) {
     let mut partition = v1::FetchedPartition {
         topic_id: Bytes::copy_from_slice(&fetched.topic.to_bytes()),
         partition: fetched.partition.get(),

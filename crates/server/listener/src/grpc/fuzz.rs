@@ -37,39 +37,44 @@ pub fn check(request: Request, bytes: Bytes) -> Result<usize, String> {
         Request::Produce => {
             let request = decode::<v1::ProduceRequest>(bytes)?;
             validate::acks(request.acks).map_err(error_text)?;
+            // Only a panic matters here, not the value.
             let _ = produce::timeout(request.timeout_ms);
             produce::check(request.batches).map(|(slots, _)| slots.len()).map_err(error_text)
         }
         Request::Fetch => {
             let request = decode::<v1::FetchRequest>(bytes)?;
-            let _ = fetch::whole_bytes_max(request.max_bytes);
-            fetch::positions(&request.positions).map(|found| found.len()).map_err(error_text)
+            // Only a panic matters here, not the value.
+            let _ = fetch::response_bytes_max(request.max_bytes);
+            fetch::positions(&request.positions).map(|items| items.len()).map_err(error_text)
         }
         Request::ListOffsets => {
             let request = decode::<v1::ListOffsetsRequest>(bytes)?;
-            list_offsets::queries(&request.queries).map(|found| found.len()).map_err(error_text)
+            list_offsets::parse_queries(&request.queries)
+                .map(|items| items.len())
+                .map_err(error_text)
         }
         Request::Metadata => {
-            let filter = metadata::filter(decode(bytes)?).map_err(error_text)?;
+            let filter = metadata::parse_filter(decode(bytes)?).map_err(error_text)?;
             Ok(filter.names.len().max(filter.ids.len()))
         }
         Request::Join => {
-            let command = join::command(decode(bytes)?, String::new()).map_err(error_text)?;
+            let command = join::parse_command(decode(bytes)?, String::new()).map_err(error_text)?;
             Ok(command.held.values().map(Vec::len).sum())
         }
         Request::Heartbeat => {
-            let heartbeat = join::heartbeat(decode(bytes)?).map_err(error_text)?;
+            let heartbeat = join::parse_heartbeat(decode(bytes)?).map_err(error_text)?;
             Ok(heartbeat.held.iter().flat_map(|held| held.values()).map(Vec::len).sum())
         }
         Request::CommitOffsets => {
             let request = decode::<v1::CommitOffsetsRequest>(bytes)?;
-            groups::positions(&request.offsets).map(|found| found.len()).map_err(error_text)
+            groups::parse_positions(&request.offsets).map(|items| items.len()).map_err(error_text)
         }
         Request::FetchOffsets => {
             let request = decode::<v1::FetchOffsetsRequest>(bytes)?;
             let limit = limits::REQUEST_PARTITIONS_MAX;
-            let found = groups::partitions(&request.partitions, "partitions", limit);
-            found.map(|found| found.len()).map_err(error_text)
+            let partitions = groups::parse_partitions(&request.partitions, "partitions", limit)
+                .map_err(error_text)?;
+            Ok(partitions.len())
         }
     }
 }

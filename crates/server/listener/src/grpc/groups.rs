@@ -26,8 +26,9 @@ async fn commit_offsets(
     call: Call,
     request: v1::CommitOffsetsRequest,
 ) -> Handled<v1::CommitOffsetsResponse> {
-    let positions = positions(&request.offsets)?;
-    let member = (!request.member_id.is_empty()).then_some((request.member_id, request.epoch));
+    let positions = parse_positions(&request.offsets)?;
+    let member =
+        if request.member_id.is_empty() { None } else { Some((request.member_id, request.epoch)) };
     let command = CommitCommand {
         group: request.group,
         member,
@@ -36,46 +37,52 @@ async fn commit_offsets(
         only_forward: request.only_forward,
     };
 
-    let results = call.caller.commit_offsets(command, call.deadline).await?;
-    let results = request.offsets.into_iter().zip(results);
-    let results = results.map(|(offset, result)| v1::CommitResult {
-        topic_id: offset.topic_id,
-        partition: offset.partition,
-        error: result.err().map(refused),
-    });
+    let outcomes = call.caller.commit_offsets(command, call.deadline).await?;
+    let results =
+        request.offsets.into_iter().zip(outcomes).map(|(offset, result)| v1::CommitResult {
+            topic_id: offset.topic_id,
+            partition: offset.partition,
+            error: result.err().map(encode_refusal),
+        });
     Ok(v1::CommitOffsetsResponse { results: results.collect(), error: None })
 }
 
-fn refused(refusal: GroupRefusal) -> v1::Error {
+fn encode_refusal(refusal: GroupRefusal) -> v1::Error {
     error_map::error(&GroupError::Refused(refusal))
 }
 
-pub(super) fn positions(offsets: &[v1::CommitOffset]) -> Result<Vec<CommitPosition>, Refusal> {
+pub(super) fn parse_positions(
+    offsets: &[v1::CommitOffset],
+) -> Result<Vec<CommitPosition>, Refusal> {
     validate::count(offsets.len(), "offsets")?;
-    let checked = offsets.iter().enumerate().map(|(at, offset)| {
-        let topic = validate::topic_id(&offset.topic_id, || format!("offsets[{at}].topic_id"))?;
-        Ok(CommitPosition {
+
+    let mut positions = Vec::with_capacity(offsets.len());
+    for (index, offset) in offsets.iter().enumerate() {
+        let topic = validate::topic_id(&offset.topic_id, || format!("offsets[{index}].topic_id"))?;
+        positions.push(CommitPosition {
             partition: PartitionId::new(topic, validate::partition(offset.partition)),
             offset: offset.offset,
             leader_epoch: LeaderEpoch::new(offset.leader_epoch),
             metadata: offset.metadata.clone(),
-        })
-    });
-    checked.collect()
+        });
+    }
+    Ok(positions)
 }
 
 async fn fetch_offsets(
     call: Call,
     request: v1::FetchOffsetsRequest,
 ) -> Handled<v1::FetchOffsetsResponse> {
-    let partitions = partitions(&request.partitions, "partitions", limits::REQUEST_PARTITIONS_MAX)?;
-    let asked = (!request.partitions.is_empty()).then_some(partitions.as_slice());
-    let stored = call.caller.fetch_offsets(&request.group, asked, call.deadline).await?;
-    let offsets = stored.into_iter().map(stored_offset).collect();
+    let partitions =
+        parse_partitions(&request.partitions, "partitions", limits::REQUEST_PARTITIONS_MAX)?;
+    // A request without topics selects all positions of the group.
+    let selection = if request.partitions.is_empty() { None } else { Some(partitions.as_slice()) };
+    let stored = call.caller.fetch_offsets(&request.group, selection, call.deadline).await?;
+    let offsets = stored.into_iter().map(encode_offset).collect();
     Ok(v1::FetchOffsetsResponse { offsets, error: None })
 }
 
-fn stored_offset(stored: StoredOffset) -> v1::StoredOffset {
+fn encode_offset(stored: StoredOffset) -> v1::StoredOffset {
     let StoredOffset { partition, committed } = stored;
     v1::StoredOffset {
         topic_id: topic_bytes(partition.topic),
@@ -90,7 +97,7 @@ fn stored_offset(stored: StoredOffset) -> v1::StoredOffset {
 async fn list_groups(call: Call, _: v1::ListGroupsRequest) -> Handled<v1::ListGroupsResponse> {
     let (groups, shards) = call.caller.list_groups();
     Ok(v1::ListGroupsResponse {
-        groups: groups.iter().map(summary).collect(),
+        groups: groups.iter().map(encode_summary).collect(),
         coordinator_shards: call
             .caller
             .coordinator_shards()
@@ -101,8 +108,8 @@ async fn list_groups(call: Call, _: v1::ListGroupsRequest) -> Handled<v1::ListGr
     })
 }
 
-fn summary(summary: &GroupSummary) -> v1::GroupSummary {
-    let count = |found: usize| u32::try_from(found).unwrap_or(u32::MAX);
+fn encode_summary(summary: &GroupSummary) -> v1::GroupSummary {
+    let count = |items: usize| u32::try_from(items).unwrap_or(u32::MAX);
     v1::GroupSummary {
         group: summary.name.as_str().to_owned(),
         state: summary.state.to_owned(),
@@ -117,59 +124,63 @@ async fn describe_group(
     request: v1::DescribeGroupRequest,
 ) -> Handled<v1::DescribeGroupResponse> {
     let group = call.caller.describe_group(&request.group, call.deadline).await?;
-    Ok(described(group))
+    Ok(encode_group(group))
 }
 
-fn described(group: DescribedGroup) -> v1::DescribeGroupResponse {
-    let named =
-        group.partitions.iter().filter_map(|it| Some((it.partition.topic, it.topic.clone()?)));
-    let names: BTreeMap<TopicId, TopicName> = named.collect();
+fn encode_group(group: DescribedGroup) -> v1::DescribeGroupResponse {
+    let mut names = BTreeMap::new();
+    for description in &group.partitions {
+        if let Some(name) = &description.topic {
+            names.insert(description.partition.topic, name.clone());
+        }
+    }
+
     v1::DescribeGroupResponse {
-        summary: Some(summary(&group.summary)),
+        summary: Some(encode_summary(&group.summary)),
         coordinator_node: group.coordinator.get(),
         assignor: group.assignor,
         last_change: group.last_change,
         changed_at_ms: group.changed_at.get(),
-        members: group.members.into_iter().map(|it| member(it, &names)).collect(),
-        partitions: group.partitions.into_iter().map(partition).collect(),
+        members: group.members.into_iter().map(|it| encode_member(it, &names)).collect(),
+        partitions: group.partitions.into_iter().map(encode_partition).collect(),
         error: None,
     }
 }
 
-fn member(described: DescribedMember, names: &BTreeMap<TopicId, TopicName>) -> v1::GroupMember {
-    let name =
+fn encode_member(member: DescribedMember, names: &BTreeMap<TopicId, TopicName>) -> v1::GroupMember {
+    let topic_name =
         |topic: &TopicId| names.get(topic).map(|name| name.as_str().to_owned()).unwrap_or_default();
-    let DescribedMember { assigned, revoking, is_connected, silent, expires_in, .. } = described;
-    let ms =
+    let DescribedMember { assigned, revoking, is_connected, silent, expires_in, .. } = member;
+    let millis =
         |duration: std::time::Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     v1::GroupMember {
-        member_id: described.id.to_string(),
-        instance_id: described.instance.unwrap_or_default(),
-        client: described.client,
-        host: described.host,
-        topics: described.topics.iter().map(|name| name.as_str().to_owned()).collect(),
-        patterns: described.patterns,
-        assigned: by_topic(&assigned, name),
-        revoking: by_topic(&revoking, name),
+        member_id: member.id.to_string(),
+        instance_id: member.instance.unwrap_or_default(),
+        client: member.client,
+        host: member.host,
+        topics: member.topics.iter().map(|name| name.as_str().to_owned()).collect(),
+        patterns: member.patterns,
+        assigned: by_topic(&assigned, topic_name),
+        revoking: by_topic(&revoking, topic_name),
         is_connected,
-        silent_ms: silent.map(ms),
-        expires_in_ms: expires_in.map(ms),
+        silent_ms: silent.map(millis),
+        expires_in_ms: expires_in.map(millis),
     }
 }
 
-fn partition(described: DescribedPartition) -> v1::GroupPartition {
-    let topic = described.topic.map(|name| name.as_str().to_owned());
+fn encode_partition(description: DescribedPartition) -> v1::GroupPartition {
+    let topic = description.topic.map(|name| name.as_str().to_owned());
     v1::GroupPartition {
-        topic_id: topic_bytes(described.partition.topic),
+        topic_id: topic_bytes(description.partition.topic),
         topic: topic.unwrap_or_default(),
-        partition: described.partition.index.get(),
-        owner: described.owner.map(|owner| owner.to_string()).unwrap_or_default(),
-        committed: described.committed.map(|(offset, _)| offset.get()),
-        committed_at_ms: described.committed.map(|(_, at)| at.get()),
-        log_start: described.bounds.map(|(start, _)| start.get()),
-        end: described.bounds.map(|(_, end)| end.get()),
-        lag: described.lag,
-        lag_ms: described.lag_ms,
+        partition: description.partition.index.get(),
+        owner: description.owner.map(|owner| owner.to_string()).unwrap_or_default(),
+        committed: description.committed.map(|(offset, _)| offset.get()),
+        committed_at_ms: description.committed.map(|(_, at)| at.get()),
+        log_start: description.bounds.map(|(start, _)| start.get()),
+        end: description.bounds.map(|(_, end)| end.get()),
+        lag: description.lag,
+        lag_ms: description.lag_ms,
     }
 }
 
@@ -177,10 +188,8 @@ async fn reset_offsets(
     call: Call,
     request: v1::ResetOffsetsRequest,
 ) -> Handled<v1::ResetOffsetsResponse> {
-    let positions = positions(&request.offsets)?;
-    let group = request.group;
-    let fence = request.fence;
-    call.caller.reset_offsets(&group, &positions, fence, call.deadline).await?;
+    let positions = parse_positions(&request.offsets)?;
+    call.caller.reset_offsets(&request.group, &positions, request.fence, call.deadline).await?;
     Ok(v1::ResetOffsetsResponse::default())
 }
 
@@ -188,9 +197,10 @@ async fn delete_offsets(
     call: Call,
     request: v1::DeleteOffsetsRequest,
 ) -> Handled<v1::DeleteOffsetsResponse> {
-    let partitions = partitions(&request.partitions, "partitions", limits::REQUEST_PARTITIONS_MAX)?;
-    let results = call.caller.delete_offsets(&request.group, &partitions, call.deadline).await?;
-    let results = partitions.iter().zip(results).map(|(id, result)| v1::CommitResult {
+    let partitions =
+        parse_partitions(&request.partitions, "partitions", limits::REQUEST_PARTITIONS_MAX)?;
+    let outcomes = call.caller.delete_offsets(&request.group, &partitions, call.deadline).await?;
+    let results = partitions.iter().zip(outcomes).map(|(id, result)| v1::CommitResult {
         topic_id: topic_bytes(id.topic),
         partition: id.index.get(),
         error: result.err().map(|error| error_map::error(&error)),
@@ -219,16 +229,18 @@ pub(super) fn by_topic(
     for partition in partitions {
         topics.entry(partition.topic).or_default().push(partition.index.get());
     }
-    let rows = topics.into_iter().map(|(topic, partitions)| v1::TopicPartitions {
-        topic: name(&topic),
-        topic_id: topic_bytes(topic),
-        partitions,
-    });
-    rows.collect()
+    topics
+        .into_iter()
+        .map(|(topic, partitions)| v1::TopicPartitions {
+            topic: name(&topic),
+            topic_id: topic_bytes(topic),
+            partitions,
+        })
+        .collect()
 }
 
 /// The partitions of a request. Fails if there are more than `limit`.
-pub(super) fn partitions(
+pub(super) fn parse_partitions(
     topics: &[v1::TopicPartitions],
     field: &str,
     limit: usize,
@@ -236,13 +248,14 @@ pub(super) fn partitions(
     let count = topics.iter().map(|topic| topic.partitions.len()).sum();
     validate::at_most(count, limit, field)?;
 
-    let mut found = Vec::with_capacity(count);
-    for (at, topic) in topics.iter().enumerate() {
-        let id = validate::topic_id(&topic.topic_id, || format!("{field}[{at}].topic_id"))?;
-        let ids = topic.partitions.iter();
-        found.extend(ids.map(|index| PartitionId::new(id, validate::partition(*index))));
+    let mut partitions = Vec::with_capacity(count);
+    for (index, topic) in topics.iter().enumerate() {
+        let id = validate::topic_id(&topic.topic_id, || format!("{field}[{index}].topic_id"))?;
+        for &partition in &topic.partitions {
+            partitions.push(PartitionId::new(id, validate::partition(partition)));
+        }
     }
-    Ok(found)
+    Ok(partitions)
 }
 
 /// The final response of a stream that ends with an error.

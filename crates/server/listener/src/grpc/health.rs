@@ -9,11 +9,13 @@ use tonic_health::server::HealthReporter;
 
 /// Interval between checks of the broker's readiness.
 const INTERVAL: Duration = Duration::from_millis(500);
+/// The service name under which the health protocol reports on the whole server.
+const WHOLE_SERVER: &str = "";
 
 /// Publishes the broker's readiness, for each service and for the whole server, until cancelled.
 pub(super) async fn publish(broker: Broker, reporter: HealthReporter) {
     let services = [
-        "",
+        WHOLE_SERVER,
         v1::log_server::SERVICE_NAME,
         v1::admin_server::SERVICE_NAME,
         v1::groups_server::SERVICE_NAME,

@@ -15,33 +15,43 @@ pub(super) async fn handle(
     call: Call,
     request: v1::ListOffsetsRequest,
 ) -> Handled<v1::ListOffsetsResponse> {
-    let queries = queries(&request.queries)?;
-    let found = call.caller.list_offsets(&queries, call.deadline).await;
-    let answers = queries.iter().zip(found).map(|(query, found)| answer(query, found));
+    let queries = parse_queries(&request.queries)?;
+    let results = call.caller.list_offsets(&queries, call.deadline).await;
+    let answers = queries.iter().zip(results).map(|(query, result)| encode_result(query, result));
     Ok(v1::ListOffsetsResponse { answers: answers.collect() })
 }
 
-pub(super) fn queries(queries: &[v1::OffsetQuery]) -> Result<Vec<OffsetQuery>, Refusal> {
+pub(super) fn parse_queries(queries: &[v1::OffsetQuery]) -> Result<Vec<OffsetQuery>, Refusal> {
     validate::count(queries.len(), "queries")?;
-    let checked = queries.iter().enumerate().map(|(at, query)| {
-        let topic = validate::topic_id(&query.topic_id, || format!("queries[{at}].topic_id"))?;
+
+    let mut parsed_queries = Vec::with_capacity(queries.len());
+    for (index, query) in queries.iter().enumerate() {
+        let topic = validate::topic_id(&query.topic_id, || format!("queries[{index}].topic_id"))?;
         let spec = match query.at {
             Some(v1::offset_query::At::Earliest(v1::Earliest {})) => OffsetSpec::Earliest,
             Some(v1::offset_query::At::Latest(v1::Latest {})) => OffsetSpec::Latest,
-            Some(v1::offset_query::At::TimestampMs(at)) => OffsetSpec::At(TimestampMs::new(at)),
+            Some(v1::offset_query::At::TimestampMs(ms)) => OffsetSpec::At(TimestampMs::new(ms)),
             None => {
                 let reason = "set one of earliest, latest, timestamp_ms";
-                return Err(Refusal::malformed(format!("queries[{at}].at"), reason));
+                return Err(Refusal::malformed(format!("queries[{index}].at"), reason));
             }
         };
         let partition = validate::partition(query.partition);
-        Ok(OffsetQuery { topic, partition, at: spec, isolation: Isolation::Committed })
-    });
-    checked.collect()
+        parsed_queries.push(OffsetQuery {
+            topic,
+            partition,
+            at: spec,
+            isolation: Isolation::Committed,
+        });
+    }
+    Ok(parsed_queries)
 }
 
-fn answer(query: &OffsetQuery, found: Result<FoundOffset, ListOffsetsError>) -> v1::OffsetAnswer {
-    let (found, error) = match found {
+fn encode_result(
+    query: &OffsetQuery,
+    result: Result<FoundOffset, ListOffsetsError>,
+) -> v1::OffsetAnswer {
+    let (found, error) = match result {
         Ok(found) => (found, None),
         Err(error) => (FoundOffset::default(), Some(error_map::error(&error))),
     };
@@ -62,9 +72,9 @@ mod tests {
     fn a_query_without_a_position_is_refused_with_its_path() {
         let at = Some(v1::offset_query::At::Latest(v1::Latest {}));
         let query = |at| v1::OffsetQuery { topic_id: Bytes::from(vec![7; 16]), partition: 0, at };
-        assert!(queries(&[query(at)]).is_ok());
+        assert!(parse_queries(&[query(at)]).is_ok());
         let refused =
-            queries(&[query(at), query(None)]).expect_err("the query specifies no position");
+            parse_queries(&[query(at), query(None)]).expect_err("the query specifies no position");
         assert_eq!(refused.to_string(), "queries[1].at: set one of earliest, latest, timestamp_ms");
     }
 }

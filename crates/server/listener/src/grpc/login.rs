@@ -22,7 +22,16 @@ use super::error_map;
 
 /// Wraps a service, and puts the `Caller` into the extensions of each request.
 #[derive(Clone, Debug)]
-pub(super) struct Authenticated<S>(pub(super) Gate, pub(super) S);
+pub(super) struct Authenticated<S> {
+    gate: Gate,
+    service: S,
+}
+
+impl<S> Authenticated<S> {
+    pub(super) fn new(gate: &Gate, service: S) -> Self {
+        Self { gate: gate.clone(), service }
+    }
+}
 
 impl<S: NamedService> NamedService for Authenticated<S> {
     const NAME: &'static str = S::NAME;
@@ -46,68 +55,86 @@ where
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
-        let Self(gate, mut service) = self.clone();
+        let Self { gate, mut service } = self.clone();
         let (mut head, body) = request.into_parts();
+
+        // A request to the advertised address proves that clients can reach that address.
         let is_used = |address: &str| head.uri.authority().is_some_and(|it| it == address);
         gate.broker().advertised().confirm(Advertised::CLIENT, is_used);
 
         Box::pin(async move {
             // The header is removed, so that nothing can log it later.
-            let values: Vec<HeaderValue> = match head.headers.entry(AUTHORIZATION) {
-                Entry::Occupied(entry) => entry.remove_entry_mult().1.collect(),
+            let authorizations: Vec<HeaderValue> = match head.headers.entry(AUTHORIZATION) {
+                Entry::Occupied(entry) => {
+                    let (_name, values) = entry.remove_entry_mult();
+                    values.collect()
+                }
                 Entry::Vacant(_) => Vec::new(),
             };
 
             let session = head.extensions.get::<Arc<Session>>();
             let address =
                 head.extensions.get::<TcpConnectInfo>().and_then(TcpConnectInfo::remote_addr);
-            let claimed: Option<IpAddr> =
-                head.headers.get(CLAIMED_ADDRESS).and_then(|it| it.to_str().ok()?.parse().ok());
+            let claimed_address: Option<IpAddr> = head
+                .headers
+                .get(CLAIMED_ADDRESS)
+                .and_then(|header| header.to_str().ok()?.parse().ok());
             let presented = Presented {
-                token: token(&values),
+                token: bearer_token(&authorizations),
                 user: None,
                 certificate: session.and_then(|session| session.certificate.as_ref()),
                 is_encrypted: session.is_some(),
                 address: address.map(|address| address.ip().to_canonical()),
-                claimed_address: claimed.map(|address| address.to_canonical()),
+                claimed_address: claimed_address.map(|address| address.to_canonical()),
                 is_login_call: head.uri.path() == v1::LoginRequest::PATH,
             };
+            let caller = match gate.authenticate(presented).await {
+                Ok(caller) => caller,
+                Err(error) => return Ok(error_map::status(&error).into_http()),
+            };
 
-            match gate.authenticate(presented).await {
-                Ok(caller) => {
-                    // A connection above the quota stays subject to the limits of new connections.
-                    if let Some(connection) = head.extensions.get::<ConnectionHandle>()
-                        && let Err(throttled) = caller.count_connection(connection.attachment())
-                    {
-                        return Ok(error_map::status(&throttled).into_http());
-                    }
-
-                    quipu_connections::mark_valid();
-                    let left = caller.expires_in().filter(|_| !values.is_empty());
-                    let ends = left.map(|left| Deadline::after(caller.clock(), left));
-                    head.extensions.insert(caller);
-
-                    let mut response = service.call(Request::from_parts(head, body)).await?;
-                    if let Some(ends) = ends {
-                        let left_ms = ends.remaining(gate.broker().clock()).as_millis();
-                        let left_ms = u64::try_from(left_ms).unwrap_or(u64::MAX);
-                        response.headers_mut().insert(EXPIRES_IN_HEADER, left_ms.into());
-                    }
-                    Ok(response)
-                }
-                Err(error) => Ok(error_map::status(&error).into_http()),
+            // A connection above the quota stays subject to the limits of new connections.
+            if let Some(connection) = head.extensions.get::<ConnectionHandle>()
+                && let Err(throttled) = caller.count_connection(connection.attachment())
+            {
+                return Ok(error_map::status(&throttled).into_http());
             }
+            quipu_connections::mark_valid();
+
+            let token_expiry = if authorizations.is_empty() {
+                None
+            } else {
+                caller.expires_in().map(|lifetime| Deadline::after(caller.clock(), lifetime))
+            };
+            head.extensions.insert(caller);
+
+            let mut response = service.call(Request::from_parts(head, body)).await?;
+            if let Some(expiry) = token_expiry {
+                let remaining = expiry.remaining(gate.broker().clock());
+                let remaining_ms = u64::try_from(remaining.as_millis()).unwrap_or(u64::MAX);
+                response.headers_mut().insert(EXPIRES_IN_HEADER, remaining_ms.into());
+            }
+            Ok(response)
         })
     }
 }
 
-/// The token in the `authorization` headers (RFC 6750 §2.1).
-fn token(values: &[HeaderValue]) -> Option<Result<&str, &'static str>> {
-    let [value] = values else {
-        return (!values.is_empty()).then_some(Err("there are several authorization headers"));
-    };
-    let parts = value.to_str().ok().and_then(|text| text.split_once(' '));
-    let bearer = parts.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
-    let token = bearer.map(|(_, token)| token.trim());
-    Some(token.ok_or("the authorization header is not \"Bearer TOKEN\""))
+/// The token in the `authorization` headers (RFC 6750 §2.1), or why they are malformed. `None` if
+/// there is no such header.
+fn bearer_token(values: &[HeaderValue]) -> Option<Result<&str, &'static str>> {
+    match values {
+        [] => None,
+        [value] => Some(parse_bearer(value)),
+        _ => Some(Err("there are several authorization headers")),
+    }
+}
+
+fn parse_bearer(value: &HeaderValue) -> Result<&str, &'static str> {
+    if let Ok(text) = value.to_str()
+        && let Some((scheme, token)) = text.split_once(' ')
+        && scheme.eq_ignore_ascii_case("bearer")
+    {
+        return Ok(token.trim());
+    }
+    Err("the authorization header is not \"Bearer TOKEN\"")
 }

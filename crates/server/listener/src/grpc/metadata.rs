@@ -18,51 +18,57 @@ pub(super) async fn handle(
     call: Call,
     request: v1::MetadataRequest,
 ) -> Handled<v1::MetadataResponse> {
-    let filter = filter(request)?;
+    let filter = parse_filter(request)?;
     let (metadata, aliases) =
         call.caller.cluster_metadata_with_aliases(&filter, call.deadline).await;
 
     let mut yield_budget = YieldBudget::default();
     let mut topics = Vec::with_capacity(metadata.topics.len());
-    for found in metadata.topics {
-        yield_budget.after(found.as_ref().map_or(1, |topic| topic.partitions.len())).await;
-        topics.push(topic(found));
+    for lookup in metadata.topics {
+        yield_budget.after(lookup.as_ref().map_or(1, |topic| topic.partitions.len())).await;
+        topics.push(encode_topic(lookup));
     }
 
     Ok(v1::MetadataResponse {
         cluster_id: metadata.cluster.to_string(),
         controller_node: metadata.controller.map(NodeId::get),
-        nodes: metadata.nodes.into_iter().map(node).collect(),
+        nodes: metadata.nodes.into_iter().map(encode_node).collect(),
         topics,
         version: metadata.version.get(),
         is_isolated: metadata.is_isolated,
         time_ms: Some(call.caller.broker().cluster_time().get()),
-        aliases: aliases.iter().map(names::alias).collect(),
+        aliases: aliases.iter().map(names::encode_alias).collect(),
     })
 }
 
-pub(super) fn filter(request: v1::MetadataRequest) -> Result<TopicFilter, Refusal> {
+pub(super) fn parse_filter(request: v1::MetadataRequest) -> Result<TopicFilter, Refusal> {
     validate::count(request.topic_ids.len(), "topic_ids")?;
-    let ids = request.topic_ids.iter().enumerate();
-    let ids = ids.map(|(at, id)| validate::topic_id(id, || format!("topic_ids[{at}]")));
+    let mut ids = Vec::with_capacity(request.topic_ids.len());
+    for (index, id) in request.topic_ids.iter().enumerate() {
+        ids.push(validate::topic_id(id, || format!("topic_ids[{index}]"))?);
+    }
+
     Ok(TopicFilter {
-        ids: validate::deduplicate(ids.collect::<Result<_, _>>()?, "topic_ids")?,
+        ids: validate::deduplicate(ids, "topic_ids")?,
         names: validate::deduplicate(request.names, "names")?,
         is_all: request.all_topics,
     })
 }
 
 /// Converts a node to its protocol message.
-pub(super) fn node(node: NodeView) -> v1::Node {
-    let (state, drained_until_ms, start) = match node.state {
-        NodeState::Active => (v1::NodeState::Active, 0, None),
-        NodeState::Drained { until_ms, start, .. } => (v1::NodeState::Drained, until_ms, start),
-        NodeState::Decommissioning => (v1::NodeState::Decommissioning, 0, None),
+pub(super) fn encode_node(node: NodeView) -> v1::Node {
+    let state = match node.state {
+        NodeState::Active => v1::NodeState::Active,
+        NodeState::Drained { .. } => v1::NodeState::Drained,
+        NodeState::Decommissioning => v1::NodeState::Decommissioning,
     };
+    let drained_until_ms =
+        if let NodeState::Drained { until_ms, .. } = node.state { until_ms } else { 0 };
+
     v1::Node {
         state: state.into(),
         drained_until_ms,
-        drained_until_restart: start.is_some(),
+        drained_until_restart: matches!(node.state, NodeState::Drained { start: Some(_), .. }),
         node_id: node.node.get(),
         address: node.address,
         rack: node.rack,
@@ -73,12 +79,12 @@ pub(super) fn node(node: NodeView) -> v1::Node {
     }
 }
 
-fn topic(topic: Result<TopicView, TopicMissing>) -> v1::TopicMetadata {
+fn encode_topic(topic: Result<TopicView, TopicMissing>) -> v1::TopicMetadata {
     match topic {
         Ok(TopicView { topic, partitions }) => v1::TopicMetadata {
             name: topic.name.to_string(),
             topic_id: Bytes::copy_from_slice(&topic.id.to_bytes()),
-            partitions: partitions.into_iter().map(partition).collect(),
+            partitions: partitions.into_iter().map(encode_partition).collect(),
             max_batch_bytes: u32::try_from(topic.config.max_batch_bytes).unwrap_or(u32::MAX),
             error: None,
             partitions_first: topic.partitions_first,
@@ -102,7 +108,7 @@ fn topic(topic: Result<TopicView, TopicMissing>) -> v1::TopicMetadata {
     }
 }
 
-fn partition(partition: PartitionView) -> v1::PartitionMetadata {
+fn encode_partition(partition: PartitionView) -> v1::PartitionMetadata {
     v1::PartitionMetadata {
         leader_node: partition.leader.map(NodeId::get),
         replica_nodes: partition.replicas.into_iter().map(NodeId::get).collect(),
@@ -120,7 +126,7 @@ mod tests {
         names.extend([named("other"), named("wide")]);
         let topic_ids = vec![Bytes::from(vec![7; 16]); 10_000];
         let request = v1::MetadataRequest { names, topic_ids, all_topics: false };
-        let filter = filter(request).expect("the request is within the limits");
+        let filter = parse_filter(request).expect("the request is within the limits");
         assert_eq!(filter.names, ["wide", "other"]);
         assert_eq!(filter.ids.len(), 1);
     }
@@ -131,7 +137,7 @@ mod tests {
             topic_ids: vec![Bytes::from(vec![0; 16]), Bytes::from(vec![0; 3])],
             ..v1::MetadataRequest::default()
         };
-        let refused = filter(request).expect_err("3 bytes");
+        let refused = parse_filter(request).expect_err("3 bytes");
         assert_eq!(refused.to_string(), "topic_ids[1]: a topic id must have 16 bytes, got 3");
     }
 }

@@ -33,20 +33,23 @@ async fn set_rule(
     call: Call,
     request: v1::SetTopicNameRuleRequest,
 ) -> Handled<v1::SetTopicNameRuleResponse> {
-    let found =
+    let mismatched_names =
         call.caller.set_name_rule(request.rule, request.validate_only, call.deadline).await?;
-    let mismatched_topics = found.iter().map(ToString::to_string).collect();
+    let mismatched_topics = mismatched_names.iter().map(ToString::to_string).collect();
     Ok(v1::SetTopicNameRuleResponse { mismatched_topics, error: None })
 }
 
 /// Returns the rule and the aliases.
 async fn describe(call: Call, _: v1::DescribeNamesRequest) -> Handled<v1::DescribeNamesResponse> {
     let (topic_name_rule, aliases) = call.caller.describe_names(call.deadline).await?;
-    Ok(v1::DescribeNamesResponse { topic_name_rule, aliases: aliases.iter().map(alias).collect() })
+    Ok(v1::DescribeNamesResponse {
+        topic_name_rule,
+        aliases: aliases.iter().map(encode_alias).collect(),
+    })
 }
 
 /// Converts an alias to its protocol message.
-pub(super) fn alias(alias: &Alias) -> v1::Alias {
+pub(super) fn encode_alias(alias: &Alias) -> v1::Alias {
     let topics = alias.topics.iter().map(ToString::to_string).collect();
     v1::Alias { name: alias.name.to_string(), topics }
 }

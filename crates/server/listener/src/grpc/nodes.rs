@@ -13,6 +13,9 @@ use super::methods::Methods;
 use super::refusal::Refusal;
 use super::validate;
 
+/// The maximum length of a DNS name.
+const HOST_BYTES_MAX: usize = 255;
+
 /// Adds the handlers of this file.
 pub(super) fn register(methods: &mut Methods) {
     methods.unary(change).unary(move_replicas).unary(rebalance).unary(scale);
@@ -23,8 +26,8 @@ async fn change(call: Call, request: v1::ChangeNodeRequest) -> Handled<v1::Chang
     let until_restart = request.until_restart;
     let force = request.force;
     let change = match request.change {
-        Some(Change::DrainForMs(span)) => {
-            NodeChange::Drain { span: Duration::from_millis(span), until_restart, force }
+        Some(Change::DrainForMs(drain_ms)) => {
+            NodeChange::Drain { span: Duration::from_millis(drain_ms), until_restart, force }
         }
         Some(_) if until_restart || force => {
             let field = if force { "force" } else { "until_restart" };
@@ -62,7 +65,7 @@ async fn rebalance(call: Call, request: v1::RebalanceRequest) -> Handled<v1::Reb
     } else {
         call.caller.rebalance(request.at_once, request.validate_only, call.deadline).await?
     };
-    Ok(v1::RebalanceResponse { moves: moves.into_iter().map(replica_move).collect(), error: None })
+    Ok(v1::RebalanceResponse { moves: moves.into_iter().map(encode_move).collect(), error: None })
 }
 
 /// Handles a request to scale.
@@ -78,10 +81,10 @@ async fn scale(call: Call, request: v1::ScaleRequest) -> Handled<v1::ScaleRespon
     let target = Target { addresses, remove_only, lower_replication };
     let plan = call.caller.scale(&target, request.validate_only, call.deadline).await?;
 
-    let numbered = |(node, address): (NodeId, String)| (node.get(), address);
+    let encode_member = |(node, address): (NodeId, String)| (node.get(), address);
     Ok(v1::ScaleResponse {
-        remove: plan.remove.into_iter().map(numbered).collect(),
-        keep: plan.keep.into_iter().map(numbered).collect(),
+        remove: plan.remove.into_iter().map(encode_member).collect(),
+        keep: plan.keep.into_iter().map(encode_member).collect(),
         missing: plan.missing,
         pending: plan.pending,
         needs_rebalance: plan.needs_rebalance,
@@ -90,16 +93,17 @@ async fn scale(call: Call, request: v1::ScaleRequest) -> Handled<v1::ScaleRespon
     })
 }
 
-/// A malformed address would match no member, so that the node that it means would be removed.
+/// Whether `text` has the form `host:port`. A malformed address would match no member, and scaling
+/// would then remove the node that the operator meant to keep.
 fn is_address(text: &str) -> bool {
-    text.rsplit_once(':').is_some_and(|(host, port)| {
-        let is_plain = |it: char| it.is_ascii_alphanumeric() || ".-_:[]%".contains(it);
-        (1..=255).contains(&host.len()) && host.chars().all(is_plain) && port.parse::<u16>().is_ok()
-    })
+    let Some((host, port)) = text.rsplit_once(':') else { return false };
+    (1..=HOST_BYTES_MAX).contains(&host.len())
+        && host.chars().all(|it| it.is_ascii_alphanumeric() || ".-_:[]%".contains(it))
+        && port.parse::<u16>().is_ok()
 }
 
 /// Converts a move to its protocol message.
-pub(super) fn replica_move(view: MoveView) -> v1::ReplicaMove {
+pub(super) fn encode_move(view: MoveView) -> v1::ReplicaMove {
     let ids = |nodes: Vec<NodeId>| nodes.into_iter().map(NodeId::get).collect();
     v1::ReplicaMove { shard: view.shard.get(), from_nodes: ids(view.from), to_nodes: ids(view.to) }
 }

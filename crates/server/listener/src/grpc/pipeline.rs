@@ -1,10 +1,10 @@
 //! A stream of requests and the stream of their responses.
 //!
 //! A request passes through two phases:
-//! 1. It is *taken*. Requests are taken one at a time, in arrival order. In this phase a produce
-//!    request waits for memory, and its batches are put into their shards' queues.
-//! 2. It *settles*, which means that it waits for its result. Requests settle concurrently, and
-//!    each response is sent as soon as it is ready.
+//! 1. It is *admitted*. Requests are admitted one at a time, in arrival order. In this phase a
+//!    produce request waits for memory, and its batches are put into their shards' queues.
+//! 2. It *runs* until it has its result. Requests run concurrently, and each response is sent as
+//!    soon as it is ready.
 //!
 //! If a client does not read its responses, the stream reaches its limit of in-flight requests and
 //! the node stops reading it. The in-flight requests still complete, so the client ties up only the
@@ -22,13 +22,13 @@ use tonic::Status;
 #[cfg(test)]
 mod tests;
 
-/// A future that completes a request that was taken, and resolves to its response.
+/// A future that completes an admitted request, and resolves to its response.
 pub(crate) struct PendingResponse<A>(BoxFuture<'static, A>);
 
 impl<A> PendingResponse<A> {
     /// Wraps the future that produces the response.
-    pub(crate) fn new(rest: impl Future<Output = A> + Send + 'static) -> Self {
-        Self(Box::pin(rest))
+    pub(crate) fn new(response: impl Future<Output = A> + Send + 'static) -> Self {
+        Self(Box::pin(response))
     }
 }
 
@@ -37,18 +37,18 @@ pub(crate) trait Pipeline: Send + 'static {
     /// A request.
     type Request: Send + 'static;
     /// The response to a request.
-    type Answer: Send + 'static;
+    type Response: Send + 'static;
     /// Maximum number of in-flight requests.
-    const UNANSWERED_MAX: usize;
+    const IN_FLIGHT_MAX: usize;
 
-    /// Takes a request. The next request is read only after this future completes.
-    fn take(&self, request: Self::Request) -> BoxFuture<'static, PendingResponse<Self::Answer>>;
+    /// Admits a request. The next request is read only after this future completes.
+    fn admit(&self, request: Self::Request) -> BoxFuture<'static, PendingResponse<Self::Response>>;
 
     /// The monotonic clock.
     fn now(&self) -> Duration;
 
     /// Records the time between a response being ready and the client's stream accepting it.
-    fn responded(&self, took: Duration);
+    fn record_respond_time(&self, duration: Duration);
 }
 
 /// Runs a stream until the client disconnects, or until the client has sent its last request and
@@ -57,22 +57,24 @@ pub(crate) trait Pipeline: Send + 'static {
 pub(crate) async fn run<P: Pipeline>(
     pipeline: P,
     mut requests: impl Stream<Item = Result<P::Request, Status>> + Unpin + Send,
-    answers: mpsc::Sender<Result<P::Answer, Status>>,
+    responses: mpsc::Sender<Result<P::Response, Status>>,
     stopping: CancellationToken,
 ) {
-    let mut taking: Option<BoxFuture<'static, PendingResponse<P::Answer>>> = None;
-    let mut settling: FuturesUnordered<BoxFuture<'static, P::Answer>> = FuturesUnordered::new();
-    let mut settled: VecDeque<(Duration, Result<P::Answer, Status>)> = VecDeque::new();
-    let mut has_ended = false;
+    let mut admitting: Option<BoxFuture<'static, PendingResponse<P::Response>>> = None;
+    let mut running: FuturesUnordered<BoxFuture<'static, P::Response>> = FuturesUnordered::new();
+    // The responses that are not sent yet, each with the time at which it became ready.
+    let mut completed: VecDeque<(Duration, P::Response)> = VecDeque::new();
+    let mut is_input_closed = false;
     let mut failure = None;
 
     loop {
-        let unanswered = settling.len() + settled.len();
-        let may_read = !has_ended && taking.is_none() && unanswered < P::UNANSWERED_MAX;
-        if has_ended && taking.is_none() && unanswered == 0 {
+        let in_flight = running.len() + completed.len();
+        let may_read = !is_input_closed && admitting.is_none() && in_flight < P::IN_FLIGHT_MAX;
+        if is_input_closed && admitting.is_none() && in_flight == 0 {
             // A status ends the call, so it must follow the responses.
             if let Some(status) = failure {
-                let _ = stopping.run_until_cancelled(answers.send(Err(status))).await;
+                // The status is lost only if the client has disconnected or the node is stopping.
+                let _ = stopping.run_until_cancelled(responses.send(Err(status))).await;
             }
             break;
         }
@@ -81,35 +83,36 @@ pub(crate) async fn run<P: Pipeline>(
         // outside the arm, and reading from a decoder that keeps its buffer.
         tokio::select! {
             biased;
-            () = answers.closed() => break,
-            place = answers.reserve(), if !settled.is_empty() => {
-                if let (Ok(place), Some((since, answer))) = (place, settled.pop_front()) {
-                    place.send(answer);
-                    pipeline.responded(pipeline.now().saturating_sub(since));
-                }
+            () = responses.closed() => break,
+            slot = responses.reserve(), if !completed.is_empty() => {
+                let Ok(slot) = slot else { break };
+                let (ready_at, response) = completed.pop_front().expect("the queue is not empty");
+                slot.send(Ok(response));
+                pipeline.record_respond_time(pipeline.now().saturating_sub(ready_at));
             }
-            Some(answer) = settling.next(), if !settling.is_empty() => {
-                settled.push_back((pipeline.now(), Ok(answer)));
+            Some(response) = running.next(), if !running.is_empty() => {
+                completed.push_back((pipeline.now(), response));
             }
-            taken = ready(&mut taking), if taking.is_some() => {
-                taking = None;
-                settling.push(taken.0);
+            pending = await_in_place(&mut admitting), if admitting.is_some() => {
+                let PendingResponse(response) = pending;
+                admitting = None;
+                running.push(response);
             }
-            () = stopping.cancelled(), if !has_ended => has_ended = true,
+            () = stopping.cancelled(), if !is_input_closed => is_input_closed = true,
             request = requests.next(), if may_read => match request {
-                Some(Ok(request)) => taking = Some(pipeline.take(request)),
+                Some(Ok(request)) => admitting = Some(pipeline.admit(request)),
                 Some(Err(status)) => {
-                    has_ended = true;
+                    is_input_closed = true;
                     failure = Some(status);
                 }
-                None => has_ended = true,
+                None => is_input_closed = true,
             },
         }
     }
 }
 
 /// Awaits a future without moving it out of the option.
-async fn ready<T>(future: &mut Option<BoxFuture<'static, T>>) -> T {
+async fn await_in_place<T>(future: &mut Option<BoxFuture<'static, T>>) -> T {
     match future {
         Some(future) => future.await,
         None => std::future::pending().await,

@@ -13,39 +13,41 @@ pub(super) fn register(methods: &mut Methods) {
 
 /// Creates or replaces a policy.
 async fn set(call: Call, request: v1::SetPolicyRequest) -> Handled<v1::SetPolicyResponse> {
-    let set = SetPolicy {
+    let command = SetPolicy {
         pattern: request.pattern,
         settings: request.config,
         is_validate_only: request.validate_only,
     };
-    let described = call.caller.set_policy(&set, call.deadline).await?;
+    let description = call.caller.set_policy(&command, call.deadline).await?;
     Ok(v1::SetPolicyResponse {
-        policy: Some(policy(&described)),
+        policy: Some(encode_policy(&description)),
         error: None,
-        shortened_topics: u32::try_from(described.shortened_topics).unwrap_or(u32::MAX),
+        shortened_topics: u32::try_from(description.shortened_topics).unwrap_or(u32::MAX),
     })
 }
 
 /// Removes a policy.
 async fn delete(call: Call, request: v1::DeletePolicyRequest) -> Handled<v1::DeletePolicyResponse> {
-    let described =
+    let description =
         call.caller.delete_policy(&request.pattern, request.validate_only, call.deadline).await?;
-    Ok(v1::DeletePolicyResponse { policy: Some(policy(&described)), error: None })
+    Ok(v1::DeletePolicyResponse { policy: Some(encode_policy(&description)), error: None })
 }
 
 /// Lists all policies.
 async fn list(call: Call, _: v1::ListPoliciesRequest) -> Handled<v1::ListPoliciesResponse> {
     let policies = call.caller.policies(call.deadline).await?;
-    Ok(v1::ListPoliciesResponse { policies: policies.iter().map(policy).collect() })
+    Ok(v1::ListPoliciesResponse { policies: policies.iter().map(encode_policy).collect() })
 }
 
-fn policy(described: &PolicyDescription) -> v1::Policy {
-    let settings = described.policy.settings.iter();
+fn encode_policy(description: &PolicyDescription) -> v1::Policy {
     v1::Policy {
-        pattern: described.policy.pattern.to_string(),
-        config: settings
+        pattern: description.policy.pattern.to_string(),
+        config: description
+            .policy
+            .settings
+            .iter()
             .map(|setting| (setting.key().name().to_owned(), setting.value()))
             .collect(),
-        topics: u32::try_from(described.topics).unwrap_or(u32::MAX),
+        topics: u32::try_from(description.topics).unwrap_or(u32::MAX),
     }
 }

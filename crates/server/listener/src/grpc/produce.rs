@@ -15,7 +15,7 @@ use quipu_runtime::Deadline;
 use quipu_types::record::ValidatedBatch;
 use quipu_types::{ErrorCode, Offset, TimestampMs, TopicId, limits};
 
-use super::call::guarded;
+use super::call::catch_panic;
 use super::context::Context;
 use super::pipeline::{PendingResponse, Pipeline};
 use super::refusal::Refusal;
@@ -34,29 +34,29 @@ const TRACEPARENT_BYTES_MAX: usize = 256;
 /// The requests of one produce stream.
 pub(super) struct ProducePipeline {
     context: Context,
-    respond: PhaseMetric,
+    respond_time: PhaseMetric,
 }
 
 impl ProducePipeline {
     pub(super) fn new(context: Context) -> Self {
-        Self { context, respond: PhaseMetric::new(API, Phase::Respond) }
+        Self { context, respond_time: PhaseMetric::new(API, Phase::Respond) }
     }
 }
 
 impl Pipeline for ProducePipeline {
     type Request = v1::ProduceRequest;
-    type Answer = v1::ProduceResponse;
-    const UNANSWERED_MAX: usize = limits::CONNECTION_PRODUCE_IN_FLIGHT_MAX;
+    type Response = v1::ProduceResponse;
+    const IN_FLIGHT_MAX: usize = limits::CONNECTION_PRODUCE_IN_FLIGHT_MAX;
 
     fn now(&self) -> Duration {
         self.context.caller.clock().monotonic()
     }
 
-    fn responded(&self, took: Duration) {
-        self.respond.record(took);
+    fn record_respond_time(&self, duration: Duration) {
+        self.respond_time.record(duration);
     }
 
-    fn take(
+    fn admit(
         &self,
         request: v1::ProduceRequest,
     ) -> BoxFuture<'static, PendingResponse<v1::ProduceResponse>> {
@@ -64,27 +64,31 @@ impl Pipeline for ProducePipeline {
         Box::pin(async move {
             let request_id = request.request_id;
             let traceparent = traceparent(&request);
-            let begun = context.caller.clock().monotonic();
-            let taken = guarded(API, take(&context, request, begun)).await.unwrap_or_else(Err);
+            let started_at = context.caller.clock().monotonic();
+            let enqueued = catch_panic(API, enqueue(&context, request, started_at)).await.flatten();
+
             PendingResponse::new(async move {
-                let records = taken.as_ref().ok().map(|taken| taken.records);
-                let answered = match taken {
-                    Ok(taken) => guarded(API, taken.settle()).await,
+                let records = enqueued.as_ref().ok().map(|request| request.records);
+                let outcome = match enqueued {
+                    Ok(request) => catch_panic(API, request.wait_for_results()).await,
                     Err(refusal) => Err(refusal),
                 };
-                let response = answered.map_or_else(
-                    |refusal| refused(request_id, &refusal),
-                    |results| v1::ProduceResponse { request_id, results, error: None },
-                );
+                let response = match outcome {
+                    Ok(results) => v1::ProduceResponse { request_id, results, error: None },
+                    Err(refusal) => refusal_response(request_id, &refusal),
+                };
 
-                let took = context.caller.clock().monotonic().saturating_sub(begun);
-                let code = first_error(&response);
-                let traceparent = traceparent.as_str();
-                let partitions = response.results.iter();
-                let partitions = partitions
-                    .filter_map(|it| Some((TopicId::from_slice(&it.topic_id)?, it.partition)));
-                let answered = CompletedRequest { api: API, code, took, traceparent, records };
-                context.answered(answered, partitions);
+                let completed = CompletedRequest {
+                    api: API,
+                    code: first_error(&response),
+                    duration: context.elapsed_since(started_at),
+                    traceparent: &traceparent,
+                    records,
+                };
+                let partitions = response.results.iter().filter_map(|result| {
+                    Some((TopicId::from_slice(&result.topic_id)?, result.partition))
+                });
+                context.record_request(completed, partitions);
                 response
             })
         })
@@ -98,13 +102,13 @@ fn traceparent(request: &v1::ProduceRequest) -> String {
 }
 
 /// The response to a request that was rejected as a whole.
-fn refused(request_id: u64, refusal: &Refusal) -> v1::ProduceResponse {
+fn refusal_response(request_id: u64, refusal: &Refusal) -> v1::ProduceResponse {
     v1::ProduceResponse { request_id, results: Vec::new(), error: Some(error_map::error(refusal)) }
 }
 
 fn first_error(response: &v1::ProduceResponse) -> Option<ErrorCode> {
-    let of_results = response.results.iter().find_map(|result| result.error.as_ref());
-    error_map::code_of(response.error.as_ref().or(of_results)?)
+    let batch_error = response.results.iter().find_map(|result| result.error.as_ref());
+    error_map::code_of(response.error.as_ref().or(batch_error)?)
 }
 
 /// A request whose batches have been put into their shards' queues.
@@ -121,14 +125,14 @@ pub(super) struct Slot {
     topic_id: Bytes,
     partition: u32,
     /// Why the batch was not passed to the broker.
-    refused: Option<ProduceError>,
+    rejection: Option<ProduceError>,
 }
 
 /// Validates a request, waits for memory, and puts its batches into their queues.
-async fn take(
+async fn enqueue(
     context: &Context,
     request: v1::ProduceRequest,
-    begun: Duration,
+    started_at: Duration,
 ) -> Result<EnqueuedRequest, Refusal> {
     let acks = validate::acks(request.acks)?;
     let bytes = request.encoded_len();
@@ -139,14 +143,14 @@ async fn take(
     let counts = entries.iter().map(|entry| entry.batch.header().record_count.unsigned_abs());
     let records = counts.fold(0, u32::saturating_add);
 
-    let permit = context.memory.take(bytes).await;
+    let permit = context.memory.reserve(bytes).await;
     let deadline = Deadline::after(context.caller.clock(), timeout);
-    let command = ProduceCommand { acks, deadline, begun, entries };
+    let command = ProduceCommand { acks, deadline, begun: started_at, entries };
     let futures = match context.caller.admit(command).await {
         Ok(admitted) => context.caller.produce(admitted),
         Err(error) => {
-            for slot in slots.iter_mut().filter(|slot| slot.refused.is_none()) {
-                slot.refused = Some(error.clone());
+            for slot in slots.iter_mut().filter(|slot| slot.rejection.is_none()) {
+                slot.rejection = Some(error.clone());
             }
             Vec::new()
         }
@@ -172,8 +176,8 @@ pub(super) fn check(
     validate::at_most(bytes, limits::PRODUCE_REQUEST_BYTES_MAX, "batches.records")?;
 
     let mut topics = Vec::with_capacity(batches.len());
-    for (at, batch) in batches.iter().enumerate() {
-        topics.push(validate::topic_id(&batch.topic_id, || format!("batches[{at}].topic_id"))?);
+    for (index, batch) in batches.iter().enumerate() {
+        topics.push(validate::topic_id(&batch.topic_id, || format!("batches[{index}].topic_id"))?);
     }
 
     let mut slots = Vec::with_capacity(batches.len());
@@ -181,60 +185,73 @@ pub(super) fn check(
     for (v1::ProduceBatch { topic_id, partition, records }, topic) in
         batches.into_iter().zip(topics)
     {
-        let parsed = ValidatedBatch::parse(records);
-        let refused = parsed.as_ref().err().cloned().map(ProduceError::Invalid);
-        slots.push(Slot { topic_id, partition, refused });
-        if let Ok(batch) = parsed {
-            let partition = validate::partition(partition);
-            entries.push(ProduceEntry { topic, partition, batch, corrects_max_timestamp: false });
-        }
+        let rejection = match ValidatedBatch::parse(records) {
+            Ok(batch) => {
+                let partition = validate::partition(partition);
+                entries.push(ProduceEntry {
+                    topic,
+                    partition,
+                    batch,
+                    corrects_max_timestamp: false,
+                });
+                None
+            }
+            Err(error) => Some(ProduceError::Invalid(error)),
+        };
+        slots.push(Slot { topic_id, partition, rejection });
     }
     Ok((slots, entries))
 }
 
 impl EnqueuedRequest {
     /// Waits for all batches, in whatever order they complete.
-    async fn settle(self) -> Vec<v1::ProduceResult> {
+    async fn wait_for_results(self) -> Vec<v1::ProduceResult> {
         let Self { slots, futures, records: _, _permit } = self;
-        let is_expired: Vec<bool> = futures.iter().map(ProduceFuture::is_expired).collect();
-        let mut settled = join_all(futures).await.into_iter().zip(is_expired);
-        let results = slots.into_iter().map(|slot| {
-            let (outcome, is_expired) = match slot.refused {
-                Some(error) => (Err(error), false),
-                None => settled
-                    .next()
-                    .expect("there is one future for each batch that was passed to the broker"),
-            };
-            let is_expired = is_expired && outcome.is_ok();
-            v1::ProduceResult { is_expired, ..result(slot.topic_id, slot.partition, outcome) }
-        });
-        results.collect()
+        let expired_flags: Vec<bool> = futures.iter().map(ProduceFuture::is_expired).collect();
+        let mut outcomes = join_all(futures).await.into_iter().zip(expired_flags);
+
+        let mut results = Vec::with_capacity(slots.len());
+        for Slot { topic_id, partition, rejection } in slots {
+            if let Some(error) = rejection {
+                results.push(encode_result(topic_id, partition, Err(error)));
+                continue;
+            }
+
+            let (outcome, is_expired) = outcomes
+                .next()
+                .expect("there is one future for each batch that was passed to the broker");
+            results.push(v1::ProduceResult {
+                is_expired: is_expired && outcome.is_ok(),
+                ..encode_result(topic_id, partition, outcome)
+            });
+        }
+        results
     }
 }
 
-fn result(
+fn encode_result(
     topic_id: Bytes,
     partition: u32,
     outcome: Result<Produced, ProduceError>,
 ) -> v1::ProduceResult {
-    let plain = v1::ProduceResult { topic_id, partition, ..v1::ProduceResult::default() };
+    let base = v1::ProduceResult { topic_id, partition, ..v1::ProduceResult::default() };
     match outcome {
         Ok(produced) => v1::ProduceResult {
             base_offset: produced.base_offset.map(Offset::get),
             log_start: produced.log_start.get(),
             is_duplicate: produced.is_duplicate,
             log_append_time_ms: produced.log_append_time.map(TimestampMs::get),
-            ..plain
+            ..base
         },
         Err(error) => v1::ProduceResult {
             error: Some(error_map::error(&error)),
-            record_errors: error.invalid_records().iter().map(record_error).collect(),
-            ..plain
+            record_errors: error.invalid_records().iter().map(encode_record_error).collect(),
+            ..base
         },
     }
 }
 
-fn record_error(record: &InvalidRecord) -> v1::RecordError {
+fn encode_record_error(record: &InvalidRecord) -> v1::RecordError {
     let fields = record.fields().into_iter().map(|(name, value)| (name.to_owned(), value));
     v1::RecordError {
         index: record.index.unsigned_abs(),

@@ -25,33 +25,40 @@ pub(super) fn register(methods: &mut Methods) {
     methods.unary(wait).unary(receive).unary(settle).unary(cancel).unary(wait_settled);
 }
 
-async fn declare(call: Call, it: v1::DeclareQueueRequest) -> Handled<v1::DeclareQueueResponse> {
+async fn declare(
+    call: Call,
+    request: v1::DeclareQueueRequest,
+) -> Handled<v1::DeclareQueueResponse> {
     let id = new_id();
-    let starts = starts(it.start_offsets)?;
-    let change = QueueChange::Declare { id, settings: it.settings, starts };
-    let queue = changed(call, it.topic, it.name, change, it.validate_only).await?;
+    let starts = parse_starts(request.start_offsets)?;
+    let change = QueueChange::Declare { id, settings: request.settings, starts };
+    let queue =
+        change_queue(call, request.topic, request.name, change, request.validate_only).await?;
     let is_new = queue.as_ref().is_some_and(|queue| queue.queue_id == id.get());
     Ok(v1::DeclareQueueResponse { queue, is_new, error: None })
 }
 
-async fn alter(call: Call, it: v1::AlterQueueRequest) -> Handled<v1::AlterQueueResponse> {
-    let change = QueueChange::Alter { settings: it.settings };
-    let queue = changed(call, it.topic, it.name, change, it.validate_only).await?;
+async fn alter(call: Call, request: v1::AlterQueueRequest) -> Handled<v1::AlterQueueResponse> {
+    let change = QueueChange::Alter { settings: request.settings };
+    let queue =
+        change_queue(call, request.topic, request.name, change, request.validate_only).await?;
     Ok(v1::AlterQueueResponse { queue, error: None })
 }
 
-async fn reset(call: Call, it: v1::ResetQueueRequest) -> Handled<v1::ResetQueueResponse> {
-    let change = QueueChange::Reset { id: new_id(), starts: starts(it.start_offsets)? };
-    let queue = changed(call, it.topic, it.name, change, it.validate_only).await?;
+async fn reset(call: Call, request: v1::ResetQueueRequest) -> Handled<v1::ResetQueueResponse> {
+    let change = QueueChange::Reset { id: new_id(), starts: parse_starts(request.start_offsets)? };
+    let queue =
+        change_queue(call, request.topic, request.name, change, request.validate_only).await?;
     Ok(v1::ResetQueueResponse { queue, error: None })
 }
 
-async fn delete(call: Call, it: v1::DeleteQueueRequest) -> Handled<v1::DeleteQueueResponse> {
-    changed(call, it.topic, it.name, QueueChange::Delete, it.validate_only).await?;
+async fn delete(call: Call, request: v1::DeleteQueueRequest) -> Handled<v1::DeleteQueueResponse> {
+    change_queue(call, request.topic, request.name, QueueChange::Delete, request.validate_only)
+        .await?;
     Ok(v1::DeleteQueueResponse::default())
 }
 
-async fn changed(
+async fn change_queue(
     call: Call,
     topic: String,
     name: String,
@@ -59,54 +66,63 @@ async fn changed(
     is_validate_only: bool,
 ) -> Handled<Option<v1::Queue>> {
     let request = ChangeQueue { topic, name, change, is_validate_only };
-    Ok(call.caller.change_queue(&request, call.deadline).await?.map(definition))
+    Ok(call.caller.change_queue(&request, call.deadline).await?.map(encode_queue))
 }
 
-async fn list(call: Call, it: v1::ListQueuesRequest) -> Handled<v1::ListQueuesResponse> {
-    let (queues, delay_max) = call.caller.list_queues(&it.topic, &it.name, call.deadline).await?;
-    let listed = |queue| v1::Queue {
-        is_state_hidden: !call.caller.may_describe_queue(&queue),
-        ..definition(queue)
-    };
-    let queues = queues.into_iter().map(listed).collect();
+async fn list(call: Call, request: v1::ListQueuesRequest) -> Handled<v1::ListQueuesResponse> {
+    let (named_queues, delay_max) =
+        call.caller.list_queues(&request.topic, &request.name, call.deadline).await?;
+    let queues = named_queues
+        .into_iter()
+        .map(|queue| v1::Queue {
+            is_state_hidden: !call.caller.may_describe_queue(&queue),
+            ..encode_queue(queue)
+        })
+        .collect();
     Ok(v1::ListQueuesResponse { queues, delay_max_ms: millis(delay_max), error: None })
 }
 
 async fn describe(
     call: Call,
-    it: v1::DescribeQueuesRequest,
+    request: v1::DescribeQueuesRequest,
 ) -> Handled<v1::DescribeQueuesResponse> {
-    let found = call.caller.describe_queues(&it.topic, &it.name, call.deadline).await?;
+    let partitions =
+        call.caller.describe_queues(&request.topic, &request.name, call.deadline).await?;
     Ok(v1::DescribeQueuesResponse {
-        partitions: found.into_iter().map(state).collect(),
+        partitions: partitions.into_iter().map(encode_partition).collect(),
         error: None,
     })
 }
 
-async fn wait(call: Call, it: v1::WaitReadyRequest) -> Handled<v1::WaitReadyResponse> {
-    validate::at_most(it.queues.len(), QUEUE_CALL_ITEMS_MAX, "queues")?;
-    let queues: Vec<_> = it.queues.into_iter().map(Some).map(queue_ref).collect::<Handled<_>>()?;
-    let ready = call.caller.wait_ready(&queues, Duration::from_millis(it.wait_ms.into())).await?;
-    let ready = ready
-        .into_iter()
-        .map(|(queue, index)| v1::ReadyPartition { queue_id: queue.get(), partition: index.get() });
+async fn wait(call: Call, request: v1::WaitReadyRequest) -> Handled<v1::WaitReadyResponse> {
+    validate::at_most(request.queues.len(), QUEUE_CALL_ITEMS_MAX, "queues")?;
+    let mut queues = Vec::with_capacity(request.queues.len());
+    for queue in request.queues {
+        queues.push(parse_queue_ref(Some(queue))?);
+    }
+
+    let wait = Duration::from_millis(request.wait_ms.into());
+    let ready =
+        call.caller.wait_ready(&queues, wait).await?.into_iter().map(|(queue, index)| {
+            v1::ReadyPartition { queue_id: queue.get(), partition: index.get() }
+        });
     Ok(v1::WaitReadyResponse { ready: ready.collect(), error: None })
 }
 
-async fn receive(call: Call, it: v1::ReceiveRequest) -> Handled<v1::ReceiveResponse> {
+async fn receive(call: Call, request: v1::ReceiveRequest) -> Handled<v1::ReceiveResponse> {
     let command = ReceiveCommand {
-        queue: queue_ref(it.queue)?,
-        partition: validate::partition(it.partition),
-        records_max: it.max_records,
-        bytes_max: it.max_bytes,
-        receiver: it.receiver,
+        queue: parse_queue_ref(request.queue)?,
+        partition: validate::partition(request.partition),
+        records_max: request.max_records,
+        bytes_max: request.max_bytes,
+        receiver: request.receiver,
     };
 
-    let share = call.share.unwrap_or_default();
-    let (received, permit) = call.caller.receive(command, &share, call.deadline).await?;
-    call.reservation.get_or_init(|| permit);
+    let (received, permit) =
+        call.caller.receive(command, &call.fetch_quota(), call.deadline).await?;
+    call.hold_until_written(permit);
     Ok(v1::ReceiveResponse {
-        records: received.records.into_iter().map(locked).collect(),
+        records: received.records.into_iter().map(encode_locked_record).collect(),
         lock_ms: millis(received.settings.lock).try_into().unwrap_or(u32::MAX),
         dead_letters: received.settings.dead_letters,
         has_more: received.has_more,
@@ -114,11 +130,14 @@ async fn receive(call: Call, it: v1::ReceiveRequest) -> Handled<v1::ReceiveRespo
     })
 }
 
-async fn settle(call: Call, it: v1::SettleRequest) -> Handled<v1::SettleResponse> {
-    let queue = queue_ref(it.queue)?;
-    let partition = validate::partition(it.partition);
-    let settlements = it.settlements.into_iter().enumerate().map(settlement);
-    let settlements = settlements.collect::<Result<_, _>>()?;
+async fn settle(call: Call, request: v1::SettleRequest) -> Handled<v1::SettleResponse> {
+    let queue = parse_queue_ref(request.queue)?;
+    let partition = validate::partition(request.partition);
+    let mut settlements = Vec::with_capacity(request.settlements.len());
+    for (index, settlement) in request.settlements.iter().enumerate() {
+        settlements.push(parse_settlement(index, settlement)?);
+    }
+
     let outcomes = call.caller.settle(&queue, partition, settlements, call.deadline).await?;
     Ok(v1::SettleResponse {
         outcomes: outcomes.into_iter().map(Outcome::encode).collect(),
@@ -126,48 +145,59 @@ async fn settle(call: Call, it: v1::SettleRequest) -> Handled<v1::SettleResponse
     })
 }
 
-async fn cancel(call: Call, it: v1::CancelDelayedRequest) -> Handled<v1::CancelDelayedResponse> {
-    let topic = validate::topic_id(&it.topic_id, || "topic_id".to_owned())?;
-    let partition = PartitionId::new(topic, validate::partition(it.partition));
-    call.caller.cancel_delayed(partition, Offset::new(it.offset), call.deadline).await?;
+async fn cancel(
+    call: Call,
+    request: v1::CancelDelayedRequest,
+) -> Handled<v1::CancelDelayedResponse> {
+    let topic = validate::topic_id(&request.topic_id, || "topic_id".to_owned())?;
+    let partition = PartitionId::new(topic, validate::partition(request.partition));
+    call.caller.cancel_delayed(partition, Offset::new(request.offset), call.deadline).await?;
     Ok(v1::CancelDelayedResponse::default())
 }
 
-async fn wait_settled(call: Call, it: v1::WaitSettledRequest) -> Handled<v1::WaitSettledResponse> {
-    let queue = queue_ref(it.queue)?;
-    let partition = validate::partition(it.partition);
-    let offset = Offset::new(it.offset);
-    let wait = Duration::from_millis(it.wait_ms.into());
+async fn wait_settled(
+    call: Call,
+    request: v1::WaitSettledRequest,
+) -> Handled<v1::WaitSettledResponse> {
+    let queue = parse_queue_ref(request.queue)?;
+    let partition = validate::partition(request.partition);
+    let offset = Offset::new(request.offset);
+    let wait = Duration::from_millis(request.wait_ms.into());
     let handling = call.caller.wait_settled(&queue, partition, offset, wait).await?;
     Ok(v1::WaitSettledResponse { handling: Handling::encode(handling), error: None })
 }
 
-fn starts(offsets: BTreeMap<u32, u64>) -> Result<Vec<(u32, u64)>, Refusal> {
+fn parse_starts(offsets: BTreeMap<u32, u64>) -> Result<Vec<(u32, u64)>, Refusal> {
     validate::count(offsets.len(), "start_offsets")?;
     Ok(offsets.into_iter().collect())
 }
 
-fn queue_ref(given: Option<v1::QueueRef>) -> Handled<QueueRef> {
-    let given = given.ok_or_else(|| Refusal::malformed("queue", "it must be set"))?;
-    let topic = validate::topic_id(&given.topic_id, || "queue.topic_id".to_owned())?;
-    queue::check_name(&given.name)?;
-    Ok(QueueRef { topic, name: given.name, id: QueueId::new(given.queue_id) })
+fn parse_queue_ref(reference: Option<v1::QueueRef>) -> Handled<QueueRef> {
+    let reference = reference.ok_or_else(|| Refusal::malformed("queue", "it must be set"))?;
+    let topic = validate::topic_id(&reference.topic_id, || "queue.topic_id".to_owned())?;
+    queue::check_name(&reference.name)?;
+    Ok(QueueRef { topic, name: reference.name, id: QueueId::new(reference.queue_id) })
 }
 
-fn settlement((at, it): (usize, v1::Settlement)) -> Result<Settlement, Refusal> {
-    let verdict = Verdict::decode(it.verdict).ok_or_else(|| {
-        let field = format!("settlements[{at}].verdict");
+fn parse_settlement(index: usize, settlement: &v1::Settlement) -> Result<Settlement, Refusal> {
+    let verdict = Verdict::decode(settlement.verdict).ok_or_else(|| {
+        let field = format!("settlements[{index}].verdict");
         Refusal::malformed(field, "use ACK, NACK, DEFER, RENEW or REJECT")
     })?;
-    Ok(Settlement { offset: Offset::new(it.offset), lock: it.lock, verdict, pause_ms: it.pause_ms })
+    Ok(Settlement {
+        offset: Offset::new(settlement.offset),
+        lock: settlement.lock,
+        verdict,
+        pause_ms: settlement.pause_ms,
+    })
 }
 
-fn definition(NamedQueue { topic, name, record }: NamedQueue) -> v1::Queue {
+fn encode_queue(NamedQueue { topic, name, record }: NamedQueue) -> v1::Queue {
     let partitions = topic.partitions.len().try_into().unwrap_or(u32::MAX);
     v1::Queue::new(topic.name.as_str(), topic.id, partitions, &name, &record)
 }
 
-fn locked((delivery, record): (Delivery, Record)) -> v1::LockedRecord {
+fn encode_locked_record((delivery, record): (Delivery, Record)) -> v1::LockedRecord {
     v1::LockedRecord {
         offset: delivery.offset.get(),
         timestamp_ms: record.timestamp.get(),
@@ -181,9 +211,9 @@ fn locked((delivery, record): (Delivery, Record)) -> v1::LockedRecord {
     }
 }
 
-fn state(described: DescribedPartition) -> v1::QueuePartition {
+fn encode_partition(description: DescribedPartition) -> v1::QueuePartition {
     let DescribedPartition { queue, partition, summary, awaits_transaction, idle, oldest } =
-        described;
+        description;
     let oldest = oldest.into_iter().map(|(entry, holder)| v1::QueueEntry {
         offset: entry.offset.get(),
         state: entry.state.name().to_owned(),

@@ -43,8 +43,8 @@ pub(super) fn throttled<R: prost::Message + 'static>(
     requests: impl Stream<Item = Result<R, Status>> + Unpin + Send + 'static,
     usage: fn(&R) -> Usage,
 ) -> BoxStream<'static, Result<R, Status>> {
-    let next = move |(context, mut requests): (Context, _)| async move {
-        let mut next: Result<R, Status> = StreamExt::next(&mut requests).await?;
+    stream::unfold((context, requests), move |(context, mut requests)| async move {
+        let mut next = requests.next().await?;
         if let Ok(request) = &next
             && context.caller.has_quotas()
         {
@@ -55,25 +55,25 @@ pub(super) fn throttled<R: prost::Message + 'static>(
             }
         }
         Some((next, (context, requests)))
-    };
-    stream::unfold((context, requests), next).boxed()
+    })
+    .boxed()
 }
 
 /// Lists the quotas.
 pub(super) async fn list(call: Call, _: v1::ListQuotasRequest) -> Handled<v1::ListQuotasResponse> {
-    let quotas = call.caller.quotas(call.deadline).await?.into_iter();
-    let quotas = quotas.map(|(target, quota)| v1::Quota {
-        target: target.into(),
-        publish_bytes_per_second: quota.publish,
-        fetch_bytes_per_second: quota.fetch,
-        requests_per_second: quota.requests,
-        connections: quota.connections,
-    });
+    let quotas =
+        call.caller.quotas(call.deadline).await?.into_iter().map(|(target, quota)| v1::Quota {
+            target: target.into(),
+            publish_bytes_per_second: quota.publish,
+            fetch_bytes_per_second: quota.fetch,
+            requests_per_second: quota.requests,
+            connections: quota.connections,
+        });
     Ok(v1::ListQuotasResponse { quotas: quotas.collect() })
 }
 
 /// The change that sets a quota.
-pub(super) fn set(quota: &v1::Quota) -> Result<Change, InvalidAccess> {
+pub(super) fn decode_set_quota(quota: &v1::Quota) -> Result<Change, InvalidAccess> {
     let limits = Quota {
         publish: quota.publish_bytes_per_second,
         fetch: quota.fetch_bytes_per_second,

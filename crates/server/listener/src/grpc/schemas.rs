@@ -26,7 +26,7 @@ pub(super) fn register(methods: &mut Methods) {
     methods.unary(super::announcements::announce).unary(super::announcements::list);
 }
 
-fn missing(field: &str) -> Refusal {
+fn missing_field(field: &str) -> Refusal {
     Refusal::malformed(field, "it must be set")
 }
 
@@ -35,19 +35,19 @@ async fn register_schema(
     request: v1::RegisterSchemaRequest,
 ) -> Handled<v1::RegisterSchemaResponse> {
     let request = RegisterSchema {
-        subject: subject(&request.subject)?,
-        source: source(request.source)?,
+        subject: parse_subject(&request.subject)?,
+        source: parse_source(request.source)?,
         id: request.id.map(SchemaId::new),
         version: request.version,
-        initial_compatibility: parsed(request.initial_compatibility)?,
-        initial_policy: parsed(request.initial_policy)?,
+        initial_compatibility: parse_optional(request.initial_compatibility)?,
+        initial_policy: parse_optional(request.initial_policy)?,
         is_automatic: request.is_automatic,
     };
 
-    let RegisteredVersion { version: found, record, is_new } =
+    let RegisteredVersion { version: stored_version, record, is_new } =
         call.caller.register_schema(&request, call.deadline).await?;
-    let version = Some(version(&request.subject, found));
-    let schema = Some(schema(found.id, &record));
+    let version = Some(encode_version(&request.subject, stored_version));
+    let schema = Some(encode_schema(stored_version.id, &record));
     Ok(v1::RegisterSchemaResponse { version, schema, is_new, error: None })
 }
 
@@ -55,14 +55,14 @@ async fn look_up_schema(
     call: Call,
     request: v1::LookUpSchemaRequest,
 ) -> Handled<v1::LookUpSchemaResponse> {
-    let subject = subject(&request.subject)?;
-    let source = source(request.source)?;
+    let subject = parse_subject(&request.subject)?;
+    let source = parse_source(request.source)?;
     let options =
         ReadOptions { include_deleted: request.include_deleted, is_serialized: request.serialized };
-    let (found, record) =
+    let (stored_version, record) =
         call.caller.look_up_schema(&subject, &source, options, call.deadline).await?;
-    let version = Some(version(&subject, found));
-    let schema = Some(schema(found.id, &record));
+    let version = Some(encode_version(&subject, stored_version));
+    let schema = Some(encode_schema(stored_version.id, &record));
     Ok(v1::LookUpSchemaResponse { version, schema, error: None })
 }
 
@@ -71,45 +71,50 @@ async fn check_schema(
     request: v1::CheckSchemaRequest,
 ) -> Handled<v1::CheckSchemaResponse> {
     let request = CheckSchema {
-        subject: subject(&request.subject)?,
-        source: source(request.source)?,
-        against: request.version.map(version_at).transpose()?,
-        compatibility: parsed(request.compatibility)?,
-        policy: parsed(request.policy)?,
+        subject: parse_subject(&request.subject)?,
+        source: parse_source(request.source)?,
+        against: request.version.map(parse_version).transpose()?,
+        compatibility: parse_optional(request.compatibility)?,
+        policy: parse_optional(request.policy)?,
     };
-    let checked = call.caller.check_schema(&request, call.deadline).await?;
+    let report = call.caller.check_schema(&request, call.deadline).await?;
     Ok(v1::CheckSchemaResponse {
-        findings: checked.findings.into_iter().map(finding).collect(),
-        compatibility: checked.compatibility.to_string(),
-        policy: checked.policy.to_string(),
+        findings: report.findings.into_iter().map(encode_finding).collect(),
+        compatibility: report.compatibility.to_string(),
+        policy: report.policy.to_string(),
         error: None,
     })
 }
 
 async fn get_schema(call: Call, request: v1::GetSchemaRequest) -> Handled<v1::GetSchemaResponse> {
-    let malformed = |it: InvalidValue| Refusal::malformed("guid", it.to_string());
-    let key = match request.key.ok_or_else(|| missing("key"))? {
+    let key = match request.key.ok_or_else(|| missing_field("key"))? {
         Key::Id(id) => SchemaKey::Id(SchemaId::new(id)),
-        Key::Guid(guid) => SchemaKey::Guid(guid.parse().map_err(malformed)?),
+        Key::Guid(text) => {
+            let guid = text
+                .parse()
+                .map_err(|error: InvalidValue| Refusal::malformed("guid", error.to_string()))?;
+            SchemaKey::Guid(guid)
+        }
     };
 
     let options = ReadOptions { include_deleted: true, is_serialized: request.serialized };
     let FoundSchema { id, record, max_id } =
         call.caller.schema(key, options, call.deadline).await?;
-    Ok(v1::GetSchemaResponse { schema: Some(schema(id, &record)), max_id, error: None })
+    Ok(v1::GetSchemaResponse { schema: Some(encode_schema(id, &record)), max_id, error: None })
 }
 
 async fn get_schema_version(
     call: Call,
     request: v1::GetSchemaVersionRequest,
 ) -> Handled<v1::GetSchemaVersionResponse> {
-    let subject = subject(&request.subject)?;
-    let at = version_at(request.version)?;
+    let subject = parse_subject(&request.subject)?;
+    let at = parse_version(request.version)?;
     let options =
         ReadOptions { include_deleted: request.include_deleted, is_serialized: request.serialized };
-    let (found, record) = call.caller.schema_version(&subject, at, options, call.deadline).await?;
-    let version = Some(version(&subject, found));
-    let schema = Some(schema(found.id, &record));
+    let (stored_version, record) =
+        call.caller.schema_version(&subject, at, options, call.deadline).await?;
+    let version = Some(encode_version(&subject, stored_version));
+    let schema = Some(encode_schema(stored_version.id, &record));
     Ok(v1::GetSchemaVersionResponse { version, schema, error: None })
 }
 
@@ -117,17 +122,19 @@ async fn list_schema_versions(
     call: Call,
     request: v1::ListSchemaVersionsRequest,
 ) -> Handled<v1::ListSchemaVersionsResponse> {
-    let of = match request.of.ok_or_else(|| missing("of"))? {
-        Of::Subject(name) => VersionsOf::Subject(subject(&name)?),
+    let selection = match request.of.ok_or_else(|| missing_field("of"))? {
+        Of::Subject(name) => VersionsOf::Subject(parse_subject(&name)?),
         Of::SubjectPrefix(prefix) => VersionsOf::Prefix(prefix),
         Of::Id(id) => VersionsOf::Id(SchemaId::new(id)),
         Of::ReferringTo(target) => {
-            VersionsOf::ReferringTo(subject(&target.subject)?, version_at(target.version)?)
+            VersionsOf::ReferringTo(parse_subject(&target.subject)?, parse_version(target.version)?)
         }
     };
 
-    let found = call.caller.schema_versions(&of, request.include_deleted, call.deadline).await?;
-    let versions = found.iter().map(|(subject, found)| version(subject, *found)).collect();
+    let entries =
+        call.caller.schema_versions(&selection, request.include_deleted, call.deadline).await?;
+    let versions =
+        entries.iter().map(|(subject, version)| encode_version(subject, *version)).collect();
     Ok(v1::ListSchemaVersionsResponse { versions, error: None })
 }
 
@@ -135,36 +142,41 @@ async fn list_subjects(
     call: Call,
     request: v1::ListSubjectsRequest,
 ) -> Handled<v1::ListSubjectsResponse> {
-    let found =
+    let summaries =
         call.caller.subjects(&request.prefix, request.include_deleted, call.deadline).await?;
-    let summary = |it: SubjectSummary| v1::SubjectSummary {
-        latest: Some(version(&it.subject, it.latest)),
-        format: it.format.to_string(),
-        versions: u32::try_from(it.versions).unwrap_or(u32::MAX),
-        effective: Some(effective(it.settings)),
-    };
-    Ok(v1::ListSubjectsResponse { subjects: found.into_iter().map(summary).collect(), error: None })
+    let subjects = summaries.into_iter().map(encode_subject).collect();
+    Ok(v1::ListSubjectsResponse { subjects, error: None })
+}
+
+fn encode_subject(summary: SubjectSummary) -> v1::SubjectSummary {
+    v1::SubjectSummary {
+        latest: Some(encode_version(&summary.subject, summary.latest)),
+        format: summary.format.to_string(),
+        versions: u32::try_from(summary.versions).unwrap_or(u32::MAX),
+        effective: Some(encode_effective(summary.settings)),
+    }
 }
 
 async fn delete_schema_versions(
     call: Call,
     request: v1::DeleteSchemaVersionsRequest,
 ) -> Handled<v1::DeleteSchemaVersionsResponse> {
-    let subject = subject(&request.subject)?;
-    let at = request.version.map(version_at).transpose()?;
-    let deleting =
-        call.caller.delete_schema_versions(subject, at, request.permanent, call.deadline);
-    Ok(v1::DeleteSchemaVersionsResponse { versions: deleting.await?, error: None })
+    let subject = parse_subject(&request.subject)?;
+    let at = request.version.map(parse_version).transpose()?;
+    let versions =
+        call.caller.delete_schema_versions(subject, at, request.permanent, call.deadline).await?;
+    Ok(v1::DeleteSchemaVersionsResponse { versions, error: None })
 }
 
 async fn get_schema_settings(
     call: Call,
     request: v1::GetSchemaSettingsRequest,
 ) -> Handled<v1::GetSchemaSettingsResponse> {
-    let subject = request.subject.as_deref().map(subject).transpose()?;
-    let (own, all) = call.caller.schema_settings(subject.as_ref(), call.deadline).await?;
-    let own = Some(settings(own));
-    let effective = Some(effective(all));
+    let subject = request.subject.as_deref().map(parse_subject).transpose()?;
+    let (own, effective_settings) =
+        call.caller.schema_settings(subject.as_ref(), call.deadline).await?;
+    let own = Some(encode_settings(own));
+    let effective = Some(encode_effective(effective_settings));
     Ok(v1::GetSchemaSettingsResponse { own, effective, error: None })
 }
 
@@ -175,32 +187,35 @@ async fn change_schema_settings(
     let set = request.set.unwrap_or_default();
     let reset = request.reset.iter().map(|key| key.parse()).collect::<Result<_, InvalidValue>>();
     let change = ChangeSchemaSettings {
-        subject: request.subject.as_deref().map(subject).transpose()?,
+        subject: request.subject.as_deref().map(parse_subject).transpose()?,
         set: SchemaSettings {
-            compatibility: parsed(set.compatibility)?,
-            policy: parsed(set.policy)?,
-            mode: parsed(set.mode)?,
+            compatibility: parse_optional(set.compatibility)?,
+            policy: parse_optional(set.policy)?,
+            mode: parse_optional(set.mode)?,
             auto_register: set.auto_register,
         },
         reset: reset.map_err(SchemaError::from)?,
         force: request.force,
     };
 
-    let (own, all) = call.caller.change_schema_settings(change, call.deadline).await?;
-    let own = Some(settings(own));
-    let effective = Some(effective(all));
+    let (own, effective_settings) =
+        call.caller.change_schema_settings(change, call.deadline).await?;
+    let own = Some(encode_settings(own));
+    let effective = Some(encode_effective(effective_settings));
     Ok(v1::ChangeSchemaSettingsResponse { own, effective, error: None })
 }
 
-fn subject(name: &str) -> Result<Subject, SchemaError> {
+fn parse_subject(name: &str) -> Result<Subject, SchemaError> {
     Ok(Subject::new(name)?)
 }
 
-fn parsed<T: FromStr<Err = InvalidValue>>(text: Option<String>) -> Result<Option<T>, SchemaError> {
+fn parse_optional<T: FromStr<Err = InvalidValue>>(
+    text: Option<String>,
+) -> Result<Option<T>, SchemaError> {
     Ok(text.map(|text| text.parse::<T>()).transpose()?)
 }
 
-fn version_at(version: u32) -> Result<VersionAt, SchemaError> {
+fn parse_version(version: u32) -> Result<VersionAt, SchemaError> {
     match version {
         0 => Ok(VersionAt::Latest),
         1..=NUMBER_MAX => Ok(VersionAt::Number(version)),
@@ -208,50 +223,56 @@ fn version_at(version: u32) -> Result<VersionAt, SchemaError> {
     }
 }
 
-fn source(source: Option<v1::SchemaSource>) -> Handled<Source> {
-    let v1::SchemaSource { format, text, references } = source.ok_or_else(|| missing("source"))?;
-    let format = format.parse().map_err(|it: InvalidValue| SchemaError::malformed(it))?;
-    let reference = |v1::SchemaReference { name, subject, version }| {
-        Subject::try_from(subject).map(|subject| SchemaReference { name, subject, version })
-    };
-    let references = references.into_iter().map(reference).collect::<Result<_, _>>();
-    Ok(Source::new(format, &text, references.map_err(SchemaError::from)?)?)
+fn parse_source(source: Option<v1::SchemaSource>) -> Handled<Source> {
+    let v1::SchemaSource { format, text, references } =
+        source.ok_or_else(|| missing_field("source"))?;
+    let format = format.parse().map_err(|error: InvalidValue| SchemaError::malformed(error))?;
+
+    let mut parsed_references = Vec::with_capacity(references.len());
+    for v1::SchemaReference { name, subject, version } in references {
+        let subject = Subject::try_from(subject).map_err(SchemaError::from)?;
+        parsed_references.push(SchemaReference { name, subject, version });
+    }
+    Ok(Source::new(format, &text, parsed_references)?)
 }
 
-fn schema(id: SchemaId, record: &SchemaRecord) -> v1::RegisteredSchema {
-    let reference = |it: &SchemaReference| v1::SchemaReference {
-        name: it.name.clone(),
-        subject: it.subject.to_string(),
-        version: it.version,
-    };
+fn encode_schema(id: SchemaId, record: &SchemaRecord) -> v1::RegisteredSchema {
+    let references = record.references.iter().map(|reference| v1::SchemaReference {
+        name: reference.name.clone(),
+        subject: reference.subject.to_string(),
+        version: reference.version,
+    });
     let source = v1::SchemaSource {
         format: record.format.to_string(),
         text: record.text.clone(),
-        references: record.references.iter().map(reference).collect(),
+        references: references.collect(),
     };
     let guid = record.guid.to_string();
     let name = record.name.clone();
     v1::RegisteredSchema { id: id.get(), guid, source: Some(source), name }
 }
 
-fn version(subject: &Subject, Version { number, id, is_deleted }: Version) -> v1::SchemaVersion {
+fn encode_version(
+    subject: &Subject,
+    Version { number, id, is_deleted }: Version,
+) -> v1::SchemaVersion {
     v1::SchemaVersion { subject: subject.to_string(), version: number, id: id.get(), is_deleted }
 }
 
-fn finding(found: VersionFinding) -> v1::SchemaFinding {
+fn encode_finding(entry: VersionFinding) -> v1::SchemaFinding {
     v1::SchemaFinding {
-        message: found.to_string(),
-        version: found.version,
-        is_backward: found.is_backward,
-        kind: found.finding.kind.to_owned(),
-        path: found.finding.path,
-        old: found.finding.old,
-        new: found.finding.new,
-        cure: found.finding.cure,
+        message: entry.to_string(),
+        version: entry.version,
+        is_backward: entry.is_backward,
+        kind: entry.finding.kind.to_owned(),
+        path: entry.finding.path,
+        old: entry.finding.old,
+        new: entry.finding.new,
+        cure: entry.finding.cure,
     }
 }
 
-fn settings(settings: SchemaSettings) -> v1::SchemaSettings {
+fn encode_settings(settings: SchemaSettings) -> v1::SchemaSettings {
     v1::SchemaSettings {
         compatibility: settings.compatibility.map(|it| it.to_string()),
         policy: settings.policy.map(|it| it.to_string()),
@@ -260,11 +281,11 @@ fn settings(settings: SchemaSettings) -> v1::SchemaSettings {
     }
 }
 
-fn effective(all: EffectiveSettings) -> v1::SchemaSettings {
-    settings(SchemaSettings {
-        compatibility: Some(all.compatibility),
-        policy: Some(all.policy),
-        mode: Some(all.mode),
-        auto_register: Some(all.auto_register),
+fn encode_effective(settings: EffectiveSettings) -> v1::SchemaSettings {
+    encode_settings(SchemaSettings {
+        compatibility: Some(settings.compatibility),
+        policy: Some(settings.policy),
+        mode: Some(settings.mode),
+        auto_register: Some(settings.auto_register),
     })
 }

@@ -11,9 +11,9 @@ use super::validate;
 
 /// Handles a `Search` request.
 pub(super) async fn handle(call: Call, request: v1::SearchRequest) -> Handled<v1::SearchResponse> {
-    let page = call.caller.search(command(request)?, call.deadline).await?;
+    let page = call.caller.search(parse_command(request)?, call.deadline).await?;
     Ok(v1::SearchResponse {
-        events: page.events.into_iter().map(event).collect(),
+        events: page.events.into_iter().map(encode_event).collect(),
         start_offset: page.start.get(),
         next_offset: page.next.get(),
         end_offset: page.end.get(),
@@ -23,7 +23,7 @@ pub(super) async fn handle(call: Call, request: v1::SearchRequest) -> Handled<v1
     })
 }
 
-fn command(request: v1::SearchRequest) -> Result<SearchCommand, Refusal> {
+fn parse_command(request: v1::SearchRequest) -> Result<SearchCommand, Refusal> {
     let topic = validate::topic_id(&request.topic_id, || "topic_id".to_owned())?;
     let (field, key) = match request.key {
         Some(Key::EventId(id)) => ("event_id", SearchKey::EventId(id)),
@@ -44,7 +44,7 @@ fn command(request: v1::SearchRequest) -> Result<SearchCommand, Refusal> {
     })
 }
 
-fn event(event: FoundEvent) -> v1::FoundEvent {
+fn encode_event(event: FoundEvent) -> v1::FoundEvent {
     v1::FoundEvent {
         offset: event.offset.get(),
         timestamp_ms: event.timestamp.get(),
@@ -65,7 +65,7 @@ mod tests {
     fn a_search_needs_an_id_of_1_to_512_bytes() {
         let error = |key| {
             let request = v1::SearchRequest { topic_id: vec![7; 16].into(), key, ..<_>::default() };
-            command(request).err().map(|refusal| refusal.to_string()).unwrap_or_default()
+            parse_command(request).err().map(|refusal| refusal.to_string()).unwrap_or_default()
         };
         assert_eq!(error(Some(Key::EventId("x".repeat(512)))), "");
         assert_eq!(error(None), "key: set one of event_id, correlation_id");

@@ -24,7 +24,7 @@ use tonic_health::server::HealthReporter;
 
 use super::context::Shared;
 use super::login::Authenticated;
-use super::methods::Named;
+use super::methods::MethodService;
 use super::{health, services};
 use crate::config::{
     CONNECTION_STREAMS_MAX, CONNECTION_WINDOW_BYTES, FRAME_BYTES_MAX, HEADER_LIST_BYTES_MAX,
@@ -62,15 +62,16 @@ pub fn serve(
         .register_encoded_file_descriptor_set(quipu_proto::DESCRIPTORS)
         .build_v1()?;
 
-    // If logins are required, only an authenticated call lifts the limits of a new connection.
-    let is_open = !gate.requires_login();
+    // The port limits a new connection until it has sent a valid request. If logins are required,
+    // no headers suffice for that: `Authenticated` marks the request after the login.
+    let is_every_request_valid = !gate.requires_login();
     let router = builder()
-        .layer(ConnectionLayer::with_headers(move |_| is_open))
+        .layer(ConnectionLayer::with_headers(move |_headers| is_every_request_valid))
         .add_routes(routes(&gate, memory, spans, &tasks))
         .add_service(tonic_health::pb::health_server::HealthServer::new(
             tonic_health::server::HealthService::from_health_reporter(reporter.clone()),
         ))
-        .add_service(Authenticated(gate.clone(), reflection));
+        .add_service(Authenticated::new(&gate, reflection));
 
     let token = tasks.token();
     tasks.spawn("health", OnExit::StopNode, health::publish(gate.broker().clone(), reporter));
@@ -91,32 +92,36 @@ pub fn serve(
 pub fn routes(gate: &Gate, memory: RequestMemory, spans: Spans, tasks: &TaskGroup) -> Routes {
     let shared = Shared { memory, spans, tasks: tasks.child("streams") };
     let methods = Arc::new(services::methods());
-    let log = WithMessages(Named::<LogServer<()>>::new(&methods, &shared));
-    let queues = WithMessages(Named::<QueuesServer<()>>::new(&methods, &shared));
-    let streams = WithMessages(Named::<StreamsServer<()>>::new(&methods, &shared));
-    let backup = WithMessages(Named::<BackupServer<()>>::new(&methods, &shared));
-    let restore = WithMessages(Named::<RestoreServer<()>>::new(&methods, &shared));
-    let transactions = Named::<TransactionsServer<()>>::new(&methods, &shared);
 
+    // Each generated server type only supplies its name, so `()` stands in for its implementation.
+    let access = MethodService::<AccessServer<()>>::new(&methods, &shared);
+    let admin = MethodService::<AdminServer<()>>::new(&methods, &shared);
+    let backup = MethodService::<BackupServer<()>>::new(&methods, &shared);
+    let cluster = MethodService::<ClusterServer<()>>::new(&methods, &shared);
+    let erase = MethodService::<EraseServer<()>>::new(&methods, &shared);
+    let groups = MethodService::<GroupsServer<()>>::new(&methods, &shared);
+    let log = MethodService::<LogServer<()>>::new(&methods, &shared);
+    let queues = MethodService::<QueuesServer<()>>::new(&methods, &shared);
+    let restore = MethodService::<RestoreServer<()>>::new(&methods, &shared);
+    let schemas = MethodService::<SchemasServer<()>>::new(&methods, &shared);
+    let streams = MethodService::<StreamsServer<()>>::new(&methods, &shared);
+    let transactions = MethodService::<TransactionsServer<()>>::new(&methods, &shared);
+
+    // A response with records holds its memory until it has been written. tonic's encoder cannot do
+    // that, so the services that return records need `WithMessages`, which bypasses the encoder.
     Routes::default()
-        .add_service(Authenticated(gate.clone(), log))
-        .add_service(Authenticated(gate.clone(), queues))
-        .add_service(Authenticated(gate.clone(), streams))
-        .add_service(Authenticated(gate.clone(), Named::<EraseServer<()>>::new(&methods, &shared)))
-        .add_service(Authenticated(gate.clone(), backup))
-        .add_service(Authenticated(gate.clone(), restore))
-        .add_service(Authenticated(gate.clone(), transactions))
-        .add_service(Authenticated(gate.clone(), Named::<AdminServer<()>>::new(&methods, &shared)))
-        .add_service(Authenticated(gate.clone(), Named::<GroupsServer<()>>::new(&methods, &shared)))
-        .add_service(Authenticated(
-            gate.clone(),
-            Named::<ClusterServer<()>>::new(&methods, &shared),
-        ))
-        .add_service(Authenticated(
-            gate.clone(),
-            Named::<SchemasServer<()>>::new(&methods, &shared),
-        ))
-        .add_service(Authenticated(gate.clone(), Named::<AccessServer<()>>::new(&methods, &shared)))
+        .add_service(Authenticated::new(gate, WithMessages(backup)))
+        .add_service(Authenticated::new(gate, WithMessages(log)))
+        .add_service(Authenticated::new(gate, WithMessages(queues)))
+        .add_service(Authenticated::new(gate, WithMessages(streams)))
+        .add_service(Authenticated::new(gate, access))
+        .add_service(Authenticated::new(gate, admin))
+        .add_service(Authenticated::new(gate, cluster))
+        .add_service(Authenticated::new(gate, erase))
+        .add_service(Authenticated::new(gate, groups))
+        .add_service(Authenticated::new(gate, restore))
+        .add_service(Authenticated::new(gate, schemas))
+        .add_service(Authenticated::new(gate, transactions))
 }
 
 fn builder() -> Server {

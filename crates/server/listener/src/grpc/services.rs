@@ -23,7 +23,7 @@ use super::{
     metadata, names, nodes, policies, queues, quotas, restore, schemas, search, streams, summary,
     topics, transactions,
 };
-use crate::config::STREAM_ANSWERS_MAX;
+use crate::config::STREAM_RESPONSES_MAX;
 use crate::metrics::StreamCount;
 
 /// The handlers of all methods.
@@ -56,23 +56,28 @@ fn start<P: Pipeline>(
     pipeline: P,
     requests: Streaming<P::Request>,
     usage: fn(&P::Request) -> Usage,
-) -> ReceiverStream<Result<P::Answer, Status>>
+) -> ReceiverStream<Result<P::Response, Status>>
 where
     P::Request: Message,
 {
-    let (answers, receiver) = mpsc::channel(STREAM_ANSWERS_MAX);
+    let (responses, receiver) = mpsc::channel(STREAM_RESPONSES_MAX);
     let stopping = context.tasks.token();
     let caller = context.caller.clone();
 
     // When the credential ends, the stream responds to the requests that it has read, and then fails.
-    let ended = stream::once(async move { Err(error_map::status(&caller.ended().await)) }).boxed();
-    let requests = quotas::throttled(context.clone(), requests, usage);
-    let requests = requests.map(Some).chain(stream::iter([None]));
-    let requests = stream::select(ended.map(Some), requests).take_while(|it| ready(it.is_some()));
+    let credential_error =
+        stream::once(async move { Err(error_map::status(&caller.ended().await)) }).boxed();
+
+    // `select` ends only when both streams have ended, and a credential may never end. So a `None`
+    // marks the end of the requests, and the merged stream stops at that mark.
+    let marked_requests =
+        quotas::throttled(context.clone(), requests, usage).map(Some).chain(stream::iter([None]));
+    let requests = stream::select(credential_error.map(Some), marked_requests)
+        .take_while(|item| ready(item.is_some()));
 
     context.tasks.spawn_graceful(api, OnExit::Log, async move {
         let _count = StreamCount::new(api);
-        pipeline::run(pipeline, requests.filter_map(ready), answers, stopping).await;
+        pipeline::run(pipeline, requests.filter_map(ready), responses, stopping).await;
     });
     ReceiverStream::new(receiver)
 }
@@ -91,12 +96,13 @@ fn fetch(
     request: Request<Streaming<v1::FetchRequest>>,
 ) -> Response<stream::Empty<Result<v1::FetchResponse, Status>>> {
     let client = request.remote_addr();
-    let share = client.map(|client| context.caller.fetch_share(client)).unwrap_or_default();
-    let pipeline = FetchPipeline::new(context.clone(), share);
-    let answers = start("fetch", context, pipeline, request.into_inner(), |_| Usage::Fetch);
+    let quota = client.map(|client| context.caller.fetch_share(client)).unwrap_or_default();
+    let pipeline = FetchPipeline::new(context.clone(), quota);
+    let responses = start("fetch", context, pipeline, request.into_inner(), |_| Usage::Fetch);
 
+    // The responses are already encoded. `WithMessages` sends them in place of the empty stream.
     let mut response = Response::new(stream::empty());
-    response.extensions_mut().insert(Messages::new(answers));
+    response.extensions_mut().insert(Messages::new(responses));
     response
 }
 

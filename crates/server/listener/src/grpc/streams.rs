@@ -13,31 +13,31 @@ pub(super) fn register(methods: &mut Methods) {
     methods.unary(append).unary(read).unary(delete);
 }
 
-async fn append(call: Call, it: v1::AppendStreamRequest) -> Handled<v1::AppendStreamResponse> {
-    let partition = partition(it.stream.as_ref())?;
-    let write = it.try_into()?;
+async fn append(call: Call, request: v1::AppendStreamRequest) -> Handled<v1::AppendStreamResponse> {
+    let partition = parse_partition(request.stream.as_ref())?;
+    let write = request.try_into()?;
     Ok(call.caller.write_stream(partition, write, call.deadline).await?.into())
 }
 
-async fn read(call: Call, it: v1::ReadStreamRequest) -> Handled<v1::ReadStreamResponse> {
-    let partition = partition(it.stream.as_ref())?;
-    let stream = it.stream.unwrap_or_default().name;
-    let request = ReadStream { partition, stream, from: it.from, max: it.max };
-    let share = call.share.unwrap_or_default();
-    let (page, permit) = call.caller.read_stream(&request, &share, call.deadline).await?;
-    call.reservation.get_or_init(|| permit);
+async fn read(call: Call, request: v1::ReadStreamRequest) -> Handled<v1::ReadStreamResponse> {
+    let partition = parse_partition(request.stream.as_ref())?;
+    let stream = request.stream.unwrap_or_default().name;
+    let command = ReadStream { partition, stream, from: request.from, max: request.max };
+    let (page, permit) =
+        call.caller.read_stream(&command, &call.fetch_quota(), call.deadline).await?;
+    call.hold_until_written(permit);
     Ok(page.into())
 }
 
-async fn delete(call: Call, it: v1::DeleteStreamRequest) -> Handled<v1::DeleteStreamResponse> {
-    let partition = partition(it.stream.as_ref())?;
-    let write = it.try_into()?;
+async fn delete(call: Call, request: v1::DeleteStreamRequest) -> Handled<v1::DeleteStreamResponse> {
+    let partition = parse_partition(request.stream.as_ref())?;
+    let write = request.try_into()?;
     let revision = call.caller.write_stream(partition, write, call.deadline).await?.last_revision;
     Ok(v1::DeleteStreamResponse { revision, error: None })
 }
 
-fn partition(given: Option<&v1::StreamRef>) -> Result<PartitionId, Refusal> {
-    let given = given.ok_or_else(|| Refusal::malformed("stream", "it must be set"))?;
-    let topic = validate::topic_id(&given.topic_id, || "stream.topic_id".to_owned())?;
-    Ok(PartitionId::new(topic, validate::partition(given.partition)))
+fn parse_partition(stream: Option<&v1::StreamRef>) -> Result<PartitionId, Refusal> {
+    let stream = stream.ok_or_else(|| Refusal::malformed("stream", "it must be set"))?;
+    let topic = validate::topic_id(&stream.topic_id, || "stream.topic_id".to_owned())?;
+    Ok(PartitionId::new(topic, validate::partition(stream.partition)))
 }

@@ -23,41 +23,41 @@ pub(super) async fn handle(
     let summary = call.caller.summary(&selection).await?;
     let (bytes_in, bytes_out) = summary.traffic.unzip();
     Ok(v1::SummaryResponse {
-        topics: summary.topics.into_iter().map(topic).collect(),
-        groups: summary.groups.into_iter().map(group).collect(),
-        bytes_in: bytes_in.map(rate),
-        bytes_out: bytes_out.map(rate),
-        slices: count(summary.slices),
+        topics: summary.topics.into_iter().map(encode_topic).collect(),
+        groups: summary.groups.into_iter().map(encode_group).collect(),
+        bytes_in: bytes_in.map(encode_rate),
+        bytes_out: bytes_out.map(encode_rate),
+        slices: saturating_count(summary.slices),
         reported_slices: summary.reported_slices,
         series_end_ms: summary.series_end_ms,
     })
 }
 
-fn topic(load: TopicLoad) -> v1::TopicLoad {
+fn encode_topic(load: TopicLoad) -> v1::TopicLoad {
     v1::TopicLoad {
         name: load.topic.name.as_str().to_owned(),
-        partitions: count(load.topic.partitions.len()),
-        led_partitions: count(load.led_partitions),
+        partitions: saturating_count(load.topic.partitions.len()),
+        led_partitions: saturating_count(load.led_partitions),
         records: load.records,
         bytes: load.bytes,
-        rate: load.rate.map(rate),
+        rate: load.rate.map(encode_rate),
         dead_letters: load.dead_letters,
     }
 }
 
-fn group(GroupLoad { name, members, topics, lag_series }: GroupLoad) -> v1::GroupLoad {
-    let topics = topics.into_iter().map(lag).collect();
-    v1::GroupLoad { name, members: count(members), topics, lag_series }
+fn encode_group(GroupLoad { name, members, topics, lag_series }: GroupLoad) -> v1::GroupLoad {
+    let topics = topics.into_iter().map(encode_lag).collect();
+    v1::GroupLoad { name, members: saturating_count(members), topics, lag_series }
 }
 
-fn lag(TopicLag { topic, records, age_ms }: TopicLag) -> v1::TopicLag {
+fn encode_lag(TopicLag { topic, records, age_ms }: TopicLag) -> v1::TopicLag {
     v1::TopicLag { topic: topic.to_string(), records, age_ms }
 }
 
-fn rate(Rate { current, series }: Rate) -> v1::Rate {
+fn encode_rate(Rate { current, series }: Rate) -> v1::Rate {
     v1::Rate { current, series }
 }
 
-fn count(items: usize) -> u32 {
+fn saturating_count(items: usize) -> u32 {
     u32::try_from(items).unwrap_or(u32::MAX)
 }

@@ -32,7 +32,7 @@ async fn create(call: Call, request: v1::CreateTopicRequest) -> Handled<v1::Crea
         assumed_name_rule: request.assumed_name_rule,
     };
     let topic = call.caller.create_topic(&create, call.deadline).await?;
-    Ok(v1::CreateTopicResponse { topic: Some(description(&topic)), error: None })
+    Ok(v1::CreateTopicResponse { topic: Some(encode_topic(&topic)), error: None })
 }
 
 /// Deletes a topic.
@@ -52,7 +52,7 @@ async fn alter(call: Call, request: v1::AlterTopicRequest) -> Handled<v1::AlterT
     };
     let topic = call.caller.alter_topic(&alter, call.deadline).await?;
     Ok(v1::AlterTopicResponse {
-        topic: Some(description(&topic)),
+        topic: Some(encode_topic(&topic)),
         error: None,
         deletes_sooner: alter.is_validate_only && call.caller.deletes_sooner(&topic.topic),
     })
@@ -64,7 +64,7 @@ async fn approve(
     request: v1::ApproveTopicRequest,
 ) -> Handled<v1::ApproveTopicResponse> {
     let topic = call.caller.approve_topic(&request.name, &request.ticket, call.deadline).await?;
-    Ok(v1::ApproveTopicResponse { topic: Some(description(&topic)), error: None })
+    Ok(v1::ApproveTopicResponse { topic: Some(encode_topic(&topic)), error: None })
 }
 
 /// Adds partitions to a topic.
@@ -77,11 +77,11 @@ async fn add_partitions(
         total: request.total,
         is_validate_only: request.validate_only,
     };
-    let grown = call.caller.add_partitions(&add, call.deadline).await?;
+    let growth = call.caller.add_partitions(&add, call.deadline).await?;
     Ok(v1::AddPartitionsResponse {
-        topic: Some(description(&grown.topic)),
-        partitions_before: grown.before,
-        is_changed: grown.is_changed(),
+        topic: Some(encode_topic(&growth.topic)),
+        partitions_before: growth.before,
+        is_changed: growth.is_changed(),
         error: None,
     })
 }
@@ -96,11 +96,12 @@ async fn move_partitions(
             return Err(Refusal::malformed("to_shards", "no partition is specified").into());
         }
         None => {
-            let to = request.to_shards.into_iter();
-            Destination::Shards(
-                to.map(|(index, shard)| (PartitionIndex::new(index), ShardId::new(shard)))
-                    .collect(),
-            )
+            let shards = request
+                .to_shards
+                .into_iter()
+                .map(|(index, shard)| (PartitionIndex::new(index), ShardId::new(shard)))
+                .collect();
+            Destination::Shards(shards)
         }
         Some(_) if !request.to_shards.is_empty() => {
             return Err(
@@ -111,9 +112,10 @@ async fn move_partitions(
         Some(count) => Destination::Replication(u8::try_from(count).unwrap_or(u8::MAX)),
     };
 
-    let asked = MovePartitions { name: request.name, to, is_validate_only: request.validate_only };
-    let topic = call.caller.move_partitions(&asked, call.deadline).await?;
-    Ok(v1::MovePartitionsResponse { topic: Some(description(&topic)), error: None })
+    let command =
+        MovePartitions { name: request.name, to, is_validate_only: request.validate_only };
+    let topic = call.caller.move_partitions(&command, call.deadline).await?;
+    Ok(v1::MovePartitionsResponse { topic: Some(encode_topic(&topic)), error: None })
 }
 
 /// Describes topics for operators.
@@ -122,14 +124,14 @@ async fn describe(
     request: v1::DescribeTopicsRequest,
 ) -> Handled<v1::DescribeTopicsResponse> {
     let names = validate::deduplicate(request.names, "names")?;
-    let described = call.caller.describe_topics(&names, call.deadline).await;
+    let descriptions = call.caller.describe_topics(&names, call.deadline).await;
 
     let mut yield_budget = YieldBudget::default();
-    let mut topics = Vec::with_capacity(described.len());
-    for (name, topic) in described {
+    let mut topics = Vec::with_capacity(descriptions.len());
+    for (name, topic) in descriptions {
         yield_budget.after(topic.as_ref().map_or(1, |topic| topic.partitions.len())).await;
         topics.push(match topic {
-            Ok(topic) => description(&topic),
+            Ok(topic) => encode_topic(&topic),
             Err(error) => v1::TopicDescription {
                 name,
                 error: Some(error_map::error(&error)),
@@ -164,8 +166,9 @@ async fn delete_records(
 }
 
 /// Converts a description to its protocol message.
-fn description(topic: &TopicDescription) -> v1::TopicDescription {
-    let config = topic.config.iter().map(|(setting, origin)| v1::ConfigEntry {
+fn encode_topic(description: &TopicDescription) -> v1::TopicDescription {
+    let topic = &description.topic;
+    let config = description.config.iter().map(|(setting, origin)| v1::ConfigEntry {
         key: setting.key().name().to_owned(),
         value: setting.value(),
         is_default: *origin == Origin::Default,
@@ -176,13 +179,16 @@ fn description(topic: &TopicDescription) -> v1::TopicDescription {
     });
 
     v1::TopicDescription {
-        name: topic.topic.name.to_string(),
-        topic_id: Bytes::copy_from_slice(&topic.topic.id.to_bytes()),
-        replication: u32::from(topic.topic.replication),
-        partitions: (0..).zip(&topic.partitions).map(partition).collect(),
+        name: topic.name.to_string(),
+        topic_id: Bytes::copy_from_slice(&topic.id.to_bytes()),
+        replication: u32::from(topic.replication),
+        partitions: (0..)
+            .zip(&description.partitions)
+            .map(|(index, partition)| encode_partition(index, partition))
+            .collect(),
         config: config.collect(),
-        restoring: topic.topic.restoring.as_ref().map(|mark| mark.backup.clone()),
-        approval: topic.topic.approval.as_ref().map(|approval| v1::Approval {
+        restoring: topic.restoring.as_ref().map(|mark| mark.backup.clone()),
+        approval: topic.approval.as_ref().map(|approval| v1::Approval {
             requested_by: approval.requested_by.to_string(),
             ticket: approval.ticket.as_ref().map(|ticket| v1::Ticket {
                 id: ticket.id.to_string(),
@@ -194,7 +200,7 @@ fn description(topic: &TopicDescription) -> v1::TopicDescription {
     }
 }
 
-fn partition((index, partition): (u32, &PartitionDescription)) -> v1::PartitionDescription {
+fn encode_partition(index: u32, partition: &PartitionDescription) -> v1::PartitionDescription {
     v1::PartitionDescription {
         index,
         shard: partition.view.shard.get(),

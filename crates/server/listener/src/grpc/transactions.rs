@@ -7,7 +7,7 @@ use quipu_types::transaction::TransactionResult;
 use quipu_types::{ProducerEpoch, ProducerId, ShardId, TopicId, limits};
 
 use super::call::{Call, Handled};
-use super::groups::{by_topic, partitions, positions};
+use super::groups::{by_topic, parse_partitions, parse_positions};
 use super::methods::Methods;
 use super::refusal::Refusal;
 
@@ -23,7 +23,7 @@ async fn init(
     let init = Init {
         id: request.transactional_id,
         timeout_ms: request.transaction_timeout_ms.into(),
-        current: request.current.map(|it| producer(Some(it), "current")).transpose()?,
+        current: request.current.map(|it| parse_producer(Some(it), "current")).transpose()?,
         connection: None,
     };
     let (id, epoch) = call.caller.init_transactions(init, call.deadline).await?;
@@ -35,21 +35,27 @@ async fn add(
     call: Call,
     request: v1::AddToTransactionRequest,
 ) -> Handled<v1::AddToTransactionResponse> {
-    let sender = sender(request.transactional_id, request.producer)?;
-    let added =
-        partitions(&request.partitions, "partitions", limits::TRANSACTION_PARTICIPANTS_MAX)?;
-    let group = Some(request.group.as_str()).filter(|group| !group.is_empty());
-    let number = call.caller.add_to_transaction(&sender, &added, group, call.deadline).await?;
+    let sender = parse_sender(request.transactional_id, request.producer)?;
+    let partitions =
+        parse_partitions(&request.partitions, "partitions", limits::TRANSACTION_PARTICIPANTS_MAX)?;
+    let group = if request.group.is_empty() { None } else { Some(request.group.as_str()) };
+    let number = call.caller.add_to_transaction(&sender, &partitions, group, call.deadline).await?;
     Ok(v1::AddToTransactionResponse { number, error: None })
 }
 
 async fn stage(call: Call, request: v1::StageOffsetsRequest) -> Handled<v1::StageOffsetsResponse> {
-    let sender = sender(request.transactional_id, request.producer)?;
+    let sender = parse_sender(request.transactional_id, request.producer)?;
+    let member = if request.member_id.is_empty() {
+        None
+    } else {
+        Some((request.member_id, request.member_epoch))
+    };
     let command = CommitCommand {
         group: request.group,
-        member: Some((request.member_id, request.member_epoch)).filter(|(id, _)| !id.is_empty()),
+        member,
+        // 0 disables the check of the order of commits.
         sequence: 0,
-        positions: positions(&request.offsets)?,
+        positions: parse_positions(&request.offsets)?,
         only_forward: false,
     };
     call.caller.stage_offsets(&sender, request.number, command, call.deadline).await?;
@@ -60,7 +66,7 @@ async fn end(
     call: Call,
     request: v1::EndTransactionRequest,
 ) -> Handled<v1::EndTransactionResponse> {
-    let sender = sender(request.transactional_id, request.producer)?;
+    let sender = parse_sender(request.transactional_id, request.producer)?;
     let result = if request.commit { TransactionResult::Commit } else { TransactionResult::Abort };
     call.caller.end_transaction(&sender, Some(request.number), result, call.deadline).await?;
     Ok(v1::EndTransactionResponse::default())
@@ -68,39 +74,40 @@ async fn end(
 
 async fn list(call: Call, _: v1::ListTransactionsRequest) -> Handled<v1::ListTransactionsResponse> {
     let (ids, shards) = call.caller.list_transactions(true);
-    let now = call.caller.clock().cluster_ms();
-    let name = |id: &TopicId| {
+    let now_ms = call.caller.clock().cluster_ms();
+    let topic_name = |id: &TopicId| {
         call.caller.broker().topic_name(id).map_or_else(|| id.to_string(), |it| it.to_string())
     };
 
-    let transactions = ids.into_iter().filter_map(|(id, row)| {
-        let latest = row.latest?;
+    let mut transactions = Vec::new();
+    for (id, row) in ids {
+        let Some(latest) = row.latest else { continue };
         let state = match latest.state {
             TransactionState::Open => "open",
             TransactionState::Ending(TransactionResult::Commit) => "committing",
             TransactionState::Ending(TransactionResult::Abort) => "aborting",
-            TransactionState::Ended(_) => return None,
+            TransactionState::Ended(_) => continue,
         };
 
-        let topics = by_topic(&Vec::from_iter(latest.partitions), name).into_iter();
-        let topics =
-            topics.map(|it| v1::TransactionTopic { topic: it.topic, partitions: it.partitions });
-        Some(v1::TransactionSummary {
+        let topics = by_topic(&Vec::from_iter(latest.partitions), topic_name)
+            .into_iter()
+            .map(|entry| v1::TransactionTopic { topic: entry.topic, partitions: entry.partitions });
+        transactions.push(v1::TransactionSummary {
             id: id.as_str().to_owned(),
             state: state.to_owned(),
             began_at_ms: latest.began_at.get(),
-            age_ms: u64::try_from(now.saturating_sub(latest.began_at.get())).unwrap_or(0),
+            age_ms: u64::try_from(now_ms.saturating_sub(latest.began_at.get())).unwrap_or(0),
             timeout_ms: row.timeout_ms,
             topics: topics.collect(),
             groups: latest.groups.iter().map(|group| group.as_str().to_owned()).collect(),
             producer_id: latest.key.producer.get(),
             producer_epoch: latest.epoch.get().into(),
             number: latest.key.number,
-        })
-    });
+        });
+    }
 
     Ok(v1::ListTransactionsResponse {
-        transactions: transactions.collect(),
+        transactions,
         coordinator_shards: call.caller.coordinator_shards().map(ShardId::get).collect(),
         shards: shards.into_iter().map(ShardId::get).collect(),
         error: None,
@@ -116,19 +123,26 @@ async fn abort(
 }
 
 /// Requests name their transaction, so they are not tied to a connection.
-fn sender(id: String, given: Option<v1::TransactionalProducer>) -> Result<Sender, Refusal> {
-    let (producer, epoch) = producer(given, "producer")?;
+fn parse_sender(
+    id: String,
+    producer: Option<v1::TransactionalProducer>,
+) -> Result<Sender, Refusal> {
+    let (producer, epoch) = parse_producer(producer, "producer")?;
     Ok(Sender { id, producer, epoch, connection: None })
 }
 
-fn producer(
-    given: Option<v1::TransactionalProducer>,
+fn parse_producer(
+    producer: Option<v1::TransactionalProducer>,
     field: &str,
 ) -> Result<(ProducerId, ProducerEpoch), Refusal> {
-    let valid = given.filter(|it| it.id >= 0 && it.epoch >= 0).and_then(|it| {
-        Some((ProducerId::new(it.id), ProducerEpoch::new(it.epoch.try_into().ok()?)))
-    });
-    valid.ok_or_else(|| Refusal::malformed(field, "send the id and the epoch that Init returned"))
+    if let Some(v1::TransactionalProducer { id, epoch }) = producer
+        && id >= 0
+        && epoch >= 0
+        && let Ok(epoch) = i16::try_from(epoch)
+    {
+        return Ok((ProducerId::new(id), ProducerEpoch::new(epoch)));
+    }
+    Err(Refusal::malformed(field, "send the id and the epoch that Init returned"))
 }
 
 #[cfg(test)]
@@ -137,9 +151,12 @@ mod tests {
 
     #[test]
     fn a_producer_that_init_cannot_have_returned_is_refused() {
-        let given = |id, epoch| producer(Some(v1::TransactionalProducer { id, epoch }), "producer");
+        let given =
+            |id, epoch| parse_producer(Some(v1::TransactionalProducer { id, epoch }), "producer");
         assert_eq!(given(7, 3), Ok((ProducerId::new(7), ProducerEpoch::new(3))));
-        for refused in [producer(None, "producer"), given(-1, 0), given(7, -1), given(7, 65_539)] {
+        for refused in
+            [parse_producer(None, "producer"), given(-1, 0), given(7, -1), given(7, 65_539)]
+        {
             assert!(refused.expect_err("invalid").to_string().starts_with("producer: "));
         }
     }

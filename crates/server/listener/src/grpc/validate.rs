@@ -23,12 +23,13 @@ pub(crate) fn count(items: usize, field: &str) -> Result<(), Refusal> {
 /// Checks the item count and removes duplicates, keeping first occurrences in order. A client
 /// therefore cannot inflate a response by repeating a name.
 pub(crate) fn deduplicate<T: Clone + Eq + Hash>(
-    named: Vec<T>,
+    mut items: Vec<T>,
     field: &str,
 ) -> Result<Vec<T>, Refusal> {
-    count(named.len(), field)?;
-    let mut seen = HashSet::with_capacity(named.len());
-    Ok(named.into_iter().filter(|item| seen.insert(item.clone())).collect())
+    count(items.len(), field)?;
+    let mut seen = HashSet::with_capacity(items.len());
+    items.retain(|item| seen.insert(item.clone()));
+    Ok(items)
 }
 
 /// Checks a value against a limit.

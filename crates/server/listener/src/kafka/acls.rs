@@ -12,7 +12,7 @@ const NO_ACLS: &str = "Quipu controls access with roles, not with ACLs: use `qui
 pub(super) async fn describe(call: &Call<'_>) -> DescribeAclsResponse {
     let Failure { code, message } = match call.caller.require_inspect().await {
         Ok(()) => Failure { code: KafkaError::SecurityDisabled, message: NO_ACLS.to_owned() },
-        Err(error) => call.failure(&error),
+        Err(error) => call.record_failure(&error),
     };
     DescribeAclsResponse { error_code: code, error_message: Some(message), ..Default::default() }
 }

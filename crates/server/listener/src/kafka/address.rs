@@ -32,16 +32,16 @@ impl FromStr for Address {
     /// Parses `host:port`. `localhost` becomes `127.0.0.1`, because librdkafka would try `::1`
     /// first and report an error for each refused connection.
     fn from_str(text: &str) -> Result<Self, InvalidAddress> {
-        let syntax = || InvalidAddress::Syntax(text.to_owned());
-        let (host, port) = text.rsplit_once(':').ok_or_else(syntax)?;
-        let port = port.parse().ok().filter(|port| *port > 0).ok_or_else(syntax)?;
+        let syntax_error = || InvalidAddress::Syntax(text.to_owned());
+        let (host, port) = text.rsplit_once(':').ok_or_else(syntax_error)?;
+        let Ok(port @ 1..) = port.parse::<u16>() else { return Err(syntax_error()) };
         let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
 
         // A list of addresses is not a name, and resolvers read a number as an IP address.
         let is_name = host.chars().all(|it| it.is_ascii_alphanumeric() || "._-".contains(it))
             && !host.chars().all(|it| it.is_ascii_digit());
         if !is_name && host.parse::<IpAddr>().is_err() {
-            return Err(syntax());
+            return Err(syntax_error());
         }
         if host.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified()) {
             return Err(InvalidAddress::Wildcard(text.to_owned()));

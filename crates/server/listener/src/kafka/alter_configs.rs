@@ -12,8 +12,8 @@ use quipu_kafka_wire::api::{
 use quipu_runtime::Deadline;
 use quipu_types::ErrorCode;
 
-use super::call::{Call, Failure, in_order, repeated};
-use super::config_map::{self, Operation, TOPIC_SETTINGS, TopicFacts};
+use super::call::{Call, Failure, duplicates, run_concurrently};
+use super::config_map::{self, Change, Operation, TOPIC_SETTINGS, TopicChanges, TopicFacts};
 use super::describe_configs::{NODE, TOPIC};
 use super::topics::{LISTED_TWICE, check_deadline};
 
@@ -26,21 +26,22 @@ struct Options {
 
 /// Handles AlterConfigs. Settings that have no Kafka name keep their values.
 pub(super) async fn replace(call: &Call<'_>, request: AlterConfigsRequest) -> AlterConfigsResponse {
-    let set = |AlterableConfig { name, value }| IncrementalAlterableConfig {
-        name,
-        config_operation: Operation::Set as i8,
-        value,
-    };
-    let incremental = |resource: AlterConfigsResource| IncrementalAlterConfigsResource {
-        resource_type: resource.resource_type,
-        resource_name: resource.resource_name,
-        configs: resource.configs.into_iter().map(set).collect(),
-    };
-    let resources = request.resources.into_iter().map(incremental).collect();
-
+    let resources = request.resources.into_iter().map(to_incremental).collect();
     let options = Options { resets_unlisted: true, is_validate_only: request.validate_only };
     let responses = alter_all(call, resources, options).await;
     AlterConfigsResponse { responses, ..Default::default() }
+}
+
+/// The resource of IncrementalAlterConfigs that sets the same values.
+fn to_incremental(resource: AlterConfigsResource) -> IncrementalAlterConfigsResource {
+    let configs = resource.configs.into_iter().map(|AlterableConfig { name, value }| {
+        IncrementalAlterableConfig { name, config_operation: Operation::Set as i8, value }
+    });
+    IncrementalAlterConfigsResource {
+        resource_type: resource.resource_type,
+        resource_name: resource.resource_name,
+        configs: configs.collect(),
+    }
 }
 
 /// Handles IncrementalAlterConfigs.
@@ -59,24 +60,24 @@ async fn alter_all(
     resources: Vec<IncrementalAlterConfigsResource>,
     options: Options,
 ) -> Vec<AlterConfigsResourceResponse> {
-    let deadline = call.deadline(0);
+    let deadline = call.default_deadline();
     // Appending and subtracting start from the current value.
     call.caller.refresh_metadata(deadline).await;
     let topics = look_up(call, &resources, deadline).await;
 
-    let results = resources.into_iter().zip(topics).map(|(resource, topic)| async move {
-        let altered = match topic {
+    let alterations = resources.into_iter().zip(topics).map(|(resource, topic)| async move {
+        let result = match topic {
             Ok(topic) => alter(call, &topic, &resource.configs, options, deadline).await,
             Err(failure) => Err(failure),
         };
-        let (error_code, error_message) = match altered {
+        let (error_code, error_message) = match result {
             Ok(()) => (KafkaError::None, None),
             Err(Failure { code, message }) => (code, Some(message)),
         };
         let IncrementalAlterConfigsResource { resource_type, resource_name, .. } = resource;
         AlterConfigsResourceResponse { error_code, error_message, resource_type, resource_name }
     });
-    in_order(results).await
+    run_concurrently(alterations).await
 }
 
 /// The topic that each resource names.
@@ -85,31 +86,38 @@ async fn look_up(
     resources: &[IncrementalAlterConfigsResource],
     deadline: Deadline,
 ) -> Vec<Result<Arc<TopicRecord>, Failure>> {
-    let names = resources.iter().filter(|it| it.resource_type == TOPIC);
-    let names: Vec<&str> = names.map(|it| it.resource_name.as_str()).collect();
-    let twice = repeated(names.iter().copied());
-    let mut topics = call.caller.topics_named(names, deadline).await.into_iter();
+    let names: Vec<&str> = resources
+        .iter()
+        .filter(|resource| resource.resource_type == TOPIC)
+        .map(|resource| resource.resource_name.as_str())
+        .collect();
+    let duplicate_names = duplicates(names.iter().copied());
+    let mut lookups = call.caller.topics_named(names, deadline).await.into_iter();
 
-    let topic = |resource: &IncrementalAlterConfigsResource| match resource.resource_type {
-        TOPIC => {
-            let found = topics.next().expect("one result per name");
-            if twice.contains(resource.resource_name.as_str()) {
-                return Err(call.reject(ErrorCode::Malformed, LISTED_TWICE));
+    let mut topics = Vec::with_capacity(resources.len());
+    for resource in resources {
+        topics.push(match resource.resource_type {
+            TOPIC => {
+                let lookup = lookups.next().expect("one result per name");
+                if duplicate_names.contains(resource.resource_name.as_str()) {
+                    Err(call.reject(ErrorCode::Malformed, LISTED_TWICE))
+                } else {
+                    lookup.map_err(|error| call.record_failure(&error))
+                }
             }
-            found.map_err(|error| call.failure(&error))
-        }
-        NODE => {
-            let message = "broker settings cannot be changed over the Kafka protocol: change the \
-                           node's settings and restart it, or use `quipu policy` for the defaults \
-                           of topics";
-            Err(call.reject(ErrorCode::Malformed, message))
-        }
-        other => {
-            let message = format!("resource type {other} is not supported: use a topic");
-            Err(call.reject(ErrorCode::Malformed, message))
-        }
-    };
-    resources.iter().map(topic).collect()
+            NODE => {
+                let message = "broker settings cannot be changed over the Kafka protocol: change \
+                               the node's settings and restart it, or use `quipu policy` for the \
+                               defaults of topics";
+                Err(call.reject(ErrorCode::Malformed, message))
+            }
+            other => {
+                let message = format!("resource type {other} is not supported: use a topic");
+                Err(call.reject(ErrorCode::Malformed, message))
+            }
+        });
+    }
+    topics
 }
 
 async fn alter(
@@ -121,8 +129,11 @@ async fn alter(
 ) -> Result<(), Failure> {
     check_deadline(call, deadline)?;
     let request = convert(call, topic, configs, options)?;
-    let altered = call.caller.alter_topic(&request, deadline).await;
-    altered.map(drop).map_err(|error| call.failure(&error))
+    call.caller
+        .alter_topic(&request, deadline)
+        .await
+        .map_err(|error| call.record_failure(&error))?;
+    Ok(())
 }
 
 fn convert(
@@ -132,7 +143,7 @@ fn convert(
     Options { resets_unlisted, is_validate_only }: Options,
 ) -> Result<AlterTopic, Failure> {
     let malformed = |message: String| call.reject(ErrorCode::Malformed, message);
-    if let Some(name) = repeated(configs.iter().map(|it| it.name.as_str())).into_iter().min() {
+    if let Some(name) = duplicates(configs.iter().map(|it| it.name.as_str())).into_iter().min() {
         return Err(malformed(format!("the request lists {name:?} more than once")));
     }
 
@@ -141,16 +152,20 @@ fn convert(
         let operation = Operation::from_code(*config_operation).ok_or_else(|| {
             malformed(format!("operation {config_operation} on {name:?} is unknown: use 0 to 3"))
         })?;
-        changes.push((name.as_str(), operation, value.as_deref()));
+        changes.push(Change { name, operation, value: value.as_deref() });
     }
     if resets_unlisted {
-        let names = TOPIC_SETTINGS.iter().map(|(name, ..)| *name);
-        let unlisted = names.filter(|name| configs.iter().all(|it| it.name != *name));
-        changes.extend(unlisted.map(|name| (name, Operation::Delete, None)));
+        for &(name, ..) in TOPIC_SETTINGS {
+            let is_listed = configs.iter().any(|config| config.name == name);
+            if !is_listed {
+                changes.push(Change { name, operation: Operation::Delete, value: None });
+            }
+        }
     }
 
-    let current = call.caller.settings_of(topic);
-    let (set, reset) = config_map::changes(&changes, TopicFacts::of(topic, &current))
+    let current_settings = call.caller.settings_of(topic);
+    let facts = TopicFacts::of(topic, &current_settings);
+    let TopicChanges { set, reset } = config_map::convert_changes(&changes, facts)
         .map_err(|message| call.reject(ErrorCode::InvalidConfig, message))?;
     Ok(AlterTopic { name: topic.name.to_string(), set, reset, is_validate_only })
 }

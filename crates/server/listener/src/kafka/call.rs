@@ -20,6 +20,12 @@ use super::env::Config;
 use super::error_map::kafka_error;
 use crate::config::{CALL_TIMEOUT_DEFAULT, CALL_TIMEOUT_MAX};
 
+// The values that stand for "none" on the wire.
+pub(super) const NO_OFFSET: i64 = -1;
+pub(super) const NO_TIMESTAMP: i64 = -1;
+pub(super) const NO_NODE: i32 = -1;
+pub(super) const NO_LEADER_EPOCH: i32 = -1;
+
 /// The context passed to every handler.
 #[derive(Debug)]
 pub(super) struct Call<'a> {
@@ -48,12 +54,16 @@ impl<'a> Call<'a> {
         header: &'a RequestHeader,
         peer: SocketAddr,
     ) -> Self {
-        let client_id = header.client_id.as_deref().unwrap_or_default();
-        let api = header.api;
-        let version = header.version;
-        let first_error = OnceLock::new();
-        let addresses = OnceLock::new();
-        Self { caller, config, api, version, client_id, peer, first_error, addresses }
+        Self {
+            caller,
+            config,
+            api: header.api,
+            version: header.version,
+            client_id: header.client_id.as_deref().unwrap_or_default(),
+            peer,
+            first_error: OnceLock::new(),
+            addresses: OnceLock::new(),
+        }
     }
 
     /// The deadline of a request that asks for `timeout_ms`; 0 or less means the default.
@@ -65,20 +75,32 @@ impl<'a> Call<'a> {
         Deadline::after(self.caller.clock(), timeout)
     }
 
+    /// The deadline of a request that has no field for a timeout.
+    pub(super) fn default_deadline(&self) -> Deadline {
+        Deadline::after(self.caller.clock(), CALL_TIMEOUT_DEFAULT)
+    }
+
     /// The address of a node for the listener by which the request came, if it has one.
     pub(super) fn address_of(&self, node: NodeId) -> Option<&Address> {
         if node == self.caller.node() {
             return Some(&self.config.advertised);
         }
-        let published = || {
-            let all = self.caller.broker().kafka_addresses(self.config.listener).into_iter();
-            all.filter_map(|(node, address)| Some((node, address.parse().ok()?))).collect()
-        };
-        self.addresses.get_or_init(published).get(&node)
+        self.addresses.get_or_init(|| self.published_addresses()).get(&node)
     }
 
-    /// Kafka's code for `error` in this API. The first error of a request is recorded for metrics.
-    pub(super) fn fail(&self, error: &impl OperationError) -> KafkaError {
+    /// Omits an address that cannot be parsed, because no client could connect to it.
+    fn published_addresses(&self) -> BTreeMap<NodeId, Address> {
+        self.caller
+            .broker()
+            .kafka_addresses(self.config.listener)
+            .into_iter()
+            .filter_map(|(node, address)| Some((node, address.parse().ok()?)))
+            .collect()
+    }
+
+    /// Records `error` for metrics if it is the first of the request, and returns Kafka's code for
+    /// it in this API.
+    pub(super) fn record_error(&self, error: &impl OperationError) -> KafkaError {
         let code = self.record(error.code(), error.effect());
         if error.code() != ErrorCode::Denied {
             return code;
@@ -87,23 +109,23 @@ impl<'a> Call<'a> {
         denial_code(error).filter(|it| self.api.errors().contains(it)).unwrap_or(code)
     }
 
-    /// Like [`Self::fail`], for an error that had no effect.
-    pub(super) fn fail_with(&self, code: ErrorCode) -> KafkaError {
+    /// Like [`Self::record_error`], for an error that had no effect.
+    pub(super) fn record_code(&self, code: ErrorCode) -> KafkaError {
         self.record(code, Effect::None)
     }
 
-    /// Like [`Self::fail`], with the error's message. Settings have their Kafka names in it.
-    pub(super) fn failure(&self, error: &impl OperationError) -> Failure {
+    /// Like [`Self::record_error`], with the error's message, in which settings have Kafka's names.
+    pub(super) fn record_failure(&self, error: &impl OperationError) -> Failure {
         let mut message = error.to_string();
         if error.code() == ErrorCode::InvalidConfig {
             message = with_kafka_names(message);
         }
-        Failure { code: self.fail(error), message }
+        Failure { code: self.record_error(error), message }
     }
 
-    /// Like [`Self::fail_with`], with a message.
+    /// Like [`Self::record_code`], with a message.
     pub(super) fn reject(&self, code: ErrorCode, message: impl Into<String>) -> Failure {
-        Failure { code: self.fail_with(code), message: message.into() }
+        Failure { code: self.record_code(code), message: message.into() }
     }
 
     pub(super) fn first_error(&self) -> Option<ErrorCode> {
@@ -123,7 +145,8 @@ fn denial_code(error: &impl OperationError) -> Option<KafkaError> {
     if Action::ON_TOPICS.contains(&action) {
         return Some(KafkaError::TopicAuthorizationFailed);
     }
-    name.is_empty().then_some(KafkaError::ClusterAuthorizationFailed)
+    // Only a permission on the cluster has no name.
+    if name.is_empty() { Some(KafkaError::ClusterAuthorizationFailed) } else { None }
 }
 
 /// A node's id on the wire. The setting `node.id` is at most one million.
@@ -138,7 +161,8 @@ pub(super) const fn partition_index(index: i32) -> PartitionIndex {
 
 /// An isolation level from the wire. An unknown level shows no more than `read_committed` does.
 pub(super) const fn isolation(level: i8) -> Isolation {
-    if level == 0 { Isolation::Uncommitted } else { Isolation::Committed }
+    const READ_UNCOMMITTED: i8 = 0;
+    if level == READ_UNCOMMITTED { Isolation::Uncommitted } else { Isolation::Committed }
 }
 
 /// An offset on the wire.
@@ -147,25 +171,36 @@ pub(super) fn wire_offset(offset: Offset) -> i64 {
 }
 
 /// Runs the entries of a request, a few at a time, and returns their results in order.
-pub(super) async fn in_order<F: Future>(entries: impl IntoIterator<Item = F>) -> Vec<F::Output> {
+pub(super) async fn run_concurrently<F: Future>(
+    entries: impl IntoIterator<Item = F>,
+) -> Vec<F::Output> {
     const CONCURRENT_MAX: usize = 16;
     futures::stream::iter(entries).buffered(CONCURRENT_MAX).collect().await
 }
 
 /// The partitions that a request lists, by the name of their topic.
-pub(super) type Listed = BTreeMap<String, BTreeSet<i32>>;
+pub(super) type PartitionsByTopic = BTreeMap<String, BTreeSet<i32>>;
 
 /// Merges the entries of a request, so that each partition is listed once.
-pub(super) fn listed(topics: impl Iterator<Item = (String, Vec<i32>)>) -> Listed {
-    let mut listed = Listed::new();
+pub(super) fn merge_partitions(
+    topics: impl Iterator<Item = (String, Vec<i32>)>,
+) -> PartitionsByTopic {
+    let mut by_topic = PartitionsByTopic::new();
     for (topic, partitions) in topics {
-        listed.entry(topic).or_default().extend(partitions);
+        by_topic.entry(topic).or_default().extend(partitions);
     }
-    listed
+    by_topic
 }
 
 /// The keys that occur more than once.
-pub(super) fn repeated<K: Clone + Eq + Hash>(keys: impl IntoIterator<Item = K>) -> HashSet<K> {
+pub(super) fn duplicates<K: Clone + Eq + Hash>(keys: impl IntoIterator<Item = K>) -> HashSet<K> {
     let mut seen = HashSet::new();
-    keys.into_iter().filter(|key| !seen.insert(key.clone())).collect()
+    let mut duplicates = HashSet::new();
+    for key in keys {
+        let is_first = seen.insert(key.clone());
+        if !is_first {
+            duplicates.insert(key);
+        }
+    }
+    duplicates
 }

@@ -11,8 +11,8 @@ use quipu_kafka_wire::{ApiKey, DecodeError, FrameError, KafkaError};
 /// The reason why a connection ends.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Closed {
-    /// The client disconnected between requests, the node is stopping, a node for which it stood in
-    /// has returned, or the port closed the connection and has counted it.
+    /// A normal end, or one that the port has already counted. The client disconnected between
+    /// requests, this node is stopping, or an absent node for which this node stood in is back.
     #[error("the connection ended")]
     Ended,
     #[error("no request arrived for {} s", .0.as_secs())]

@@ -33,8 +33,8 @@ pub(super) enum Meaning {
     Setting(ConfigKey),
     /// It enables a feature that Quipu lacks, so only `false` is accepted.
     Disabled,
-    /// It has no effect, and this default. Unless the topic sets it, it is reported as read-only,
-    /// so that consoles do not offer to edit it.
+    /// It has no effect. The text is Kafka's default. Unless the topic sets it, it is reported as
+    /// read-only, so that consoles do not offer to edit it.
     Ignored(&'static str),
 }
 
@@ -116,14 +116,15 @@ impl<'a> TopicFacts<'a> {
 /// Converts the settings of a new topic with `replication` replicas.
 ///
 /// # Errors
-/// As [`changes`].
+/// As [`convert_changes`].
 pub(super) fn settings<'a>(
     configs: impl Iterator<Item = (&'a str, Option<&'a str>)>,
     replication: u8,
 ) -> Result<ConfigTexts, String> {
-    let all: Vec<_> = configs.map(|(name, value)| (name, Operation::Set, value)).collect();
+    let changes: Vec<_> =
+        configs.map(|(name, value)| Change { name, operation: Operation::Set, value }).collect();
     let topic = TopicFacts { replication, stored: &TopicConfig::default(), effective: &[] };
-    changes(&all, topic).map(|(set, _)| set)
+    Ok(convert_changes(&changes, topic)?.set)
 }
 
 /// How IncrementalAlterConfigs changes a setting, with Kafka's numbers.
@@ -137,12 +138,27 @@ pub(super) enum Operation {
 
 impl Operation {
     pub(super) fn from_code(code: i8) -> Option<Self> {
-        let all = [Self::Set, Self::Delete, Self::Append, Self::Subtract];
-        all.into_iter().find(|operation| *operation as i8 == code)
+        [Self::Set, Self::Delete, Self::Append, Self::Subtract]
+            .into_iter()
+            .find(|operation| *operation as i8 == code)
     }
 }
 
-/// Converts changes to Quipu's names and values. Returns the settings to set and the keys to reset.
+/// A change of one setting, under Kafka's name.
+#[derive(Clone, Copy)]
+pub(super) struct Change<'a> {
+    pub(super) name: &'a str,
+    pub(super) operation: Operation,
+    pub(super) value: Option<&'a str>,
+}
+
+/// Changes of a topic's settings, under Quipu's names.
+pub(super) struct TopicChanges {
+    pub(super) set: ConfigTexts,
+    pub(super) reset: Vec<String>,
+}
+
+/// Converts changes to Quipu's names and values.
 ///
 /// A value that Kafka accepts is moved into Quipu's bounds, because frameworks write such values
 /// and their users cannot change them. Its text is stored too, because tools compare it with what
@@ -150,41 +166,32 @@ impl Operation {
 ///
 /// # Errors
 /// The message for the first setting that is unknown or invalid.
-pub(super) fn changes(
-    changes: &[(&str, Operation, Option<&str>)],
+pub(super) fn convert_changes(
+    changes: &[Change<'_>],
     topic: TopicFacts<'_>,
-) -> Result<(ConfigTexts, Vec<String>), String> {
+) -> Result<TopicChanges, String> {
     let mut set = ConfigTexts::new();
     let mut reset = Vec::new();
+    // The texts to store by Kafka's name. `None` removes a stored text.
     let mut texts = KafkaChange::new();
-    for &(name, operation, value) in changes {
-        let (values, meaning) = find(name)?;
+    for &change in changes {
+        let name = change.name;
+        let (values, meaning) = find_setting(name)?;
 
         texts.insert(name.to_owned(), None);
-        let value = match (operation, value) {
-            (Operation::Delete, _) => {
-                if let Meaning::Setting(key) = meaning {
-                    reset.push(key.name().to_owned());
-                }
-                continue;
+        if change.operation == Operation::Delete {
+            if let Meaning::Setting(key) = meaning {
+                reset.push(key.name().to_owned());
             }
-            (_, None) => return Err(format!("{name} has no value")),
-            (_, Some(value)) if value.len() > KAFKA_TEXTS_BYTES_MAX => {
-                return Err(format!(
-                    "{name} is too long: write at most {KAFKA_TEXTS_BYTES_MAX} bytes"
-                ));
-            }
-            (Operation::Set, Some(value)) => value.to_owned(),
-            (_, Some(value)) if values.kind() == Kind::List => {
-                let entry = describe_topic(topic).find(|entry| entry.name == name);
-                edited(&entry.map(|entry| entry.value).unwrap_or_default(), operation, value)
-            }
-            (_, Some(_)) => return Err(format!("{name} is not a list: set or delete it")),
-        };
+            continue;
+        }
 
+        let value = value_after(change, values.kind(), topic)?;
         let (text, setting) = convert(values, meaning, &value, topic.replication)
             .map_err(|rule| format!("{name} = {value:?}: {rule}"))?;
-        if setting.as_ref().is_none_or(|setting| to_kafka(setting) != text) {
+        let is_implied_by_setting =
+            setting.as_ref().is_some_and(|setting| to_kafka(setting) == text);
+        if !is_implied_by_setting {
             texts.insert(name.to_owned(), Some(text));
         }
         if let Some(setting) = setting {
@@ -192,11 +199,33 @@ pub(super) fn changes(
         }
     }
 
+    // Only a text that is stored needs to be removed.
     texts.retain(|name, text| text.is_some() || topic.stored.kafka_text(name).is_some());
     if !texts.is_empty() {
         set.insert(ConfigKey::KafkaTexts.name().to_owned(), Setting::KafkaTexts(texts).value());
     }
-    Ok((set, reset))
+    Ok(TopicChanges { set, reset })
+}
+
+/// The value of a setting after a change that sets it, appends to it or subtracts from it.
+fn value_after(change: Change<'_>, kind: Kind, topic: TopicFacts<'_>) -> Result<String, String> {
+    let Change { name, operation, value } = change;
+    let Some(value) = value else { return Err(format!("{name} has no value")) };
+    if value.len() > KAFKA_TEXTS_BYTES_MAX {
+        return Err(format!("{name} is too long: write at most {KAFKA_TEXTS_BYTES_MAX} bytes"));
+    }
+    if operation == Operation::Set {
+        return Ok(value.to_owned());
+    }
+    if kind != Kind::List {
+        return Err(format!("{name} is not a list: set or delete it"));
+    }
+
+    let current_list = describe_topic(topic)
+        .find(|entry| entry.name == name)
+        .map(|entry| entry.value)
+        .unwrap_or_default();
+    Ok(edit_list(&current_list, operation, value))
 }
 
 /// A value as Kafka reports it and its setting in Quipu, or the rule that the value violates.
@@ -209,8 +238,10 @@ fn convert(
     let text = values.parse(value)?;
     match meaning {
         Meaning::Setting(key) => {
-            let setting = Setting::parse(key.name(), &from_kafka(key, &text, replication)?);
-            Ok((text, Some(setting.map_err(|error| error.to_string())?)))
+            let quipu_text = from_kafka(key, &text, replication)?;
+            let setting =
+                Setting::parse(key.name(), &quipu_text).map_err(|error| error.to_string())?;
+            Ok((text, Some(setting)))
         }
         Meaning::Disabled if text != "false" => Err("only false is supported".to_owned()),
         Meaning::Disabled | Meaning::Ignored(_) => Ok((text, None)),
@@ -218,55 +249,69 @@ fn convert(
 }
 
 /// A comma-separated list after the items of `change` were appended or subtracted.
-fn edited(list: &str, operation: Operation, change: &str) -> String {
-    let mut removed = BTreeSet::from([""]);
+fn edit_list(list: &str, operation: Operation, change: &str) -> String {
+    let mut new_items: Vec<&str> = items(list).collect();
     if operation == Operation::Subtract {
-        removed.extend(items(change));
+        let removed_items: BTreeSet<&str> = items(change).collect();
+        new_items.retain(|item| !removed_items.contains(item));
+    } else {
+        new_items.extend(items(change));
     }
-    Vec::from_iter(items(list).chain(items(change)).filter(|it| !removed.contains(it))).join(",")
+    new_items.retain(|item| !item.is_empty());
+    new_items.join(",")
 }
 
 /// Replaces Quipu's names of settings in a message with Kafka's.
-pub(super) fn with_kafka_names(message: String) -> String {
-    TOPIC_SETTINGS.iter().fold(message, |message, (name, _, meaning)| match meaning {
-        // This name is an ordinary word, and a part of other names.
-        Meaning::Setting(ConfigKey::Compression) => {
+pub(super) fn with_kafka_names(mut message: String) -> String {
+    for &(kafka_name, _, meaning) in TOPIC_SETTINGS {
+        let Meaning::Setting(key) = meaning else { continue };
+        message = if key == ConfigKey::Compression {
+            // This name is an ordinary word, and a part of other names.
             message.replace("compression = ", "compression.type = ")
-        }
-        Meaning::Setting(key) => message.replace(key.name(), name),
-        Meaning::Disabled | Meaning::Ignored(_) => message,
-    })
+        } else {
+            message.replace(key.name(), kafka_name)
+        };
+    }
+    message
 }
 
-fn find(name: &str) -> Result<(Values, Meaning), String> {
+fn find_setting(name: &str) -> Result<(Values, Meaning), String> {
     // Kafka accepts this setting for its own tests, and does not list it.
     if name == "internal.segment.bytes" {
         return Ok((Values::Int(i32::MIN.into()), Meaning::Ignored("")));
     }
-    let found = TOPIC_SETTINGS.iter().find(|(known, ..)| *known == name);
-    found.map(|&(_, values, meaning)| (values, meaning)).ok_or_else(|| unknown(name))
+    match TOPIC_SETTINGS.iter().find(|(known, ..)| *known == name) {
+        Some(&(_, values, meaning)) => Ok((values, meaning)),
+        None => Err(unknown_setting_message(name)),
+    }
 }
 
 /// The message for an unknown name. It suggests the name with the most in common at both ends.
-fn unknown(name: &str) -> String {
-    let common = |known: &&str| {
-        let is_same = |(ours, theirs): &(u8, u8)| ours == theirs;
-        let prefix = known.bytes().zip(name.bytes()).take_while(is_same).count();
-        prefix + known.bytes().rev().zip(name.bytes().rev()).take_while(is_same).count()
-    };
-
-    let nearest = TOPIC_SETTINGS.iter().map(|(known, ..)| *known).max_by_key(common);
-    match nearest.filter(|known| 2 * common(known) > name.len()) {
-        Some(known) => format!("there is no topic setting {name:?}; did you mean {known:?}?"),
-        None => format!("there is no topic setting {name:?}"),
+fn unknown_setting_message(name: &str) -> String {
+    let nearest = TOPIC_SETTINGS
+        .iter()
+        .map(|(known, ..)| *known)
+        .max_by_key(|known| common_end_bytes(known, name));
+    if let Some(known) = nearest
+        && 2 * common_end_bytes(known, name) > name.len()
+    {
+        return format!("there is no topic setting {name:?}; did you mean {known:?}?");
     }
+    format!("there is no topic setting {name:?}")
+}
+
+/// The length of the common prefix of two names, plus the length of their common suffix.
+fn common_end_bytes(one: &str, other: &str) -> usize {
+    let prefix = one.bytes().zip(other.bytes()).take_while(|(a, b)| a == b);
+    let suffix = one.bytes().rev().zip(other.bytes().rev()).take_while(|(a, b)| a == b);
+    prefix.count() + suffix.count()
 }
 
 /// The text of Quipu's setting `key` for Kafka's `value`, or the rule that the value violates.
 fn from_kafka(key: ConfigKey, value: &str, replication: u8) -> Result<String, String> {
     let number = || value.parse::<i64>().map_err(|_| "write a whole number".to_owned());
     match key {
-        ConfigKey::CleanupPolicy => Ok(Setting::CleanupPolicy(cleanup(value)?).value()),
+        ConfigKey::CleanupPolicy => Ok(Setting::CleanupPolicy(parse_cleanup(value)?).value()),
         ConfigKey::MinAcks
         | ConfigKey::SchemaValidation
         | ConfigKey::SchemaSubject
@@ -293,23 +338,25 @@ fn from_kafka(key: ConfigKey, value: &str, replication: u8) -> Result<String, St
             Ok(number()?.min(replication.into()).max(majority.into()).to_string())
         }
         ConfigKey::RetentionTime | ConfigKey::RetentionBytes if is_unlimited(key, number()?) => {
+            // Both settings write "unlimited" in the same way.
             Ok(Setting::RetentionTime(None).value())
         }
         ConfigKey::RetentionBytes | ConfigKey::MaxBatchBytes | ConfigKey::SegmentBytes => {
-            Ok(format!("{}B", bounded(key, number()?)?))
+            Ok(format!("{}B", clamp_to_bounds(key, number()?)?))
         }
         ConfigKey::RetentionTime
         | ConfigKey::SegmentTime
         | ConfigKey::TombstoneRetention
         | ConfigKey::CompactionLagMin
         | ConfigKey::CompactionLagMax
-        | ConfigKey::TimestampAheadMax => Ok(format!("{}ms", bounded(key, number()?)?)),
+        | ConfigKey::TimestampAheadMax => Ok(format!("{}ms", clamp_to_bounds(key, number()?)?)),
     }
 }
 
 /// Parses `cleanup.policy`, a list that may be empty and may repeat an item.
-fn cleanup(list: &str) -> Result<Cleanup, String> {
-    match Vec::from_iter(BTreeSet::from_iter(items(list)))[..] {
+fn parse_cleanup(list: &str) -> Result<Cleanup, String> {
+    let sorted_items: BTreeSet<&str> = items(list).collect();
+    match Vec::from_iter(sorted_items)[..] {
         [""] => Ok(Cleanup::None),
         ["delete"] => Ok(Cleanup::Delete),
         ["compact"] => Ok(Cleanup::Compact),
@@ -318,18 +365,19 @@ fn cleanup(list: &str) -> Result<Cleanup, String> {
     }
 }
 
-/// Whether a retention is unlimited. One above the maximum is, so that no record is deleted early.
+/// Whether a retention is unlimited. A value above Quipu's maximum counts as unlimited, because
+/// lowering it to the maximum would delete records early.
 fn is_unlimited(key: ConfigKey, number: i64) -> bool {
     match u64::try_from(number) {
-        Ok(limit) => number == i64::MAX || key.bounds().is_some_and(|it| limit > *it.end()),
+        Ok(limit) => number == i64::MAX || key.bounds().is_some_and(|bounds| limit > *bounds.end()),
         Err(_) => number == -1 || key == ConfigKey::RetentionBytes,
     }
 }
 
 /// Moves a size or a duration into the bounds of `key`.
-fn bounded(key: ConfigKey, number: i64) -> Result<u64, String> {
+fn clamp_to_bounds(key: ConfigKey, number: i64) -> Result<u64, String> {
     let (min, max) = key.bounds().expect("sizes and durations have bounds").into_inner();
-    let number = u64::try_from(number).ok().ok_or("write 0 or more")?;
+    let Ok(number) = u64::try_from(number) else { return Err("write 0 or more".to_owned()) };
     Ok(number.clamp(min, max))
 }
 
@@ -369,43 +417,71 @@ pub(super) fn to_kafka(setting: &Setting) -> String {
 
 /// All of Kafka's topic settings.
 pub(super) fn describe_topic(topic: TopicFacts<'_>) -> impl Iterator<Item = Entry> {
-    TOPIC_SETTINGS.iter().filter_map(move |&(name, values, meaning)| {
-        let (mut value, setting, mut origin, mut note) = match meaning {
-            Meaning::Setting(key) => {
-                let (setting, origin) = topic.effective.iter().find(|it| it.0.key() == key)?;
-                (to_kafka(setting), Some(setting), Some(origin), None)
-            }
-            Meaning::Disabled => ("false".to_owned(), None, None, None),
-            Meaning::Ignored(value) => {
-                (value.to_owned(), None, None, Some("It has no effect in Quipu.".to_owned()))
-            }
-        };
+    TOPIC_SETTINGS
+        .iter()
+        .filter_map(move |&(name, values, meaning)| describe_setting(topic, name, values, meaning))
+}
 
-        // A text is outdated if the setting was changed or reset through another API.
-        if let Some(text) = topic.stored.kafka_text(name)
-            && let Ok((text, meant)) = convert(values, meaning, text, topic.replication)
-            && meant.as_ref() == setting
-            && matches!(origin, None | Some(Origin::Topic))
-        {
-            note = note.or_else(|| Some(format!("The value in effect is {value}.")));
-            value = text;
-            origin = Some(&Origin::Topic);
+/// One of Kafka's topic settings, or `None` if `topic` lacks the setting that it stands for.
+fn describe_setting(
+    topic: TopicFacts<'_>,
+    name: &'static str,
+    values: Values,
+    meaning: Meaning,
+) -> Option<Entry> {
+    let read_only_entry = |value: &str| Entry {
+        name,
+        value: value.to_owned(),
+        kind: values.kind(),
+        source: Source::Default,
+        is_read_only: true,
+        note: None,
+    };
+
+    let mut effective_setting = None;
+    let mut entry = match meaning {
+        Meaning::Setting(key) => {
+            let (setting, origin) =
+                topic.effective.iter().find(|(setting, _)| setting.key() == key)?;
+            effective_setting = Some(setting);
+            let source = match origin {
+                Origin::Topic => Source::Topic,
+                Origin::Policy(_) => Source::Cluster,
+                Origin::Default => Source::Default,
+            };
+            Entry {
+                name,
+                value: to_kafka(setting),
+                kind: values.kind(),
+                source,
+                is_read_only: false,
+                note: None,
+            }
         }
+        Meaning::Disabled => read_only_entry("false"),
+        Meaning::Ignored(default) => Entry {
+            note: Some("It has no effect in Quipu.".to_owned()),
+            ..read_only_entry(default)
+        },
+    };
 
-        let source = match origin {
-            Some(Origin::Topic) => Source::Topic,
-            Some(Origin::Policy(_)) => Source::Cluster,
-            Some(Origin::Default) | None => Source::Default,
-        };
-        Some(Entry {
-            name,
-            value,
-            kind: values.kind(),
-            source,
-            is_read_only: origin.is_none(),
-            note,
-        })
-    })
+    // Report the text that a Kafka client wrote. That text is outdated if another API has since
+    // reset the setting, which is then inherited, or has changed it.
+    let is_inherited = effective_setting.is_some() && entry.source != Source::Topic;
+    if !is_inherited
+        && let Some(stored_text) = topic.stored.kafka_text(name)
+        && let Ok((text, written_setting)) =
+            convert(values, meaning, stored_text, topic.replication)
+        && written_setting.as_ref() == effective_setting
+    {
+        if entry.note.is_none() {
+            entry.note = Some(format!("The value in effect is {}.", entry.value));
+        }
+        entry.value = text;
+        entry.source = Source::Topic;
+        entry.is_read_only = false;
+    }
+    Some(entry)
 }
 
 /// The values from which a node's settings are derived.
@@ -447,13 +523,15 @@ pub(super) fn describe_node(
         ("transaction.max.timeout.ms", Kind::Int, limits::TRANSACTION_TIMEOUT_MS_MAX.to_string()),
     ];
 
-    let entry = |(name, kind, value)| Entry {
-        name,
-        value,
-        kind,
-        source: Source::Node,
-        is_read_only: true,
-        note: None,
-    };
-    settings.into_iter().map(entry).collect()
+    settings
+        .into_iter()
+        .map(|(name, kind, value)| Entry {
+            name,
+            value,
+            kind,
+            source: Source::Node,
+            is_read_only: true,
+            note: None,
+        })
+        .collect()
 }

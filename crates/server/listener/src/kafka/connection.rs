@@ -46,18 +46,20 @@ pub(super) async fn serve(
     let peer = socket.peer_addr();
     let serving = async {
         // The protocol has no response that could tell a client to use TLS.
-        let starting = stopping.run_until_cancelled(socket.start(&env.encryption, |_| ready(())));
-        let Some(mut stream) = starting.await.flatten() else { return };
+        let handshake = socket.start(&env.encryption, |_| ready(()));
+        let Some(mut stream) = stopping.run_until_cancelled(handshake).await.flatten() else {
+            return;
+        };
         let session = Session::new(env, log, peer, stream.session().cloned());
         let closed = exchange(&mut stream, session, memory, stopping).await;
         if let Some(reason) = closed.reason() {
-            metrics::kafka_closed(reason);
-            log.closed(peer, &closed, env.gate.broker().clock().monotonic());
+            metrics::count_kafka_closed(reason);
+            log.log_closed(peer, &closed, env.gate.broker().clock().monotonic());
         }
         Box::pin(close_after_reply(stream, &[])).await;
     };
 
-    let overdue = async {
+    let stop_timeout = async {
         stopping.cancelled().await;
         tokio::time::sleep(STOP_WAIT).await;
     };
@@ -65,7 +67,7 @@ pub(super) async fn serve(
     // Dropping `serving` in the middle of a request is safe, because the connection ends with it.
     tokio::select! {
         () = serving => {}
-        () = overdue => {}
+        () = stop_timeout => {}
     }
 }
 
@@ -86,25 +88,32 @@ async fn exchange(
     let socket = BufReader::new(input);
     let mut reader = Reader { socket, handle: &handle, session, memory, slots: &slots };
 
+    // The reading half always ends with `Ok`, so that `try_join` lets the writing half finish.
     let reading = async move {
         loop {
-            match reader.next(stopping).await {
+            match reader.handle_next(stopping).await {
+                // Sending fails only after the writing half has failed, which ends this loop too.
                 Ok(queued) => drop(replies.send(queued).await),
                 Err(closed) => return Ok(closed),
             }
         }
     };
 
-    let serving = async { tokio::try_join!(reading, write(output, &handle, env, queue)) };
+    let serving = async {
+        match tokio::try_join!(reading, write_responses(output, &handle, env, queue)) {
+            Ok((read_end, ())) => read_end,
+            Err(write_end) => write_end,
+        }
+    };
     tokio::select! {
-        ended = serving => match ended { Ok((closed, ())) | Err(closed) => closed },
+        closed = serving => closed,
         // A client would wait for its timeout before it sends a pending batch to the new leader.
         () = env.gate.broker().next_isolation() => Closed::Isolated,
     }
 }
 
 /// A request that has been handled, and what it holds until its response has been written.
-struct Queued<'a> {
+struct QueuedReply<'a> {
     reply: Reply,
     _slots: SemaphorePermit<'a>,
     _memory: Option<FramePermit>,
@@ -120,7 +129,10 @@ struct Reader<'a, 'socket, 'env> {
 
 impl<'a> Reader<'a, '_, '_> {
     /// Reads one request and handles it.
-    async fn next(&mut self, stopping: &CancellationToken) -> Result<Queued<'a>, Closed> {
+    async fn handle_next(
+        &mut self,
+        stopping: &CancellationToken,
+    ) -> Result<QueuedReply<'a>, Closed> {
         self.session.check_open()?;
         if self.session.login.awaits_raw_message() {
             return self.log_in_without_header().await;
@@ -137,33 +149,44 @@ impl<'a> Reader<'a, '_, '_> {
         self.session.login.admit(started.api()).await?;
         self.lift_limits()?;
         let admission = quotas::admit(self.session.login.caller(), &started);
-        let throttled = stopping.run_until_cancelled(admission).await.ok_or(Closed::Ended)??;
+        let Some(admitted) = stopping.run_until_cancelled(admission).await else {
+            return Err(Closed::Ended);
+        };
+        let throttled_response = admitted?;
 
-        let (bytes, memory) = started.finish(&mut self.socket, &self.memory).await?;
-        let (header, request, trailing) = match Request::decode_prefix(bytes) {
+        let (bytes, mut memory) = started.finish(&mut self.socket, &self.memory).await?;
+        let (header, request, trailing_bytes) = match Request::decode_prefix(bytes) {
             Ok(decoded) => decoded,
             Err(error) => {
-                let reply = Reply::Ready(error.response().ok_or(error)?, FetchPermit::default());
-                return Ok(Queued { reply, _slots: self.take(IN_FLIGHT_MAX).await, _memory: None });
+                let Some(response) = error.response() else { return Err(error.into()) };
+                let reply = Reply::without_permit(response);
+                return Ok(QueuedReply {
+                    reply,
+                    _slots: self.acquire_slots(IN_FLIGHT_MAX).await,
+                    _memory: None,
+                });
             }
         };
-        if trailing > 0 {
-            metrics::kafka_trailing_bytes();
+        if trailing_bytes > 0 {
+            metrics::count_kafka_trailing_bytes();
         }
 
-        let slots = self.take(slots_of(&request)).await;
-        if let Some(empty) = throttled {
-            let reply = Reply::Ready(Response::from(empty).encode(&header), FetchPermit::default());
-            return Ok(Queued { reply, _slots: slots, _memory: None });
+        let slots = self.acquire_slots(slots_needed(&request)).await;
+        if let Some(response) = throttled_response {
+            let reply = Reply::without_permit(Response::from(response).encode(&header));
+            return Ok(QueuedReply { reply, _slots: slots, _memory: None });
         }
 
         // These requests can wait for minutes. The group coordinator has its own memory budget.
         let awaits_group = matches!(header.api, ApiKey::JoinGroup | ApiKey::SyncGroup);
-        let memory = memory.filter(|_| !awaits_group);
+        if awaits_group {
+            drop(memory.take());
+        }
+
         let is_long_poll = awaits_group || header.api == ApiKey::Fetch;
         // The future is boxed, so that an idle connection does not hold its memory.
         let handling = Box::pin(self.session.handle(header, request));
-        // Both are cancel-safe. Other requests complete even if their client does not wait.
+        // A long poll is cancel-safe. Other requests complete even if their client disconnects.
         let reply = tokio::select! {
             biased;
             reply = handling => reply?,
@@ -171,16 +194,16 @@ impl<'a> Reader<'a, '_, '_> {
         };
 
         self.lift_limits()?;
-        Ok(Queued { reply, _slots: slots, _memory: memory })
+        Ok(QueuedReply { reply, _slots: slots, _memory: memory })
     }
 
     /// Success is an empty frame. This form of the login has no way to report a failure.
-    async fn log_in_without_header(&mut self) -> Result<Queued<'a>, Closed> {
+    async fn log_in_without_header(&mut self) -> Result<QueuedReply<'a>, Closed> {
         let message = frame::sasl_message(&mut self.socket).await?;
-        self.session.login.sasl(&message).await.map_err(|_| Closed::LoginFailed)?;
+        self.session.login.log_in_with_sasl(&message).await.map_err(|_| Closed::LoginFailed)?;
         self.lift_limits()?;
-        let reply = Reply::Ready(quipu_kafka_wire::Frame::empty(), FetchPermit::default());
-        Ok(Queued { reply, _slots: self.take(IN_FLIGHT_MAX).await, _memory: None })
+        let reply = Reply::without_permit(quipu_kafka_wire::Frame::empty());
+        Ok(QueuedReply { reply, _slots: self.acquire_slots(IN_FLIGHT_MAX).await, _memory: None })
     }
 
     /// Until this call, the port limits the lifetime of the connection and the bytes that it reads.
@@ -193,27 +216,27 @@ impl<'a> Reader<'a, '_, '_> {
         Ok(())
     }
 
-    fn take(&self, count: u32) -> impl Future<Output = SemaphorePermit<'a>> + use<'a> {
+    fn acquire_slots(&self, count: u32) -> impl Future<Output = SemaphorePermit<'a>> + use<'a> {
         let slots = self.slots;
         async move { slots.acquire_many(count).await.expect("it is never closed") }
     }
 }
 
-fn slots_of(request: &Request) -> u32 {
+fn slots_needed(request: &Request) -> u32 {
     let Request::Produce(request) = request else { return IN_FLIGHT_MAX };
-    let slots = 1 + produce::entries(request) / BATCHES_PER_SLOT;
+    let slots = 1 + produce::count_batches(request) / BATCHES_PER_SLOT;
     u32::try_from(slots).unwrap_or(u32::MAX).min(IN_FLIGHT_MAX)
 }
 
 /// Writes the responses, until the reading half has ended and the queue is empty.
-async fn write(
+async fn write_responses(
     mut socket: WriteHalf<Socket<'_>>,
     handle: &ConnectionHandle,
     env: &KafkaEnv,
-    mut queue: mpsc::Receiver<Queued<'_>>,
+    mut queue: mpsc::Receiver<QueuedReply<'_>>,
 ) -> Result<(), Closed> {
     let mut rejections = Rejections::default();
-    while let Some(Queued { reply, _slots, _memory }) = queue.recv().await {
+    while let Some(QueuedReply { reply, _slots, _memory }) = queue.recv().await {
         let (frame, _fetch_permit) = match reply {
             Reply::Ready(frame, permit) => (Some(frame), permit),
             Reply::Produce(produce) => {
@@ -230,6 +253,7 @@ async fn write(
 /// Resolves when a value changes, if there is one. Cancel-safe.
 async fn changed(value: Option<&mut watch::Receiver<()>>) {
     match value {
+        // An error means that the broker has stopped, which ends the wait as a change does.
         Some(value) => drop(value.changed().await),
         None => pending().await,
     }

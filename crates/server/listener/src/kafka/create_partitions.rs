@@ -9,7 +9,7 @@ use quipu_kafka_wire::api::{
 use quipu_runtime::Deadline;
 use quipu_types::ErrorCode;
 
-use super::call::{Call, Failure, in_order, repeated};
+use super::call::{Call, Failure, duplicates, run_concurrently};
 use super::topics::{LISTED_TWICE, check_deadline};
 
 /// Handles a request. The response lists each topic, in request order.
@@ -21,21 +21,21 @@ pub(super) async fn handle(
     let deadline = call.deadline(timeout_ms);
     call.caller.refresh_metadata(deadline).await;
 
-    let twice = &repeated(topics.iter().map(|topic| topic.name.clone()));
-    let results = topics.into_iter().map(|topic| async move {
-        let added = if twice.contains(&topic.name) {
+    let duplicate_names = &duplicates(topics.iter().map(|topic| topic.name.clone()));
+    let additions = topics.into_iter().map(|topic| async move {
+        let result = if duplicate_names.contains(&topic.name) {
             Err(call.reject(ErrorCode::Malformed, LISTED_TWICE))
         } else {
             add(call, &topic, validate_only, deadline).await
         };
-        let (error_code, error_message) = match added {
+        let (error_code, error_message) = match result {
             Ok(()) => (KafkaError::None, None),
             Err(Failure { code, message }) => (code, Some(message)),
         };
         CreatePartitionsTopicResult { name: topic.name, error_code, error_message }
     });
 
-    let results = in_order(results).await;
+    let results = run_concurrently(additions).await;
     CreatePartitionsResponse { results, ..Default::default() }
 }
 
@@ -47,11 +47,11 @@ async fn add(
 ) -> Result<(), Failure> {
     check_deadline(call, deadline)?;
     let CreatePartitionsTopic { name, count, assignments } = topic;
-    let found = call.caller.topics_named(vec![name.as_str()], deadline).await.swap_remove(0);
-    let found = found.map_err(|error| call.failure(&error))?;
+    let lookup = call.caller.topics_named(vec![name.as_str()], deadline).await.swap_remove(0);
+    let record = lookup.map_err(|error| call.record_failure(&error))?;
 
-    let existing = found.partitions.len();
-    let replication = usize::from(found.replication);
+    let existing = record.partitions.len();
+    let replication = usize::from(record.replication);
     let added = usize::try_from(*count).unwrap_or(0).saturating_sub(existing);
     if added == 0 {
         let message =
@@ -61,9 +61,9 @@ async fn add(
 
     // Quipu places replicas itself, so an assignment only has to agree with the counts.
     let assignments = assignments.as_deref().unwrap_or_default();
-    let agrees = assignments.len() == added
-        && assignments.iter().all(|it| it.broker_ids.len() == replication);
-    if !assignments.is_empty() && !agrees {
+    let matches_counts = assignments.len() == added
+        && assignments.iter().all(|assignment| assignment.broker_ids.len() == replication);
+    if !assignments.is_empty() && !matches_counts {
         let message = format!(
             "the replica assignment must list {added} new partitions with {replication} replicas \
              each"
@@ -74,6 +74,9 @@ async fn add(
     let request =
         AddPartitions { name: name.clone(), total: count.cast_unsigned(), is_validate_only };
     // The result may report no change if the command was retried, so that is not an error.
-    let grown = call.caller.add_partitions(&request, deadline).await;
-    grown.map(drop).map_err(|error| call.failure(&error))
+    call.caller
+        .add_partitions(&request, deadline)
+        .await
+        .map_err(|error| call.record_failure(&error))?;
+    Ok(())
 }

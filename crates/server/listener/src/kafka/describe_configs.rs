@@ -24,17 +24,20 @@ pub(super) async fn handle(
     let mut resources = request.resources;
     let mut seen = HashSet::new();
     resources.retain(|it| seen.insert((it.resource_type, it.resource_name.clone())));
-    let names = resources.iter().filter(|it| it.resource_type == TOPIC);
-    let names: Vec<&str> = names.map(|it| it.resource_name.as_str()).collect();
+    let names: Vec<&str> = resources
+        .iter()
+        .filter(|resource| resource.resource_type == TOPIC)
+        .map(|resource| resource.resource_name.as_str())
+        .collect();
 
-    let deadline = call.deadline(0);
+    let deadline = call.default_deadline();
     // A tool that writes back outdated values would undo a change made through another node.
     if !names.is_empty() {
         call.caller.refresh_metadata(deadline).await;
     }
     let mut topics = call.caller.topics_named(names, deadline).await.into_iter();
 
-    let mut budget = YieldBudget::default();
+    let mut yield_budget = YieldBudget::default();
     let mut results = Vec::with_capacity(resources.len());
     for resource in resources {
         let entries = match resource.resource_type {
@@ -43,7 +46,7 @@ pub(super) async fn handle(
                     let effective = call.caller.settings_of(&topic);
                     Ok(config_map::describe_topic(TopicFacts::of(&topic, &effective)).collect())
                 }
-                Err(error) => Err(call.failure(&error)),
+                Err(error) => Err(call.record_failure(&error)),
             },
             NODE => node_entries(call, &resource.resource_name).await,
             other => {
@@ -52,14 +55,14 @@ pub(super) async fn handle(
                 Err(call.reject(ErrorCode::Malformed, message))
             }
         };
-        budget.after(entries.as_ref().map_or(1, Vec::len)).await;
-        results.push(result(resource, entries, request.include_synonyms));
+        yield_budget.after(entries.as_ref().map_or(1, Vec::len)).await;
+        results.push(encode_result(resource, entries, request.include_synonyms));
     }
     DescribeConfigsResponse { results, ..Default::default() }
 }
 
 async fn node_entries(call: &Call<'_>, name: &str) -> Result<Vec<Entry>, Failure> {
-    call.caller.require_inspect().await.map_err(|error| call.failure(&error))?;
+    call.caller.require_inspect().await.map_err(|error| call.record_failure(&error))?;
     let node = call.caller.node();
     // The empty name requests the settings that were changed for all nodes at run time.
     if name.is_empty() {
@@ -74,7 +77,7 @@ async fn node_entries(call: &Call<'_>, name: &str) -> Result<Vec<Entry>, Failure
     Ok(config_map::describe_node(&NodeFacts { node, replication, config: call.config }))
 }
 
-fn result(
+fn encode_result(
     resource: DescribeConfigsResource,
     entries: Result<Vec<Entry>, Failure>,
     has_synonyms: bool,
@@ -86,8 +89,11 @@ fn result(
     let is_requested = |entry: &Entry| keys.is_empty() || keys.iter().any(|key| key == entry.name);
     match entries {
         Ok(entries) => {
-            let entries = entries.into_iter().filter(is_requested);
-            let configs = entries.map(|entry| config(entry, has_synonyms)).collect();
+            let configs = entries
+                .into_iter()
+                .filter(is_requested)
+                .map(|entry| encode_entry(entry, has_synonyms))
+                .collect();
             DescribeConfigsResult { configs, ..result }
         }
         Err(Failure { code, message }) => {
@@ -96,23 +102,24 @@ fn result(
     }
 }
 
-fn config(entry: Entry, has_synonyms: bool) -> DescribeConfigsResourceResult {
+fn encode_entry(entry: Entry, has_synonyms: bool) -> DescribeConfigsResourceResult {
     let name = entry.name.to_owned();
     let value = Some(entry.value);
     let source = entry.source as i8;
-    // The first synonym is always the effective value.
-    let synonym = has_synonyms.then(|| DescribeConfigsSynonym {
-        name: name.clone(),
-        value: value.clone(),
-        source,
-    });
+
+    let mut synonyms = Vec::new();
+    if has_synonyms {
+        // The first synonym is always the effective value.
+        synonyms.push(DescribeConfigsSynonym { name: name.clone(), value: value.clone(), source });
+    }
+
     DescribeConfigsResourceResult {
         name,
         value,
         read_only: entry.is_read_only,
         is_default: entry.source == Source::Default,
         config_source: source,
-        synonyms: synonym.into_iter().collect(),
+        synonyms,
         config_type: entry.kind as i8,
         is_sensitive: false,
         documentation: entry.note,

@@ -10,6 +10,7 @@ use futures::FutureExt;
 use quipu_broker::fetch::{FetchPermit, FetchQuota};
 use quipu_broker::{Caller, metrics};
 use quipu_groups::transactions::ConnectionId;
+use quipu_kafka_wire::api::ApiVersionsRequest;
 use quipu_kafka_wire::{ApiKey, Frame, Request, RequestHeader, Response};
 use quipu_types::{ErrorCode, limits};
 use tokio::sync::watch;
@@ -41,7 +42,8 @@ pub(super) struct Session<'a> {
     is_librdkafka: bool,
     /// Why the connection closes after the latest response.
     closing: Option<Closed>,
-    /// Set for a client that gets stand-ins for absent nodes. A change closes the connection.
+    /// Set for a client to which Metadata lists absent nodes at this node's address. It changes
+    /// when such a node returns, and the connection then closes so that the client asks again.
     pub(super) stand_ins_ended: Option<watch::Receiver<()>>,
 }
 
@@ -52,16 +54,24 @@ pub(super) enum Reply {
     Produce(Box<PendingProduce>),
 }
 
+impl Reply {
+    /// A response that holds no memory for fetches.
+    pub(super) fn without_permit(frame: Frame) -> Self {
+        Self::Ready(frame, FetchPermit::default())
+    }
+}
+
 /// A Produce request whose batches are in their shards' queues.
 pub(super) struct PendingProduce {
     header: RequestHeader,
     caller: Caller,
     peer: SocketAddr,
-    begun: Duration,
+    started_at: Duration,
     first_error: Option<ErrorCode>,
     submitted: Submitted,
 }
 
+/// What a handler returns: its response, or a Produce request that awaits its acknowledgements.
 enum Routed {
     Response(Response),
     Submitted(Submitted),
@@ -74,23 +84,24 @@ impl PendingProduce {
         env: &KafkaEnv,
         rejections: &mut Rejections,
     ) -> Result<Option<Frame>, Closed> {
-        let Self { header, caller, peer, begun, first_error, submitted } = *self;
+        let Self { header, caller, peer, started_at, first_error, submitted } = *self;
         let call = Call::new(&caller, &env.config, &header, peer);
-        let response = submitted.finish(&call, rejections).await;
-        record(env, header.api, first_error.or_else(|| call.first_error()), begun);
-        let response = response?.map(|it| quotas::with_pause(&caller, header.api, it.into()));
-        Ok(response.map(|response| response.encode(&header)))
+        let result = submitted.finish(&call, rejections).await;
+        record_request(env, header.api, first_error.or_else(|| call.first_error()), started_at);
+
+        let Some(body) = result? else { return Ok(None) };
+        let response = quotas::with_throttle_time(&caller, header.api, body.into());
+        Ok(Some(response.encode(&header)))
     }
 }
 
 /// Records the metrics and the span of a completed request.
-fn record(env: &KafkaEnv, api: ApiKey, code: Option<ErrorCode>, begun: Duration) {
+fn record_request(env: &KafkaEnv, api: ApiKey, code: Option<ErrorCode>, started_at: Duration) {
     let broker = env.gate.broker();
     let api = api.label();
-    let took = broker.clock().monotonic().saturating_sub(begun);
-    metrics::request(api, code, took);
-    let completed = CompletedRequest { api, code, took, traceparent: "", records: None };
-    env.spans.add(broker, completed, iter::empty());
+    let duration = broker.clock().monotonic().saturating_sub(started_at);
+    metrics::request(api, code, duration);
+    env.spans.add(broker, CompletedRequest::untraced(api, code, duration), iter::empty());
 }
 
 impl<'a> Session<'a> {
@@ -121,7 +132,10 @@ impl<'a> Session<'a> {
 
     /// Fails if the previous response was the last one of this connection.
     pub(super) fn check_open(&mut self) -> Result<(), Closed> {
-        self.closing.take().map_or(Ok(()), Err)
+        match self.closing.take() {
+            Some(reason) => Err(reason),
+            None => Ok(()),
+        }
     }
 
     /// Handles a request. A panic closes only this connection.
@@ -133,39 +147,56 @@ impl<'a> Session<'a> {
         let env = self.env;
         let peer = self.peer;
         let caller = self.login.caller().clone();
-        let begun = caller.clock().monotonic();
+        let started_at = caller.clock().monotonic();
 
-        // Other requests may arrive through a bootstrap address.
+        // These requests prove that clients can reach the advertised address. Other requests may
+        // arrive through a bootstrap address.
         if matches!(header.api, ApiKey::Produce | ApiKey::Fetch) {
             env.gate.broker().advertised().confirm(env.config.listener, |_| true);
         }
 
         let call = Call::new(&caller, &env.config, &header, peer);
         let mut permit = FetchPermit::default();
-        let handled = AssertUnwindSafe(self.route(&call, request, &mut permit)).catch_unwind();
-        let routed = handled.await.unwrap_or_else(|_| {
-            metrics::panicked(header.api.label());
-            call.fail_with(ErrorCode::Internal);
-            Err(Closed::Panicked(header.api))
-        });
+        let routing = AssertUnwindSafe(self.route(&call, request, &mut permit)).catch_unwind();
+        let routed = match routing.await {
+            Ok(routed) => routed,
+            Err(_panic) => {
+                metrics::panicked(header.api.label());
+                call.record_code(ErrorCode::Internal);
+                Err(Closed::Panicked(header.api))
+            }
+        };
         let first_error = call.first_error();
         drop(call);
 
         let response = match routed {
             Ok(Routed::Submitted(submitted)) => {
                 let pending =
-                    PendingProduce { header, caller, peer, begun, first_error, submitted };
+                    PendingProduce { header, caller, peer, started_at, first_error, submitted };
                 return Ok(Reply::Produce(Box::new(pending)));
             }
             Ok(Routed::Response(response)) => Ok(response),
             Err(closed) => Err(closed),
         };
 
-        record(env, header.api, first_error, begun);
-        let response = quotas::with_pause(&caller, header.api, response?);
+        record_request(env, header.api, first_error, started_at);
+        let response = quotas::with_throttle_time(&caller, header.api, response?);
         Ok(Reply::Ready(response.encode(&header), permit))
     }
 
+    /// Notes which workarounds the client's library needs.
+    fn identify_client(&mut self, call: &Call<'_>, request: &ApiVersionsRequest) {
+        self.log.log_software(call.peer, request);
+        self.sends_epochs = request.client_software_name == metadata::JAVA;
+        self.is_librdkafka = metadata::is_librdkafka(request);
+        self.stand_ins_ended = if metadata::needs_stand_ins(call.client_id, request) {
+            Some(call.caller.broker().stand_ins_ended())
+        } else {
+            None
+        };
+    }
+
+    /// Calls the handler of a request. A Fetch stores the memory of its response in `permit`.
     async fn route(
         &mut self,
         call: &Call<'_>,
@@ -178,20 +209,21 @@ impl<'a> Session<'a> {
                 return Ok(Routed::Submitted(produce::submit(call, request).await));
             }
             Request::SaslHandshake(request) => {
-                let response;
-                (response, self.closing) = self.login.handshake(call.version, &request.mechanism);
+                let (response, closing) = self.login.handshake(call.version, &request.mechanism);
+                self.closing = closing;
                 response.into()
             }
             Request::SaslAuthenticate(request) => {
-                let response;
-                (response, self.closing) = self.login.authenticate(&request.auth_bytes).await?;
+                let (response, closing) = self.login.authenticate(&request.auth_bytes).await?;
+                self.closing = closing;
                 response.into()
             }
             Request::Fetch(request) => {
                 let quota =
                     self.fetch_quota.get_or_insert_with(|| call.caller.fetch_share(call.peer));
-                let response;
-                (response, *permit) = fetch::handle(call, quota, request, self.sends_epochs).await;
+                let (response, fetch_permit) =
+                    fetch::handle(call, quota, request, self.sends_epochs).await;
+                *permit = fetch_permit;
                 response.into()
             }
             Request::ListOffsets(request) => list_offsets::handle(call, request).await.into(),
@@ -201,17 +233,13 @@ impl<'a> Session<'a> {
                     needs_stand_ins: self.stand_ins_ended.is_some(),
                     is_librdkafka: self.is_librdkafka,
                 };
-                let response;
-                (response, self.closing) = metadata::handle(call, request, workarounds).await;
+                let (response, closing) = metadata::handle(call, request, workarounds).await;
+                self.closing = closing;
                 response.into()
             }
             Request::DescribeCluster(_) => metadata::describe_cluster(call).await.into(),
             Request::ApiVersions(request) => {
-                self.log.software(call.peer, &request);
-                self.sends_epochs = request.client_software_name == metadata::JAVA;
-                self.is_librdkafka = metadata::is_librdkafka(&request);
-                self.stand_ins_ended = metadata::needs_stand_ins(call.client_id, &request)
-                    .then(|| call.caller.broker().stand_ins_ended());
+                self.identify_client(call, &request);
                 api_versions::response().into()
             }
             Request::CreateTopics(request) => topics::create(call, request).await.into(),
@@ -273,7 +301,7 @@ impl<'a> Session<'a> {
 /// message. Other lists are bounded only by the size of the frame.
 fn check_entries(call: &Call<'_>, request: &Request) -> Result<(), Closed> {
     let actual = match request {
-        Request::Produce(request) => produce::entries(request),
+        Request::Produce(request) => produce::count_batches(request),
         Request::CreateTopics(request) => request.topics.len(),
         Request::DeleteTopics(request) => request.topics.len() + request.topic_names.len(),
         Request::CreatePartitions(request) => request.topics.len(),
@@ -291,9 +319,12 @@ fn check_entries(call: &Call<'_>, request: &Request) -> Result<(), Closed> {
         Request::DescribeProducers(request) => {
             request.topics.iter().map(|topic| topic.partition_indexes.len()).sum()
         }
-        Request::ElectLeaders(request) => {
-            request.topic_partitions.iter().flatten().map(|it| it.partitions.len().max(1)).sum()
-        }
+        Request::ElectLeaders(request) => request
+            .topic_partitions
+            .iter()
+            .flatten()
+            .map(|topic| topic.partitions.len().max(1))
+            .sum(),
         Request::Fetch(_)
         | Request::DescribeAcls(_)
         | Request::ListPartitionReassignments(_)
@@ -323,6 +354,6 @@ fn check_entries(call: &Call<'_>, request: &Request) -> Result<(), Closed> {
     if actual <= limit {
         return Ok(());
     }
-    call.fail_with(ErrorCode::RequestTooLarge);
+    call.record_code(ErrorCode::RequestTooLarge);
     Err(Closed::TooManyEntries { api: call.api, actual, limit })
 }

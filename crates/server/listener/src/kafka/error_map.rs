@@ -19,7 +19,7 @@ pub(super) fn kafka_error(
     }
 
     // After any other code, a client could report a commit as failed although it has happened.
-    let is_of_transaction = matches!(
+    let is_transactional = matches!(
         api,
         ApiKey::InitProducerId
             | ApiKey::AddPartitionsToTxn
@@ -27,25 +27,29 @@ pub(super) fn kafka_error(
             | ApiKey::TxnOffsetCommit
             | ApiKey::EndTxn
     );
-    if is_of_transaction && effect == Effect::Unknown && code != ErrorCode::TransactionBusy {
+    if is_transactional && effect == Effect::Unknown && code != ErrorCode::TransactionBusy {
         return KafkaError::NotCoordinator;
     }
 
-    let mut candidates = candidates(api, version, code).iter().copied();
-    candidates.find(|error| api.errors().contains(error)).unwrap_or(KafkaError::UnknownServerError)
+    candidates(api, version, code)
+        .iter()
+        .copied()
+        .find(|error| api.errors().contains(error))
+        .unwrap_or(KafkaError::UnknownServerError)
 }
 
 /// The codes that describe an error, best first.
 fn candidates(api: ApiKey, version: i16, code: ErrorCode) -> &'static [KafkaError] {
     use {ErrorCode as E, KafkaError as K};
+
+    // Clients that use older versions do not know these three codes (KIP-516, KIP-112, KIP-588).
     let has_topic_ids = api != ApiKey::Fetch || version >= 13;
-    // Clients that use older versions do not know this code (KIP-112).
     let has_storage_error = matches!(
         (api, version),
         (ApiKey::Produce, 4..) | (ApiKey::Fetch, 6..) | (ApiKey::ListOffsets, _)
     );
-    // Likewise (KIP-588).
-    let has_producer_fenced = version >= if api == ApiKey::InitProducerId { 4 } else { 2 };
+    let has_producer_fenced =
+        if api == ApiKey::InitProducerId { version >= 4 } else { version >= 2 };
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "the enum is non-exhaustive")]
     match code {

@@ -19,13 +19,16 @@ use quipu_types::record::Codec;
 use quipu_types::{ErrorCode, Offset, TopicId, limits};
 use tokio::sync::Semaphore;
 
-use super::call::{Call, isolation, partition_index, wire_offset};
+use super::call::{Call, NO_OFFSET, isolation, partition_index, wire_offset};
 use super::epochs;
 
 /// The first version whose clients can decompress Zstandard (KIP-110).
 const ZSTD_VERSION: i16 = 10;
 /// The first version that identifies topics by id (KIP-516).
 const TOPIC_ID_VERSION: i16 = 13;
+/// The session epochs of a request that uses no fetch session, and of one that asks for a new one.
+const NO_SESSION: i32 = -1;
+const NEW_SESSION: i32 = 0;
 /// The decompressed size of compacted batches after which a response rewrites no more of them.
 const REWRITTEN_BYTES_MAX: usize = 16 << 20;
 
@@ -47,7 +50,7 @@ pub(super) async fn handle(
     sends_epochs: bool,
 ) -> (FetchResponse, FetchPermit) {
     // Any other epoch continues a fetch session, and the port never creates one.
-    if !matches!(request.session_epoch, -1 | 0) {
+    if !matches!(request.session_epoch, NO_SESSION | NEW_SESSION) {
         let error_code = KafkaError::FetchSessionIdNotFound;
         return (FetchResponse { error_code, ..Default::default() }, FetchPermit::default());
     }
@@ -57,12 +60,15 @@ pub(super) async fn handle(
 
     // A client must learn of an error immediately.
     let may_wait = request.min_bytes > 0 && ids.iter().all(Result::is_ok);
-    let wait_ms = if may_wait { request.max_wait_ms } else { 0 };
-    let wait_ms = u32::try_from(wait_ms).unwrap_or(0).min(limits::FETCH_WAIT_MS_MAX);
+    let wait_ms = if may_wait {
+        u32::try_from(request.max_wait_ms).unwrap_or(0).min(limits::FETCH_WAIT_MS_MAX)
+    } else {
+        0
+    };
     let command = FetchCommand {
         positions: positions(&request.topics, &ids),
-        bytes_min: bytes(request.min_bytes),
-        bytes_max: bytes(request.max_bytes),
+        bytes_min: byte_count(request.min_bytes),
+        bytes_max: byte_count(request.max_bytes),
         deadline: Deadline::after(call.caller.clock(), Duration::from_millis(wait_ms.into())),
         // Kafka clients rotate their partitions themselves (KIP-74).
         first: 0,
@@ -75,31 +81,40 @@ pub(super) async fn handle(
 
     // Without an error, a consumer would keep waiting here while a new leader has records.
     let is_isolated = call.caller.broker().is_isolated();
-    let results = partitions.into_iter().map(|partition| match partition.result {
+    let stored_results = partitions.into_iter().map(|partition| match partition.result {
         Ok(fetched) if is_isolated && fetched.batches.is_empty() => {
-            Err(call.fail_with(ErrorCode::LeaderUnknown))
+            Err(call.record_code(ErrorCode::LeaderUnknown))
         }
-        result => result.map_err(|error| call.fail(&error)),
+        result => result.map_err(|error| call.record_error(&error)),
     });
-    let mut results = without_gaps(call, results.collect()).await.into_iter();
+    let mut results = without_gaps(call, stored_results.collect()).await.into_iter();
 
-    let responses = request.topics.into_iter().zip(ids).map(|(topic, id)| {
+    let mut responses = Vec::with_capacity(request.topics.len());
+    for (topic, id) in request.topics.into_iter().zip(ids) {
         let lineage = id.ok().and_then(|id| call.caller.broker().lineage(&id));
-        let partitions = topic.partitions.iter().map(|partition| {
-            let mut result = id.and_then(|_| results.next().expect("one result per position"));
+        let mut partitions = Vec::with_capacity(topic.partitions.len());
+        for partition in &topic.partitions {
+            // Only the partitions of a topic with an id were fetched.
+            let mut result = match id {
+                Ok(_) => results.next().expect("one result per position"),
+                Err(error_code) => Err(error_code),
+            };
             if let Some(lineage) = &lineage {
-                result = of_restored(call, lineage, partition, sends_epochs, result);
+                result = apply_lineage(call, lineage, partition, sends_epochs, result);
             }
-            partition_data(partition.partition, result)
+            partitions.push(partition_data(partition.partition, result));
+        }
+        responses.push(FetchableTopicResponse {
+            topic: topic.topic,
+            topic_id: topic.topic_id,
+            partitions,
         });
-        let partitions = partitions.collect();
-        FetchableTopicResponse { topic: topic.topic, topic_id: topic.topic_id, partitions }
-    });
-    (FetchResponse { responses: responses.collect(), ..Default::default() }, permit)
+    }
+    (FetchResponse { responses, ..Default::default() }, permit)
 }
 
 /// Gives the batches their topic's epoch, or rejects a position from before the restore.
-fn of_restored(
+fn apply_lineage(
     call: &Call<'_>,
     lineage: &Lineage,
     partition: &FetchPartition,
@@ -109,7 +124,7 @@ fn of_restored(
     // After `OffsetOutOfRange`, a consumer would continue at the end.
     let moves_consumer = matches!(result, Ok(_) | Err(KafkaError::OffsetOutOfRange));
     if moves_consumer && epochs::is_fenced(lineage, partition, sends_epochs) {
-        return Err(call.fail_with(ErrorCode::FencedEpoch));
+        return Err(call.record_code(ErrorCode::FencedEpoch));
     }
 
     let mut fetched = result?;
@@ -123,8 +138,8 @@ fn of_restored(
 fn deduplicate(topics: &mut Vec<FetchTopic>) {
     let mut seen: HashMap<_, HashSet<i32>> = HashMap::new();
     for FetchTopic { topic, topic_id, partitions } in topics.iter_mut() {
-        let seen = seen.entry((topic.as_str(), *topic_id)).or_default();
-        partitions.retain(|partition| seen.insert(partition.partition));
+        let seen_partitions = seen.entry((topic.as_str(), *topic_id)).or_default();
+        partitions.retain(|partition| seen_partitions.insert(partition.partition));
     }
     topics.retain(|topic| !topic.partitions.is_empty());
 }
@@ -133,18 +148,20 @@ async fn topic_ids(call: &Call<'_>, topics: &[FetchTopic]) -> Vec<Result<TopicId
     if call.version >= TOPIC_ID_VERSION {
         return topics.iter().map(|topic| Ok(TopicId::new(topic.topic_id))).collect();
     }
+
     let names: Vec<&str> = topics.iter().map(|topic| topic.topic.as_str()).collect();
-    let found = call.caller.topics_named(names, call.deadline(0)).await.into_iter();
-    let ids = found.map(|topic| match topic {
-        Ok(topic)
-            if call.version < ZSTD_VERSION && topic.config.compression == Some(Codec::Zstd) =>
-        {
-            Err(call.fail_with(ErrorCode::UnsupportedCodec))
-        }
-        Ok(topic) => Ok(topic.id),
-        Err(error) => Err(call.fail(&error)),
-    });
-    ids.collect()
+    let lacks_zstd = call.version < ZSTD_VERSION;
+    let mut ids = Vec::with_capacity(topics.len());
+    for lookup in call.caller.topics_named(names, call.default_deadline()).await {
+        ids.push(match lookup {
+            Ok(topic) if lacks_zstd && topic.config.compression == Some(Codec::Zstd) => {
+                Err(call.record_code(ErrorCode::UnsupportedCodec))
+            }
+            Ok(topic) => Ok(topic.id),
+            Err(error) => Err(call.record_error(&error)),
+        });
+    }
+    ids
 }
 
 fn positions(topics: &[FetchTopic], ids: &[Result<TopicId, KafkaError>]) -> Vec<FetchPosition> {
@@ -154,16 +171,17 @@ fn positions(topics: &[FetchTopic], ids: &[Result<TopicId, KafkaError>]) -> Vec<
         positions.extend(topic.partitions.iter().map(|partition| FetchPosition {
             topic: *id,
             partition: partition_index(partition.partition),
-            // A negative offset becomes one above every high watermark.
+            // A negative offset wraps around to a huge one, and is rejected as out of range.
             offset: Offset::new(partition.fetch_offset.cast_unsigned()),
-            bytes_max: bytes(partition.partition_max_bytes),
+            bytes_max: byte_count(partition.partition_max_bytes),
             wants_previous_checksum: false,
         }));
     }
     positions
 }
 
-fn bytes(count: i32) -> usize {
+/// A size from the wire. A negative size counts as 0.
+fn byte_count(count: i32) -> usize {
     usize::try_from(count).unwrap_or(0)
 }
 
@@ -178,9 +196,12 @@ fn partition_data(partition_index: i32, result: Batches) -> PartitionData {
             records: Records(batches),
             ..Default::default()
         },
-        Err(error_code) => {
-            PartitionData { partition_index, error_code, high_watermark: -1, ..Default::default() }
-        }
+        Err(error_code) => PartitionData {
+            partition_index,
+            error_code,
+            high_watermark: NO_OFFSET,
+            ..Default::default()
+        },
     }
 }
 
@@ -191,14 +212,14 @@ async fn without_gaps(call: &Call<'_>, mut results: Vec<Batches>) -> Vec<Batches
     }
 
     let count = results.len();
-    let turn = REWRITES.acquire().await.expect("it is never closed");
+    let permit = REWRITES.acquire().await.expect("it is never closed");
     let rewriting = run_blocking(move || {
-        // The job continues if its client disconnects.
-        let _turn = turn;
-        let mut budget = REWRITTEN_BYTES_MAX;
+        // The job holds the permit, because it continues if its client disconnects.
+        let _permit = permit;
+        let mut budget_bytes = REWRITTEN_BYTES_MAX;
         for result in &mut results {
             let Ok(fetched) = result else { continue };
-            match remove_gaps(&fetched.batches, &mut budget) {
+            match remove_gaps(&fetched.batches, &mut budget_bytes) {
                 Ok(batches) => fetched.batches = batches,
                 Err(error) => {
                     tracing::warn!(%error, "cannot send a batch to a Kafka client");
@@ -209,6 +230,8 @@ async fn without_gaps(call: &Call<'_>, mut results: Vec<Batches>) -> Vec<Batches
         results
     });
 
-    let stopping = |_| (0..count).map(|_| Err(call.fail_with(ErrorCode::Stopping))).collect();
-    rewriting.await.unwrap_or_else(stopping)
+    match rewriting.await {
+        Ok(results) => results,
+        Err(_job_lost) => vec![Err(call.record_code(ErrorCode::Stopping)); count],
+    }
 }

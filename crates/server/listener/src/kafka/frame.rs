@@ -64,14 +64,16 @@ impl AddressQuotas {
     }
 
     /// The memory for a new connection from `address`.
-    pub(super) fn of(&mut self, address: IpAddr) -> FrameMemory {
+    pub(super) fn memory_for(&mut self, address: IpAddr) -> FrameMemory {
         let address = address.to_canonical();
-        let quota = self.quotas.get(&address).and_then(Weak::upgrade).unwrap_or_else(|| {
-            let quota = Arc::new(Semaphore::new(address_bytes_max(&self.node) as usize));
-            self.quotas.retain(|_, quota| quota.strong_count() > 0);
-            self.quotas.insert(address, Arc::downgrade(&quota));
-            quota
-        });
+        if let Some(quota) = self.quotas.get(&address).and_then(Weak::upgrade) {
+            return FrameMemory { node: self.node.clone(), address: quota };
+        }
+
+        // Forget the addresses that no longer use their quota, so that the map stays bounded.
+        self.quotas.retain(|_, quota| quota.strong_count() > 0);
+        let quota = Arc::new(Semaphore::new(address_bytes_max(&self.node) as usize));
+        self.quotas.insert(address, Arc::downgrade(&quota));
         FrameMemory { node: self.node.clone(), address: quota }
     }
 }
@@ -84,15 +86,18 @@ impl FrameMemory {
 
         // A Produce request consists of batches, which stay in the frame. Other large requests are
         // long lists, which grow when they are decoded.
-        let decoded = if api == ApiKey::Produce { 0 } else { length * EXPANSION_MAX };
-        let bytes = length + decoded.min(DECODED_BYTES_MAX);
+        let decoded_bytes = if api == ApiKey::Produce { 0 } else { length * EXPANSION_MAX };
+        let bytes = length + decoded_bytes.min(DECODED_BYTES_MAX);
         let permits = u32::try_from(bytes).unwrap_or(u32::MAX).min(address_bytes_max(&self.node));
 
         // The quota comes first, so that a frame that waits for it holds nothing that other
         // addresses need.
-        let quota = Arc::clone(&self.address).acquire_many_owned(permits).await;
-        let quota = quota.expect("it is never closed");
-        Some(FramePermit { _node: self.node.take(bytes).await, _address: quota })
+        let address_permit = Arc::clone(&self.address)
+            .acquire_many_owned(permits)
+            .await
+            .expect("it is never closed");
+        let node_permit = self.node.reserve(bytes).await;
+        Some(FramePermit { _node: node_permit, _address: address_permit })
     }
 }
 
@@ -110,13 +115,15 @@ pub(super) struct StartedFrame {
 pub(super) async fn start(
     socket: &mut (impl AsyncBufRead + Unpin),
 ) -> Result<StartedFrame, Closed> {
-    match timeout(IDLE_WAIT, socket.fill_buf()).await {
-        Err(_) => return Err(Closed::Idle(IDLE_WAIT)),
-        Ok(Ok([]) | Err(_)) => return Err(Closed::Ended),
-        Ok(Ok(_)) => {}
+    let Ok(first_read) = timeout(IDLE_WAIT, socket.fill_buf()).await else {
+        return Err(Closed::Idle(IDLE_WAIT));
+    };
+    // Between requests, a reset of the connection is as normal an end as the end of the stream.
+    if matches!(first_read, Ok([]) | Err(_)) {
+        return Err(Closed::Ended);
     }
 
-    in_time(async {
+    with_frame_timeout(async {
         let mut prefix = [0; 4];
         let mut key = [0; 2];
         socket.read_exact(&mut prefix).await.map_err(|_| Closed::Incomplete)?;
@@ -133,7 +140,7 @@ pub(super) async fn start(
 pub(super) async fn sasl_message(
     socket: &mut (impl AsyncBufRead + Unpin),
 ) -> Result<Vec<u8>, Closed> {
-    in_time(async {
+    with_frame_timeout(async {
         let length = socket.read_u32().await.map_err(|_| Closed::Incomplete)? as usize;
         let limit = ApiKey::SaslAuthenticate.frame_bytes_max();
         if length > limit {
@@ -171,7 +178,7 @@ impl StartedFrame {
     ) -> Result<(Bytes, Option<FramePermit>), Closed> {
         let length = self.length;
         let permit = memory.reserve(self.api, length).await;
-        in_time(self.fill(socket, length)).await?;
+        with_frame_timeout(self.fill(socket, length)).await?;
         Ok((self.bytes.into(), permit))
     }
 
@@ -183,8 +190,8 @@ impl StartedFrame {
     ) -> Result<(), Closed> {
         self.bytes.reserve_exact(end - self.bytes.len());
         while self.bytes.len() < end {
-            let missing = end - self.bytes.len();
-            let read = socket.read_buf(&mut (&mut self.bytes).limit(missing)).await;
+            let missing_bytes = end - self.bytes.len();
+            let read = socket.read_buf(&mut (&mut self.bytes).limit(missing_bytes)).await;
             if matches!(read, Ok(0) | Err(_)) {
                 return Err(Closed::Incomplete);
             }
@@ -193,7 +200,9 @@ impl StartedFrame {
     }
 }
 
-async fn in_time<T>(reading: impl Future<Output = Result<T, Closed>>) -> Result<T, Closed> {
+async fn with_frame_timeout<T>(
+    reading: impl Future<Output = Result<T, Closed>>,
+) -> Result<T, Closed> {
     timeout(FRAME_WAIT, reading).await.unwrap_or(Err(Closed::TimedOut(FRAME_WAIT)))
 }
 
@@ -206,7 +215,7 @@ mod tests {
     use super::*;
 
     fn memory() -> FrameMemory {
-        AddressQuotas::new(RequestMemory::default()).of([10, 0, 0, 1].into())
+        AddressQuotas::new(RequestMemory::default()).memory_for([10, 0, 0, 1].into())
     }
 
     /// A Produce frame of `length` bytes, with its length.
@@ -256,7 +265,10 @@ mod tests {
     async fn the_large_frames_of_one_address_leave_memory_for_all_other_requests() {
         let mut quotas = AddressQuotas::new(RequestMemory::default());
         let mut reserve = |host: u8, length: usize| {
-            quotas.of([10, 0, 0, host].into()).reserve(ApiKey::Produce, length).now_or_never()
+            quotas
+                .memory_for([10, 0, 0, host].into())
+                .reserve(ApiKey::Produce, length)
+                .now_or_never()
         };
         let held: Vec<_> = (0..20).filter_map(|_| reserve(1, 16 << 20)).collect();
         assert_eq!(held.len(), 4, "a quarter of 256 MiB");

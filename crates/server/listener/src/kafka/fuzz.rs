@@ -22,7 +22,8 @@ pub fn read_frames(sent: &[u8], piece_bytes: usize) -> (Vec<Bytes>, Option<&'sta
     // The write fails if the reader closes the connection first.
     let writing = async move { client.write_all(sent).await.is_ok() };
     let reading = async move {
-        let memory = AddressQuotas::new(RequestMemory::default()).of(Ipv4Addr::LOCALHOST.into());
+        let memory =
+            AddressQuotas::new(RequestMemory::default()).memory_for(Ipv4Addr::LOCALHOST.into());
         let mut socket = BufReader::new(socket);
         let mut frames = Vec::new();
         loop {
@@ -35,7 +36,10 @@ pub fn read_frames(sent: &[u8], piece_bytes: usize) -> (Vec<Bytes>, Option<&'sta
         }
     };
 
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
-    let runtime = runtime.expect("a runtime without I/O needs no resources");
-    runtime.block_on(futures::future::join(writing, reading)).1
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_time()
+        .build()
+        .expect("a runtime without I/O needs no resources");
+    let (_is_written, outcome) = runtime.block_on(futures::future::join(writing, reading));
+    outcome
 }

@@ -16,12 +16,14 @@ pub(super) use delete::{delete_groups, offset_delete};
 pub(super) use describe::{describe_groups, list_groups};
 pub(super) use find_coordinator::find_coordinator;
 pub(super) use membership::{heartbeat, join_group, leave_group, sync_group};
-pub(super) use offsets::{commit_with, existing_partition, offset_commit, offset_fetch, topic_ids};
+pub(super) use offsets::{
+    commit_with, existing_partition, look_up_topics, offset_commit, offset_fetch,
+};
 
 /// The wire code of an error. Kafka distinguishes some errors more finely than Quipu's codes do.
 #[expect(clippy::wildcard_enum_match_arm, reason = "`error_map` covers all other errors")]
 pub(super) fn error_code(call: &Call<'_>, error: &GroupError) -> KafkaError {
-    let specific = match error {
+    let specific_code = match error {
         // These two are ordinary steps of a rebalance, and do not count as failed requests.
         GroupError::Classic(Rejection::MemberIdRequired { .. }) => {
             return KafkaError::MemberIdRequired;
@@ -40,13 +42,16 @@ pub(super) fn error_code(call: &Call<'_>, error: &GroupError) -> KafkaError {
 
     // Most group responses have no field for the message.
     tracing::debug!(api = call.api.name(), client = call.client_id, %error, "rejected a request");
-    let general = call.fail(error);
-    specific.unwrap_or(general)
+    let general_code = call.record_error(error);
+    specific_code.unwrap_or(general_code)
 }
 
 /// The wire code of a result.
 fn result_code(call: &Call<'_>, result: Result<(), GroupError>) -> KafkaError {
-    result.map_or_else(|error| error_code(call, &error), |()| KafkaError::None)
+    match result {
+        Ok(()) => KafkaError::None,
+        Err(error) => error_code(call, &error),
+    }
 }
 
 /// The ids in a request. An empty instance id counts as none, or else all clients that write an

@@ -8,6 +8,9 @@ use quipu_types::{ProducerEpoch, ProducerId};
 use super::call::Call;
 use super::transactions;
 
+const NO_PRODUCER_ID: i64 = -1;
+const NO_PRODUCER_EPOCH: i16 = -1;
+
 /// Without a transactional id, a producer that names its previous id also gets a new one, as in
 /// Kafka.
 pub(super) async fn handle(
@@ -15,36 +18,41 @@ pub(super) async fn handle(
     request: InitProducerIdRequest,
     connection: ConnectionId,
 ) -> InitProducerIdResponse {
-    let issued = match &request.transactional_id {
-        None => call.caller.init_producer().await.map_err(|error| call.fail(&error)),
+    let result = match &request.transactional_id {
+        None => call.caller.init_producer().await.map_err(|error| call.record_error(&error)),
         Some(id) => {
-            let producer = request.producer_id;
-            let epoch = request.producer_epoch;
+            let current = match request.producer_id {
+                NO_PRODUCER_ID => None,
+                producer => {
+                    Some((ProducerId::new(producer), ProducerEpoch::new(request.producer_epoch)))
+                }
+            };
             let init = Init {
                 id: id.clone(),
                 timeout_ms: request.transaction_timeout_ms.into(),
-                current: (producer != -1)
-                    .then(|| (ProducerId::new(producer), ProducerEpoch::new(epoch))),
+                current,
                 connection: Some(connection),
             };
-            let issued = call.caller.init_transactions(init, call.deadline(0)).await;
-            issued.map_err(|error| {
+            call.caller.init_transactions(init, call.default_deadline()).await.map_err(|error| {
                 let code = transactions::error_code(call, id, &error);
-                // After the code for idempotent producers, a client would retry at the same node.
+                // After `CoordinatorLoadInProgress` a client retries at the same node. That suits an
+                // idempotent producer, but a transactional one must look up its coordinator again.
                 let is_loading = code == KafkaError::CoordinatorLoadInProgress;
                 if is_loading { KafkaError::NotCoordinator } else { code }
             })
         }
     };
 
-    match issued {
+    match result {
         Ok((id, epoch)) => InitProducerIdResponse {
             producer_id: id.get(),
             producer_epoch: epoch.get(),
             ..Default::default()
         },
-        Err(error_code) => {
-            InitProducerIdResponse { error_code, producer_epoch: -1, ..Default::default() }
-        }
+        Err(error_code) => InitProducerIdResponse {
+            error_code,
+            producer_epoch: NO_PRODUCER_EPOCH,
+            ..Default::default()
+        },
     }
 }

@@ -9,56 +9,74 @@ use quipu_kafka_wire::api::{
 };
 use quipu_types::{ErrorCode, TimestampMs, TopicId};
 
-use super::call::{Call, isolation, partition_index, repeated, wire_offset};
+use super::call::{
+    Call, NO_OFFSET, NO_TIMESTAMP, duplicates, isolation, partition_index, wire_offset,
+};
 
 /// The first version that can request the largest timestamp (KIP-734).
 const WITH_MAX_TIMESTAMP: i16 = 7;
 
+// The timestamps that request a position instead of a time.
+const LATEST: i64 = -1;
+const EARLIEST: i64 = -2;
+const MAX_TIMESTAMP: i64 = -3;
+
 /// Handles a request. A partition that is listed more than once is rejected, as in Kafka.
 pub(super) async fn handle(call: &Call<'_>, request: ListOffsetsRequest) -> ListOffsetsResponse {
-    let deadline = call.deadline(0);
+    let deadline = call.default_deadline();
     let names: Vec<&str> = request.topics.iter().map(|topic| topic.name.as_str()).collect();
     let topics = call.caller.topics_named(names, deadline).await;
 
+    // For each partition in request order: its query, or why it is rejected.
     let mut queries = Vec::new();
     let isolation = isolation(request.isolation_level);
-    for (topic, found) in request.topics.iter().zip(topics) {
-        let id = found.map(|topic| topic.id).map_err(|error| call.fail(&error));
-        queries.extend(topic.partitions.iter().map(|it| query(call, id?, it, isolation)));
-    }
-
-    let twice = repeated(queries.iter().flatten().map(|query| (query.topic, query.partition)));
-    for query in &mut queries {
-        if query.is_ok_and(|query| twice.contains(&(query.topic, query.partition))) {
-            *query = Err(call.fail_with(ErrorCode::Malformed));
+    for (topic, lookup) in request.topics.iter().zip(topics) {
+        let id = lookup.map(|topic| topic.id).map_err(|error| call.record_error(&error));
+        for partition in &topic.partitions {
+            queries.push(id.and_then(|id| parse_query(call, id, partition, isolation)));
         }
     }
 
-    let valid: Vec<OffsetQuery> = queries.iter().flatten().copied().collect();
-    let mut found = call.caller.list_offsets(&valid, deadline).await.into_iter();
-    let mut results = queries.into_iter().map(|query| {
-        query?;
-        found.next().expect("one result per query").map_err(|error| call.fail(&error))
-    });
+    let duplicate_partitions =
+        duplicates(queries.iter().flatten().map(|query| (query.topic, query.partition)));
+    for query in &mut queries {
+        if query.is_ok_and(|query| duplicate_partitions.contains(&(query.topic, query.partition))) {
+            *query = Err(call.record_code(ErrorCode::Malformed));
+        }
+    }
 
-    let topics = request.topics.into_iter().map(|topic| {
-        let partitions = topic.partitions.iter().zip(&mut results);
-        let partitions = partitions.map(|(query, result)| response(query.partition_index, result));
-        ListOffsetsTopicResponse { partitions: partitions.collect(), name: topic.name }
-    });
-    ListOffsetsResponse { topics: topics.collect(), ..Default::default() }
+    let valid_queries: Vec<OffsetQuery> = queries.iter().flatten().copied().collect();
+    let mut results = call.caller.list_offsets(&valid_queries, deadline).await.into_iter();
+
+    let mut queries = queries.into_iter();
+    let mut topics = Vec::with_capacity(request.topics.len());
+    for topic in request.topics {
+        let mut partitions = Vec::with_capacity(topic.partitions.len());
+        for partition in &topic.partitions {
+            let result = match queries.next().expect("one query per partition") {
+                Ok(_) => results
+                    .next()
+                    .expect("one result per query")
+                    .map_err(|error| call.record_error(&error)),
+                Err(error_code) => Err(error_code),
+            };
+            partitions.push(encode_result(partition.partition_index, result));
+        }
+        topics.push(ListOffsetsTopicResponse { name: topic.name, partitions });
+    }
+    ListOffsetsResponse { topics, ..Default::default() }
 }
 
-fn query(
+fn parse_query(
     call: &Call<'_>,
     topic: TopicId,
     partition: &ListOffsetsPartition,
     isolation: Isolation,
 ) -> Result<OffsetQuery, KafkaError> {
     let at = match partition.timestamp {
-        -1 => OffsetSpec::Latest,
-        -2 => OffsetSpec::Earliest,
-        -3 if call.version >= WITH_MAX_TIMESTAMP => OffsetSpec::MaxTimestamp,
+        LATEST => OffsetSpec::Latest,
+        EARLIEST => OffsetSpec::Earliest,
+        MAX_TIMESTAMP if call.version >= WITH_MAX_TIMESTAMP => OffsetSpec::MaxTimestamp,
         time @ 0.. => OffsetSpec::At(TimestampMs::new(time)),
         // Later versions define more negative values.
         _ => return Err(KafkaError::UnsupportedVersion),
@@ -66,16 +84,19 @@ fn query(
     Ok(OffsetQuery { topic, partition: partition_index(partition.partition_index), at, isolation })
 }
 
-fn response(
+fn encode_result(
     partition_index: i32,
     result: Result<FoundOffset, KafkaError>,
 ) -> ListOffsetsPartitionResponse {
-    let found = result.unwrap_or_default();
+    let (found, error_code) = match result {
+        Ok(found) => (found, KafkaError::None),
+        Err(error_code) => (FoundOffset::default(), error_code),
+    };
     ListOffsetsPartitionResponse {
         partition_index,
-        error_code: result.err().unwrap_or_default(),
-        timestamp: found.timestamp.map_or(-1, TimestampMs::get),
-        offset: found.offset.map_or(-1, wire_offset),
+        error_code,
+        timestamp: found.timestamp.map_or(NO_TIMESTAMP, TimestampMs::get),
+        offset: found.offset.map_or(NO_OFFSET, wire_offset),
         ..Default::default()
     }
 }

@@ -5,7 +5,7 @@ use quipu_kafka_wire::api::{
     DescribeLogDirsResult, DescribeLogDirsTopic,
 };
 
-use super::call::{Call, listed};
+use super::call::{Call, merge_partitions};
 
 /// Handles a request. Partitions that this node does not host are omitted, as in Kafka.
 pub(super) async fn handle(
@@ -13,23 +13,39 @@ pub(super) async fn handle(
     request: DescribeLogDirsRequest,
 ) -> DescribeLogDirsResponse {
     if let Err(error) = call.caller.require_inspect().await {
-        return DescribeLogDirsResponse { error_code: call.fail(&error), ..Default::default() };
+        return DescribeLogDirsResponse {
+            error_code: call.record_error(&error),
+            ..Default::default()
+        };
     }
 
-    let requested =
-        request.topics.map(|all| listed(all.into_iter().map(|it| (it.topic, it.partitions))));
+    let requested = request.topics.map(|topics| {
+        merge_partitions(topics.into_iter().map(|entry| (entry.topic, entry.partitions)))
+    });
+    // An empty list of names selects all topics.
+    let descriptions = call.caller.describe_topics(&[], call.default_deadline()).await;
+
     let mut topics = Vec::new();
-    for (name, topic) in call.caller.describe_topics(&[], call.deadline(0)).await {
-        let Ok(topic) = topic else { continue };
-        let listed = requested.as_ref().map(|requested| requested.get(&name));
-        let partitions = (0..).zip(&topic.partitions).filter_map(|(partition_index, partition)| {
-            let is_requested =
-                listed.is_none_or(|listed| listed.is_some_and(|it| it.contains(&partition_index)));
-            let size = partition.size_bytes.filter(|_| is_requested)?;
-            let partition_size = i64::try_from(size).unwrap_or(i64::MAX);
-            Some(DescribeLogDirsPartition { partition_index, partition_size, ..Default::default() })
-        });
-        let partitions: Vec<_> = partitions.collect();
+    for (name, description) in descriptions {
+        // The response has no field for the error of a topic.
+        let Ok(topic) = description else { continue };
+
+        let mut partitions = Vec::new();
+        for (partition_index, partition) in (0..).zip(&topic.partitions) {
+            let is_requested = match &requested {
+                Some(requested) => {
+                    requested.get(&name).is_some_and(|indexes| indexes.contains(&partition_index))
+                }
+                None => true,
+            };
+            if is_requested && let Some(size_bytes) = partition.size_bytes {
+                partitions.push(DescribeLogDirsPartition {
+                    partition_index,
+                    partition_size: i64::try_from(size_bytes).unwrap_or(i64::MAX),
+                    ..Default::default()
+                });
+            }
+        }
         if !partitions.is_empty() {
             topics.push(DescribeLogDirsTopic { name, partitions });
         }

@@ -61,7 +61,7 @@ impl<'a> Login<'a> {
             || certificate.is_some_and(|certificate| self.gate.accepts(certificate))
     }
 
-    /// Whether the next frame must be passed to [`Self::sasl`].
+    /// Whether the next frame must be passed to [`Self::log_in_with_sasl`].
     pub(super) const fn awaits_raw_message(&self) -> bool {
         matches!(self.step, Step::ChosenWithoutHeader(_))
     }
@@ -85,21 +85,26 @@ impl<'a> Login<'a> {
         version: i16,
         mechanism: &str,
     ) -> Outcome<SaslHandshakeResponse> {
-        let chosen = Mechanism::ALL.into_iter().find(|known| known.name() == mechanism);
-        let is_renewal = version > 0 && chosen.is_some() && self.step == Step::LoggedIn(chosen);
-        let (error_code, violation) = if self.step != Step::New && !is_renewal {
-            (KafkaError::IllegalSaslState, Some("started a login that does not renew its first"))
-        } else if let Some(chosen) = chosen {
-            self.step =
-                if version == 0 { Step::ChosenWithoutHeader(chosen) } else { Step::Chosen(chosen) };
-            (KafkaError::None, None)
-        } else {
-            let violation = "chose a SASL mechanism other than PLAIN and OAUTHBEARER";
-            (KafkaError::UnsupportedSaslMechanism, Some(violation))
+        let response = |error_code| SaslHandshakeResponse {
+            error_code,
+            mechanisms: Mechanism::ALL.map(|known| known.name().to_owned()).into(),
         };
 
-        let mechanisms = Mechanism::ALL.map(|known| known.name().to_owned()).into();
-        (SaslHandshakeResponse { error_code, mechanisms }, violation.map(Closed::SaslViolation))
+        let chosen = Mechanism::ALL.into_iter().find(|known| known.name() == mechanism);
+        let is_renewal = version > 0 && chosen.is_some() && self.step == Step::LoggedIn(chosen);
+        if self.step != Step::New && !is_renewal {
+            let closing = Closed::SaslViolation("started a login that does not renew its first");
+            return (response(KafkaError::IllegalSaslState), Some(closing));
+        }
+        let Some(chosen) = chosen else {
+            let closing =
+                Closed::SaslViolation("chose a SASL mechanism other than PLAIN and OAUTHBEARER");
+            return (response(KafkaError::UnsupportedSaslMechanism), Some(closing));
+        };
+
+        self.step =
+            if version == 0 { Step::ChosenWithoutHeader(chosen) } else { Step::Chosen(chosen) };
+        (response(KafkaError::None), None)
     }
 
     /// Handles SaslAuthenticate.
@@ -111,18 +116,18 @@ impl<'a> Login<'a> {
         &mut self,
         message: &[u8],
     ) -> Result<Outcome<SaslAuthenticateResponse>, Closed> {
-        let failed = |error_code, message: &str| SaslAuthenticateResponse {
+        let error_response = |error_code, message: &str| SaslAuthenticateResponse {
             error_code,
             error_message: Some(message.to_owned()),
             ..Default::default()
         };
         let Step::Chosen(mechanism) = self.step else {
-            let response = failed(KafkaError::IllegalSaslState, "send SaslHandshake first");
+            let response = error_response(KafkaError::IllegalSaslState, "send SaslHandshake first");
             return Ok((response, Some(Closed::SaslViolation("did not choose a SASL mechanism"))));
         };
 
         // The text is the same for all invalid tokens, so that it does not help an attacker.
-        let message = match self.sasl(message).await {
+        let message = match self.log_in_with_sasl(message).await {
             Ok(()) => {
                 let session_lifetime_ms = session_lifetime_ms(self.caller.expires_in());
                 let response = SaslAuthenticateResponse { session_lifetime_ms, ..<_>::default() };
@@ -135,27 +140,37 @@ impl<'a> Login<'a> {
                 mechanism.needs()
             ),
         };
-        Ok((failed(KafkaError::SaslAuthenticationFailed, &message), Some(Closed::LoginFailed)))
+        Ok((
+            error_response(KafkaError::SaslAuthenticationFailed, &message),
+            Some(Closed::LoginFailed),
+        ))
     }
 
     /// Logs in with the message of the chosen mechanism.
-    pub(super) async fn sasl(&mut self, message: &[u8]) -> Result<(), AccessError> {
+    pub(super) async fn log_in_with_sasl(&mut self, message: &[u8]) -> Result<(), AccessError> {
         let (Step::Chosen(mechanism) | Step::ChosenWithoutHeader(mechanism)) = self.step else {
             return Err(AccessError::Unauthenticated);
         };
 
-        let mut message = mechanism.parse(message);
-        if let Ok(Message { user, .. }) = &mut message
-            && self.caller.credential() != Credential::None
-        {
-            let first = self.caller.principal().as_str();
-            if user.get_or_insert_with(|| first.to_owned()) != first {
-                message = Err("a later login of a connection names another user than the first");
-            }
-        }
+        let message = mechanism.parse(message).and_then(|message| self.bind_to_first_user(message));
+        // A malformed message goes to the gate too, which logs why the login failed.
         self.log_in(Some(mechanism), Some(message.as_ref().map_err(|why| *why))).await
     }
 
+    /// Makes a later login of the connection valid only for the user of its first login.
+    fn bind_to_first_user<'m>(&self, message: Message<'m>) -> Result<Message<'m>, &'static str> {
+        if self.caller.credential() == Credential::None {
+            return Ok(message);
+        }
+
+        let first_user = self.caller.principal().as_str();
+        if message.user.as_deref().is_some_and(|user| user != first_user) {
+            return Err("a later login of a connection names another user than the first");
+        }
+        Ok(Message { user: Some(first_user.to_owned()), token: message.token })
+    }
+
+    /// `sasl` is the client's message or why it is malformed, and `None` for a login without SASL.
     async fn log_in(
         &mut self,
         mechanism: Option<Mechanism>,
@@ -177,9 +192,10 @@ impl<'a> Login<'a> {
 }
 
 /// 0 means that the session never ends, so a token that has just expired gets 1 (KAFKA-13848).
-fn session_lifetime_ms(left: Option<Duration>) -> i64 {
-    let ms = |left: Duration| i32::try_from(left.as_millis()).unwrap_or(SESSION_LIFETIME_MS_MAX);
-    left.map_or(0, |left| ms(left).max(1).into())
+fn session_lifetime_ms(expires_in: Option<Duration>) -> i64 {
+    let Some(expires_in) = expires_in else { return 0 };
+    let lifetime_ms = i32::try_from(expires_in.as_millis()).unwrap_or(SESSION_LIFETIME_MS_MAX);
+    lifetime_ms.max(1).into()
 }
 
 #[cfg(test)]

@@ -17,7 +17,7 @@ use quipu_kafka_wire::api::{
 };
 use quipu_types::{ErrorCode, NodeId, TopicId};
 
-use super::call::{Call, broker_id};
+use super::call::{Call, NO_LEADER_EPOCH, NO_NODE, broker_id};
 use super::closed::Closed;
 
 /// The software name of the Java client.
@@ -30,8 +30,16 @@ const CREATE_WAIT_MS: i32 = 1_000;
 /// The workarounds that the client of a connection needs.
 #[derive(Clone, Copy)]
 pub(super) struct Workarounds {
+    /// Whether absent nodes are listed at this node's address; see [`needs_stand_ins`].
     pub(super) needs_stand_ins: bool,
     pub(super) is_librdkafka: bool,
+}
+
+/// Which nodes a response lists.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum NodeSelection {
+    Live,
+    All,
 }
 
 /// Handles a request. A topic that is listed more than once is described once. Also returns the
@@ -44,44 +52,53 @@ pub(super) async fn handle(
     let may_create = request.allow_auto_topic_creation;
     // The admin client takes the addresses of nodes only from responses without topics.
     let needs_stand_ins = needs_stand_ins && request.topics.as_ref().is_some_and(Vec::is_empty);
-    // From 2.10 on, librdkafka waits forever for a group's coordinator that is omitted while it sends
-    // the offsets of a transaction. Its requests to every node follow metadata without named topics.
-    let lists_absent = is_librdkafka && request.topics.as_ref().is_some_and(|it| !it.is_empty());
+    // From 2.10 on, librdkafka waits forever if a group's coordinator is omitted while it sends the
+    // offsets of a transaction, so it gets all nodes. Before it sends a request to every listed
+    // node, it requests metadata without naming topics, and then gets only the live nodes.
+    let names_topics = request.topics.as_ref().is_some_and(|topics| !topics.is_empty());
+    let selection =
+        if is_librdkafka && names_topics { NodeSelection::All } else { NodeSelection::Live };
 
-    let filter = filter(request.topics, call.version);
-    let mut metadata = call.caller.cluster_metadata(&filter, call.deadline(0)).await;
-    let created = if may_create { create(call, &metadata.topics).await } else { HashMap::new() };
-    if !created.is_empty() {
-        metadata = call.caller.cluster_metadata(&filter, call.deadline(0)).await;
+    let filter = parse_filter(request.topics, call.version);
+    let mut metadata = call.caller.cluster_metadata(&filter, call.default_deadline()).await;
+    let creations = if may_create {
+        create_missing_topics(call, &metadata.topics).await
+    } else {
+        HashMap::new()
+    };
+    if !creations.is_empty() {
+        metadata = call.caller.cluster_metadata(&filter, call.default_deadline()).await;
     }
     call.caller.broker().wait_for_leaders(&mut metadata).await;
 
-    let alive: Vec<NodeId> =
+    let live_nodes: Vec<NodeId> =
         metadata.nodes.iter().filter(|node| node.is_alive).map(|node| node.node).collect();
-    let (mut brokers, controller_id) = brokers(call, &metadata, lists_absent);
+    let mut brokers = list_brokers(call, &metadata, selection);
+    let controller_id = controller_id(call, &metadata, &brokers);
     if needs_stand_ins {
         add_stand_ins(call, &mut brokers);
     }
-    let closing = call.caller.broker().is_isolated().then_some(Closed::Isolated);
+    let closing = if call.caller.broker().is_isolated() { Some(Closed::Isolated) } else { None };
 
-    let mut budget = YieldBudget::default();
+    let mut yield_budget = YieldBudget::default();
     let mut topics = Vec::with_capacity(metadata.topics.len());
-    for found in metadata.topics {
-        budget.after(found.as_ref().map_or(1, |topic| topic.partitions.len())).await;
-        topics.push(match found {
-            Ok(view) => topic(call, &view, &alive),
+    for lookup in metadata.topics {
+        yield_budget.after(lookup.as_ref().map_or(1, |topic| topic.partitions.len())).await;
+        topics.push(match lookup {
+            Ok(view) => encode_topic(call, &view, &live_nodes),
             Err(TopicMissing::Name { name, error }) => {
-                let error_code = match created.get(&name) {
-                    Some(Err(error)) => call.fail(error),
-                    _ if may_create && is_to_be_created(call, &error) => {
-                        call.fail_with(ErrorCode::LeaderUnknown)
-                    }
-                    _ => call.fail(&error),
+                let error_code = if let Some(Err(creation_error)) = creations.get(&name) {
+                    call.record_error(creation_error)
+                } else if may_create && is_to_be_created(call, &error) {
+                    // The client retries after this code, until the topic exists.
+                    call.record_code(ErrorCode::LeaderUnknown)
+                } else {
+                    call.record_error(&error)
                 };
                 MetadataResponseTopic { error_code, name: Some(name), ..Default::default() }
             }
             Err(TopicMissing::Id { topic, error }) => MetadataResponseTopic {
-                error_code: call.fail(&error),
+                error_code: call.record_error(&error),
                 topic_id: topic.get(),
                 ..Default::default()
             },
@@ -92,27 +109,42 @@ pub(super) async fn handle(
     (MetadataResponse { brokers, cluster_id, controller_id, topics, ..Default::default() }, closing)
 }
 
-/// The nodes to list, and the id of the controller.
+/// The nodes to list.
 ///
 /// A node that is down is omitted, as in Kafka, because tools send some requests to every listed
 /// node. Clients forget an omitted node, so an isolated node lists all of them.
-fn brokers(
+fn list_brokers(
     call: &Call<'_>,
     metadata: &ClusterMetadata,
-    lists_absent: bool,
-) -> (Vec<MetadataResponseBroker>, i32) {
-    let lists_all = lists_absent || call.caller.broker().is_isolated();
-    let listed = metadata.nodes.iter().filter(|it| it.is_alive || lists_all);
-    let brokers: Vec<_> = listed.filter_map(|node| broker(call, node)).collect();
-    // Clients send administrative requests to the controller, and every node accepts them.
-    let controller = metadata.controller.map(broker_id);
-    let controller = controller.filter(|id| brokers.iter().any(|broker| broker.node_id == *id));
-    (brokers, controller.unwrap_or_else(|| broker_id(call.caller.node())))
+    selection: NodeSelection,
+) -> Vec<MetadataResponseBroker> {
+    let lists_all = selection == NodeSelection::All || call.caller.broker().is_isolated();
+    metadata
+        .nodes
+        .iter()
+        .filter(|node| node.is_alive || lists_all)
+        .filter_map(|node| encode_broker(call, node))
+        .collect()
+}
+
+/// The node to which clients send administrative requests. Every node accepts them, so this node
+/// takes the place of a controller that is not among `brokers`.
+fn controller_id(
+    call: &Call<'_>,
+    metadata: &ClusterMetadata,
+    brokers: &[MetadataResponseBroker],
+) -> i32 {
+    if let Some(controller) = metadata.controller.map(broker_id)
+        && brokers.iter().any(|broker| broker.node_id == controller)
+    {
+        return controller;
+    }
+    broker_id(call.caller.node())
 }
 
 /// Whether a client is Java's admin client in a version that caches leaders. Only the client id
-/// tells it from a producer or a consumer. The default id has `admin` in it, and so have those of
-/// Kafka Streams and Kafka Connect.
+/// tells it from a producer or a consumer. The default client id contains `admin`, as do the ids
+/// that Kafka Streams and Kafka Connect give their admin clients.
 pub(super) fn needs_stand_ins(client_id: &str, software: &ApiVersionsRequest) -> bool {
     let major = software.client_software_version.split('.').next().and_then(|it| it.parse().ok());
     software.client_software_name == JAVA
@@ -128,20 +160,22 @@ pub(super) fn is_librdkafka(software: &ApiVersionsRequest) -> bool {
 
 /// Lists the absent nodes at this node's address.
 fn add_stand_ins(call: &Call<'_>, brokers: &mut Vec<MetadataResponseBroker>) {
-    let own = &call.config.advertised;
+    let own_address = &call.config.advertised;
     for node_id in call.caller.broker().stand_in().into_iter().map(broker_id) {
         if brokers.iter().all(|broker| broker.node_id != node_id) {
-            let host = own.host.clone();
-            let port = i32::from(own.port);
+            let host = own_address.host.clone();
+            let port = i32::from(own_address.port);
             brokers.push(MetadataResponseBroker { node_id, host, port, rack: None });
         }
     }
 }
 
-/// Handles DescribeCluster, whose response is that of Metadata without topics.
+/// Handles DescribeCluster, which returns the same nodes as a Metadata request without topics.
 pub(super) async fn describe_cluster(call: &Call<'_>) -> DescribeClusterResponse {
-    let metadata = call.caller.cluster_metadata(&TopicFilter::default(), call.deadline(0)).await;
-    let (brokers, controller_id) = brokers(call, &metadata, false);
+    let metadata =
+        call.caller.cluster_metadata(&TopicFilter::default(), call.default_deadline()).await;
+    let brokers = list_brokers(call, &metadata, NodeSelection::Live);
+    let controller_id = controller_id(call, &metadata, &brokers);
     let brokers =
         brokers.into_iter().map(|MetadataResponseBroker { node_id, host, port, rack }| {
             DescribeClusterBroker { broker_id: node_id, host, port, rack }
@@ -154,21 +188,29 @@ pub(super) async fn describe_cluster(call: &Call<'_>) -> DescribeClusterResponse
     }
 }
 
-fn filter(topics: Option<Vec<MetadataRequestTopic>>, version: i16) -> TopicFilter {
+fn parse_filter(topics: Option<Vec<MetadataRequestTopic>>, version: i16) -> TopicFilter {
     // Version 0 has no null, so an empty list requests all topics.
     let Some(topics) = topics.filter(|topics| version > 0 || !topics.is_empty()) else {
         return TopicFilter { is_all: true, ..TopicFilter::default() };
     };
 
     let mut filter = TopicFilter::default();
-    let mut names = HashSet::new();
-    let mut ids = HashSet::new();
+    let mut seen_names = HashSet::new();
+    let mut seen_ids = HashSet::new();
     for MetadataRequestTopic { topic_id, name } in &topics {
-        // The Java client sends an empty name together with an id.
-        match name.as_ref().filter(|_| topic_id.is_nil()) {
-            Some(name) if names.insert(name) => filter.names.push(name.clone()),
-            None if ids.insert(topic_id) => filter.ids.push(TopicId::new(*topic_id)),
-            Some(_) | None => {}
+        // An id takes precedence, because the Java client sends an empty name together with it.
+        if topic_id.is_nil()
+            && let Some(name) = name
+        {
+            let is_first = seen_names.insert(name);
+            if is_first {
+                filter.names.push(name.clone());
+            }
+        } else {
+            let is_first = seen_ids.insert(topic_id);
+            if is_first {
+                filter.ids.push(TopicId::new(*topic_id));
+            }
         }
     }
     filter
@@ -178,12 +220,14 @@ fn filter(topics: Option<Vec<MetadataRequestTopic>>, version: i16) -> TopicFilte
 /// as producers, so only their permissions distinguish them.
 fn is_to_be_created(call: &Call<'_>, error: &LookupError) -> bool {
     let LookupError::Unknown { name, auto_create } = error else { return false };
-    auto_create
-        .map_or(call.config.creates_topics, |is_on| is_on && call.caller.may_publish(name.as_str()))
+    match *auto_create {
+        Some(policy_creates) => policy_creates && call.caller.may_publish(name.as_str()),
+        None => call.config.creates_topics,
+    }
 }
 
 /// Creates topics on first use. Returns the result for each name.
-async fn create(
+async fn create_missing_topics(
     call: &Call<'_>,
     topics: &[Result<TopicView, TopicMissing>],
 ) -> HashMap<String, Result<(), Guarded<AdminError>>> {
@@ -198,49 +242,72 @@ async fn create(
             let partitions = policy.partitions.unwrap_or(call.config.default_partitions);
             let topic = CreateTopic { name: name.clone(), partitions, ..CreateTopic::default() };
             creations.push(async move {
-                let created = call.caller.create_topic(&topic, deadline).await;
-                (topic.name, created.map(drop))
+                let result = call.caller.create_topic(&topic, deadline).await;
+                (topic.name, result.map(drop))
             });
         }
     }
     join_all(creations).await.into_iter().collect()
 }
 
-fn broker(call: &Call<'_>, node: &NodeView) -> Option<MetadataResponseBroker> {
+fn encode_broker(call: &Call<'_>, node: &NodeView) -> Option<MetadataResponseBroker> {
     let address = call.address_of(node.node)?;
     Some(MetadataResponseBroker {
         node_id: broker_id(node.node),
         host: address.host.clone(),
         port: i32::from(address.port),
-        rack: Some(node.rack.clone()).filter(|rack| !rack.is_empty()),
+        rack: if node.rack.is_empty() { None } else { Some(node.rack.clone()) },
     })
 }
 
-fn topic(call: &Call<'_>, view: &TopicView, alive: &[NodeId]) -> MetadataResponseTopic {
-    let partition = |(partition_index, partition): (i32, &PartitionView)| {
-        let replicas = |is_listed: &dyn Fn(&NodeId) -> bool| {
-            partition.replicas.iter().copied().filter(is_listed).map(broker_id).collect()
-        };
-        let leader = partition.leader.filter(|leader| call.address_of(*leader).is_some());
-        MetadataResponsePartition {
-            error_code: match leader {
-                Some(_) => KafkaError::None,
-                None => call.fail_with(ErrorCode::LeaderUnknown),
-            },
-            partition_index,
-            leader_id: leader.map_or(-1, broker_id),
-            leader_epoch: view.topic.lineage.as_ref().map_or(-1, |it| it.epoch().get()),
-            replica_nodes: replicas(&|_| true),
-            isr_nodes: replicas(&|node| alive.contains(node)),
-            offline_replicas: replicas(&|node| !alive.contains(node)),
-        }
-    };
+fn encode_topic(call: &Call<'_>, view: &TopicView, live_nodes: &[NodeId]) -> MetadataResponseTopic {
+    let leader_epoch =
+        view.topic.lineage.as_ref().map_or(NO_LEADER_EPOCH, |lineage| lineage.epoch().get());
+    let partitions = (0..)
+        .zip(&view.partitions)
+        .map(|(index, partition)| {
+            encode_partition(call, index, partition, leader_epoch, live_nodes)
+        })
+        .collect();
 
     MetadataResponseTopic {
         name: Some(view.topic.name.to_string()),
         topic_id: view.topic.id.get(),
         is_internal: view.topic.name.is_internal(),
-        partitions: (0..).zip(&view.partitions).map(partition).collect(),
+        partitions,
         ..Default::default()
+    }
+}
+
+fn encode_partition(
+    call: &Call<'_>,
+    partition_index: i32,
+    partition: &PartitionView,
+    leader_epoch: i32,
+    live_nodes: &[NodeId],
+) -> MetadataResponsePartition {
+    let mut isr_nodes = Vec::new();
+    let mut offline_replicas = Vec::new();
+    for &node in &partition.replicas {
+        if live_nodes.contains(&node) {
+            isr_nodes.push(broker_id(node));
+        } else {
+            offline_replicas.push(broker_id(node));
+        }
+    }
+
+    // A client cannot use a leader that has no address on this listener.
+    let leader = partition.leader.filter(|leader| call.address_of(*leader).is_some());
+    MetadataResponsePartition {
+        error_code: match leader {
+            Some(_) => KafkaError::None,
+            None => call.record_code(ErrorCode::LeaderUnknown),
+        },
+        partition_index,
+        leader_id: leader.map_or(NO_NODE, broker_id),
+        leader_epoch,
+        replica_nodes: partition.replicas.iter().copied().map(broker_id).collect(),
+        isr_nodes,
+        offline_replicas,
     }
 }

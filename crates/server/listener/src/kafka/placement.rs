@@ -16,7 +16,7 @@ use quipu_kafka_wire::api::{
 use quipu_runtime::Deadline;
 use quipu_types::{ErrorCode, NodeId, OperationError};
 
-use super::call::{Call, Failure, Listed, broker_id, listed};
+use super::call::{Call, Failure, PartitionsByTopic, broker_id, merge_partitions};
 use super::topics::check_deadline;
 
 /// Kafka's election types.
@@ -26,27 +26,30 @@ const UNCLEAN: i8 = 1;
 /// Handles ElectLeaders. A request for all topics omits the partitions that need no election.
 pub(super) async fn elect(call: &Call<'_>, request: ElectLeadersRequest) -> ElectLeadersResponse {
     let ElectLeadersRequest { election_type, topic_partitions, timeout_ms } = request;
-    let requested =
-        topic_partitions.map(|all| listed(all.into_iter().map(|it| (it.topic, it.partitions))));
+    let requested = topic_partitions.map(|topics| {
+        merge_partitions(topics.into_iter().map(|entry| (entry.topic, entry.partitions)))
+    });
     if let Err(error) = call.caller.require_operate().await {
-        return rejected(requested, &call.failure(&error));
+        return error_response(requested, &call.record_failure(&error));
     }
     if ![PREFERRED, UNCLEAN].contains(&election_type) {
         let message = format!("election type {election_type} is unknown: use 0 or 1");
-        return rejected(requested, &call.reject(ErrorCode::Malformed, message));
+        return error_response(requested, &call.reject(ErrorCode::Malformed, message));
     }
 
     let deadline = call.deadline(timeout_ms);
     call.caller.refresh_metadata(deadline).await;
-    let metadata = call.caller.cluster_metadata(&filter(requested.as_ref()), deadline).await;
+    let metadata = call.caller.cluster_metadata(&topic_filter(requested.as_ref()), deadline).await;
 
     // One transfer at a time, because each briefly blocks the writes of its shard.
-    let mut outcomes = BTreeMap::new();
+    let mut failures_by_shard = BTreeMap::new();
     let mut replica_election_results = Vec::new();
-    for found in metadata.topics {
-        let (topic, partitions, missing) = match found {
+    for lookup in metadata.topics {
+        let (topic, partitions, topic_error) = match lookup {
             Ok(view) => (view.topic.name.to_string(), view.partitions, None),
-            Err(TopicMissing::Name { name, error }) => (name, Vec::new(), Some(call.fail(&error))),
+            Err(TopicMissing::Name { name, error }) => {
+                (name, Vec::new(), Some(call.record_error(&error)))
+            }
             Err(TopicMissing::Id { .. }) => continue,
         };
         let indexes: Vec<i32> = match &requested {
@@ -59,20 +62,23 @@ pub(super) async fn elect(call: &Call<'_>, request: ElectLeadersRequest) -> Elec
             let Some(partition) = usize::try_from(index).ok().and_then(|at| partitions.get(at))
             else {
                 let error_code =
-                    missing.unwrap_or_else(|| call.fail_with(ErrorCode::UnknownPartition));
+                    topic_error.unwrap_or_else(|| call.record_code(ErrorCode::UnknownPartition));
                 partition_result
-                    .push(PartitionElectionResult { error_code, ..result(index, None) });
+                    .push(PartitionElectionResult { error_code, ..encode_result(index, None) });
                 continue;
             };
 
-            if let Entry::Vacant(entry) = outcomes.entry(partition.shard) {
-                entry.insert(transfer(call, election_type, partition, deadline).await.err());
+            if let Entry::Vacant(entry) = failures_by_shard.entry(partition.shard) {
+                let result = transfer(call, election_type, partition, deadline).await;
+                entry.insert(result.err());
             }
-            partition_result.push(result(index, outcomes[&partition.shard].as_ref()));
+            partition_result
+                .push(encode_result(index, failures_by_shard[&partition.shard].as_ref()));
         }
 
-        partition_result
-            .retain(|it| requested.is_some() || it.error_code != KafkaError::ElectionNotNeeded);
+        if requested.is_none() {
+            partition_result.retain(|result| result.error_code != KafkaError::ElectionNotNeeded);
+        }
         replica_election_results.push(ReplicaElectionResult { topic, partition_result });
     }
     ElectLeadersResponse { replica_election_results, ..Default::default() }
@@ -87,7 +93,9 @@ async fn transfer(
 ) -> Result<(), Failure> {
     let is_unclean = election_type == UNCLEAN;
     let preferred = partition.replicas.first().copied();
-    if let Some(leader) = partition.leader.filter(|it| is_unclean || Some(*it) == preferred) {
+    if let Some(leader) = partition.leader
+        && (is_unclean || Some(leader) == preferred)
+    {
         let message = format!("node {leader} is already the leader");
         return Err(Failure { code: KafkaError::ElectionNotNeeded, message });
     }
@@ -100,9 +108,8 @@ async fn transfer(
     let target = preferred
         .ok_or_else(|| call.reject(ErrorCode::LeaderUnknown, "the partition is moving: retry"))?;
     check_deadline(call, deadline)?;
-    let transferred = call.caller.transfer_leader(partition.shard, target, deadline).await;
-    transferred.map_err(|error| {
-        let failure = call.failure(&error);
+    call.caller.transfer_leader(partition.shard, target, deadline).await.map_err(|error| {
+        let failure = call.record_failure(&error);
         if matches!(error.code(), ErrorCode::DeadlineExceeded | ErrorCode::Denied) {
             return failure;
         }
@@ -111,9 +118,9 @@ async fn transfer(
 }
 
 /// Version 0 has no code for the whole request, so each partition repeats it.
-fn rejected(requested: Option<Listed>, failure: &Failure) -> ElectLeadersResponse {
+fn error_response(requested: Option<PartitionsByTopic>, failure: &Failure) -> ElectLeadersResponse {
     let topics = requested.into_iter().flatten().map(|(topic, indexes)| {
-        let results = indexes.into_iter().map(|index| result(index, Some(failure)));
+        let results = indexes.into_iter().map(|index| encode_result(index, Some(failure)));
         ReplicaElectionResult { topic, partition_result: results.collect() }
     });
     let error_code = failure.code;
@@ -121,17 +128,21 @@ fn rejected(requested: Option<Listed>, failure: &Failure) -> ElectLeadersRespons
     ElectLeadersResponse { error_code, replica_election_results, ..Default::default() }
 }
 
-fn result(partition_id: i32, failure: Option<&Failure>) -> PartitionElectionResult {
+fn encode_result(partition_id: i32, failure: Option<&Failure>) -> PartitionElectionResult {
     PartitionElectionResult {
         partition_id,
-        error_code: failure.map_or(KafkaError::None, |it| it.code),
-        error_message: failure.map(|it| it.message.clone()),
+        error_code: failure.map_or(KafkaError::None, |failure| failure.code),
+        error_message: failure.map(|failure| failure.message.clone()),
     }
 }
 
-fn filter(requested: Option<&Listed>) -> TopicFilter {
-    let names = requested.into_iter().flat_map(Listed::keys).cloned().collect();
-    TopicFilter { names, ids: Vec::new(), is_all: requested.is_none() }
+fn topic_filter(requested: Option<&PartitionsByTopic>) -> TopicFilter {
+    match requested {
+        Some(topics) => {
+            TopicFilter { names: topics.keys().cloned().collect(), ..TopicFilter::default() }
+        }
+        None => TopicFilter { is_all: true, ..TopicFilter::default() },
+    }
 }
 
 /// Handles ListPartitionReassignments. Unknown topics and partitions are omitted, as in Kafka.
@@ -141,27 +152,28 @@ pub(super) async fn list_moves(
 ) -> ListPartitionReassignmentsResponse {
     let mut response = ListPartitionReassignmentsResponse::default();
     if let Err(error) = call.caller.require_inspect().await {
-        let Failure { code, message } = call.failure(&error);
+        let Failure { code, message } = call.record_failure(&error);
         response.error_code = code;
         response.error_message = Some(message);
         return response;
     }
 
-    let requested =
-        request.topics.map(|all| listed(all.into_iter().map(|it| (it.name, it.partition_indexes))));
+    let requested = request.topics.map(|topics| {
+        merge_partitions(topics.into_iter().map(|topic| (topic.name, topic.partition_indexes)))
+    });
     let deadline = call.deadline(request.timeout_ms);
     call.caller.refresh_metadata(deadline).await;
-    let metadata = call.caller.cluster_metadata(&filter(requested.as_ref()), deadline).await;
+    let metadata = call.caller.cluster_metadata(&topic_filter(requested.as_ref()), deadline).await;
 
-    let mut budget = YieldBudget::default();
+    let mut yield_budget = YieldBudget::default();
     for view in metadata.topics {
         let Ok(view) = view else { continue };
-        budget.after(view.partitions.len()).await;
+        yield_budget.after(view.partitions.len()).await;
         let name = view.topic.name.to_string();
-        let indexes = requested.as_ref().and_then(|it| it.get(&name));
+        let indexes = requested.as_ref().and_then(|requested| requested.get(&name));
         let partitions: Vec<_> = (0..)
             .zip(call.caller.broker().moves_of(&view.topic))
-            .filter(|(index, _)| indexes.is_none_or(|it| it.contains(index)))
+            .filter(|(index, _)| indexes.is_none_or(|indexes| indexes.contains(index)))
             .filter_map(|(index, moving)| Some(reassignment(index, &moving?)))
             .collect();
         if !partitions.is_empty() {
@@ -176,7 +188,7 @@ fn reassignment(
     MoveView { from, to, .. }: &MoveView,
 ) -> OngoingPartitionReassignment {
     let without = |nodes: &[NodeId], others: &[NodeId]| -> Vec<i32> {
-        nodes.iter().filter(|it| !others.contains(it)).copied().map(broker_id).collect()
+        nodes.iter().filter(|node| !others.contains(node)).copied().map(broker_id).collect()
     };
     OngoingPartitionReassignment {
         partition_index,

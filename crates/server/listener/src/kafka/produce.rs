@@ -13,7 +13,7 @@ use quipu_kafka_wire::{KafkaError, ParsedBatch, parse_batch};
 use quipu_types::record::{InvalidBatch, ValidatedBatch};
 use quipu_types::{Acks, ErrorCode, PartitionId, Sequence, TimestampMs};
 
-use super::call::{Call, Failure, partition_index, wire_offset};
+use super::call::{Call, Failure, NO_OFFSET, NO_TIMESTAMP, partition_index, wire_offset};
 use super::closed::Closed;
 use crate::metrics;
 
@@ -35,7 +35,7 @@ pub(super) struct Submitted {
 }
 
 /// The number of batches in a request. A topic without any counts as one.
-pub(super) fn entries(request: &ProduceRequest) -> usize {
+pub(super) fn count_batches(request: &ProduceRequest) -> usize {
     request.topic_data.iter().map(|topic| topic.partition_data.len().max(1)).sum()
 }
 
@@ -53,31 +53,33 @@ pub(super) async fn submit(call: &Call<'_>, request: ProduceRequest) -> Submitte
     for (TopicProduceData { name, partition_data }, topic) in
         request.topic_data.into_iter().zip(topics)
     {
-        let topic = check_request(call, request.acks)
-            .and_then(|()| topic.map(|topic| topic.id).map_err(|error| call.failure(&error)));
+        let topic = check_request(call, request.acks).and_then(|()| {
+            topic.map(|topic| topic.id).map_err(|error| call.record_failure(&error))
+        });
         let topic_hash = rejections::hash(&name);
-        let partitions =
-            partition_data.into_iter().map(|PartitionProduceData { index, records }| {
-                let batch = parse(call, records.unwrap_or_default());
-                let header = batch.as_ref().ok().map(ValidatedBatch::header);
-                sequences.push(header.and_then(|header| Stream::of(topic_hash, index, header)));
-                match (&topic, batch) {
-                    (Ok(topic), Ok(batch)) => {
-                        let topic = *topic;
-                        let partition = partition_index(index);
-                        entries.push(ProduceEntry {
-                            topic,
-                            partition,
-                            batch,
-                            corrects_max_timestamp: true,
-                        });
-                        PartitionProduceResponse { index, ..Default::default() }
-                    }
-                    (Ok(_), Err(error)) => rejected(call, index, &ProduceError::Invalid(error)),
-                    (Err(failure), _) => failed(index, failure.clone()),
+
+        let mut partition_responses = Vec::with_capacity(partition_data.len());
+        for PartitionProduceData { index, records } in partition_data {
+            let batch = parse(call, records.unwrap_or_default());
+            let header = batch.as_ref().ok().map(ValidatedBatch::header);
+            sequences.push(header.and_then(|header| Stream::of(topic_hash, index, header)));
+
+            let response = match (&topic, batch) {
+                (Ok(topic), Ok(batch)) => {
+                    entries.push(ProduceEntry {
+                        topic: *topic,
+                        partition: partition_index(index),
+                        batch,
+                        corrects_max_timestamp: true,
+                    });
+                    PartitionProduceResponse { index, ..Default::default() }
                 }
-            });
-        responses.push(TopicProduceResponse { partition_responses: partitions.collect(), name });
+                (Ok(_), Err(error)) => error_response(call, index, &ProduceError::Invalid(error)),
+                (Err(failure), _) => failure_response(index, failure.clone()),
+            };
+            partition_responses.push(response);
+        }
+        responses.push(TopicProduceResponse { name, partition_responses });
     }
 
     // Not `Acks::Leader` for `acks=1`, because the response must contain the offset, which is
@@ -85,8 +87,11 @@ pub(super) async fn submit(call: &Call<'_>, request: ProduceRequest) -> Submitte
     let acks = if request.acks == 0 { Acks::None } else { Acks::Quorum };
     let partitions = entries.iter().map(|entry| PartitionId::new(entry.topic, entry.partition));
     call.caller.broker().wait_opened(&Vec::from_iter(partitions)).await;
-    let admitted = call.caller.admit(ProduceCommand { acks, deadline, begun, entries }).await;
-    let appends = admitted.map(|admitted| call.caller.produce(admitted));
+
+    let appends = match call.caller.admit(ProduceCommand { acks, deadline, begun, entries }).await {
+        Ok(admitted) => Ok(call.caller.produce(admitted)),
+        Err(error) => Err(error),
+    };
     Submitted { acks, responses, sequences, appends }
 }
 
@@ -114,8 +119,8 @@ impl Submitted {
                 };
                 is_gap = result.as_ref().is_err_and(ProduceError::is_gap);
                 *response = match result {
-                    Ok(produced) => stored(response.index, &produced),
-                    Err(error) => rejected(call, response.index, &error),
+                    Ok(produced) => success_response(response.index, &produced),
+                    Err(error) => error_response(call, response.index, &error),
                 };
             }
             if let Some((stream, sequence)) = sequence {
@@ -124,26 +129,31 @@ impl Submitted {
             }
         }
 
-        if acks != Acks::None {
-            return Ok(Some(ProduceResponse { responses, ..Default::default() }));
+        if acks == Acks::None {
+            check_unacknowledged(responses)?;
+            return Ok(None);
         }
-
-        let mut partitions = responses.into_iter().flat_map(|topic| topic.partition_responses);
-        match partitions.find(|response| response.error_code != KafkaError::None) {
-            Some(failed) => Err(Closed::Unacknowledged {
-                code: failed.error_code,
-                // This is logged, and the error of a record may quote its value.
-                message: match failed.record_errors.first() {
-                    Some(record) => format!(
-                        "record {} is invalid; produce with acks=1 to get the reason",
-                        record.batch_index
-                    ),
-                    None => failed.error_message.unwrap_or_default(),
-                },
-            }),
-            None => Ok(None),
-        }
+        Ok(Some(ProduceResponse { responses, ..Default::default() }))
     }
+}
+
+/// Fails with the first error of a request that gets no response.
+fn check_unacknowledged(responses: Vec<TopicProduceResponse>) -> Result<(), Closed> {
+    let first_failure = responses
+        .into_iter()
+        .flat_map(|topic| topic.partition_responses)
+        .find(|response| response.error_code != KafkaError::None);
+    let Some(failure) = first_failure else { return Ok(()) };
+
+    // The message is logged, so it omits the error of a record, which may quote the record's value.
+    let message = match failure.record_errors.first() {
+        Some(record) => format!(
+            "record {} is invalid; produce with acks=1 to get the reason",
+            record.batch_index
+        ),
+        None => failure.error_message.unwrap_or_default(),
+    };
+    Err(Closed::Unacknowledged { code: failure.error_code, message })
 }
 
 fn check_request(call: &Call<'_>, acks: i16) -> Result<(), Failure> {
@@ -162,23 +172,23 @@ fn parse(call: &Call<'_>, records: Bytes) -> Result<ValidatedBatch, InvalidBatch
     let ParsedBatch { batch, is_repaired } =
         parse_batch(records, || call.caller.broker().cluster_time())?;
     if is_repaired {
-        metrics::kafka_repaired();
+        metrics::count_kafka_repaired();
     }
     Ok(batch)
 }
 
-fn stored(index: i32, produced: &Produced) -> PartitionProduceResponse {
+fn success_response(index: i32, produced: &Produced) -> PartitionProduceResponse {
     PartitionProduceResponse {
         index,
-        base_offset: produced.base_offset.map_or(-1, wire_offset),
-        log_append_time_ms: produced.log_append_time.map_or(-1, TimestampMs::get),
+        base_offset: produced.base_offset.map_or(NO_OFFSET, wire_offset),
+        log_append_time_ms: produced.log_append_time.map_or(NO_TIMESTAMP, TimestampMs::get),
         log_start_offset: wire_offset(produced.log_start),
         ..Default::default()
     }
 }
 
-fn rejected(call: &Call<'_>, index: i32, error: &ProduceError) -> PartitionProduceResponse {
-    let mut response = failed(index, call.failure(error));
+fn error_response(call: &Call<'_>, index: i32, error: &ProduceError) -> PartitionProduceResponse {
+    let mut response = failure_response(index, call.record_failure(error));
     if let ProduceError::NoKey { index } = error {
         let batch_index = *index;
         let batch_index_error_message = response.error_message.clone();
@@ -208,11 +218,11 @@ fn rejected(call: &Call<'_>, index: i32, error: &ProduceError) -> PartitionProdu
     response
 }
 
-fn failed(index: i32, Failure { code, message }: Failure) -> PartitionProduceResponse {
+fn failure_response(index: i32, Failure { code, message }: Failure) -> PartitionProduceResponse {
     PartitionProduceResponse {
         index,
         error_code: code,
-        base_offset: -1,
+        base_offset: NO_OFFSET,
         error_message: Some(message),
         ..Default::default()
     }

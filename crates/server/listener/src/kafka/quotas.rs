@@ -70,25 +70,33 @@ pub(super) async fn admit(
     caller: &Caller,
     frame: &StartedFrame,
 ) -> Result<Option<FetchResponse>, Throttled> {
-    let usage = usage(frame.api(), frame.length()).filter(|_| caller.has_quotas());
-    let Some(usage) = usage else { return Ok(None) };
+    let Some(usage) = usage(frame.api(), frame.length()) else { return Ok(None) };
+    if !caller.has_quotas() {
+        return Ok(None);
+    }
+
     if usage != Usage::Fetch {
         // With `acks=0`, the client does not resend what a closed connection drops.
         let timeout = if frame.is_unacknowledged() { Duration::MAX } else { MUTE_MAX };
-        return caller.throttle(usage, timeout).await.map(|()| None);
+        caller.throttle(usage, timeout).await?;
+        return Ok(None);
     }
 
-    let empty = |Throttled { pause, .. }| FetchResponse {
-        throttle_time_ms: millis(pause),
-        ..Default::default()
-    };
-    Ok(caller.throttle(usage, FETCH_WAIT).await.err().map(empty))
+    match caller.throttle(usage, FETCH_WAIT).await {
+        Ok(()) => Ok(None),
+        Err(Throttled { pause, .. }) => {
+            Ok(Some(FetchResponse { throttle_time_ms: millis(pause), ..Default::default() }))
+        }
+    }
 }
 
 /// Sets the throttle time of a response.
-pub(super) fn with_pause(caller: &Caller, api: ApiKey, mut response: Response) -> Response {
-    let pause = usage(api, 0).map(|usage| caller.quota_pause(usage)).unwrap_or_default();
-    macro_rules! set {
+pub(super) fn with_throttle_time(caller: &Caller, api: ApiKey, mut response: Response) -> Response {
+    // Nothing is charged here, so the size of the request does not matter.
+    let Some(usage) = usage(api, 0) else { return response };
+    let pause = caller.quota_pause(usage);
+
+    macro_rules! set_throttle_time {
         ($($api:ident)+) => {
             $(if let Response::$api(body) = &mut response {
                 body.throttle_time_ms = millis(pause);
@@ -97,7 +105,7 @@ pub(super) fn with_pause(caller: &Caller, api: ApiKey, mut response: Response) -
     }
 
     if !pause.is_zero() {
-        set! {
+        set_throttle_time! {
             Produce Fetch ListOffsets InitProducerId CreateTopics DeleteTopics CreatePartitions
             DeleteRecords DescribeConfigs AlterConfigs IncrementalAlterConfigs DescribeLogDirs
             OffsetForLeaderEpoch AddPartitionsToTxn AddOffsetsToTxn ListTransactions

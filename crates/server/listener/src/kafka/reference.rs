@@ -1,5 +1,6 @@
 //! Generates `docs/reference/kafka.md` from the tables that the port itself uses.
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use quipu_broker::topics::{ConfigKey, KAFKA_TEXTS_BYTES_MAX, TopicConfig};
@@ -77,11 +78,11 @@ fn topic_settings() -> String {
             )),
             Meaning::Setting(key) => {
                 let default = config_map::to_kafka(&defaults.get(*key));
-                let bounds = key.bounds().map(|bounds| match bounds.into_inner() {
-                    (min, u64::MAX) => format!("{min} or more"),
-                    (min, max) => format!("{min} to {max}"),
-                });
-                let bounds = bounds.unwrap_or_default();
+                let bounds = match key.bounds().map(RangeInclusive::into_inner) {
+                    Some((min, u64::MAX)) => format!("{min} or more"),
+                    Some((min, max)) => format!("{min} to {max}"),
+                    None => String::new(),
+                };
                 rows.push_str(&format!("| `{name}` | `{key}` | `{default}` | {bounds} |\n"));
             }
             Meaning::Disabled => {
@@ -165,9 +166,12 @@ fn limits() -> String {
 
 fn errors() -> String {
     let rows = ApiKey::ALL.iter().map(|api| {
-        let errors = api.errors().iter().filter(|error| error.code() > KafkaError::None.code());
-        let errors: Vec<String> =
-            errors.map(|error| format!("{} {error:?}", error.code())).collect();
+        let errors: Vec<String> = api
+            .errors()
+            .iter()
+            .filter(|error| error.code() > KafkaError::None.code())
+            .map(|error| format!("{} {error:?}", error.code()))
+            .collect();
         format!("| {} | {} |\n", api.name(), errors.join(", "))
     });
     format!(

@@ -39,14 +39,16 @@ impl Mechanism {
     pub(super) fn parse(self, message: &[u8]) -> Result<Message<'_>, &'static str> {
         let text = str::from_utf8(message).map_err(|_| "the SASL message is not UTF-8")?;
         match self {
-            Self::Plain => plain(text),
-            Self::OAuthBearer => bearer(text).ok_or("the SASL OAUTHBEARER message is malformed"),
+            Self::Plain => parse_plain(text),
+            Self::OAuthBearer => {
+                parse_bearer(text).ok_or("the SASL OAUTHBEARER message is malformed")
+            }
         }
     }
 }
 
 /// Parses `[identity] NUL user NUL token`.
-fn plain(text: &str) -> Result<Message<'_>, &'static str> {
+fn parse_plain(text: &str) -> Result<Message<'_>, &'static str> {
     match text.splitn(4, '\0').collect::<Vec<_>>()[..] {
         [identity, user, token] if identity.is_empty() || identity == user => {
             Ok(Message { user: Some(user.to_owned()), token: token.trim() })
@@ -58,7 +60,7 @@ fn plain(text: &str) -> Result<Message<'_>, &'static str> {
 
 /// Parses `n,[a=user],^Aauth=Bearer TOKEN^A^A`. Other pairs of key and value are extensions
 /// (KIP-342), which are ignored.
-fn bearer(text: &str) -> Option<Message<'_>> {
+fn parse_bearer(text: &str) -> Option<Message<'_>> {
     let (header, pairs) = text.strip_suffix("\x01\x01")?.split_once(",\x01")?;
     // `y` means that the client could bind the login to the TLS session, but does not.
     let user = match header.strip_prefix(['n', 'y'])?.strip_prefix(',')? {
@@ -68,8 +70,11 @@ fn bearer(text: &str) -> Option<Message<'_>> {
 
     let mut values = pairs.split('\x01').filter_map(|pair| pair.strip_prefix("auth="));
     let (scheme, token) = values.next()?.split_once(' ')?;
-    let is_valid = scheme.eq_ignore_ascii_case("bearer") && values.next().is_none();
-    is_valid.then(|| Message { user, token: token.trim() })
+    let has_second_value = values.next().is_some();
+    if !scheme.eq_ignore_ascii_case("bearer") || has_second_value {
+        return None;
+    }
+    Some(Message { user, token: token.trim() })
 }
 
 #[cfg(test)]
@@ -79,7 +84,7 @@ mod tests {
     #[test]
     fn a_plain_message_has_a_user_and_a_token_and_names_no_other_user() {
         for valid in ["\0fees\0secret", "fees\0fees\0secret", "\0fees\0secret\n"] {
-            let Message { user, token } = plain(valid).unwrap();
+            let Message { user, token } = parse_plain(valid).unwrap();
             assert_eq!((user.as_deref(), token), (Some("fees"), "secret"));
         }
         let invalid: [&[u8]; 5] =
@@ -97,9 +102,9 @@ mod tests {
             ("n,a=corp/a=3Db,|auth=Bearer a.b.c||", Some("corp/a=b")),
         ] {
             let valid = valid.replace('|', "\x01");
-            let Message { user, token } = bearer(&valid).unwrap();
+            let Message { user, token } = parse_bearer(&valid).unwrap();
             assert_eq!((user.as_deref(), token), (expected, "a.b.c"));
-            assert!((0..valid.len()).all(|end| bearer(&valid[..end]).is_none()), "{valid:?}");
+            assert!((0..valid.len()).all(|end| parse_bearer(&valid[..end]).is_none()), "{valid:?}");
         }
         for invalid in [
             "|",
@@ -109,7 +114,7 @@ mod tests {
             "p=tls-unique,,|auth=Bearer a||",
             "n,,|auth=Bearer a|auth=Bearer b||",
         ] {
-            assert!(bearer(&invalid.replace('|', "\x01")).is_none(), "{invalid}");
+            assert!(parse_bearer(&invalid.replace('|', "\x01")).is_none(), "{invalid}");
         }
     }
 }

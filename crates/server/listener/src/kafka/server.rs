@@ -24,7 +24,7 @@ pub fn serve(mut port: Port, env: KafkaEnv, tasks: &TaskGroup) {
         let mut quotas = AddressQuotas::new(env.memory.clone());
         loop {
             let socket = port.accept().await;
-            let memory = quotas.of(socket.peer_addr().ip());
+            let memory = quotas.memory_for(socket.peer_addr().ip());
             let env = Arc::clone(&env);
             let log = Arc::clone(&log);
             let stopping = connections.token();

@@ -10,28 +10,38 @@ use quipu_kafka_wire::api::{
 use quipu_runtime::Deadline;
 use quipu_types::{ErrorCode, TopicId};
 
-use super::call::{Call, Failure, in_order, repeated};
+use super::call::{Call, Failure, duplicates, run_concurrently};
 use super::config_map::{self, TopicFacts};
 
 pub(super) const LISTED_TWICE: &str = "the request lists this topic more than once";
+/// The count on the wire that selects the default (KIP-464).
+const DEFAULT_COUNT: i32 = -1;
+/// The value of `CreateTopic::replication` that leaves the factor to a policy or to the cluster.
+const INHERITED_REPLICATION: u32 = 0;
+
+/// The counts of a new topic as on the wire, where each may be [`DEFAULT_COUNT`].
+struct Counts {
+    partitions: i32,
+    replication: i32,
+}
 
 /// Creates topics. The response lists each of them, in request order.
 pub(super) async fn create(call: &Call<'_>, request: CreateTopicsRequest) -> CreateTopicsResponse {
     let deadline = call.deadline(request.timeout_ms);
-    let twice = repeated(request.topics.iter().map(|topic| topic.name.as_str()));
+    let duplicate_names = duplicates(request.topics.iter().map(|topic| topic.name.as_str()));
     let mut creations = Vec::with_capacity(request.topics.len());
     for topic in &request.topics {
-        let new = if twice.contains(topic.name.as_str()) {
+        let command = if duplicate_names.contains(topic.name.as_str()) {
             Err(call.reject(ErrorCode::Malformed, LISTED_TWICE))
         } else {
             new_topic(call, topic, request.validate_only)
         };
-        creations.push((topic.name.clone(), new));
+        creations.push((topic.name.clone(), command));
     }
 
-    let results = creations.into_iter().map(|(name, new)| async move {
-        match create_one(call, new, deadline).await {
-            Ok(topic) => created(&topic),
+    let futures = creations.into_iter().map(|(name, command)| async move {
+        match create_one(call, command, deadline).await {
+            Ok(topic) => encode_topic(&topic),
             Err(Failure { code, message }) => CreatableTopicResult {
                 name,
                 error_code: code,
@@ -40,7 +50,7 @@ pub(super) async fn create(call: &Call<'_>, request: CreateTopicsRequest) -> Cre
             },
         }
     });
-    let topics = in_order(results).await;
+    let topics = run_concurrently(futures).await;
     CreateTopicsResponse { topics, ..Default::default() }
 }
 
@@ -51,7 +61,7 @@ async fn create_one(
 ) -> Result<TopicDescription, Failure> {
     let topic = topic?;
     check_deadline(call, deadline)?;
-    call.caller.create_topic(&topic, deadline).await.map_err(|error| call.failure(&error))
+    call.caller.create_topic(&topic, deadline).await.map_err(|error| call.record_failure(&error))
 }
 
 fn new_topic(
@@ -59,58 +69,79 @@ fn new_topic(
     topic: &CreatableTopic,
     is_validate_only: bool,
 ) -> Result<CreateTopic, Failure> {
-    let (partitions, given) = counts(call, topic)?;
+    let requested = requested_counts(call, topic)?;
     let policy = call.caller.broker().creation_policy(&topic.name);
-    let default = policy.partitions.unwrap_or(call.config.default_partitions);
-    let partitions = positive(partitions, default).ok_or_else(|| {
-        let message = format!("{partitions} partitions are not valid: use 1 or more, or -1");
-        call.reject(ErrorCode::InvalidPartitions, message)
-    })?;
+    let default_partitions = policy.partitions.unwrap_or(call.config.default_partitions);
+    let partitions =
+        count_or_default(requested.partitions, default_partitions).ok_or_else(|| {
+            let count = requested.partitions;
+            let message = format!("{count} partitions are not valid: use 1 or more, or -1");
+            call.reject(ErrorCode::InvalidPartitions, message)
+        })?;
 
-    let default = policy.replication.unwrap_or_else(|| call.caller.broker().default_replication());
-    let replication = positive(given, default.into()).ok_or_else(|| {
-        let message = format!("replication factor {given} is not valid: use 1 or more, or -1");
-        call.reject(ErrorCode::InvalidReplication, message)
-    })?;
+    let default_replication =
+        policy.replication.unwrap_or_else(|| call.caller.broker().default_replication());
+    let replication = count_or_default(requested.replication, default_replication.into())
+        .ok_or_else(|| {
+            let factor = requested.replication;
+            let message = format!("replication factor {factor} is not valid: use 1 or more, or -1");
+            call.reject(ErrorCode::InvalidReplication, message)
+        })?;
 
-    let configs = topic.configs.iter().map(|it| (it.name.as_str(), it.value.as_deref()));
+    let configs =
+        topic.configs.iter().map(|config| (config.name.as_str(), config.value.as_deref()));
     let config = config_map::settings(configs, u8::try_from(replication).unwrap_or(u8::MAX))
         .map_err(|message| call.reject(ErrorCode::InvalidConfig, message))?;
 
     // A topic without a factor of its own gets more replicas when a small cluster grows.
-    let replication = if given < 0 { 0 } else { replication };
-    let name = topic.name.clone();
-    let assumed_name_rule = None;
-    Ok(CreateTopic { name, partitions, replication, config, is_validate_only, assumed_name_rule })
+    let replication =
+        if requested.replication == DEFAULT_COUNT { INHERITED_REPLICATION } else { replication };
+    Ok(CreateTopic {
+        name: topic.name.clone(),
+        partitions,
+        replication,
+        config,
+        is_validate_only,
+        assumed_name_rule: None,
+    })
 }
 
 /// The number of partitions and the replication factor. Quipu places replicas itself, so only these
 /// counts are taken from a replica assignment.
-fn counts(call: &Call<'_>, topic: &CreatableTopic) -> Result<(i32, i32), Failure> {
-    let counts = (topic.num_partitions, i32::from(topic.replication_factor));
+fn requested_counts(call: &Call<'_>, topic: &CreatableTopic) -> Result<Counts, Failure> {
+    let counts =
+        Counts { partitions: topic.num_partitions, replication: topic.replication_factor.into() };
     let Some(first) = topic.assignments.first() else { return Ok(counts) };
-    if counts != (-1, -1) {
+    if counts.partitions != DEFAULT_COUNT || counts.replication != DEFAULT_COUNT {
         let message = "set either a replica assignment, or the number of partitions and the \
                        replication factor";
         return Err(call.reject(ErrorCode::Malformed, message));
     }
 
     let replicas = first.broker_ids.len();
-    if replicas == 0 || topic.assignments.iter().any(|it| it.broker_ids.len() != replicas) {
+    if replicas == 0
+        || topic.assignments.iter().any(|assignment| assignment.broker_ids.len() != replicas)
+    {
         let message = "all partitions must have the same number of replicas, and at least one";
         return Err(call.reject(ErrorCode::InvalidPlacement, message));
     }
 
-    let count = |count: usize| i32::try_from(count).unwrap_or(i32::MAX);
-    Ok((count(topic.assignments.len()), count(replicas)))
+    Ok(Counts {
+        partitions: i32::try_from(topic.assignments.len()).unwrap_or(i32::MAX),
+        replication: i32::try_from(replicas).unwrap_or(i32::MAX),
+    })
 }
 
-/// A count from the wire, where -1 selects the default (KIP-464).
-fn positive(count: i32, default: u32) -> Option<u32> {
-    if count == -1 { Some(default) } else { u32::try_from(count).ok().filter(|count| *count > 0) }
+/// A count from the wire, or `None` if it is invalid.
+fn count_or_default(count: i32, default: u32) -> Option<u32> {
+    match count {
+        DEFAULT_COUNT => Some(default),
+        1.. => Some(count.cast_unsigned()),
+        _ => None,
+    }
 }
 
-fn created(TopicDescription { topic, config, .. }: &TopicDescription) -> CreatableTopicResult {
+fn encode_topic(TopicDescription { topic, config, .. }: &TopicDescription) -> CreatableTopicResult {
     let facts = TopicFacts::of(topic, config);
     let configs = config_map::describe_topic(facts).map(|entry| CreatableTopicConfigs {
         name: entry.name.to_owned(),
@@ -132,18 +163,20 @@ fn created(TopicDescription { topic, config, .. }: &TopicDescription) -> Creatab
 /// Deletes topics. The response lists each of them, in request order.
 pub(super) async fn delete(call: &Call<'_>, request: DeleteTopicsRequest) -> DeleteTopicsResponse {
     let deadline = call.deadline(request.timeout_ms);
-    let by_name = |name| DeleteTopicState { name: Some(name), ..Default::default() };
     let mut topics = request.topics;
-    topics.extend(request.topic_names.into_iter().map(by_name));
-    let twice = &repeated(topics.iter().map(|topic| (topic.name.clone(), topic.topic_id)));
+    for name in request.topic_names {
+        topics.push(DeleteTopicState { name: Some(name), ..Default::default() });
+    }
+    let duplicate_topics =
+        &duplicates(topics.iter().map(|topic| (topic.name.clone(), topic.topic_id)));
 
-    let results = topics.into_iter().map(|DeleteTopicState { name, topic_id }| async move {
-        let deleted = if twice.contains(&(name.clone(), topic_id)) {
+    let deletions = topics.into_iter().map(|DeleteTopicState { name, topic_id }| async move {
+        let result = if duplicate_topics.contains(&(name.clone(), topic_id)) {
             Err(call.reject(ErrorCode::Malformed, LISTED_TWICE))
         } else {
             delete_one(call, name.clone(), TopicId::new(topic_id), deadline).await
         };
-        match deleted {
+        match result {
             Ok((name, id)) => {
                 DeletableTopicResult { name: Some(name), topic_id: id.get(), ..Default::default() }
             }
@@ -156,7 +189,7 @@ pub(super) async fn delete(call: &Call<'_>, request: DeleteTopicsRequest) -> Del
         }
     });
 
-    let responses = in_order(results).await;
+    let responses = run_concurrently(deletions).await;
     DeleteTopicsResponse { responses, ..Default::default() }
 }
 
@@ -167,16 +200,21 @@ async fn delete_one(
     deadline: Deadline,
 ) -> Result<(String, TopicId), Failure> {
     check_deadline(call, deadline)?;
-    let name = match (name, id.get().is_nil()) {
-        (Some(name), true) => name,
-        (None, false) => name_of(call, id, deadline).await?,
-        (Some(_), false) | (None, true) => {
+    let has_id = !id.get().is_nil();
+    let name = match name {
+        Some(name) if !has_id => name,
+        None if has_id => name_of(call, id, deadline).await?,
+        _ => {
             return Err(call.reject(ErrorCode::Malformed, "set either the topic's name or its id"));
         }
     };
 
-    let deleted = call.caller.delete_topic(&name, deadline).await;
-    deleted.map(|id| (name, id)).map_err(|error| call.failure(&error))
+    let deleted_id = call
+        .caller
+        .delete_topic(&name, deadline)
+        .await
+        .map_err(|error| call.record_failure(&error))?;
+    Ok((name, deleted_id))
 }
 
 async fn name_of(call: &Call<'_>, id: TopicId, deadline: Deadline) -> Result<String, Failure> {
@@ -184,8 +222,8 @@ async fn name_of(call: &Call<'_>, id: TopicId, deadline: Deadline) -> Result<Str
     let mut metadata = call.caller.cluster_metadata(&filter, deadline).await;
     match metadata.topics.pop().expect("one result per id") {
         Ok(view) => Ok(view.topic.name.to_string()),
-        Err(TopicMissing::Id { error, .. }) => Err(call.failure(&error)),
-        Err(TopicMissing::Name { error, .. }) => Err(call.failure(&error)),
+        Err(TopicMissing::Id { error, .. }) => Err(call.record_failure(&error)),
+        Err(TopicMissing::Name { error, .. }) => Err(call.record_failure(&error)),
     }
 }
 

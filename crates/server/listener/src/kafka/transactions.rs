@@ -22,6 +22,26 @@ use super::groups;
 
 pub(super) use describe::{describe_producers, list_transactions};
 
+/// The codes in the response to AddPartitionsToTxn.
+enum AddOutcome {
+    /// All partitions get this code.
+    Common(KafkaError),
+    /// Some partitions are invalid, so none was added. One check per partition, in request order.
+    Invalid(Vec<Result<PartitionId, KafkaError>>),
+}
+
+impl AddOutcome {
+    /// The code of the partition at `position` in the request, counted across all topics.
+    fn code_at(&self, position: usize) -> KafkaError {
+        match self {
+            Self::Common(code) => *code,
+            Self::Invalid(checks) => {
+                checks[position].err().unwrap_or(KafkaError::OperationNotAttempted)
+            }
+        }
+    }
+}
+
 /// Adds all partitions or none.
 pub(super) async fn add_partitions(
     call: &Call<'_>,
@@ -31,52 +51,71 @@ pub(super) async fn add_partitions(
     let AddPartitionsToTxnRequest { transactional_id, producer_id, producer_epoch, topics } =
         request;
     let sender = sender(transactional_id, producer_id, producer_epoch, connection);
-    let (own, common) = match check(call, &topics).await {
-        Ok(checked) if checked.iter().all(Result::is_ok) => {
-            let partitions: Vec<_> = checked.into_iter().flatten().collect();
-            let added =
-                call.caller.add_to_transaction(&sender, &partitions, None, call.deadline(0));
-            (Vec::new(), result_code(call, &sender.id, added.await))
-        }
-        // An error of the transactional id takes precedence, as in Kafka.
-        Ok(checked) => match call.caller.find_transaction_coordinator(&sender.id).await {
-            Ok(_) => (checked, KafkaError::OperationNotAttempted),
-            Err(error) => (Vec::new(), error_code(call, &sender.id, &error)),
-        },
-        Err(code) => (Vec::new(), code),
-    };
+    let outcome = add_if_valid(call, &sender, &topics).await;
 
-    let mut own = own.into_iter();
-    let topics = topics.into_iter().map(|AddPartitionsToTxnTopic { name, partitions }| {
-        let results = partitions.into_iter().map(|partition_index| {
-            let partition_error_code = own.next().and_then(Result::err).unwrap_or(common);
-            AddPartitionsToTxnPartitionResult { partition_index, partition_error_code }
-        });
-        AddPartitionsToTxnTopicResult { name, results_by_partition: results.collect() }
-    });
-    AddPartitionsToTxnResponse { results_by_topic: topics.collect(), ..Default::default() }
+    let mut position = 0;
+    let mut results_by_topic = Vec::with_capacity(topics.len());
+    for AddPartitionsToTxnTopic { name, partitions } in topics {
+        let mut results_by_partition = Vec::with_capacity(partitions.len());
+        for partition_index in partitions {
+            results_by_partition.push(AddPartitionsToTxnPartitionResult {
+                partition_index,
+                partition_error_code: outcome.code_at(position),
+            });
+            position += 1;
+        }
+        results_by_topic.push(AddPartitionsToTxnTopicResult { name, results_by_partition });
+    }
+    AddPartitionsToTxnResponse { results_by_topic, ..Default::default() }
+}
+
+async fn add_if_valid(
+    call: &Call<'_>,
+    sender: &Sender,
+    topics: &[AddPartitionsToTxnTopic],
+) -> AddOutcome {
+    let checks = match check_partitions(call, topics).await {
+        Ok(checks) => checks,
+        Err(code) => return AddOutcome::Common(code),
+    };
+    if checks.iter().any(Result::is_err) {
+        // An error of the transactional id takes precedence, as in Kafka.
+        return match call.caller.find_transaction_coordinator(&sender.id).await {
+            Ok(_) => AddOutcome::Invalid(checks),
+            Err(error) => AddOutcome::Common(error_code(call, &sender.id, &error)),
+        };
+    }
+
+    let partitions: Vec<_> = checks.into_iter().flatten().collect();
+    let result =
+        call.caller.add_to_transaction(sender, &partitions, None, call.default_deadline()).await;
+    AddOutcome::Common(result_code(call, &sender.id, result))
 }
 
 /// Each partition of a request, or the reason why it cannot be added.
-async fn check(
+async fn check_partitions(
     call: &Call<'_>,
     topics: &[AddPartitionsToTxnTopic],
 ) -> Result<Vec<Result<PartitionId, KafkaError>>, KafkaError> {
-    let deadline = call.deadline(0);
+    let deadline = call.default_deadline();
     let names = topics.iter().map(|topic| topic.name.as_str()).collect();
-    let mut found = Vec::new();
-    for (topic, id) in topics.iter().zip(groups::topic_ids(call, names, deadline).await?) {
-        found.extend(topic.partitions.iter().map(|it| groups::existing_partition(call, id, *it)));
+    let lookups = groups::look_up_topics(call, names, deadline).await?;
+
+    let mut partitions = Vec::new();
+    for (topic, lookup) in topics.iter().zip(lookups) {
+        for &index in &topic.partitions {
+            partitions.push(groups::existing_partition(call, lookup, index));
+        }
     }
 
-    let named: Vec<_> = found.iter().flatten().copied().collect();
-    let checks = call.caller.check_participants(&named, deadline).await;
-    for (partition, check) in found.iter_mut().filter(|it| it.is_ok()).zip(checks) {
+    let existing_partitions: Vec<_> = partitions.iter().flatten().copied().collect();
+    let checks = call.caller.check_participants(&existing_partitions, deadline).await;
+    for (partition, check) in partitions.iter_mut().filter(|result| result.is_ok()).zip(checks) {
         if let Err(error) = check {
             *partition = Err(groups::error_code(call, &error));
         }
     }
-    Ok(found)
+    Ok(partitions)
 }
 
 pub(super) async fn add_offsets(
@@ -87,8 +126,11 @@ pub(super) async fn add_offsets(
     let AddOffsetsToTxnRequest { transactional_id, producer_id, producer_epoch, group_id } =
         request;
     let sender = sender(transactional_id, producer_id, producer_epoch, connection);
-    let added = call.caller.add_to_transaction(&sender, &[], Some(&group_id), call.deadline(0));
-    let error_code = result_code(call, &sender.id, added.await);
+    let result = call
+        .caller
+        .add_to_transaction(&sender, &[], Some(&group_id), call.default_deadline())
+        .await;
+    let error_code = result_code(call, &sender.id, result);
     AddOffsetsToTxnResponse { error_code, ..Default::default() }
 }
 
@@ -101,8 +143,10 @@ pub(super) async fn stage_offsets(
     let id = std::mem::take(&mut request.transactional_id);
     let sender = sender(id, request.producer_id, request.producer_epoch, connection);
     let topics = groups::commit_with(call, request.into(), async |commit, deadline| {
-        let staged = call.caller.stage_classic(&sender, commit, deadline).await;
-        staged.map_err(|error| error_code(call, &sender.id, &error))
+        call.caller
+            .stage_classic(&sender, commit, deadline)
+            .await
+            .map_err(|error| error_code(call, &sender.id, &error))
     });
     TxnOffsetCommitResponse { topics: topics.await, ..Default::default() }
 }
@@ -114,9 +158,10 @@ pub(super) async fn end(
 ) -> EndTxnResponse {
     let EndTxnRequest { transactional_id, producer_id, producer_epoch, committed } = request;
     let sender = sender(transactional_id, producer_id, producer_epoch, connection);
-    let result = if committed { TransactionResult::Commit } else { TransactionResult::Abort };
-    let ended = call.caller.end_transaction(&sender, None, result, call.deadline(0)).await;
-    EndTxnResponse { error_code: result_code(call, &sender.id, ended), ..Default::default() }
+    let decision = if committed { TransactionResult::Commit } else { TransactionResult::Abort };
+    let result =
+        call.caller.end_transaction(&sender, None, decision, call.default_deadline()).await;
+    EndTxnResponse { error_code: result_code(call, &sender.id, result), ..Default::default() }
 }
 
 fn sender(id: String, producer: i64, epoch: i16, connection: ConnectionId) -> Sender {
@@ -128,14 +173,18 @@ fn sender(id: String, producer: i64, epoch: i16, connection: ConnectionId) -> Se
 /// The wire code of an error of the transactional id `id`. An id and a group need the same action,
 /// so only the name shows which of them was denied.
 pub(super) fn error_code(call: &Call<'_>, id: &str, error: &GroupError) -> KafkaError {
-    let general = groups::error_code(call, error);
-    let on_id = ("permission", Permission { action: Action::Join, name: id.into() }.to_string());
-    if error.code() == ErrorCode::Denied && error.fields().contains(&on_id) {
+    let general_code = groups::error_code(call, error);
+    let denial_of_id =
+        ("permission", Permission { action: Action::Join, name: id.into() }.to_string());
+    if error.code() == ErrorCode::Denied && error.fields().contains(&denial_of_id) {
         return KafkaError::TransactionalIdAuthorizationFailed;
     }
-    general
+    general_code
 }
 
 fn result_code<T>(call: &Call<'_>, id: &str, result: Result<T, GroupError>) -> KafkaError {
-    result.map_or_else(|error| error_code(call, id, &error), |_| KafkaError::None)
+    match result {
+        Ok(_) => KafkaError::None,
+        Err(error) => error_code(call, id, &error),
+    }
 }

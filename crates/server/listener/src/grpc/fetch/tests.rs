@@ -34,9 +34,9 @@ fn a_partition_that_is_named_again_is_read_once_from_the_first_place() {
 
 #[test]
 fn sizes_have_a_default_and_a_bound() {
-    assert_eq!(whole_bytes_max(0), BYTES_MAX_DEFAULT);
-    assert_eq!(whole_bytes_max(1), 1);
-    assert_eq!(whole_bytes_max(u32::MAX), limits::FETCH_RESPONSE_BYTES_MAX);
+    assert_eq!(response_bytes_max(0), BYTES_MAX_DEFAULT);
+    assert_eq!(response_bytes_max(1), 1);
+    assert_eq!(response_bytes_max(u32::MAX), limits::FETCH_RESPONSE_BYTES_MAX);
     let checked = positions(&[position(16)]).expect("valid");
     assert_eq!(checked[0].bytes_max, usize::MAX);
     assert_eq!(checked[0].offset, Offset::new(42));

@@ -21,16 +21,16 @@ type GatedRequest = (u32, oneshot::Receiver<()>);
 
 impl Pipeline for Gated {
     type Request = GatedRequest;
-    type Answer = u32;
-    const UNANSWERED_MAX: usize = UNANSWERED;
+    type Response = u32;
+    const IN_FLIGHT_MAX: usize = UNANSWERED;
 
     fn now(&self) -> Duration {
         Duration::ZERO
     }
 
-    fn responded(&self, _took: Duration) {}
+    fn record_respond_time(&self, _duration: Duration) {}
 
-    fn take(&self, (id, gate): GatedRequest) -> BoxFuture<'static, PendingResponse<u32>> {
+    fn admit(&self, (id, gate): GatedRequest) -> BoxFuture<'static, PendingResponse<u32>> {
         let (taken, permits) = (Arc::clone(&self.taken), Arc::clone(&self.permits));
         Box::pin(async move {
             permits.acquire().await.expect("open").forget();

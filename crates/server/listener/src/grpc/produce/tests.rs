@@ -38,7 +38,7 @@ fn a_damaged_batch_is_refused_alone() {
     let (slots, entries) = check(batches).expect("the request as a whole is valid");
     assert_eq!(entries.len(), 2);
     let codes: Vec<_> =
-        slots.iter().map(|slot| slot.refused.as_ref().map(OperationError::code)).collect();
+        slots.iter().map(|slot| slot.rejection.as_ref().map(OperationError::code)).collect();
     assert_eq!(codes, [None, Some(ErrorCode::CorruptBatch), None]);
 }
 
@@ -68,9 +68,13 @@ async fn results_are_in_the_order_of_the_request() {
     let damaged = Bytes::from_static(b"not a batch");
     let (slots, _) = check(vec![batch(16, damaged.clone()), batch(16, damaged)]).expect("fine");
     let memory = crate::RequestMemory::new(0);
-    let taken =
-        EnqueuedRequest { slots, futures: Vec::new(), records: 0, _permit: memory.take(1).await };
-    let results = taken.settle().await;
+    let enqueued = EnqueuedRequest {
+        slots,
+        futures: Vec::new(),
+        records: 0,
+        _permit: memory.reserve(1).await,
+    };
+    let results = enqueued.wait_for_results().await;
     let names: Vec<_> =
         results.iter().map(|result| result.error.clone().map(|error| error.name)).collect();
     assert_eq!(names, [Some("CORRUPT_BATCH".to_owned()), Some("CORRUPT_BATCH".to_owned())]);

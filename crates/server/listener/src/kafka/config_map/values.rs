@@ -25,6 +25,7 @@ pub(in crate::kafka) enum Values {
     Long(i64),
     /// A compression level with this minimum and maximum.
     Level(i64, i64),
+    /// 1 to 9, or -1 for the default of zlib.
     GzipLevel,
     Ratio,
     /// A list whose items are checked when it is converted.
@@ -50,14 +51,14 @@ impl Values {
         let value = value.trim();
         match self {
             Self::Boolean => Self::OneOf(&["true", "false"]).parse(&value.to_ascii_lowercase()),
-            Self::OneOf(all) if !all.contains(&value) => {
-                Err(format!("write one of {}", all.join(", ")))
+            Self::OneOf(words) if !words.contains(&value) => {
+                Err(format!("write one of {}", words.join(", ")))
             }
             Self::Text | Self::OneOf(_) => Ok(value.to_owned()),
-            Self::Int(min) => number(value, min, i32::MAX.into()),
-            Self::Long(min) => number(value, min, i64::MAX),
-            Self::Level(min, max) => number(value, min, max),
-            Self::GzipLevel => number(value, -1, -1).or_else(|_| number(value, 1, 9)),
+            Self::Int(min) => parse_number(value, min, i32::MAX.into()),
+            Self::Long(min) => parse_number(value, min, i64::MAX),
+            Self::Level(min, max) => parse_number(value, min, max),
+            Self::GzipLevel => parse_number(value, -1, -1).or_else(|_| parse_number(value, 1, 9)),
             Self::Ratio => match value.parse::<f64>() {
                 Ok(ratio) if (0.0..=1.0).contains(&ratio) => Ok(format!("{ratio:?}")),
                 _ => Err("write a number from 0 to 1".to_owned()),
@@ -67,7 +68,9 @@ impl Values {
             }
             Self::List | Self::Replicas => {
                 let mut seen = HashSet::new();
-                Ok(Vec::from_iter(items(value).filter(|item| seen.insert(*item))).join(","))
+                let mut unique_items: Vec<&str> = items(value).collect();
+                unique_items.retain(|item| seen.insert(*item));
+                Ok(unique_items.join(","))
             }
         }
     }
@@ -80,10 +83,13 @@ pub(super) fn items(list: &str) -> impl Iterator<Item = &str> {
 
 fn is_replica(item: &str) -> bool {
     let is_number = |text: &str| !text.is_empty() && text.bytes().all(|it| it.is_ascii_digit());
-    item.is_empty() || item.split_once(':').is_some_and(|it| is_number(it.0) && is_number(it.1))
+    match item.split_once(':') {
+        Some((partition, node)) => is_number(partition) && is_number(node),
+        None => item.is_empty(),
+    }
 }
 
-fn number(value: &str, min: i64, max: i64) -> Result<String, String> {
+fn parse_number(value: &str, min: i64, max: i64) -> Result<String, String> {
     match value.parse::<i128>() {
         Ok(number) if number < i128::from(min) => Err(format!("write {min} or more")),
         Ok(number) if number > i128::from(max) => Err(format!("write at most {max}")),

@@ -8,21 +8,21 @@ use quipu_kafka_wire::api::{
     OffsetDeleteResponse, OffsetDeleteResponsePartition, OffsetDeleteResponseTopic,
 };
 
-use super::offsets::{existing_partition, topic_ids};
+use super::offsets::{existing_partition, look_up_topics};
 use super::{error_code, result_code};
-use crate::kafka::call::{Call, in_order};
+use crate::kafka::call::{Call, run_concurrently};
 
 /// A group that is named twice has one result, as in Kafka.
 pub(in crate::kafka) async fn delete_groups(
     call: &Call<'_>,
     request: DeleteGroupsRequest,
 ) -> DeleteGroupsResponse {
-    let deadline = call.deadline(0);
-    let results = BTreeSet::from_iter(request.groups_names).into_iter().map(async |group_id| {
-        let deleted = call.caller.delete_group(&group_id, deadline).await;
-        DeletableGroupResult { group_id, error_code: result_code(call, deleted) }
+    let deadline = call.default_deadline();
+    let deletions = BTreeSet::from_iter(request.groups_names).into_iter().map(async |group_id| {
+        let result = call.caller.delete_group(&group_id, deadline).await;
+        DeletableGroupResult { group_id, error_code: result_code(call, result) }
     });
-    DeleteGroupsResponse { results: in_order(results).await, ..Default::default() }
+    DeleteGroupsResponse { results: run_concurrently(deletions).await, ..Default::default() }
 }
 
 pub(in crate::kafka) async fn offset_delete(
@@ -39,30 +39,40 @@ async fn delete_offsets(
     call: &Call<'_>,
     request: OffsetDeleteRequest,
 ) -> Result<Vec<OffsetDeleteResponseTopic>, KafkaError> {
-    let deadline = call.deadline(0);
+    let deadline = call.default_deadline();
     let names = request.topics.iter().map(|topic| topic.name.as_str()).collect();
-    let ids = topic_ids(call, names, deadline).await?;
+    let ids = look_up_topics(call, names, deadline).await?;
 
-    // A partition that is passed to the coordinator has no error yet.
+    // An existing partition gets `KafkaError::None` until the coordinator has returned its result.
     let mut topics = Vec::new();
-    let mut passed = Vec::new();
+    let mut existing_partitions = Vec::new();
     for (topic, id) in request.topics.into_iter().zip(ids) {
-        let partitions = topic.partitions.into_iter().map(|given| {
-            let partition = existing_partition(call, id, given.partition_index);
-            passed.extend(partition.ok());
-            let error_code = partition.err().unwrap_or_default();
-            OffsetDeleteResponsePartition { partition_index: given.partition_index, error_code }
-        });
-        let partitions = partitions.collect();
+        let mut partitions = Vec::with_capacity(topic.partitions.len());
+        for requested in topic.partitions {
+            let partition_index = requested.partition_index;
+            let error_code = match existing_partition(call, id, partition_index) {
+                Ok(partition) => {
+                    existing_partitions.push(partition);
+                    KafkaError::None
+                }
+                Err(code) => code,
+            };
+            partitions.push(OffsetDeleteResponsePartition { partition_index, error_code });
+        }
         topics.push(OffsetDeleteResponseTopic { name: topic.name, partitions });
     }
 
-    let results = call.caller.delete_offsets(&request.group_id, &passed, deadline).await;
-    let results = results.map_err(|error| error_code(call, &error))?;
+    let results = call
+        .caller
+        .delete_offsets(&request.group_id, &existing_partitions, deadline)
+        .await
+        .map_err(|error| error_code(call, &error))?;
 
-    let partitions = topics.iter_mut().flat_map(|topic| &mut topic.partitions);
-    let passed = partitions.filter(|partition| partition.error_code == KafkaError::None);
-    for (partition, result) in passed.zip(results) {
+    let pending_partitions = topics
+        .iter_mut()
+        .flat_map(|topic| &mut topic.partitions)
+        .filter(|partition| partition.error_code == KafkaError::None);
+    for (partition, result) in pending_partitions.zip(results) {
         partition.error_code = result_code(call, result);
     }
     Ok(topics)

@@ -12,7 +12,7 @@ use quipu_kafka_wire::api::{
 use quipu_types::ErrorCode;
 
 use super::error_code;
-use crate::kafka::call::{Call, in_order};
+use crate::kafka::call::{Call, run_concurrently};
 
 /// The type of every group (KIP-848). Tools choose their further requests by it.
 const GROUP_TYPE: &str = "classic";
@@ -24,19 +24,19 @@ pub(in crate::kafka) fn list_groups(
     request: ListGroupsRequest,
 ) -> ListGroupsResponse {
     if call.caller.is_loading_groups() {
-        let error_code = call.fail_with(ErrorCode::PartitionNotReady);
+        let error_code = call.record_code(ErrorCode::PartitionNotReady);
         return ListGroupsResponse { error_code, ..Default::default() };
     }
 
     let states = Filter::new(&request.states_filter);
     let types = Filter::new(&request.types_filter);
     let (mut groups, _) = call.caller.list_groups();
-    groups.retain(|group| types.accepts(GROUP_TYPE) && states.accepts(state(group.phase)));
+    groups.retain(|group| types.accepts(GROUP_TYPE) && states.accepts(state_name(group.phase)));
 
     let groups = groups.into_iter().map(|group| ListedGroup {
         group_id: group.name.into(),
         protocol_type: group.protocol_type,
-        group_state: state(group.phase).to_owned(),
+        group_state: state_name(group.phase).to_owned(),
         group_type: GROUP_TYPE.to_owned(),
     });
     ListGroupsResponse { groups: groups.collect(), ..Default::default() }
@@ -66,7 +66,7 @@ pub(in crate::kafka) async fn describe_groups(
 
     let groups = names.into_iter().map(async |group_id| {
         let group = match call.caller.describe_as_classic(&group_id).await {
-            Ok(Some(group)) => described(group),
+            Ok(Some(group)) => encode_group(group),
             Ok(None) => DescribedGroup { group_state: DEAD.to_owned(), ..Default::default() },
             Err(error) => {
                 DescribedGroup { error_code: error_code(call, &error), ..Default::default() }
@@ -74,10 +74,10 @@ pub(in crate::kafka) async fn describe_groups(
         };
         DescribedGroup { group_id, ..group }
     });
-    DescribeGroupsResponse { groups: in_order(groups).await, ..Default::default() }
+    DescribeGroupsResponse { groups: run_concurrently(groups).await, ..Default::default() }
 }
 
-fn described(group: Description) -> DescribedGroup {
+fn encode_group(group: Description) -> DescribedGroup {
     // As in Kafka, only a stable group reports its protocol, subscriptions and assignments.
     let is_stable = group.phase == Phase::Stable;
     let if_stable = |bytes| if is_stable { bytes } else { Bytes::new() };
@@ -91,7 +91,7 @@ fn described(group: Description) -> DescribedGroup {
     });
 
     DescribedGroup {
-        group_state: state(group.phase).to_owned(),
+        group_state: state_name(group.phase).to_owned(),
         protocol_type: group.protocol_type,
         protocol_data: if is_stable { group.protocol } else { String::new() },
         members: members.collect(),
@@ -99,7 +99,7 @@ fn described(group: Description) -> DescribedGroup {
     }
 }
 
-const fn state(phase: Phase) -> &'static str {
+const fn state_name(phase: Phase) -> &'static str {
     match phase {
         Phase::Empty => "Empty",
         Phase::Preparing => "PreparingRebalance",

@@ -31,7 +31,7 @@ pub(in crate::kafka) async fn join_group(
     call: &Call<'_>,
     request: JoinGroupRequest,
 ) -> JoinGroupResponse {
-    let given = request.member_id.clone();
+    let requested_id = request.member_id.clone();
     match join(call, request).await {
         Ok(joined) => {
             let members = joined.members.into_iter().map(|member| JoinGroupResponseMember {
@@ -56,7 +56,7 @@ pub(in crate::kafka) async fn join_group(
                 if let GroupError::Classic(Rejection::MemberIdRequired { member }) = error {
                     member.into()
                 } else {
-                    given
+                    requested_id
                 };
             JoinGroupResponse { error_code, member_id, ..Default::default() }
         }
@@ -66,16 +66,16 @@ pub(in crate::kafka) async fn join_group(
 async fn join(call: &Call<'_>, request: JoinGroupRequest) -> Result<Joined, GroupError> {
     let MemberIds { member, instance } = member_ids(request.member_id, request.group_instance_id);
     let prefix = instance.as_deref().unwrap_or(call.client_id);
-    let generated = || generate_id(prefix, &mut Rng::from_entropy());
+    let new_id = || generate_id(prefix, &mut Rng::from_entropy());
     let identity = match member.as_str() {
-        "" if call.version >= JOIN_WITH_RESERVED_ID => Identity::Reserve(generated()),
-        "" => Identity::New(generated()),
-        given => Identity::Known(classic::member_id(given)?),
+        "" if call.version >= JOIN_WITH_RESERVED_ID => Identity::Reserve(new_id()),
+        "" => Identity::New(new_id()),
+        id => Identity::Known(classic::member_id(id)?),
     };
 
-    let positive = |ms: i32| u64::try_from(ms).ok().filter(|ms| *ms > 0).map(Duration::from_millis);
-    let session_timeout = positive(request.session_timeout_ms).unwrap_or_default();
-    let protocols = request.protocols.into_iter();
+    let positive_duration =
+        |ms: i32| u64::try_from(ms).ok().filter(|ms| *ms > 0).map(Duration::from_millis);
+    let session_timeout = positive_duration(request.session_timeout_ms).unwrap_or_default();
     let join = Join {
         identity,
         instance,
@@ -84,10 +84,15 @@ async fn join(call: &Call<'_>, request: JoinGroupRequest) -> Result<Joined, Grou
         host: call.peer.ip().to_string(),
         session_timeout,
         // Version 0 has no rebalance timeout.
-        rebalance_timeout: positive(request.rebalance_timeout_ms).unwrap_or(session_timeout),
+        rebalance_timeout: positive_duration(request.rebalance_timeout_ms)
+            .unwrap_or(session_timeout),
         initial_delay: call.config.group_initial_delay,
         protocol_type: request.protocol_type,
-        protocols: protocols.map(|it| Protocol { name: it.name, metadata: it.metadata }).collect(),
+        protocols: request
+            .protocols
+            .into_iter()
+            .map(|protocol| Protocol { name: protocol.name, metadata: protocol.metadata })
+            .collect(),
     };
     call.caller.join_classic(&request.group_id, join).await
 }
@@ -95,8 +100,9 @@ async fn join(call: &Call<'_>, request: JoinGroupRequest) -> Result<Joined, Grou
 /// A new member id. It starts with the instance id or the client id, so that operators recognize
 /// the member.
 fn generate_id(name: &str, rng: &mut Rng) -> MemberId {
-    let allowed = name.chars().filter(|it| it.is_ascii_alphanumeric() || "._-".contains(*it));
-    let prefix: String = allowed.take(limits::MEMBER_ID_BYTES_MAX - ID_SUFFIX_BYTES).collect();
+    let allowed_chars = name.chars().filter(|it| it.is_ascii_alphanumeric() || "._-".contains(*it));
+    let prefix: String =
+        allowed_chars.take(limits::MEMBER_ID_BYTES_MAX - ID_SUFFIX_BYTES).collect();
     let id = format!("{prefix}-{:016x}{:016x}", rng.next_u64(), rng.next_u64());
     MemberId::new(&id).expect("the id has only allowed characters and is not too long")
 }
@@ -119,9 +125,11 @@ pub(in crate::kafka) async fn sync_group(
 }
 
 async fn sync(call: &Call<'_>, request: SyncGroupRequest) -> Result<Synced, GroupError> {
-    let assignments = request.assignments.into_iter();
-    let assignments =
-        assignments.filter_map(|it| Some((MemberId::new(&it.member_id).ok()?, it.assignment)));
+    // An invalid id belongs to no member, so its assignment has no receiver.
+    let assignments = request
+        .assignments
+        .into_iter()
+        .filter_map(|entry| Some((MemberId::new(&entry.member_id).ok()?, entry.assignment)));
     let MemberIds { member, instance } = member_ids(request.member_id, request.group_instance_id);
     let sync = SyncRequest {
         member: classic::member_id(&member)?,
@@ -148,25 +156,31 @@ pub(in crate::kafka) async fn leave_group(
     call: &Call<'_>,
     request: LeaveGroupRequest,
 ) -> LeaveGroupResponse {
-    let groups = call.caller;
     let group = request.group_id.as_str();
     if call.version < LEAVE_BATCHED {
-        let results = groups.leave_classic(group, &[member_ids(request.member_id, None)]).await;
-        let result = results.and_then(|results| results.into_iter().collect());
+        let members = [member_ids(request.member_id, None)];
+        // The response has one code for an error of the group and for an error of the member.
+        let result = call
+            .caller
+            .leave_classic(group, &members)
+            .await
+            .and_then(|member_results| member_results.into_iter().collect());
         return LeaveGroupResponse { error_code: result_code(call, result), ..Default::default() };
     }
 
-    let members = request.members.iter().cloned();
-    let members: Vec<_> =
-        members.map(|it| member_ids(it.member_id, it.group_instance_id)).collect();
-    match groups.leave_classic(group, &members).await {
+    let members: Vec<_> = request
+        .members
+        .iter()
+        .map(|member| member_ids(member.member_id.clone(), member.group_instance_id.clone()))
+        .collect();
+    match call.caller.leave_classic(group, &members).await {
         Ok(results) => {
-            let members = request.members.into_iter().zip(results);
-            let members = members.map(|(member, result)| MemberResponse {
-                member_id: member.member_id,
-                group_instance_id: member.group_instance_id,
-                error_code: result_code(call, result),
-            });
+            let members =
+                request.members.into_iter().zip(results).map(|(member, result)| MemberResponse {
+                    member_id: member.member_id,
+                    group_instance_id: member.group_instance_id,
+                    error_code: result_code(call, result),
+                });
             LeaveGroupResponse { members: members.collect(), ..Default::default() }
         }
         Err(error) => {

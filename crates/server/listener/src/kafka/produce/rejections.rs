@@ -20,9 +20,10 @@ use quipu_types::{ProducerEpoch, ProducerId, Sequence, limits};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Stream {
     /// A hash of the name, because a batch can be rejected before its topic is known to this node.
-    topic: u64,
+    topic_hash: u64,
     partition: i32,
-    producer: (ProducerId, ProducerEpoch),
+    producer: ProducerId,
+    epoch: ProducerEpoch,
 }
 
 /// The hash of a topic's name in a [`Stream`].
@@ -32,24 +33,38 @@ pub(super) fn hash(topic: &str) -> u64 {
 
 impl Stream {
     /// The stream and the first sequence number of a batch, if its producer is idempotent.
-    pub(super) fn of(topic: u64, partition: i32, batch: &BatchHeader) -> Option<(Self, Sequence)> {
-        let stream = Self { topic, partition, producer: (batch.producer_id, batch.producer_epoch) };
-        batch.is_idempotent().then_some((stream, batch.base_sequence))
+    pub(super) fn of(
+        topic_hash: u64,
+        partition: i32,
+        batch: &BatchHeader,
+    ) -> Option<(Self, Sequence)> {
+        if !batch.is_idempotent() {
+            return None;
+        }
+        let stream = Self {
+            topic_hash,
+            partition,
+            producer: batch.producer_id,
+            epoch: batch.producer_epoch,
+        };
+        Some((stream, batch.base_sequence))
     }
 }
 
-/// A stream in which the producer must resend a batch.
+/// The retriable error after which the producer must resend a batch of a stream.
 #[derive(Debug)]
-struct Rejected {
+struct Rejection {
     code: KafkaError,
     /// The first batch that got `code` instead of its own error. If it arrives again before an
     /// earlier batch does, the gap is a real one.
-    follower: Option<Sequence>,
+    masked_sequence: Option<Sequence>,
 }
 
 /// The rejected batches of a connection.
 #[derive(Debug, Default)]
-pub(in crate::kafka) struct Rejections(HashMap<Stream, Rejected>);
+pub(in crate::kafka) struct Rejections {
+    by_stream: HashMap<Stream, Rejection>,
+}
 
 impl Rejections {
     /// Records the result `code` of the batch at `sequence`, and returns the code to report.
@@ -70,25 +85,35 @@ impl Rejections {
                 | K::NotEnoughReplicas
                 | K::KafkaStorageError
         );
-        let has_space = self.0.len() < limits::REQUEST_PARTITIONS_MAX;
 
-        match self.0.get_mut(&stream) {
-            Some(first) if is_gap && first.follower != Some(sequence) => {
-                first.follower.get_or_insert(sequence);
-                return first.code;
+        if let Some(earlier) = self.by_stream.get_mut(&stream) {
+            // The gap may be the batch that was rejected earlier, so this batch gets the same code.
+            if is_gap && earlier.masked_sequence != Some(sequence) {
+                earlier.masked_sequence.get_or_insert(sequence);
+                return earlier.code;
             }
-            Some(first) if is_retriable => first.follower = None,
-            Some(_) => drop(self.0.remove(&stream)),
-            None if is_retriable && has_space => {
-                self.0.insert(stream, Rejected { code, follower: None });
+            if is_retriable {
+                earlier.masked_sequence = None;
+            } else {
+                self.by_stream.remove(&stream);
             }
-            // Not `UnknownProducerId`: librdkafka survives it only at the first attempt.
-            None if is_gap && code == K::OutOfOrderSequenceNumber && has_space => {
-                let code = K::NotLeaderOrFollower;
-                self.0.insert(stream, Rejected { code, follower: Some(sequence) });
-                return code;
-            }
-            None => {}
+            return code;
+        }
+
+        if self.by_stream.len() >= limits::REQUEST_PARTITIONS_MAX {
+            return code;
+        }
+
+        // The missing batch may have failed on another connection. `UnknownProducerId` is not masked
+        // in this case, because librdkafka survives it only at a batch's first attempt.
+        if is_gap && code == K::OutOfOrderSequenceNumber {
+            let rejection =
+                Rejection { code: K::NotLeaderOrFollower, masked_sequence: Some(sequence) };
+            self.by_stream.insert(stream, rejection);
+            return K::NotLeaderOrFollower;
+        }
+        if is_retriable {
+            self.by_stream.insert(stream, Rejection { code, masked_sequence: None });
         }
         code
     }

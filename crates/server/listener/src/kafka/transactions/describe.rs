@@ -1,7 +1,7 @@
 //! ListTransactions and DescribeProducers (KIP-664), with which Flink finds the transactions that
 //! an earlier run has left open.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use quipu_groups::transactions::{TransactionState as State, TransactionalId};
 use quipu_kafka_wire::KafkaError;
@@ -14,23 +14,31 @@ use quipu_runtime::Deadline;
 use quipu_types::transaction::TransactionResult::{Abort, Commit};
 use quipu_types::{ErrorCode, PartitionId, TopicId};
 
-use crate::kafka::call::{Call, in_order, partition_index, wire_offset};
+use crate::kafka::call::{
+    Call, NO_OFFSET, merge_partitions, partition_index, run_concurrently, wire_offset,
+};
 
 /// Kafka's names of the states. Quipu has no equivalent of the last two.
-const STATES: [(&str, Option<State>); 8] = [
-    ("Empty", None),
-    ("Ongoing", Some(State::Open)),
-    ("PrepareCommit", Some(State::Ending(Commit))),
-    ("PrepareAbort", Some(State::Ending(Abort))),
-    ("CompleteCommit", Some(State::Ended(Commit))),
-    ("CompleteAbort", Some(State::Ended(Abort))),
-    ("PrepareEpochFence", None),
-    ("Dead", None),
+const STATE_NAMES: [&str; 8] = [
+    "Empty",
+    "Ongoing",
+    "PrepareCommit",
+    "PrepareAbort",
+    "CompleteCommit",
+    "CompleteAbort",
+    "PrepareEpochFence",
+    "Dead",
 ];
 
 fn state_name(id: &TransactionalId) -> &'static str {
-    let state = id.latest.as_ref().map(|latest| latest.state);
-    STATES.iter().find(|it| it.1 == state).expect("every state has a name").0
+    let Some(latest) = &id.latest else { return "Empty" };
+    match latest.state {
+        State::Open => "Ongoing",
+        State::Ending(Commit) => "PrepareCommit",
+        State::Ending(Abort) => "PrepareAbort",
+        State::Ended(Commit) => "CompleteCommit",
+        State::Ended(Abort) => "CompleteAbort",
+    }
 }
 
 pub(in crate::kafka) fn list_transactions(
@@ -38,31 +46,35 @@ pub(in crate::kafka) fn list_transactions(
     request: ListTransactionsRequest,
 ) -> ListTransactionsResponse {
     if call.caller.is_loading_groups() {
-        let error_code = call.fail_with(ErrorCode::PartitionNotReady);
+        let error_code = call.record_code(ErrorCode::PartitionNotReady);
         return ListTransactionsResponse { error_code, ..Default::default() };
     }
 
-    let mut states = BTreeSet::from_iter(request.state_filters);
+    let states = BTreeSet::from_iter(request.state_filters);
     let producers = BTreeSet::from_iter(request.producer_id_filters);
-    let now = call.caller.broker().cluster_time().get();
-    let age_ms = request.duration_filter;
+    let now_ms = call.caller.broker().cluster_time().get();
+    let older_than_ms = request.duration_filter;
     let (mut ids, _) = call.caller.list_transactions(false);
     ids.retain(|(_, id)| {
-        let age = id.latest.as_ref().map(|latest| now.saturating_sub(latest.began_at.get()));
+        let is_old_enough = id
+            .latest
+            .as_ref()
+            .is_some_and(|latest| now_ms.saturating_sub(latest.began_at.get()) > older_than_ms);
+        // An empty list and a negative duration disable their filters.
         (states.is_empty() || states.contains(state_name(id)))
             && (producers.is_empty() || producers.contains(&id.producer.get()))
-            && (age_ms < 0 || age > Some(age_ms))
+            && (older_than_ms < 0 || is_old_enough)
     });
 
-    let listed = ids.into_iter().map(|(name, id)| TransactionState {
+    let transactions = ids.into_iter().map(|(name, id)| TransactionState {
         transactional_id: name.into(),
         producer_id: id.producer.get(),
         transaction_state: state_name(&id).to_owned(),
     });
-    states.retain(|name| STATES.iter().all(|known| known.0 != name));
+    let unknown_states = states.into_iter().filter(|name| !STATE_NAMES.contains(&name.as_str()));
     ListTransactionsResponse {
-        unknown_state_filters: Vec::from_iter(states),
-        transaction_states: listed.collect(),
+        unknown_state_filters: unknown_states.collect(),
+        transaction_states: transactions.collect(),
         ..Default::default()
     }
 }
@@ -73,46 +85,55 @@ pub(in crate::kafka) async fn describe_producers(
     call: &Call<'_>,
     request: DescribeProducersRequest,
 ) -> DescribeProducersResponse {
-    let deadline = call.deadline(0);
-    let mut requested = BTreeMap::<_, BTreeSet<i32>>::new();
-    for topic in request.topics {
-        requested.entry(topic.name).or_default().extend(topic.partition_indexes);
-    }
+    let deadline = call.default_deadline();
+    let requested = merge_partitions(
+        request.topics.into_iter().map(|topic| (topic.name, topic.partition_indexes)),
+    );
     let names = requested.keys().map(String::as_str).collect();
-    let found = call.caller.topics_named(names, deadline).await;
+    let lookups = call.caller.topics_named(names, deadline).await;
 
     let mut topics = Vec::new();
-    for ((name, indexes), topic) in requested.into_iter().zip(found) {
-        let topic = topic.map(|topic| topic.id).map_err(|error| call.fail(&error));
-        let partitions = indexes.into_iter().map(|index| partition(call, topic, index, deadline));
-        let partitions = in_order(partitions).await;
+    for ((name, indexes), topic) in requested.into_iter().zip(lookups) {
+        let topic = topic.map(|topic| topic.id).map_err(|error| call.record_error(&error));
+        let futures =
+            indexes.into_iter().map(|index| describe_partition(call, topic, index, deadline));
+        let partitions = run_concurrently(futures).await;
         topics.push(DescribeProducersTopicResponse { name, partitions });
     }
     DescribeProducersResponse { topics, ..Default::default() }
 }
 
-async fn partition(
+async fn describe_partition(
     call: &Call<'_>,
     topic: Result<TopicId, KafkaError>,
     index: i32,
     deadline: Deadline,
 ) -> DescribeProducersPartitionResponse {
-    let open = async {
-        let partition = PartitionId::new(topic?, partition_index(index));
-        call.caller.open_transactions(partition, deadline).await.map_err(|it| call.fail(&it))
+    let result = match topic {
+        Ok(topic) => {
+            let partition = PartitionId::new(topic, partition_index(index));
+            call.caller
+                .open_transactions(partition, deadline)
+                .await
+                .map_err(|error| call.record_error(&error))
+        }
+        Err(error_code) => Err(error_code),
     };
-    let open = open.await;
+    let (open_transactions, error_code) = match result {
+        Ok(transactions) => (transactions, KafkaError::None),
+        Err(error_code) => (Vec::new(), error_code),
+    };
 
-    let producers = open.iter().flatten().map(|transaction| ProducerState {
+    let producers = open_transactions.iter().map(|transaction| ProducerState {
         producer_id: transaction.enlistment.key.producer.get(),
         producer_epoch: transaction.enlistment.epoch.get().into(),
-        current_txn_start_offset: transaction.first_offset.map_or(-1, wire_offset),
+        current_txn_start_offset: transaction.first_offset.map_or(NO_OFFSET, wire_offset),
         ..Default::default()
     });
     DescribeProducersPartitionResponse {
         partition_index: index,
         active_producers: producers.collect(),
-        error_code: open.err().unwrap_or_default(),
+        error_code,
         error_message: None,
     }
 }
